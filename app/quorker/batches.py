@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import fields, replace
@@ -39,6 +38,7 @@ from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import CancelBatch, EnqueueBatch, NewJob
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.tables.lifecycle import ENDED
+from quorker_transport.machine import this_machine
 
 logger = logging.getLogger("quorker.batches")
 
@@ -385,7 +385,7 @@ def read_batch_results(
 ) -> Operation[list[Any]]:
     """Return the results of all members. A list without the expired ones would look complete, so
     they are an error."""
-    deadline = time.monotonic() + timeout
+    deadline = this_machine().job_clock.monotonic() + timeout
     counts = yield from wait_until_ended(batch_id, timeout)
     body, reading = current_body.get(), _read_members(batch_id)
     members = (yield from reading) if body is None else (yield body.read_once("batch members", reading))
@@ -395,7 +395,7 @@ def read_batch_results(
             f"a longer retention, or read the others with app.results(batch.members())"
         )
     job_ids = [job_id for job_id, task, _ in members if task != GATE_TASK]
-    left = max(0.0, deadline - time.monotonic()) if body is None else timeout
+    left = max(0.0, deadline - this_machine().job_clock.monotonic()) if body is None else timeout
     return (yield from read_results(job_ids, left, read, return_exceptions=return_exceptions))
 
 
@@ -412,12 +412,12 @@ def wait_until_ended(batch_id: str, timeout: float) -> Operation[BatchCounts]:
     meanwhile, and return its counts. Raises `BatchPending` after `timeout` seconds."""
     if (body := current_body.get()) is not None:
         return _counts((yield body.batch_counts(batch_id, timeout)))
-    deadline = time.monotonic() + timeout
+    deadline = this_machine().job_clock.monotonic() + timeout
     while True:
         counts = yield from read_counts(batch_id)
         if not counts.pending:
             return counts
-        if time.monotonic() > deadline:
+        if this_machine().job_clock.monotonic() > deadline:
             raise BatchPending(
                 f"{counts.pending} of {counts.total} jobs of batch {batch_id} did not finish within {timeout:g} s"
             )
@@ -431,7 +431,9 @@ def _wait_for_members(batch_id: str, deadline: float) -> Operation[None]:
         page = yield from _members_after(batch_id, after)
         unfinished = [row for row in page["rows"] if row["state"] not in ENDED]
         if unfinished:
-            yield wait_finished(likely_last(unfinished), max(0.0, deadline - time.monotonic()))
+            yield wait_finished(
+                likely_last(unfinished), max(0.0, deadline - this_machine().job_clock.monotonic())
+            )
         else:
             after = page["next"]
 

@@ -21,7 +21,6 @@ Every level of the store has the commands that this needs.
 from __future__ import annotations
 
 import logging
-import os
 from dataclasses import replace
 from typing import Final
 
@@ -45,6 +44,7 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.tables.lifecycle import AWAITING, SUCCEEDED
 from quorker_core.session_terms import GROUP_BYTES_MAX
+from quorker_transport.machine import this_machine
 
 logger = logging.getLogger("quorker.batches")
 
@@ -66,7 +66,7 @@ def submit_batch(command: EnqueueBatch) -> Operation[EnqueuedIds]:
 
 def submit_large_batch(command: EnqueueBatch) -> Operation[EnqueuedIds]:
     """Create a batch with several commands. If one of them fails, the batch is given up."""
-    gate = GATE_PREFIX + os.urandom(8).hex()
+    gate = GATE_PREFIX + this_machine().random.randbytes(8).hex()
     jobs = [job if job.parent_id else job._replace(parent_id=gate, on="success") for job in command.jobs]
     args = encode_call([command.name], {}, bytes_max=PAYLOAD_BYTES_MAX)
     has_placeholder = not jobs or jobs[0].parent_id != gate

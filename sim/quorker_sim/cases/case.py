@@ -21,6 +21,10 @@ HOUR_NS: Final = HOUR_MS * MS
 FASTEST_PPM: Final = 90_000  # no clock may be wrong by more, at its start or later
 LATENCIES: Final = ("constant", "exponential", "heavy", "normal", "uniform")
 QUEUES: Final = ("default", "other")
+ACTIONS: Final = (
+    "enqueue", "workflow", "chain", "batch", "burst", "revise", "schedule", "change", "recall", "bulk", "limit", "retain",
+    "read", "search", "monitor", "storage-api", "hand-over", "back-up", "restore", "damage-history",
+)  # fmt: skip
 MANY: Final = 1 << 20
 NODES_MAX: Final = 16
 DRAW_MAX: Final = 1 << 32
@@ -219,6 +223,7 @@ class OpKind(StrEnum):
     JOBS = "jobs"  # enqueue a few similar jobs, with options that are drawn from their declaration
     COMMAND = "command"  # send a few commands that are drawn from the catalogue, about one job
     MIX_UP = "mix-up"  # report a job with the token of another kind of call than the one that gave it
+    USE = "use"  # use the App of the case, as `action` says; needs `application`
 
 
 @dataclass(frozen=True, slots=True)
@@ -265,6 +270,7 @@ class Op:
     start_ms: int = within(0, 0, HOUR_MS)  # the start date, from now; 0: none. Dates need level 5
     end_ms: int = within(0, 0, HOUR_MS)  # the end date, from now; 0: none
     limited: bool = False  # one at a time, together with other jobs of the client
+    action: str = one_of(*ACTIONS)
 
 
 # ---------------------------------------------------------------------- the world
@@ -420,6 +426,7 @@ class Case:
     sizes: SizeKnobs = field(default_factory=SizeKnobs)
     real: bool = False  # run the real members, clients and workers instead of their simulated twins
     restores: bool = False  # with `real`: take backups, and restore one of them after the recovery
+    application: bool = False  # with `real`: clients run an App, and their operations are `use` and `close`
     prompt: bool = False  # check that members and clients act as soon as they should, and not without need
 
     @property

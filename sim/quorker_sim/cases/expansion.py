@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Final
 
-from quorker_sim.cases import real_stack
+from quorker_sim.cases import application, real_stack
 from quorker_sim.cases.case import (
     GROUPED_MAX,
     LATENCIES,
@@ -81,6 +81,7 @@ class Profile:
     drawn_ops_max: int = 0  # jobs and commands that are drawn from their declarations
     durable_ppm: int = 0  # share of the runs with those operations in which jobs may be durable
     real: bool = False  # the real members and clients run
+    actions: tuple[str, ...] = ()  # with these, the clients of the real stack run an App
     drawn_as: str = ""  # its name when tests picked their seeds
 
 
@@ -166,6 +167,18 @@ UPGRADES: Final = Profile(
     drawn_ops_max=9,
 )
 REAL: Final = Profile("real", (*10 * (3,), 1, 1, 5), (1_800, 3_000), 7, 20, 0, jobs=True, real=True)
+PRODUCT: Final = replace(
+    REAL,
+    name="product",
+    sizes=(3, 3, 3, 1),
+    chaos_ms=(2_400, 3_600),
+    ops_max=36,
+    actions=application.EVERYTHING,
+)
+WORKFLOWS: Final = replace(
+    PRODUCT, name="workflows", sizes=(1, 1, 3), ops_max=24, actions=application.WORKFLOWS
+)
+HISTORY: Final = replace(PRODUCT, name="history", sizes=(3,), actions=application.HISTORY)
 PROFILES: Final = {
     profile.name: profile
     for profile in (
@@ -186,6 +199,9 @@ PROFILES: Final = {
         FILES,
         UPGRADES,
         REAL,
+        PRODUCT,
+        WORKFLOWS,
+        HISTORY,
     )
 }
 
@@ -237,6 +253,8 @@ def expand_plain(seed: int, profile: Profile = SHORT) -> Case:
         thorough=draw.chance(100_000),
         jobs=jobs,
     )
+    if profile.actions:
+        return application.drawn(case, profile.actions, profile.faults_max, profile.ops_max)
     if profile.real:
         return real_stack.drawn(case, profile.faults_max, profile.ops_max)
     case = _with_faults(case, profile)

@@ -15,6 +15,7 @@ from quorker_sim.cases import real_stack
 from quorker_sim.cases.case import FASTEST_PPM, NODES_MAX, Case, Fault, FaultKind, Op, OpKind, Trap
 from quorker_sim.cases.data import slots_of
 from quorker_sim.cases.fault_rules import rule_of, why_idle
+from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.cases.units import FRACTION, duration_text
 from quorker_sim.oracles.steady import obstacle
 from quorker_sim.world.kernel import MS
@@ -24,7 +25,6 @@ ELECTIONS_IN_RECOVERY: Final = 5  # votes can split, and members have to catch u
 AFTER_CHAOS_NS: Final = 50 * MS  # seeds draw second jobs of a key up to this late
 OF_BARE_MEMBERS: Final = frozenset({OpKind.PROPOSE, OpKind.READ})
 K = OpKind
-OF_MEMBERSHIP: Final = frozenset({K.ADD_VOTER, K.ADD_LEARNER, K.ADD_MEMBER, K.REMOVE, K.SWAP})
 
 
 def checked_seed(seed: SupportsIndex, where: str) -> int:
@@ -60,6 +60,8 @@ def _problems(case: Case) -> Iterator[str]:
         yield from real_stack.problems(case)
     elif case.restores:
         yield "restores: only real members have backups; add real = true"
+    elif case.application:
+        yield "application: an App needs real members; add real = true"
     checks: dict[str, Callable[[Any], Iterator[str]]] = {
         "clocks": _out_of_range,
         "plan": lambda fault: _of_fault(fault, case),
@@ -167,6 +169,8 @@ def _op_problems(op: Op, case: Case) -> Iterator[str]:
     if op.kind in OF_MEMBERSHIP:
         if op.node not in case.nodes:
             yield f"node: {op.node} must be one of the nodes 1 to {len(case.nodes)}"
+    elif op.kind is OpKind.USE and not case.application:
+        yield "kind: use needs an App; add real = true and application = true"
     elif case.jobs is None:
         if op.kind not in OF_BARE_MEMBERS:
             yield f"kind: {op.kind} is for clients of a job store; add [jobs]"

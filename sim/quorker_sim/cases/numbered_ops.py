@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
-from quorker_sim.cases.case import QUEUES, Op, OpKind
+from quorker_sim.cases.case import ACTIONS, QUEUES, Op, OpKind
 
 Parts: TypeAlias = Mapping[str, tuple[int, Sequence[Any]]]
 """Maps each field to the first bit that encodes it, and to its values in the order of those
@@ -50,6 +50,7 @@ PARTS: Final[Mapping[OpKind, Parts]] = {
     K.CANCEL_FETCH: {"for_ms": (0, range(1, 257))},
     K.PAUSE_QUEUE: {"queue": (0, QUEUES), "paused": (1, FLAG)},
     K.PULL: {"both_queues": (0, FLAG), "count": (1, range(1, 5))},
+    K.USE: {"action": (0, ACTIONS[:1]), "draw": WHOLE},
     K.RECUR: {
         "name": (0, ("tick", "tock")),
         "act": (1, ACTS),

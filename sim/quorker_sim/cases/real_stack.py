@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -33,6 +33,7 @@ FAULTS: Final = (
     F.WALL_STEP, F.WALL_STROBE, F.WALL_SLEW, F.WALL_FREEZE, F.CLOCK_WRONG_FOR_GOOD, F.CLIENT_CRASH, F.CLIENT_PAUSE,
     F.CLIENT_CLOCK_RATE, F.CLIENT_WALL_JUMP,
 )  # fmt: skip
+FURTHER_FAULTS: Final = (F.DISK_STALL, F.UPGRADE, F.DOWNGRADE)  # Seeds of the profile `real` lack these.
 LIKELY_FAULTS: Final = (F.CRASH, F.POWER_CUT, F.ISOLATE, F.LINE_RESET, F.LINE_STALL, F.FILE_FULL)
 LIKELY_OPS: Final = (K.ENQUEUE, K.SEND, K.SEND, K.READ_LOCAL, K.READ_LINEAR, K.READ_LINEAR)
 FURTHER_OPS: Final = (
@@ -44,24 +45,34 @@ OPS: Final = (
     *LIKELY_OPS, *FURTHER_OPS, K.JOIN, K.CALL_OFF, K.SET_RULE, K.PULL, K.CANCEL_FETCH, K.CONTRACT, K.OFFER, K.FETCH,
     K.OWNED_LOCK, K.READ_JOB, K.STRANGE, K.SPREAD, K.MIX_UP, K.JOBS, K.COMMAND,
 )  # fmt: skip
-SAME_MEMBERS: Final = "its members stay the same"
+OF_MEMBERSHIP: Final = frozenset({K.ADD_VOTER, K.ADD_LEARNER, K.ADD_MEMBER, K.REMOVE, K.SWAP})
+OF_APPLICATIONS: Final = (K.USE, K.CLOSE)
 REASONS: Final[dict[str, str]] = {
     F.FILTER: "TCP cannot lose one kind of message",
-    **dict.fromkeys((F.DISK_STALL, F.SLOW_NODE, F.SLOW_APPLIER), "code in its event loop takes no time"),
-    **dict.fromkeys((F.UPGRADE, F.DOWNGRADE), "its members have one version"),
+    **dict.fromkeys((F.SLOW_NODE, F.SLOW_APPLIER), "code in its event loop takes no time"),
     **dict.fromkeys(DAMAGE, "it has no operator who repairs a member with lost data"),
-    **dict.fromkeys((K.ADD_VOTER, K.ADD_LEARNER, K.ADD_MEMBER, K.REMOVE, K.SWAP, "spares"), SAME_MEMBERS),
+    **dict.fromkeys(OPS, "the clients of an application only use their App"),
     "traps": "the real driver has no crash points",
     "dead_in_calm": "its recovery restarts every member",
-    "durable_jobs": "its worker has no durable tasks",
+    "durable_jobs": "only an `application` has durable tasks there",
 }
 SETTINGS: Final[dict[str, tuple[str, ...]]] = {
     "raft": (),
     "sizes": (),
     "network": ("latency", "median_ns"),
     "disk": ("latency", "median_ns", "files", "segment_bytes", "reserve_bytes"),
-    "machine": ("snapshot_every", "keep_entries"),
-    "jobs": ("clients", "colocated", "visitors", "ttl_ms", "slots", "work_ms", "supports", "durable_jobs"),
+    "machine": ("snapshot_every", "keep_entries", "snapshot_failure_ppm"),
+    "jobs": (
+        "clients",
+        "colocated",
+        "visitors",
+        "ttl_ms",
+        "slots",
+        "work_ms",
+        "supports",
+        "upgrades_to",
+        "durable_jobs",
+    ),
 }
 """Lists by section the settings for which real processes do not use their own values."""
 ELECTION_MS: Final = 400  # of real members with the profile "fast"
@@ -74,13 +85,20 @@ def problems(case: Case) -> Iterator[str]:
         yield "real: real members have a job store; add [jobs]"
     elif case.jobs.durable_jobs:
         yield _refusal("jobs.durable_jobs", "durable_jobs")
-    yield from (_refusal(name, name) for name in ("spares", "traps", "dead_in_calm") if getattr(case, name))
-    for name, kinds in (("plan", FAULTS), ("ops", OPS)):
+    yield from (_refusal(name, name) for name in ("traps", "dead_in_calm") if getattr(case, name))
+    if case.jobs and case.jobs.colocated and _removes_members(case):
+        yield "jobs.colocated: a real client would end with its removed member; set it to 0"
+    ops = (*(OF_APPLICATIONS if case.application else (*OPS, K.USE)), *OF_MEMBERSHIP)
+    for name, kinds in (("plan", FAULTS + FURTHER_FAULTS), ("ops", ops)):
         for number, item in enumerate(getattr(case, name)):
             if item.kind not in kinds:
                 yield _refusal(f"{name}[{number}].kind", item.kind)
     for key in unused_settings(case):
         yield f"{key}: real processes and TCP do not have this setting; leave it out"
+
+
+def _removes_members(case: Case) -> bool:
+    return any(op.kind in (K.REMOVE, K.SWAP) for op in case.ops)
 
 
 def _refusal(key: str, what: str) -> str:
@@ -110,8 +128,11 @@ def converted(case: Case) -> Case:
     factor, ops = max(1, ELECTION_MS // case.raft.election_ms), case.ops
     sections = {section: _usable(case, section) for section in SETTINGS}
     if case.jobs is None:
-        sections["jobs"] = JobsKnobs(clients=case.voters + 1, colocated=case.voters, slots=8, work_ms=0)
-        ops = tuple(_of_client(op, case.voters + 1) for op in ops)
+        remote = len(case.nodes) + 1
+        sections["jobs"] = JobsKnobs(clients=remote, colocated=case.voters, slots=8, work_ms=0)
+        ops = tuple(_of_client(op, remote) for op in ops)
+    if _removes_members(case):
+        sections["jobs"] = replace(sections["jobs"], colocated=0)
     return replace(
         case,
         chaos_ns=case.chaos_ns * factor,
@@ -160,7 +181,7 @@ def drawn(case: Case, faults_max: int, ops_max: int) -> Case:
             machine.snapshot_every and max(20, machine.snapshot_every), machine.keep_entries
         ),
         clocks=tuple(replace(clock, rate_ppm=clock.rate_ppm // 4) for clock in case.clocks),
-        plan=by_time(_fault(draw, case) for _ in range(draw.between(2, faults_max))),
+        plan=by_time(draw_fault(draw, case) for _ in range(draw.between(2, faults_max))),
         ops=by_time(ops),
         jobs=jobs,
         real=True,
@@ -169,8 +190,8 @@ def drawn(case: Case, faults_max: int, ops_max: int) -> Case:
     return without_idle_faults(real)
 
 
-def _fault(draw: Stream, case: Case) -> Fault:
-    kind = draw.choice(FAULTS + 4 * LIKELY_FAULTS)
+def draw_fault(draw: Stream, case: Case, kinds: Sequence[FaultKind] = FAULTS + 4 * LIKELY_FAULTS) -> Fault:
+    kind = draw.choice(kinds)
     at_ns, for_ns = draw.between(case.chaos_ns // 6, case.chaos_ns - 1), draw.log_uniform(150, 2_400) * MS
     target = draw.choice((Target.LEADER, Target.FOLLOWER, Target.ANY))
     return Fault(at_ns, kind, for_ns, target, draw.choice(case.nodes), draw.between(*rule_of(kind).bounds))

@@ -47,7 +47,9 @@ FAULTS_MAX: Final = 12
 TRAPS_MAX: Final = 3
 CHANGES: Final = tuple(kind for kind in OpKind if kind in OF_MEMBERSHIP)
 MEMBER_OP_KINDS: Final = (OpKind.PROPOSE, OpKind.READ)
-CLIENT_OP_KINDS: Final = tuple(kind for kind in OpKind if kind not in OF_BARE_MEMBERS | OF_MEMBERSHIP)
+CLIENT_OP_KINDS: Final = tuple(
+    kind for kind in OpKind if kind not in {*OF_BARE_MEMBERS, *OF_MEMBERSHIP, OpKind.USE}
+)
 
 CHOICES: Final[dict[type[Any], dict[str, Sequence[Any]]]] = {
     RaftKnobs: {

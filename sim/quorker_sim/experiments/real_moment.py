@@ -31,7 +31,7 @@ def real_view(case: Case, at_ns: int) -> ClusterView:
     def look(now_ns: int, *, is_over: bool) -> None:
         if not views:
             nodes = [_member(cluster, name) for name in cluster.deployment.members]
-            views.append(ClusterView(now_ns, nodes, cluster.checks.raft.commit_index, is_over))
+            views.append(ClusterView(now_ns, nodes, cluster.deployment.log.commit_index, is_over))
 
     def jump_or_stop(deadline: float) -> float:
         if views or deadline * SECOND < at_ns + 0.5:  # times are rounded to nanoseconds

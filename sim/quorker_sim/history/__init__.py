@@ -1,5 +1,1 @@
-"""Simulates the history of finished jobs: a fake database with faults, an oracle and planted bugs.
-
-Three members apply one log with the real job store and the real `Archive`. Raft is left out,
-because the history depends only on the order of the committed entries.
-"""
+"""Provides a history without SQLite, for runs and tests that apply a log without members."""

@@ -8,6 +8,7 @@ from typing import Final
 from quorker_core.errors import InvalidInput
 from quorker_sim.mutants import (
     aimed,
+    application,
     bursts,
     disks,
     drivers,
@@ -50,6 +51,8 @@ AREAS: Final = {
     "workers": jobs.WORKERS,
     "upgrades": upgrades.UPGRADES,
     "steps": steps.DURABLE_JOBS,
+    "history": application.HISTORY_ON_DISK,
+    "application": application.OF_THE_APP,
     "bursts": bursts.BURSTS,
     "settings": settings.SETTINGS,
     "promptness": prompt.DELAYS,

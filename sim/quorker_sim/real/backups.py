@@ -2,76 +2,83 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-from dataclasses import dataclass
+from collections.abc import Callable
+from pathlib import Path
 from typing import Final
 
 import trio
 
+from quorker.admin.backups import back_up
 from quorker_core.disk.identity import Identity
 from quorker_core.disk.storage import StorageSettings
-from quorker_core.errors import OperationError
+from quorker_core.history.archive import Archive
+from quorker_core.history.backups import parts_of
 from quorker_core.jobs.store import JobStore
 from quorker_core.member import restore
-from quorker_core.member.backup import BackupEncoder, Origin, read_backup
+from quorker_core.member.backup import Backup as Source
+from quorker_core.member.backup import open_backup
 from quorker_core.wire.handshake import cluster_id_of
-from quorker_sim.real.deployment import DATA_DIR, Deployment
-from quorker_sim.real.devices import SECRET, Process
-from quorker_sim.stories.story import Kind
-from quorker_transport.client.client import open_client
-from quorker_transport.clock import wall_ms
+from quorker_sim.real.deployment import DATA_DIR, Deployment, address_of
+from quorker_sim.real.devices import Process
+from quorker_sim.real.workload import Backup
+from quorker_transport.client.client import Client
+from quorker_transport.history.backup import new_database
+from quorker_transport.history.sqlite import FILE
 from quorker_transport.machine import running_on
 from quorker_transport.member.backup import write_first_state
 
-PAUSE_SECONDS: Final = 0.6
+WRITE_SECONDS: Final = 0.03  # for each part of a backup, so that the cluster changes meanwhile
 
 
-@dataclass(frozen=True, slots=True)
-class Backup:
-    """Holds a backup file, and the jobs that were acknowledged before it was requested."""
-
-    content: bytes
-    acknowledged: list[str]
-
-    def read(self) -> tuple[Origin, JobStore]:
-        return read_backup(lambda size, offset: self.content[offset : offset + size], "backup")
+def _open(content: bytes) -> Source:
+    return open_backup(lambda size, offset: content[offset : offset + size], "backup")
 
 
-async def take_backups(deployment: Deployment, backups: list[Backup], process: Process) -> None:
-    """Take and check backups until the chaos has ended and at least one has succeeded."""
-    site = deployment.site
-    while not backups or site.now_ns() < site.case.chaos_ns:
-        await trio.sleep(PAUSE_SECONDS)
-        with suppress(OperationError):
-            backup = await _take(deployment)
-            _, store = backup.read()
-            site.tell(process.name, Kind.OPERATION, f"has a backup as of {store.applied_index}")
-            deployment.checks.check_holds(f"the backup of {process.name}", store, backup.acknowledged)
-            backups.append(backup)
+def _restore_history(source: Source, path: Path) -> set[str]:
+    """Write the history of a backup to a file, and return the ids of its jobs."""
+    if not source.store.history.last:
+        return set()
+    path.parent.mkdir(exist_ok=True)
+    with new_database(path) as database:
+        source.restore_history(archive := Archive(database))
+        return {record.job_id for part in parts_of(archive) for record in part.records}
 
 
-async def _take(deployment: Deployment) -> Backup:
-    addresses = [*deployment.addresses.values()]
-    async with open_client(addresses, secret=SECRET, observer=True, default_timeout=PAUSE_SECONDS) as client:
-        encoder = BackupEncoder(Origin((await client.status()).cluster_id, wall_ms()))
-        acknowledged = deployment.checks.lasting_jobs()
-        chunks = [encoder.chunk(answer.value) async for answer in client.copy_store()]
-    return Backup(b"".join([encoder.header, *chunks, encoder.footer()]), acknowledged)
+async def take_backup(deployment: Deployment, client: Client) -> Backup:
+    """Return a backup that the workload has checked."""
+    content, acknowledged = bytearray(), deployment.workload.acknowledged()
+
+    async def receive(data: bytes) -> None:
+        content.extend(data)
+        await trio.sleep(WRITE_SECONDS)
+
+    saved = await back_up(client, receive, lambda _: None, stale=False)
+    source = _open(bytes(content))
+    on_disk = _restore_history(source, deployment.site.scratch / "backup")
+    backup = Backup(bytes(content), source.store.applied_index, acknowledged)
+    deployment.workload.on_backup(backup, source.store, None if saved.missing else on_disk)
+    return backup
 
 
-def restore_cluster(deployment: Deployment, backup: Backup) -> None:
+def restore_cluster(
+    deployment: Deployment, backup: Backup, position_of: Callable[[JobStore], restore.Position]
+) -> None:
     """Destroy all members and their disks, and restore them. Remote clients keep running."""
-    site, addresses = deployment.site, deployment.addresses
-    deployment.kill(*deployment.members)
-    deployment.checks.is_restored = True
+    site, members = deployment.site, [*deployment.members]
+    addresses = {int(name[1:]): address_of(int(name[1:])) for name in members}
+    for node in site.case.nodes:
+        deployment.retire(f"n{node}")
     for node in addresses:
-        origin, store = backup.read()
+        source = _open(backup.content)
+        origin, store = source.origin, source.store
+        computer = deployment.computers[f"n{node}"]
+        deployment.wipe(computer, max(computer.supports, store.level))
         if node == min(addresses):
-            restore.begin_anew(store, restore.first_position(store, origin.made_wt, origin.made_wt))
+            source.begin_anew(position_of(store))
+            deployment.begin_log(JobStore.restore(store.snapshot().chunks()), members)
+            _restore_history(source, site.scratch / computer.name / FILE)
         else:
             store = restore.placeholder_for(store)
-        computer = deployment.computers[f"n{node}"]
-        computer.image, computer.small_files = None, {}
         identity = Identity(cluster_id_of(origin.cluster), node, restore_epoch=store.epoch)
         settings = StorageSettings(
             site.case.disk.segment_bytes,
@@ -84,4 +91,6 @@ def restore_cluster(deployment: Deployment, backup: Backup) -> None:
         with running_on(process.machine):
             write_first_state(DATA_DIR, identity, addresses, store, settings)
         process.kill("is restored, and loses power")
-    deployment.start(*deployment.members)
+    site.note("cluster restored again" if site.sometimes["cluster restored"] else "cluster restored")
+    deployment.workload.on_restored(backup)
+    deployment.start(*members)

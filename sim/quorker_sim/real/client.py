@@ -45,7 +45,6 @@ class RealClient(OrderingClient):
         self.seen = self.open_calls = 0
         self.takes_jobs = self._knobs.clients - number >= self._knobs.visitors
         self.declares_tasks = self._is_open = False
-        self.ended = trio.Event()
         self.store_requests: StoreRequests = _RealReads(self, case)
         others = (kind(self, case) for kind in (JobRequests, StorageApiRequests, DrawnRequests))
         self._requests = (self.store_requests, *others)
@@ -60,7 +59,6 @@ class RealClient(OrderingClient):
                 self._is_open = True
                 await self._process.stopping.wait()
             self._tasks.cancel_scope.cancel()
-        self.ended.set()
 
     @property
     def is_running(self) -> bool:

@@ -2,28 +2,27 @@
 
 from __future__ import annotations
 
-from functools import partial
+from collections.abc import Generator
+from contextlib import contextmanager
 from typing import Final
 
 import trio
 
-from quorker_core.jobs.commands.catalogue import Command, RemoveRecurring, SetQueuePaused, SetServerPaused
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.case import Case, Op, OpKind, by_time
+from quorker_sim.cases.case import Case, by_time
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.real.backups import Backup, restore_cluster, take_backups
-from quorker_sim.real.client import RealClient
+from quorker_sim.oracles.store_invariants import check_store
+from quorker_sim.real.commands import CommandWorkload
 from quorker_sim.real.deployment import Deployment
-from quorker_sim.real.devices import Computer, Process, Site
+from quorker_sim.real.devices import Site
 from quorker_sim.real.faults import Strike
 from quorker_sim.real.loop import JumpingClock, run_loop
+from quorker_sim.real.operator import Operator
 from quorker_sim.stories.story import RUN, Kind
 from quorker_sim.world.kernel import SECOND
-from quorker_sim.world.randomness import Stream
 from quorker_sim.world.trace import Trace
 
 POLL_SECONDS: Final = 0.07
-PATIENCE_MS: Final = 1_000
 
 
 class RealCluster:
@@ -33,16 +32,25 @@ class RealCluster:
         assert case.jobs is not None, "real members have a job store"
         self.site = Site(case, trace, JumpingClock())
         self.deployment = Deployment(self.site, case.jobs)
-        self.checks = self.deployment.checks
-        self._clients = range(1, case.jobs.clients + 1)
-        self._operator = Process(self.site, Computer(f"c{case.jobs.clients + 1}"))
-        self._backups: list[Backup] = []
-        self._served: set[RealClient] = set()  # those that have enqueued a job in this recovery
+        self._operator = Operator(self.deployment)
         if trace.story is not None:
             trace.story.now = self.site.run_ns
 
     def run(self) -> None:
-        run_loop(self.site, self._main)
+        with self.site.scratch_directory(), self._workload():
+            run_loop(self.site, self._main)
+
+    @contextmanager
+    def _workload(self) -> Generator[None]:
+        deployment = self.deployment
+        if self.site.case.application:
+            from quorker_sim.real.application.workload import open_workload  # which imports much
+
+            with open_workload(deployment, self._operator) as deployment.workload:
+                yield
+        else:
+            deployment.workload = CommandWorkload(self.site, deployment.knobs.clients)
+            yield
 
     async def _main(self) -> None:
         site = self.site
@@ -55,24 +63,18 @@ class RealCluster:
             finally:
                 site.end()
                 self.deployment.kill(*self.deployment.processes)
-                self._operator.kill()
+                self._operator.process.kill()
 
     async def _phases(self) -> None:
-        case, deployment, checks = self.site.case, self.deployment, self.checks
-        deployment.start(*deployment.computers)
-        if case.restores:
-            self._operator.start(partial(take_backups, deployment, self._backups))
+        self.deployment.start_all()
+        self._operator.start()
         async with trio.open_nursery() as operations:
             operations.start_soon(self._ask_all)
             await self._chaos()
-        store = await self._recover("all faults end")
-        checks.jobs.compare(store)
-        checks.jobs.scan(store)
-        if case.restores:
-            backup = Stream(case.seed, "restore").choice(self._backups)
-            restore_cluster(deployment, backup)
-            store = await self._recover("the cluster is restored from a backup")
-            checks.check_holds("the restored cluster", store, backup.acknowledged)
+        await self._recover("all faults end")
+        if self.site.case.restores and self._operator.restore(self.site.case.seed):
+            self.site.note("final restore")
+            await self._recover("the cluster is restored from a backup")
 
     async def _chaos(self) -> None:
         async with trio.open_nursery() as faults:
@@ -86,88 +88,57 @@ class RealCluster:
         for op in by_time(self.site.case.ops):
             if op.at_ns > self.site.now_ns():
                 await trio.sleep_until(op.at_ns / SECOND)
-            if client := self.deployment.clients.get(op.node):
-                client.perform(op)
+            if not self._operator.takes(op):
+                self.deployment.workload.perform(op)
 
-    async def _recover(self, text: str) -> JobStore:
-        """Wait until each client is served and all jobs have ended. Return the store, which must be
-        the same at all members."""
+    async def _recover(self, text: str) -> None:
+        """Wait until each client is served and all jobs have ended, and then judge the cluster."""
         site, deployment = self.site, self.deployment
         site.tell(RUN, Kind.PHASE, text)
         deadline_ns = site.now_ns() + site.case.calm_ns
-        self._served.clear()
+        deployment.workload.begin_recovery()
         self._set_wall_clocks()
-        while missing := self._owed_to_clients() or self._owed_by_members():
+        while missing := self._operator.missing() or self._missing():
             if site.now_ns() > deadline_ns:
                 raise Violation("liveness", f"{text}, but {missing}")
             await trio.sleep(POLL_SECONDS)
-        stores = {node.node_id: node.replica.store for node in deployment.nodes.values()}
-        if len({store.digest() for store in stores.values()}) > 1:
-            raise Violation("replicas are equal [C5]", f"the stores of {', '.join(deployment.nodes)} differ")
-        deployment.processes["n1"].on_io()
-        self.checks.check_invariants("n1", stores[1])
-        return stores[1]
+            if deployment.workload.latest_wt() > self._wall_ms() + 1_000:
+                self._set_wall_clocks()
+        await deployment.workload.judge(self._common_store())
+        deployment.log.general.finish()
+
+    def _wall_ms(self) -> int:
+        return max(each.clock.wall_ms(self.site.now_ns()) for each in self.deployment.computers.values())
 
     def _set_wall_clocks(self) -> None:
         """Set all wall clocks to the latest time that a job waits for, so that all jobs end."""
-        now, clocks = self.site.now_ns(), [each.clock for each in self.deployment.computers.values()]
-        latest = max(self.checks.jobs.latest_due_wt, *(clock.wall_ms(now) for clock in clocks))
-        for clock in clocks:
-            clock.jump_wall(latest - clock.wall_ms(now))
+        latest = max(self.deployment.workload.latest_wt(), self._wall_ms())
+        for computer in self.deployment.computers.values():
+            computer.clock.jump_wall(latest - computer.clock.wall_ms(self.site.now_ns()))
 
-    def _owed_to_clients(self) -> str:
-        """Let each client enqueue and read a job. Return what does not work yet, or ""."""
-        missing = ""
-        for number in self._clients:
-            client = self.deployment.clients.get(number)
-            if client is None or not client.is_running:
-                missing = f"c{number} does not start"
-            elif client.open_calls:
-                missing = f"a call of c{number} does not end"
-            elif client not in self._served:
-                missing = f"c{number} cannot enqueue and read a job"
-                client.call(partial(self._probe, client))
-        return missing or ("no backup ends" if self.site.case.restores and not self._operator.is_dead else "")
-
-    async def _probe(self, client: RealClient) -> None:
-        if client.declares_tasks:  # jobs may wait for a worker with their task
-            client.subscribe()
-        order = client.enqueue(Op(0, OpKind.SEND, client.id))
-        while order.fate == "asked":  # noqa: ASYNC110  # an order has no event
-            await trio.sleep(POLL_SECONDS / 2)
-        if order.fate != "acknowledged":
-            return
-        if await client.read("state", client.known_jobs[-1], linearizable=False):
-            self._served.add(client)
-        elif self.checks.is_restored:  # no fault explains it
-            raise Violation("liveness", f"c{client.id} cannot read its job {client.known_jobs[-1]}")
-
-    def _owed_by_members(self) -> str:
+    def _missing(self) -> str:
         """Return the first thing that the cluster still has to do, or ""."""
         nodes, leader = self.deployment.nodes, self.deployment.leader
         if leader is None:
             return "no member leads"
-        store = leader.replica.store
-        if commands := _winding_up(store):
-            for command in commands:
-                self.deployment.clients[1].submit(command, PATIENCE_MS)
-            return f"{commands[0]} has no effect"
-        if unfinished := self.checks.jobs.unfinished(store):
-            return f"the jobs {unfinished[:5]} do not end"
-        for session in store.sessions.values():
-            for resource in (*session.locks.values(), *session.waits.values()):
-                return f"lock {resource} stays with session {session.id}"
+        if missing := self.deployment.workload.missing(leader.replica.store):
+            return missing
         for name in self.deployment.members:
             raft = nodes[name].replica.raft if name in nodes else None
             if raft is None or raft.rejoining or raft.applied_index != leader.replica.raft.commit_index:
                 return f"{name} does not catch up"
         return ""
 
-
-def _winding_up(store: JobStore) -> list[Command]:
-    """Return the commands after which the jobs can run out."""
-    return [
-        *map(RemoveRecurring, store.recurring),
-        *(SetQueuePaused(queue.name, paused=False) for queue in store.queues.values() if queue.paused),
-        *(SetServerPaused(name, paused=False) for name in store.paused_workers),
-    ]
+    def _common_store(self) -> JobStore:
+        """Return the store, which must be the same at all members."""
+        members = self.deployment.members
+        stores = [self.deployment.nodes[name].replica.store for name in members]
+        if len({store.digest() for store in stores}) > 1:
+            raise Violation("replicas are equal [C5]", f"the stores of {', '.join(members)} differ")
+        for name in members:
+            self.deployment.processes[name].on_io()
+        try:
+            check_store(stores[0])
+        except AssertionError as error:
+            raise Violation("store invariant", f"{members[0]}: {error}") from error
+        return stores[0]

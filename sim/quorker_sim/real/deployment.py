@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
@@ -9,44 +10,85 @@ from typing import Final
 
 import trio
 
+from quorker_core.errors import MemberRemoved
+from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.store import JobStore
+from quorker_core.member.changes import table_in
+from quorker_core.raft.messages import CONFIG_KINDS, Entry
 from quorker_sim.cases.case import ClockKnobs, JobsKnobs
-from quorker_sim.history.fake import FakeDatabase
-from quorker_sim.real.checks import Checks
-from quorker_sim.real.client import RealClient
 from quorker_sim.real.devices import SECRET, Computer, Process, Site
+from quorker_sim.real.log import CommittedLog
+from quorker_sim.real.workload import Workload
 from quorker_sim.stories.story import Kind
 from quorker_sim.world.clock import NodeClock
 from quorker_transport.client.client import Client, open_client
+from quorker_transport.history.sqlite import FILE
 from quorker_transport.member.config import SNAPSHOT_ENTRIES, NodeConfig
 from quorker_transport.member.node import Node
 from quorker_transport.member.start import open_node
 
 DATA_DIR: Final = Path("simulated")
 CALL_SECONDS: Final = 4.0
+RAISE_AFTER_MS: Final = 200
+RESTART_SECONDS: Final = 0.05
+
+
+def address_of(node: int) -> str:
+    return f"127.0.0.1:{node}"
 
 
 class Deployment:
     """Holds the computers of a run and their newest processes, by the names n1, n2, c1 and so on.
-    The first clients live in the processes of members, as `jobs.colocated` says."""
+    The first clients live in the processes of members, as `jobs.colocated` says.
+
+    `members` lists the members that the committed log has, in the order of their ids.
+    """
+
+    workload: Workload
 
     def __init__(self, site: Site, knobs: JobsKnobs) -> None:
         case = site.case
-        self.site = site
-        self.checks = Checks(site)
-        self.clients: dict[int, RealClient] = {}
-        self.addresses = {node: f"127.0.0.1:{node}" for node in case.nodes}
-        self.members = [f"n{node}" for node in case.nodes]
+        self.site, self.knobs = site, knobs
+        self.members: list[str] = []
+        self.committed = 0  # entries in the logs of all clusters
         self._colocated = min(knobs.colocated, knobs.clients, case.voters)
+        nodes = [f"n{node}" for node in case.nodes]
         clients = [f"c{number}" for number in range(1, knobs.clients + 1)]
-        self.hosts_of_clients = self.members[: self._colocated] + clients[self._colocated :]
-        clocks = dict(zip(self.members + clients, case.clocks, strict=False))
+        self.hosts_of_clients = nodes[: self._colocated] + clients[self._colocated :]
+        clocks = dict(zip(nodes + clients, case.clocks, strict=False))
         self.computers: dict[str, Computer] = {}
-        for name in self.members + clients[self._colocated :]:
+        for name in nodes + clients[self._colocated :]:
             clock = clocks.get(name, ClockKnobs())
-            self.computers[name] = Computer(name, NodeClock(clock.rate_ppm, clock.wall_offset_ms))
+            self.computers[name] = Computer(
+                name, NodeClock(clock.rate_ppm, clock.wall_offset_ms), supports=knobs.supports
+            )
+        for name in nodes:
+            self.computers[name].is_retired = name in nodes[case.voters :]
+            self.computers[name].first_members = {
+                node: address_of(node) for node in case.nodes[: case.voters]
+            }
         self.processes: dict[str, Process] = {}
         self._nodes: dict[Process, Node] = {}
-        self._knobs = knobs
+        self.begin_log(JobStore(), nodes[: case.voters])
+
+    def begin_log(self, store: JobStore, members: list[str]) -> None:
+        """Follow the log of a new or restored cluster."""
+        self.log = CommittedLog(self.site, store, self._on_entry)
+        self.members[:] = members
+
+    def _on_entry(self, node: int, entry: Entry, outcome: ApplyResult | None) -> None:
+        self.committed += 1
+        if entry.kind in CONFIG_KINDS:
+            table = table_in(self.log.store)
+            ids = {int(name[1:]) for name in self.members}.union(table.places) - table.removed
+            if len(ids) != len(self.members):
+                self.site.note("member added" if len(ids) > len(self.members) else "member removed")
+            self.members[:] = [f"n{each}" for each in sorted(ids)]
+        self.workload.on_entry(node, entry, outcome)
+
+    def level_in_logs(self) -> int:
+        """Return the highest level that the disk of any member needs."""
+        return max([self.log.store.level, *(node.disk.level for node in self._nodes.values())])
 
     @property
     def nodes(self) -> dict[str, Node]:
@@ -58,12 +100,16 @@ class Deployment:
         leaders = (node for node in self.nodes.values() if node.is_leader)
         return max(leaders, key=lambda node: node.replica.raft.term, default=None)
 
+    def start_all(self) -> None:
+        self.start(*self.computers)
+
     def start(self, *names: str) -> None:
         """Start a process on each of these computers that has none."""
         for name in names:
-            if not self.site.is_over and (name not in self.processes or self.processes[name].is_dead):
+            is_off = self.site.is_over or self.computers[name].is_retired
+            if not is_off and (name not in self.processes or self.processes[name].is_dead):
                 process = self.processes[name] = Process(self.site, self.computers[name])
-                process.start(partial(self._member if name in self.members else self._client, int(name[1:])))
+                process.start(partial(self._member if name.startswith("n") else self._client, int(name[1:])))
                 process.at_end.append(partial(self._on_ended, process))
 
     def _on_ended(self, process: Process) -> None:
@@ -78,13 +124,48 @@ class Deployment:
         for name in names:
             self.processes[name].kill()
 
+    def retire(self, name: str) -> None:
+        """Turn the computer of a member off, so that no fault starts it again."""
+        self.computers[name].is_retired = True
+        if name in self.processes:
+            self.processes[name].kill("is turned off")
+
+    def wipe(self, computer: Computer, supports: int) -> None:
+        """Give a retired computer an empty disk and a version, so that it can be used again."""
+        computer.image, computer.small_files, computer.supports = None, {}, supports
+        computer.first_members, computer.join, computer.is_retired = {}, (), False
+        shutil.rmtree(self.site.scratch / computer.name / Path(FILE).parent, ignore_errors=True)
+
+    def join(self, node: int) -> None:
+        """Start a member that waits to be added, unless it is running or was removed."""
+        computer = self.computers[f"n{node}"]
+        if computer.is_retired and node not in table_in(self.log.store).removed:
+            self.wipe(computer, max(self.computers[name].supports for name in self.members))
+            computer.join = tuple(address_of(int(name[1:])) for name in self.members)
+            self.start(computer.name)
+
+    def install(self, name: str, level: int, *, crashes: bool = False) -> None:
+        """Restart a member with the version that supports this level."""
+        self.computers[name].supports = level
+        self.processes[name].stop(RESTART_SECONDS)
+        if crashes:
+            self.kill(name)
+
     async def _member(self, number: int, process: Process) -> None:
-        case = self.site.case
+        try:
+            await self._run_member(number, process)
+        except MemberRemoved:
+            if number not in table_in(self.log.store).removed:
+                raise
+
+    async def _run_member(self, number: int, process: Process) -> None:
+        case, computer = self.site.case, process.computer
         config = NodeConfig(
             data_dir=DATA_DIR,
             node_id=number,
-            listen=self.addresses[number],
-            members=self.addresses,
+            listen=address_of(number),
+            members=computer.first_members,
+            join=computer.join,
             secret=SECRET,
             profile="fast",
             unix_socket=False,
@@ -94,8 +175,9 @@ class Deployment:
             low_bytes=0,
             snapshot_after_entries=case.machine.snapshot_every or SNAPSHOT_ENTRIES,
             keep_entries=case.machine.keep_entries,
-            supports=self._knobs.supports,
-            history_database=FakeDatabase(),  # runs end before a job is moved there
+            supports=computer.supports,
+            raise_after_ms=RAISE_AFTER_MS,
+            history_database=process.history,
             observe=lambda: nullcontext(partial(self._observe, process)),
         )
         async with open_node(config) as node:
@@ -107,8 +189,8 @@ class Deployment:
 
     def _observe(self, process: Process, node: Node) -> None:
         process.at_end.append(partial(setattr, node, "faulted", "killed"))  # or it would try to hand over
-        if not self.checks.is_restored:
-            process.on_io = partial(self.checks.observe, node.replica)
+        if not process.is_dead:
+            process.on_io = partial(self.log.observe, node.replica)
 
     async def _tell_roles(self, process: Process, node: Node) -> None:
         while True:
@@ -118,20 +200,24 @@ class Deployment:
 
     async def _client(self, number: int, process: Process) -> None:
         async with open_client(
-            [*self.addresses.values()],
+            [*map(address_of, self.site.case.nodes)],
             secret=SECRET,
             name=process.name,
             default_timeout=CALL_SECONDS,
-            session_ttl=self._knobs.ttl_ms / 1000,
+            session_ttl=self.knobs.ttl_ms / 1000,
             wait=False,
-            follows_leader=number == self._knobs.clients and self.site.case.seed % 2 == 0,
+            follows_leader=number == self.knobs.clients and self.site.case.seed % 2 == 0,
         ) as client:
             await self._serve(number, process, client)
 
     async def _serve(self, number: int, process: Process, cluster: Client | Node) -> None:
         """Run a client until it has shut down. It has its own task, so that a dead member does not
         keep running while its worker unwinds."""
-        if not process.is_dead:
-            client = self.clients[number] = RealClient(number, process, cluster, self.checks)
-            process.spawn(client.serve)
-            await client.ended.wait()
+        ended = trio.Event()
+
+        async def serve() -> None:
+            await self.workload.serve(number, process, cluster)
+            ended.set()
+
+        process.spawn(serve)
+        await ended.wait()

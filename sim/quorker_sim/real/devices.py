@@ -4,27 +4,33 @@ from __future__ import annotations
 
 import errno
 import math
+import os
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
+from tempfile import TemporaryDirectory
 from typing import Any, Final, TypeAlias, TypeVar
 from zlib import crc32
 
 import outcome
 import trio
 
+from quorker_core.disk.filesystem import DiskFull
+from quorker_core.disk.snapshot_files import SNAPSHOT_DIRECTORY
 from quorker_core.errors import StorageFailed
+from quorker_core.jobs.levels import NEWEST
 from quorker_core.wire.instance import INSTANCE_BYTES
 from quorker_sim.cases.case import Case, DiskKnobs, NetworkKnobs
 from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem, Image
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.real.history_disk import HistoryDisk
 from quorker_sim.stories.story import NOTHING, Kind
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, SECOND
-from quorker_sim.world.randomness import LATENCIES, key, latency_ns
+from quorker_sim.world.randomness import LATENCIES, MILLION, key, latency_ns
 from quorker_sim.world.trace import Trace, What
 from quorker_transport.machine import Machine, running_on
 from quorker_transport.network.stream import ConnectionLost
@@ -36,6 +42,9 @@ UPTIME_MS: Final = 1_000_000  # no real monotonic clock begins at 0
 RETRANSMIT_SECONDS: Final = 0.1
 PARTIAL_WRITES: Final = 0.05  # the share of writes of which the kernel takes only a part
 LATE_DISK_CALLS: Final = 0.3  # the share of calls that the event loop does not wait for
+WRITES_OF_SNAPSHOT: Final = 3  # a header, one chunk and a footer
+STALL_POLL_SECONDS: Final = 0.02
+IN_MEMORY: Final = "/dev/shm"  # SQLite does not wait for a disk there
 
 
 class Site:
@@ -47,6 +56,7 @@ class Site:
         self.clock = clock
         self.seconds = clock.current_time
         self.nursery: trio.Nursery
+        self.scratch: Path
         self.listeners: dict[int, Port] = {}
         self.cuts = Counter[Link]()  # how many faults hold the bytes of each direction
         self.delays: dict[Link, tuple[float, float]] = {}  # seconds for each packet and each byte
@@ -56,6 +66,14 @@ class Site:
         self.is_calm = self.is_over = False
         self._ended_ns = 0
         self.course = trio.CancelScope()  # of the phases
+
+    @contextmanager
+    def scratch_directory(self) -> Generator[None]:
+        """Provide `scratch`, a real directory for the files of SQLite."""
+        parent = IN_MEMORY if os.access(IN_MEMORY, os.W_OK) else None
+        with TemporaryDirectory(prefix="quorker-sim-", dir=parent) as directory:
+            self.scratch = Path(directory)
+            yield
 
     def now_ns(self) -> int:
         return round(self.seconds() * SECOND)
@@ -100,7 +118,12 @@ class Computer:
     image: Image | None = None  # the data directory, as the last process left it
     small_files: dict[Path, bytes] = field(default_factory=dict[Path, bytes])
     disk_slowness: int = 1
+    is_disk_stalled: bool = False
     starts: int = 0
+    supports: int = NEWEST  # the level of the installed version
+    first_members: dict[int, str] = field(default_factory=dict[int, str])
+    join: tuple[str, ...] = ()
+    is_retired: bool = False
 
 
 class Directory(ForgetfulFileSystem):
@@ -137,6 +160,8 @@ class Process:
         self.sockets: list[Socket] = []
         self.files = Directory(computer.image)
         self.files.before = self._before_file_call
+        self.history = HistoryDisk(site.scratch / self.name)
+        self._is_in_thread = False
         self.on_io: Callable[[], None] = lambda: None
         self.before_call: dict[str, Callable[[], None]] = {}  # once, by the name of a file operation
         self._last_disk_call = trio.Event()
@@ -204,6 +229,7 @@ class Process:
         self.is_dead = True
         self.site.tell(self.name, Kind.CRASH, text)
         self.computer.image = self.draw.choice([*self.files.crash_images(1, self.draw.getrandbits(32))])
+        self.history.cut_power(keeps_unsynced=self.draw.random() < 1 / 2)
         for socket in [*self.sockets]:
             socket.close()
         self.resume()
@@ -214,11 +240,27 @@ class Process:
         """Draw the seconds that a packet or a disk call takes."""
         return latency_ns(LATENCIES[knobs.latency], knobs.median_ns, self.draw.getrandbits(16)) / SECOND
 
-    def _before_file_call(self, operation: str, _: str) -> None:
-        if not self.is_dead:
-            self.on_io()
-            if strike := self.before_call.pop(operation, None):
-                strike()
+    def _before_file_call(self, operation: str, path: str) -> None:
+        if self.is_dead:
+            return
+        self.on_io()
+        if operation == "fdatasync" and self.computer.is_disk_stalled and not self._is_in_thread:
+            self.freeze()  # A blocked event loop does nothing else.
+        if operation == "pwrite" and path.startswith(SNAPSHOT_DIRECTORY) and self._is_in_thread:
+            self._fail_snapshot()
+        if strike := self.before_call.pop(operation, None):
+            strike()
+
+    def _fail_snapshot(self) -> None:
+        """Let some snapshots that are saved or received find no space, or lose their connection."""
+        chance = self.site.case.machine.snapshot_failure_ppm / MILLION / WRITES_OF_SNAPSHOT
+        if not chance or self.site.is_calm or self.draw.random() >= chance:
+            return
+        self.site.note("snapshot failed")
+        if self.draw.random() < 1 / 2:
+            raise DiskFull("no space is left for a snapshot")
+        for socket in [*self.sockets]:
+            socket.close()
 
     # ------------------------------------------------------------------ what the real code calls
 
@@ -269,6 +311,13 @@ class Process:
             await self._wait_for_disk()
         return call()
 
+    def _call_in_thread(self, call: Callable[[], T]) -> Callable[[], T]:
+        self._is_in_thread = True
+        try:
+            return outcome.capture(call).unwrap
+        finally:
+            self._is_in_thread = False
+
     def begin_disk_call(self, call: Callable[[], T], deliver: Callable[[Callable[[], T]], None]) -> None:
         """Make the call at once or late, but after all earlier calls."""
 
@@ -276,18 +325,20 @@ class Process:
             with trio.CancelScope(shield=True):
                 await earlier.wait()
                 await self._wait_for_disk()
-            deliver(outcome.capture(call).unwrap)
+            deliver(self._call_in_thread(call))
             done.set()
 
         earlier = self._last_disk_call
-        if earlier.is_set() and self.draw.random() >= LATE_DISK_CALLS:
-            deliver(outcome.capture(call).unwrap)
+        if earlier.is_set() and self.draw.random() >= LATE_DISK_CALLS and not self.computer.is_disk_stalled:
+            deliver(self._call_in_thread(call))
         else:
             self._last_disk_call = trio.Event()
             self.site.nursery.start_soon(call_late, earlier, self._last_disk_call)
 
     async def _wait_for_disk(self) -> None:
         await trio.sleep(self.latency(self.site.case.disk) * self.computer.disk_slowness)
+        while self.computer.is_disk_stalled and not self.is_dead:  # noqa: ASYNC110  # a rare case
+            await trio.sleep(STALL_POLL_SECONDS)
 
 
 class Port(trio.abc.Listener[trio.abc.Stream]):

@@ -60,12 +60,13 @@ class Strike:
         fault, leader, hosts = self._fault, self._deployment.leader, self._deployment.hosts_of_clients
         if fault.kind in OF_CLIENTS:
             later = hosts[fault.node % len(hosts) :]
-            return next((name for name in later if name not in self._members), hosts[-1])
+            return next((name for name in later if name.startswith("c")), hosts[-1])
+        other = self._members[fault.node % len(self._members)]
         if leader is not None and fault.target is Target.LEADER:
             return f"n{leader.node_id}"
         if leader is not None and fault.target is Target.FOLLOWER and leader.node_id == fault.node:
-            return self._members[fault.node % len(self._members)]
-        return f"n{fault.node}"
+            return other
+        return f"n{fault.node}" if f"n{fault.node}" in self._members else other
 
     # ------------------------------------------------------------------ processes
 
@@ -73,7 +74,7 @@ class Strike:
         await self._cut_power([self._process.name])
 
     async def power_cut(self) -> None:
-        await self._cut_power(self._members)
+        await self._cut_power([*self._members])
 
     async def _cut_power(self, names: Sequence[str]) -> None:
         """Strike between the target's next write and its fsync, or soon if it writes nothing."""
@@ -86,6 +87,15 @@ class Strike:
 
     async def stop(self) -> None:
         self._process.stop(min(self._fault.for_ns, self._site.case.chaos_ns - self._fault.at_ns) / SECOND)
+
+    async def upgrade(self) -> None:
+        """Restart the target with the next version, or with the former one if the log allows it."""
+        deployment, process = self._deployment, self._process
+        level = deployment.knobs.upgrades_to if self._fault.kind is K.UPGRADE else deployment.knobs.supports
+        if level >= deployment.level_in_logs():
+            deployment.install(process.name, level, crashes=self._fault.amount == 1)
+
+    downgrade = upgrade
 
     async def pause(self) -> None:
         self._process.freeze()
@@ -115,11 +125,19 @@ class Strike:
         self._process.computer.disk_slowness = self._fault.amount
         self._undo.callback(setattr, self._process.computer, "disk_slowness", 1)
 
+    async def disk_stall(self) -> None:
+        computer = self._process.computer
+        computer.is_disk_stalled = True
+        self._undo.callback(lambda: self._deployment.processes[computer.name].resume())
+        self._undo.callback(setattr, computer, "is_disk_stalled", False)
+
     async def file_full(self) -> None:
         files = self._process.files
         if self._process.name in self._deployment.nodes:  # a member refuses to start on a full disk
             files.capacity = files.used_bytes + self._fault.amount
             self._undo.callback(setattr, files, "capacity", UNLIMITED)
+            self._process.history.is_full = True
+            self._undo.callback(setattr, self._process.history, "is_full", False)
 
     async def fsync_error(self) -> None:
         self._fail_next("fdatasync")
@@ -193,12 +211,12 @@ class Strike:
         await self._cut([link for link in self._across() if self._process.name not in link])
 
     async def ring(self) -> None:
-        order = self._draw.sample(self._site.case.nodes, len(self._members))
+        order = self._draw.sample([int(name[1:]) for name in self._members], len(self._members))
         await self._cut([(f"n{one}", f"n{other}") for one, other in unseen(order)])
 
     async def line_stall(self) -> None:
         name = self._process.name
-        clients = [each for each in self._deployment.computers if each not in self._members]
+        clients = [each for each in self._deployment.computers if each.startswith("c")]
         await self._cut([link for client in clients for link in ((name, client), (client, name))])
 
     async def flapping(self) -> None:

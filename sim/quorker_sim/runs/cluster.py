@@ -137,7 +137,7 @@ def _run_real(case: Case, trace: Trace) -> Report:
     with collection_paused():
         cluster = RealCluster(case, trace)
         cluster.run()
-    site, committed = cluster.site, len(cluster.checks.raft.committed)
+    site, committed = cluster.site, cluster.deployment.committed
     violation, sometimes = site.violation, dict(sorted(site.sometimes.items()))
     if violation is not None and trace.story is not None:
         trace.story.violation(violation.oracle, violation.detail, lanes_named(violation.detail))

@@ -30,9 +30,12 @@ def test_stores_of_tests_are_at_the_newest_level():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("profile", [each for each in PROFILES.values() if each.jobs], ids=lambda p: p.name)
-def test_profile_runs_the_newest_level_and_three_profiles_run_the_older_ones_too(profile):
+def test_profile_runs_the_newest_level_and_some_profiles_run_the_older_ones_too(profile):
     levels = {expand(seed, profile).jobs.supports for seed in range(80)}
-    assert levels == (set(RULES) if profile in (JOBS, AIMED, UPGRADES) else {NEWEST})
+    if profile.actions:  # The operator upgrades some of these clusters.
+        assert levels == {NEWEST - 1, NEWEST}
+    else:
+        assert levels == (set(RULES) if profile in (JOBS, AIMED, UPGRADES) else {NEWEST})
 
 
 @pytest.mark.slow

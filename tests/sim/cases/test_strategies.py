@@ -94,6 +94,7 @@ OTHERS: Final = {
     "clocks",
     "real",
     "restores",
+    "application",
     "prompt",
 }
 T = TypeVar("T")

@@ -145,7 +145,8 @@ def test_converted_scenario_keeps_its_faults_and_operations(name):
     [
         ({"jobs": None}, r"add \[jobs\]"),
         ({"plan": (Fault(0, FaultKind.FILTER, MS),)}, "cannot run filter, because TCP"),
-        ({"ops": (Op(0, OpKind.REMOVE, 1),)}, "cannot run remove, because its members stay"),
+        ({"ops": (Op(0, OpKind.USE, 1),)}, "use needs an App"),
+        ({"application": True}, "cannot run enqueue, because the clients of an application"),
         ({"jobs": JobsKnobs(piece=3)}, "jobs.piece: real processes"),
         ({"real": False}, "restores: only real members"),
         ({"traps": (Trap(Point.VOTED, 1, MS),)}, "traps: .* no crash points"),

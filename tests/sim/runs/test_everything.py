@@ -29,7 +29,9 @@ RUNS: Final = 5
 
 
 def test_clients_use_everything_in_every_run() -> None:
-    client_ops = set(OpKind) - OF_MEMBERSHIP - OF_BARE_MEMBERS - {OpKind.SPREAD}  # it doubles the cost
+    client_ops = (
+        set(OpKind) - OF_MEMBERSHIP - OF_BARE_MEMBERS - {OpKind.SPREAD, OpKind.USE}
+    )  # one doubles the cost
     for seed in range(50):
         asked = Counter(op.kind for op in expand(seed, EVERYTHING).ops)
         assert client_ops <= set(asked)

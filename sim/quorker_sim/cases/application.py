@@ -1,0 +1,92 @@
+"""Draws the cases in which an App and an operator use a real cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from quorker_core.jobs.levels import NEWEST
+from quorker_sim.cases.case import ACTIONS, DRAW_MAX, Case, Fault, FaultKind, JobsKnobs, Op, OpKind, by_time
+from quorker_sim.cases.fault_rules import without_idle_faults
+from quorker_sim.cases.real_stack import FAULTS, LIKELY_FAULTS, draw_fault
+from quorker_sim.cases.real_stack import drawn as drawn_for_commands
+from quorker_sim.world.kernel import MS
+from quorker_sim.world.randomness import Stream
+
+F, K = FaultKind, OpKind
+EVERYTHING: Final = (
+    *ACTIONS,
+    *3 * ("enqueue", "workflow"),
+    *2 * ("revise", "change"),
+    "chain",
+    "read",
+    "limit",
+)
+WORKFLOWS: Final = (*8 * ("workflow",), "change", "change", "limit", "read", "retain", "back-up", "restore")
+HISTORY: Final = (
+    *2 * ("burst", "batch", "recall", "back-up", "read", "search", "damage-history"),
+    "enqueue", "chain", "workflow", "change", "bulk", "retain", "restore",
+)  # fmt: skip
+KINDS: Final = (*FAULTS, *3 * (*LIKELY_FAULTS, F.DISK_STALL, F.CLIENT_CRASH, F.CLIENT_PAUSE, F.STOP))
+READY_NS: Final = 700 * MS  # by then, most clusters have a leader
+EVENTS_MAX: Final = 60_000
+
+
+def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> Case:
+    """Return a case with the seed, the size and the duration of `case`. Each seed leaves some of
+    the `actions` out, and one in six has no faults, which allows stricter checks."""
+    draw, case = Stream(case.seed, "application"), drawn_for_commands(case, 2, 0)
+    is_quiet, changes_members = not draw.below(6), not draw.below(3)
+    jobs = JobsKnobs(
+        clients=2,
+        colocated=0 if changes_members else draw.below(2),
+        slots=draw.choice((2, 2, 4)),
+        supports=NEWEST - (not is_quiet and not draw.below(5)),
+    )
+    every = draw.choice((0, 25, 25, 80))
+    machine = replace(case.machine, snapshot_every=every, snapshot_failure_ppm=draw.choice((0, 300_000)))
+    case = replace(case, jobs=jobs, machine=machine, events_max=EVENTS_MAX, application=True)
+    ops = [*_uses(draw, case, actions, ops_max)]
+    if is_quiet:
+        ops = [op for op in ops if op.action not in ("restore", "hand-over")]
+        machine = replace(machine, snapshot_failure_ppm=0)
+        return replace(case, plan=(), ops=by_time(ops), machine=machine)
+    plan = [draw_fault(draw, case, KINDS) for _ in range(draw.between(1, faults_max))]
+    if jobs.supports < NEWEST:
+        plan += [
+            Fault(_moment(draw, case) // 2, F.UPGRADE, MS, node=node, amount=draw.below(2))
+            for node in case.nodes
+        ]
+    if changes_members:
+        case = replace(case, spares=2, clocks=(*case.clocks, *case.clocks[:2]))
+        ops += _changes_of_members(draw, case)
+    return without_idle_faults(replace(case, plan=by_time(plan), ops=by_time(ops)))
+
+
+def _moment(draw: Stream, case: Case) -> int:
+    return draw.between(READY_NS, case.chaos_ns)
+
+
+def _uses(draw: Stream, case: Case, actions: Sequence[str], count: int) -> Iterator[Op]:
+    left_out = draw.sample(ACTIONS[2:], draw.below(8))
+    kinds = [action for action in actions if action not in left_out]
+    for _ in range(count):
+        yield Op(
+            _moment(draw, case),
+            K.USE,
+            draw.between(1, 2),
+            action=draw.choice(kinds),
+            draw=draw.below(DRAW_MAX),
+        )
+    for _ in range(draw.below(3)):
+        yield Op(_moment(draw, case), K.CLOSE, 2)
+
+
+def _changes_of_members(draw: Stream, case: Case) -> Iterator[Op]:
+    for spare in case.nodes[case.voters :][: draw.between(1, 2)]:
+        at_ns, old = _moment(draw, case), draw.between(1, case.voters)
+        kind = draw.choice((K.SWAP, K.SWAP, K.ADD_MEMBER, K.ADD_LEARNER, K.REMOVE))
+        yield Op(at_ns, kind, old if kind is K.REMOVE else spare, replaces=old if kind is K.SWAP else 1)
+        if kind is K.ADD_LEARNER and draw.below(2):
+            yield Op(draw.between(at_ns, case.chaos_ns), K.ADD_VOTER, spare)

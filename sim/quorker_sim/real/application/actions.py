@@ -1,0 +1,305 @@
+"""Uses the App as applications and operators do. Each method is an `action` of the case."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from quorker import JobHandle, QuorkerError
+from quorker.admin import bulk, changes, history
+from quorker.admin.health import read_findings
+from quorker.admin.member_reports import read_log, read_reports, read_workers
+from quorker.admin.reads import run
+from quorker.admin.search_language import search_of
+from quorker_core.jobs.tables.lifecycle import DELETED, FAILED, QUARANTINED, SUCCEEDED
+from quorker_sim.cases.case import QUEUES
+from quorker_sim.real.application import audit
+from quorker_sim.real.application.bodies import APPROVAL, SIGNALS
+from quorker_sim.real.application.calls import (
+    DURABLE_TASKS,
+    KEYS,
+    OPTIONS,
+    PLAIN_TASKS,
+    SHARED,
+    TAGS,
+    Call,
+    timing_of,
+)  # fmt: skip
+from quorker_sim.real.application.program import Program, Work
+from quorker_sim.real.application.storage_api import use_storage_api
+from quorker_sim.real.application.timeline import ENDED, HEADER, KEPT, Timeline, require
+from quorker_sim.real.application.workflows import Signal
+from quorker_sim.world.randomness import Stream
+
+ACTOR: Final = "simulation"
+TENANTS: Final = (*KEYS, "acme", "*")
+LIMITS: Final = ("pool/a", "line/a", "line/b", "plain")
+STORE_LIMITS: Final = {"max_jobs": 1_000_000, "piece": 500}
+
+
+class Actions:
+    """Performs one action, whose details follow from `draw`. Its calls have names that begin with
+    `name`. Errors of quorker end the action, as they would end a web request."""
+
+    def __init__(self, program: Program, name: str, draw: Stream) -> None:
+        self._program, self._app, self._ledger = program, program.app, program.ledger
+        self._intents = program.ledger.intents
+        self._name, self._draw, self._calls = name, draw, 0
+
+    def _call(self, tasks: Sequence[str] = PLAIN_TASKS, without: Collection[str] = (), **given: Any) -> Call:
+        self._calls += 1
+        name, task = f"{self._name}-{self._calls}", self._draw.choice(tasks)
+        if self._ledger.level < 6:  # Lower levels keep their known faults with these options.
+            without, given = (
+                (*without, "debounce", "tenant"),
+                {key: given[key] for key in given if key != "debounce"},
+            )
+            task = "workflow" if task in DURABLE_TASKS else task
+        return self._ledger.features.call(name, task, without, **given)
+
+    def _follower(self, on: str, tasks: Sequence[str]) -> Call:
+        """Return a call that gets its parent and its `on` from a chain or a batch."""
+        call = self._call(tasks, (*SHARED, "delay", "at", "enqueue_timeout"))
+        return replace(call, options={**call.options, "on": on})
+
+    async def _enqueue(self, *calls: Call) -> Sequence[JobHandle[Any]]:
+        async def send() -> list[JobHandle[Any]]:
+            if len(calls) == 1:
+                return [await self._program.task_for(calls[0]).aenqueue(*calls[0].arguments)]
+            return await self._app.aenqueue_many([*map(self._program.prepare, calls)])
+
+        return await self._program.enqueue(calls, send)
+
+    async def _pause(self, ms_max: int) -> None:
+        await trio.sleep(self._draw.log_uniform(1, ms_max) / 1000)
+
+    def _job(self) -> JobHandle[Any] | None:
+        """Return a job of any process: one on disk, a recent one, or any."""
+        timeline = self._program.timeline
+        ids = self._draw.choice(([*timeline.on_disk], [*timeline.jobs][-6:], [*timeline.jobs])) or [
+            *timeline.jobs
+        ]
+        return self._app.job(self._draw.choice(ids)) if ids else None
+
+    # ------------------------------------------------------------------ enqueueing
+
+    async def enqueue(self) -> None:
+        await self._enqueue(*(self._call() for _ in range(self._draw.choice((1, 1, 2, 4)))))
+
+    async def probe(self) -> None:
+        """Enqueue a simple job, which any healthy cluster accepts."""
+        await self._enqueue(Call(self._name, "plain"))
+
+    async def burst(self) -> None:
+        """Enqueue so many short jobs that workers prefetch, with a long one among them."""
+        calls = [self._call(("plain",), without=OPTIONS) for _ in range(self._draw.between(20, 40))]
+        slow = self._draw.choice(calls[16:]) if self._draw.below(2) else None
+        short = partial(replace, failures=0, is_large=False, waits_for_child=False)
+        await self._enqueue(
+            *(short(call, work_ms=400 if call is slow else self._draw.below(3)) for call in calls)
+        )
+
+    async def revise(self) -> None:
+        """Make several calls with one key, each after the answer to the one before."""
+        key, task = self._draw.choice(KEYS), self._draw.choice(("plain", "plain", "workflow"))
+        ordered = {"ordered": OPTIONS["ordered"](self._draw)} if self._draw.below(3) else {}
+        without = {*OPTIONS} - {"tags", "headers", "priority", "retry", "retention"}
+        for _ in range(self._draw.between(3, 5)):
+            debounce = {"debounce": OPTIONS["debounce"](self._draw)} if self._draw.below(3) else {}
+            await self._enqueue(replace(self._call((task,), without, **ordered, **debounce), key=key))
+            await self._pause(100)
+
+    async def chain(self) -> None:
+        on: Any = self._draw.choice(("success", "success", "failure", "any", "deleted"))
+        tasks = (*PLAIN_TASKS, "workflow")
+        if self._draw.below(2) and (parent := self._job()):
+            await self._enqueue(self._call(tasks, after=parent.id, on=on))
+            return
+        first, second = self._call(tasks, SHARED), self._follower(on, tasks)
+        chain = self._program.prepare(first).then(self._program.prepare(second), on)
+        await self._program.enqueue([first, second], partial(self._app.aenqueue_many, [chain]))
+
+    async def batch(self) -> None:
+        program, without = self._program, (*SHARED, "enqueue_timeout")
+        event, on = self._draw.choice((("then", "success"), ("on_failure", "failure"), ("finally_", "any")))
+        callback = self._follower(on, PLAIN_TASKS)
+        calls = [self._call((*PLAIN_TASKS, "workflow"), without) for _ in range(self._draw.between(1, 5))]
+        when: dict[str, Any] = {event: program.prepare(callback)}
+        batch = self._app.batch(self._name, **when)
+
+        async def send() -> list[JobHandle[Any]]:
+            async with batch:
+                return [await program.task_for(call, batch=batch).aenqueue(*call.arguments) for call in calls]
+
+        await program.enqueue([callback, *calls], send)
+        await self._pause(300)
+        if not self._draw.below(4):
+            self._intents.deleted.add(batch.id)
+            await batch.acancel()
+        await batch.await_ended(0.3)
+        await batch.aresults(0.3, return_exceptions=True)
+
+    async def workflow(self) -> None:
+        """Enqueue a durable job. Then send it signals, and perhaps cancel it."""
+        (job,) = await self._enqueue(self._call(DURABLE_TASKS))
+        for number in range(self._draw.below(5)):
+            await self._pause(200)
+            await self._signal(
+                job, self._draw.choice((*SIGNALS, *SIGNALS, APPROVAL)), f"{self._name} {number}"
+            )
+        if not self._draw.below(3):
+            await self._pause(500)
+            await self._cancel(job)
+
+    async def _signal(self, job: JobHandle[Any], name: str, value: str) -> None:
+        era, asked = self._ledger.era, self._program.timeline.index
+        if not self._draw.below(6):
+            await job.asignal(name, 7)  # A body skips this value, which has the wrong type.
+        key = self._draw.choice((None, value))
+        is_stored = await job.asignal(name, value, unique=key)
+        if key:
+            await job.asignal(name, value, unique=key)
+        if is_stored and era == self._ledger.era and job.id in self._program.timeline.workflows:
+            signal = Signal(name, value, asked, self._program.timeline.index)
+            self._program.record(lambda timeline: timeline.workflows[job.id].on_signalled(signal))
+
+    async def _cancel(self, job: JobHandle[Any]) -> None:
+        def on_cancelled(timeline: Timeline) -> None:
+            if job.id in timeline.workflows and job.id not in timeline.revived:
+                timeline.workflows[job.id].on_cancelled(timeline.jobs[job.id].state)
+
+        era = self._ledger.era
+        self._intents.cancelled.add(job.id)
+        self._program.tell(f"cancels {job.id}")
+        if await job.acancel() and era == self._ledger.era:
+            self._program.record(on_cancelled)
+
+    async def schedule(self) -> None:
+        """Let a schedule run for a while, and then pause, trigger or remove it."""
+        draw, schedules, name = self._draw, self._app.schedules, f"schedule-{self._name}"
+        without = (*SHARED, "delay", "at", "enqueue_timeout", "headers", "expires")
+        call = replace(
+            self._ledger.features.call(name, "plain", without), is_large=False, waits_for_child=False
+        )
+        await schedules.aset(name, self._program.prepare(call, headers={HEADER: name}), **timing_of(draw))
+        for act in draw.sample((schedules.apause, schedules.aresume, schedules.atrigger, schedules.anext), 3):
+            await self._pause(500)
+            await act(name)
+
+    # ------------------------------------------------------------------ changing
+
+    async def change(self) -> None:
+        for job in filter(None, [self._job() for _ in range(3)]):
+            with suppress(QuorkerError), audit.finding(self._program, job.id):
+                await self._change(
+                    job, self._draw.choice(("cancel", "delete", "undo", "requeue", "requeue", "delay"))
+                )
+            await self._pause(50)
+
+    async def recall(self) -> None:
+        """Requeue jobs that are on disk. All clients do this at once, with the same jobs."""
+        for job_id in self._draw.sample([*self._program.timeline.on_disk], 3):
+            with suppress(QuorkerError), audit.finding(self._program, job_id):
+                await self._change(self._app.job(job_id), "requeue")
+            await self._pause(30)
+
+    async def _change(self, job: JobHandle[Any], verb: str) -> None:
+        self._program.tell(f"is asked to {verb} {job.id}")
+        (self._intents.moved if verb in ("requeue", "delay") else set[str]()).add(job.id)
+        is_durable = job.id in self._program.timeline.workflows
+        if verb == "cancel":
+            await self._cancel(job)
+        elif verb == "requeue":
+            before, expected = self._program.timeline.jobs.get(job.id), ENDED if is_durable else ()
+            if not await job.arequeue(expected=expected) and before and before.state in ENDED:  # type: ignore[arg-type]
+                has_changed = self._program.timeline.jobs.get(job.id) is not before
+                require(has_changed, KEPT, f"{job.id} is {before.state}, and cannot be requeued")
+        elif verb == "delay":
+            await job.areschedule(delay=0.05, expected=(SUCCEEDED, FAILED) if is_durable else ())
+        else:
+            self._intents.deleted.add(job.id)
+            if await job.adelete() and verb == "undo":
+                await self._pause(300)
+                await job.arestore()
+
+    async def bulk(self) -> None:
+        """Purge a queue and restore its jobs, or requeue all jobs in a final state."""
+        if self._draw.below(2):
+            self._intents.deleted.add("other")
+            await self._app.queues.apurge("other", state=("Enqueued", "Scheduled"))
+            await self._pause(300)
+            await self._app.queues.arestore("other", within="1h")
+        else:
+            state = self._draw.choice((FAILED, QUARANTINED, DELETED, SUCCEEDED)).lower()
+            search = search_of([("state", state), *([("tag", TAGS[0])] if state == "succeeded" else [])], 0)
+            await bulk.change_step(self._program.connection, ACTOR, changes.REQUEUE, search)
+
+    async def limit(self) -> None:
+        """Hold jobs back for a while."""
+        app, draw = self._app, self._draw
+        tenant, limit, queue = draw.choice(TENANTS), draw.choice(LIMITS), draw.choice(QUEUES)
+        of_tenant: Any = draw.choice(({"weight": 3}, {"concurrency": 1}, {"waiting_max": draw.between(2, 6)}))
+        of_limit: Any = draw.choice(({"concurrency": 1}, {"rate": "20/s"}, {"paused": True}))
+        holds: Sequence[tuple[Work, Work]] = (
+            *2 * [(partial(app.tenants.aset, tenant, **of_tenant), partial(app.tenants.areset, tenant))],
+            (partial(app.limits.aset, limit, **of_limit), partial(app.limits.areset, limit)),
+            (partial(app.queues.apause, queue), partial(app.queues.aresume, queue)),
+            (partial(app.workers.apause, "c2"), partial(app.workers.aresume, "c2")),
+        )
+        begin, end = draw.choice(holds)
+        await begin()
+        await trio.sleep(draw.between(100, 1_200) / 1000)
+        await end()
+
+    async def retain(self) -> None:
+        """Change the limits of the store or of the history."""
+        connection, draw = self._program.connection, self._draw
+        match draw.below(5):
+            case 0:
+                self._intents.brief.add("other")
+                await run(connection, history.set_retention(ACTOR, "queue", "other", keep_ms=400))
+            case 1:
+                limits = {"max_jobs": draw.between(15, 40), "piece": draw.choice((2, 500))}
+                await run(connection, changes.set_store_limits(ACTOR, limits))
+                await trio.sleep(draw.between(100, 800) / 1000)
+                await run(connection, changes.set_store_limits(ACTOR, STORE_LIMITS))
+            case 2:
+                self._ledger.may_trim = True
+                await run(connection, history.set_limits(ACTOR, max_bytes=draw.choice((0, 8_000))))
+                await trio.sleep(draw.between(100, 800) / 1000)
+                await run(connection, history.set_limits(ACTOR, max_bytes=1 << 30))
+            case _:
+                await run(connection, history.set_limits(ACTOR, memory_jobs=draw.choice((0, 2, 10))))
+
+    # ------------------------------------------------------------------ reading
+
+    async def read(self) -> None:
+        for job in filter(None, [self._job() for _ in range(4)]):
+            await audit.read_job(self._program, job)
+
+    async def search(self) -> None:
+        await audit.search_while_running(self._program, self._draw)
+
+    async def storage_api(self) -> None:
+        await use_storage_api(self._program, self._name, self._draw.below(1 << 32))
+
+    async def monitor(self) -> None:
+        """Ask what a dashboard asks. The answers must only arrive, or fail cleanly."""
+        app, connection = self._app, self._program.connection
+        gateway: Any = app.gateway()
+        monitoring = app.monitoring
+        reads: list[Work] = [
+            monitoring.astatistics, monitoring.aqueues, monitoring.ascheduled_jobs, monitoring.aawaiting_jobs,
+            monitoring.abatches, monitoring.alimits, monitoring.atasks, monitoring.aaudit, monitoring.astaleness,
+            app.tenants.alist, app.limits.aheld, app.limits.alist, app.schedules.alist,
+            partial(monitoring.atask, "plain"), partial(read_log, connection, 0, 10),
+            partial(read_findings, connection, gateway.clients), partial(run, connection, history.status()),
+        ]  # fmt: skip
+        for read in self._draw.sample(reads, 8):
+            await read()
+        await read_workers(connection, await read_reports(connection, gateway.clients))

@@ -1,0 +1,111 @@
+"""Checks each attempt from inside its task: what it was given, and when it runs."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable
+from contextlib import asynccontextmanager
+from typing import Any, Final
+
+import trio
+
+from quorker import current_job
+from quorker_sim.real.application.calls import Call, Parcel
+from quorker_sim.real.application.program import Program, this_program
+from quorker_sim.real.application.timeline import AS_SENT, HEADER, IN_BOUNDS, Timeline, require
+from quorker_sim.real.application.workflows import Workflow
+from quorker_sim.real.worker import NOTICE_SECONDS
+
+STOP_SECONDS: Final = 0.3  # until a worker must have stopped a deleted job, if nothing fails
+
+
+class Attempt:
+    """Stands for one run of a task or of a body."""
+
+    def __init__(self, program: Program, call: Call) -> None:
+        self.program, self.call = program, call
+        self.job_id, self.token = current_job.id, current_job.fence
+        self._era = program.ledger.era
+        self._began = trio.current_time()
+
+    def record(self, fact: Callable[[Timeline], object]) -> None:
+        if self._era == self.program.ledger.era:
+            self.program.record(fact)
+
+    def follow(self, fact: Callable[[Workflow], object]) -> None:
+        """Record a fact about a durable job, if this run still has its lease."""
+        if self.program.timeline.holds(self.job_id, self.token):
+            self.record(lambda timeline: fact(timeline.workflows[self.job_id]))
+
+    def returns(self, result: Any) -> None:
+        self.record(lambda timeline: timeline.on_returned(self.job_id, self.token, result))
+
+    def check_arguments(self, key: str, parcel: Parcel) -> None:
+        call, headers = self.call, dict(current_job.headers)
+        got = key, parcel, current_job.task, current_job.queue, current_job.tenant, headers
+        own_headers = {**call.options.get("headers", {}), HEADER: call.name}
+        sent = (
+            call.key,
+            call.parcel,
+            call.task,
+            call.options.get("queue", "default"),
+            call.tenant,
+            own_headers,
+        )
+        require(got == sent, AS_SENT, f"{self.job_id} gets {got}, but {call.name} has sent {sent}")
+
+    def check_slots(self) -> None:
+        slots = self.program.slots
+        busy = sum(
+            self.program.timeline.holds(job_id, token) for token, job_id in self.program.running.items()
+        )
+        is_within = busy <= slots or self.program.has_lent_slots
+        require(is_within, IN_BOUNDS, f"{self.job_id} is job {busy} of a worker with {slots} slots")
+
+    def check_still_allowed(self) -> None:
+        """Check that the worker should not have stopped this task by now."""
+        program, now = self.program, trio.current_time()
+        if program.process.resumed_at + NOTICE_SECONDS > self._began:
+            return
+        late = -program.connection.lease_seconds
+        require(
+            late <= NOTICE_SECONDS, "no overlap [T3]", f"{self.job_id} runs {late:.3f} s after its deadline"
+        )
+        late = now - self._began - self.call.options.get("timeout", now)
+        require(late <= NOTICE_SECONDS, IN_BOUNDS, f"{self.job_id} runs {late:.3f} s after its timeout")
+        if program.ledger.intents.is_quiet and not program.timeline.holds(self.job_id, self.token):
+            late = now - program.ledger.changed_at[self.job_id]
+            require(
+                late <= STOP_SECONDS, IN_BOUNDS, f"{self.job_id} runs {late:.3f} s after it was taken away"
+            )
+
+    async def work(self, ms: int) -> None:
+        if ms:
+            await trio.sleep(ms / 1000)
+        with self.program.process.judging():
+            self.check_still_allowed()
+
+
+@asynccontextmanager
+async def attempt_of(name: str, key: str, parcel: Parcel) -> AsyncGenerator[Attempt]:
+    """Check the start of the running task, and record whether it raises."""
+    program = this_program.get()
+    await program.live()
+    attempt = Attempt(program, program.ledger.intents.calls[name])
+    program.tell(f"starts {attempt.job_id} ({name}) as {attempt.token}")
+    program.running[attempt.token] = attempt.job_id
+    try:
+        with program.process.judging():
+            attempt.check_arguments(key, parcel)
+            attempt.check_slots()
+            attempt.check_still_allowed()
+        attempt.record(lambda timeline: timeline.on_started(attempt.job_id, attempt.token, name))
+        yield attempt
+    except Planned:
+        attempt.record(lambda timeline: timeline.on_raised(attempt.job_id))
+        raise
+    finally:
+        del program.running[attempt.token]
+
+
+class Planned(LookupError):
+    """A task or a step fails, as its call has planned."""

@@ -1,0 +1,175 @@
+"""Reads jobs through the App, and compares the answers with the timeline.
+
+The same checks apply to a job in memory and to one on disk, at every member, before and after a
+restore.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Generator
+from contextlib import contextmanager, suppress
+from typing import Any, Final
+
+from quorker import JobCancelled, JobFailed, JobHandle, JobNotFound, JobPending
+from quorker_core.jobs.tables.lifecycle import DELETED, FAILED, SUCCEEDED
+from quorker_core.jobs.tables.records import Job
+from quorker_sim.cases.case import QUEUES
+from quorker_sim.real.application.calls import DURABLE_TASKS, PLAIN_TASKS, TAGS
+from quorker_sim.real.application.program import Program
+from quorker_sim.real.application.timeline import KEPT, RIGHT, require
+from quorker_sim.world.randomness import Stream
+
+TRIM_MS: Final = 1_000  # until members have removed an expired job
+SEARCHES: Final[tuple[dict[str, str], ...]] = (
+    *({"state": state} for state in (SUCCEEDED, DELETED, FAILED)),
+    *({"task": task} for task in (*PLAIN_TASKS, DURABLE_TASKS[0])),
+    *({"tag": tag} for tag in TAGS),
+    {"queue": "other", "state": SUCCEEDED},
+)
+
+
+def _matches(job: Job, search: dict[str, str]) -> bool:
+    fields = {
+        "state": (job.state,),
+        "task": (job.spec.task,),
+        "queue": (job.spec.queue,),
+        "tag": job.spec.tags,
+    }
+    return all(value in fields[name] for name, value in search.items())
+
+
+async def _search(program: Program, search: Any, page_size: int) -> dict[str, str]:
+    """Return the state of each job that a search finds, page by page."""
+    found: list[tuple[str, str]] = []
+    after = ""
+    while True:
+        page = await program.app.monitoring.ajobs(limit=page_size, after=after, **search)
+        found += [(job.id, job.state) for job in page.items if job.task in program.app.tasks]
+        if not (after := page.after):
+            break
+    require(len(dict(found)) == len(found), RIGHT, f"the search {search} lists a job twice: {found}")
+    return dict(found)
+
+
+# ---------------------------------------------------------------------- during the faults
+
+
+@contextmanager
+def finding(program: Program, job_id: str) -> Generator[None]:
+    """Check that the calls of this block find the job, unless it may be gone."""
+    ledger, era = program.ledger, program.ledger.era
+    is_known = job_id in program.timeline.jobs
+    try:
+        yield
+    except JobNotFound:
+        may_be_gone = era != ledger.era or ledger.may_have_gaps or ledger.may_trim or not is_known
+        require(may_be_gone or not program.timeline.must_exist(job_id), KEPT, f"{job_id} is not found")
+
+
+async def read_job(program: Program, job: JobHandle[Any]) -> None:
+    """Read a job that may be changing. Its result must be one that its task has returned."""
+    era = program.ledger.era
+    with finding(program, job.id):
+        with suppress(JobFailed, JobCancelled, JobPending):
+            result = await job.aresult(0.1)
+            returned = [value for (job_id, _), value in program.timeline.results.items() if job_id == job.id]
+            require(
+                result in returned or era != program.ledger.era, RIGHT, f"{job.id} has the result {result}"
+            )
+        await job.alog()
+        await job.asteps()
+
+
+async def search_while_running(program: Program, draw: Stream) -> None:
+    """Search while jobs change. Without faults, a job that does not change must be found."""
+    ledger, search = program.ledger, draw.choice(SEARCHES)
+    await program.connection.query("clock", {}, consistency="linearizable")
+    began = ledger.site.seconds() - 0.1
+    found = await _search(program, search, draw.choice((3, 20)))
+    if ledger.intents.is_quiet and not ledger.may_have_gaps and not ledger.may_trim:
+        unchanged = [job for job in program.timeline.jobs.values() if ledger.changed_at[job.id] < began]
+        _check_found(program, search, found, unchanged)
+
+
+def _check_found(
+    program: Program, search: dict[str, str], found: dict[str, str], jobs: Collection[Job]
+) -> None:
+    for job in jobs:
+        if job.id in found:
+            is_right = _matches(job, search) and found[job.id] == job.state
+            require(
+                is_right, RIGHT, f"the search {search} lists {job.id} as {found[job.id]}; it is {job.state}"
+            )
+        elif _matches(job, search):
+            require(not program.timeline.must_exist(job.id), KEPT, f"the search {search} misses {job.id}")
+
+
+# ---------------------------------------------------------------------- after a recovery
+
+
+async def check_searches(program: Program, draw: Stream, lt: int) -> None:
+    """Check that searches find exactly the jobs that are kept at log time `lt`."""
+    timeline = program.timeline
+    gone = {job_id for job_id, record in timeline.on_disk.items() if record.expires_lt + TRIM_MS < lt}
+    gone |= {job_id for job_id, record in timeline.on_disk.items() if record.number in timeline.purged}
+    for search in (SEARCHES[0], *draw.sample(SEARCHES[1:], 2)):
+        found = await _search(program, search, draw.choice((7, 100)))
+        _check_found(program, search, found, timeline.jobs.values())
+        ghosts = [job_id for job_id in found if job_id in gone or job_id not in timeline.jobs]
+        require(not ghosts, KEPT, f"the search {search} finds {ghosts}, which should be gone")
+
+
+async def check_results(program: Program, draw: Stream) -> None:
+    """Check the result of each job, and the details of some."""
+    timeline = program.timeline
+    jobs = [job for job in timeline.jobs.values() if timeline.must_exist(job.id)]
+    results = await program.app.aresults([job.id for job in jobs], 1, return_exceptions=True)
+    for job, result in zip(jobs, results, strict=True):
+        require(not isinstance(result, JobNotFound), KEPT, f"{job.id} is not found")
+        if job.state == SUCCEEDED:
+            is_right = result == timeline.result_of(job)
+        else:
+            is_right = isinstance(result, JobCancelled if job.state == DELETED else JobFailed)
+        require(is_right, RIGHT, f"{job.id} is {job.state} with the result {result!r}")
+    durable = [job for job in jobs if job.id in timeline.workflows]
+    for job in (*draw.sample(jobs, 3), *draw.sample(durable, 3)):
+        await _check_details(program, job)
+
+
+async def _check_details(program: Program, job: Job) -> None:
+    timeline = program.timeline
+    call, details = timeline.call_of(job), await program.app.monitoring.ajob(job.id)
+    got = details.summary.tenant or None, [each.state for each in details.history]
+    stored = call.tenant, [each.name for each in job.history]
+    require(
+        got[0] == stored[0] and sorted(got[1]) == sorted(stored[1]),
+        RIGHT,
+        f"{job.id} has {got}, not {stored}",
+    )
+    if "debounce" not in call.options and "unique" not in call.options:
+        labels = details.summary.priority, [*details.summary.tags]
+        asked = call.options.get("priority", 0), call.options.get("tags", [])
+        require(labels == asked, RIGHT, f"{job.id} has {labels}, not {asked}")
+    if job.state == SUCCEEDED and call.is_durable:
+        places = [step.place for step in await program.app.job(job.id).asteps()]
+        outcomes = timeline.workflows[job.id].outcomes.values()
+        require(places or {*outcomes} <= {"continued"}, RIGHT, f"{job.id} has no step records")
+
+
+async def check_drained(program: Program) -> None:
+    """Check that nothing counts as waiting or running any more."""
+    app = program.app
+    counts = [
+        *((f"tenant {each.name}", each.waiting, each.running) for each in await app.tenants.alist()),
+        *((f"limit {each.key}", each.waiting, each.running) for each in await app.monitoring.alimits()),
+        *(
+            (f"queue {each.name}", each.waiting, each.running)
+            for each in await app.queues.alist()
+            if each.name in QUEUES
+        ),
+        *((f"worker {each.name}", 0, each.running) for each in await app.workers.alist()),
+    ]
+    for what, waiting, running in counts:
+        require(
+            not waiting and not running, RIGHT, f"{what} has {waiting} waiting and {running} running jobs"
+        )

@@ -1,0 +1,309 @@
+"""Defines the durable task, whose body is drawn from the name of its call.
+
+Each line of a body returns its outcome as text. Steps return something else each time they run, so
+a replay that repeats a step or confuses two records sees another outcome than the run before it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from contextvars import ContextVar
+from datetime import UTC, datetime
+from typing import Any, Final
+from zlib import crc32
+
+import trio
+
+from quorker import (
+    BatchPending,
+    JobCancelled,
+    JobFailed,
+    JobHandle,
+    JobNotFound,
+    JobPending,
+    Retry,
+    Step,
+    StepFailed,
+    WaitTimeout,
+    current_job,
+)  # fmt: skip
+from quorker_sim.real.application.attempts import Attempt, Planned, attempt_of
+from quorker_sim.real.application.calls import SHARED, Call, Parcel, parcel_of
+from quorker_sim.real.application.timeline import require
+from quorker_sim.real.application.workflows import MATCHED, RECORDED, STEP_FAILED, TIMED_OUT, Moment
+from quorker_sim.world.randomness import Stream
+
+SIGNALS: Final = ("left", "right")
+APPROVAL: Final = "approval"  # This signal is awaited without a timeout.
+NOT_FOR_CHILDREN: Final = (*SHARED, "ordered", "at", "enqueue_timeout")
+"""Without these options, a child belongs to its parent alone, and cannot wait behind it."""
+STEP_SECONDS: Final = 0.15
+STEP_RETRY: Final = Retry(max=1, delays=[0.02])
+_SIMPLE: Final = ("step", "step", "step", "sleep", "receive", "receive", "wait_any")
+_IN_BRANCH: Final = (*_SIMPLE, "child")
+_AT_TOP: Final = (
+    *_IN_BRANCH, "step", "child", "batch", "gather", "gather", "keyed_steps", "approval", "commit", "restart", "give_up",
+)  # fmt: skip
+_attempt: Final = ContextVar[Attempt]("attempt of a body")
+
+
+# ---------------------------------------------------------------------- steps
+
+
+async def _execute(what: str, failures: int, work_ms: int) -> int:
+    """Work, and fail in the first executions. Return how often this step or undo has run."""
+    attempt, key = _attempt.get(), f"{what} {current_job.step_id}"
+    executions = attempt.program.ledger.executions
+    executions[key] = count = executions[key] + 1
+    attempt.program.tell(f"runs {key}")
+    await attempt.work(work_ms)
+    if count <= failures:
+        raise Planned(key)
+    return count
+
+
+async def _act(path: str, failures: int, work_ms: int, detail: Any, *, has_undo: bool) -> Parcel:
+    attempt, step_id = _attempt.get(), current_job.step_id
+    await attempt.program.live()
+    attempt.follow(lambda flow: flow.on_step(path, step_id, has_undo=has_undo))
+    return parcel_of(f"{path} {await _execute('step', failures, work_ms)}", is_large=False)
+
+
+async def _release(path: str, failures: int, work_ms: int, detail: Any = None) -> None:
+    attempt, step_id = _attempt.get(), current_job.step_id
+    await attempt.program.live()
+    if (undo_failures := {0: 2, 1: 1}.get(crc32(path.encode()) % 9, 0)) > STEP_RETRY.max:
+        attempt.program.ledger.intents.may_quarantine.add(attempt.job_id)
+    await _execute("undo", undo_failures, work_ms % 7)
+    attempt.follow(lambda flow: flow.on_undone(path, step_id))
+
+
+async def _reserve(path: str, failures: int, work_ms: int, detail: Any = None) -> Parcel:
+    return await _act(path, failures, work_ms, detail, has_undo=True)
+
+
+async def _look_up(path: str, failures: int, work_ms: int, detail: Any = None) -> Parcel:
+    return await _act(path, failures, work_ms, detail, has_undo=False)
+
+
+def _pause_of_step(tries: int) -> float:
+    return tries / 100
+
+
+reserve: Final = Step(_reserve, name="reserve", retry=STEP_RETRY, undo=Step(_release, retry=STEP_RETRY))
+look_up: Final = Step(
+    _look_up, name="look_up", retry=Retry(max=1, delays=_pause_of_step), timeout=STEP_SECONDS
+)
+
+
+# ---------------------------------------------------------------------- the body
+
+
+async def workflow(name: str, key: str, parcel: Parcel, restarts: int = 0) -> Parcel:
+    async with attempt_of(name, key, parcel) as attempt:
+        _attempt.set(attempt)
+        is_short = restarts > 0 or "/" in name
+        outcomes = await Body(attempt, restarts).branch(
+            str(restarts), _SIMPLE if is_short else _AT_TOP, 3 if is_short else 7
+        )
+        if current_job.attempt <= attempt.call.failures:
+            raise Planned(name)
+        result = parcel_of(f"{name} {crc32(outcomes.encode())}", is_large=attempt.call.is_large)
+        attempt.returns(result)
+        return result
+
+
+class Body:
+    """Runs the lines of a body. Each kind of line is a method, which gets a path and draws."""
+
+    def __init__(self, attempt: Attempt, restarts: int) -> None:
+        self._attempt, self._call, self._restarts = attempt, attempt.call, restarts
+        self._ledger = attempt.program.ledger
+        self._follow = attempt.follow
+
+    def _draws(self, path: str) -> Stream:
+        return Stream(self._ledger.site.case.seed, "body", self._call.name, path)
+
+    def _now(self) -> Moment:
+        return Moment(self._attempt.program.timeline.index, self._attempt.program.timeline.clock_ms)
+
+    async def branch(self, prefix: str, kinds: tuple[str, ...], most: int) -> str:
+        draw = self._draws(prefix)
+        lines = [draw.choice(kinds) for _ in range(draw.between(1, most))]
+        return " ".join(
+            [await self._line(f"{prefix}.{at}", getattr(self, kind)) for at, kind in enumerate(lines)]
+        )
+
+    async def _line(self, path: str, kind: Callable[[str, Stream], Awaitable[str]]) -> str:
+        now = self._now()
+        self._follow(lambda flow: flow.on_reached(path, now))
+        outcome = await kind(path, self._draws(f"{path} details"))
+        self._follow(lambda flow: flow.on_outcome(path, outcome))
+        return outcome
+
+    # ------------------------------------------------------------------ steps
+
+    async def step(self, path: str, draw: Stream, key: str = "") -> str:
+        step: Any = draw.choice((reserve, reserve, look_up))
+        failures, work_ms = draw.choice((0, 0, 0, 0, 0, 1, 1, 2)), draw.choice((1, 5, 5, 30, 30, 200))
+        detail = draw.choice(
+            (None, self._call.key, {"sizes": {3, 1}, "parcel": parcel_of(path, is_large=False)})
+        )
+        is_changed = not key and self._has_changed_code()
+        try:
+            result = await (step.using(key=key) if key else step)(
+                path, failures, work_ms, "new" if is_changed else detail
+            )
+        except StepFailed:
+            self._follow(lambda flow: flow.on_outcome(path, STEP_FAILED))
+            if key or draw.below(2):
+                return STEP_FAILED
+            self._attempt.record(lambda timeline: timeline.on_raised(self._attempt.job_id))
+            raise
+        with self._attempt.program.process.judging():
+            require(not is_changed, MATCHED, f"{self._attempt.job_id} passes {path} with other arguments")
+            require(result.content.split()[0] == path.encode(), RECORDED, f"{path} returns {result}")
+        return str(result.content.decode())
+
+    def _has_changed_code(self) -> bool:
+        """Return whether this replay passes other arguments to a step, as after a bad deploy."""
+        site = self._ledger.site
+        if (
+            not self._call.changes_code
+            or site.is_calm
+            or not current_job.is_replaying
+            or self._attempt.token % 3
+        ):
+            return False
+        self._ledger.intents.may_quarantine.add(self._attempt.job_id)
+        return True
+
+    async def keyed_steps(self, path: str, _: Stream) -> str:
+        """Call steps from the body's own tasks."""
+        outcomes: dict[str, str] = {}
+
+        async def call(own: str) -> None:
+            outcomes[own] = await self._line(own, lambda path, draw: self.step(path, draw, key=path))
+
+        async with trio.open_nursery() as nursery:
+            for number in range(2):
+                nursery.start_soon(call, f"{path}.{number}.0")
+        return " ".join(outcomes[own] for own in sorted(outcomes))
+
+    # ------------------------------------------------------------------ waits
+
+    def _on_waited(self, path: str, ms: int) -> None:
+        now = self._now()
+        self._follow(lambda flow: flow.on_waited(path, ms, now))
+
+    async def sleep(self, path: str, draw: Stream) -> str:
+        if draw.below(5):
+            await current_job.asleep((ms := draw.log_uniform(1, 300)) / 1000)
+            self._on_waited(path, ms)
+        else:
+            await current_job.asleep(until=datetime(2020, 1, 1, tzinfo=UTC))
+        return "slept"
+
+    async def receive(self, path: str, draw: Stream) -> str:
+        name, ms = draw.choice(SIGNALS), draw.log_uniform(5, 300)
+        try:
+            value = await current_job.areceive(name, str, timeout=ms / 1000)
+        except WaitTimeout:
+            value = TIMED_OUT
+            self._on_waited(path, ms)
+        self._follow(lambda flow: flow.on_received(path, name, value))
+        return value
+
+    async def wait_any(self, path: str, draw: Stream, *jobs: JobHandle[Any]) -> str:
+        choices: list[Any] = [*jobs, *SIGNALS]
+        ms = draw.log_uniform(5, 300)
+        try:
+            ready = await current_job.await_any(*choices, timeout=ms / 1000)
+        except WaitTimeout:
+            self._on_waited(path, ms)
+            return TIMED_OUT
+        return ready if isinstance(ready, str) else str(ready.id)
+
+    async def approval(self, _path: str, _: Stream) -> str:
+        return await current_job.areceive(APPROVAL, str)
+
+    # ------------------------------------------------------------------ other jobs
+
+    def _child(self, path: str, task: str) -> Call:
+        return self._ledger.features.call(
+            f"{self._call.name}/{path}", task, NOT_FOR_CHILDREN, self._call.tenant
+        )
+
+    async def child(self, path: str, draw: Stream) -> str:
+        """Enqueue a job, perhaps signal or cancel it, and usually wait for its end."""
+        job = await self._attempt.program.prepare(
+            self._child(path, draw.choice(("plain", "workflow")))
+        ).aenqueue()
+        self._follow(lambda flow: flow.on_outcome(f"{path} id", job.id))
+        self._follow(lambda flow: flow.children.append(job.id))
+        match draw.below(5):
+            case 0:
+                await job.acancel()
+            case 1 | 2:
+                await job.asignal(draw.choice(SIGNALS), f"from {self._call.name} {path} {job.id}")
+            case 3:
+                return await self.wait_any(path, draw, job)
+            case _:
+                pass
+        try:
+            return self._checked(job.id, await (job.aresult() if draw.below(3) else job.aresult(0.1)))
+        except (JobFailed, JobCancelled, JobPending, JobNotFound) as error:
+            return type(error).__name__
+
+    async def batch(self, path: str, draw: Stream) -> str:
+        program = self._attempt.program
+        async with program.app.batch(path) as batch:
+            jobs = [batch.add(program.prepare(self._child(f"{path}.{at}", "plain"))) for at in range(2)]
+        if not draw.below(4):
+            self._ledger.intents.deleted.add(batch.id)
+            await batch.acancel()
+        try:
+            if draw.below(2):
+                return (await batch.await_ended(draw.choice((0.1, 60)))).state
+            results = await batch.aresults(60, return_exceptions=True)
+        except (BatchPending, JobNotFound) as error:
+            return type(error).__name__
+        return " ".join(self._checked(job.id, result) for job, result in zip(jobs, results, strict=True))
+
+    def _checked(self, job_id: str, result: Any) -> str:
+        """Return the result of a child as text, after checking that the child has returned it."""
+        if isinstance(result, Exception):
+            return type(result).__name__
+        timeline = self._attempt.program.timeline
+        returned: Mapping[tuple[str, int], Any] = timeline.results
+        if timeline.holds(self._attempt.job_id, self._attempt.token):
+            with self._attempt.program.process.judging():
+                is_returned = any(each == job_id and value == result for (each, _), value in returned.items())
+                require(is_returned, RECORDED, f"{self._attempt.job_id} gets {result} from {job_id}")
+        return str(result.price)
+
+    # ------------------------------------------------------------------ the course of the job
+
+    async def gather(self, path: str, _: Stream) -> str:
+        return " ".join(
+            await current_job.agather(*(self.branch(f"{path}.{at}", _IN_BRANCH, 3) for at in range(2)))
+        )
+
+    async def commit(self, path: str, _: Stream) -> str:
+        self._follow(lambda flow: flow.on_committing(path))
+        await current_job.acommit()
+        self._follow(lambda flow: flow.on_committed(path))
+        return "committed"
+
+    async def restart(self, path: str, _: Stream) -> str:
+        call = self._call
+        if not call.is_large:  # The arguments of a restart must fit into the log.
+            self._follow(lambda flow: flow.on_committing(path))
+            self._follow(lambda flow: flow.children.clear())
+            await current_job.arestart(*call.arguments, self._restarts + 1)
+        return "continued"
+
+    async def give_up(self, path: str, draw: Stream) -> str:
+        if draw.below(2):
+            raise Planned(path)
+        return "continued"

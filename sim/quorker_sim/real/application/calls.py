@@ -1,0 +1,211 @@
+"""Draws the calls of tasks: their options, their typed arguments, and how their jobs behave.
+
+Each seed turns some options on, and each call gets a random combination of those.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from decimal import Decimal
+from enum import Enum
+from typing import Any, Final
+from zlib import crc32
+
+from quorker import Debounce, Limit, Ordered, Rate, Retry
+from quorker.task_options import LimitOptions
+from quorker_sim.world.randomness import Stream
+from quorker_transport.clock import wall_ms
+
+PAYLOAD_BYTES_MAX: Final = 700
+KEYS: Final = ("a", "b")
+TAGS: Final = ("red", "blue")
+BRIEF_SECONDS: Final = 0.3
+RETRY: Final = Retry(max=2, delays=[0.03])
+PLAIN_TASKS: Final = ("plain", "fancy")
+DURABLE_TASKS: Final = ("workflow", "fancy_workflow")
+
+
+class Colour(Enum):
+    RED = "red"
+    BLUE = "blue"
+
+
+@dataclass(frozen=True, slots=True)
+class Parcel:
+    """Serves as a typed argument and as a typed result."""
+
+    colour: Colour
+    price: Decimal
+    sent: datetime
+    content: bytes
+    sizes: frozenset[int] = frozenset()
+
+
+def parcel_of(text: str, *, is_large: bool) -> Parcel:
+    """Return a value that differs for each text. A large one does not fit into the log."""
+    number = crc32(text.encode())
+    content = text.encode() + (PAYLOAD_BYTES_MAX * b"." if is_large else b"")
+    sent = datetime.fromtimestamp(number, UTC)
+    return Parcel([*Colour][number % 2], Decimal(number) / 100, sent, content, frozenset({number % 7, 8}))
+
+
+def instant_in(ms: int) -> datetime:
+    """Return a coming instant, by the wall clock of the calling process."""
+    return datetime.fromtimestamp((wall_ms() + ms) / 1000, UTC)
+
+
+def timing_of(draw: Stream) -> dict[str, Any]:
+    """Return the timing of a schedule that fires each second."""
+    return {
+        **draw.choice(({"every": 1}, {"cron": "* * * * * *", "tz": draw.choice((UTC, "Europe/Berlin"))})),
+        **draw.choice(({"misfire": "once"}, {"misfire": "skip", "grace": 1})),
+        **draw.choice(({}, {"start_date": instant_in(200), "end_date": instant_in(2_500)})),
+    }
+
+
+def _seconds(draw: Stream) -> float:
+    return draw.log_uniform(10, 400) / 1000
+
+
+OPTIONS: Final[Mapping[str, Callable[[Stream], Any]]] = {
+    "queue": lambda _: "other",
+    "priority": lambda draw: draw.between(-1, 2),
+    "timeout": lambda draw: draw.choice((0.05, 0.3, 5)),
+    "retry": lambda draw: draw.choice(
+        (Retry(max=0), Retry(max=1, base=0.05, cap=0.1), Retry(max=1, delays=[0.1], on_exceed="delete"),
+         Retry(max=2, delays=[0.02], not_on=[LookupError]))
+    ),
+    "retention": lambda draw: draw.choice((BRIEF_SECONDS, {"Succeeded": BRIEF_SECONDS}, 7200)),
+    "unique": lambda _: "job:{key}",
+    "tenant": lambda draw: draw.choice(("{key}", "{key}", "acme")),
+    "unique_for": _seconds,
+    "unique_while": lambda draw: draw.choice(("queued", "incomplete")),
+    "concurrency": lambda _: Limit(2, "{key}", "pool"),
+    "mutex": lambda _: True,
+    "rate": lambda draw: Rate(40, burst=draw.between(1, 2)),
+    "ordered": lambda draw: Ordered("{key}", draw.choice(("hold", "continue")), "line"),
+    "debounce": lambda draw: draw.choice((0, _seconds(draw), Debounce(0.1, at_most=0.25))),
+    "expires": lambda draw: draw.choice((0.2, 2)),
+    "tags": lambda draw: draw.sample(TAGS, draw.between(1, 2)),
+    "headers": lambda draw: {"request": str(draw.below(100))},
+    "delay": _seconds,
+    "at": lambda draw: instant_in(draw.between(-50, 300)),
+    "enqueue_timeout": lambda draw: draw.choice((0.05, 0.4)),
+}  # fmt: skip
+"""Draws a value for each option that needs no other job. Actions add `after`, `on` and `batch`."""
+EXCLUSIVE: Final = (
+    ("delay", "at", "debounce", "after"),
+    ("unique_for", "unique_while", "debounce"),
+    ("concurrency", "mutex", "ordered"),
+)
+NEED_A_KEY: Final = ("unique_for", "unique_while", "debounce")
+SHARED: Final = ("unique", *NEED_A_KEY)
+"""With these options, one job may stand for several calls."""
+KEPT_BY_MERGE: Final = ("retry", "timeout", "retention")
+"""A debounced job keeps these options of its first call, so all such calls have the same values."""
+
+
+@dataclass(frozen=True, slots=True)
+class Call:
+    """Describes one call. `using` has its own options, and `options` also those of its task.
+
+    The first `failures` attempts of its job raise. A filter deletes the job if it `is_vetoed`.
+    """
+
+    name: str
+    task: str
+    key: str = KEYS[0]
+    using: Mapping[str, Any] = field(default_factory=dict[str, Any])
+    options: Mapping[str, Any] = field(default_factory=dict[str, Any])
+    inherited_tenant: str | None = None
+    failures: int = 0
+    work_ms: int = 1
+    is_large: bool = False
+    is_vetoed: bool = False
+    waits_for_child: bool = False
+    changes_code: bool = False
+
+    @property
+    def parcel(self) -> Parcel:
+        return parcel_of(self.name, is_large=self.is_large)
+
+    @property
+    def arguments(self) -> tuple[str, str, Parcel]:
+        return self.name, self.key, self.parcel
+
+    @property
+    def is_durable(self) -> bool:
+        return self.task in DURABLE_TASKS
+
+    @property
+    def tenant(self) -> str | None:
+        template: str | None = self.options.get("tenant")
+        return self.inherited_tenant if template is None else template.format(key=self.key)
+
+    @property
+    def retry(self) -> Retry:
+        retry: Retry = self.options.get("retry", RETRY)
+        return retry
+
+    @property
+    def limit(self) -> tuple[str, int] | None:
+        """Return the key of the job's limit, and how many jobs of that key may run at a time."""
+        if "ordered" in self.options:
+            return f"line/{self.key}", 1
+        if "concurrency" in self.options:
+            return f"pool/{self.key}", 2
+        return (self.task, 1) if "mutex" in self.options else None
+
+    @property
+    def is_brief(self) -> bool:
+        return bool(self.options.get("retention", 7200) != 7200)
+
+
+class Features:
+    """Holds the options that one seed has turned on, and those that its tasks declare."""
+
+    def __init__(self, seed: int) -> None:
+        draw, self._seed = Stream(seed, "features"), seed
+        self._names = draw.sample([*OPTIONS], draw.between(5, len(OPTIONS)))
+        self._has_large_values = bool(draw.below(3))
+        not_declared = {*OPTIONS} - LimitOptions.__optional_keys__ | {"debounce", "expires"}
+        self._of_shared_jobs = self._options(draw, {}, {*OPTIONS} - {*KEPT_BY_MERGE})
+        self.declared: dict[str, dict[str, Any]] = {
+            task: self._options(draw, {}, not_declared | {*SHARED}) if task.startswith("fancy") else {}
+            for task in (*PLAIN_TASKS, *DURABLE_TASKS)
+        }
+
+    def _options(self, draw: Stream, given: Mapping[str, Any], without: Collection[str]) -> dict[str, Any]:
+        """Return random options that can be combined with the `given` ones."""
+        options: dict[str, Any] = {}
+        for name in draw.sample(self._names, draw.between(0, 6)):
+            rivals = {rival for group in EXCLUSIVE if name in group for rival in group}
+            if name not in without and rivals.isdisjoint((*given, *options)):
+                options[name] = OPTIONS[name](draw)
+        return options
+
+    def call(
+        self, name: str, task: str, without: Collection[str] = (), tenant: str | None = None, **given: Any
+    ) -> Call:
+        """Return the call with this name. It has the `given` options, and none of `without`."""
+        draw, declared = Stream(self._seed, "call", name), self.declared[task]
+        using = self._options(draw, declared | given, without) | given
+        if any(option in using for option in SHARED):
+            using = {option: using[option] for option in using if option not in KEPT_BY_MERGE}
+            using |= {"unique": task + ":{key}", **self._of_shared_jobs}
+        return Call(
+            name,
+            task,
+            draw.choice(KEYS),
+            using,
+            declared | using,
+            tenant,
+            failures=draw.choice((0, 0, 0, 0, 0, 1, 1, 3)),
+            work_ms=draw.choice((0, 2, 2, 20, 20, 100, 600)),
+            is_large=self._has_large_values and not draw.below(5),
+            is_vetoed=not draw.below(40),
+            waits_for_child=task not in DURABLE_TASKS and "/" not in name and not draw.below(12),
+            changes_code=not draw.below(6),
+        )

@@ -1,0 +1,93 @@
+"""Collects what the processes of a run have asked for and seen, and what the log has done."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from typing import TypeAlias
+
+from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.rules.history import decode_record
+from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tables.records import Job
+from quorker_core.jobs.tables.tables import INDEX_MAX
+from quorker_sim.real.application.calls import Features
+from quorker_sim.real.application.timeline import Applied, Intents, Timeline, name_of
+from quorker_sim.real.devices import Site
+
+Fact: TypeAlias = Callable[[Timeline], object]
+Facts: TypeAlias = list[tuple[int, Fact]]
+"""Lists facts with the log index that was committed when they happened."""
+
+
+def position_of(store: JobStore) -> int:
+    """Return a log index that keeps growing across restores."""
+    return store.epoch * (INDEX_MAX + 1) + store.applied_index
+
+
+class Ledger:
+    """Passes facts to the timeline, and keeps them so that a restore can go back to a backup.
+
+    `era` counts the restores. An answer from another era than its request proves nothing.
+    """
+
+    def __init__(self, site: Site) -> None:
+        case = site.case
+        self.site = site
+        self.features = Features(case.seed)
+        self.intents = Intents(
+            is_quiet=not case.plan and not case.spares and not case.machine.snapshot_failure_ppm
+        )
+        self.intents.is_quiet &= all(op.action not in ("restore", "hand-over") for op in case.ops)
+        self.timeline = Timeline(self.intents)
+        self.era = 0
+        self.level = 0
+        self.executions = Counter[str]()  # of steps and undos, by their ids
+        self.changed_at: dict[str, float] = {}  # the true time at which a job last changed
+        self.may_have_gaps = bool(case.spares)  # that no member can fill
+        self.may_trim = False  # A size limit may have removed jobs from the history.
+        self._facts: Facts = []
+        self._order = self._lt = self._wt = 0
+
+    def record(self, fact: Fact) -> None:
+        """Check a fact. A violation ends the run, without passing through the code under test."""
+        try:
+            fact(self.timeline)
+        except Exception as error:  # noqa: BLE001  # reported as a violation
+            self.site.fail(error)
+        self._facts.append((self.timeline.index, fact))
+
+    def on_applied(self, store: JobStore, outcome: ApplyResult) -> None:
+        """Record the jobs that the newest entry of `store` has changed."""
+        changed: list[Job] = [
+            store.jobs[job_id]
+            for jobs in store.index.states.values()
+            for _, job_id in jobs.after(self._order)
+        ]
+        moved = (each for each in outcome.records if each.job_id and each.changed > self._order)
+        changed += [decode_record(each.data)[0] for each in moved]
+        changed = sorted((job for job in changed if name_of(job)), key=lambda job: job.order)
+        elapsed_ms = max(0, store.lt - self._lt, store.wt - self._wt) if self._wt else 0
+        self._order, self._lt, self._wt, self.level = store.order, store.lt, store.wt, store.level
+        applied = Applied(position_of(store), elapsed_ms, changed, outcome.records, outcome.evicted)
+        self.record(lambda timeline: timeline.on_applied(applied))
+        if not store.history.max_bytes and (purged := [*self.timeline.on_disk.values()]):
+            self.record(lambda timeline: timeline.purged.update(each.number for each in purged))
+        self.changed_at |= dict.fromkeys((job.id for job in changed), self.site.seconds())
+
+    def facts_until(self, index: int) -> Facts:
+        return [each for each in self._facts if each[0] <= index]
+
+    def timeline_of(self, facts: Facts) -> Timeline:
+        timeline = Timeline(self.intents)
+        for _, fact in facts:
+            fact(timeline)
+        return timeline
+
+    def go_back(self, facts: Facts, backup: JobStore, restored: JobStore) -> None:
+        """Continue from a backup, of which these are the facts."""
+        self.era += 1
+        self.intents.is_quiet = False
+        self._facts, self.timeline = [*facts], self.timeline_of(facts)
+        self._order, self._lt, self._wt = backup.order, backup.lt, backup.wt
+        self.on_applied(restored, ApplyResult())

@@ -1,0 +1,135 @@
+"""Makes the same random calls of the storage API on the cluster and on a store in memory.
+
+The calls use keys of their own, so both must give the same answers, whatever else happens.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any, Final
+
+from quorker_sim.real.application.program import Program
+from quorker_sim.real.application.timeline import RIGHT, require
+from quorker_sim.world.randomness import Stream
+from quorker_transport.connection import Connection
+from quorker_transport.hangfire_api.records import DistributedLockTimeout, Invocation, ServerContext, State
+from quorker_transport.hangfire_api.storage import StorageConnection
+from quorker_transport.hangfire_api.transaction import WriteTransaction
+from quorker_transport.member.memory import MemoryStore
+
+HOUR_MS: Final = 3_600_000
+_WRITES: Final[tuple[Callable[[WriteTransaction, str, str], None], ...]] = (
+    lambda write, key, _: write.increment_counter(key),
+    lambda write, key, _: write.decrement_counter(key, HOUR_MS),
+    lambda write, key, value: write.add_to_set(key, value, len(value)),
+    lambda write, key, value: write.add_range_to_set(key, (value, "z")),
+    lambda write, key, value: write.remove_from_set(key, value),
+    lambda write, key, _: write.remove_set(key),
+    lambda write, key, _: write.expire_set(key, HOUR_MS),
+    lambda write, key, _: write.persist_set(key),
+    lambda write, key, value: write.insert_to_list(key, value),
+    lambda write, key, value: write.remove_from_list(key, value),
+    lambda write, key, _: write.trim_list(key, 0, 1),
+    lambda write, key, _: write.expire_list(key, HOUR_MS),
+    lambda write, key, _: write.persist_list(key),
+    lambda write, key, value: write.set_range_in_hash(key, {value: key}),
+    lambda write, key, _: write.remove_hash(key),
+    lambda write, key, _: write.expire_hash(key, HOUR_MS),
+    lambda write, key, _: write.persist_hash(key),
+)
+_READS: Final[tuple[Callable[[StorageConnection, str], Awaitable[object]], ...]] = (
+    StorageConnection.get_counter,
+    StorageConnection.get_all_items_from_set,
+    StorageConnection.get_set_count,
+    lambda storage, key: storage.get_set_contains(key, "x"),
+    lambda storage, key: storage.get_set_count_limited([key], 2),
+    lambda storage, key: storage.get_range_from_set(key, 0, 1),
+    lambda storage, key: storage.get_first_by_lowest_score_from_set(key, 1, 9),
+    lambda storage, key: storage.get_lowest_scores_from_set(key, 0, 9, 2),
+    StorageConnection.get_all_items_from_list,
+    StorageConnection.get_list_count,
+    lambda storage, key: storage.get_range_from_list(key, 1, 2),
+    StorageConnection.get_all_entries_from_hash,
+    StorageConnection.get_hash_count,
+    lambda storage, key: storage.get_value_from_hash(key, "x"),
+)
+
+
+async def _collections(storage: StorageConnection, key: str, draw: Stream) -> list[Any]:
+    await storage.set_range_in_hash(key, {"x": "first"})
+    async with storage.create_write_transaction() as write:
+        for _ in range(12):
+            draw.choice(_WRITES)(write, key, draw.choice(("x", "yy")))
+        await write.commit()
+    ttls = (storage.get_set_ttl, storage.get_list_ttl, storage.get_hash_ttl)
+    return [await read(storage, key) for read in draw.sample(_READS, 6)] + [await draw.choice(ttls)(key) > 0]
+
+
+async def _job(storage: StorageConnection, queue: str, draw: Stream) -> list[Any]:
+    """Create a job in a queue that no worker serves, fetch it, and finish it."""
+    invocation = Invocation("foreign", b"arguments", queue)
+    job_id = await storage.create_expired_job(invocation, {"culture": "en"}, HOUR_MS)
+    await storage.set_job_parameter(job_id, "user", queue)
+    async with storage.create_write_transaction() as write:
+        write.persist_job(job_id)
+        write.set_job_state(job_id, State("Enqueued"))
+        write.add_to_queue(queue, job_id)
+        await write.commit()
+    monitoring = storage.monitoring
+    answers: list[Any] = [
+        await monitoring.enqueued_count(queue),
+        len(await monitoring.enqueued_jobs(queue, 0, 5)),
+    ]
+    async with await storage.fetch_next_job([queue]) as fetched:
+        answers += fetched.job_id == job_id, await fetched.renew(), await monitoring.fetched_count(queue)
+        answers.append(await (fetched.requeue() if draw.below(2) else fetched.remove_from_queue()))
+    again = await storage.try_fetch_next_job([queue])
+    async with storage.create_write_transaction() as write:
+        if again is not None:
+            write.remove_from_queue(again)
+        write.set_job_parameter(job_id, "culture", None)
+        write.add_job_state(job_id, State("Noted"))
+        write.set_job_state(job_id, State("Archived", "done", {"by": queue}))
+        write.expire_job(job_id, HOUR_MS)
+        await write.commit()
+    data, state = await storage.get_job_data(job_id), await storage.get_state_data(job_id)
+    details = data and (data.invocation, data.parameters), state and (state.name, dict(state.data))
+    return [*answers, again is None, details, await storage.get_job_parameter(job_id, "user")]
+
+
+async def _locks(storage: StorageConnection, resource: str, _: Stream) -> list[Any]:
+    answers: list[Any] = []
+    async with await storage.acquire_distributed_lock(resource, 1):
+        answers.append(await storage.try_lock(resource, "rival", HOUR_MS) > 0)
+    answers.append(await storage.try_lock(resource, "owner", HOUR_MS) > 0)
+    with suppress(DistributedLockTimeout):
+        async with storage.create_write_transaction() as write:
+            await write.acquire_distributed_lock(resource, 0.05)
+            answers.append("acquired twice")
+    return [*answers, await storage.unlock(resource, "rival"), await storage.unlock(resource, "owner")]
+
+
+async def _server(storage: StorageConnection, name: str, _: Stream) -> list[Any]:
+    await storage.announce_server(name, ServerContext(2, (name,)))
+    await storage.heartbeat(name)
+    listed = [name in str(await storage.monitoring.servers())]
+    await storage.remove_server(name)
+    return [*listed, name in str(await storage.monitoring.servers())]
+
+
+async def _answers(connection: Connection, name: str, draw: Stream) -> list[Any]:
+    storage = StorageConnection(connection)
+    return await draw.choice((_collections, _collections, _job, _job, _locks, _server))(storage, name, draw)
+
+
+async def use_storage_api(program: Program, name: str, number: int) -> None:
+    """Compare the answers to the calls with this number, unless the session ends meanwhile."""
+    connection, ledger = program.connection, program.ledger
+    before = ledger.era, connection.session_id
+    in_memory = MemoryStore().connect()
+    expected = await _answers(in_memory, name, Stream(number, "storage API"))
+    await in_memory.close()
+    answers = await _answers(connection, name, Stream(number, "storage API"))
+    if before == (ledger.era, connection.session_id):
+        require(answers == expected, RIGHT, f"{name} gets {answers} instead of {expected}")

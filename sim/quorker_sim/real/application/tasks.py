@@ -1,0 +1,152 @@
+"""Defines the App of the simulated processes: its tasks, filters and schedule, and its worker."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from types import SimpleNamespace
+from typing import Any, Final
+
+import trio
+
+from quorker import App, Applied, Enqueuing, Filter, Performing, QuorkerError, current_job
+from quorker.client.declared_schedules import declaring
+from quorker.client.gateway import LoopGateway
+from quorker.options import WorkerSettings
+from quorker.tasks import result_limit
+from quorker.worker.attempts import Executor
+from quorker.worker.worker import serve_jobs
+from quorker_core.jobs.tables.lifecycle import SUCCEEDED
+from quorker_sim.cases.case import QUEUES
+from quorker_sim.real.application.attempts import Attempt, Planned, attempt_of
+from quorker_sim.real.application.bodies import NOT_FOR_CHILDREN, workflow
+from quorker_sim.real.application.calls import (
+    DURABLE_TASKS,
+    PAYLOAD_BYTES_MAX,
+    RETRY,
+    Call,
+    Features,
+    Parcel,
+    parcel_of,
+)
+from quorker_sim.real.application.ledger import Ledger
+from quorker_sim.real.application.program import Program, this_program
+from quorker_sim.real.application.timeline import AS_SENT, HEADER, name_of, require
+from quorker_sim.real.devices import SECRET, Process
+from quorker_transport.client.client import open_client
+from quorker_transport.connection import Connection
+
+FOLDER: Final = "memory://quorker-simulation"
+GRACE_SECONDS: Final = 0.1  # for running jobs, when the worker shuts down
+CHILD_SECONDS: Final = 1.3  # long enough for the worker to lend its slot
+DECLARED: Final = Call("schedule in code", "plain")
+
+
+async def plain(name: str, key: str, parcel: Parcel) -> Parcel:
+    async with attempt_of(name, key, parcel) as attempt:
+        call = attempt.call
+        if call.work_ms > 2:
+            current_job.log(f"works for {name}")
+            current_job.progress(1, 2)
+        if current_job.parent_id and call.options.get("on", "success") == "success":
+            await _check_parent(attempt, current_job.parent_id)
+        if call.waits_for_child:
+            await _wait_for_child(attempt)
+        await attempt.work(call.work_ms)
+        if current_job.attempt <= call.failures:
+            raise Planned(name)
+        result = parcel_of(f"{name} as {attempt.token}", is_large=call.is_large)
+        attempt.returns(result)
+        return result
+
+
+async def _check_parent(attempt: Attempt, parent_id: str) -> None:
+    with suppress(QuorkerError):
+        result, timeline = await current_job.aparent_result(), attempt.program.timeline
+        parent = timeline.jobs.get(parent_id)
+        if parent and parent_id not in timeline.revived and timeline.holds(attempt.job_id, attempt.token):
+            with attempt.program.process.judging():
+                is_right = parent.state == SUCCEEDED and result == timeline.result_of(parent)
+                require(is_right, AS_SENT, f"{attempt.job_id} gets {result} from {name_of(parent)}")
+
+
+async def _wait_for_child(attempt: Attempt) -> None:
+    program, name = attempt.program, f"{attempt.call.name}/{attempt.token}"
+    program.has_lent_slots = True
+    child = program.ledger.features.call(name, "plain", NOT_FOR_CHILDREN, attempt.call.tenant)
+    with suppress(QuorkerError):
+        await (await program.prepare(child).aenqueue()).aresult(CHILD_SECONDS)
+
+
+class Labelling(Filter):
+    """Names the call of each job in a header, by which the oracles know the job."""
+
+    def enqueuing(self, call: Enqueuing) -> None:
+        call.change(headers={HEADER: call.arguments()[0][0]})
+
+
+class Vetoing(Filter):
+    """Deletes some jobs instead of running them. Its hooks make the worker take its slow path."""
+
+    async def performing(self, attempt: Performing) -> None:
+        if this_program.get().ledger.intents.calls[attempt.job.headers[HEADER]].is_vetoed:
+            attempt.cancel("it is vetoed")
+
+    def applied(self, change: Applied) -> None:
+        this_program.get().tell(f"has left {change.job.id} {change.state or change.error}")
+
+
+def declarations(features: Features) -> dict[str, dict[str, Any]]:
+    """Return the options of `@app.task` for each task."""
+    tasks: dict[str, dict[str, Any]] = {}
+    for name, drawn in features.declared.items():
+        tasks[name] = {"name": name, "runs_in": "trio", "retry": RETRY, **drawn}
+        if name in DURABLE_TASKS:
+            tasks[name] |= {"durable": True, "version": 2}
+        if name.startswith("fancy"):
+            tasks[name] |= {"filters": [Vetoing()], "hide": ["parcel"]}
+    return tasks
+
+
+def make_app(ledger: Ledger) -> App:
+    app = App("default", payload_bytes_max=PAYLOAD_BYTES_MAX, large_values=FOLDER, runs_in="trio")
+    app.add_filter(Labelling())
+    for name, options in declarations(ledger.features).items():
+        app.task(**options)(workflow if name in DURABLE_TASKS else plain)
+    if ledger.site.case.seed % 3 == 0:
+        call = ledger.intents.calls[DECLARED.name] = DECLARED
+        app.recurring(every=1, id="in-code", args=call.arguments, headers={HEADER: call.name})(
+            app.tasks[call.task]
+        )
+    return app
+
+
+class _Members:
+    def connect(self, *addresses: str, writes: bool = False) -> AbstractAsyncContextManager[Connection]:
+        return open_client(addresses, secret=SECRET, observer=not writes)
+
+
+@asynccontextmanager
+async def open_program(process: Process, connection: Connection, ledger: Ledger) -> AsyncGenerator[Program]:
+    """Connect a new App during the block."""
+    program = Program(make_app(ledger), process, connection, ledger)
+    this_program.set(program)
+    async with trio.open_nursery() as nursery:
+        program.app.add_gateway(LoopGateway(connection, nursery, _Members(), cluster=program.app.name))
+        yield program
+        nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def working(program: Program, slots: int) -> AsyncGenerator[None]:
+    """Run jobs during the block, and then shut down as `quorker worker` does. All tasks run on
+    trio, so the executor needs neither worker processes nor an asyncio loop."""
+    program.slots = slots
+    app, nothing = program.app, SimpleNamespace(run=None)
+    gateway: Any = app.gateway()
+    executor = Executor(nothing, nothing, nothing, result_limit(app), app.large_values, gateway)  # type: ignore[arg-type]
+    async with (
+        serve_jobs(gateway, app, executor, WorkerSettings(slots, QUEUES, GRACE_SECONDS)),
+        declaring(app, program.connection),
+    ):
+        yield

@@ -1,0 +1,336 @@
+"""Checks the life of each job against the call that asked for it.
+
+A timeline learns only from the facts that its methods are given. So the timeline of a restored
+cluster can be rebuilt from the facts up to its backup.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
+from quorker_core.jobs.history_record import Record
+from quorker_core.jobs.tables.lifecycle import DELETED, FAILED, PROCESSING, QUARANTINED, SUCCEEDED
+from quorker_core.jobs.tables.records import Job
+from quorker_sim.oracles.checks import Violation
+from quorker_sim.real.application.calls import SHARED, Call
+from quorker_sim.real.application.workflows import Workflow
+
+HEADER: Final = "call"
+ENDED: Final = (SUCCEEDED, FAILED, DELETED, QUARANTINED)
+LOST: Final = "acknowledged is not lost [J1]"
+KEPT: Final = "finished jobs are kept [D6]"
+AS_SENT: Final = "tasks get what was sent"
+IN_BOUNDS: Final = "workers keep their bounds"
+RIGHT: Final = "readers get what was stored"
+AS_DECLARED: Final = "jobs end as declared"
+IN_ORDER: Final = "in the order of its key [F3]"
+ROUNDING_MS: Final = 2
+
+
+def require(holds: object, oracle: str, problem: str) -> None:
+    if not holds:
+        raise Violation(oracle, problem)
+
+
+def name_of(job: Job) -> str:
+    """Return the name of the call whose arguments the job has, or "" for a job of no call."""
+    return dict(job.spec.headers).get(HEADER, "")
+
+
+@dataclass(slots=True)
+class Intents:
+    """Holds what anybody has asked for. A restore forgets none of it, because a request may still
+    be on its way. The sets have job ids and names of queues."""
+
+    calls: dict[str, Call] = field(default_factory=dict[str, Call])
+    deleted: set[str] = field(default_factory=set[str])
+    cancelled: set[str] = field(default_factory=set[str])
+    moved: set[str] = field(default_factory=set[str])  # requeued or rescheduled
+    brief: set[str] = field(default_factory=set[str])  # with a short retention
+    may_quarantine: set[str] = field(default_factory=set[str])
+    is_quiet: bool = False  # nothing fails in this run
+
+
+class Applied(NamedTuple):
+    """Describes what a log entry did. `elapsed_ms` is the advance of the faster of its clocks."""
+
+    log_index: int
+    elapsed_ms: int
+    changed: Sequence[Job]
+    records: Sequence[Record]
+    evicted: Sequence[str]
+
+
+class Timeline:
+    """Holds the newest known version of each job, in memory or not, and checks each change."""
+
+    def __init__(self, intents: Intents) -> None:
+        self.index = self.clock_ms = 0
+        self.jobs: dict[str, Job] = {}
+        self.on_disk: dict[str, Record] = {}
+        self.excused: set[str] = set()  # jobs that a limit has removed, or that are in a known gap
+        self.purged: set[int] = set()  # the records that were there when the history was turned off
+        self.acknowledged: dict[str, tuple[str, int]] = {}  # the job id and the index, by call
+        self.results: dict[tuple[str, int], Any] = {}  # what tasks returned, by job id and token
+        self.workflows: dict[str, Workflow] = {}
+        self.revived: set[str] = set()  # jobs that had ended, and were requeued or restored
+        self._intents = intents
+        self._asked: dict[str, tuple[int, int]] = {}  # the index and the clock, by call
+        self._refused: set[str] = set()
+        self._ids = defaultdict[str, set[str]](set)  # by call
+        self._unfinished: dict[str, Call] = {}  # and failed jobs, which may hold their key
+        self._raised = Counter[str]()
+        self._first_runs = defaultdict[str, list[str]](list)  # the calls of each ordered key
+        self._tokens: set[int] = set()
+
+    def call_of(self, job: Job) -> Call:
+        call = self._intents.calls.get(name_of(job))
+        if call is None:
+            raise Violation("no job from nowhere [J2]", f"{job.id} is {job.spec}")
+        return call
+
+    def parents_of(self, job: Job) -> list[Job]:
+        """Return the job that this one waits for, or the members of the batch that it waits for."""
+        parent_id = job.spec.parent_id
+        if parent_id.startswith(BATCH_REFERENCE):
+            return [each for each in self.jobs.values() if BATCH_REFERENCE + each.spec.batch_id == parent_id]
+        return [self.jobs[parent_id]] if parent_id in self.jobs else []
+
+    def holds(self, job_id: str, token: int) -> bool:
+        """Return whether a run still has its lease. Little is promised about other runs [T4]."""
+        return job_id in self.jobs and self.jobs[job_id].token == token
+
+    def must_exist(self, job_id: str) -> bool:
+        """Return whether readers must find this job."""
+        job = self.jobs.get(job_id)
+        if job is None or job_id in self.excused:
+            return False
+        is_brief = self.call_of(job).is_brief or job.spec.queue in self._intents.brief
+        return not is_brief or job.state not in ENDED
+
+    # ------------------------------------------------------------------ callers
+
+    def on_asked(self, name: str) -> None:
+        self._asked.setdefault(name, (self.index, self.clock_ms))
+
+    def on_refused(self, name: str) -> None:
+        self._refused.add(name)
+        require(not self._ids[name], "honest refusal [C3]", f"{name} became {sorted(self._ids[name])}")
+
+    def on_acknowledged(self, name: str, job_id: str) -> None:
+        require(job_id in self.jobs, LOST, f"{name} is told {job_id}, which the log lacks")
+        call, found = self._intents.calls[name], self.call_of(self.jobs[job_id])
+        is_shared = "unique" in call.options and (call.task, call.key) == (found.task, found.key)
+        require(found is call or is_shared, LOST, f"{name} is told {job_id}, the job of {found.name}")
+        self.acknowledged[name] = job_id, self.index
+
+    def _is_before(self, one: str, other: str) -> bool:
+        """Return whether one call was acknowledged before the other began."""
+        return (
+            one in self.acknowledged
+            and other in self._asked
+            and (self.acknowledged[one][1] < self._asked[other][0])
+        )
+
+    # ------------------------------------------------------------------ tasks
+
+    def on_started(self, job_id: str, token: int, name: str) -> None:
+        require(token not in self._tokens, "started once", f"{job_id} starts twice as {token}")
+        self._tokens.add(token)
+        call = self._intents.calls[name]
+        if (
+            not self.holds(job_id, token)
+            or "ordered" not in call.options
+            or not self._keeps_its_place(job_id)
+        ):
+            return
+        earlier = self._first_runs[call.key]
+        if name not in earlier:
+            overtaking = [each for each in earlier if self._is_before(name, each)]
+            require(not overtaking, IN_ORDER, f"{job_id} starts {name} after the later calls {overtaking}")
+            earlier.append(name)
+
+    def on_raised(self, job_id: str) -> None:
+        self._raised[job_id] += 1
+
+    def on_returned(self, job_id: str, token: int, result: Any) -> None:
+        self.results[job_id, token] = result
+
+    def result_of(self, job: Job) -> Any:
+        """Return what the task returned in the run with which this job succeeded."""
+        assert job.current is not None
+        token: Any = dict(job.current.data)["token"]
+        require(
+            (job.id, token) in self.results, "reports are true", f"{job.id} succeeds, but has not returned"
+        )
+        return self.results[job.id, token]
+
+    # ------------------------------------------------------------------ the log
+
+    def on_applied(self, applied: Applied) -> None:
+        self.index, self.clock_ms = applied.log_index, self.clock_ms + applied.elapsed_ms
+        before = {job.id: self.jobs.get(job.id) for job in applied.changed}
+        for job in applied.changed:
+            self._update(before[job.id], job)
+        replaced = {record.replaces for record in applied.records} - {0}
+        before_on_disk = [*self.on_disk.values()] if replaced else []
+        self.on_disk |= {record.job_id: record for record in applied.records if record.job_id}
+        if replaced:
+            outdated = replaced.difference(each.number for each in (*before_on_disk, *applied.records))
+            require(not outdated, KEPT, f"the outdated records {sorted(outdated)} return to memory")
+            self.on_disk = {key: each for key, each in self.on_disk.items() if each.number not in replaced}
+        self.excused.update(job_id for job_id in applied.evicted if job_id not in self.on_disk)
+        for job in applied.changed:
+            self._check_change(before[job.id], job, self.call_of(job))
+
+    def excuse(self, job_ids: Sequence[str]) -> None:
+        self.excused.update(job_ids)
+
+    def _update(self, old: Job | None, job: Job) -> None:
+        call = self.call_of(job)
+        self.jobs[job.id] = job
+        self._ids[call.name].add(job.id)
+        if job.state in (SUCCEEDED, DELETED):
+            self._unfinished.pop(job.id, None)
+        else:
+            self._unfinished[job.id] = call
+        states = [each.name for each in job.history if old is None or each not in old.history]
+        ends = [state for state in (old.state if old else "", *states[:-1]) if state in ENDED]
+        if ends:
+            self.revived.add(job.id)
+        if call.is_durable and (old is None or ends):
+            self.workflows[job.id] = (
+                self.workflows[job.id].after_requeue(ends[0]) if old else Workflow(job.id)
+            )
+
+    def _check_change(self, old: Job | None, job: Job, call: Call) -> None:
+        require(call.name not in self._refused, "honest refusal [C3]", f"{call.name} became {job.id}")
+        if old is None and len(self._ids[call.name]) > 1:
+            self._check_repetition(call)
+        if job.state == PROCESSING and (old is None or old.token != job.token):
+            self._check_limit(job, call)
+            if job.id not in self.revived and job.id not in self._intents.moved:
+                self._check_first_start(job, call)
+        if "timeout" not in call.options:
+            raised = self._raised[job.id]
+            require(
+                job.failures <= raised,
+                AS_DECLARED,
+                f"{job.id} has {job.failures} failures, but raised {raised}",
+            )
+        require(job.failures <= call.retry.max + 1, AS_DECLARED, f"{job.id} is tried too often")
+        require(
+            not (job.lost and self._intents.is_quiet),
+            AS_DECLARED,
+            f"{job.id} lost its worker without a fault",
+        )
+        if job.state in ENDED and (old is None or old.state != job.state):
+            self._check_end(job, call)
+
+    def _check_repetition(self, call: Call) -> None:
+        """Check that a call which has several jobs may have been made several times."""
+        parent = call.name.rpartition("/")[0]
+        is_repeated = call.name.startswith("schedule") or not self.revived.isdisjoint(self._ids[parent])
+        is_repeated = is_repeated or len(self._ids[parent]) > 1
+        oracle = "commands of a body apply once [W2]" if parent else "applied once [C2]"
+        require(is_repeated, oracle, f"{call.name} became {sorted(self._ids[call.name])}")
+
+    def _others(self, job: Job) -> Iterator[tuple[Job, Call]]:
+        return ((self.jobs[job_id], call) for job_id, call in self._unfinished.items() if job_id != job.id)
+
+    def _check_limit(self, job: Job, call: Call) -> None:
+        if call.limit is not None:
+            running = [
+                other.id
+                for other, its in self._others(job)
+                if other.state == PROCESSING and its.limit == call.limit and not its.waits_for_child
+            ]
+            require(
+                len(running) < call.limit[1], "within its limit [J21]", f"{job.id} starts beside {running}"
+            )
+
+    def _keeps_its_place(self, job_id: str) -> bool:
+        job = self.jobs[job_id]
+        return (
+            not job.spec.parent_id and job_id not in self.revived and not name_of(job).startswith("schedule")
+        )
+
+    def _check_first_start(self, job: Job, call: Call) -> None:
+        """Check the start of a job that nobody has requeued or rescheduled."""
+        if "ordered" in call.options and self._keeps_its_place(job.id):
+            for other, its in self._others(job):
+                is_in_line = its.limit == call.limit and (other.state not in ENDED or _holds_its_key(its))
+                is_ahead = is_in_line and other.created < job.created and self._keeps_its_place(other.id)
+                require(not is_ahead, IN_ORDER, f"{job.id} starts while {other.id} is {other.state}")
+        if call.name in self._asked and "delay" in call.options:
+            waited_ms = self.clock_ms - self._asked[call.name][1] + ROUNDING_MS
+            is_due = waited_ms >= call.options["delay"] * 1000
+            require(is_due, "not before it is due [T6]", f"{job.id} starts after {waited_ms} ms")
+        parents = self.parents_of(job)
+        if parents and self.revived.isdisjoint(each.id for each in parents):
+            ends = [
+                next((each.name for each in parent.history if each.name in ENDED), "") for parent in parents
+            ]
+            on, has_failed = call.options.get("on", "success"), {*ends} != {SUCCEEDED}
+            is_released = all(ends) and (on == "any" or has_failed == (on != "success"))
+            require(
+                is_released, AS_DECLARED, f"{job.id} starts on {on}, but its parents have ended as {ends}"
+            )
+
+    def _check_end(self, job: Job, call: Call) -> None:
+        intents = self._intents
+        is_deleted = not intents.deleted.isdisjoint((job.id, job.spec.queue, job.spec.batch_id))
+        if job.state == SUCCEEDED:
+            self.result_of(job)
+            runs = [token for job_id, token in self.results if job_id == job.id] if intents.is_quiet else ()
+            is_once = (
+                len(runs) <= 1
+                or job.id in self.revived
+                or job.id in intents.moved
+                or "timeout" in call.options
+            )
+            require(is_once, AS_DECLARED, f"{job.id} has returned {len(runs)} times without a fault")
+        elif job.state == FAILED:
+            gives_up = job.failures > call.retry.max or call.retry.not_on or call.is_durable
+            require(gives_up, AS_DECLARED, f"{job.id} fails after {job.failures} attempts of {call.retry}")
+        elif job.state == DELETED:
+            has_cause = is_deleted or job.id in intents.cancelled or _may_be_deleted(job, call)
+            require(has_cause, AS_DECLARED, f"nobody has deleted {job.id}: {job.current}")
+        else:
+            require(
+                job.id in intents.may_quarantine or job.lost > 3, AS_DECLARED, f"{job.id} is {job.current}"
+            )
+        if call.is_durable and not (is_deleted and job.state == DELETED):
+            self.workflows[job.id].on_ended(job.state, self._states_of(self.workflows[job.id].children))
+
+    def _states_of(self, job_ids: Sequence[str]) -> Mapping[str, str]:
+        return {each: self.jobs[each].state for each in job_ids if each not in self.revived}
+
+    # ------------------------------------------------------------------ the end
+
+    def check_debounced(self) -> None:
+        """Check that the job of each debounced call has ended with these or later arguments."""
+        for name, (job_id, _) in self.acknowledged.items():
+            last = name_of(self.jobs[job_id])
+            if "debounce" in self._intents.calls[name].options and not self._holds_key_otherwise(last):
+                is_dropped = self._is_before(last, name)
+                require(not is_dropped, "newest arguments run [F4]", f"{job_id} has {last} instead of {name}")
+
+    def _holds_key_otherwise(self, name: str) -> bool:
+        options = self._intents.calls[name].options
+        return "debounce" not in options and any(each in options for each in SHARED)
+
+
+def _holds_its_key(failed: Call) -> bool:
+    return failed.options["ordered"].on_failure == "hold" and "debounce" not in failed.options
+
+
+def _may_be_deleted(job: Job, call: Call) -> bool:
+    """Return whether the job's own options, its parent or a filter can have deleted it."""
+    is_exceeded = call.retry.on_exceed == "delete" and job.failures > 0
+    has_expired = "expires" in call.options or "debounce" in call.options  # or that of a merged call
+    return is_exceeded or has_expired or call.is_vetoed or bool(job.spec.parent_id) or "/" in call.name

@@ -1,0 +1,170 @@
+"""Checks the guarantees of durable jobs by what their bodies see and what their steps do.
+
+A *path* names a line of a body, such as `0.3.1.2`. The lines of one branch differ in its last part.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from quorker_core.jobs.tables.lifecycle import DELETED, FAILED, QUARANTINED, SUCCEEDED
+from quorker_sim.oracles.checks import Violation
+
+RECORDED: Final = "recorded steps stay [W1]"
+WOKEN: Final = "no wake-up is lost [W3]"
+RECEIVED: Final = "signals are received once [W4]"
+CANCELLED: Final = "cancelled jobs stop [W5]"
+UNDONE: Final = "undone before the end [W6]"
+MATCHED: Final = "no step after a mismatch [W7]"
+STEP_FAILED: Final = "step failed"
+TIMED_OUT: Final = "timed out"
+ROUNDING_MS: Final = 2
+
+
+class Moment(NamedTuple):
+    log_index: int
+    clock_ms: int
+
+
+class Signal(NamedTuple):
+    """Describes an acknowledged signal, with the log indexes at its call and at its answer."""
+
+    name: str
+    value: str
+    asked: int
+    answered: int
+
+
+def _branch_of(path: str) -> str:
+    return path.rpartition(".")[0]
+
+
+@dataclass(slots=True)
+class Workflow:
+    """Follows one durable job until it is requeued. Unless it `is_first`, the job may have records
+    of which this knows nothing."""
+
+    job_id: str
+    is_first: bool = True
+    children: list[str] = field(default_factory=list[str])
+    outcomes: dict[str, str] = field(default_factory=dict[str, str])
+    _reached: dict[str, Moment] = field(default_factory=dict[str, Moment])
+    _step_ids: dict[str, str] = field(default_factory=dict[str, str])
+    _to_undo: list[str] = field(default_factory=list[str])
+    _perhaps_committed: set[str] = field(default_factory=set[str])
+    _committed: set[str] = field(default_factory=set[str])
+    _has_undone: bool = False
+    _signals: list[Signal] = field(default_factory=list[Signal])
+    _receives: dict[str, str] = field(default_factory=dict[str, str])  # the names of signals, by path
+    _after_cancel: set[str] | None = None  # the branches that have started a step since
+
+    def _require(self, holds: object, oracle: str, problem: str) -> None:
+        if not holds:
+            raise Violation(oracle, f"{self.job_id} {problem}")
+
+    def after_requeue(self, state: str) -> Workflow:
+        """Return what is still known after the job has left this final state."""
+        if state != QUARANTINED or STEP_FAILED in self.outcomes.values():
+            return Workflow(self.job_id, is_first=False)
+        self._step_ids, self._after_cancel = {}, None
+        return self
+
+    # ------------------------------------------------------------------ callers
+
+    def on_signalled(self, signal: Signal) -> None:
+        self._signals.append(signal)
+
+    def on_cancelled(self, state: str) -> None:
+        if self.is_first and self._after_cancel is None:
+            self._after_cancel = set()
+            self._require(state != SUCCEEDED, CANCELLED, "has succeeded, but its cancel returned True")
+
+    # ------------------------------------------------------------------ the body
+
+    def on_reached(self, path: str, now: Moment) -> None:
+        self._reached.setdefault(path, now)
+
+    def on_outcome(self, path: str, outcome: str) -> None:
+        known = self.outcomes.setdefault(path, outcome)
+        self._require(known == outcome, RECORDED, f"sees {outcome!r} at {path}, and saw {known!r} before")
+
+    def on_waited(self, path: str, ms: int, now: Moment) -> None:
+        waited_ms = now.clock_ms - self._reached[path].clock_ms + ROUNDING_MS
+        self._require(waited_ms >= ms or not self.is_first, WOKEN, f"waits {waited_ms} of {ms} ms at {path}")
+
+    def on_received(self, path: str, name: str, value: str) -> None:
+        others = [each for each in self._receives if each != path and self.outcomes.get(each) == value]
+        self._require(value == TIMED_OUT or not others, RECEIVED, f"receives {value} at {others} and {path}")
+        self._receives[path] = name
+
+    def on_committing(self, path: str) -> None:
+        """Note that the body is about to commit or restart. Either forbids the undos so far."""
+        if path not in self.outcomes:
+            self._perhaps_committed.update(self._to_undo)
+
+    def on_committed(self, path: str) -> None:
+        if path not in self.outcomes:
+            self._committed.update(each for each in self._to_undo if each in self._perhaps_committed)
+
+    # ------------------------------------------------------------------ steps
+
+    def on_step(self, path: str, step_id: str, *, has_undo: bool) -> None:
+        self._require(path not in self.outcomes, RECORDED, f"runs the step at {path} again")
+        self._require(not self._has_undone, UNDONE, f"runs the step at {path} after an undo")
+        self._check_id(path, step_id)
+        if has_undo and path not in self._to_undo:
+            self._to_undo.append(path)
+        if self._after_cancel is not None:
+            self._require(_branch_of(path) not in self._after_cancel, CANCELLED, f"still starts {path}")
+            self._after_cancel.add(_branch_of(path))
+
+    def _check_id(self, path: str, step_id: str) -> None:
+        self._require(self._step_ids.setdefault(path, step_id) == step_id, RECORDED, f"has two ids at {path}")
+        paths = [each for each, its in self._step_ids.items() if its == step_id]
+        self._require(len(paths) == 1, RECORDED, f"has the same step id at {paths}")
+
+    def on_undone(self, path: str, step_id: str) -> None:
+        self._require(path not in self._committed, UNDONE, f"undoes {path} after its commit")
+        self._check_id(path, step_id)
+        self._has_undone = self.is_first
+        if path in self._to_undo:
+            later = self._to_undo[self._to_undo.index(path) + 1 :]
+            skipped = [each for each in later if _branch_of(each) == _branch_of(path)]
+            self._require(not skipped, UNDONE, f"undoes {path} before {skipped}")
+            self._to_undo.remove(path)
+
+    # ------------------------------------------------------------------ the end
+
+    def on_ended(self, state: str, children: Mapping[str, str]) -> None:
+        """Check a job that has ended, unless it was deleted without a cancel."""
+        if state in (FAILED, DELETED):
+            left = [path for path in self._to_undo if path not in self._perhaps_committed]
+            self._require(not left, UNDONE, f"is {state} without undoing {left}")
+        if state == DELETED and self._after_cancel is not None:
+            running = [
+                child
+                for child, its in children.items()
+                if its not in (SUCCEEDED, FAILED, DELETED, QUARANTINED)
+            ]
+            self._require(not running, UNDONE, f"ends before its children {running}")
+        if state == SUCCEEDED:
+            self._require(self._after_cancel is None, CANCELLED, "succeeds after a cancel")
+            self._require(not self._has_undone, UNDONE, "succeeds after an undo")
+        if state == SUCCEEDED and self.is_first:
+            self._check_unread()
+
+    def _check_unread(self) -> None:
+        """Check that no receive has passed over a signal that was already there."""
+        received = {self.outcomes[path] for path in self._receives}
+        for unread in (each for each in self._signals if each.value not in received):
+            for path in (path for path, name in self._receives.items() if name == unread.name):
+                taken = next((each for each in self._signals if each.value == self.outcomes[path]), None)
+                if self.outcomes[path] == TIMED_OUT:
+                    is_passed = unread.answered < self._reached[path].log_index
+                else:
+                    is_passed = taken is not None and unread.answered < taken.asked
+                self._require(
+                    not is_passed, RECEIVED, f"gets {self.outcomes[path]} at {path}, not {unread.value}"
+                )

@@ -1,0 +1,383 @@
+"""Implements `Workload` with an App in each client process."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Generator
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from importlib import import_module
+from typing import Any, Final
+from unittest.mock import patch
+
+import trio
+
+from quorker import InvalidInput, QuorkerError
+from quorker.admin import changes, history
+from quorker.admin.reads import run
+from quorker.client.operations import run_async
+from quorker.worker.large_values import sweep
+from quorker_core.history.ranges import Ranges, contains, without
+from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
+from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tables.lifecycle import AWAITING, DELETED, FAILED, QUARANTINED
+from quorker_core.jobs.tables.records import Job, number_of
+from quorker_core.raft.messages import Entry
+from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
+from quorker_sim.real.application import audit
+from quorker_sim.real.application.actions import ACTOR, STORE_LIMITS, Actions
+from quorker_sim.real.application.bodies import APPROVAL
+from quorker_sim.real.application.ledger import Facts, Ledger, position_of
+from quorker_sim.real.application.program import Program, Work
+from quorker_sim.real.application.tasks import FOLDER, open_program, working
+from quorker_sim.real.application.timeline import ENDED, KEPT, LOST, Timeline, require
+from quorker_sim.real.deployment import Deployment
+from quorker_sim.real.devices import Process
+from quorker_sim.real.operator import Operator
+from quorker_sim.real.worker import RESTART_SECONDS
+from quorker_sim.real.workload import Backup
+from quorker_sim.world.randomness import Stream
+from quorker_transport.client.client import Client
+from quorker_transport.member.node import Node
+
+MOVE_EVERY: Final = 16  # instead of 256, because a run has few jobs
+
+
+@contextmanager
+def open_workload(deployment: Deployment, operator: Operator) -> Generator[AppWorkload]:
+    """Yield the workload of a run, and remove its large values afterwards. Failures get no
+    tracebacks, whose paths would make the run differ between machines."""
+    files, root = import_module("fsspec").url_to_fs(FOLDER)
+    with ExitStack() as undo:
+        undo.enter_context(patch("quorker_core.jobs.store.MOVE_EVERY", MOVE_EVERY))
+        undo.enter_context(patch("quorker.values.failure._trace_of", repr))
+        undo.enter_context(patch("quorker.values.folders._urls", []))
+        undo.callback(lambda: files.exists(root) and files.rm(root, recursive=True))
+        yield AppWorkload(deployment, operator)
+
+
+class _Served:
+    """Holds a running program, and counts the work that it has not finished."""
+
+    def __init__(self, program: Program) -> None:
+        self.program, self.open_calls = program, 0
+        self._requests, self._received = trio.open_memory_channel[Work](math.inf)
+
+    @property
+    def is_running(self) -> bool:
+        process = self.program.process
+        return not process.is_dead and not process.stopping.is_set()
+
+    def start(self, work: Work) -> None:
+        self.open_calls += 1
+        self._requests.send_nowait(work)
+
+    async def serve(self, nursery: trio.Nursery) -> None:
+        async for work in self._received:
+            nursery.start_soon(self._perform, work)
+
+    async def _perform(self, work: Work) -> None:
+        with self.program.process.judging():
+            try:
+                await work()
+            except QuorkerError as error:
+                if isinstance(error, InvalidInput) and self.program.ledger.intents.is_quiet:
+                    raise
+                self.program.tell(f"is told {error!r}")
+        self.open_calls -= 1
+
+
+class AppWorkload:
+    """Passes the actions of a case to the programs and the operator, and judges the outcome."""
+
+    def __init__(self, deployment: Deployment, operator: Operator) -> None:
+        self._deployment, self._operator, self._site = deployment, operator, deployment.site
+        self._ledger = Ledger(self._site)
+        self._ledger.may_have_gaps |= _fills_disks(self._site.case)
+        self._clients: dict[int, _Served] = {}
+        self._backups: dict[Backup, tuple[int, Facts, JobStore]] = {}  # with the era
+        self._probed: set[_Served] = set()
+        self._draw = Stream(self._site.case.seed, "audit")
+        self._count = 0
+        self._is_helping = False
+
+    async def serve(self, number: int, process: Process, cluster: Client | Node) -> None:
+        async with open_program(process, cluster, self._ledger) as program, trio.open_nursery() as nursery:
+            client = self._clients[number] = _Served(program)
+            nursery.start_soon(client.serve, nursery)
+            if process.computer.starts == 1 and number == 1:
+                client.start(partial(self._keep_few_jobs_in_memory, program))
+            async with working(program, self._deployment.knobs.slots):
+                await process.stopping.wait()
+            nursery.cancel_scope.cancel()
+
+    async def _keep_few_jobs_in_memory(self, program: Program) -> None:
+        await trio.sleep(1)
+        await run(program.connection, history.set_limits(ACTOR, memory_jobs=self._draw.choice((0, 3, 3, 12))))
+
+    def _name(self) -> str:
+        self._count += 1
+        return f"call{self._count}"
+
+    def perform(self, op: Op) -> None:
+        self._site.note(f"action {op.action if op.kind is OpKind.USE else op.kind}")
+        if op.action in ("recall", "back-up"):  # Jobs should also return to memory during a backup.
+            for number in self._clients:
+                self._act(number, "recall", op.draw)
+        if op.kind is OpKind.CLOSE:
+            if client := self._clients.get(op.node):
+                client.program.process.stop(RESTART_SECONDS)
+        elif not self._is_done_by_operator(op) and op.action != "recall":
+            self._act(op.node, op.action, op.draw)
+
+    def _act(self, number: int, action: str, choice: int) -> None:
+        client, name = self._clients.get(number), self._name()
+        if client is not None and client.is_running:
+            draw = Stream(self._site.case.seed, "action", choice)
+            client.start(getattr(Actions(client.program, name, draw), action.replace("-", "_")))
+
+    def _is_done_by_operator(self, op: Op) -> bool:
+        """Start an action that is not one of a client, and return whether this is one."""
+        operator = self._operator
+        match op.action:
+            case "back-up":
+                operator.plan(operator.back_up)
+            case "restore":
+                operator.plan(partial(self._restore, op.draw))
+            case "hand-over":
+                operator.plan(partial(operator.hand_over, op.draw))
+            case "damage-history":
+                self._damage_history(Stream(op.draw, "damage"))
+            case _:
+                return False
+        return True
+
+    async def _restore(self, choice: int) -> None:
+        if not self._operator.backups:
+            await self._operator.back_up()
+        self._operator.restore(choice)
+
+    def _damage_history(self, draw: Stream) -> None:
+        self._ledger.may_have_gaps = True
+        disk = self._deployment.processes[draw.choice(self._deployment.members)].history
+        if draw.below(3):
+            disk.damage_record(draw.below(1 << 16))
+        else:
+            disk.damage_file()
+
+    # ------------------------------------------------------------------ the log and backups
+
+    def on_entry(self, node: int, entry: Entry, outcome: ApplyResult | None) -> None:
+        if outcome is not None:
+            self._ledger.on_applied(self._deployment.log.store, outcome)
+
+    def acknowledged(self) -> list[str]:
+        return [job_id for job_id, _ in self._ledger.timeline.acknowledged.values()]
+
+    def on_backup(self, backup: Backup, store: JobStore, on_disk: set[str] | None) -> None:
+        ledger = self._ledger
+        facts = ledger.facts_until(position_of(store))
+        timeline = ledger.timeline_of(facts)
+        for job_id in backup.acknowledged:
+            require(job_id in timeline.jobs, LOST, f"the backup as of {backup.index} is older than {job_id}")
+        lacking = [
+            job_id for job_id in timeline.jobs if job_id not in store.jobs and job_id not in (on_disk or ())
+        ]
+        if on_disk is None or ledger.may_trim:  # The operator was warned of gaps, or has set a limit.
+            facts.append((position_of(store), lambda timeline: timeline.excuse(lacking)))
+        else:
+            lost = [*filter(timeline.must_exist, lacking)]
+            require(not lost, LOST, f"the backup as of {backup.index} lacks {lost}")
+        self._backups[backup] = ledger.era, facts, store
+
+    def on_restored(self, backup: Backup) -> None:
+        _, facts, store = self._backups[backup]
+        newest = max([0, *map(number_of, self._ledger.changed_at)])
+        restored = self._deployment.log.store
+        require(
+            restored.first_future_token > newest, "tokens grow [C6]", "a restored cluster would reuse job ids"
+        )
+        self._ledger.go_back(facts, store, restored)
+        self._ledger.may_have_gaps |= not self._ledger.timeline.excused.isdisjoint(
+            self._ledger.timeline.on_disk
+        )
+
+    # ------------------------------------------------------------------ the recovery
+
+    def begin_recovery(self) -> None:
+        self._probed.clear()
+
+    def latest_wt(self) -> int:
+        store = self._deployment.log.store
+        return max([store.wt, *(job.due_wt for job in self._unfinished())])
+
+    def _unfinished(self) -> list[Job]:
+        return [job for job in self._ledger.timeline.jobs.values() if job.state not in ENDED]
+
+    def missing(self, store: JobStore) -> str:
+        for number in range(1, self._deployment.knobs.clients + 1):
+            client = self._clients.get(number)
+            if client is None or not client.is_running:
+                return f"c{number} does not start"
+            if client not in self._probed and not client.open_calls:
+                client.start(partial(self._probe, client))
+        helper = self._clients[1]
+        chores = [*self._chores(helper.program, store)]
+        if chores and not self._is_helping:
+            self._is_helping = True
+            helper.start(partial(self._help, chores))
+        for number, client in self._clients.items():
+            if client.open_calls or client not in self._probed:
+                return f"a call of c{number} does not end, or fails"
+        if unfinished := self._unfinished():
+            return f"the jobs {[f'{job.id} {job.state} {job.current and job.current.data}' for job in unfinished[:3]]} do not end"
+        if chores:
+            return f"{chores[0]} has no effect"
+        if any(client.program.running for client in self._clients.values()):
+            return "a task is not stopped"
+        return self._missing_copies()
+
+    async def _probe(self, client: _Served) -> None:
+        await Actions(client.program, self._name(), Stream(0, "probe")).probe()
+        self._probed.add(client)
+
+    async def _help(self, chores: list[Work]) -> None:
+        try:
+            for chore in chores:
+                with suppress(QuorkerError):
+                    await chore()
+        finally:
+            self._is_helping = False
+
+    def _chores(self, program: Program, store: JobStore) -> Generator[Work]:
+        """Yield what an operator must do so that all jobs can end."""
+        app, timeline = program.app, self._ledger.timeline
+        yield from (
+            partial(app.schedules.aremove, name) for name in store.recurring if name not in app.declared
+        )
+        yield from (
+            partial(app.schedules.apause, each.id)
+            for each in store.recurring.values()
+            if each.id in app.declared and not each.paused
+        )
+        yield from (
+            partial(app.queues.aresume, queue.name) for queue in store.queues.values() if queue.paused
+        )
+        yield from (partial(app.workers.aresume, name) for name in store.paused_workers)
+        yield from (partial(app.limits.areset, row["name"]) for row in _rows(store, "rules", kind="limit"))
+        yield from (partial(app.tenants.areset, row["name"]) for row in _rows(store, "rules", kind="tenant"))
+        if store.limits.max_jobs < STORE_LIMITS["max_jobs"]:
+            yield partial(run, program.connection, changes.set_store_limits(ACTOR, STORE_LIMITS))
+        if store.history.max_bytes < 1 << 30:
+            yield partial(run, program.connection, history.set_limits(ACTOR, max_bytes=1 << 30))
+        for row in _rows(store, "held_keys"):
+            if row["state"] == FAILED:
+                yield partial(self._delete, program, row["job_id"])
+        for job in timeline.jobs.values():
+            if job.state == QUARANTINED:
+                yield partial(app.job(job.id).arequeue, expected="Quarantined")
+            elif job.state == AWAITING and job.is_parked and _awaits_approval(store, job):
+                yield partial(app.job(job.id).asignal, APPROVAL, "at last")
+            elif job.state == AWAITING and not job.is_parked and _waits_for_a_requeue(timeline, job):
+                yield partial(self._delete, program, job.id)
+
+    async def _delete(self, program: Program, job_id: str) -> None:
+        self._ledger.intents.deleted.add(job_id)
+        await program.app.job(job_id).adelete()
+
+    def _gaps(self) -> list[Ranges]:
+        return [
+            self._deployment.nodes[name].job_history.gaps
+            for name in self._deployment.members
+            if name in self._deployment.nodes
+        ]
+
+    def _missing_copies(self) -> str:
+        """Return "" once each member has all records that any member has."""
+        gaps = self._gaps()
+        if any(without(each, gaps[0]) or without(gaps[0], each) for each in gaps):
+            return f"the members do not fill the gaps of their histories, {gaps}"
+        return ""
+
+    # ------------------------------------------------------------------ the verdict
+
+    async def judge(self, store: JobStore) -> None:
+        self._ledger.timeline.check_debounced()
+        done = trio.Event()
+
+        async def audit_all() -> None:
+            await self._audit()
+            done.set()
+
+        self._operator.plan(audit_all)
+        await done.wait()
+
+    async def _audit(self) -> None:
+        ledger, members = self._ledger, self._deployment.members
+        if ledger.may_have_gaps:
+            await self._uncover_damage()
+        self._excuse_gaps()
+        reader = self._draw.choice(members)
+        for name in members:
+            async with (
+                self._operator.connect(name, writes=name == reader) as client,
+                open_program(self._operator.process, client, ledger) as program,
+            ):
+                await client.query("clock", {}, consistency="linearizable")
+                await audit.check_searches(program, self._draw, self._deployment.log.store.lt)
+                if name == reader:
+                    await self._sweep(program)
+                    await audit.check_results(program, self._draw)
+                    await audit.check_drained(program)
+
+    async def _uncover_damage(self) -> None:
+        """Read each history, because damage is noticed only then, and wait for its repair."""
+        for name in self._deployment.members:
+            async with self._operator.connect(name) as client:
+                with suppress(QuorkerError):
+                    await client.query("history_copy", {"ranges": [(1, 1 << 30)]})
+                    for start, stop in self._deployment.nodes[name].job_history.archive.covered[1:]:
+                        await client.query("history_copy", {"ranges": [(start, stop)]})
+        with trio.move_on_after(self._site.case.calm_ns / 1e9):
+            while self._missing_copies():  # noqa: ASYNC110  # the members have no such event
+                await trio.sleep(0.1)
+        require(not self._missing_copies(), "liveness", self._missing_copies())
+
+    def _excuse_gaps(self) -> None:
+        """Excuse the jobs that a reported gap or a size limit has removed at all members."""
+        ledger, gaps = self._ledger, self._gaps()[0]
+        require(ledger.may_have_gaps or not gaps, KEPT, f"crashes alone have caused the gaps {gaps}")
+        lost = [
+            job_id
+            for job_id, each in ledger.timeline.on_disk.items()
+            if ledger.may_trim or contains(gaps, each.number)
+        ]
+        ledger.record(lambda timeline: timeline.excuse(lost))
+
+    async def _sweep(self, program: Program) -> None:
+        """Remove the unused large values at once, unless a backup will still need them."""
+        if self._gaps()[0] or (self._site.case.restores and not self._site.sometimes["final restore"]):
+            return
+        for _ in range(2):
+            await run_async(program.app, sweep(program.app.large_values, 0))
+
+
+def _fills_disks(case: Case) -> bool:
+    return any(fault.kind in (FaultKind.FILE_FULL, FaultKind.DISK_STALL) for fault in case.plan)
+
+
+def _rows(store: JobStore, query: str, **args: Any) -> list[Any]:
+    answer: Any = store.query(query, args)
+    return [*answer["rows"]]
+
+
+def _waits_for_a_requeue(timeline: Timeline, job: Job) -> bool:
+    """Return whether a job still waits because its failed parent may be requeued."""
+    ends = (FAILED, DELETED) if job.spec.parent_id.startswith(BATCH_REFERENCE) else (FAILED,)
+    return any(each.state in ends for each in timeline.parents_of(job))
+
+
+def _awaits_approval(store: JobStore, job: Job) -> bool:
+    answer: Any = store.query("job_steps", {"job_id": job.id})
+    return any(APPROVAL in row[0] and "waiting" in row for row in answer["rows"])

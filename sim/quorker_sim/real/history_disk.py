@@ -1,0 +1,69 @@
+"""Runs the history of a simulated member on SQLite itself, in a temporary directory.
+
+SQLite is deterministic as long as one thread uses it and nothing depends on the name of its file.
+It cannot use the simulated file system, so its faults are injected around it.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Generator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from quorker_core.history.database import HistoryUnavailable
+from quorker_core.history.ranges import Ranges
+from quorker_core.jobs.history_record import Record
+from quorker_transport.history.sqlite import FILE, SqliteDatabase
+
+
+class HistoryDisk(SqliteDatabase):
+    """Holds the history for one life of a process. While `is_full`, new records are refused."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory / FILE)
+        directory.mkdir(exist_ok=True)
+        self.is_full = False
+        self._directory = directory
+        self._has_power = True
+
+    @contextmanager
+    def _connected(self) -> Generator[sqlite3.Connection]:
+        try:
+            if not self._has_power:
+                raise HistoryUnavailable("the process is dead")
+            with super()._connected() as connection:
+                yield connection
+        except HistoryUnavailable as error:  # Members send this text, so it must not vary.
+            raise type(error)(str(error).replace(str(self._directory), "")) from None
+
+    def write(self, records: Sequence[Record], removed: Sequence[int], covered: Ranges) -> None:
+        if self.is_full and records:
+            raise HistoryUnavailable("database or disk is full")
+        super().write(records, removed, covered)
+
+    def cut_power(self, *, keeps_unsynced: bool) -> None:
+        """Leave the files as a crash would. SQLite syncs its write-ahead log only at a checkpoint,
+        so all transactions since then may be lost."""
+        self._has_power = False
+        if self._connection is None:
+            return
+        kept = [self._path, Path(f"{self._path}-wal")] if keeps_unsynced else [self._path]
+        contents = {path: path.read_bytes() for path in kept if path.exists()}
+        self.close()
+        for path, content in contents.items():
+            path.write_bytes(content)
+
+    def damage_record(self, choice: int) -> None:
+        """Make one record differ from its checksum."""
+        with suppress(HistoryUnavailable):
+            if numbers := self._rows("SELECT number FROM records WHERE job_id != '' ORDER BY number"):
+                self._rows(
+                    "UPDATE records SET data = x'c0' WHERE number = ?", *numbers[choice % len(numbers)]
+                )
+
+    def damage_file(self) -> None:
+        """Overwrite the file, so that SQLite does not recognize it."""
+        if self._has_power and self._path.exists():
+            self.close()
+            self._path.write_bytes(4096 * b"?")

@@ -1,0 +1,82 @@
+"""Follows the log that real members commit, and checks that they agree on it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, TypeAlias
+
+from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.store import JobStore
+from quorker_core.member.log_time import batch_in, level_in
+from quorker_core.member.replica import Replica
+from quorker_core.raft.messages import Entry
+from quorker_sim.oracles.checks import FIRST, Violation
+from quorker_sim.oracles.general.checks import GeneralChecks
+from quorker_sim.real.devices import Site
+from quorker_sim.stories.story import Kind
+from quorker_sim.stories.words import entry_words
+
+RELOAD_EVERY: Final = 64  # entries
+OnEntry: TypeAlias = Callable[[int, Entry, ApplyResult | None], None]
+"""Receives the member that first committed an entry, and the outcome if the entry has commands."""
+
+
+class CommittedLog:
+    """Applies each committed entry to `store`, which is therefore never behind any member,
+    and runs the general checks on it.
+
+    A restored cluster gets a new log, which begins at the restored store.
+    """
+
+    def __init__(self, site: Site, store: JobStore, on_entry: OnEntry) -> None:
+        self.store = store
+        self.general = GeneralChecks(
+            store, site.case.seed, site.note, keeps_history=True, reload_every=RELOAD_EVERY
+        )
+        self.entries: list[Entry] = []
+        self._first = max(FIRST, store.applied_index)
+        self._site = site
+        self._on_entry = on_entry
+        self._seen: dict[int, int] = {}  # the commit index of each member
+        self._leaders: dict[int, int] = {}  # by term
+        self._chains: dict[int, bytes] = {}  # by index
+
+    @property
+    def commit_index(self) -> int:
+        return self._first + len(self.entries)
+
+    def observe(self, replica: Replica) -> None:
+        """Look at a member before it sends or writes, and so before it can discard entries."""
+        try:
+            self._check(replica)
+        except Exception as error:  # noqa: BLE001  # reported as a violation
+            self._site.fail(error)
+
+    def _check(self, replica: Replica) -> None:
+        node, raft, store = replica.node_id, replica.raft, replica.store
+        if replica.is_leader and (other := self._leaders.setdefault(raft.term, node)) != node:
+            raise Violation("election safety", f"n{other} and n{node} both lead term {raft.term}")
+        if self._chains.setdefault(store.applied_index, store.chain) != store.chain:
+            raise Violation(
+                "replicas are equal [C5]", f"the store of n{node} differs at {store.applied_index}"
+            )
+        first = max(self._seen.get(node, self._first) + 1, raft.log.first_index)
+        self._seen[node] = raft.commit_index
+        for entry in raft.log.entries(first, raft.commit_index + 1) if first <= raft.commit_index else ():
+            if entry.index == self.commit_index + 1:
+                self._on_committed(node, entry)
+            elif entry != self.entries[entry.index - self._first - 1]:
+                raise Violation("state-machine safety", f"n{node} commits another entry at {entry.index}")
+
+    def _on_committed(self, node: int, entry: Entry) -> None:
+        self.entries.append(entry)
+        if self._site.trace.story is not None:
+            self._site.tell(f"n{node}", Kind.NOTE, f"commits {entry_words(entry) or entry.index}")
+        outcome = None
+        if level := level_in(entry):
+            self.general.raise_level(entry.index, level)
+        elif batch := batch_in(entry):
+            outcome = self.general.apply(entry.index, batch)
+            if outcome.faults:
+                raise Violation("entries make sense", f"index {entry.index}: {outcome.faults}")
+        self._on_entry(node, entry, outcome)

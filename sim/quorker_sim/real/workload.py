@@ -1,0 +1,56 @@
+"""Defines what a run of the real stack needs from its clients and their oracles."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Protocol
+
+from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.store import JobStore
+from quorker_core.raft.messages import Entry
+from quorker_sim.cases.case import Op
+from quorker_sim.real.devices import Process
+from quorker_transport.client.client import Client
+from quorker_transport.member.node import Node
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Backup:
+    """Holds a backup as of log `index`, and the jobs that were acknowledged before it began."""
+
+    content: bytes
+    index: int
+    acknowledged: list[str]
+
+
+class Workload(Protocol):
+    """Performs the operations of a case in client processes, and judges what happens."""
+
+    async def serve(self, number: int, process: Process, cluster: Client | Node) -> None:
+        """Act as the client with this number until its process is asked to stop."""
+
+    def perform(self, op: Op) -> None: ...
+
+    def on_entry(self, node: int, entry: Entry, outcome: ApplyResult | None) -> None: ...
+
+    def acknowledged(self) -> list[str]:
+        """Return the jobs that a backup which begins now must have."""
+        ...
+
+    def on_backup(self, backup: Backup, store: JobStore, on_disk: set[str] | None) -> None:
+        """Check a backup. `on_disk` has the jobs of its history, or is None if that has gaps."""
+
+    def on_restored(self, backup: Backup) -> None: ...
+
+    def begin_recovery(self) -> None: ...
+
+    def latest_wt(self) -> int:
+        """Return the latest wall time that a job waits for."""
+        ...
+
+    def missing(self, store: JobStore) -> str:
+        """Help the jobs to end. Return what clients still wait for, or ""."""
+        ...
+
+    async def judge(self, store: JobStore) -> None:
+        """Check a cluster that has recovered, and in which all members have this store."""

@@ -1,0 +1,129 @@
+"""A real App and an operator use a simulated cluster, whose oracles reject wrong behaviour."""
+
+import socket
+import threading
+from dataclasses import replace
+
+import pytest
+
+from quorker.recurring import TimingOptions
+from quorker.task_options import TaskOptions, UsingOptions
+from quorker_core.jobs.levels import NEWEST
+from quorker_sim.cases.case import (
+    ACTIONS,
+    Case,
+    Fault,
+    FaultKind,
+    JobsKnobs,
+    MachineKnobs,
+    Op,
+    OpKind,
+    by_time,
+)
+from quorker_sim.cases.expansion import PRODUCT, expand
+from quorker_sim.cases.limits import check_case
+from quorker_sim.cases.replay import case_of, token_of
+from quorker_sim.mutants.catalogue import MUTANTS
+from quorker_sim.mutants.mutant import planted
+from quorker_sim.real.application.calls import DURABLE_TASKS, PLAIN_TASKS, Features, timing_of
+from quorker_sim.real.application.tasks import declarations
+from quorker_sim.runs.cluster import run_case
+from quorker_sim.world.kernel import MS
+from quorker_sim.world.randomness import Stream
+
+GIVEN_BY_ACTIONS = {"after", "on", "batch"}  # They need another job: see `chain` and `batch`.
+
+
+def using(*actions, seed=0, voters=1, every_ms=60, **more):
+    """Return a case in which one client performs these actions in turn."""
+    ops = [
+        Op((1_100 + every_ms * at) * MS, OpKind.USE, 1, action=action, draw=at)
+        for at, action in enumerate(actions)
+    ]
+    case = Case(
+        seed, voters, chaos_ns=ops[-1].at_ns + 200 * MS, calm_ns=30_000 * MS,
+        jobs=JobsKnobs(clients=1, colocated=0, slots=4), real=True, application=True,
+    )  # fmt: skip
+    case = replace(case, **{**more, "ops": by_time([*ops, *more.get("ops", ())])})
+    check_case(case, "case")
+    return case
+
+
+def test_every_declared_option_is_drawn():
+    of_tasks, of_calls, of_schedules, pairs = set(), set(), set(), set()
+    for seed in range(40):
+        features = Features(seed)
+        of_tasks.update(*declarations(features).values())
+        of_schedules.update(timing_of(Stream(seed, "timing")))
+        for number, task in enumerate(10 * (*PLAIN_TASKS, *DURABLE_TASKS)):
+            call = features.call(f"call{number}", task)
+            of_calls.update(call.using)
+            pairs.update((call.is_durable, one, other) for one in call.options for other in call.options)
+    assert of_calls | GIVEN_BY_ACTIONS == UsingOptions.__optional_keys__
+    assert of_tasks | of_calls >= TaskOptions.__optional_keys__
+    assert of_schedules >= TimingOptions.__optional_keys__
+    assert {(True, "tenant", "ordered"), (True, "debounce", "ordered"), (False, "expires", "rate")} <= pairs
+
+
+def test_seeds_draw_every_action_and_every_task_of_the_operator():
+    cases = [expand(seed, PRODUCT) for seed in range(60)]
+    assert {op.action for case in cases for op in case.ops} == {*ACTIONS}
+    assert {op.kind for case in cases for op in case.ops} >= {OpKind.ADD_MEMBER, OpKind.REMOVE, OpKind.SWAP}
+    assert {fault.kind for case in cases for fault in case.plan} >= {FaultKind.UPGRADE, FaultKind.DISK_STALL}
+    assert any(case.machine.snapshot_failure_ppm for case in cases)
+
+
+@pytest.mark.slow
+def test_run_with_every_action_repeats_without_a_real_connection_or_thread(monkeypatch):
+    monkeypatch.setattr(socket.socket, "connect", None)
+    monkeypatch.setattr(threading.Thread, "start", None)
+    case = using(*ACTIONS, "workflow", "restore", restores=True)
+    report = run_case(case)
+    assert report.violation is None
+    assert report.sometimes["cluster restored again"]
+    assert run_case(case_of(token_of(case))[0]) == report
+
+
+@pytest.mark.slow
+def test_operator_upgrades_and_replaces_members_while_snapshots_fail_and_a_disk_stalls():
+    plan = [Fault((900 + 100 * node) * MS, FaultKind.UPGRADE, MS, node=node) for node in (1, 2, 3)]
+    case = using(
+        "burst", "workflow", "enqueue", voters=3, spares=1, every_ms=400,
+        jobs=JobsKnobs(clients=1, colocated=0, supports=NEWEST - 1),
+        machine=MachineKnobs(snapshot_every=15, snapshot_failure_ppm=600_000),
+        plan=(*plan, Fault(1_500 * MS, FaultKind.DISK_STALL, 300 * MS, node=2)),
+        ops=[Op(1_600 * MS, OpKind.SWAP, 4, replaces=1)],
+    )  # fmt: skip
+    report = run_case(case)
+    assert report.violation is None
+    assert {"member added", "member removed", "snapshot failed"} <= {*report.sometimes}
+
+
+def first_violation(bug, case, seeds=12):
+    """Return the oracle that first rejects a seed of the case with this bug."""
+    with planted(MUTANTS[bug]):
+        reports = (run_case(replace(case, seed=seed)) for seed in range(seeds))
+        return next(report.violation.oracle for report in reports if report.violation)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("bug", "actions", "oracle"),
+    [
+        ("app-child-forgets-its-tenant", 8 * ["workflow"], "tasks get what was sent"),
+        ("app-retries-once-more", 8 * ["enqueue"], "jobs end as declared"),
+        ("worker-ignores-timeouts", 12 * ["enqueue"], "workers keep their bounds"),
+        ("app-result-loses-its-type", ["burst"], "readers get what was stored"),
+        ("commands-ignore-the-history", ["burst", *5 * ["read"], "recall"], "finished jobs are kept [D6]"),
+        ("backup-loses-a-recalled-job", ["burst", *5 * ["read"], "back-up"], "acknowledged is not lost [J1]"),
+        ("body-skips-its-undos", 8 * ["workflow"], "undone before the end [W6]"),
+    ],
+)
+def test_run_with_a_planted_bug_is_rejected(bug, actions, oracle):
+    assert first_violation(bug, using(*actions)) == oracle
+
+
+@pytest.mark.slow
+def test_change_of_members_that_is_only_acknowledged_is_rejected():
+    case = using("read", voters=3, spares=1, ops=[Op(1_100 * MS, OpKind.ADD_MEMBER, 4)])
+    assert first_violation("follower-drops-a-change-of-members", case) == "members change as asked"

@@ -20,7 +20,9 @@ def add_runtime(page: Path) -> None:
     with ZipFile(runtime / "packages.zip", "w", ZIP_DEFLATED) as archive:
         for name in PACKAGES:
             folder = Path(import_module(name).__path__[0])
-            for file in sorted(folder.rglob("*.py")):  # msgpack works without its C extension
+            for file in sorted(
+                [*folder.rglob("*.py"), *folder.rglob("*.toml")]
+            ):  # msgpack works without its C extension
                 archive.write(file, file.relative_to(folder.parent))
 
 

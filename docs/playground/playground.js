@@ -1,120 +1,212 @@
-// Shows a `Playground` of quorker_sim.experiments.playground, and passes the clicks to it.
-import { loadPyodide } from "./runtime/pyodide.mjs";
+// Connects the page to `Page` of quorker_sim.experiments.playground.page, which runs in Pyodide.
+// Python decides everything. This file keeps the real time, and passes on clicks and keys.
+import { ClusterDrawing } from "./cluster.js";
+import { byId, html, setText } from "./dom.js";
+import { showIntro } from "./intro.js";
+import { showTables, timeText } from "./tables.js";
 
-const TICK_MS = 100;
-const byId = (id) => document.getElementById(id);
-const element = (tag, properties) => Object.assign(document.createElement(tag), properties);
+const FRAME_MS_MAX = 100; // a slow device plays more slowly, instead of skipping ahead
+const PREVIEWS_PER_ELECTION = 20;
+const actionButtons = [...document.querySelectorAll("[data-verbs]")];
 
-const python = await loadPyodide();
-python.unpackArchive(await (await fetch("runtime/packages.zip")).arrayBuffer(), "zip");
-const { Playground } = python.pyimport("quorker_sim.experiments.playground");
-const viewAsJson = python.runPython("import json; lambda playground: json.dumps(playground.view())");
-const currentView = () => JSON.parse(viewAsJson(playground));
+const page = await loadPage();
+const menu = JSON.parse(page.answer('["menu"]')).result;
+let view;
+let drawing;
+let previews = []; // earlier views, which show at once while the visitor drags the timeline
+let selected = 1;
+let isPlaying = false;
 
-let playground;
-let isOver;
-
-/** Run an action, and show the last line of its Python error. Return whether it succeeded. */
-function attempt(action) {
+async function loadPage() {
   try {
-    action();
-    return true;
+    const { loadPyodide } = await import("./runtime/pyodide.mjs");
+    const [python, packages] = await Promise.all([loadPyodide(), fetch("runtime/packages.zip")]);
+    python.unpackArchive(await packages.arrayBuffer(), "zip");
+    return python.pyimport("quorker_sim.experiments.playground.page").Page();
   } catch (error) {
-    byId("status").textContent = error.message.trim().split("\n").at(-1);
-    return false;
+    byId("loading").textContent = "Python could not be loaded. Reload the page, or start it with “make playground”.";
+    throw error;
   }
 }
 
-function strike(kind, node, amount = 0, peer = 0) {
-  attempt(() => playground.strike(kind, node, Number(byId("duration").value), amount, peer));
-}
-
-function memberCard({ id }) {
-  const card = byId("member").content.firstElementChild.cloneNode(true);
-  card.querySelector(".enqueue").onclick = () => attempt(() => playground.enqueue(id));
-  for (const button of card.querySelectorAll("[data-fault]")) {
-    button.onclick = () => strike(button.dataset.fault, id, Number(button.dataset.amount ?? 0));
+/** Call a method of `Page`, show the new view, and return the method's result. */
+function ask(...request) {
+  const answer = JSON.parse(page.answer(JSON.stringify(request)));
+  if (request[0] !== "play") {
+    byId("error").textContent = answer.error ?? "";
+    byId("error").hidden = !answer.error;
   }
-  return card;
+  const before = view;
+  view = answer.view;
+  if (view.session !== before?.session) beginSession();
+  if (view.is_over || (view.lesson?.outcome && !before?.lesson?.outcome && view.lesson.is_guided)) isPlaying = false;
+  if (request[0] === "act" || view.lesson) previews = previews.filter((each) => each.now_ms < view.now_ms);
+  if (!previews.length || view.now_ms >= previews.at(-1).now_ms + view.election_ms / PREVIEWS_PER_ELECTION) previews.push(view);
+  show(view);
+  return answer.result;
 }
 
-function linkButton({ ends: [one, other] }) {
-  const cut = () => {
-    strike("link", one, 0, other);
-    strike("link", other, 0, one);
-  };
-  return element("button", { onclick: cut });
+function beginSession() {
+  drawing = new ClusterDrawing(byId("cluster"), view, select, toggleLink);
+  previews = [];
+  selected = 1;
+  isPlaying = !view.lesson && !view.now_ms && !matchMedia("(prefers-reduced-motion: reduce)").matches;
 }
 
-function showMember(member, position) {
-  const card = byId("members").children[position];
-  const clock = new Date(member.wall_ms).toISOString().slice(11, 19);
-  card.dataset.role = member.role;
-  card.querySelector("h2").textContent = `n${member.id}: ${member.role}`;
-  card.querySelector("p").textContent = `Term ${member.term}, commit index ${member.commit_index}, clock ${clock}`;
-  const boxes = member.log.map(([index, term]) =>
-    element("span", {
-      textContent: term,
-      className: index <= member.commit_index ? "committed" : "",
-      style: `--term: ${term}`,
-    }),
-  );
-  card.querySelector(".log").replaceChildren(...boxes);
+// ---------------------------------------------------------------------- showing
+
+function verdictOf({ violation, is_over, scenario }) {
+  if (violation) return violation;
+  if (!is_over) return "All guarantees hold.";
+  return `All guarantees held. ${scenario ? "The scenario's faults are" : "This session is"} over.`;
 }
 
-function showLink({ ends: [one, other], is_up }, position) {
-  const button = byId("links").children[position];
-  button.textContent = is_up ? `Cut n${one}–n${other}` : `n${one}–n${other} is cut`;
-  button.classList.toggle("cut", !is_up);
+/** Return the verb that a button performs now. */
+function verbOf(button, { members }) {
+  return button.dataset.verbs.split(" ").find((verb) => members[selected - 1].can.includes(verb));
 }
 
-function jobRow(job) {
-  const lease = job.worker ? `${(job.lease_ms / 1000).toFixed(1)} s` : "";
-  const cells = [job.id, job.state, job.deliveries, job.worker ?? "", lease];
-  const row = element("tr");
-  row.append(...cells.map((textContent) => element("td", { textContent })));
-  return row;
+function show(shown) {
+  showIntro(shown, followingLesson());
+  showTables(shown);
+  drawing.show(shown, selected);
+  setText(byId("headline"), shown.violation ? "" : shown.headline);
+  setText(byId("verdict"), verdictOf(shown));
+  byId("verdict").className = shown.violation ? "bad" : "";
+  setText(byId("selected"), `Member ${selected}`);
+  for (const button of actionButtons) {
+    const verb = verbOf(button, shown);
+    button.dataset.label ??= button.textContent;
+    setText(button, verb && verb === button.dataset.verbs.split(" ")[1] ? button.dataset.undo : button.dataset.label);
+    button.setAttribute("aria-disabled", !verb);
+  }
+  const isStopped = shown.is_over || shown.is_waiting;
+  setText(byId("play"), isPlaying && !isStopped ? "Pause" : "Play");
+  for (const id of ["play", "step"]) byId(id).setAttribute("aria-disabled", isStopped);
+  byId("back").setAttribute("aria-disabled", !shown.now_ms);
+  setText(byId("now"), timeText(shown.now_ms, shown));
+  if (shown !== view) return;
+  Object.assign(byId("timeline"), { max: view.reached_ms, value: view.now_ms, ariaValueText: byId("now").textContent });
 }
 
-function show(view) {
-  byId("time").textContent = `${view.seconds.toFixed(1)} s`;
-  view.members.forEach(showMember);
-  view.links.forEach(showLink);
-  byId("jobs").replaceChildren(...view.jobs.toReversed().map(jobRow));
-  byId("events").textContent = view.events.toReversed().join("\n");
-}
+// ---------------------------------------------------------------------- actions and time
 
-function start() {
-  playground?.destroy();
-  playground = Playground(Number(byId("seed").value), Number(byId("size").value));
-  isOver = false;
-  const view = currentView();
-  byId("members").replaceChildren(...view.members.map(memberCard));
-  byId("links").replaceChildren(...view.links.map(linkButton));
-  byId("status").textContent = "All guarantees hold.";
-  byId("controls").disabled = false;
+function select(id) {
+  if (id <= view.members.length) selected = id;
   show(view);
 }
 
-function tick() {
-  const ms = Math.round(TICK_MS * byId("speed").value);
-  if (isOver || !ms || document.hidden) return;
-  isOver = !attempt(() => {
-    if (!playground.advance(ms)) throw new Error("This session is over. Export it, or start again.");
-  });
-  show(currentView());
+function toggleLink(position) {
+  const { ends, can } = view.links[position];
+  ask("act", can.includes("heal") ? "heal" : "cut", ...ends);
 }
 
-byId("power-cut").onclick = () => strike("power-cut", 1);
-byId("export").onclick = () => {
-  const scenario = playground.scenario();
-  byId("scenario").textContent = scenario;
-  byId("download").href = `data:application/toml,${encodeURIComponent(scenario)}`;
-  byId("exported").showModal();
+function setPlaying(wanted) {
+  isPlaying = wanted && !view.is_over;
+  show(view);
+}
+
+function pauseAnd(...request) {
+  isPlaying = false;
+  return ask(...request);
+}
+
+let lastFrameMs = 0;
+function frame(nowMs) {
+  const elapsedMs = Math.min(FRAME_MS_MAX, nowMs - lastFrameMs);
+  lastFrameMs = nowMs;
+  requestAnimationFrame(frame);
+  if (isPlaying && !view.is_waiting) ask("play", elapsedMs * byId("speed").value);
+}
+
+for (const button of actionButtons) button.onclick = () => ask("act", verbOf(button, view) ?? "", selected);
+byId("play").onclick = () => setPlaying(!isPlaying);
+byId("step").onclick = () => pauseAnd("step");
+byId("back").onclick = () => pauseAnd("seek", view.now_ms - Math.ceil(view.election_ms / 3));
+byId("timeline").onchange = ({ target }) => pauseAnd("seek", Number(target.value));
+byId("timeline").oninput = ({ target }) => {
+  isPlaying = false;
+  const preview = previews.findLast((each) => each.now_ms <= target.value);
+  if (preview) show({ ...preview });
 };
-byId("restart").onsubmit = (event) => {
-  event.preventDefault();
-  start();
+
+const KEYS = { p: "#play", ".": "#step", ",": "#back", e: "[data-verbs=enqueue]", h: "[data-verbs=heal-all]" };
+document.onkeydown = (event) => {
+  if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("dialog, select")) return;
+  if (/^[1-9]$/.test(event.key)) select(Number(event.key));
+  else if (event.key.toLowerCase() in KEYS) document.querySelector(KEYS[event.key.toLowerCase()]).click();
 };
-start();
-setInterval(tick, TICK_MS);
+onresize = () => show(view);
+onerror = () => {
+  isPlaying = false;
+  byId("error").textContent = "The playground has a bug, which the browser's console shows. Start a new session.";
+  byId("error").hidden = false;
+};
+
+// ---------------------------------------------------------------------- lessons and sessions
+
+const lessonName = () => location.hash.match(/^#lesson=(.*)/)?.[1];
+
+function followingLesson() {
+  return menu.lessons[menu.lessons.findIndex(({ name }) => name === lessonName()) + 1];
+}
+
+function markMenu() {
+  for (const link of document.querySelectorAll("nav a")) {
+    link.ariaCurrent = link.hash === (location.hash || "#play") ? "page" : null;
+    if (link.ariaCurrent) link.closest("nav").scrollLeft = link.offsetLeft - 100;
+  }
+}
+
+function openAddress() {
+  const code = location.hash.match(/^#session=(.*)/)?.[1];
+  if (lessonName()) ask("start_lesson", lessonName());
+  else if (code) ask("open_link", code);
+  else ask("start");
+  markMenu();
+}
+
+/** Begin a session that has no address of its own. */
+function startOwn(...request) {
+  byId("setup").close();
+  ask(...request);
+  if (!byId("error").hidden) return;
+  history.replaceState(null, "", "#own");
+  markMenu();
+}
+
+byId("next").onclick = () => {
+  const { outcome } = view.lesson;
+  if (outcome === "held") return ask("start_lesson", lessonName(), false);
+  if (outcome === "broken") return location.assign(followingLesson() ? `#lesson=${followingLesson().name}` : "#play");
+  isPlaying = true;
+  ask("next_step");
+};
+byId("again").onclick = openAddress;
+byId("safeguard").onchange = ({ target }) => ask("start_lesson", lessonName(), target.checked);
+
+byId("open-setup").onclick = () => byId("setup").showModal();
+byId("cluster-form").onsubmit = () => startOwn("start", byId("seed").valueAsNumber, Number(byId("size").value), byId("mutant").value);
+byId("scenario-form").onsubmit = () => startOwn("start_shipped", byId("shipped").value);
+byId("file").onchange = async ({ target }) => {
+  const text = await target.files[0].text();
+  target.value = "";
+  startOwn("start_scenario", text);
+};
+byId("open-share").onclick = () => {
+  const { text, command } = pauseAnd("export");
+  byId("link").value = new URL(`#session=${ask("link")}`, location.href);
+  byId("download").href = `data:application/toml,${encodeURIComponent(text)}`;
+  byId("command").textContent = command;
+  byId("share").showModal();
+  byId("link").select();
+};
+
+byId("lessons").append(...menu.lessons.map(({ name, title }, at) => html("a", { href: `#lesson=${name}` }, html("i", {}, at + 1), title)));
+byId("mutant").append(...menu.safeguards.map(({ mutant, text }) => html("option", { value: mutant }, text)));
+byId("shipped").append(...menu.scenarios.map((name) => html("option", {}, name)));
+byId("shipped").value = "partition-leader";
+document.body.classList.remove("loading");
+onhashchange = openAddress;
+openAddress();
+requestAnimationFrame(frame);

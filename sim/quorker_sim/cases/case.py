@@ -384,6 +384,7 @@ class JobsKnobs:
     stuck_ms: int = within(400, 1, HOUR_MS)  # until a client turns to another member
     slots: int = within(2, 1, 1_024)
     work_ms: int = within(60, 0, 5_000)  # a job takes up to four times as long
+    reliable: bool = False  # every job takes exactly `work`, and then succeeds
     piece: int = within(500, 1, 10_000)  # records that one entry of the log may change
     rounds: int = within(2, 1, 1_000)  # batches of commands in flight at the leader
     history_max: int = within(50, 1, 50)

@@ -49,6 +49,7 @@ SHUTDOWN_NS: Final = 500 * MS
 GRANTED: Final = -1  # in place of the ticket, once the lock is granted
 REBORN_NS: Final = 40 * MS
 FAIL, RELEASE = 8, 9  # ways to report a job, of ten; the others complete it
+RELIABLE: Final = 256  # the draw of a job that takes `work_ms` and succeeds
 POSTPONE_MS: Final = (0, 0, 30)  # delays of released jobs, in turn
 RETRY_MS: Final = (None, 0, 10)  # delays of retries, in turn
 
@@ -414,7 +415,7 @@ class SimClient(OrderingClient):
         self._beliefs.hold(grant.job_id, grant.token, self)
         self._executing[grant.token] = grant
         self._narrate(f"starts {grant.job_id} by {grant.token}")
-        word = mix(self._work_key ^ grant.token)
+        word = RELIABLE if self._knobs.reliable else mix(self._work_key ^ grant.token)
         work_ns = MS if self.calm else self._knobs.work_ms * MS * (word & 1023) >> 8
         if grant.timeout_ms:  # it stops in time, whatever its clock says
             work_ns = min(work_ns, grant.timeout_ms * MS * 8 // 10)
@@ -443,7 +444,7 @@ class SimClient(OrderingClient):
             command = c.FailJob(grant.job_id, grant.token, "Error", "it happens", "", delay_ms=retry_ms)
         elif way == RELEASE:
             command = c.ReleaseJob(grant.job_id, grant.token, POSTPONE_MS[grant.token % len(POSTPONE_MS)])
-        elif self.id % 2 and self._knows(c.CompleteJobs):
+        elif self.id % 2 and not self._knobs.reliable and self._knows(c.CompleteJobs):
             self._completed.append(grant.token)
             self._after(MS, self._report_completed)
             return

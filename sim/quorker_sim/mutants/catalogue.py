@@ -14,6 +14,7 @@ from quorker_sim.mutants import (
     drivers,
     features,
     jobs,
+    lessons,
     prompt,
     raft,
     real_stack,
@@ -55,6 +56,7 @@ AREAS: Final = {
     "application": application.OF_THE_APP,
     "bursts": bursts.BURSTS,
     "settings": settings.SETTINGS,
+    "lessons": lessons.SAFEGUARDS,
     "promptness": prompt.DELAYS,
 }
 MUTANTS: Final = {bug.name: replace(bug, area=area) for area, bugs in AREAS.items() for bug in bugs}

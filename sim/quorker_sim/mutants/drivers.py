@@ -184,7 +184,7 @@ REPLICA: Final = (
 # ---------------------------------------------------------------------- time
 
 
-def _stamp_with_wall_time(clock: LogClock, _: int, wall_ms: int, __: Rules) -> tuple[int, int]:
+def stamp_with_wall_time(clock: LogClock, _: int, wall_ms: int, __: Rules) -> tuple[int, int]:
     clock.wt = max(clock.wt, wall_ms)
     return max(0, clock.wt - EPOCH_MS), clock.wt
 
@@ -212,7 +212,7 @@ BACK: Final = ("time goes on [T1]",)
 
 LOG_TIME: Final = (
     bug("log-time-is-wall-time", "Leases are measured with the leader's wall clock: a jump ends them all.",
-        instead(LogClock, "stamp", _stamp_with_wall_time),
+        instead(LogClock, "stamp", stamp_with_wall_time),
         oracles=(*TOO_FAST, *TOO_SLOW), case=cases.busy, known="Hangfire.Raft, yugabyte 16"),
     bug("log-time-begins-anew", "A new leader begins to count at zero.",
         around(LogClock, "take_over", lambda take_over, clock, _, wt, now_ms: take_over(clock, 0, wt, now_ms)),

@@ -7,7 +7,7 @@ objects. Rare ones can be simpy processes.
 from __future__ import annotations
 
 from collections.abc import Callable
-from heapq import heappop, heappush
+from heapq import heapify, heappop, heappush
 from inspect import unwrap
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
@@ -66,6 +66,11 @@ class Kernel(Timeline):
             if type(event) is Call and unwrap(event.callbacks[0]) in functions
         ]
         return max(planned, default=self.now)
+
+    def reschedule(self, planned_ns: int, at_ns: int) -> None:
+        """Move all events that are planned for `planned_ns` to the time `at_ns`."""
+        self._queue[:] = [(at_ns, *each[1:]) if each[0] == planned_ns else each for each in self._queue]
+        heapify(self._queue)
 
     def run_until_stopped(self, events_max: int) -> bool:
         """Run events until one calls `stop`. Return False if that did not happen within

@@ -1,79 +1,267 @@
-"""The playground: a session repeats as a scenario, and the page works in a real browser."""
+"""The playground without a browser: sessions, links, scenarios and lessons, through the requests
+that the page makes."""
 
-import runpy
-import shutil
-import threading
-from functools import partial
-from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+import base64
+import json
+import re
+import subprocess
+import sys
+import zlib
 from pathlib import Path
+from random import Random
 
 import pytest
 
-from quorker_core.errors import InvalidInput
 from quorker_sim import run
 from quorker_sim.cases.scenario import parse
 from quorker_sim.experiments.playground import Playground
-from quorker_sim.stories.story import line_of
+from quorker_sim.experiments.playground.controls import SENTENCES
+from quorker_sim.experiments.playground.lessons import LESSONS
+from quorker_sim.experiments.playground.page import Page
+from quorker_sim.mutants.catalogue import MUTANTS
+from quorker_sim.mutants.mutant import planted
+from quorker_sim.stories.story import Kind, line_of
 
-DOCS = Path(__file__).parents[3] / "docs"
-
-
-def test_exported_scenario_repeats_the_session():
-    playground = Playground()
-    playground.advance(2_000)
-    for node in (1, 2, 3):
-        playground.enqueue(node)
-    playground.advance(300)
-    assert any(job.get("lease_ms", 0) > 0 for job in playground.view()["jobs"])
-    playground.strike("crash", 1, 1_000)
-    playground.strike("link", 2, 2_000, peer=3)
-    playground.strike("wall-jump", 2, 2_000, 60_000)
-    playground.advance(100)
-    assert playground.view()["members"][0]["role"] == "down"
-    assert {"ends": (2, 3), "is_up": False} in playground.view()["links"]
-    playground.advance(3_000)
-
-    repeated = run(parse(playground.scenario(), "export").case).check()
-    lines = [line_of(event) for event in playground.story.events]
-    assert [line_of(event) for event in repeated.story.events[: len(lines)]] == lines
+PICTURE = ("members", "links", "messages", "jobs", "events", "now_ms")
 
 
-def test_impossible_fault_is_refused_and_not_exported():
-    playground = Playground(members=1)
-    with pytest.raises(InvalidInput, match="isolate"):
-        playground.strike("isolate", 1, 1_000)
-    assert parse(playground.scenario(), "export").case.plan == ()
+def ask(page, *request):
+    answer = json.loads(page.answer(json.dumps(request)))
+    assert "error" not in answer, answer["error"]
+    return answer["view"]
 
 
-@pytest.fixture
-def address(tmp_path):
-    builder = runpy.run_path(str(DOCS / "make_playground.py"))
-    if not builder["PYODIDE"].exists():
-        pytest.skip("needs Pyodide, which `make test-slow` installs")
-    folder = shutil.copytree(DOCS / "playground", tmp_path / "page")
-    builder["add_runtime"](folder)
-    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=folder)) as server:
-        threading.Thread(target=server.serve_forever).start()
-        yield f"http://127.0.0.1:{server.server_port}/"
-        server.shutdown()
+def picture(view):
+    return {name: view[name] for name in PICTURE}
+
+
+def told(playground):
+    return [sentence.text for sentence in playground.narration.sentences]
+
+
+def course(story, before_ms):
+    """The events of a run. Those of faults name a duration, which a session does not know yet."""
+    events = [each for each in story.events if each.at_ns < before_ms * 1_000_000]
+    return [line_of(each) for each in events if each.kind is not Kind.FAULT]
+
+
+def random_session(seed):
+    """Presses any button, whether or not it is enabled."""
+    draw, page = Random(seed), Page()
+    members = (3, 5, 1)[seed % 3]
+    ask(page, "start", seed, members)
+    ask(page, "play", 9_000)
+    for _ in range(16):
+        verb = draw.choice([*SENTENCES, *6 * ["enqueue"], *3 * ["heal-all"]])
+        ask(page, "act", verb, draw.randint(1, members), draw.randint(1, members))
+        ask(page, "play", draw.choice([0, 17, 400, 1_500, 6_000]))
+    return page
 
 
 @pytest.mark.slow
-@pytest.mark.trio
-async def test_page_elects_another_leader_and_exports_the_clicks(address, open_chromium):
-    async with open_chromium() as page:
-        await page.visit(address)
-        await page.run("import('./playground.js').then(() => { speed.value = 5; duration.value = 30000 })")
-        await page.wait_for("document.querySelector('[data-role=leader] .enqueue') != null")
-        await page.run("document.querySelector('[data-role=leader] .enqueue').click()")
-        await page.wait_for("jobs.rows.length")
-        await page.run("document.querySelector('[data-role=leader] [data-fault=crash]').click()")
-        await page.wait_for("events.textContent.includes('crash on')")
-        await page.wait_for("document.querySelector('[data-role=leader]') != null")
-        await page.run("document.getElementById('export').click()")
-        exported = await page.run("scenario.textContent")
-        assert await page.run("document.getElementById('status').textContent") == "All guarantees hold."
-        assert page.errors == []
-    case = parse(exported, "export").case
-    assert [each.kind for each in (*case.ops, *case.plan)] == ["enqueue", "crash"]
-    run(case).check()
+@pytest.mark.parametrize("seed", range(3))
+def test_any_session_keeps_the_guarantees_and_repeats(seed):
+    page = random_session(seed)
+    view, playground = ask(page, "play", 100), page.playground
+    assert view["violation"] is None
+
+    exported = run(parse(page.export()["text"]).case).check()
+    assert course(exported.story, view["now_ms"]) == course(playground.story, view["now_ms"])
+    assert picture(ask(Page(), "open_link", page.link())) == picture(view)
+
+    for job in view["jobs"]:
+        causes = [
+            each for each in told(playground) if re.search(rf"job {job['name']} .*must run again", each)
+        ]
+        assert job["deliveries"] - 1 <= len(causes)
+    assert not [each for each in told(playground) if re.search(r"\b[nc]\d|\d{5}|nemesis", each)]
+
+
+@pytest.mark.slow
+def test_without_a_fault_each_job_succeeds_at_its_first_start():
+    playground = Playground()
+    for number in range(12):
+        playground.enqueue(number % 3 + 1)
+        playground.advance(1_000)
+    playground.advance(15_000)
+    assert [(job["state"], job["deliveries"]) for job in playground.view()["jobs"]] == 12 * [("Succeeded", 1)]
+
+
+def test_lease_of_an_isolated_worker_runs_down_until_its_job_moves():
+    playground = Playground()
+    playground.advance(10_000)
+    playground.enqueue(1)
+    playground.enqueue(1)
+    playground.advance(2_000)
+    members = playground.view()["members"]
+    holder = next(each["id"] for each in members if each["runs"] and each["role"] == "follower")
+    playground.act("isolate", holder)
+    leases = []
+    for _ in range(3):
+        playground.advance(1_500)
+        leases += [job["lease_ms"] for job in playground.view()["jobs"] if job["worker"] == holder]
+    assert leases[0] > leases[1] > leases[2] > 0
+    playground.advance(16_000)
+    assert [job["state"] for job in playground.view()["jobs"]] == ["Succeeded", "Succeeded"]
+    assert any(each.startswith(f"The lease of worker {holder} has expired") for each in told(playground))
+
+
+def test_faults_last_until_they_are_healed():
+    page = Page()
+    for request in (("kill", 1), ("freeze", 2), ("stall", 3), ("cut", 2, 3)):
+        ask(page, "act", *request)
+    view = ask(page, "play", 10_000)
+    assert [each["role"] for each in view["members"]] == ["down", "frozen", "pre-candidate"]
+    assert [link["can"] for link in view["links"]] == [["cut"], ["cut"], ["heal"]]
+    ask(page, "act", "heal-all")
+    view = ask(page, "play", 12_000)
+    assert sorted(each["role"] for each in view["members"]) == ["follower", "follower", "leader"]
+    assert "heal-all" not in view["members"][0]["can"]
+
+
+def test_rewinding_keeps_later_actions_until_the_visitor_acts():
+    page = Page()
+    early = ask(page, "play", 6_000)
+    ask(page, "play", 1_000)
+    ask(page, "act", "kill", 2)
+    late = ask(page, "play", 1_000)
+    assert picture(ask(page, "seek", 6_000)) == picture(early)
+    assert picture(ask(page, "seek", 8_000)) == picture(late)
+    ask(page, "seek", 6_000)
+    assert ask(page, "act", "enqueue", 1)["reached_ms"] == 6_000
+    assert ask(page, "play", 2_000)["members"][1]["role"] != "down"
+
+
+def test_step_stops_at_the_next_event_with_its_messages_in_flight():
+    view = ask(Page(), "step")
+    (event,) = view["events"]
+    asking = next(each for each in view["members"] if each["role"] == "pre-candidate")
+    assert event["text"].startswith(f"Member {asking['id']} hears no leader")
+    assert [(each["from"], each["kind"]) for each in view["messages"]] == 2 * [(asking["id"], "vote")]
+
+
+def test_logs_are_aligned_by_index():
+    playground = Playground()
+    playground.advance(9_000)
+    playground.act("freeze", 1)
+    playground.advance(20_000)
+    view = playground.view()
+    for member, host in zip(view["members"], playground.cluster.nodes.values(), strict=True):
+        terms = [cell and cell["term"] for cell in member["log"]]
+        assert terms == [host.raft.log.term_at(view["first_index"] + column) for column in range(len(terms))]
+    assert view["members"][0]["log"][-1] is None
+
+
+# ---------------------------------------------------------------------- scenarios and links
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["figure-8", "job-kills-its-worker", "member-replaced"])
+def test_scenario_takes_the_same_course_as_in_the_simulator(name):
+    page = Page()
+    view = ask(page, "start_shipped", name)
+    while not view["is_over"]:
+        view = ask(page, "play", 5_000)
+    assert view["violation"] is None
+    assert course(page.playground.story, view["now_ms"]) == course(run(name).story, view["now_ms"])
+
+
+def link_of(data):
+    return base64.urlsafe_b64encode(zlib.compress(json.dumps(data).encode())).decode()
+
+
+@pytest.mark.parametrize(
+    ("request_", "complaint"),
+    [
+        (["open_link", "nonsense"], "This link is damaged"),
+        (["open_link", link_of([[1, 3, "", ""], [[0, "explode", 1, 0]], 5])], "This link is damaged"),
+        (["open_link", link_of([[1, "3", "", ""], [], 5])], "This link is damaged"),
+        (["open_link", link_of([[1, 3, "moth", ""], [], 5])], "no planted bug 'moth'"),
+        (["start", -1, 3], "seed: -1 must be from 0"),
+        (["start_lesson", "latin"], "no lesson 'latin'"),
+        (["start_scenario", ""], "is empty"),
+        (["start_scenario", "votres = 3"], "unknown key 'votres'"),
+        (["start_scenario", "real = true\n[jobs]"], "use `quorker sim run`"),
+    ],
+)
+def test_bad_input_is_explained_and_keeps_the_session(request_, complaint):
+    page = Page()
+    before = ask(page, "play", 100)
+    answer = json.loads(page.answer(json.dumps(request_)))
+    assert complaint in answer["error"]
+    assert answer["view"] == before
+
+
+@pytest.mark.slow
+def test_playground_imports_only_what_the_page_loads():
+    script = """
+import runpy, sys
+known = {*sys.modules, *runpy.run_path(sys.argv[1])["PACKAGES"], *sys.stdlib_module_names}
+from quorker_sim.experiments.playground.page import Page
+Page().start_lesson("lease", False)
+print(*{name.partition(".")[0] for name in sys.modules} - known, end="")
+"""
+    builder = Path(__file__).parents[3] / "docs/make_playground.py"
+    found = subprocess.run(
+        [sys.executable, "-c", script, builder], capture_output=True, text=True, check=True
+    )
+    assert [name for name in found.stdout.split() if "cython" not in name and name[0] != "_"] == []
+
+
+# ---------------------------------------------------------------------- lessons
+
+ENDINGS = {
+    "election": ("Member {second} would not vote for member {first}.", "leader completeness", "Lost"),
+    "partition": ("Job A has succeeded.", "leader completeness", "Lost"),
+    "lease": ("The store refuses the result of job B: token 2 is out of date.", "witness [C1]", "Succeeded"),
+    "clock": ("Job A has succeeded.", "leases last [T2]", "Enqueued"),
+    "power-cut": ("Job A has succeeded.", "leader completeness", "Lost"),
+}
+
+
+def play_to_the_end(page):
+    view = page.view()
+    for _ in range(view["lesson"]["steps"] - view["lesson"]["position"]):
+        assert view["is_waiting"]
+        assert ask(page, "play", 1_000)["now_ms"] == view["now_ms"]
+        ask(page, "next_step")
+        view = ask(page, "play", 30_000)
+        if view["lesson"]["outcome"]:
+            break
+    return view
+
+
+@pytest.mark.parametrize("name", LESSONS)
+def test_lesson_holds_with_its_safeguard(name):
+    page = Page()
+    ask(page, "start_lesson", name)
+    view = play_to_the_end(page)
+    assert (view["lesson"]["outcome"], view["violation"]) == ("held", None)
+    assert ENDINGS[name][0].format_map(page.guide.cast) in told(page.playground)
+    assert len(page.playground.actions) == sum(len(step.actions) for step in LESSONS[name].steps)
+    assert view["jobs"][-1]["deliveries"] == (2 if name in ("lease", "power-cut") else 1)
+    assert ask(page, "play", 1_000)["now_ms"] > view["now_ms"]
+
+
+@pytest.mark.parametrize("name", LESSONS)
+def test_lesson_breaks_without_its_safeguard_also_as_a_scenario(name):
+    page = Page()
+    view = ask(page, "start_lesson", name, False)
+    assert (view["lesson"]["position"], view["violation"]) == (LESSONS[name].decisive, None)
+    view = play_to_the_end(page)
+    _, oracle, state = ENDINGS[name]
+    assert (view["lesson"]["outcome"], view["jobs"][-1]["state"]) == ("broken", state)
+    assert page.playground.violation.oracle == oracle
+    assert page.export()["command"].endswith(f"--mutant {LESSONS[name].mutant}")
+    with planted(MUTANTS[LESSONS[name].mutant]):
+        assert run(parse(page.export()["text"]).case).violation.oracle == oracle
+
+
+def test_lesson_can_be_rewound_and_left():
+    page = Page()
+    ask(page, "start_lesson", "clock")
+    end = play_to_the_end(page)
+    assert ask(page, "seek", 1_000)["lesson"]["position"] == 0
+    ask(page, "play", 30_000)
+    assert picture(play_to_the_end(page)) == picture(end)
+    assert not ask(page, "act", "kill", 1)["lesson"]["is_guided"]

@@ -1,0 +1,146 @@
+"""Turns the visitor's actions into faults and operations, and adds them to the case.
+
+A fault of the visitor lasts until the visitor ends it. So its end is planned for a distinct time
+after the session, and is moved to the present when the visitor heals the fault. The case then gets
+the true duration, so that an exported scenario takes the same course.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from quorker_sim.cases.case import HOUR_MS, HOUR_NS, Fault, FaultKind, Op, OpKind
+from quorker_sim.runs.jobs_cluster import JobsCluster
+from quorker_sim.runs.phases import Phases
+from quorker_sim.world.kernel import MS
+
+K = FaultKind
+NEVER_NS: Final = 24 * HOUR_NS
+SENTENCES: Final = {
+    "enqueue": "You enqueue a job through member {member}.",
+    "kill": "You kill member {member}. Only its disk is left.",
+    "restart": "You restart member {member}.",
+    "freeze": "You freeze member {member} and its worker.",
+    "resume": "You let member {member} and its worker continue.",
+    "isolate": "You cut all links of member {member}.",
+    "reconnect": "You heal the links of member {member}.",
+    "stall": "You stall the disk of member {member}.",
+    "unstall": "You let the disk of member {member} continue.",
+    "clock-ahead": "You set the clock of member {member} ahead by an hour.",
+    "clock-back": "You set the clock of member {member} back by an hour.",
+    "campaign": "You make the election timer of member {member} run out.",
+    "cut": "You cut the link between members {member} and {peer}.",
+    "heal": "You heal the link between members {member} and {peer}.",
+    "power-cut": "You cut the power of all members.",
+    "heal-all": "You heal everything that you broke.",
+}
+"""Lists all actions by their verbs, each with the sentence that reports it."""
+
+
+class Damage(NamedTuple):
+    """Names a fault without its time. Only a cut link has a `peer`."""
+
+    kind: FaultKind
+    node: int
+    peer: int = 0
+
+
+class Controls:
+    """Acts on one cluster. `case` has all actions so far, and `instants` has their times."""
+
+    def __init__(self, cluster: Phases[Any]) -> None:
+        self.case = cluster.case
+        self.instants: list[int] = []
+        self._cluster = cluster
+        self._kernel = cluster.world.kernel
+        self._lasting: dict[Damage, Fault] = {}
+
+    def effects(self, verb: str, member: int = 0, peer: int = 0) -> list[Callable[[], None]]:
+        """Return the functions that perform an action. There are none if it is impossible now."""
+        nodes = self._cluster.nodes
+        if verb == "power-cut":
+            return [effect for each in nodes for effect in self.effects("kill", each)]
+        if verb == "heal-all":
+            return self._end(*self._lasting)
+        if member not in nodes:
+            return []
+        links = _both_ways(member, *(each for each in nodes if each != member))
+        link = [each for each in links if peer in each[1:] and peer != member]
+        crash, pause, stall = (Damage(kind, member) for kind in (K.CRASH, K.PAUSE, K.DISK_STALL))
+        is_up, is_frozen = nodes[member].raft is not None, nodes[member].paused
+        has_jobs, is_active = self.case.jobs is not None, is_up and not is_frozen
+        effects = {
+            "enqueue": [lambda: self._enqueue(member)] if self._has_worker(member) else [],
+            "kill": self._begin(crash) + self._end(pause) if is_up else [],
+            "restart": self._end(crash),
+            "freeze": self._begin(pause) if is_active else [],
+            "resume": self._end(pause),
+            "isolate": self._begin(*links),
+            "reconnect": self._end(*links),
+            "cut": self._begin(*link),
+            "heal": self._end(*link),
+            "stall": self._begin(stall),
+            "unstall": self._end(stall),
+            "clock-ahead": self._once(K.WALL_JUMP, member, HOUR_MS) if has_jobs else [],
+            "clock-back": self._once(K.WALL_JUMP, member, -HOUR_MS) if has_jobs else [],
+            "campaign": self._once(K.CAMPAIGN, member)
+            if is_active and nodes[member].raft.leader != member
+            else [],
+        }
+        return effects.get(verb, [])
+
+    def plan_until(self, end_ns: int) -> tuple[Fault, ...]:
+        """Return the faults that begin before `end_ns`. Lasting faults end at that time."""
+        lasting = set(self._lasting.values())
+        plan = [fault for fault in self.case.plan if fault.at_ns < end_ns]
+        return tuple(replace(each, for_ns=end_ns - each.at_ns) if each in lasting else each for each in plan)
+
+    def _has_worker(self, member: int) -> bool:
+        client = self._cluster.clients.get(member) if isinstance(self._cluster, JobsCluster) else None
+        return client is not None and client.home is not None and client.alive and not client.paused
+
+    def _begin(self, *damages: Damage) -> list[Callable[[], None]]:
+        return [partial(self._begin_one, each) for each in damages if each not in self._lasting]
+
+    def _end(self, *damages: Damage) -> list[Callable[[], None]]:
+        return [partial(self._end_one, each) for each in damages if each in self._lasting]
+
+    def _once(self, kind: FaultKind, member: int, amount: int = 0) -> list[Callable[[], None]]:
+        return [lambda: self._strike(Fault(self._instant(), kind, 0, node=member, amount=amount))]
+
+    def _begin_one(self, damage: Damage) -> None:
+        fault = Fault(self._instant(), damage.kind, NEVER_NS, node=damage.node, peer=damage.peer)
+        self._lasting[damage] = fault
+        self._strike(fault)
+
+    def _end_one(self, damage: Damage) -> None:
+        fault, end_ns = self._lasting.pop(damage), self._instant()
+        self._kernel.reschedule(fault.at_ns + fault.for_ns, end_ns)
+        ended = replace(fault, for_ns=end_ns - fault.at_ns)
+        self.case = replace(
+            self.case, plan=tuple(ended if each is fault else each for each in self.case.plan)
+        )
+
+    def _strike(self, fault: Fault) -> None:
+        self.case = replace(self.case, plan=(*self.case.plan, fault))
+        self._cluster.nemesis.schedule(fault)
+
+    def _enqueue(self, member: int) -> None:
+        assert isinstance(self._cluster, JobsCluster)
+        op = Op(self._instant(), OpKind.ENQUEUE, member, patience_ms=HOUR_MS)
+        self.case = replace(self.case, ops=(*self.case.ops, op))
+        self._cluster.schedule(op)
+
+    def _instant(self) -> int:
+        """Return a time just after now. Each one has its own number of nanoseconds, so that it
+        never meets a timer that an earlier action has set, and a replay keeps the order."""
+        now = self._kernel.now
+        self.instants.append(now - now % MS + len(self.instants) + 1)
+        return self.instants[-1]
+
+
+def _both_ways(member: int, *peers: int) -> list[Damage]:
+    return [Damage(K.LINK, *ends) for peer in peers for ends in ((member, peer), (peer, member))]

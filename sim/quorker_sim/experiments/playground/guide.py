@@ -1,0 +1,145 @@
+"""Leads a visitor through the steps of one lesson.
+
+Time stands still between two steps, so a lesson takes the same course however slowly it is read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from quorker_sim.experiments.playground.jobs import JobRow
+from quorker_sim.experiments.playground.session import Playground
+from quorker_sim.experiments.views import NodeView, view_of
+from quorker_sim.world.host import leader_of
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """Describes one step. The visitor reads `text` and presses `button`. That performs `actions`,
+    each a verb with the name of a member in the cast, and lets time pass until `until` is true."""
+
+    text: str
+    button: str
+    actions: tuple[str, ...]
+    until: Callable[[Guide], object]
+
+
+@dataclass(frozen=True, slots=True)
+class Lesson:
+    """Describes a lesson. Without the `safeguard`, `mutant` is planted, the lesson resumes at step
+    `decisive`, and it ends with the text `broken` instead of `held`.
+
+    Texts name members by the cast: `{leader}` wins the first election, `{first}` and `{second}` are
+    its followers, and `{holder}` is the first member whose worker gets the newest job.
+    """
+
+    title: str
+    safeguard: str
+    mutant: str
+    steps: tuple[Step, ...]
+    decisive: int
+    held: str
+    broken: str
+    seed: int = 1
+
+
+class Guide:
+    """Plays a lesson. `position` is the step that waits for the visitor, or that `is_running`."""
+
+    def __init__(self, lesson: Lesson, *, is_safe: bool = True) -> None:
+        self.lesson = lesson
+        self.playground = Playground(lesson.seed, mutant="" if is_safe else lesson.mutant)
+        self.cast: dict[str, int] = {}
+        self.position = 0
+        self.is_running = False
+        self._begun_ms: list[int] = []  # of each step so far
+        while not is_safe and self.position < lesson.decisive and not self.is_over:
+            self.begin_step()
+            self.advance(self.playground.end_ms)
+
+    @property
+    def is_over(self) -> bool:
+        return self.position == len(self.lesson.steps) or self.playground.is_over
+
+    def begin_step(self) -> None:
+        if self.is_running or self.is_over:
+            return
+        self._begun_ms.append(self.playground.now_ms)
+        for action in self.lesson.steps[self.position].actions:
+            verb, _, name = action.partition(" ")
+            self.playground.act(verb, self.cast.get(name, 0))
+        self.is_running = True
+
+    def advance(self, ms: int, until: Callable[[], object] = lambda: False) -> None:
+        """Let time pass like `Playground.advance`, but at most to the end of the running step."""
+        if self.is_running:
+            self.playground.advance(ms, lambda: self._end_step_if_done() or until())
+
+    def rewind(self, at_ms: int) -> None:
+        """Go back into the step that was running at an earlier time."""
+        self._begun_ms = [begun_ms for begun_ms in self._begun_ms if begun_ms <= at_ms]
+        self.position, self.is_running = len(self._begun_ms) - 1, True
+        self.playground.actions = [each for each in self.playground.actions if each.at_ms <= at_ms]
+        self.playground.seek(at_ms)
+
+    def _end_step_if_done(self) -> bool:
+        if not self.cast and self.leader:
+            first, second = (each for each in self.playground.case.nodes if each != self.leader)
+            self.cast = {"leader": self.leader, "first": first, "second": second}
+        if self.job().deliveries == 1:
+            self.cast["holder"] = self.job().worker
+        if self.lesson.steps[self.position].until(self):
+            self.position, self.is_running = self.position + 1, False
+        return not self.is_running
+
+    def view(self) -> dict[str, Any]:
+        """Return what the page shows of the lesson, as JSON data."""
+        lesson = self.lesson
+        if self.is_over:
+            outcome = "broken" if self.playground.violation else "held"
+            text, button = getattr(lesson, outcome), ""
+        else:
+            outcome, text, button = "", lesson.steps[self.position].text, lesson.steps[self.position].button
+        return {
+            "title": lesson.title,
+            "safeguard": lesson.safeguard,
+            "position": self.position,
+            "steps": len(lesson.steps),
+            "text": text.format_map(self.cast),
+            "button": button.format_map(self.cast),
+            "outcome": outcome,
+            "is_running": self.is_running and not self.is_over,
+        }
+
+    # ------------------------------------------------------------------ for the conditions of steps
+
+    @property
+    def leader(self) -> int:
+        """Return the running leader of the highest term, or 0."""
+        host = leader_of(self.playground.cluster.nodes)
+        return 0 if host is None else host.id
+
+    def member(self, name: str) -> NodeView:
+        return view_of(self.playground.cluster.nodes[self.cast[name]])
+
+    def job(self) -> JobRow:
+        """Return the newest job, or an empty row if there is none."""
+        return next(reversed(self.playground.narration.board.rows.values()), JobRow(""))
+
+    def waited(self, seconds: float) -> bool:
+        """Return whether so much time has passed since the last action."""
+        return self.playground.now_ms >= self.playground.actions[-1].at_ms + seconds * 1_000
+
+    @property
+    def is_ready(self) -> bool:
+        """Return whether there is a leader, and every worker has subscribed to jobs."""
+        sessions = self.playground.narration.board.store.sessions.values()
+        return sum(session.slots > 0 for session in sessions) == self.playground.case.voters
+
+    @property
+    def is_working(self) -> bool:
+        """Return whether the worker that holds the lease of the newest job has started it."""
+        host = self.playground.cluster.nodes.get(self.job().worker)
+        return any(client.in_hand for client in getattr(host, "colocated", ()))

@@ -1,0 +1,145 @@
+"""Follows the story of a run. It writes the events that matter as plain sentences, and keeps track
+of the messages in flight."""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+from quorker_core.raft.messages import Entry
+from quorker_sim.experiments.playground.jobs import JobBoard
+from quorker_sim.oracles.checks import Violation
+from quorker_sim.oracles.names import ORACLES
+from quorker_sim.runs.jobs_cluster import JobsCluster
+from quorker_sim.runs.phases import Phases
+from quorker_sim.stories.story import Event, Kind, Story
+from quorker_sim.world.kernel import MS
+
+ROLES: Final = {
+    "pre-candidate": ("Member {} hears no leader, and asks who would vote for it.", ""),
+    "candidate": ("Member {} asks for votes in term {}.", ""),
+    "leader": ("Member {} wins the election, and leads term {}.", "lead"),
+}
+VOTES: Final = {
+    "votes for you": "Member {} votes for member {}.",
+    "does not vote for you": "Member {} refuses to vote for member {}.",
+    "would not vote for you": "Member {} would not vote for member {}.",
+}
+PROMISES: Final = {
+    "leader completeness": "a new leader has every committed entry",
+    "leases last [T2]": "a lease never ends early",
+    "witness [C1]": "the store accepts and refuses commands exactly as its rules say",
+}
+"""Rewords the oracles that the lessons meet, for readers who do not know the simulator."""
+
+
+class Sentence(NamedTuple):
+    """Tells one event. Its `tone` is "", "action", "lead", "ok", "warn" or "bad"."""
+
+    at_ns: int
+    text: str
+    tone: str
+
+
+class Narration:
+    """Tells one run. `own_instants` has the times of the visitor's actions, which the session
+    tells itself."""
+
+    def __init__(self, cluster: Phases[Any], story: Story, own_instants: list[int]) -> None:
+        self.sentences: list[Sentence] = []
+        self.in_flight: dict[int, Event] = {}  # messages between members, by their event number
+        self.board = JobBoard(cluster.jobs.orders if isinstance(cluster, JobsCluster) else {}, self.tell)
+        self.has_jobs = isinstance(cluster, JobsCluster)
+        self._cluster = cluster
+        self._story = story
+        self._own_instants = own_instants
+        self._events = self._entries = self._deliveries = 0
+        self._roles: dict[str, str] = {}
+        self._started_ns: dict[str, int] = {}  # of running jobs, by token
+
+    @property
+    def progress(self) -> int:
+        """Return a number that grows with each sentence and each delivered message."""
+        return len(self.sentences) + self._deliveries
+
+    def tell(self, text: str, tone: str = "") -> None:
+        self.sentences.append(Sentence(self._story.now(), text, tone))
+
+    def follow(self) -> None:
+        """Read the entries and events that are new since the last call."""
+        committed: list[Entry] = self._cluster.world.oracles.committed[self._entries :]
+        self._entries += len(committed)
+        if self.has_jobs:
+            self.board.follow(committed)
+        events, self._events = self._story.events[self._events :], len(self._story.events)
+        for event in events:
+            if event.kind is Kind.CRASH:
+                self._roles.pop(event.lane, None)
+            if event.kind in (Kind.SEND, Kind.DELIVER):
+                self._follow_message(event)
+            elif event.at_ns and event.at_ns not in self._own_instants:
+                self._follow_event(event)
+        gone_ns = self._story.now() - self._cluster.case.network.median_ns
+        self.in_flight = {
+            number: event
+            for number, event in self.in_flight.items()
+            if "lost" not in event.details or event.at_ns > gone_ns
+        }
+
+    def end_with(self, violation: Violation) -> None:
+        promise = (ORACLES | PROMISES).get(violation.oracle, violation.oracle)
+        self.tell(f"The check “{violation.oracle}” reports: {violation.detail}")
+        self.tell(f"This guarantee is broken: “{promise[0].upper()}{promise[1:]}.”", "bad")
+
+    def _follow_message(self, event: Event) -> None:
+        if event.kind is Kind.DELIVER:
+            self._deliveries += self.in_flight.pop(int(str(event.details["sent"])), None) is not None
+        elif event.lane[0] == "n" == str(event.details["to"])[0]:
+            self.in_flight[event.number] = event
+            answer = event.text.partition(": ")[2].partition("  ")[0]
+            if answer in VOTES:
+                self.tell(VOTES[answer].format(event.lane[1:], str(event.details["to"])[1:]))
+
+    def _follow_event(self, event: Event) -> None:
+        number = event.lane[1:]
+        who = f"Member {number}" if event.lane[0] == "n" else f"Worker {number}"
+        match event.kind:
+            case Kind.ROLE:
+                self._on_role(event)
+            case Kind.FAULT:
+                self.tell(f"The scenario begins {_fault_words(event)}.", "action")
+            case Kind.FAULT_END:
+                self.tell(f"The scenario ends {_fault_words(self._story[event.causes[-1]])}.", "action")
+            case Kind.CRASH:
+                self.tell(f"{who} crashes.", "warn")
+            case Kind.START:
+                self.tell(f"{who} starts again.")
+            case Kind.HOLD:
+                self._started_ns[str(event.details["token"])] = event.at_ns
+            case Kind.LET_GO:
+                self._on_let_go(event)
+            case Kind.NOTE if event.text.startswith("loses its session"):
+                self.tell(f"{who} learns that its session has ended, and opens a new one.")
+            case _:
+                pass
+
+    def _on_let_go(self, event: Event) -> None:
+        """Tell if a worker stops a job early. That is known only if all jobs take equally long."""
+        knobs, row = self._cluster.case.jobs, self.board.by_id.get(str(event.details["what"]))
+        worked_ns = event.at_ns - self._started_ns.pop(str(event.details["token"]), 0)
+        is_early = knobs is not None and knobs.reliable and worked_ns < knobs.work_ms * MS
+        if is_early and row is not None and not self._story.is_down(event.lane):
+            self.tell(f"Worker {event.lane[1:]} stops job {row.name}, because its lease may be over.", "warn")
+
+    def _on_role(self, event: Event) -> None:
+        role, term, number = str(event.details["role"]), event.details["term"], event.lane[1:]
+        before, self._roles[event.lane] = self._roles.get(event.lane), role
+        if before == "leader" != role:
+            self.tell(f"Member {number} steps down as the leader.", "warn")
+        if role in ROLES and (role != before or role == "candidate"):
+            text, tone = ROLES[role]
+            self.tell(text.format(number, term), tone)
+
+
+def _fault_words(fault: Event) -> str:
+    node = fault.details.get("node")
+    return f"the fault “{fault.details['fault']}”" + (f" on member {node}" if node else "")

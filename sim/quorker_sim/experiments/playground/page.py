@@ -1,0 +1,144 @@
+"""Answers the requests of the playground's page, which only draws and keeps the real time."""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Final
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.cases.scenario import Scenario, parse, shipped
+from quorker_sim.cases.scenario import find as find_scenario
+from quorker_sim.experiments.playground.guide import Guide
+from quorker_sim.experiments.playground.lessons import LESSONS
+from quorker_sim.experiments.playground.links import Setup, decode_link, encode_link
+from quorker_sim.experiments.playground.session import Action, Playground
+
+REAL_ELECTION_MS: Final = 3_000
+"""At normal speed, the election timeout of any case takes this long on the screen."""
+
+
+class Page:
+    """Holds the session of one visitor. `guide` is the current lesson, which `is_guided` until the
+    visitor acts without it."""
+
+    def __init__(self) -> None:
+        self.guide: Guide | None = None
+        self.is_guided = False
+        self._sessions = 0
+        self.start()
+
+    def answer(self, request: str) -> str:
+        """Call a method of this class. The request is a JSON list of its name and arguments. The
+        answer is a JSON object with the new view, and with the method's `result` or an `error`."""
+        name, *arguments = json.loads(request)
+        try:
+            answer = {"result": getattr(self, name)(*arguments)}
+        except InvalidInput as error:
+            answer = {"error": str(error)}
+        return json.dumps(answer | {"view": self.view()})
+
+    def menu(self) -> dict[str, Any]:
+        lessons = [{"name": name, "title": each.title} for name, each in LESSONS.items()]
+        safeguards = [{"mutant": each.mutant, "text": each.safeguard} for each in LESSONS.values()]
+        return {"lessons": lessons, "safeguards": safeguards, "scenarios": [path.stem for path in shipped()]}
+
+    # ------------------------------------------------------------------ new sessions
+
+    def start(self, seed: int = 1, members: int = 3, mutant: str = "") -> None:
+        self._begin(Setup(seed, members, mutant), [])
+
+    def start_scenario(self, text: str) -> None:
+        if not text:
+            raise InvalidInput("This scenario file is empty.")
+        self._begin(Setup(scenario=text), [])
+
+    def start_shipped(self, name: str) -> None:
+        self.start_scenario(find_scenario(name).read_text(encoding="utf-8"))
+
+    def start_lesson(self, name: str, is_safe: bool = True) -> None:
+        if name not in LESSONS:
+            raise InvalidInput(f"There is no lesson {name!r}. Choose one from the menu.")
+        guide = Guide(LESSONS[name], is_safe=is_safe)
+        self._adopt(Setup(guide.lesson.seed, mutant=guide.playground.mutant), guide.playground, None)
+        self.guide, self.is_guided = guide, True
+
+    def open_link(self, code: str) -> None:
+        setup, actions, now_ms = decode_link(code)
+        self._begin(setup, actions)
+        self.playground.seek(max(0, now_ms))
+
+    def _begin(self, setup: Setup, actions: list[Action]) -> None:
+        scenario = parse(setup.scenario, name="Your scenario") if setup.scenario else None
+        case = scenario.case if scenario else None
+        playground = Playground(setup.seed, setup.members, case=case, mutant=setup.mutant, actions=actions)
+        self._adopt(setup, playground, scenario)
+
+    def _adopt(self, setup: Setup, playground: Playground, scenario: Scenario | None) -> None:
+        self.setup, self.playground, self._scenario = setup, playground, scenario
+        self.guide, self.is_guided = None, False
+        self._sessions += 1
+        self._reached_ms = playground.end_ms if scenario else 0
+        self._owed_ms = 0.0
+
+    # ------------------------------------------------------------------ time and actions
+
+    @property
+    def _clock(self) -> Guide | Playground:
+        """Return what lets time pass. After its end, a lesson leaves that to the visitor."""
+        return self.guide if self.guide and self.is_guided and not self.guide.is_over else self.playground
+
+    def play(self, screen_ms: float) -> None:
+        """Let as much time pass as takes `screen_ms` at normal speed."""
+        owed_ms = self._owed_ms + screen_ms * self.playground.case.raft.election_ms / REAL_ELECTION_MS
+        self._owed_ms = owed_ms % 1
+        self._clock.advance(int(owed_ms))
+
+    def step(self) -> None:
+        """Let time pass until a message arrives or there is a new event to tell."""
+        narration = self.playground.narration
+        seen = narration.progress
+        self._clock.advance(10 * self.playground.case.raft.election_ms, lambda: narration.progress != seen)
+
+    def seek(self, at_ms: int) -> None:
+        at_ms = max(0, at_ms)
+        if self.guide is None or not self.is_guided:
+            self.playground.seek(at_ms)
+        elif at_ms < self.playground.now_ms:
+            self.guide.rewind(at_ms)
+            self._reached_ms = 0
+
+    def next_step(self) -> None:
+        if self.guide is not None and self.is_guided:
+            self.guide.begin_step()
+
+    def act(self, verb: str, member: int = 0, peer: int = 0) -> None:
+        if self.playground.can(verb, member, peer):
+            self.playground.act(verb, member, peer)
+            self.is_guided = False
+            self._reached_ms = self._reached_ms if self._scenario else 0
+
+    # ------------------------------------------------------------------ results
+
+    def link(self) -> str:
+        return encode_link(self.setup, self.playground.actions, self.playground.now_ms)
+
+    def export(self) -> dict[str, str]:
+        """Return the session as a scenario file, and the command that runs this file."""
+        planted = f" --mutant {self.setup.mutant}" if self.setup.mutant else ""
+        return {"text": self.playground.scenario(), "command": f"quorker sim run playground.toml{planted}"}
+
+    def view(self) -> dict[str, Any]:
+        playground, scenario = self.playground, self._scenario
+        self._reached_ms = max(self._reached_ms, playground.now_ms)
+        return playground.view() | {
+            "session": self._sessions,
+            "setup": self.setup._asdict() | {"scenario": ""},
+            "scenario": scenario and {"name": scenario.name, "description": scenario.description},
+            "lesson": self.guide and self.guide.view() | {"is_guided": self.is_guided},
+            "now_ms": playground.now_ms,
+            "reached_ms": self._reached_ms,
+            "election_ms": playground.case.raft.election_ms,
+            "is_over": playground.is_over,
+            "is_waiting": isinstance(self._clock, Guide) and not self._clock.is_running,
+            "violation": playground.violation and playground.narration.sentences[-1].text,
+        }

@@ -1,0 +1,179 @@
+"""Describes what the page draws of a cluster at one instant, as JSON data."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import lru_cache
+from itertools import combinations
+from typing import Any, Final, TypeAlias
+
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.raft.messages import NORMAL, Entry
+from quorker_sim.experiments.playground.controls import SENTENCES
+from quorker_sim.experiments.playground.jobs import JobRow, commands_in
+from quorker_sim.experiments.playground.narration import Narration
+from quorker_sim.experiments.views import DOWN, NodeView, view_of
+from quorker_sim.oracles.checks import has_quorum
+from quorker_sim.runs.phases import Phases
+from quorker_sim.runs.replica_node import ReplicaNode
+from quorker_sim.stories.story import Event
+from quorker_sim.stories.words import shortened
+from quorker_sim.world.clock import EPOCH_MS
+from quorker_sim.world.host import Host, leader_of
+from quorker_sim.world.kernel import MS
+
+Data: TypeAlias = dict[str, Any]
+Can: TypeAlias = Callable[..., bool]
+
+COLUMNS: Final = 16  # of the logs
+ROWS: Final = 40  # of jobs, events and messages
+MESSAGES: Final = {
+    "Heartbeat": "heartbeat",
+    "HeartbeatResponse": "heartbeat reply",
+    "AppendEntries": "entries",
+    "AppendEntries (empty)": "heartbeat",
+    "AppendResponse": "entries reply",
+    "InstallSnapshot": "entries",
+    "RequestVote": "vote",
+    "VoteResponse": "vote reply",
+}
+_commands_in = lru_cache(maxsize=256)(commands_in)  # each frame shows the same entries
+
+
+def picture_of(cluster: Phases[Any], narration: Narration, can: Can) -> Data:
+    now_ns, network = cluster.world.kernel.now, cluster.world.network
+    views = [view_of(host) for host in cluster.nodes.values()]
+    first = max(2, max(view.last_index for view in views) - COLUMNS + 1)
+    flights = list(narration.in_flight.values())[-ROWS:]
+    return {
+        "headline": _headline(cluster, views),
+        "members": [
+            _member(cluster.nodes[view.id], view, now_ns)
+            | {
+                "log": [_cell(view, index, narration) for index in range(first, first + COLUMNS)],
+                "runs": _running(cluster.nodes[view.id], narration),
+                "can": [verb for verb in SENTENCES if can(verb, view.id)],
+            }
+            for view in views
+        ],
+        "first_index": first,
+        "links": [
+            {
+                "ends": ends,
+                "is_up": network.is_up(*ends),
+                "can": [verb for verb in ("cut", "heal") if can(verb, *ends)],
+            }
+            for ends in combinations(cluster.nodes, 2)
+        ],
+        "messages": [_message(event, now_ns, network.knobs.median_ns) for event in flights],
+        "jobs": [_job(row, cluster, narration, views) for row in list(narration.board.rows.values())[-ROWS:]],
+        "events": [sentence._asdict() for sentence in narration.sentences[-ROWS:]],
+    }
+
+
+def _headline(cluster: Phases[Any], views: list[NodeView]) -> str:
+    """Say whether a leader can commit, which needs a majority that it can reach."""
+    leader, network = leader_of(cluster.nodes), cluster.world.network
+    if leader is None or leader.raft is None:
+        return "There is no leader, so nothing can be committed."
+    able = {view.id for view in views if view.role != DOWN and not view.is_paused}
+    able = {each for each in able if not cluster.nodes[each].disk.stalled and network.is_up(leader.id, each)}
+    if leader.paused:
+        return f"The leader, member {leader.id}, is frozen."
+    if not has_quorum(leader.raft.conf_state, able.__contains__):
+        return f"Member {leader.id} still leads, but has no working majority."
+    return f"Member {leader.id} leads term {leader.raft.term}."
+
+
+def _member(host: Host, view: NodeView, now_ns: int) -> Data:
+    """Describe a member. `timer` is the share of its election timeout that is left."""
+    raft, timer = host.raft, 0.0
+    if raft is not None and raft.leader != host.id and (deadline := raft.next_deadline()) is not None:
+        now_ms = host.now_ms if host.paused else host.clock.monotonic_ms(now_ns)
+        timer = min(1.0, max(0.0, (deadline - now_ms) / raft.randomized_election_timeout))
+    return {
+        "id": host.id,
+        "role": "frozen" if view.is_paused else view.role,
+        "term": view.term,
+        "timer": timer,
+        "is_stalled": host.disk.stalled,
+        "clock_error_ms": host.clock.wall_ms(now_ns) - EPOCH_MS - now_ns // MS,
+    }
+
+
+def _running(host: Host, narration: Narration) -> list[str]:
+    """Return the jobs that the member's worker believes to hold."""
+    board = narration.board
+    clients: list[Any] = host.colocated if isinstance(host, ReplicaNode) else []
+    grants = [grant for client in clients for grant in client.in_hand]
+    return [f"job {board.row(grant.args).name}, token {board.token(grant.token)}" for grant in grants]
+
+
+def _cell(view: NodeView, index: int, narration: Narration) -> Data | None:
+    """Describe the entry at one index of a member's log, if the log reaches that far."""
+    if index > view.last_index:
+        return None
+    if not view.log or index < view.log[0].index:
+        return {"term": "", "is_committed": True, "mark": "", "text": "is in a snapshot"}
+    entry = view.log[index - view.log[0].index]
+    mark, text = _contents(entry, narration)
+    return {"term": entry.term, "is_committed": index <= view.commit_index, "mark": mark, "text": text}
+
+
+def _contents(entry: Entry, narration: Narration) -> tuple[str, str]:
+    """Return a short mark for an entry about a job, and a description of any entry."""
+    if entry.kind is not NORMAL:
+        return "", "changes the members or the level"
+    if not entry.data:
+        return "", "begins a term"
+    board = narration.board
+    commands = _commands_in(entry) if narration.has_jobs else []
+    made = [
+        board.row(job.args).name for each in commands if isinstance(each, c.EnqueueJobs) for job in each.jobs
+    ]
+    ids = [each.job_id for each in commands if isinstance(each, c.CompleteJob)]
+    done = [board.by_id[job_id].name for job_id in ids if job_id in board.by_id]
+    if made:
+        return made[0] + "+" * (len(made) > 1), f"enqueues job {shortened(made)}"
+    if done:
+        return f"{done[0]}✓", f"reports the result of job {shortened(done)}"
+    names = ", ".join(dict.fromkeys(type(command).__name__ for command in commands))
+    return "", f"has the commands {names}" if names else "has a command"
+
+
+def _message(event: Event, now_ns: int, latency_ns: int) -> Data:
+    """Describe a message in flight. A slow message waits just before its goal."""
+    return {
+        "from": int(event.lane[1:]),
+        "to": int(str(event.details["to"])[1:]),
+        "kind": MESSAGES.get(str(event.details["message"]), "command"),
+        "is_refusal": " not vote" in event.text or "no match" in event.text,
+        "is_lost": "lost" in event.details,
+        "progress": min(1.0, (now_ns - event.at_ns) / max(1, latency_ns)),
+        "text": event.text.partition(" ")[2].partition(" ")[2],
+    }
+
+
+def _job(row: JobRow, cluster: Phases[Any], narration: Narration, views: list[NodeView]) -> Data:
+    """Describe a job. It is lost if the newest leader lacks the entry that created it."""
+    leader, store = leader_of(cluster.nodes), narration.board.store
+    job: Data = {name: getattr(row, name) for name in ("name", "state", "deliveries", "worker", "token")}
+    if leader is not None and row.entry is not None and _lacks(views[leader.id - 1], row.entry, views):
+        return job | {"state": "Lost"}
+    if session := store.sessions.get(row.session):
+        log_time = max(store.lt, _log_time(leader))
+        job |= {"lease_ms": max(0, session.expires_lt - log_time), "lease_max_ms": session.ttl_ms}
+    return job
+
+
+def _lacks(leader: NodeView, entry: Entry, views: list[NodeView]) -> bool:
+    is_newest = leader.term == max(view.term for view in views)
+    is_compacted = entry.index <= leader.disk.snapshot.index
+    return is_newest and not is_compacted and entry not in leader.log
+
+
+def _log_time(leader: ReplicaNode | None) -> int:
+    """Return the time by which leases run out. It stands still without a leader."""
+    if leader is None:
+        return 0
+    return leader.replica.clock.lt(leader.clock.monotonic_ms(leader.world.kernel.now))

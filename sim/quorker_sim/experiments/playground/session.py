@@ -1,0 +1,190 @@
+"""Runs the cluster of the playground, and records what the visitor does.
+
+A session is its setup and a list of actions. The simulator is deterministic, so rewinding runs the
+same session again, and a link needs to hold nothing else.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from typing import Any, Final, NamedTuple
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.cases.case import Case, DiskKnobs, JobsKnobs, NetworkKnobs, RaftKnobs, by_time
+from quorker_sim.cases.limits import check_case
+from quorker_sim.cases.scenario import Scenario, dump
+from quorker_sim.experiments.playground.controls import SENTENCES, Controls
+from quorker_sim.experiments.playground.narration import Narration
+from quorker_sim.experiments.playground.picture import picture_of
+from quorker_sim.mutants.catalogue import mutant_named
+from quorker_sim.mutants.mutant import planted
+from quorker_sim.oracles.checks import Violation
+from quorker_sim.runs.cluster import BUGS, build
+from quorker_sim.stories.story import Story
+from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.sizes import resized
+from quorker_sim.world.trace import Trace
+
+SESSION_MS: Final = 300_000
+EVENTS_MAX: Final = 200_000
+"""A session ends after this much simulated time or this many events, which all stay in memory."""
+ACTIONS_MAX: Final = 1_000
+TICKS_PER_ELECTION: Final = 100
+
+
+def slow_cluster(seed: int, members: int) -> Case:
+    """Return a cluster whose messages, timers and jobs are slow enough to watch. Each member has
+    one worker in its process."""
+    return Case(
+        seed=seed,
+        voters=members,
+        chaos_ns=SESSION_MS * MS,
+        calm_ns=600 * SECOND,
+        events_max=10_000_000,
+        raft=RaftKnobs(election_ms=3_000, heartbeat_ms=1_000),
+        network=NetworkKnobs(latency="constant", median_ns=300 * MS),
+        disk=DiskKnobs(latency="constant", median_ns=100 * MS),
+        jobs=JobsKnobs(
+            members,
+            members,
+            ttl_ms=12_000,
+            retransmit_ms=3_000,
+            stuck_ms=60_000,
+            work_ms=5_000,
+            reliable=True,
+        ),
+    )
+
+
+class Action(NamedTuple):
+    """Describes what the visitor did at one time. `SENTENCES` lists the verbs."""
+
+    at_ms: int
+    verb: str
+    member: int = 0
+    peer: int = 0
+
+
+class Playground:
+    """Simulates a cluster whose time passes only on request.
+
+    `case` replaces the usual cluster, and `mutant` names a bug to plant. `actions` are performed
+    when their time comes. The first violation ends the session. Raises `InvalidInput`.
+    """
+
+    def __init__(
+        self,
+        seed: int = 1,
+        members: int = 3,
+        *,
+        case: Case | None = None,
+        mutant: str = "",
+        actions: Iterable[Action] = (),
+    ) -> None:
+        self.case = case or slow_cluster(seed, members)
+        check_case(self.case, "playground")
+        if self.case.real:
+            raise InvalidInput("real = true needs trio, which the browser lacks; use `quorker sim run`")
+        self.mutant = mutant
+        self.actions = list(actions)
+        self.end_ms = min(SESSION_MS, self.case.chaos_ns // MS)
+        self.tick_ms = max(1, self.case.raft.election_ms // TICKS_PER_ELECTION)
+        self._start()
+
+    def _start(self) -> None:
+        self.now_ms = self._performed = 0
+        self.story = Story()
+        self.violation: Violation | None = None
+        with self._running():
+            self.cluster = build(self.case, Trace(self.story))
+            self.controls = Controls(self.cluster)
+            self.narration = Narration(self.cluster, self.story, self.controls.instants)
+            self.cluster.start()
+            self._perform_due()
+
+    @property
+    def is_over(self) -> bool:
+        return self.violation is not None or self.now_ms >= self.end_ms or len(self.story.events) > EVENTS_MAX
+
+    # ------------------------------------------------------------------ time
+
+    def advance(self, ms: int, until: Callable[[], object] = lambda: False) -> None:
+        """Let `ms` pass, or stop earlier at the first tick after which `until` is true."""
+        end_ms = min(self.now_ms + ms, self.end_ms)
+        with self._running():
+            while self.now_ms < end_ms and not self.is_over:
+                next_action = [action.at_ms for action in self.actions[self._performed :][:1]]
+                self.now_ms = min(
+                    end_ms, self.now_ms + self.tick_ms - self.now_ms % self.tick_ms, *next_action
+                )
+                self._run_to(self.now_ms * MS)
+                self._perform_due()
+                if not self.now_ms % self.tick_ms and until():
+                    return
+
+    def seek(self, at_ms: int) -> None:
+        """Go to an earlier or later time. Later actions are kept until the visitor acts again."""
+        if at_ms < self.now_ms:
+            self._start()
+        self.advance(at_ms - self.now_ms)
+
+    def _run_to(self, at_ns: int) -> None:
+        self.cluster.phase("chaos", at_ns - self.cluster.world.kernel.now)
+        self.narration.follow()
+
+    @contextmanager
+    def _running(self) -> Generator[None]:
+        """Plant the bug in this block, and make an error of the cluster the session's violation."""
+        with resized(self.case.sizes), ExitStack() as stack:
+            if self.mutant:
+                stack.enter_context(planted(mutant_named(self.mutant, "playground")))
+            try:
+                yield
+            except (Violation, *BUGS) as error:
+                self.violation = (
+                    error if isinstance(error, Violation) else Violation("exception", repr(error))
+                )
+                self.narration.follow()
+                self.narration.end_with(self.violation)
+
+    # ------------------------------------------------------------------ actions
+
+    def can(self, verb: str, member: int = 0, peer: int = 0) -> bool:
+        """Return whether this action would have an effect now."""
+        has_room = not self.is_over and self._performed < ACTIONS_MAX
+        return has_room and bool(self.controls.effects(verb, member, peer))
+
+    def act(self, verb: str, member: int = 0, peer: int = 0) -> None:
+        """Perform an action now, if it is possible. It replaces the actions that were rewound."""
+        if self.can(verb, member, peer):
+            self.actions[self._performed :] = [Action(self.now_ms, verb, member, peer)]
+            with self._running():
+                self._perform_due()
+
+    def enqueue(self, member: int) -> None:
+        self.act("enqueue", member)
+
+    def _perform_due(self) -> None:
+        while self._performed < len(self.actions) and self.actions[self._performed].at_ms <= self.now_ms:
+            _, verb, member, peer = self.actions[self._performed]
+            self._performed += 1
+            if effects := self.controls.effects(verb, member, peer):
+                self.narration.tell(SENTENCES[verb].format(member=member, peer=peer), "action")
+                for effect in effects:
+                    effect()
+                self._run_to(self.controls.instants[-1])
+
+    # ------------------------------------------------------------------ results
+
+    def view(self) -> dict[str, Any]:
+        """Return what the page draws, as JSON data."""
+        return picture_of(self.cluster, self.narration, self.can)
+
+    def scenario(self) -> str:
+        """Return a scenario file that repeats the session so far, and then checks the recovery."""
+        end_ns, case = (self.now_ms + 1) * MS, self.controls.case
+        ops = by_time(op for op in case.ops if op.at_ns < end_ns)
+        case = replace(case, chaos_ns=end_ns, plan=by_time(self.controls.plan_until(end_ns)), ops=ops)
+        return dump(Scenario("playground", case, "A session in the playground."))

@@ -61,13 +61,14 @@ async def watch_timeouts(branch: Branch, place: str, due_wt: int = 0) -> None:
     if not run.code.is_async or run.only_replays or run.gateway is None or run.report is not None:
         return
     seconds = await seconds_to_timeout(branch.coroutine)
-    if seconds * 1000 > DURATION_MAX or 0 < due_wt <= run.now_wt() + seconds * 1000:
+    is_new = (alarm := f"timeout@{place}") not in run.records
+    if seconds * 1000 > DURATION_MAX or (is_new and 0 < due_wt <= run.now_wt() + seconds * 1000):
         return
     problem = (
         f"{place} waits inside asyncio.timeout, wait_for or a cancel scope, which cannot end the wait of a "
         f"durable job: give the wait a timeout=, or the task a deadline="
     )
-    if (alarm := f"timeout@{place}") not in run.records:
+    if is_new:
         run.warn(f"{branch.line()}: {problem}. The job is quarantined if it still waits in {seconds:.0f} s")
     if (await _alarm(run, alarm, math.ceil(seconds * 1000))).state != "waiting":
         branch.misuse(problem)

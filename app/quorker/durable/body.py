@@ -380,7 +380,7 @@ async def run_branch(body: Body, start: Callable[[], Any]) -> Ending:
         branch.is_suspended = True
     finally:
         branch.coroutine = None
-        stop_tracing()
+        stop_tracing(branch)
         current_body.reset(outer)
     if ending.error is not None and (branch.run.only_replays or RECORDED in vars(ending.error)):
         failure = describe(ending.error)

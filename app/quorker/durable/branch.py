@@ -71,6 +71,7 @@ class Branch:
                 f"another order: use current_job.gather or agather, give a step a key with "
                 f"step.using(key=...), and limit its time with its own timeout="
             )
+        self.is_repeating = False
         place = self.run.matcher.reach(self.prefix, name, digest)
         if self.run.matcher.doubt:
             self.run.mismatch(self.run.matcher.doubt)
@@ -177,7 +178,7 @@ class Branch:
                 f"{line_of(frames[0])}: the body catches the exception that stops it at a wait, and calls "
                 f"again: write `except Exception` instead of a bare `except` or `except BaseException`"
             )
-        raise_until_left(frames, Suspended)
+        raise_until_left(frames, Suspended, self)
 
     def _stop_owner_soon(self) -> None:
         """Cancel an asyncio branch that does not notice that one of its tasks was suspended, for

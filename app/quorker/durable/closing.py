@@ -69,10 +69,12 @@ def _enqueues_to_end(run: BodyRun, *, has_undos: bool) -> list[StepRecord]:
     has_failed = run.closing == "failure"
     if policy == "leave" or (has_failed and not has_undos and policy != "cancel"):
         return []
-    last_commands = {each.place for each in takewhile(lambda each: each.kind == "command", records)}
-    kept = run.continuations | (run.made_in_handlers & last_commands) if has_failed else set[str]()
-    if not has_failed and policy == "wait":
-        kept = run.continuations  # They start only after this job has ended.
+    kept = set[str]()
+    if has_failed or policy == "wait":
+        kept |= run.continuations  # They start only after this job has ended.
+    if has_failed:
+        last_commands = takewhile(lambda each: each.kind == "command", records)
+        kept |= run.made_in_handlers.intersection(each.place for each in last_commands)
     return [each for each in records if each.children and each.place not in kept]
 
 

@@ -19,7 +19,17 @@ STEP_ENTRY: Final = "_perform"
 _LIBRARIES: Final = frozenset(
     {"anyio", "asyncio", "concurrent", "contextlib", "quorker", "threading", "trio"}
 )
-_traces_before: Final = threading.local()
+
+
+class _Tracing(threading.local):
+    """Says who traces this thread, and which debugger or coverage tool did so before."""
+
+    def __init__(self) -> None:
+        self.users: set[object] = set()
+        self.before: Any = None
+
+
+_tracing: Final = _Tracing()
 
 
 def running_asyncio_task() -> Any:
@@ -89,9 +99,9 @@ def line_of(frame: FrameType) -> str:
     return f"{frame.f_code.co_filename}:{frame.f_lineno}"
 
 
-def raise_until_left(frames: list[FrameType], error: type[BaseException]) -> None:
+def raise_until_left(frames: list[FrameType], error: type[BaseException], user: object) -> None:
     """Raise `error` again whenever one of these frames of this thread has caught the exception that
-    the caller is about to raise. Call `stop_tracing` afterwards.
+    the caller is about to raise. Call `stop_tracing` with the same `user` afterwards.
 
     No call can leave `while True: try: ... except: continue`, because it is inside the `try`. But a
     trace function can raise at any line, as debuggers do to quit. This one raises at the first line
@@ -109,12 +119,15 @@ def raise_until_left(frames: list[FrameType], error: type[BaseException]) -> Non
         frame.f_trace = partial(trace)
         sys.settrace(lambda *_: None)
 
-    vars(_traces_before).setdefault("function", sys.gettrace())
+    if not _tracing.users:
+        _tracing.before = sys.gettrace()
+    _tracing.users.add(user)
     for each in frames:
         follow(each)
 
 
-def stop_tracing() -> None:
-    """Give the thread back to the debugger or the coverage tool that it had, if any."""
-    if "function" in vars(_traces_before):
-        sys.settrace(vars(_traces_before).pop("function"))
+def stop_tracing(user: object) -> None:
+    if user in _tracing.users:
+        _tracing.users.remove(user)
+        if not _tracing.users:
+            sys.settrace(_tracing.before)

@@ -25,10 +25,11 @@ from quorker_core.replay import is_keyed
 LOOP_TURNS: Final = 12
 """The outcome of a task reaches the body within a few turns of the event loop for each `gather`,
 `wait` or queue on its way."""
+LOOP_PAUSES_MAX: Final = 200
 THREAD_SECONDS: Final = 0.02
 THREAD_PAUSES_MAX: Final = 50
-"""Threads have no turns to count, so they pause in real time. Only the first steps do, to keep the
-replay of many steps short."""
+"""Threads have no turns to count, so they pause in real time. Only the first steps get such pauses,
+to keep the replay of many steps short."""
 
 
 class KeyOrder:
@@ -64,7 +65,7 @@ class KeyOrder:
         """Let the others run. Return None if it is this step's turn, or else what to wait for."""
         turns = self._turns
         if self._is_async:
-            for _ in range(LOOP_TURNS):
+            for _ in range(LOOP_TURNS if turns < LOOP_PAUSES_MAX and self._waiting[0] == rank else 1):
                 await yield_to_loop()
         elif turns < THREAD_PAUSES_MAX:
             time.sleep(THREAD_SECONDS)  # noqa: ASYNC251  # a sync body has no event loop

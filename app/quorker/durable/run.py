@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import math
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
@@ -36,6 +35,7 @@ from quorker_core.jobs.commands.steps import (
     WriteStep,
     has_room_for_step,
 )
+from quorker_core.jobs.tables.lifecycle import PROCESSING
 from quorker_core.replay import Matcher
 from quorker_transport.machine import this_machine
 
@@ -45,7 +45,7 @@ T = TypeVar("T")
 AnyError = TypeVar("AnyError", bound=Exception)
 RELEASE_MS: Final = 5_000
 CALLS_PER_TURN: Final = 200
-POLL_SECONDS: Final = 1.0
+_IMMEDIATE: Final = ("step", "command")  # the kinds of records that are no waits
 CROWDED_BYTES: Final = STEP_BYTES_MAX * 3 // 4
 CROWDED_VALUE_BYTES: Final = 256
 """Once the records of a job have `CROWDED_BYTES`, all values above this size go to files."""
@@ -59,6 +59,15 @@ def recorded(error: AnyError) -> AnyError:
     """Mark an error that each replay would raise again, so that it causes no retry of the job."""
     setattr(error, RECORDED, True)
     return error
+
+
+def _previous_start_wt(job_id: str) -> Operation[int]:
+    """Return when the run before this one began, or 0. The time is before that of this run."""
+    job = yield QueryRequest("job_details", {"job_id": job_id})
+    starts: list[int] = (
+        [each["at_wt"] for each in job["history"] if each["name"] == PROCESSING] if job else []
+    )
+    return min(starts[1], starts[0] - 1) if len(starts) > 1 else 0
 
 
 class BodyCode(NamedTuple):
@@ -124,7 +133,8 @@ class BodyRun:
         self.continuations: set[str] = set()  # of this job
         self._has_begun_step = self._is_cancelled = False
         self._context = copy_context()  # for threads of the body, which lack it
-        self._polled = -math.inf
+        self._seen_wt = 0  # An earlier run has seen the waits that ended until then.
+        self._polled = 0, 0
         self._keyed_steps: list[Future[None]] = []
         self.start_from(())
 
@@ -137,6 +147,10 @@ class BodyRun:
             if stored is None:
                 self._release("it does not exist any more")
             self.start_from(stored.records)
+            if any(
+                "/" in each.place and each.ended_wt and each.kind not in _IMMEDIATE for each in stored.records
+            ):
+                self._seen_wt = await self.read(_previous_start_wt(self.grant.job_id))
 
     def start_from(self, records: Iterable[StepRecord]) -> None:
         """Prepare a replay of these records."""
@@ -145,12 +159,10 @@ class BodyRun:
         self.matcher = Matcher(self.records, {record.place: record.digest for record in stored})
         self.key_order = KeyOrder(stored, is_async=self.code.is_async)
         self._bytes = sum([record.size for record in stored])
-        self._last_started_wt = max([record.started_wt for record in stored], default=0)
 
     def has_continued_after(self, record: StepRecord) -> bool:
         """Return whether an earlier run has most likely got the outcome of a stored record."""
-        is_immediate = record.kind in ("step", "command") and record.ended_wt > 0
-        return is_immediate or 0 < record.ended_wt < self._last_started_wt
+        return record.ended_wt > 0 and (record.kind in _IMMEDIATE or record.ended_wt <= self._seen_wt)
 
     def now_wt(self) -> int:
         assert self.gateway is not None
@@ -257,14 +269,14 @@ class BodyRun:
 
     def step_should_stop(self) -> bool:
         """Return whether the job was cancelled or is past its deadline. The store sends no notice
-        of a cancel, so this asks it, but only once a second."""
+        of a cancel, so this asks it, but at most twice a second."""
         if self.closing or self.gateway is None:
             return False
         now_wt = self.now_wt()
         self.is_past_deadline |= 0 < self.deadline_wt <= now_wt
-        now = this_machine().job_clock.monotonic() + now_wt / 1000  # In tests, only one may move.
-        if abs(now - self._polled) >= 2 * POLL_SECONDS and not self._is_cancelled:
-            self._polled = now
+        second = int(this_machine().job_clock.monotonic()), now_wt // 1000  # A test may move only one.
+        if second != self._polled and not self._is_cancelled:
+            self._polled = second
             self._poll(self.gateway)
         return self._is_cancelled or self.is_past_deadline
 

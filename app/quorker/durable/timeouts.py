@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Callable
+from contextlib import AsyncExitStack
 from types import CodeType, FrameType
 from typing import Any, Final, TypeVar
 
@@ -17,6 +18,9 @@ from quorker_transport.machine import this_machine
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 _POSTPONE_SECONDS: Final = 0.001
+CANCELS_MAX: Final = 4
+"""asyncio cancels a task only once, and a driver may then wait for its query again when it closes
+its connection. So a late step is cancelled again each second."""
 _protected: Final[set[CodeType]] = set()
 
 
@@ -36,7 +40,10 @@ async def await_within(seconds: float, start: Callable[[], Any], late: TimeoutEr
 
     limit = asyncio.timeout(seconds)
     try:
-        async with limit:
+        async with AsyncExitStack() as limits:
+            for later in range(CANCELS_MAX - 1, 0, -1):
+                await limits.enter_async_context(asyncio.timeout(seconds + later))
+            await limits.enter_async_context(limit)
             return await start()
     except TimeoutError as error:
         if limit.expired():

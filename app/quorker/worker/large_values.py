@@ -7,7 +7,8 @@ period. That protects the files of commands that are on their way, and of jobs i
 
 A member with more disk space keeps a longer history, so all members are asked before a removal. The
 step records of durable jobs cannot be searched. Such a job therefore leaves a marker with its id
-next to each result that it reads, and the file stays while that job exists.
+next to each result that it reads, and the file stays while that job exists. The results of its own
+steps stay only while its records refer to them, or a job that restarts would keep all of them.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ import trio
 from quorker.client.gateway import Gateway, QueryRequest
 from quorker.client.large_values import cluster_directory, in_thread, replace_field, store
 from quorker.client.operations import PAGE_ROWS, Operation, run_operation
+from quorker.client.step_records import stored_record
 from quorker.errors import ResultNotStored
 from quorker.filters import Fail, GiveBack, Succeed
 from quorker.values import folders
@@ -160,14 +162,27 @@ def _paths_in_use(owner: str, files: dict[str, _Markers], member: int | None) ->
     if kind == "result":
         job = yield _ask(member, "job_details", {"job_id": name})
         values = [] if job is None else [job["result"]]
+        if job is not None and any(name in markers.readers for markers in files.values()):
+            values += yield from _step_values(name, member)
     else:
         values = yield from _large_arguments(name, member)
     used = {reference.path for reference in map(reference_in, values) if reference is not None}
     for path, markers in files.items():
         for reader in markers.readers:
-            if path not in used and (yield _ask(member, "job", {"job_id": reader})):
+            if path not in used and reader != name and (yield _ask(member, "job", {"job_id": reader})):
                 used.add(path)
     return used
+
+
+def _step_values(job_id: str, member: int | None) -> Operation[list[bytes]]:
+    """Return the values in the step records of a job. Records that are dropped between two pages
+    can hide others, but a file goes only if the next sweep misses it too."""
+    values: list[bytes] = []
+    while page := (yield _ask(member, "job_steps", {"job_id": job_id, "start": len(values)})):
+        values += [stored_record(row).value for row in page["rows"]]
+        if len(values) >= page["total"]:
+            break
+    return values
 
 
 def _large_arguments(task: str, member: int | None) -> Operation[list[bytes]]:

@@ -277,6 +277,17 @@ def test_job_stops_when_a_timeout_around_its_wait_would_fire(app, store, loop, l
     assert "timeout=" in store.jobs()[1].reason
 
 
+def test_job_stops_in_a_sleep_that_is_longer_than_the_timeout_around_it(app, store):
+    @app.task(durable=True, runs_in="asyncio")
+    async def flow():
+        async with asyncio.timeout(60):
+            await current_job.asleep(100)
+
+    flow.enqueue()
+    store.run(61)
+    assert "sleep#1 waits inside asyncio.timeout" in reason(store)
+
+
 @pytest.mark.parametrize("loop", ["asyncio", "trio"])
 def test_timeouts_that_do_not_matter_are_left_alone(app, store, send, loop):
     @app.task(durable=True, runs_in=loop, timeout=5)

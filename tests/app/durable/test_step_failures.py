@@ -82,6 +82,24 @@ def test_timeout_of_the_task_is_no_failure_of_its_step(app, store, loop):
     assert job.steps() == []
 
 
+def test_timeout_holds_if_a_driver_waits_again_to_close(app, store):
+    @app.step(timeout=1, retry=Retry(max=0))
+    async def query():
+        try:
+            await asyncio.sleep(3600)
+        finally:
+            await asyncio.sleep(3600)
+
+    @app.task(durable=True, runs_in="asyncio")
+    async def flow():
+        await query()
+
+    began = store.now
+    with pytest.raises(JobFailed, match="query#1 failed: TimeoutError"):
+        flow.enqueue().result()
+    assert (store.now - began).total_seconds() < 5
+
+
 @pytest.mark.slow
 def test_step_that_hangs_in_a_driver_or_ends_its_process(tmp_path):
     (provider := TracerProvider()).add_span_processor(SimpleSpanProcessor(spans := InMemorySpanExporter()))

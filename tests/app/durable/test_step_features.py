@@ -4,6 +4,7 @@ import asyncio
 import logging
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
 from unittest.mock import Mock
 
 import anyio
@@ -112,6 +113,20 @@ def test_replays_repeat_no_progress_log_line_or_span(app, store, caplog):
         (1, False),
         (2, True),
     ]
+
+
+def test_branch_that_has_ended_repeats_no_log_line(app, store):
+    def nap(seconds):
+        current_job.sleep(seconds)
+        current_job.log(f"slept {seconds}")
+
+    @app.task(durable=True)
+    def flow():
+        current_job.gather(*[partial(nap, seconds) for seconds in (3, 1, 2)])
+
+    job = flow.enqueue()
+    store.run(4)
+    assert [line.text for line in job.log().lines] == ["slept 1", "slept 2", "slept 3"]
 
 
 def test_time_and_id_are_the_same_in_each_replay(app, store, calls):

@@ -143,6 +143,23 @@ def test_a_result_stays_while_a_durable_job_has_recorded_it(app, task, folder):
     assert files(folder) == []
 
 
+def test_a_step_result_stays_until_its_job_restarts(app, jobs, folder):
+    @app.task(durable=True)
+    def flow():
+        app.step(lambda: LARGE)()
+        current_job.receive("again")
+        current_job.restart()
+
+    job = flow.enqueue()
+    jobs.drain()
+    first = files(folder)
+    job.signal("again")
+    jobs.drain()
+    second = sorted({*files(folder)} - {*first})
+    sweep(app)
+    assert (sorted(files(folder)), job.steps()[0].value) == (second, LARGE)
+
+
 def test_the_file_of_a_duplicate_goes_and_those_on_all_pages_stay(app, task, jobs, folder, monkeypatch):
     monkeypatch.setattr(large_values, "PAGE_ROWS", 1)
     made = [task.using(unique=key).enqueue(LARGE) for key in "aabc"]

@@ -228,12 +228,13 @@ class Simulation:
 
     def _next_wake_ms(self, latest_ms: int) -> int:
         """Return when the next sleep or retry delay of a durable job ends, or 0 if none ends by
-        `latest_ms`. Timeouts do not count, because the test may be about to send a signal."""
+        `latest_ms`. Timeouts and deadlines do not count, because the test may be about to send a
+        signal."""
         times = [
             self._ms + record.due_wt - self.memory.wt
             for job in self.memory.store.steps.values()
             for record in filter(job.is_open, job.records.values())
-            if record.kind in ("sleep", "step")
+            if record.kind == "step" or (record.kind == "sleep" and "@" not in record.place)
         ]
         return min((ms for ms in times if ms <= latest_ms), default=0)
 

@@ -34,7 +34,7 @@ from quorker.values import folders
 from quorker.values.references import LargeValue, Reference, reference_in
 from quorker_core.errors import NotApplied, QuorkerError, Rejected
 from quorker_core.jobs.commands.catalogue import HashFieldIs, NewJob, SetRangeInHash, Transaction
-from quorker_core.member.restore_keys import LARGE_VALUES_KEY, RESTORE_KEY
+from quorker_core.jobs.restore_keys import LARGE_VALUES_KEY, RESTORE_KEY
 from quorker_transport.machine import this_machine
 
 T = TypeVar("T")

@@ -33,7 +33,7 @@ from quorker.values.failure import describe
 from quorker.values.references import PATH, PREFIX, LargeValue, reference_in
 from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected
 from quorker_core.history.queries import AT_MEMBER_QUERY, STATUS_QUERY
-from quorker_core.member.restore_keys import LARGE_VALUES_KEY
+from quorker_core.jobs.restore_keys import LARGE_VALUES_KEY
 
 logger = logging.getLogger("quorker.worker")
 

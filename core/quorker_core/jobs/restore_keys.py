@@ -1,4 +1,4 @@
-"""Names the hashes that a restore changes. Clients import this without the rest of the member."""
+"""Names the hashes that a restore changes. Clients import this without the code of a member."""
 
 from __future__ import annotations
 

@@ -31,6 +31,8 @@ from quorker_sim.oracles.steps import DURABLE
 from quorker_sim.world.randomness import MILLION, Stream, key
 
 KINDS: Final = 4
+LENDINGS: Final = 5
+LEND_EVERY_MS: Final = 15
 TRIES_MAX: Final = 10  # to draw a command whose fields fit together
 NOT_DRAWN: Final[dict[str, tuple[type[c.Command], ...]]] = {
     "Members send them.": (
@@ -135,8 +137,27 @@ class DrawnRequests(Requests):
             self.enqueue(*[make() for _ in range(count)])
         for position in range(count if pause_ms else 0):
             self.client.later(position * pause_ms, lambda: self.enqueue(make()))
+        for position in range(1, LENDINGS + 1) if self._swarm.level >= c.LendPlace.LEVEL else ():
+            self.client.later(position * LEND_EVERY_MS, partial(self._lend_place, self.draw(op, "lend")))
 
     blend = jobs
+
+    def _lend_place(self, draw: Stream) -> None:
+        """Lend the place of a running job to a queued job of its tenant or key, as if it waited for
+        that job. Random tokens would hardly ever do that."""
+        store = self.client.oracles.current_store()
+        queued = [
+            store.jobs.get(job_id) for queue in store.queues.values() for *_, job_id in queue.limited_rows
+        ]
+        commands = [
+            c.LendPlace(lease.job_id, lease.token, job.id)
+            for lease in store.leases.values()
+            for job in queued
+            if job and (rules := job.spec.start)
+            if lease.tenant == rules.tenant != "" or lease.limit_key == rules.key != ""
+        ]
+        if commands:
+            self.submit(draw.choice(commands))
 
     def tenant(self, op: Op) -> None:
         self.jobs(op, "start.tenant")

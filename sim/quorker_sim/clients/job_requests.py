@@ -33,8 +33,6 @@ JUMPS: Final = (
     FaultKind.WALL_JUMP, FaultKind.WALL_STEP, FaultKind.WALL_STROBE, FaultKind.CLIENT_WALL_JUMP,
     FaultKind.CLOCK_WRONG_FOR_GOOD,
 )  # fmt: skip
-LENDINGS: Final = 4
-LEND_EVERY_MS: Final = 25
 
 
 class JobRequests(Requests):
@@ -92,23 +90,6 @@ class JobRequests(Requests):
         pause_ms = draw.choice((1, 30, 200))
         for position, command in enumerate(draw.choice(sequences)):
             self.client.later(position * pause_ms, partial(self.submit, command))
-        self._lend_places(draw)
-
-    def _lend_places(self, draw: Stream) -> None:
-        for position in range(1, LENDINGS + 1):
-            self.client.later(position * LEND_EVERY_MS, partial(self._lend_place, draw))
-
-    def _lend_place(self, draw: Stream) -> None:
-        """Lend the place of a running job to a queued job with a limit, as if it waited for it."""
-        model = self.client.oracles.model
-        if model is None or model.state.level < c.LendPlace.LEVEL:
-            return
-        jobs = [job for job in model.state.jobs.values() if job.spec.start]
-        lenders = [job for job in jobs if job.token]
-        if lenders and (queued := [job for job in jobs if job.state == "Enqueued"]):
-            lender = draw.choice(lenders)
-            alike = [job for job in queued if job.spec.start == lender.spec.start and draw.chance(800_000)]
-            self.submit(c.LendPlace(lender.id, lender.token, draw.choice(alike or queued).id))
 
     def reschedule(self, op: Op) -> None:
         if job_id := self.known_job(op.draw):
@@ -229,7 +210,6 @@ class JobRequests(Requests):
         """Enqueue one to three limited jobs in one command."""
         draw = self.draw(op, "asks, limited")
         self.enqueue(*[self._limited(draw) for _ in range(draw.between(1, 3))])
-        self._lend_places(draw)
 
     def _limited(self, draw: Stream) -> Made:
         job, order = self.job(draw.below(1 << 16) | 1)

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from quorker_core.jobs import store
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.rules import control, debounce, dispatch, recall, step_lifecycle
+from quorker_core.jobs.rules import control, debounce, dispatch, lending, recall, step_lifecycle
 from quorker_core.jobs.tables.jobs import UniqueKeys
 from quorker_core.jobs.tables.records import Job, Session
 from quorker_core.jobs.tables.tables import Tables
@@ -34,13 +34,16 @@ def _lower_deliveries_on_a_copy(begin_run: Any, tables: Tables, session: Session
 COMBINATIONS: Final = (
     bug("woken-jobs-leave-the-quota-twice", "Each wake-up of a durable job lowers its tenant's count of waiting jobs.",
         around(dispatch, "begin_run", _lower_deliveries_on_a_copy),
-        oracles=("store invariant",), budget=12, case=features, known="quorker 0.3.0"),
+        oracles=("store invariant", "entries make sense"), budget=12, case=features, known="quorker 0.3.0"),
     bug("wake-ups-widen-the-quota", "A running store has a wider quota than one that is loaded from its snapshot.",
         keeping(step_lifecycle, "note_wake_up", "has_exact_quotas", always(answer=False)),
         oracles=(CONTINUES, "replicas are equal [C5]"), budget=100, case=features, known="quorker 0.3.0"),
     bug("debounced-calls-overtake", "A debounced call merges into a job that is ahead of earlier calls of its key.",
         instead(debounce, "would_overtake", always(answer=False)),
         oracles=(IN_ORDER, "one job per key", *MODEL), budget=60, case=features, known="quorker 0.3.0"),
+    bug("places-are-lent-at-any-time", "A job starts in the place of a waiting job although it is not its turn.",
+        instead(lending, "_is_ready", lambda tables, job, rules: job.state == "Enqueued"),
+        oracles=("within its limit [J21]", IN_ORDER, *MODEL), budget=100, case=features),
     bug("edits-change-no-arguments", "An edit of a job is acknowledged, and the job runs with its former arguments.",
         instead(control, "replace_call", lambda tables, job, call: job),
         oracles=(ACCOUNTED, *MODEL), budget=20, case=features),

@@ -80,5 +80,11 @@ def parts_of(kind: OpKind) -> Parts:
 def op_from_number(at_ns: int, kind: OpKind, node: int, number: int = 1) -> Op:
     """Return an operation whose options are decoded from the bits of `number`."""
     parts = parts_of(kind).items()
-    given = {name: values[number >> shift & len(values) - 1] for name, (shift, values) in parts}
-    return Op(at_ns, kind, node, **given)
+    return Op(at_ns, kind, node, **{name: _decoded(part, number) for name, part in parts})
+
+
+def _decoded(part: tuple[int, Sequence[Any]], number: int) -> Any:
+    shift, values = part
+    if part is WHOLE:  # its length does not fit the 32 bits of Python in a browser
+        return number
+    return values[number >> shift & len(values) - 1]

@@ -1,0 +1,132 @@
+"""The page of the playground in a real browser."""
+
+import json
+import runpy
+import shutil
+import threading
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from urllib.parse import unquote
+
+import pytest
+
+from quorker_sim import run
+from quorker_sim.cases.scenario import parse
+from quorker_sim.experiments.playground.lessons import LESSONS
+
+DOCS = Path(__file__).parents[3] / "docs"
+BUILDER = runpy.run_path(str(DOCS / "make_playground.py"))
+AXE = BUILDER["PYODIDE"].parent / "axe-core/axe.min.js"
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.trio,
+    pytest.mark.skipif(
+        not BUILDER["PYODIDE"].exists(), reason="needs Pyodide, which `make test-slow` installs"
+    ),
+]
+
+
+@pytest.fixture
+def address(tmp_path):
+    folder = shutil.copytree(DOCS / "playground", tmp_path / "page")
+    BUILDER["add_runtime"](folder)
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=folder)) as server:
+        threading.Thread(target=server.serve_forever).start()
+        yield f"http://127.0.0.1:{server.server_port}/"
+        server.shutdown()
+
+
+def element(selector):
+    return f"document.querySelector({selector!r})"
+
+
+async def load(page, address):
+    await page.visit(address)
+    await page.run("import('./playground.js').then(() => speed.add(new Option('fast', 30, true, true)))")
+
+
+async def text(page, selector):
+    return await page.run(f"{element(selector)}.textContent")
+
+
+async def click(page, selector):
+    """Clicks with the mouse, so that a covered element does not react."""
+    await page.run(f"{element(selector)}.scrollIntoView({{block: 'nearest'}})")
+    box = await page.run(f"{element(selector)}.getBoundingClientRect().toJSON()")
+    place = {"x": box["x"] + box["width"] / 2, "y": box["y"] + box["height"] / 2}
+    for kind in ("mousePressed", "mouseReleased"):
+        await page.call("Input.dispatchMouseEvent", type=kind, button="left", clickCount=1, **place)
+
+
+async def play_to_the_end(page):
+    while not await page.run("intro.dataset.outcome"):
+        await click(page, "#next")
+        await page.wait_for("next.ariaDisabled == 'false'")
+    return await page.run("intro.dataset.outcome")
+
+
+async def accessibility_faults(page):
+    await page.run(AXE.read_text())
+    found = await page.run("axe.run(document, {runOnly: ['wcag2a', 'wcag2aa', 'wcag21aa'], preload: false})")
+    return [(each["id"], node["html"]) for each in found["violations"] for node in each["nodes"]]
+
+
+async def test_each_lesson_holds_and_then_breaks_on_a_phone(address, open_chromium):
+    async with open_chromium(width=390) as page:
+        await load(page, f"{address}#lesson=election")
+        for lesson in LESSONS.values():
+            await page.wait_for(f"title.textContent == {lesson.title!r}")
+            assert await play_to_the_end(page) == "held"
+            assert await text(page, "#verdict") == "All guarantees hold."
+            await click(page, "#safeguard")
+            assert await play_to_the_end(page) == "broken"
+            assert (await text(page, "#verdict")).startswith("This guarantee is broken")
+            assert await page.run("document.documentElement.scrollWidth") == 390
+            await click(page, "#next")
+        await page.wait_for("title.textContent == 'Break a cluster'")
+        assert page.errors == []
+
+
+async def test_free_play_with_mouse_and_keyboard_is_shared_and_exported(address, open_chromium):
+    async with open_chromium() as page:
+        await load(page, address)
+        await page.press(".")
+        assert await page.run("document.querySelectorAll('.messages .vote').length") == 2
+        await page.press("p")
+        await page.wait_for("logs.querySelectorAll('.committed').length > 20")
+        await page.press("p", "3", "e")
+        await click(page, "[data-ends='1-2']")
+        await page.run(element("[data-ends='2-3']") + ".focus()")
+        await page.press("Enter")
+        assert await page.run("document.querySelectorAll('.link.cut').length") == 2
+        await click(page, "[data-verbs~=kill]")
+        assert await text(page, "[data-verbs~=kill]") == "Restart"
+        await page.press(".", "h")
+        assert await page.run("document.querySelectorAll('.link.cut, [data-role=down]').length") == 0
+        await page.press("e", "p")
+        await page.wait_for(f"{element('[data-state=Succeeded]')} != null")
+
+        await click(page, "#open-share")
+        events, link = await text(page, "#events"), await page.run("link.value")
+        exported = unquote((await page.run("download.href")).partition(",")[2])
+        await click(page, "#share button")
+        for scheme in ("light", "dark"):
+            await page.show(scheme)
+            assert await accessibility_faults(page) == []
+        await page.run("timeline.focus()")
+        await page.call("Input.dispatchKeyEvent", type="keyDown", key="Home", windowsVirtualKeyCode=36)
+        assert await text(page, "#now") == "0.0 s"
+        await page.run(f"location.assign({json.dumps(link)})")
+        await page.wait_for(f"events.textContent == {json.dumps(events)}")
+
+        await click(page, "#open-setup")
+        await click(page, "#scenario-form button")
+        assert await text(page, "#title") == "partition-leader"
+        await page.run("location.hash = '#session=damaged'")
+        await page.wait_for("error.textContent.startsWith('This link is damaged')")
+        assert page.errors == []
+    case = parse(exported).case
+    assert [fault.kind for fault in case.plan] == [*4 * ["link"], "crash"]
+    run(case).check()

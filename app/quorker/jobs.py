@@ -514,7 +514,9 @@ class Parent:
             raise JobNotFound(f"{about} has expired: give it a longer retention")
         if found["state"] not in ENDED:
             raise JobPending(f"{about} is {found['state']}: one of them was requeued")
-        return (yield from result_of(found, self._read, partial(load_patiently, may_wait=_job_goes_on)))
+        deadline = None if current_job.get() is None else current_job.deadline
+        read_file = partial(load_patiently, may_wait=_job_goes_on, deadline=deadline)
+        return (yield from result_of(found, self._read, read_file))
 
 
 # ---------------------------------------- unfinished jobs

@@ -47,7 +47,7 @@ RETRY_SECONDS: Final = 1.0
 
 
 class ArgumentsUnavailable(Postponed):
-    """A job cannot start during an outage of the folder."""
+    """A job cannot read its arguments or its parent's result during an outage of the folder."""
 
 
 def in_thread(function: Callable[..., T], *args: Any, seconds: float) -> FileOperation[T]:
@@ -120,15 +120,20 @@ def load(packed: bytes | None, reader: str = "", seconds: float | None = None) -
         raise BadPayload(str(error)) from error
 
 
-def load_patiently(packed: bytes | None, may_wait: Callable[[], bool]) -> FileOperation[bytes]:
-    """Like `load`, but wait for the end of an outage for as long as `may_wait` returns true."""
+def load_patiently(
+    packed: bytes | None, may_wait: Callable[[], bool], deadline: float | None
+) -> FileOperation[bytes]:
+    """Like `load`, but wait for the end of an outage for as long as `may_wait` returns true. Raises
+    `ArgumentsUnavailable` before the job's `deadline` would use up the attempt."""
     while True:
         try:
-            return (yield from load(packed))
+            return (yield from load(packed, seconds=None if deadline is None else 0))
         except BadPayload as error:
             is_outage = isinstance(error.__cause__, folders.FolderUnavailable)
             if not (is_outage and file_threads.uses_threads() and may_wait()):
                 raise
+            if deadline is not None and deadline - time.monotonic() < 2 * RETRY_SECONDS + CALL_SECONDS_MIN:
+                raise ArgumentsUnavailable(f"it waits for its parent's result, because {error}") from error
         with suppress(folders.FolderUnavailable):
             yield from in_thread(time.sleep, RETRY_SECONDS, seconds=CALL_SECONDS)
 

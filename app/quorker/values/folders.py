@@ -9,6 +9,7 @@ missing permissions. Waiting does not fix these. Any other error counts as an ou
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
@@ -19,6 +20,7 @@ from typing import Any, Final, TypeVar
 from quorker.values.references import LargeValue, Reference, reference_in
 from quorker_core.errors import ConfigurationError, InvalidInput, abridged
 
+logger = logging.getLogger("quorker.tasks")
 T = TypeVar("T")
 LARGE_BYTES_MAX: Final = 32 << 20  # A result must fit into one frame from a worker process.
 READ_BY: Final = ".read-by-"  # between the name of a file and the id of a job that needs it
@@ -62,15 +64,17 @@ def write(url: str, path: str, data: bytes) -> Reference:
 
 
 def _write_to_bucket(files: Any, name: str, data: bytes) -> None:
-    """Make directories only if the driver needs them, because `makedirs` would also create a bucket
-    whose name is misspelt."""
+    """Make directories only if the driver needs them. That also creates a missing bucket, which
+    released programs rely on, but whose name may be misspelt."""
     try:
         files.pipe_file(name, data)
     except FileNotFoundError:
         if not files.exists(bucket := name.partition("/")[0]):
-            raise FileNotFoundError(
-                f"the bucket {bucket!r} does not exist: create it, or correct App(large_values=...)"
-            ) from None
+            logger.warning(
+                "the bucket %r does not exist, so quorker creates it: if that name is wrong, correct "
+                "App(large_values=...)",
+                bucket,
+            )
         files.makedirs(name.rpartition("/")[0], exist_ok=True)
         files.pipe_file(name, data)
 

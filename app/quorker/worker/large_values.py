@@ -14,8 +14,8 @@ steps stay only while its records refer to them, or a job that restarts would ke
 from __future__ import annotations
 
 import logging
+import math
 import re
-from collections.abc import Callable
 from itertools import chain, repeat
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote
@@ -26,11 +26,13 @@ from quorker.client.gateway import Gateway, QueryRequest
 from quorker.client.large_values import cluster_directory, in_thread, replace_field, store
 from quorker.client.operations import PAGE_ROWS, Operation, run_operation
 from quorker.client.step_records import stored_record
+from quorker.context import timeout_seconds
 from quorker.errors import ResultNotStored
 from quorker.filters import Fail, GiveBack, Succeed
 from quorker.values import folders
 from quorker.values.failure import describe
 from quorker.values.references import PATH, PREFIX, LargeValue, reference_in
+from quorker.worker.backlog import GrantedJob
 from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected
 from quorker_core.history.queries import AT_MEMBER_QUERY, STATUS_QUERY
 from quorker_core.jobs.restore_keys import LARGE_VALUES_KEY
@@ -41,6 +43,7 @@ SWEEP_MS: Final = 3_600_000
 CHECK_SECONDS: Final = 60.0
 WRITE_PAUSES: Final = (0.0, 1.0, 5.0, 25.0)  # seconds before each attempt to write a result
 OUTAGE_PAUSE_SECONDS: Final = 10.0
+OVERTIME_SECONDS: Final = 25.0  # The store waits 30 seconds beyond the timeout of a job.
 _FILE: Final = re.compile(rf"({PATH})(?:\.unused-(\d+)|{re.escape(folders.READ_BY)}([\w-]+))?")
 
 
@@ -56,10 +59,21 @@ class _Markers(NamedTuple):
 
 
 async def store_result(
-    gateway: Gateway, url: str, job_id: str, packed: bytes, is_stopped: Callable[[], bool]
+    gateway: Gateway, url: str, job: GrantedJob, packed: bytes, now: float
 ) -> Succeed | Fail | GiveBack:
     """Write a result to a file, and return the outcome to report. The job has done its work, so
-    only the write is retried. During an outage, that goes on until the job is stopped."""
+    only the write is retried. During an outage, that goes on until the job is stopped, or until the
+    store is about to count the attempt as timed out."""
+    timeout = timeout_seconds(job.grant) or math.inf
+    with trio.move_on_after(max(0.0, job.arrived + timeout + OVERTIME_SECONDS - now)):
+        return await _write_result(gateway, url, job, packed)
+    return GiveBack(0)
+
+
+async def _write_result(
+    gateway: Gateway, url: str, job: GrantedJob, packed: bytes
+) -> Succeed | Fail | GiveBack:
+    job_id = job.grant.job_id
     why, failures, pauses = "", 0, chain(WRITE_PAUSES, repeat(OUTAGE_PAUSE_SECONDS))
     while failures < len(WRITE_PAUSES):
         await trio.sleep(next(pauses))
@@ -67,7 +81,7 @@ async def store_result(
             reference = await run_operation(store(url, "result", job_id, packed), gateway)
             return Succeed(LargeValue.of(reference, packed))
         except folders.FolderUnavailable as error:
-            if is_stopped():
+            if job.stop_reason:
                 return GiveBack(0)
             logger.warning("job %s waits to store its result, because %s", job_id, error)
         except (OSError, QuorkerError) as error:

@@ -433,8 +433,8 @@ class Worker:
         """Return the outcome to report, after moving a large result to a file."""
         if len(outcome.packed) <= self._app.payload_bytes_max:
             return outcome
-        url, job_id = self._app.large_values, job.grant.job_id
-        return await store_result(self._gateway, url, job_id, outcome.packed, lambda: bool(job.stop_reason))
+        url, now = self._app.large_values, self._clock.monotonic()
+        return await store_result(self._gateway, url, job, outcome.packed, now)
 
     def _make_context(self, job: GrantedJob) -> JobContext:
         """Return the context of a job. The job's threads call this too, even after its end."""

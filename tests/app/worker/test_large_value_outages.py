@@ -146,17 +146,52 @@ def test_short_timeout_does_not_wait_as_long_as_a_transfer_would(app, tmp_path, 
             job.result(timeout=0)
 
 
-def test_misspelt_bucket_is_not_created(monkeypatch):
+def test_missing_bucket_is_created_with_a_warning(monkeypatch, caplog):
+    made = []
+
     class Buckets(fsspec.AbstractFileSystem):
-        protocol = "buckets"
-        makedirs = pytest.fail
+        def makedirs(self, path, exist_ok):
+            made.append(path)
 
         def pipe_file(self, *_):
-            raise FileNotFoundError
+            if not made:
+                raise FileNotFoundError
 
         def exists(self, path):
             return path == "jobs"
 
     monkeypatch.setattr(fsspec, "url_to_fs", lambda _: (Buckets(), "jbos/quorker"))
-    with pytest.raises(FileNotFoundError, match="bucket 'jbos' does not exist"):
-        folders.write("buckets://jbos/quorker", "name", LARGE)
+    folders.write("buckets://jbos/quorker", "name", LARGE)
+    assert made == ["jbos/quorker"]
+    assert "bucket 'jbos' does not exist" in caplog.text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("method", ["pipe_file", "cat_file"])
+def test_outage_that_outlasts_the_timeout_of_a_job_spends_no_attempt(app, tmp_path, monkeypatch, method):
+    """The outage ends only when the job that writes or reads the result has started again."""
+    monkeypatch.setattr(results, "OVERTIME_SECONDS", -58)
+    monkeypatch.setattr(large_values, "RETRY_SECONDS", 60)
+    starts, working = [], getattr(MemoryFileSystem, method)
+
+    def call(*args, **kwargs):
+        if starts.count(method) < 2:
+            raise RuntimeError("an error of the driver")
+        return working(*args, **kwargs)
+
+    monkeypatch.setattr(MemoryFileSystem, method, call)
+    app = App("large", large_values=f"memory://{tmp_path}")
+
+    @app.task(retry=NO_RETRY, runs_in="thread", timeout=60)
+    def write():
+        starts.append("pipe_file")
+        return LARGE
+
+    @app.task(retry=NO_RETRY, runs_in="thread", timeout=60)
+    def read():
+        starts.append("cat_file")
+        return measure_parent()
+
+    with app.node(tmp_path / "data", profile="fast", workers=1):
+        assert tuple(write.call().then(read).enqueue().result(50)) == (len(LARGE), 1)
+    assert starts.count(method) >= 2

@@ -12,7 +12,11 @@ exclude_docs: |
   __pycache__/
   /playground/runtime/
 not_in_nav: |
-  /decisions/0*
+  /architecture.md
+  /benchmarks.md
+  /chaos.md
+  /contributing.md
+  /decisions/
   /project/
 
 # With --strict, each warning fails the build.
@@ -72,12 +76,10 @@ plugins:
 nav:
   - Start:
       - Overview: index.md
+      - extras.md
       - Tutorial: tutorial.md
-      - concepts.md
-      - topologies.md
-      - hosting.md
+      - Concepts: concepts.md
       - Comparison: comparison.md
-      - playground.md
   - Guides:
       - tasks.md
       - large-values.md
@@ -104,6 +106,7 @@ nav:
       - recipes/fan-out.md
       - recipes/large-files.md
   - Operations:
+      - topologies.md
       - operations.md
       - history.md
       - dashboard.md
@@ -119,7 +122,6 @@ nav:
       - cli.md
       - settings.md
       - limits.md
-      - extras.md
       - api.md
       - storage-api.md
       - guarantees.md
@@ -138,15 +140,11 @@ nav:
           - reference/frameworks.md
           - reference/errors.md
           - reference/types.md
-  - Internals:
-      - architecture.md
-      - decisions/README.md
-      - contributing.md
-      - Simulator:
-          - simulation.md
-          - chaos.md
-          - scenarios.md
-          - simulated-run.md
+  - Simulator:
+      - playground.md
+      - simulated-run.md
+      - scenarios.md
+      - simulation.md
       - Notebooks:
           - Overview: project/notebooks/README.md
           - project/notebooks/1_an_election.ipynb.md

@@ -2,7 +2,7 @@
 
     python bench/compare.py --rounds 1 --systems quorker-3 celery --workloads enqueue drain
 
-docs/performance.md describes the workloads. `store` and `trio` measure only quorker, whatever
+docs/benchmarks.md describes the workloads. `store` and `trio` measure only quorker, whatever
 `--systems` says. It needs Linux.
 """
 

@@ -33,16 +33,20 @@ FRAME = re.compile(r"<!-- frame: (\S+) -->")
 SEARCH = {
     "project/notebooks/": {"boost": 0.2},
     "project/": {"exclude": True},
-    "decisions/": {"boost": 0.1},
+    "decisions/": {"exclude": True},
+    "architecture": {"exclude": True},
+    "benchmarks": {"exclude": True},
+    "chaos": {"exclude": True},
+    "contributing": {"exclude": True},
+    "simulation": {"exclude": True},
     "reference": {"boost": 0.3},
-    "architecture": {"boost": 0.5},
     "simulated-run": {"boost": 0.5},
     "tutorial": {"boost": 0.6},
     "recipes/": {"boost": 0.6},
     "kubernetes": {"boost": 0.8},
     "storage-api": {"boost": 0.5},
 }
-"""Pages with these prefixes rank below the guides in search results."""
+"""Pages with these prefixes rank below the guides in search results, or are not searched."""
 
 
 def is_generated(path: Path) -> bool:

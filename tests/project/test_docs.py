@@ -19,7 +19,8 @@ NAMED_TEST = re.compile(r"[`\"](tests/(?:\w+/)*test_\w+\.py)(?:::(\w+))?[`\"]")
 LINK = re.compile(r"\]\(([\w./-]+?)(?:#[\w-]+)?\)")
 ARCHITECTURE = ROOT / "docs/architecture.md"
 FOR_CONTRIBUTORS = [
-    *(ROOT / "docs" / f"{name}.md" for name in ("architecture", "contributing", "performance", "simulation")),
+    *(ROOT / "docs" / f"{name}.md" for name in ("architecture", "benchmarks", "contributing", "simulation")),
+    ROOT / "docs/performance.md",
     *sorted((ROOT / "docs/decisions").glob("*.md")),
 ]
 NAMED_FILE = re.compile(r"`((?:[\w.-]+/)*[\w-]+\.(?:py|toml|txt)|(?:[\w.-]+/)+)`")

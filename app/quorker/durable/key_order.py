@@ -3,19 +3,21 @@
 In the first run, these steps end when their work is done. In a replay, all have their outcome at
 once. A body that takes the first result, as with `asyncio.as_completed`, would then see another
 winner. So each replayed step waits for its turn, and the body gets time to react in between: to
-take the result, or to cancel the losers. Steps without an outcome go last.
+take the result, or to cancel the losers. Steps without an outcome begin only after that.
+
+New outcomes take turns too, in the order of their writes. One log entry can store several of them,
+and the event loop would then wake their tasks in any order.
 """
 
 from __future__ import annotations
 
-import math
 import threading
 import time
 from bisect import insort
 from collections.abc import Iterable
 from concurrent.futures import Future
 from itertools import count
-from typing import Final
+from typing import Final, TypeAlias
 
 from quorker.client.gateway import wait_for
 from quorker.durable.loops import yield_to_loop
@@ -30,6 +32,8 @@ THREAD_SECONDS: Final = 0.02
 THREAD_PAUSES_MAX: Final = 50
 """Threads have no turns to count, so they pause in real time. Only the first steps get such pauses,
 to keep the replay of many steps short."""
+_RECORDED, _WRITTEN, _NEW = range(3)
+Rank: TypeAlias = tuple[int, ...]
 
 
 class KeyOrder:
@@ -37,31 +41,42 @@ class KeyOrder:
 
     def __init__(self, records: Iterable[StepRecord], *, is_async: bool) -> None:
         self._is_async = is_async
-        self._ranks = {
-            record.place: (record.ended_wt, position)
+        self._ranks: dict[str, Rank] = {
+            record.place: (_RECORDED, record.ended_wt, position)
             for position, record in enumerate(records)
             if record.ended_wt and is_keyed(record.place)
         }
         self._arrivals = count()
         self._lock = threading.Lock()
-        self._waiting: list[tuple[float, int]] = []
-        self._wake_ups: dict[tuple[float, int], Future[None]] = {}
+        self._waiting: list[Rank] = []
+        self._queued: dict[str, Rank] = {}
+        self._wake_ups: dict[Rank, Future[None]] = {}
         self._turns = 0
 
-    async def wait_turn(self, place: str) -> None:
-        """Return when no step that has ended before this one is waiting for its turn."""
-        rank: tuple[float, int] = self._ranks.get(place) or (math.inf, next(self._arrivals))
-        if not self._ranks or (not self._is_async and self._turns >= THREAD_PAUSES_MAX):
-            return
+    def queue(self, place: str) -> bool:
+        """Queue a step that is called, and return whether it has an outcome. Call `leave` later."""
+        if self._ranks and (self._is_async or self._turns < THREAD_PAUSES_MAX):
+            self._add(place, self._ranks.get(place) or (_NEW, next(self._arrivals)))
+        return place in self._ranks
+
+    def queue_write(self, place: str) -> None:
+        """Queue a step whose outcome is written next. Threads may write in another order."""
+        if self._is_async:
+            self._add(place, (_WRITTEN, next(self._arrivals)))
+
+    def _add(self, place: str, rank: Rank) -> None:
         with self._lock:
+            self._queued[place] = rank
             insort(self._waiting, rank)
-        try:
+
+    async def wait_turn(self, place: str) -> None:
+        """Return when a step is the first in the queue, and remove it."""
+        if (rank := self._queued.get(place)) is not None:
             while (wake_up := await self._pause(rank)) is not None:
                 await self._wait(wake_up)
-        finally:
-            self._leave(rank)
+            self.leave(place)
 
-    async def _pause(self, rank: tuple[float, int]) -> Future[None] | None:
+    async def _pause(self, rank: Rank) -> Future[None] | None:
         """Let the others run. Return None if it is this step's turn, or else what to wait for."""
         turns = self._turns
         if self._is_async:
@@ -82,11 +97,12 @@ class KeyOrder:
             await wait_for(wake_up)
         wake_up.result()
 
-    def _leave(self, rank: tuple[float, int]) -> None:
+    def leave(self, place: str) -> None:
         with self._lock:
-            self._turns += 1
-            self._waiting.remove(rank)
-            self._wake_first()
+            if (rank := self._queued.pop(place, None)) is not None:
+                self._turns += 1
+                self._waiting.remove(rank)
+                self._wake_first()
 
     def _wake_first(self) -> None:
         if self._waiting and (wake_up := self._wake_ups.pop(self._waiting[0], None)):

@@ -17,6 +17,7 @@ from quorker.client.step_records import failure_of
 from quorker.durable.branch import Branch
 from quorker.durable.digests import SCALARS, call_digest
 from quorker.durable.frames import running_asyncio_task
+from quorker.durable.key_order import KeyOrder
 from quorker.durable.run import CROWDED_VALUE_BYTES, BodyRun, StepCall, recorded
 from quorker.durable.scope import (
     Abandoned,
@@ -56,9 +57,9 @@ async def call_step(
         run.to_undo.append(_copied(call))
     if key:
         with run.counting_step():
-            if not branch.is_called_by_owner:
-                await run.key_order.wait_turn(place)
-            return await result_of(branch, call, await _keyed_record(branch, call))
+            if branch.is_called_by_owner:
+                return await _keyed_result(branch, call)
+            return await _result_in_turn(branch, call)
     record = branch.find(place, digest)
     while record is None or record.state == "due":
         branch.require_live()
@@ -68,13 +69,30 @@ async def call_step(
     return await result_of(branch, call, record)
 
 
-async def _keyed_record(branch: Branch, call: StepCall) -> StepRecord:
-    """Return the record of a step with a key. The body may cancel such a step, as in a race."""
+async def _keyed_result(branch: Branch, call: StepCall, order: KeyOrder | None = None) -> Any:
+    """Return the result of a step with a key. The body may cancel such a step, as in a race."""
     record = branch.find(call.place, call.digest)
     while record is None or record.state == "due":
         branch.require_live()
-        record = await try_step(branch.run, call, record)
-    return record
+        record = await try_step(branch.run, call, record, order)
+    return await result_of(branch, call, record)
+
+
+async def _result_in_turn(branch: Branch, call: StepCall) -> Any:
+    """Like `_keyed_result`, for a step that may run beside others in tasks or threads."""
+    order, place = branch.run.key_order, call.place
+    try:
+        if not order.queue(place):
+            await order.wait_turn(place)
+        result = await _keyed_result(branch, call, order)
+    except StepFailed:
+        await order.wait_turn(place)
+        raise
+    else:
+        await order.wait_turn(place)
+        return result
+    finally:
+        order.leave(place)
 
 
 def _checked_digest(
@@ -119,8 +137,10 @@ async def result_of(branch: Branch, call: StepCall, record: StepRecord) -> Any:
         branch.run.wrong_result(call.place, error)
 
 
-async def try_step(run: BodyRun, call: StepCall, before: StepRecord | None) -> StepRecord:
-    """Run a step once, and return its new record."""
+async def try_step(
+    run: BodyRun, call: StepCall, before: StepRecord | None, order: KeyOrder | None = None
+) -> StepRecord:
+    """Run a step once, and return its new record. An outcome joins the queue of `order`."""
     tries, began = 1 if before is None else before.tries + 1, this_machine().job_clock.monotonic()
     run.begin_step(call.place)
     run.running_steps += 1
@@ -129,9 +149,13 @@ async def try_step(run: BodyRun, call: StepCall, before: StepRecord | None) -> S
         if run.is_past_deadline:  # The step may have returned early, so it must run again.
             run.wait_for_deadline()
         if isinstance(outcome, Failure):
-            return await run.write(_failed_record(call, outcome, tries, began))
-        value = outcome if len(outcome) <= CROWDED_VALUE_BYTES else await run.fitted(outcome)
-        return await run.write(_new_record(call, "done", value, tries, began))
+            record = _failed_record(call, outcome, tries, began)
+        else:
+            value = outcome if len(outcome) <= CROWDED_VALUE_BYTES else await run.fitted(outcome)
+            record = _new_record(call, "done", value, tries, began)
+        if order is not None and record.state != "waiting":
+            order.queue_write(call.place)
+        return await run.write(record)
     finally:
         run.running_steps -= 1
 

@@ -25,6 +25,7 @@ of_product: Final[Callable[[int], Case]] = partial(expand, profile=PRODUCT)
 LOST: Final = "acknowledged is not lost [J1]"
 KEPT: Final = "finished jobs are kept [D6]"
 RECORDED: Final = "recorded steps stay [W1]"
+UNDONE: Final = "undone before the end [W6]"
 MISREAD: Final = (KEPT, "readers get what was stored", LOST)
 
 
@@ -52,7 +53,19 @@ def _forget_undos(run: Any) -> None:
     run.records = {place: record._replace(has_undo=False) for place, record in run.records.items()}
 
 
-async def _do_nothing(*_: object) -> None: ...
+def _forget_the_policy(run: Any) -> None:
+    run.code = run.code._replace(options=run.code.options._replace(children="cancel"))
+
+
+async def _no_result(branch: Any, _call: Any, record: Any) -> None:
+    branch.ended(record)
+
+
+def _read_backwards(read: Any, records: list[Any], name: str, kind: Any) -> Any:
+    return read(records[::-1], name, kind)
+
+
+async def _do_nothing(*_: object, **_options: object) -> None: ...
 
 
 # fmt: off
@@ -85,9 +98,25 @@ OF_THE_APP: Final = (
     bug("worker-ignores-timeouts", "A worker lets a task run beyond its timeout.",
         instead("quorker.worker.worker", "timeout_seconds", always(None)), oracles=("workers keep their bounds",), case=of_product),
     bug("body-skips-its-undos", "A closing run ends without calling the undos.",
-        before("quorker.durable.runner", "close", _forget_undos), oracles=("undone before the end [W6]",), case=of_workflows),
+        before("quorker.durable.runner", "close", _forget_undos), oracles=(UNDONE,), case=of_workflows),
     bug("body-compares-no-arguments", "A replay accepts the record of a step that had other arguments.",
         instead("quorker.durable.step_calls", "call_digest", always(b"the same")), oracles=("no step after a mismatch [W7]",),
+        budget=40, case=of_workflows),
+    bug("body-undoes-before-its-children-end", "A closing run does not deal with the children of its job.",
+        instead("quorker.durable.closing", "_end_children", _do_nothing), oracles=(UNDONE,), budget=60, case=of_workflows),
+    bug("body-always-cancels-its-children", "The option `children` has no effect.",
+        before("quorker.durable.runner", "close", _forget_the_policy), oracles=(UNDONE,), budget=60, case=of_workflows),
+    bug("body-ignores-its-deadline", "A job continues after its deadline.",
+        instead("quorker.durable.runner", "watch_deadline", _do_nothing), oracles=(UNDONE,), budget=120, case=of_workflows),
+    bug("undo-gets-no-result", "An undo gets None although its step has a result.",
+        instead("quorker.durable.closing", "result_of", _no_result), oracles=(UNDONE,), case=of_workflows),
+    bug("step-misses-its-cancel", "`is_cancelled` stays false in a step of a cancelled job.",
+        instead("quorker.durable.run.BodyRun", "_poll", always(None)), oracles=("cancelled jobs stop [W5]",),
+        budget=200, case=of_workflows),
+    bug("readers-get-the-oldest-value", "`job.published` returns the first value instead of the newest.",
+        around("quorker.jobs", "read_published", _read_backwards), oracles=(RECORDED,), budget=60, case=of_workflows),
+    bug("replay-changes-the-winner", "Steps with keys end in another order in a replay.",
+        instead("quorker.durable.key_order.KeyOrder", "wait_turn", _do_nothing), oracles=(RECORDED,),
         budget=40, case=of_workflows),
     bug("follower-drops-a-change-of-members", "A follower acknowledges a change that it has not passed on.",
         instead("quorker_transport.member.membership.Membership", "_pass_on", _do_nothing), oracles=("members change as asked",),

@@ -99,7 +99,7 @@ def test_operator_upgrades_and_replaces_members_while_snapshots_fail_and_a_disk_
     assert {"member added", "member removed", "snapshot failed"} <= {*report.sometimes}
 
 
-def first_violation(bug, case, seeds=12):
+def first_violation(bug, case, seeds=30):
     """Return the oracle that first rejects a seed of the case with this bug."""
     with planted(MUTANTS[bug]):
         reports = (run_case(replace(case, seed=seed)) for seed in range(seeds))
@@ -117,6 +117,13 @@ def first_violation(bug, case, seeds=12):
         ("commands-ignore-the-history", ["burst", *5 * ["read"], "recall"], "finished jobs are kept [D6]"),
         ("backup-loses-a-recalled-job", ["burst", *5 * ["read"], "back-up"], "acknowledged is not lost [J1]"),
         ("body-skips-its-undos", 8 * ["workflow"], "undone before the end [W6]"),
+        ("body-undoes-before-its-children-end", 8 * ["workflow"], "undone before the end [W6]"),
+        ("body-always-cancels-its-children", 8 * ["workflow"], "undone before the end [W6]"),
+        ("body-ignores-its-deadline", 8 * ["workflow"], "undone before the end [W6]"),
+        ("undo-gets-no-result", 8 * ["workflow"], "undone before the end [W6]"),
+        ("step-misses-its-cancel", 8 * ["workflow"], "cancelled jobs stop [W5]"),
+        ("readers-get-the-oldest-value", 8 * ["workflow"], "recorded steps stay [W1]"),
+        ("replay-changes-the-winner", 8 * ["workflow"], "recorded steps stay [W1]"),
     ],
 )
 def test_run_with_a_planted_bug_is_rejected(bug, actions, oracle):

@@ -152,6 +152,7 @@ class Actions:
             await self._signal(
                 job, self._draw.choice((*SIGNALS, *SIGNALS, APPROVAL)), f"{self._name} {number}"
             )
+            await audit.read_published(self._program, job)
         if not self._draw.below(3):
             await self._pause(500)
             await self._cancel(job)

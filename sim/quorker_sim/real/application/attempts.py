@@ -26,6 +26,7 @@ class Attempt:
         self.job_id, self.token = current_job.id, current_job.fence
         self._era = program.ledger.era
         self._began = trio.current_time()
+        self.began_seconds = program.ledger.site.seconds()  # in true time
 
     def record(self, fact: Callable[[Timeline], object]) -> None:
         if self._era == self.program.ledger.era:

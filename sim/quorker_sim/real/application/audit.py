@@ -14,6 +14,7 @@ from quorker import JobCancelled, JobFailed, JobHandle, JobNotFound, JobPending
 from quorker_core.jobs.tables.lifecycle import DELETED, FAILED, SUCCEEDED
 from quorker_core.jobs.tables.records import Job
 from quorker_sim.cases.case import QUEUES
+from quorker_sim.real.application.bodies import STAGE
 from quorker_sim.real.application.calls import DURABLE_TASKS, PLAIN_TASKS, TAGS
 from quorker_sim.real.application.program import Program
 from quorker_sim.real.application.timeline import KEPT, RIGHT, require
@@ -78,6 +79,16 @@ async def read_job(program: Program, job: JobHandle[Any]) -> None:
             )
         await job.alog()
         await job.asteps()
+        await read_published(program, job)
+
+
+async def read_published(program: Program, job: JobHandle[Any]) -> None:
+    """Read what a durable job has published, which must not be older than what it was told."""
+    flow = program.timeline.workflows.get(job.id)
+    outdated, value = flow.outdated if flow else 0, await job.apublished(STAGE, str)
+    if flow is not None and program.timeline.workflows.get(job.id) is flow:
+        with program.process.judging():
+            flow.on_read(value, outdated)
 
 
 async def search_while_running(program: Program, draw: Stream) -> None:

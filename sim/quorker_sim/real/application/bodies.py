@@ -27,10 +27,18 @@ from quorker import (
     WaitTimeout,
     current_job,
 )  # fmt: skip
+from quorker_core.jobs.tables.lifecycle import PROCESSING
 from quorker_sim.real.application.attempts import Attempt, Planned, attempt_of
 from quorker_sim.real.application.calls import SHARED, Call, Parcel, parcel_of
 from quorker_sim.real.application.timeline import require
-from quorker_sim.real.application.workflows import MATCHED, RECORDED, STEP_FAILED, TIMED_OUT, Moment
+from quorker_sim.real.application.workflows import (
+    CANCELLED,
+    MATCHED,
+    RECORDED,
+    STEP_FAILED,
+    TIMED_OUT,
+    Moment,
+)
 from quorker_sim.world.randomness import Stream
 
 SIGNALS: Final = ("left", "right")
@@ -38,11 +46,15 @@ APPROVAL: Final = "approval"  # This signal is awaited without a timeout.
 NOT_FOR_CHILDREN: Final = (*SHARED, "ordered", "at", "enqueue_timeout")
 """Without these options, a child belongs to its parent alone, and cannot wait behind it."""
 STEP_SECONDS: Final = 0.15
+LATE_SECONDS: Final = 0.3  # until the store must have noticed a deadline, if nothing fails
+NOTICE_TURNS: Final = 15  # of a tenth of a second, until a step must have noticed a cancel
+STAGE: Final = "stage"
 STEP_RETRY: Final = Retry(max=1, delays=[0.02])
 _SIMPLE: Final = ("step", "step", "step", "sleep", "receive", "receive", "wait_any")
 _IN_BRANCH: Final = (*_SIMPLE, "child")
 _AT_TOP: Final = (
     *_IN_BRANCH, "step", "child", "batch", "gather", "gather", "keyed_steps", "approval", "commit", "restart", "give_up",
+    "publish", "publish", "time_and_id", "long_step", "late_child", "late_child",
 )  # fmt: skip
 _attempt: Final = ContextVar[Attempt]("attempt of a body")
 
@@ -66,12 +78,38 @@ async def _act(path: str, failures: int, work_ms: int, detail: Any, *, has_undo:
     attempt, step_id = _attempt.get(), current_job.step_id
     await attempt.program.live()
     attempt.follow(lambda flow: flow.on_step(path, step_id, has_undo=has_undo))
-    return parcel_of(f"{path} {await _execute('step', failures, work_ms)}", is_large=False)
+    return parcel_of(f"{path} {await _execute('step', failures, work_ms)}", is_large=attempt.call.is_large)
 
 
-async def _release(path: str, failures: int, work_ms: int, detail: Any = None) -> None:
+async def _watch_for_cancel(path: str, *, cancels: bool) -> None:
+    """Work for a long time, unless the job is cancelled. The step itself `cancels` it sometimes."""
+    attempt, turns_since_cancel = _attempt.get(), 0
+    program = attempt.program
+    if cancels:
+        program.ledger.intents.cancelled.add(attempt.job_id)
+        if await program.app.job(attempt.job_id).acancel() and attempt.job_id not in program.timeline.revived:
+            attempt.follow(lambda flow: flow.on_cancelled(PROCESSING))
+    for _ in range(2 * NOTICE_TURNS):
+        if current_job.is_cancelled:
+            return
+        await attempt.work(100)
+        is_held = program.ledger.intents.is_quiet and program.timeline.holds(attempt.job_id, attempt.token)
+        turns_since_cancel += is_held and program.timeline.workflows[attempt.job_id].is_cancelled
+        with program.process.judging():
+            require(
+                turns_since_cancel <= NOTICE_TURNS, CANCELLED, f"{attempt.job_id} misses a cancel at {path}"
+            )
+
+
+async def _release(
+    path: str, failures: int, work_ms: int, detail: Any = None, *, result: Parcel | None
+) -> None:
     attempt, step_id = _attempt.get(), current_job.step_id
     await attempt.program.live()
+    if attempt.program.timeline.holds(attempt.job_id, attempt.token):
+        running = attempt.program.timeline.running_children(attempt.job_id)
+        text = STEP_FAILED if result is None else result.content.decode()
+        attempt.follow(lambda flow: flow.on_undoing(path, text, running))
     if (undo_failures := {0: 2, 1: 1}.get(crc32(path.encode()) % 9, 0)) > STEP_RETRY.max:
         attempt.program.ledger.intents.may_quarantine.add(attempt.job_id)
     await _execute("undo", undo_failures, work_ms % 7)
@@ -94,6 +132,7 @@ reserve: Final = Step(_reserve, name="reserve", retry=STEP_RETRY, undo=Step(_rel
 look_up: Final = Step(
     _look_up, name="look_up", retry=Retry(max=1, delays=_pause_of_step), timeout=STEP_SECONDS
 )
+watch_for_cancel: Final = Step(_watch_for_cancel, retry=Retry(max=1000, delays=[0.1]))
 
 
 # ---------------------------------------------------------------------- the body
@@ -102,6 +141,8 @@ look_up: Final = Step(
 async def workflow(name: str, key: str, parcel: Parcel, restarts: int = 0) -> Parcel:
     async with attempt_of(name, key, parcel) as attempt:
         _attempt.set(attempt)
+        seconds = attempt.began_seconds
+        attempt.follow(lambda flow: flow.on_run(restarts, seconds))
         is_short = restarts > 0 or "/" in name
         outcomes = await Body(attempt, restarts).branch(
             str(restarts), _SIMPLE if is_short else _AT_TOP, 3 if is_short else 7
@@ -139,6 +180,10 @@ class Body:
         self._follow(lambda flow: flow.on_reached(path, now))
         outcome = await kind(path, self._draws(f"{path} details"))
         self._follow(lambda flow: flow.on_outcome(path, outcome))
+        deadline = self._call.of_body.get("deadline")
+        if deadline and self._ledger.intents.is_quiet and not current_job.is_replaying:
+            began_after = self._attempt.began_seconds - deadline - LATE_SECONDS
+            self._follow(lambda flow: flow.on_late_run(path, began_after))
         return outcome
 
     # ------------------------------------------------------------------ steps
@@ -179,7 +224,7 @@ class Body:
         return True
 
     async def keyed_steps(self, path: str, _: Stream) -> str:
-        """Call steps from the body's own tasks."""
+        """Call steps from the body's own tasks. Each replay must see them end in the same order."""
         outcomes: dict[str, str] = {}
 
         async def call(own: str) -> None:
@@ -188,7 +233,25 @@ class Body:
         async with trio.open_nursery() as nursery:
             for number in range(2):
                 nursery.start_soon(call, f"{path}.{number}.0")
-        return " ".join(outcomes[own] for own in sorted(outcomes))
+        has_retries = not all(outcome.rstrip(".").endswith(" 1") for outcome in outcomes.values())
+        return " ".join(outcomes[own] for own in (sorted(outcomes) if has_retries else outcomes))
+
+    async def long_step(self, path: str, draw: Stream) -> str:
+        await watch_for_cancel(path, cancels=not draw.below(3))
+        return "worked"
+
+    async def time_and_id(self, _path: str, _: Stream) -> str:
+        return f"{await current_job.anow()} {await current_job.auuid()}"
+
+    async def publish(self, path: str, _: Stream) -> str:
+        await self._publish(path, f"{path} first")
+        await self._publish(path, f"{path} second")
+        return "published"
+
+    async def _publish(self, path: str, value: str) -> None:
+        self._follow(lambda flow: flow.on_publishing(path, value))
+        await current_job.apublish(STAGE, value)
+        self._follow(lambda flow: flow.on_published(value))
 
     # ------------------------------------------------------------------ waits
 
@@ -229,9 +292,9 @@ class Body:
 
     # ------------------------------------------------------------------ other jobs
 
-    def _child(self, path: str, task: str) -> Call:
+    def _child(self, path: str, task: str, **given: Any) -> Call:
         return self._ledger.features.call(
-            f"{self._call.name}/{path}", task, NOT_FOR_CHILDREN, self._call.tenant
+            f"{self._call.name}/{path}", task, NOT_FOR_CHILDREN, self._call.tenant, **given
         )
 
     async def child(self, path: str, draw: Stream) -> str:
@@ -240,7 +303,7 @@ class Body:
             self._child(path, draw.choice(("plain", "workflow")))
         ).aenqueue()
         self._follow(lambda flow: flow.on_outcome(f"{path} id", job.id))
-        self._follow(lambda flow: flow.children.append(job.id))
+        self._follow(lambda flow: flow.on_child(path, job.id))
         match draw.below(5):
             case 0:
                 await job.acancel()
@@ -254,6 +317,12 @@ class Body:
             return self._checked(job.id, await (job.aresult() if draw.below(3) else job.aresult(0.1)))
         except (JobFailed, JobCancelled, JobPending, JobNotFound) as error:
             return type(error).__name__
+
+    async def late_child(self, path: str, _: Stream) -> str:
+        """Enqueue a job that is often unfinished when this one ends."""
+        job = await self._attempt.program.prepare(self._child(path, "plain", delay=1.0)).aenqueue()
+        self._follow(lambda flow: flow.on_child(path, job.id))
+        return job.id
 
     async def batch(self, path: str, draw: Stream) -> str:
         program = self._attempt.program
@@ -296,12 +365,9 @@ class Body:
         return "committed"
 
     async def restart(self, path: str, _: Stream) -> str:
-        call = self._call
-        if not call.is_large:  # The arguments of a restart must fit into the log.
-            self._follow(lambda flow: flow.on_committing(path))
-            self._follow(lambda flow: flow.children.clear())
-            await current_job.arestart(*call.arguments, self._restarts + 1)
-        return "continued"
+        self._follow(lambda flow: flow.on_committing(path))
+        self._follow(lambda flow: flow.on_publishing(path, None))
+        await current_job.arestart(*self._call.arguments, self._restarts + 1)
 
     async def give_up(self, path: str, draw: Stream) -> str:
         if draw.below(2):

@@ -126,6 +126,7 @@ class Call:
     is_vetoed: bool = False
     waits_for_child: bool = False
     changes_code: bool = False
+    of_body: Mapping[str, Any] = field(default_factory=dict[str, Any])  # `children` and `deadline`
 
     @property
     def parcel(self) -> Parcel:
@@ -163,6 +164,11 @@ class Call:
         return bool(self.options.get("retention", 7200) != 7200)
 
 
+def _body_options(draw: Stream) -> dict[str, Any]:
+    children = draw.choice(({}, {}, *({"children": each} for each in ("cancel", "wait", "leave"))))
+    return children | draw.choice(({}, {}, {"deadline": draw.choice((0.1, 0.4, 3))}))
+
+
 class Features:
     """Holds the options that one seed has turned on, and those that its tasks declare."""
 
@@ -176,6 +182,7 @@ class Features:
             task: self._options(draw, {}, not_declared | {*SHARED}) if task.startswith("fancy") else {}
             for task in (*PLAIN_TASKS, *DURABLE_TASKS)
         }
+        self.of_bodies = {task: _body_options(Stream(seed, "body options", task)) for task in DURABLE_TASKS}
 
     def _options(self, draw: Stream, given: Mapping[str, Any], without: Collection[str]) -> dict[str, Any]:
         """Return random options that can be combined with the `given` ones."""
@@ -205,7 +212,8 @@ class Features:
             failures=draw.choice((0, 0, 0, 0, 0, 1, 1, 3)),
             work_ms=draw.choice((0, 2, 2, 20, 20, 100, 600)),
             is_large=self._has_large_values and not draw.below(5),
-            is_vetoed=not draw.below(40),
+            is_vetoed=not draw.below(10 if task in DURABLE_TASKS else 40),
             waits_for_child=task not in DURABLE_TASKS and "/" not in name and not draw.below(12),
             changes_code=not draw.below(6),
+            of_body=self.of_bodies.get(task, {}),
         )

@@ -6,8 +6,9 @@ cluster can be rebuilt from the facts up to its backup.
 
 from __future__ import annotations
 
+import math
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
@@ -17,7 +18,7 @@ from quorker_core.jobs.tables.lifecycle import DELETED, FAILED, PROCESSING, QUAR
 from quorker_core.jobs.tables.records import Job
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.application.calls import SHARED, Call
-from quorker_sim.real.application.workflows import Workflow
+from quorker_sim.real.application.workflows import UNDONE, Workflow
 
 HEADER: Final = "call"
 ENDED: Final = (SUCCEEDED, FAILED, DELETED, QUARANTINED)
@@ -215,7 +216,7 @@ class Timeline:
             self._check_limit(job, call)
             if job.id not in self.revived and job.id not in self._intents.moved:
                 self._check_first_start(job, call)
-        if "timeout" not in call.options:
+        if "timeout" not in call.options and "deadline" not in call.of_body and not call.is_vetoed:
             raised = self._raised[job.id]
             require(
                 job.failures <= raised,
@@ -305,10 +306,26 @@ class Timeline:
                 job.id in intents.may_quarantine or job.lost > 3, AS_DECLARED, f"{job.id} is {job.current}"
             )
         if call.is_durable and not (is_deleted and job.state == DELETED):
-            self.workflows[job.id].on_ended(job.state, self._states_of(self.workflows[job.id].children))
+            self.workflows[job.id].on_ended(job.state, self.running_children(job.id))
+        self._check_cause(job, call)
 
-    def _states_of(self, job_ids: Sequence[str]) -> Mapping[str, str]:
-        return {each: self.jobs[each].state for each in job_ids if each not in self.revived}
+    def _check_cause(self, job: Job, call: Call) -> None:
+        """Check the end of a job by its deadline, or with its parent."""
+        assert job.current is not None
+        if "its deadline" in str(dict(job.current.data).get("message")) and "unique" not in call.options:
+            waited_ms = self.clock_ms - self._asked.get(call.name, (0, 0))[1] + ROUNDING_MS
+            is_due = waited_ms >= call.of_body.get("deadline", math.inf) * 1000
+            require(is_due, UNDONE, f"{job.id} is past its deadline after {waited_ms} ms")
+        if parent := self.jobs.get(job.current.reason.removeprefix("cancelled with job ")):
+            policy = self.call_of(parent).of_body.get("children", "cancel")
+            require(policy == "cancel", UNDONE, f"{parent.id} cancels {job.id} despite children={policy}")
+
+    def running_children(self, job_id: str) -> list[str]:
+        """Return the unfinished children of a durable job that must end before its undos."""
+        if self.call_of(self.jobs[job_id]).of_body.get("children") == "leave":
+            return []
+        children = self.workflows[job_id].uncommitted_children()
+        return [each for each in children if each not in self.revived and self.jobs[each].state not in ENDED]
 
     # ------------------------------------------------------------------ the end
 

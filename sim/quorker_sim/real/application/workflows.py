@@ -5,7 +5,7 @@ A *path* names a line of a body, such as `0.3.1.2`. The lines of one branch diff
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -48,8 +48,11 @@ class Workflow:
 
     job_id: str
     is_first: bool = True
-    children: list[str] = field(default_factory=list[str])
     outcomes: dict[str, str] = field(default_factory=dict[str, str])
+    published: list[str | None] = field(default_factory=lambda: [None])  # what readers may see, in order
+    outdated: int = 0  # so many of these have certainly been replaced
+    _children: dict[str, str] = field(default_factory=dict[str, str])  # their ids, by path
+    _began: dict[int, float] = field(default_factory=dict[int, float])  # in true seconds, for each restart
     _reached: dict[str, Moment] = field(default_factory=dict[str, Moment])
     _step_ids: dict[str, str] = field(default_factory=dict[str, str])
     _to_undo: list[str] = field(default_factory=list[str])
@@ -99,10 +102,40 @@ class Workflow:
         self._require(value == TIMED_OUT or not others, RECEIVED, f"receives {value} at {others} and {path}")
         self._receives[path] = name
 
+    def on_run(self, restarts: int, seconds: float) -> None:
+        self._began.setdefault(restarts, seconds)
+
+    def on_late_run(self, path: str, began_after: float) -> None:
+        """Check a new line of a run that would be past the deadline, had the job begun earlier than
+        `began_after`."""
+        began = self._began.get(int(path.partition(".")[0]), began_after)
+        self._require(began >= began_after or not self.is_first, UNDONE, f"passes {path} after its deadline")
+
+    def on_child(self, path: str, job_id: str) -> None:
+        self._children[path] = job_id
+
+    def uncommitted_children(self) -> list[str]:
+        found = [job_id for path, job_id in self._children.items() if path not in self._perhaps_committed]
+        return found if self.is_first else []
+
+    def on_publishing(self, path: str, value: str | None) -> None:
+        """Note that the body is about to publish a value, or to drop it by a restart."""
+        if path not in self.outcomes and (value is None or value not in self.published):
+            self.published.append(value)
+
+    def on_published(self, value: str) -> None:
+        if self.published[-1] == value:
+            self.outdated = len(self.published) - 1
+
+    def on_read(self, value: str | None, outdated: int) -> None:
+        """Check a published value. So many values were `outdated` when the read began."""
+        allowed = self.published[outdated:]
+        self._require(value in allowed or not self.is_first, RECORDED, f"shows {value}, not one of {allowed}")
+
     def on_committing(self, path: str) -> None:
         """Note that the body is about to commit or restart. Either forbids the undos so far."""
         if path not in self.outcomes:
-            self._perhaps_committed.update(self._to_undo)
+            self._perhaps_committed.update(self._to_undo, self._children)
 
     def on_committed(self, path: str) -> None:
         if path not in self.outcomes:
@@ -125,6 +158,16 @@ class Workflow:
         paths = [each for each, its in self._step_ids.items() if its == step_id]
         self._require(len(paths) == 1, RECORDED, f"has the same step id at {paths}")
 
+    @property
+    def is_cancelled(self) -> bool:
+        return self._after_cancel is not None
+
+    def on_undoing(self, path: str, result: str, running_children: Sequence[str]) -> None:
+        """Check the start of an undo, which has got this `result` of its step."""
+        self._require(not running_children, UNDONE, f"undoes {path} before the end of {running_children}")
+        known = self.outcomes.get(path, STEP_FAILED)
+        self._require(result == known, UNDONE, f"undoes {path} with {result!r}, but it returned {known!r}")
+
     def on_undone(self, path: str, step_id: str) -> None:
         self._require(path not in self._committed, UNDONE, f"undoes {path} after its commit")
         self._check_id(path, step_id)
@@ -137,18 +180,13 @@ class Workflow:
 
     # ------------------------------------------------------------------ the end
 
-    def on_ended(self, state: str, children: Mapping[str, str]) -> None:
+    def on_ended(self, state: str, running_children: Sequence[str]) -> None:
         """Check a job that has ended, unless it was deleted without a cancel."""
         if state in (FAILED, DELETED):
             left = [path for path in self._to_undo if path not in self._perhaps_committed]
             self._require(not left, UNDONE, f"is {state} without undoing {left}")
         if state == DELETED and self._after_cancel is not None:
-            running = [
-                child
-                for child, its in children.items()
-                if its not in (SUCCEEDED, FAILED, DELETED, QUARANTINED)
-            ]
-            self._require(not running, UNDONE, f"ends before its children {running}")
+            self._require(not running_children, UNDONE, f"ends before its children {running_children}")
         if state == SUCCEEDED:
             self._require(self._after_cancel is None, CANCELLED, "succeeds after a cancel")
             self._require(not self._has_undone, UNDONE, "succeeds after an undo")

@@ -7,6 +7,7 @@ import threading
 import weakref
 from collections.abc import Iterator
 from functools import partial
+from inspect import currentframe
 from opcode import opname
 from types import FrameType
 from typing import Any, Final
@@ -57,6 +58,13 @@ def is_entry(frame: FrameType, function: str) -> bool:
     return frame.f_code.co_name == function and package_of(frame) == "quorker"
 
 
+def running_frames() -> dict[int, FrameType]:
+    """Return the innermost frame of each thread, by its id."""
+    interpreter: Any = sys  # The function is documented, despite its name.
+    frames: dict[int, FrameType] = interpreter._current_frames()
+    return frames
+
+
 def stack(frame: FrameType | None) -> Iterator[FrameType]:
     """Yield a frame and its callers."""
     while frame is not None:
@@ -75,14 +83,14 @@ def own_frames(task: Any) -> list[FrameType]:
     """Return the user's frames in the calling task or thread, innermost first. Frames outside of
     the branch are left out."""
     root = task.get_coro() if hasattr(task, "get_coro") else getattr(task, "coro", None)
-    return _inside_branch(sys._getframe(), getattr(root, "cr_frame", None))
+    return _inside_branch(currentframe(), getattr(root, "cr_frame", None))
 
 
 def frames_of(owner: Any, coroutine: Any) -> list[FrameType]:
     """Return the user's frames in another thread, or in its suspended `coroutine` if the branch is
     async, innermost first."""
     if coroutine is None:
-        return _inside_branch(sys._current_frames().get(owner), None)
+        return _inside_branch(running_frames().get(owner), None)
     return [each.cr_frame for each in awaited(coroutine) if is_users(each.cr_frame)][::-1]
 
 
@@ -117,7 +125,7 @@ def raise_until_left(frames: list[FrameType], error: type[BaseException], user: 
 
     def follow(frame: FrameType) -> None:
         frame.f_trace = partial(trace)
-        sys.settrace(lambda *_: None)
+        sys.settrace(lambda _frame, _event, _argument: None)  # Frames that begin now are not traced.
 
     if not _tracing.users:
         _tracing.before = sys.gettrace()

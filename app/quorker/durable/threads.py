@@ -7,19 +7,21 @@ these. A thread that no body waits for is taken for a thread of the rest of the 
 
 from __future__ import annotations
 
-import sys
 import threading
 from concurrent.futures import Future
 from contextvars import Context
+from inspect import currentframe
 from types import FrameType
-from typing import Any, cast
+from typing import Any, Final, cast
 
-from quorker.durable.frames import BRANCH_ENTRY, STEP_ENTRY, is_entry, is_users, stack
+from quorker.durable.frames import BRANCH_ENTRY, STEP_ENTRY, is_entry, is_users, running_frames, stack
+
+_POOLS: Final = {"ThreadPoolExecutor": "_threads", "ThreadPool": "_pool"}  # where they keep their threads
 
 
 def body_of_thread(body_threads: list[int]) -> Any:
     """Return the body that waits for the calling thread, or None. Bodies run in these threads."""
-    future, running = _own_future(), sys._current_frames()
+    future, running = _own_future(), running_frames()
     for thread in {*body_threads}:
         if (body := _body_that_holds(running.get(thread), future)) is not None:
             return body
@@ -38,7 +40,7 @@ def context_of_waiter() -> Context | None:
 
 def _own_future() -> Future[Any] | None:
     """Return the future whose work the calling thread of a `ThreadPoolExecutor` does."""
-    for frame in stack(sys._getframe()):
+    for frame in stack(currentframe()):
         if frame.f_globals.get("__name__") == "concurrent.futures.thread":
             return getattr(frame.f_locals.get("self"), "future", None)
     return None
@@ -58,10 +60,14 @@ def _body_that_holds(innermost: FrameType | None, future: Future[Any] | None) ->
 def _holds(frame: FrameType, future: Future[Any] | None) -> bool:
     thread = threading.current_thread()
     for value in [*frame.f_locals.values()]:
-        kind: type = type(value)  # `isinstance` would evaluate lazy objects.
+        kind = type(cast("object", value))  # `isinstance` would evaluate lazy objects.
         items = [*value] if kind in (list, tuple, set, dict) else [value]
         if any(each is thread or (each is future and future) for each in items):
             return True
-        if kind.__name__ == "ThreadPoolExecutor" and is_users(frame) and thread in value._threads:
+        if (
+            kind.__name__ in _POOLS
+            and is_users(frame)
+            and thread in getattr(value, _POOLS[kind.__name__], ())
+        ):
             return True
     return False

@@ -6,6 +6,7 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import asynccontextmanager, suppress
+from multiprocessing.pool import ThreadPool
 
 import anyio
 import pytest
@@ -162,17 +163,23 @@ def in_a_pool(work):
         pool.submit(work)
 
 
-def in_a_thread(work):
-    def quietly():
-        with suppress(BaseException):
-            work()
+def in_a_pool_of_multiprocessing(work):
+    with ThreadPool(1) as pool:
+        pool.apply(quietly, [work])
 
-    (thread := threading.Thread(target=quietly)).start()
+
+def quietly(work):
+    with suppress(BaseException):
+        work()
+
+
+def in_a_thread(work):
+    (thread := threading.Thread(target=quietly, args=[work])).start()
     thread.join()
 
 
 @pytest.mark.parametrize("runs_in", ["thread", "process"])
-@pytest.mark.parametrize("start", [in_a_pool, in_a_thread])
+@pytest.mark.parametrize("start", [in_a_pool, in_a_pool_of_multiprocessing, in_a_thread])
 def test_step_in_a_thread_of_the_body_is_a_misuse(app, store, note, calls, runs_in, start):
     def flow():
         start(lambda: note("a"))  # here

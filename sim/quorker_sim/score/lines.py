@@ -19,6 +19,7 @@ from typing import Final, TypeAlias
 from quorker_core.errors import ConfigurationError
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.runs.cluster import run_case
+from quorker_sim.score.measure import RAFT_RUNS
 
 Lines: TypeAlias = dict[str, set[int]]
 """Maps the paths of files to line numbers."""
@@ -65,8 +66,8 @@ def _does_something(statement: ast.stmt) -> bool:
     return not (is_text or is_annotation or isinstance(statement, ast.Nonlocal | ast.Global))
 
 
-def executed_lines(profile: str, seeds: range) -> Lines:
-    """Run these seeds, and return the lines of the packages that they execute."""
+def executed_lines(profile: str, seeds: int) -> Lines:
+    """Run the first seeds of a profile, and return the lines of the packages that they execute."""
     if find_spec("coverage") is None:
         raise ConfigurationError("measuring lines needs the package coverage: pip install coverage")
     for package in GOALS:
@@ -76,7 +77,7 @@ def executed_lines(profile: str, seeds: range) -> Lines:
     tracer = import_module("coverage").Coverage(data_file=None, config_file=False, include=patterns)
     tracer.start()
     try:
-        for seed in seeds:
+        for seed in range(seeds if PROFILES[profile].jobs else RAFT_RUNS * seeds):
             run_case(expand(seed, PROFILES[profile]))
     finally:
         tracer.stop()
@@ -99,7 +100,7 @@ def shares_of(executed: Sequence[Lines]) -> list[Share]:
     return shares
 
 
-def measure_lines(profiles: Sequence[str], seeds: range, jobs: int) -> list[Share]:
+def measure_lines(profiles: Sequence[str], seeds: int, jobs: int) -> list[Share]:
     """Run the seeds of each profile in up to `jobs` processes, and return the shares."""
     if jobs == 1:
         return shares_of([executed_lines(profile, seeds) for profile in profiles])

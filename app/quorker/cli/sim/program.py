@@ -12,11 +12,11 @@ from quorker.cli.sim.fuzz import fuzz
 from quorker.cli.sim.pairs import pairs
 from quorker.cli.sim.run import check_determinism, keys, ls, mutants, run
 from quorker.cli.sim.runs import explain, html, replay, replay_recording, shrink
-from quorker.cli.sim.score import score
+from quorker.cli.sim.score import lines, score
 
 VERBS: Final = (
     *(run, replay, shrink, explain, html),
-    *(replay_recording, check, check_determinism, fuzz, ls, keys, mutants, score, pairs),
+    *(replay_recording, check, check_determinism, fuzz, ls, keys, mutants, score, lines, pairs),
 )
 
 sim_program = Program(name="sim", help=HELP, result_action="return_value")

@@ -1,4 +1,5 @@
-"""`quorker sim score` measures the share of generated bugs that ordinary runs find."""
+"""`quorker sim score` and `quorker sim lines` measure the simulator: the share of generated bugs
+that ordinary runs find, and the share of the code that they execute."""
 
 from __future__ import annotations
 
@@ -10,12 +11,14 @@ from quorker.cli.output import print_fields, print_json
 from quorker.cli.sim.fuzz import FuzzOptions
 from quorker.cli.sim.runs import Output
 from quorker.cli.values import option
-from quorker_core.errors import EXIT_OK, InvalidInput
+from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.score import mutations
+from quorker_sim.score.lines import GOALS, measure_lines
 from quorker_sim.score.measure import RAFT_RUNS, measure
 from quorker_sim.score.verdicts import Result, Verdict, shares
 
 PROFILES: Final = "short,churn,damage,files,jobs,aimed,everything,features,tenants,steps,upgrades,real"
+PROFILES_OF_LINES: Final = f"product,workflows,history,{PROFILES}"
 
 
 def score(
@@ -78,3 +81,30 @@ def _print_summary(generated: int, results: list[Result], output: Output) -> Non
         ],
     }
     print_json(document, output)
+
+
+def lines(
+    *,
+    profile: Annotated[str, option("Profiles, separated by commas.")] = PROFILES_OF_LINES,
+    seeds: Annotated[int, option(f"Seeds of each profile; {RAFT_RUNS} times more without a job store.")] = 12,
+    missed: Annotated[bool, option("Also list the lines that no run executes.", negative="")] = False,
+    jobs: Annotated[int, option("Number of processes. 0: one for each core.")] = 0,
+    output: Output = "table",
+) -> int:
+    """Measure the share of the lines in functions that simulated runs execute.
+
+    The exit code is 1 if the core, the durable jobs or the transport miss their goal.
+    """
+    plan = FuzzOptions(seeds=seeds, profile=profile, jobs=jobs).plan()
+    measured = measure_lines(plan.profiles, seeds, plan.jobs)
+    if output != "table":
+        print_json(
+            [{**asdict(each), "percent": each.percent, "goal": GOALS[each.package]} for each in measured],
+            output,
+        )
+    for each in measured if output == "table" else ():
+        counts = f"{each.executed:,} of {each.statements:,} lines"
+        print(f"{each.package}: {each.percent:.1f} % ({counts}; the goal is {GOALS[each.package]} %)")
+        for file, numbers in each.missed.items() if missed else ():
+            print(f"  {file}: {', '.join(map(str, numbers))}")
+    return EXIT_OK if all(each.percent >= GOALS[each.package] for each in measured) else EXIT_REFUSED

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from functools import partial, update_wrapper
 from typing import Any, Final, Generic, ParamSpec, TypedDict, TypeVar, Unpack, overload
 
+from quorker.durable.frames import line_of
 from quorker.durable.scope import RunningBody, calling_body, run_now
 from quorker.options import known_options, read_options
 from quorker.retry import Retry
@@ -121,7 +122,7 @@ class Step(Generic[P, R]):
         call: Any = self._await(body, key, args, kwargs)
         call.__qualname__ = self.name
         frame = sys._getframe(1 if key else 2)  # Once a task runs the coroutine, nobody knows this line.
-        body.step_coroutines[call] = f"{frame.f_code.co_filename}:{frame.f_lineno}"
+        body.step_coroutines[call] = line_of(frame)
         return call
 
     async def _await(

@@ -23,7 +23,18 @@ EVERYTHING: Final = (
     "read",
     "limit",
 )
-WORKFLOWS: Final = (*8 * ("workflow",), "change", "change", "limit", "read", "retain", "back-up", "restore")
+WORKFLOWS: Final = (
+    *8 * ("workflow",),
+    "recipe",
+    "recipe",
+    "change",
+    "change",
+    "limit",
+    "read",
+    "retain",
+    "back-up",
+    "restore",
+)
 HISTORY: Final = (
     *2 * ("burst", "batch", "recall", "back-up", "read", "search", "damage-history"),
     "enqueue", "chain", "workflow", "change", "bulk", "retain", "restore",
@@ -58,6 +69,8 @@ def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> 
             Fault(_moment(draw, case) // 2, F.UPGRADE, MS, node=node, amount=draw.below(2))
             for node in case.nodes
         ]
+    if case.voters >= 3 and not changes_members and not draw.below(4):
+        plan.append(draw_fault(draw, case, (F.WIPE,)))
     if changes_members:
         case = replace(case, spares=2, clocks=(*case.clocks, *case.clocks[:2]))
         ops += _changes_of_members(draw, case)

@@ -33,7 +33,7 @@ FAULTS: Final = (
     F.WALL_STEP, F.WALL_STROBE, F.WALL_SLEW, F.WALL_FREEZE, F.CLOCK_WRONG_FOR_GOOD, F.CLIENT_CRASH, F.CLIENT_PAUSE,
     F.CLIENT_CLOCK_RATE, F.CLIENT_WALL_JUMP,
 )  # fmt: skip
-FURTHER_FAULTS: Final = (F.DISK_STALL, F.UPGRADE, F.DOWNGRADE)  # Seeds of the profile `real` lack these.
+FURTHER_FAULTS: Final = (F.DISK_STALL, F.UPGRADE, F.DOWNGRADE, F.WIPE)  # The profile `real` lacks these.
 LIKELY_FAULTS: Final = (F.CRASH, F.POWER_CUT, F.ISOLATE, F.LINE_RESET, F.LINE_STALL, F.FILE_FULL)
 LIKELY_OPS: Final = (K.ENQUEUE, K.SEND, K.SEND, K.READ_LOCAL, K.READ_LINEAR, K.READ_LINEAR)
 FURTHER_OPS: Final = (
@@ -50,7 +50,7 @@ OF_APPLICATIONS: Final = (K.USE, K.CLOSE)
 REASONS: Final[dict[str, str]] = {
     F.FILTER: "TCP cannot lose one kind of message",
     **dict.fromkeys((F.SLOW_NODE, F.SLOW_APPLIER), "code in its event loop takes no time"),
-    **dict.fromkeys(DAMAGE, "it has no operator who repairs a member with lost data"),
+    **dict.fromkeys(DAMAGE, "it has no operator who repairs a damaged disk"),
     **dict.fromkeys(OPS, "the clients of an application only use their App"),
     "traps": "the real driver has no crash points",
     "dead_in_calm": "its recovery restarts every member",
@@ -86,6 +86,8 @@ def problems(case: Case) -> Iterator[str]:
     elif case.jobs.durable_jobs:
         yield _refusal("jobs.durable_jobs", "durable_jobs")
     yield from (_refusal(name, name) for name in ("traps", "dead_in_calm") if getattr(case, name))
+    if sum(fault.kind is F.WIPE for fault in case.plan) > (case.voters >= 3):
+        yield "plan: real members survive one wipe, in a cluster of three or more; leave the others out"
     if case.jobs and case.jobs.colocated and _removes_members(case):
         yield "jobs.colocated: a real client would end with its removed member; set it to 0"
     ops = (*(OF_APPLICATIONS if case.application else (*OPS, K.USE)), *OF_MEMBERSHIP)

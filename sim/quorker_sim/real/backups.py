@@ -16,8 +16,8 @@ from quorker_core.history.backups import parts_of
 from quorker_core.jobs.store import JobStore
 from quorker_core.member import restore
 from quorker_core.member.backup import Backup as Source
-from quorker_core.member.backup import open_backup
 from quorker_core.wire.handshake import cluster_id_of
+from quorker_sim.real.copies import open_bytes
 from quorker_sim.real.deployment import DATA_DIR, Deployment, address_of
 from quorker_sim.real.devices import Process
 from quorker_sim.real.workload import Backup
@@ -28,10 +28,6 @@ from quorker_transport.machine import running_on
 from quorker_transport.member.backup import write_first_state
 
 WRITE_SECONDS: Final = 0.03  # for each part of a backup, so that the cluster changes meanwhile
-
-
-def _open(content: bytes) -> Source:
-    return open_backup(lambda size, offset: content[offset : offset + size], "backup")
 
 
 def _restore_history(source: Source, path: Path) -> set[str]:
@@ -53,7 +49,7 @@ async def take_backup(deployment: Deployment, client: Client) -> Backup:
         await trio.sleep(WRITE_SECONDS)
 
     saved = await back_up(client, receive, lambda _: None, stale=False)
-    source = _open(bytes(content))
+    source = open_bytes(bytes(content))
     on_disk = _restore_history(source, deployment.site.scratch / "backup")
     backup = Backup(bytes(content), source.store.applied_index, acknowledged)
     deployment.workload.on_backup(backup, source.store, None if saved.missing else on_disk)
@@ -69,11 +65,13 @@ def restore_cluster(
     for node in site.case.nodes:
         deployment.retire(f"n{node}")
     for node in addresses:
-        source = _open(backup.content)
+        source = open_bytes(backup.content)
         origin, store = source.origin, source.store
         computer = deployment.computers[f"n{node}"]
         deployment.wipe(computer, max(computer.supports, store.level))
         if node == min(addresses):
+            if site.case.application and site.case.seed % 5 == 0:
+                restore.pause_all(store)
             source.begin_anew(position_of(store))
             deployment.begin_log(JobStore.restore(store.snapshot().chunks()), members)
             _restore_history(source, site.scratch / computer.name / FILE)

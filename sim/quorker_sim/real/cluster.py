@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Generator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Final
 
 import trio
 
 from quorker_core.jobs.store import JobStore
+from quorker_core.wire.recording import read_recording
 from quorker_sim.cases.case import Case, by_time
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.store_invariants import check_store
@@ -18,6 +20,7 @@ from quorker_sim.real.devices import Site
 from quorker_sim.real.faults import Strike
 from quorker_sim.real.loop import JumpingClock, run_loop
 from quorker_sim.real.operator import Operator
+from quorker_sim.recordings.replay import replay
 from quorker_sim.stories.story import RUN, Kind
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.trace import Trace
@@ -39,6 +42,16 @@ class RealCluster:
     def run(self) -> None:
         with self.site.scratch_directory(), self._workload():
             run_loop(self.site, self._main)
+            self.site.violation = self.site.violation or self._replay_recordings()
+
+    def _replay_recordings(self) -> Violation | None:
+        """Check that a new core repeats what the recorded member did."""
+        for path in filter(Path.exists, self.deployment.recordings):
+            if difference := replay(read_recording(path.read_bytes(), path.name)):
+                return Violation(
+                    "replicas are equal [C5]", f"the replay of {path.name} differs: {difference}"
+                )
+        return None
 
     @contextmanager
     def _workload(self) -> Generator[None]:

@@ -29,6 +29,7 @@ from quorker_transport.member.start import open_node
 
 DATA_DIR: Final = Path("simulated")
 CALL_SECONDS: Final = 4.0
+RECORD_EVERY: Final = 4  # seeds
 RAISE_AFTER_MS: Final = 200
 RESTART_SECONDS: Final = 0.05
 
@@ -50,6 +51,7 @@ class Deployment:
         case = site.case
         self.site, self.knobs = site, knobs
         self.members: list[str] = []
+        self.recordings: list[Path] = []
         self.committed = 0  # entries in the logs of all clusters
         self._colocated = min(knobs.colocated, knobs.clients, case.voters)
         nodes = [f"n{node}" for node in case.nodes]
@@ -166,6 +168,8 @@ class Deployment:
             listen=address_of(number),
             members=computer.first_members,
             join=computer.join,
+            rejoin_if_empty=computer.rejoins_if_empty,
+            record=self._recording_of(process),
             secret=SECRET,
             profile="fast",
             unix_socket=False,
@@ -186,6 +190,13 @@ class Deployment:
             await (
                 self._serve(number, process, node) if number <= self._colocated else process.stopping.wait()
             )
+
+    def _recording_of(self, process: Process) -> Path | None:
+        """Return the file to which this member records its inputs. Few do, to save time."""
+        if process.name != "n1" or self.site.case.seed % RECORD_EVERY != 1:
+            return None
+        self.recordings.append(self.site.scratch / f"recording-{process.computer.starts}")
+        return self.recordings[-1]
 
     def _observe(self, process: Process, node: Node) -> None:
         process.at_end.append(partial(setattr, node, "faulted", "killed"))  # or it would try to hand over

@@ -124,6 +124,7 @@ class Computer:
     first_members: dict[int, str] = field(default_factory=dict[int, str])
     join: tuple[str, ...] = ()
     is_retired: bool = False
+    rejoins_if_empty: bool = False
 
 
 class Directory(ForgetfulFileSystem):

@@ -15,7 +15,7 @@ from quorker_sim.cases.case import Fault, FaultKind, Target
 from quorker_sim.disks.crash_states import UNLIMITED
 from quorker_sim.faults.nemesis import OF_NO_MEMBER
 from quorker_sim.faults.network import unseen
-from quorker_sim.real.deployment import Deployment
+from quorker_sim.real.deployment import Deployment, address_of
 from quorker_sim.real.devices import Link, Process
 from quorker_sim.stories.story import NEMESIS, Kind
 from quorker_sim.world.clock import STOPPED_PPM
@@ -84,6 +84,15 @@ class Strike:
             await trio.sleep(SYNC_WAIT_SECONDS)
         finally:
             kill()
+
+    async def wipe(self) -> None:
+        """Replace the target's disk. The member finds out by itself that it must rejoin."""
+        deployment, computer = self._deployment, self._process.computer
+        deployment.retire(computer.name)
+        deployment.wipe(computer, computer.supports)
+        computer.first_members = {int(name[1:]): address_of(int(name[1:])) for name in self._members}
+        computer.rejoins_if_empty = True
+        self._undo.callback(deployment.start, computer.name)
 
     async def stop(self) -> None:
         self._process.stop(min(self._fault.for_ns, self._site.case.chaos_ns - self._fault.at_ns) / SECOND)

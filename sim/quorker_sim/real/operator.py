@@ -19,6 +19,7 @@ from quorker_sim.cases.case import Op, OpKind
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.backups import restore_cluster, take_backup
+from quorker_sim.real.copies import check_copied_files, check_stale_backup
 from quorker_sim.real.deployment import Deployment, address_of
 from quorker_sim.real.devices import SECRET, Computer, Process
 from quorker_sim.real.workload import Backup
@@ -172,6 +173,16 @@ class Operator:
             async with self.connect() as client:
                 self.backups.append(await take_backup(self._deployment, client))
                 self._tell(f"has a backup as of {self.backups[-1].index}")
+
+    async def copy_member(self, choice: int) -> None:
+        """Save what one member has, as if the others were gone."""
+        name = Stream(choice, "member").choice(self._deployment.members)
+        if choice % 2:
+            check_copied_files(self._deployment, name)
+            return
+        with suppress(OperationError):
+            async with self.connect(name) as client:
+                await check_stale_backup(client)
 
     def _next_position(self, store: JobStore) -> Position:
         """Choose where a restored cluster begins: by a clock that is right, or by an `--epoch`."""

@@ -1,7 +1,6 @@
 """A real App and an operator use a simulated cluster, whose oracles reject wrong behaviour."""
 
 import socket
-import threading
 from dataclasses import replace
 
 import pytest
@@ -74,9 +73,8 @@ def test_seeds_draw_every_action_and_every_task_of_the_operator():
 
 
 @pytest.mark.slow
-def test_run_with_every_action_repeats_without_a_real_connection_or_thread(monkeypatch):
+def test_run_with_every_action_repeats_without_a_real_connection(monkeypatch):
     monkeypatch.setattr(socket.socket, "connect", None)
-    monkeypatch.setattr(threading.Thread, "start", None)
     case = using(*ACTIONS, "workflow", "restore", restores=True)
     report = run_case(case)
     assert report.violation is None

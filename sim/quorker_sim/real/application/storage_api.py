@@ -113,7 +113,12 @@ async def _locks(storage: StorageConnection, resource: str, _: Stream) -> list[A
 async def _server(storage: StorageConnection, name: str, _: Stream) -> list[Any]:
     await storage.announce_server(name, ServerContext(2, (name,)))
     await storage.heartbeat(name)
-    listed = [name in str(await storage.monitoring.servers())]
+    monitoring = storage.monitoring
+    for page in (monitoring.succeeded_jobs, monitoring.processing_jobs, monitoring.scheduled_jobs):
+        await page(0, 3)  # These show the jobs of others, so they are not compared.
+    await monitoring.statistics()
+    await monitoring.counts_by_hour("succeeded")
+    listed = [name in str(await monitoring.servers())]
     await storage.remove_server(name)
     return [*listed, name in str(await storage.monitoring.servers())]
 

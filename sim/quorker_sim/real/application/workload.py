@@ -7,6 +7,7 @@ from collections.abc import Generator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from importlib import import_module
+from types import FrameType
 from typing import Any, Final
 from unittest.mock import patch
 
@@ -15,6 +16,7 @@ import trio
 from quorker import InvalidInput, QuorkerError
 from quorker.admin import changes, history
 from quorker.admin.reads import run
+from quorker.client.gateway import LoopGateway, LoopRequest
 from quorker.client.operations import run_async
 from quorker.worker.large_values import sweep
 from quorker_core.history.ranges import Ranges, contains, without
@@ -28,13 +30,16 @@ from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
 from quorker_sim.real.application import audit
 from quorker_sim.real.application.actions import ACTOR, STORE_LIMITS, Actions
 from quorker_sim.real.application.bodies import APPROVAL
+from quorker_sim.real.application.connections import broadcast, misconnect
 from quorker_sim.real.application.ledger import Facts, Ledger, position_of
 from quorker_sim.real.application.program import Program, Work
+from quorker_sim.real.application.recipes import BODIES, RecipeJobs, add_recipes
 from quorker_sim.real.application.tasks import FOLDER, open_program, working
 from quorker_sim.real.application.timeline import ENDED, KEPT, LOST, Timeline, require
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Process
 from quorker_sim.real.operator import Operator
+from quorker_sim.real.threads import call_in_loop, run_in_thread
 from quorker_sim.real.worker import RESTART_SECONDS
 from quorker_sim.real.workload import Backup
 from quorker_sim.world.randomness import Stream
@@ -44,15 +49,36 @@ from quorker_transport.member.node import Node
 MOVE_EVERY: Final = 16  # instead of 256, because a run has few jobs
 
 
+def _replacements() -> dict[str, object]:
+    """Return what the `Machine` of a process cannot replace. Tracebacks and the lines in messages
+    have paths, which would make a run differ between machines."""
+    return {
+        "quorker_core.jobs.store.MOVE_EVERY": MOVE_EVERY,
+        "quorker.values.folders._urls": [],
+        "quorker.values.failure._trace_of": repr,
+        "quorker.durable.branch.line_of": _function_of,
+        "quorker.steps.line_of": _function_of,
+        "quorker.worker.attempts.has_database_in_memory": lambda: True,  # in case Django is imported
+        "quorker.worker.attempts.Executor._run_in_thread": staticmethod(run_in_thread),
+        "quorker.client.gateway.LoopGateway._from_thread": _request_from_thread,
+    }
+
+
+def _function_of(frame: FrameType) -> str:
+    return frame.f_code.co_name
+
+
+def _request_from_thread(gateway: LoopGateway, request: LoopRequest) -> Any:
+    return call_in_loop(partial(gateway.request, request))
+
+
 @contextmanager
 def open_workload(deployment: Deployment, operator: Operator) -> Generator[AppWorkload]:
-    """Yield the workload of a run, and remove its large values afterwards. Failures get no
-    tracebacks, whose paths would make the run differ between machines."""
+    """Yield the workload of a run, and remove its large values afterwards."""
     files, root = import_module("fsspec").url_to_fs(FOLDER)
     with ExitStack() as undo:
-        undo.enter_context(patch("quorker_core.jobs.store.MOVE_EVERY", MOVE_EVERY))
-        undo.enter_context(patch("quorker.values.failure._trace_of", repr))
-        undo.enter_context(patch("quorker.values.folders._urls", []))
+        for target, replacement in _replacements().items():
+            undo.enter_context(patch(target, replacement))
         undo.callback(lambda: files.exists(root) and files.rm(root, recursive=True))
         yield AppWorkload(deployment, operator)
 
@@ -94,16 +120,18 @@ class AppWorkload:
     def __init__(self, deployment: Deployment, operator: Operator) -> None:
         self._deployment, self._operator, self._site = deployment, operator, deployment.site
         self._ledger = Ledger(self._site)
-        self._ledger.may_have_gaps |= _fills_disks(self._site.case)
+        self._ledger.may_have_gaps |= _harms_disks(self._site.case)
         self._clients: dict[int, _Served] = {}
         self._backups: dict[Backup, tuple[int, Facts, JobStore]] = {}  # with the era
         self._probed: set[_Served] = set()
         self._draw = Stream(self._site.case.seed, "audit")
+        self._recipes = RecipeJobs()
         self._count = 0
         self._is_helping = False
 
     async def serve(self, number: int, process: Process, cluster: Client | Node) -> None:
         async with open_program(process, cluster, self._ledger) as program, trio.open_nursery() as nursery:
+            add_recipes(program.app)
             client = self._clients[number] = _Served(program)
             nursery.start_soon(client.serve, nursery)
             if process.computer.starts == 1 and number == 1:
@@ -133,9 +161,15 @@ class AppWorkload:
 
     def _act(self, number: int, action: str, choice: int) -> None:
         client, name = self._clients.get(number), self._name()
-        if client is not None and client.is_running:
-            draw = Stream(self._site.case.seed, "action", choice)
-            client.start(getattr(Actions(client.program, name, draw), action.replace("-", "_")))
+        if client is None or not client.is_running:
+            return
+        program, draw = client.program, Stream(self._site.case.seed, "action", choice)
+        others: dict[str, Work] = {
+            "recipe": partial(self._recipes.enqueue, program, draw),
+            "broadcast": partial(broadcast, program, name, draw),
+            "misconnect": partial(misconnect, program, name, draw),
+        }
+        client.start(others.get(action) or getattr(Actions(program, name, draw), action.replace("-", "_")))
 
     def _is_done_by_operator(self, op: Op) -> bool:
         """Start an action that is not one of a client, and return whether this is one."""
@@ -147,6 +181,8 @@ class AppWorkload:
                 operator.plan(partial(self._restore, op.draw))
             case "hand-over":
                 operator.plan(partial(operator.hand_over, op.draw))
+            case "copy-member":
+                operator.plan(partial(operator.copy_member, op.draw))
             case "damage-history":
                 self._damage_history(Stream(op.draw, "damage"))
             case _:
@@ -198,6 +234,7 @@ class AppWorkload:
         require(
             restored.first_future_token > newest, "tokens grow [C6]", "a restored cluster would reuse job ids"
         )
+        self._recipes.jobs.clear()
         self._ledger.go_back(facts, store, restored)
         self._ledger.may_have_gaps |= not self._ledger.timeline.excused.isdisjoint(
             self._ledger.timeline.on_disk
@@ -210,10 +247,11 @@ class AppWorkload:
 
     def latest_wt(self) -> int:
         store = self._deployment.log.store
-        return max([store.wt, *(job.due_wt for job in self._unfinished())])
+        return max([store.wt, *(job.due_wt for job in self._unfinished() if job.spec.task not in BODIES)])
 
     def _unfinished(self) -> list[Job]:
-        return [job for job in self._ledger.timeline.jobs.values() if job.state not in ENDED]
+        recipes = (job for job in self._deployment.log.store.jobs.values() if job.spec.task in BODIES)
+        return [job for job in (*self._ledger.timeline.jobs.values(), *recipes) if job.state not in ENDED]
 
     def missing(self, store: JobStore) -> str:
         for number in range(1, self._deployment.knobs.clients + 1):
@@ -329,6 +367,7 @@ class AppWorkload:
                 if name == reader:
                     await self._sweep(program)
                     await audit.check_results(program, self._draw)
+                    await self._recipes.check_ends(program)
                     await audit.check_drained(program)
 
     async def _uncover_damage(self) -> None:
@@ -363,8 +402,10 @@ class AppWorkload:
             await run_async(program.app, sweep(program.app.large_values, 0))
 
 
-def _fills_disks(case: Case) -> bool:
-    return any(fault.kind in (FaultKind.FILE_FULL, FaultKind.DISK_STALL) for fault in case.plan)
+def _harms_disks(case: Case) -> bool:
+    return any(
+        fault.kind in (FaultKind.FILE_FULL, FaultKind.DISK_STALL, FaultKind.WIPE) for fault in case.plan
+    )
 
 
 def _rows(store: JobStore, query: str, **args: Any) -> list[Any]:

@@ -1,0 +1,221 @@
+"""Runs durable tasks that are written by hand, and whose end is known whatever fails meanwhile.
+
+They have what drawn bodies lack: sync code in threads, mistakes that must quarantine a job, and a
+second version of their code for `quorker job check`. They have no call, so the timeline skips them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from inspect import iscoroutinefunction
+from typing import Any, Final, NamedTuple
+
+import trio
+from msgspec import Struct
+
+from quorker import App, JobNotFound, Retry, Step, StepFailed, WaitTimeout, current_job
+from quorker.client.operations import run_async
+from quorker.durable.checking import check_job, pack_jobs, read_unfinished, unpack_jobs
+from quorker_core.jobs.tables.lifecycle import FAILED, QUARANTINED, SUCCEEDED
+from quorker_sim.real.application.program import Program, this_program
+from quorker_sim.real.application.timeline import AS_DECLARED, require
+from quorker_sim.real.application.workflows import MATCHED
+from quorker_sim.real.threads import run_in_thread
+from quorker_sim.world.randomness import Stream
+
+NO_CALL: Final = ""  # the first argument, which other tasks use for the name of their call
+WAIT_SECONDS: Final = 0.4
+ONCE: Final = Retry(max=0)
+
+
+class Order(Struct):
+    number: int
+    items: list[str] = []
+
+
+class Address(NamedTuple):
+    street: str
+    floor: int = 0
+
+
+def _double(number: int, _detail: Any = None) -> int:
+    return 2 * number
+
+
+def _divide(number: int) -> float:
+    return 1 / number
+
+
+async def _triple(number: int) -> int:
+    await trio.sleep(0.02)
+    return 3 * number
+
+
+double: Final = Step(_double, name="double", timeout=5, undo=Step(_double, name="halve"))
+divide: Final = Step(_divide, name="divide", retry=Retry(max=1, delays=[0.02]))
+triple: Final = Step(_triple, name="triple")
+
+
+# ---------------------------------------------------------------------- correct bodies
+
+
+def sync_order(_: str, restarts: int = 0) -> list[int]:
+    if not restarts:
+        current_job.restart(NO_CALL, 1)
+    current_job.publish("stage", (current_job.now(), current_job.uuid(), current_job.version))
+    first = double(1, [Order(number=1, items=["tea"]), Address("High Street"), bytearray(b"x")])
+    child = this_program.get().app.tasks["sync_child"].enqueue(NO_CALL, first)
+    child.signal("factor", 5)
+    current_job.wait_any(child, "never")
+    current_job.sleep(WAIT_SECONDS)
+    branches = current_job.gather(partial(double, 3), child.result)
+    current_job.commit()
+    return [first, *branches]
+
+
+def sync_child(_: str, number: int) -> int:
+    with suppress(WaitTimeout):
+        current_job.receive("never", timeout=0.01)
+    with suppress(StepFailed):
+        divide(0)
+    return double.using(key="only")(number) * current_job.receive("factor", int)
+
+
+def sync_failure(_: str) -> float:
+    double(1)
+    current_job.sleep(WAIT_SECONDS)
+    return divide(0)
+
+
+def sync_reminder(_: str) -> int:
+    double(1)
+    double(2)
+    current_job.sleep(2 * WAIT_SECONDS)
+    return double(3)
+
+
+def reordered_reminder(_: str) -> int:
+    """Stand for a deploy that moves a step behind the wait at which jobs stand."""
+    double(2)
+    current_job.sleep(2 * WAIT_SECONDS)
+    current_job.wait_any("factor")
+    current_job.receive("factor", int)
+    return double(1)
+
+
+async def race(_: str) -> int:
+    """Run steps with keys in the body's own tasks, and cancel those that are left."""
+    results: list[int] = []
+
+    async def run(key: str) -> None:
+        results.append(await triple.using(key=key)(2))
+        nursery.cancel_scope.cancel()
+
+    await current_job.apublish("stage", (await current_job.anow(), await current_job.auuid()))
+    async with trio.open_nursery() as nursery:
+        for key in ("left", "right"):
+            nursery.start_soon(run, key)
+    await current_job.asleep(0.01)
+    return results[0]
+
+
+# ---------------------------------------------------------------------- mistakes
+
+
+def step_in_a_thread(_: str) -> int:
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(double, 1).result()
+
+
+def asks_the_cluster(_: str) -> str:
+    return this_program.get().app.job(current_job.id).state()
+
+
+def repeats_a_key(_: str) -> int:
+    return double.using(key="same")(1) + double.using(key="same")(2)
+
+
+def commits_in_a_branch(_: str) -> None:
+    current_job.gather(current_job.commit)
+
+
+async def step_in_a_nursery(_: str) -> None:
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(triple, 1)
+
+
+async def forgets_to_await(_: str) -> None:
+    triple(1)  # type: ignore[unused-coroutine]
+
+
+async def cancels_a_wait(_: str) -> None:
+    with trio.move_on_after(0.05):
+        await current_job.asleep(3_600)
+
+
+class Recipe(NamedTuple):
+    """Says how the job of a body must end."""
+
+    body: Callable[..., Any]
+    states: tuple[str, ...] = (QUARANTINED,)
+    result: object = None
+
+
+RECIPES: Final = (
+    *2 * (Recipe(sync_order, (SUCCEEDED,), [2, 6, 20]), Recipe(sync_reminder, (SUCCEEDED,), 6)),
+    Recipe(sync_failure, (FAILED,)),
+    Recipe(race, (SUCCEEDED,), 6),
+    *map(Recipe, (step_in_a_thread, asks_the_cluster, step_in_a_nursery, forgets_to_await, cancels_a_wait)),
+    *(Recipe(body, (QUARANTINED, FAILED)) for body in (repeats_a_key, commits_in_a_branch)),
+)
+BODIES: Final[Mapping[str, Callable[..., Any]]] = {
+    body.__name__: body for body in (sync_child, *(recipe.body for recipe in RECIPES))
+}
+
+
+def add_recipes(app: App, bodies: Mapping[str, Callable[..., Any]] = BODIES) -> App:
+    for name, body in bodies.items():
+        app.task(
+            name=name, durable=True, retry=ONCE, runs_in="trio" if iscoroutinefunction(body) else "thread"
+        )(body)
+    return app
+
+
+class RecipeJobs:
+    """Enqueues recipes, and remembers their jobs until a restore."""
+
+    def __init__(self) -> None:
+        self.jobs: dict[str, Recipe] = {}
+
+    async def enqueue(self, program: Program, draw: Stream) -> None:
+        """Enqueue some recipes, and check the code against their jobs while these wait."""
+        for recipe in draw.sample(RECIPES, 3):
+            era, task = program.ledger.era, program.app.tasks[recipe.body.__name__]
+            job = await task.aenqueue(NO_CALL)
+            if era == program.ledger.era:
+                self.jobs[job.id] = recipe
+        await trio.sleep(WAIT_SECONDS / 2)
+        await _check_code(program)
+
+    async def check_ends(self, program: Program) -> None:
+        for job_id, recipe in self.jobs.items():
+            with suppress(JobNotFound):  # The timeline judges which jobs may be gone.
+                state = await (job := program.app.job(job_id)).astate()
+                end = state, await job.aresult() if state == SUCCEEDED else None
+                is_right = state in recipe.states and end[1] == recipe.result
+                require(is_right, AS_DECLARED, f"{job_id} ({recipe.body.__name__}) ends as {end}")
+
+
+async def _check_code(program: Program) -> None:
+    """Check that `quorker job check` accepts the running code, and refuses a harmful change."""
+    changed = add_recipes(App("default"), {"sync_reminder": reordered_reminder})
+    for job in unpack_jobs(pack_jobs(await run_async(program.app, read_unfinished(program.app)))):
+        if job.grant.task == "sync_reminder":
+            problem = (await run_in_thread(partial(check_job, program.app, job))).problem
+            require(not problem, MATCHED, f"unchanged code cannot continue {job.grant.job_id}: {problem}")
+        if job.grant.task == "sync_reminder" and [each.state for each in job.records][2:] == ["waiting"]:
+            problem = (await run_in_thread(partial(check_job, changed, job))).problem
+            require(problem, MATCHED, f"changed code is accepted for {job.grant.job_id}")

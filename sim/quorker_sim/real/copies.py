@@ -1,0 +1,93 @@
+"""Checks the backups that an operator takes when the cluster is broken: of one member's own state,
+and of the files of a stopped member. These are never restored, because they may have entries that
+the cluster has discarded."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from quorker.admin.backups import back_up
+from quorker_core.errors import InvalidInput
+from quorker_core.history.archive import Archive
+from quorker_core.member.backup import Backup, BackupEncoder, open_backup
+from quorker_core.member.restore import first_position
+from quorker_sim.oracles.checks import Violation
+from quorker_sim.real.deployment import Deployment
+from quorker_transport.client.client import Client
+from quorker_transport.history.sqlite import FILE
+from quorker_transport.machine import REAL, running_on
+from quorker_transport.member.backup import new_file, open_stopped_member, write_directory
+
+LOST: Final = "acknowledged is not lost [J1]"
+
+
+def open_bytes(content: bytes) -> Backup:
+    return open_backup(lambda size, offset: content[offset : offset + size], "backup")
+
+
+async def check_stale_backup(client: Client) -> None:
+    """Check that a backup without a majority has all that its member has applied."""
+    content, before = bytearray(), await client.status()
+
+    async def receive(data: bytes) -> None:
+        content.extend(data)
+
+    await back_up(client, receive, lambda _: None, stale=True)
+    index = open_bytes(bytes(content)).store.applied_index
+    if index < before.applied_index:
+        raise Violation(LOST, f"a stale backup ends at {index}, but its member was at {before.applied_index}")
+
+
+def check_copied_files(deployment: Deployment, name: str) -> None:
+    """Copy a member's files as `kill -9` would leave them, back the copy up, and restore it. All of
+    that uses the real file system, and none of it affects the run."""
+    node, process = deployment.nodes.get(name), deployment.processes[name]
+    if node is None or node.replica.loading is not None:
+        return
+    with TemporaryDirectory(prefix="quorker-sim-") as root, running_on(REAL):
+        stopped, restored = Path(root, "stopped"), Path(root, "restored")
+        stopped.mkdir(0o700)
+        for path, content in sorted(process.files.image().items()):
+            (stopped / path).mkdir(exist_ok=True) if content is None else (stopped / path).write_bytes(
+                content
+            )
+        if (history := (deployment.site.scratch / name / FILE).parent).exists():
+            shutil.copytree(history, (stopped / FILE).parent)
+        try:
+            jobs = _back_up_and_restore(stopped, restored, node.replica.store.applied_index)
+        except InvalidInput:
+            if node.replica.store.jobs:
+                raise
+            return
+        with open_stopped_member(restored, "default") as source:
+            if missing := jobs.difference(source.store.jobs, _jobs_on_disk(source)):
+                raise Violation(LOST, f"the restored files of {name} lack {sorted(missing)}")
+
+
+def _back_up_and_restore(stopped: Path, restored: Path, applied_index: int) -> set[str]:
+    """Return the jobs that the stopped member has in memory."""
+    with open_stopped_member(stopped, "default") as source:
+        if source.store.applied_index < applied_index:
+            raise Violation(
+                LOST, f"files end at {source.store.applied_index}, after applying {applied_index}"
+            )
+        jobs, encoder = {*source.store.jobs}, BackupEncoder(source.origin)
+        with new_file(file := stopped.with_name("backup")) as write:
+            write(b"".join([encoder.header, *map(encoder.chunk, source.store.snapshot().chunks())]))
+            write(encoder.footer())
+        if open_bytes(file.read_bytes()).store.digest() != source.store.digest():
+            raise Violation(LOST, "the backup of a stopped member differs from its store")
+        source.begin_anew(first_position(source.store, 0, 0, source.store.epoch + 1))
+
+        def fill(archive: Archive) -> None:
+            source.restore_history(archive)
+
+        write_directory(restored, "default", 1, {}, source.store, fill)
+    return jobs
+
+
+def _jobs_on_disk(source: Backup) -> set[str]:
+    return {record.job_id for part in source.parts() for record in part.records}

@@ -1,0 +1,46 @@
+"""Runs sync code in a real thread, but never at the same time as the event loop.
+
+The loop blocks while the thread runs, and the thread blocks while the loop does something for it.
+So a run with such threads is deterministic, and their code takes no simulated time.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Awaitable, Callable
+from contextvars import ContextVar, copy_context
+from queue import SimpleQueue
+from typing import Any, Final, TypeAlias, TypeVar
+
+import outcome
+import trio
+
+T = TypeVar("T")
+Ended: TypeAlias = "outcome.Outcome[Any]"
+_queues: Final = ContextVar["tuple[SimpleQueue[Any], SimpleQueue[Ended]]"]("queues of a simulated thread")
+
+
+async def run_in_thread(call: Callable[[], T]) -> T:
+    """Return what `call` returns in a new thread. A cancellation is raised inside the thread."""
+    requests, answers = queues = SimpleQueue[Any](), SimpleQueue[Ended]()
+
+    def main() -> None:
+        _queues.set(queues)
+        requests.put(outcome.capture(call))
+
+    await trio.lowlevel.checkpoint()
+    thread = threading.Thread(target=copy_context().run, args=(main,), daemon=True)
+    thread.start()
+    while callable(request := requests.get()):
+        answers.put(await outcome.acapture(request))
+    thread.join()
+    result: T = request.unwrap()
+    return result
+
+
+def call_in_loop(start: Callable[[], Awaitable[T]]) -> T:
+    """Let the loop await something for the calling thread of `run_in_thread`."""
+    requests, answers = _queues.get()
+    requests.put(start)
+    result: T = answers.get().unwrap()
+    return result

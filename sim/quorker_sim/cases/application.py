@@ -69,7 +69,7 @@ def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> 
             Fault(_moment(draw, case) // 2, F.UPGRADE, MS, node=node, amount=draw.below(2))
             for node in case.nodes
         ]
-    if case.voters >= 3 and not changes_members and not draw.below(4):
+    if case.voters >= 3 and not changes_members and not draw.below(3):
         plan.append(draw_fault(draw, case, (F.WIPE,)))
     if changes_members:
         case = replace(case, spares=2, clocks=(*case.clocks, *case.clocks[:2]))

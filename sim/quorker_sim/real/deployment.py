@@ -65,6 +65,7 @@ class Deployment:
                 name, NodeClock(clock.rate_ppm, clock.wall_offset_ms), supports=knobs.supports
             )
         for name in nodes:
+            self.computers[name].rejoins_if_empty = case.application and case.seed % 8 == 2
             self.computers[name].is_retired = name in nodes[case.voters :]
             self.computers[name].first_members = {
                 node: address_of(node) for node in case.nodes[: case.voters]
@@ -136,6 +137,7 @@ class Deployment:
         """Give a retired computer an empty disk and a version, so that it can be used again."""
         computer.image, computer.small_files, computer.supports = None, {}, supports
         computer.first_members, computer.join, computer.is_retired = {}, (), False
+        computer.rejoins_if_empty = False
         shutil.rmtree(self.site.scratch / computer.name / Path(FILE).parent, ignore_errors=True)
 
     def join(self, node: int) -> None:

@@ -198,7 +198,8 @@ class Actions:
         for job in filter(None, [self._job() for _ in range(3)]):
             with suppress(QuorkerError), audit.finding(self._program, job.id):
                 await self._change(
-                    job, self._draw.choice(("cancel", "delete", "undo", "requeue", "requeue", "delay"))
+                    job,
+                    self._draw.choice(("cancel", "delete", "undo", "requeue", "requeue", "rewind", "delay")),
                 )
             await self._pause(50)
 
@@ -211,7 +212,7 @@ class Actions:
 
     async def _change(self, job: JobHandle[Any], verb: str) -> None:
         self._program.tell(f"is asked to {verb} {job.id}")
-        (self._intents.moved if verb in ("requeue", "delay") else set[str]()).add(job.id)
+        (self._intents.moved if verb in ("requeue", "rewind", "delay") else set[str]()).add(job.id)
         is_durable = job.id in self._program.timeline.workflows
         if verb == "cancel":
             await self._cancel(job)
@@ -220,6 +221,9 @@ class Actions:
             if not await job.arequeue(expected=expected) and before and before.state in ENDED:  # type: ignore[arg-type]
                 has_changed = self._program.timeline.jobs.get(job.id) is not before
                 require(has_changed, KEPT, f"{job.id} is {before.state}, and cannot be requeued")
+        elif verb == "rewind":
+            if is_durable and (places := [step.place for step in await job.asteps()]):
+                await job.arequeue(expected=(SUCCEEDED, FAILED), from_step=self._draw.choice(places))
         elif verb == "delay":
             await job.areschedule(delay=0.05, expected=(SUCCEEDED, FAILED) if is_durable else ())
         else:

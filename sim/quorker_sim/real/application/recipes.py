@@ -11,15 +11,16 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from inspect import iscoroutinefunction
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 import trio
 from msgspec import Struct
 
-from quorker import App, JobNotFound, Retry, Step, StepFailed, WaitTimeout, current_job
+from quorker import App, JobHandle, JobNotFound, Retry, Step, StepFailed, WaitTimeout, current_job
 from quorker.client.operations import run_async
 from quorker.durable.checking import check_job, pack_jobs, read_unfinished, unpack_jobs
 from quorker_core.jobs.tables.lifecycle import FAILED, QUARANTINED, SUCCEEDED
+from quorker_sim.real.application.calls import PAYLOAD_BYTES_MAX
 from quorker_sim.real.application.program import Program, this_program
 from quorker_sim.real.application.timeline import AS_DECLARED, require
 from quorker_sim.real.application.workflows import MATCHED
@@ -49,6 +50,10 @@ def _divide(number: int) -> float:
     return 1 / number
 
 
+def _repeat(text: str) -> str:
+    return 2 * PAYLOAD_BYTES_MAX * text
+
+
 async def _triple(number: int) -> int:
     await trio.sleep(0.02)
     return 3 * number
@@ -56,6 +61,7 @@ async def _triple(number: int) -> int:
 
 double: Final = Step(_double, name="double", timeout=5, undo=Step(_double, name="halve"))
 divide: Final = Step(_divide, name="divide", retry=Retry(max=1, delays=[0.02]))
+repeat: Final = Step(_repeat, name="repeat")
 triple: Final = Step(_triple, name="triple")
 
 
@@ -91,19 +97,23 @@ def sync_failure(_: str) -> float:
 
 
 def sync_reminder(_: str) -> int:
-    double(1)
-    double(2)
+    divide(1)
+    divide(2)
     current_job.sleep(2 * WAIT_SECONDS)
     return double(3)
 
 
-def reordered_reminder(_: str) -> int:
-    """Stand for a deploy that moves a step behind the wait at which jobs stand."""
-    double(2)
-    current_job.sleep(2 * WAIT_SECONDS)
-    current_job.wait_any("factor")
-    current_job.receive("factor", int)
-    return double(1)
+def large_values(_: str, text: str = "") -> int:
+    if not text:
+        current_job.restart(NO_CALL, repeat("x"))
+    return len(text)
+
+
+def catches_everything(_: str) -> bool:
+    while True:
+        with suppress(BaseException):
+            current_job.sleep(0.05)
+            return True
 
 
 async def race(_: str) -> int:
@@ -130,16 +140,26 @@ def step_in_a_thread(_: str) -> int:
         return pool.submit(double, 1).result()
 
 
-def asks_the_cluster(_: str) -> str:
-    return this_program.get().app.job(current_job.id).state()
+_WRONG_CALLS: Final[tuple[Callable[[JobHandle[Any]], object], ...]] = (
+    lambda job: job.state(),
+    lambda job: job.result(),
+    lambda job: double(1, job),
+    lambda _: double(1, object()),
+    lambda _: [double.using(key="same")(1) for _ in range(2)],
+    lambda _: current_job.gather(current_job.commit),
+    lambda _: current_job.gather(cast("Any", 7)),
+    lambda _: current_job.sleep(),
+    lambda _: current_job.receive("paid", 60),
+    lambda _: current_job.wait_any(),
+)
 
 
-def repeats_a_key(_: str) -> int:
-    return double.using(key="same")(1) + double.using(key="same")(2)
+def makes_a_wrong_call(_: str, number: int) -> None:
+    _WRONG_CALLS[number](this_program.get().app.job(current_job.id))
 
 
-def commits_in_a_branch(_: str) -> None:
-    current_job.gather(current_job.commit)
+async def blocks_the_loop(_: str) -> None:
+    current_job.sleep(1)
 
 
 async def step_in_a_nursery(_: str) -> None:
@@ -156,21 +176,64 @@ async def cancels_a_wait(_: str) -> None:
         await current_job.asleep(3_600)
 
 
+# ---------------------------------------------------------------------- harmful deploys
+
+
+def _divide_to_text(number: int) -> str:
+    return str(1 / number)
+
+
+def reordered(_: str) -> object:
+    divide(2)
+    current_job.sleep(2 * WAIT_SECONDS)
+    current_job.wait_any("factor")
+    current_job.receive("factor", int)
+    double(1)
+    return divide(1)
+
+
+def with_another_type(_: str) -> object:
+    return Step(_divide_to_text, name="divide")(1)
+
+
+def with_a_new_parameter(_: str, required: int) -> int:
+    return required
+
+
+def with_an_early_end(_: str) -> None:
+    divide(1)
+
+
+CHANGED_REMINDERS: Final[tuple[Callable[..., Any], ...]] = (
+    reordered,
+    with_another_type,
+    with_a_new_parameter,
+    with_an_early_end,
+)
+
+
 class Recipe(NamedTuple):
     """Says how the job of a body must end."""
 
     body: Callable[..., Any]
-    states: tuple[str, ...] = (QUARANTINED,)
+    state: str = QUARANTINED
     result: object = None
+    arguments: tuple[object, ...] = ()
 
 
-RECIPES: Final = (
-    *2 * (Recipe(sync_order, (SUCCEEDED,), [2, 6, 20]), Recipe(sync_reminder, (SUCCEEDED,), 6)),
-    Recipe(sync_failure, (FAILED,)),
-    Recipe(race, (SUCCEEDED,), 6),
-    *map(Recipe, (step_in_a_thread, asks_the_cluster, step_in_a_nursery, forgets_to_await, cancels_a_wait)),
-    *(Recipe(body, (QUARANTINED, FAILED)) for body in (repeats_a_key, commits_in_a_branch)),
+REMINDER: Final = Recipe(sync_reminder, SUCCEEDED, 6)
+CORRECT: Final = (
+    Recipe(sync_order, SUCCEEDED, [2, 6, 20]),
+    Recipe(sync_failure, FAILED),
+    Recipe(large_values, SUCCEEDED, 2 * PAYLOAD_BYTES_MAX),
+    Recipe(catches_everything, SUCCEEDED, result=True),
+    Recipe(race, SUCCEEDED, 6),
 )
+MISTAKES: Final = (
+    *map(Recipe, (step_in_a_thread, step_in_a_nursery, forgets_to_await, cancels_a_wait, blocks_the_loop)),
+    *(Recipe(makes_a_wrong_call, arguments=(number,)) for number in range(len(_WRONG_CALLS))),
+)
+RECIPES: Final = (REMINDER, *CORRECT, *MISTAKES)
 BODIES: Final[Mapping[str, Callable[..., Any]]] = {
     body.__name__: body for body in (sync_child, *(recipe.body for recipe in RECIPES))
 }
@@ -192,26 +255,30 @@ class RecipeJobs:
 
     async def enqueue(self, program: Program, draw: Stream) -> None:
         """Enqueue some recipes, and check the code against their jobs while these wait."""
-        for recipe in draw.sample(RECIPES, 3):
+        for recipe in (REMINDER, draw.choice(CORRECT), *draw.sample(MISTAKES, 2)):
             era, task = program.ledger.era, program.app.tasks[recipe.body.__name__]
-            job = await task.aenqueue(NO_CALL)
+            job = await task.aenqueue(NO_CALL, *recipe.arguments)
             if era == program.ledger.era:
                 self.jobs[job.id] = recipe
         await trio.sleep(WAIT_SECONDS / 2)
-        await _check_code(program)
+        await _check_code(program, draw.choice(CHANGED_REMINDERS))
 
     async def check_ends(self, program: Program) -> None:
         for job_id, recipe in self.jobs.items():
             with suppress(JobNotFound):  # The timeline judges which jobs may be gone.
                 state = await (job := program.app.job(job_id)).astate()
                 end = state, await job.aresult() if state == SUCCEEDED else None
-                is_right = state in recipe.states and end[1] == recipe.result
-                require(is_right, AS_DECLARED, f"{job_id} ({recipe.body.__name__}) ends as {end}")
+                is_right = end == (recipe.state, recipe.result)
+                require(
+                    is_right,
+                    AS_DECLARED,
+                    f"{job_id} ({recipe.body.__name__}{recipe.arguments}) ends as {end}",
+                )
 
 
-async def _check_code(program: Program) -> None:
+async def _check_code(program: Program, harmful: Callable[..., Any]) -> None:
     """Check that `quorker job check` accepts the running code, and refuses a harmful change."""
-    changed = add_recipes(App("default"), {"sync_reminder": reordered_reminder})
+    changed = add_recipes(App("default"), {"sync_reminder": harmful})
     for job in unpack_jobs(pack_jobs(await run_async(program.app, read_unfinished(program.app)))):
         if job.grant.task == "sync_reminder":
             problem = (await run_in_thread(partial(check_job, program.app, job))).problem

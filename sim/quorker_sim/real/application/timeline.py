@@ -303,7 +303,9 @@ class Timeline:
             require(has_cause, AS_DECLARED, f"nobody has deleted {job.id}: {job.current}")
         else:
             require(
-                job.id in intents.may_quarantine or job.lost > 3, AS_DECLARED, f"{job.id} is {job.current}"
+                job.id in intents.may_quarantine or job.lost > 3 or "timeout" in call.options,
+                AS_DECLARED,
+                f"{job.id} is {job.current}",
             )
         if call.is_durable and not (is_deleted and job.state == DELETED):
             self.workflows[job.id].on_ended(job.state, self.running_children(job.id))

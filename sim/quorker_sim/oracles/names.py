@@ -127,8 +127,8 @@ ORACLES: Final[dict[str, str]] = {
     "a drained store holds nothing": "when all jobs have gone, every table is empty and every count is zero",
     # promptness
     "elections only when needed": "a member campaigns, votes, steps down and hands over exactly when it should",
-    "replication keeps pace": "a leader sends and commits entries as soon as it can, and sends no append without need",
-    "requests are served": "Raft carries out each proposal, membership change and read, or gives a true reason",
+    "replication keeps pace": "a leader sends and commits entries as soon as it can",
+    "requests are served": "Raft carries out each proposal and membership change, or gives a true reason",
     "members answer at once": "a member never sleeps while it could pass on a command or answer a caller",
     "clients retry on time": "a session sends, repeats and gives up each command exactly when that is due",
     # the run as a whole

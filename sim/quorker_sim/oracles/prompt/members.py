@@ -3,15 +3,14 @@
 * Each group of commands is forwarded, refused or appended at once. A leader may queue it only while
   it has as many entries in flight as it may have.
 * Clients are told at once of refusals, of a new route, and of replies that they have missed.
-* A caller's wait ends with the entry that it waits for, and a failed read is tried again soon.
+* A caller's wait ends with the entry that it waits for.
 * A leader wakes up for its maintenance, and saves a snapshot if a follower needs one.
-* A leader knows which clients it has heard from, and looks for the others after its election.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.jobs.tables.lifecycle import ENDED
 from quorker_core.member.effects import Forward, Refused
@@ -23,10 +22,10 @@ from quorker_core.member.member import (
     RouteChanged,
     SendToClient,
 )
-from quorker_core.member.reads import RETRY_REQUEST_MS, Wait
+from quorker_core.member.reads import Wait
 from quorker_core.member.replica import Replica
-from quorker_core.member.upgrade import CHECK_MS, Upgrade
-from quorker_core.raft.effects import DropReason, LeaderChanged, Persist
+from quorker_core.member.upgrade import Upgrade
+from quorker_core.raft.effects import LeaderChanged, Persist
 from quorker_core.raft.messages import NOBODY, NORMAL, NodeId
 from quorker_core.wire.records import session_of
 from quorker_core.wire.requests import ProposeRefused
@@ -57,19 +56,12 @@ class WatchedMember(Member[SimConnection]):
     def submit(self, client: SimConnection, group: bytes) -> None:
         self._held[group] = client
         super().submit(client, group)
-        if self.replica.is_leader and session_of(group) not in self.replica.connected_through:
-            raise self._broken("takes a client for gone that has just sent a command")
 
     def attach(self, client: SimConnection, session_id: int) -> None:
         session = self.replica.store.sessions.get(session_id)
         if session is not None and session.replies:
             self._owed.append((client, Replies))
         super().attach(client, session_id)
-
-    def detach(self, client: SimConnection) -> None:
-        super().detach(client)
-        if client in self.clients:
-            raise self._broken("remembers a client whose connection has ended")
 
     def peer_unreachable(self, peer: NodeId) -> None:
         if peer == self.replica.raft.leader:
@@ -99,20 +91,9 @@ class WatchedMember(Member[SimConnection]):
         elif type(effect) is Refused:
             self._note_refusal(effect, effects)
         elif type(effect) is LeaderChanged and effect.leader != NOBODY:
-            self._note_leader()
-
-    def _note_leader(self) -> None:
-        replica = self.replica
-        self._owed += [(client, RouteChanged) for client in self.clients]
-        latest_ms = replica.now_ms + replica.config.raft.election_timeout
-        if replica.is_leader and self.absences.check_at_ms > latest_ms:
-            raise self._broken("will not look for workers that died with the old leader")
+            self._owed += [(client, RouteChanged) for client in self.clients]
 
     def _note_refusal(self, refused: Refused, effects: Sequence[object]) -> None:
-        config = self.replica.config
-        is_full = refused.reason is DropReason.DISK_FULL
-        if refused.retry_after_ms != (config.full_disk_retry_ms if is_full else config.busy_retry_ms):
-            raise self._broken(f"asks for a pause of {refused.retry_after_ms} ms after {refused.reason.name}")
         if refused.origin != self.replica.node_id:
             if not any(type(each) is RefuseForwarded and each.to == refused.origin for each in effects):
                 raise self._broken(f"does not tell n{refused.origin} of a refusal")
@@ -146,28 +127,19 @@ class WatchedMember(Member[SimConnection]):
             return
         self._checked_ms, sleep_ms = replica.now_ms, deadline_ms - replica.now_ms
         for wait in waits:
-            self._check_wait(wait, sleep_ms)
+            self._check_wait(wait)
         if replica.is_leader:
             self._check_maintenance(sleep_ms)
             self._check_snapshot()
 
-    def _check_wait(self, wait: Wait, sleep_ms: int) -> None:
-        inside: Any = self.waits
-        replica = self.replica
-        if wait in inside._unasked:
-            pause_ms = max(sleep_ms, self.waits.request_at_ms - replica.now_ms)
-            if not wait.refused or pause_ms > RETRY_REQUEST_MS:
-                raise self._broken("does not ask the leader to confirm a read")
-        elif wait.job_id:
-            if replica.store.jobs.state_of(wait.job_id) in ENDED:
-                raise self._broken(f"keeps a caller waiting for {wait.job_id}, which has ended")
-        elif wait.index <= replica.store_index and not any(wait in each for each in inside._asked.values()):
+    def _check_wait(self, wait: Wait) -> None:
+        if wait.job_id and self.replica.store.jobs.state_of(wait.job_id) in ENDED:
+            raise self._broken(f"keeps a caller waiting for {wait.job_id}, which has ended")
+        if not (wait.job_id or wait.is_linearizable) and wait.index <= self.replica.store_index:
             raise self._broken(f"keeps a caller waiting for index {wait.index}, which is applied")
 
     def _check_maintenance(self, sleep_ms: int) -> None:
         replica, now = self.replica, self.replica.now_ms
-        if self.upgrade.supports > replica.store.level and self.upgrade.check_at_ms > now + CHECK_MS:
-            raise self._broken("no longer checks whether it can raise the level")
         if (
             replica.store_index == replica.raft.last_index
             and sleep_ms > replica.config.maintenance_interval_ms

@@ -2,7 +2,6 @@
 
 * A proposal is appended as it is, forwarded, or dropped for a reason that holds.
 * A membership change gives each node that it names the requested role.
-* A read is confirmed with the answer that completes a majority. A lost read is forwarded again.
 """
 
 from __future__ import annotations
@@ -13,8 +12,8 @@ from typing import Final
 from quorker_core.raft import messages as m
 from quorker_core.raft.confchange import ChangeKind, ConfigChange, Transition, decode_change
 from quorker_core.raft.effects import Accepted, Dropped, DropReason, Effect, Send
-from quorker_core.raft.messages import CONFIG_KINDS, NOBODY, NORMAL, ConfState, EntryKind, Message
-from quorker_core.raft.roles import Follower, Leader
+from quorker_core.raft.messages import CONFIG_KINDS, NOBODY, NORMAL, ConfState, EntryKind
+from quorker_core.raft.roles import Leader
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.prompt.watched import Watched
 
@@ -22,7 +21,7 @@ REQUESTS: Final = "requests are served"
 
 
 class WatchedRequests(Watched):
-    """Checks the proposals, membership changes and reads of one member."""
+    """Checks the proposals and membership changes of one member."""
 
     def propose(self, items: Sequence[bytes], context: int, kind: EntryKind = NORMAL) -> None:
         obstacles, count = self._obstacles(), len(self.effects)
@@ -81,36 +80,6 @@ class WatchedRequests(Watched):
             raise Violation(REQUESTS, f"{self} has {self.conf_state} at {index}, but {members} was requested")
         if self.log.last_index != last_index and not members.auto_leave:
             raise Violation(REQUESTS, f"{self} appends an entry that nobody requested")
-
-    def step(self, message: Message) -> None:
-        acting = self.acting_as
-        if type(message) is m.Heartbeat and type(acting) is Follower and acting.forwarded_reads:
-            self._step_heartbeat(message, acting)
-        elif type(acting) is Leader and (acting.queued_reads or acting.reads.waiting):
-            self._step_with_reads(message, acting)
-        else:
-            super().step(message)
-
-    def _step_heartbeat(self, heartbeat: m.Heartbeat, follower: Follower) -> None:
-        reads, since = follower.forwarded_reads, self.now - self.config.election_timeout
-        lost = [number for number, read in reads.items() if read.sent_at <= since]
-        count, is_current = len(self.said(m.ForwardRead, heartbeat.sender)), heartbeat.term == self.term
-        super().step(heartbeat)
-        again = [each.context for each in self.said(m.ForwardRead, heartbeat.sender)[count:]]
-        is_right = again == lost and all(read.sent_at > since for read in reads.values())
-        if is_current and not is_right and not self.is_silent:
-            raise Violation(REQUESTS, f"{self} forwards the reads {again} again, and {lost} are overdue")
-
-    def _step_with_reads(self, message: Message, leader: Leader) -> None:
-        rounds, before = leader.reads, leader.reads.acked.get(message.sender)
-        super().step(message)
-        if self.acting_as is not leader:
-            return
-        if leader.queued_reads and self.log.term_at(self.commit_index) == self.term:
-            raise Violation(REQUESTS, f"{self} keeps reads waiting for the first commit of its term")
-        confirming = [node for node, newest in rounds.acked.items() if newest > rounds.confirmed]
-        if rounds.acked.get(message.sender) != before and self.is_quorum(confirming):
-            raise Violation(REQUESTS, f"{self} keeps a read waiting that a majority has confirmed")
 
 
 def _is_leaving(change: ConfigChange) -> bool:

@@ -30,6 +30,7 @@ from quorker_sim.cases.case import (
 from quorker_sim.cases.expansion_bursts import in_bursts
 from quorker_sim.cases.expansion_clients import (
     OF_LEADERS,
+    after_warm_up,
     using_level_5,
     with_aimed_operations,
     with_drawn_operations,
@@ -223,7 +224,7 @@ def expand(seed: int, profile: Profile = SHORT) -> Case:
     """Return the case that this seed generates under `profile`."""
     case = expand_plain(seed, profile)
     if profile.drawn_ops_max:
-        case = with_drawn_operations(case, profile.drawn_ops_max, profile.durable_ppm)
+        case = after_warm_up(with_drawn_operations(case, profile.drawn_ops_max, profile.durable_ppm))
     return case if case.real else with_settings(case, may_fill_store=profile.bursts)
 
 

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from quorker_core.jobs.levels import NEWEST
+from quorker_core.member.upgrade import CHECK_MS
 from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, Target, by_time
 from quorker_sim.cases.expansion_faults import with_plan
 from quorker_sim.cases.fault_rules import rule_of
@@ -217,7 +218,31 @@ def with_drawn_operations(case: Case, most: int, durable_ppm: int) -> Case:
         for kind, share in ((K.JOBS, 2), (K.COMMAND, draw.choice((2, 4))), (K.SET_RULE, 6))
         for op in _draw_ops(draw, case, (kind,), draw.between(1 + most // share // 3, 1 + most // share))
     ]
-    return _with_ops(replace(case, events_max=case.events_max + 2_000 * len(ops)), ops)
+    rules = _draw_ops(draw, replace(case, chaos_ns=case.chaos_ns // 4), (K.SET_RULE,), draw.below(5))
+    case = replace(case, events_max=case.events_max + 2_000 * len(ops))
+    return _with_backlog(_with_ops(case, [*ops, *rules]))
+
+
+def after_warm_up(case: Case) -> Case:
+    """Return the case, for most seeds with a quiet start. A new cluster refuses newer features
+    until it has raised its level, which needs a leader and all members."""
+    if case.changes_versions or Stream(case.seed, "warm-up").chance(150_000):
+        return case
+    wait_ns = (3 * case.raft.election_ms + (CHECK_MS if case.voters > 1 else 0)) * MS
+    plan = tuple(replace(fault, at_ns=fault.at_ns + wait_ns) for fault in case.plan)
+    ops = tuple(replace(op, at_ns=op.at_ns + wait_ns) for op in case.ops)
+    events_max = case.events_max + 20 * len(case.nodes) * wait_ns // MS
+    return replace(case, plan=plan, ops=ops, chaos_ns=case.chaos_ns + wait_ns, events_max=events_max)
+
+
+def _with_backlog(case: Case) -> Case:
+    """Return the case, for some seeds with so few workers that jobs wait for their turn."""
+    assert case.jobs is not None
+    draw = Stream(case.seed, "backlog")
+    if not draw.chance(400_000):
+        return case
+    visitors, work_ms = case.jobs.clients - draw.between(1, 2), draw.log_uniform(5, 40)
+    return _with_jobs(case, slots=1, visitors=visitors, work_ms=work_ms)
 
 
 def with_tenants(case: Case, each_max: int) -> Case:
@@ -225,7 +250,7 @@ def with_tenants(case: Case, each_max: int) -> Case:
     draw = Stream(case.seed, "tenants")
     for kind in (K.TENANT, K.ORDERED, K.DEBOUNCE, K.SET_RULE):
         case = _with_ops(case, _draw_ops(draw, case, (kind,), draw.between(1, each_max)))
-    return case
+    return _with_backlog(case)
 
 
 def with_aimed_operations(case: Case, each_max: int) -> Case:

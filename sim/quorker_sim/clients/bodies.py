@@ -149,9 +149,8 @@ class BodyRun:
         """Enqueue a job, signal or cancel it, and usually wait for its end."""
         args = CHILD + f"{self.grant.job_id} {self._generation} {branch}".encode()
         tenant = self.grant.tenant or ("", "", *TENANTS)[number % 7 % 6]
-        enqueue = c.EnqueueJobs(
-            (c.NewJob(DURABLE, args, start=c.StartRules(tenant=tenant) if tenant else None),)
-        )
+        rules = c.StartRules(tenant=tenant) if tenant else None
+        enqueue = c.EnqueueJobs((c.NewJob(DURABLE, args, retention_ms=number & 8, start=rules),))
         record = yield from self._call(StepRecord(f"{branch}enqueue#1", "command"), enqueue)
         if record.state == "failed":
             raise StepFailed(record.place)
@@ -159,7 +158,8 @@ class BodyRun:
         command = c.SignalJob(child, SIGNALS[number % 2], args) if number % 3 else c.CancelJob(child)
         yield from self._call(StepRecord(f"{branch}send#1", "command"), command)
         if number % 5:
-            yield from self._call(StepRecord(f"{branch}result#1", "job", jobs=(child,)))
+            kind: StepKind = ("job", "job", "all", "any")[number >> 4 & 3]
+            yield from self._call(StepRecord(f"{branch}result#1", kind, jobs=(child,)))
 
     def _step(self, place: str, failures: int) -> Running[None]:
         """Run a step that has two tries, of which the first `failures` fail."""

@@ -22,9 +22,9 @@ from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.rules.run_rules import SETTINGS
 from quorker_core.jobs.tables.records import Job
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
-from quorker_sim.clients.declarations import Field, build, fields_of, job_options, options_in, options_of
-from quorker_sim.clients.drawn_values import WAIT_MS_MAX, Values
-from quorker_sim.clients.requests import Made, Requester, Requests
+from quorker_sim.clients.declarations import Field, build, fields_of, job_options, options_of
+from quorker_sim.clients.drawn_values import RULE_NAMES, WAIT_MS_MAX, Values
+from quorker_sim.clients.requests import OUTCOME_MS, Made, Requester, Requests
 from quorker_sim.oracles.general.calls import enqueued_by
 from quorker_sim.oracles.job_checks import EDITED, name_in
 from quorker_sim.oracles.steps import DURABLE
@@ -33,6 +33,7 @@ from quorker_sim.world.randomness import MILLION, Stream, key
 KINDS: Final = 4
 LENDINGS: Final = 5
 LEND_EVERY_MS: Final = 15
+NEWEST_OPTIONS: Final = 4
 TRIES_MAX: Final = 10  # to draw a command whose fields fit together
 NOT_DRAWN: Final[dict[str, tuple[type[c.Command], ...]]] = {
     "Members send them.": (
@@ -92,7 +93,7 @@ def is_well_formed(command: c.Command) -> bool:
         c.decode(c.encode(command))
     except BadCommand:
         return False
-    return not isinstance(command, c.SetRule) or {*options_in(command)} <= {*SETTINGS[command.kind], "reset"}
+    return True
 
 
 class Swarm:
@@ -103,6 +104,8 @@ class Swarm:
         self.level = knobs.upgrades_to if case.changes_versions else knobs.supports
         self._seed, self._share_ppm = case.seed, draw.choice((400_000, 700_000, MILLION))
         self.options = [name for name in job_options(self.level) if self._is_on(name)]
+        # The options that were declared last are the least tested. Most jobs get some of them.
+        self.favourites = draw.sample(job_options(self.level)[-NEWEST_OPTIONS:], draw.below(4))
         uses_storage_api = draw.chance(250_000)  # It takes jobs away from the other features.
         self.commands = [
             kind
@@ -116,8 +119,17 @@ class Swarm:
         return key(self._seed, "swarm", name) % MILLION < self._share_ppm
 
     def options_of_kind(self, kind: int) -> list[str]:
-        share_ppm = (100_000, 200_000, 300_000, 500_000)[kind]
-        return [name for name in self.options if key(self._seed, "kind", kind, name) % MILLION < share_ppm]
+        """Return the options of a kind of jobs. Kind 0 has at most one, so that little keeps its
+        jobs from piling up."""
+        if not kind:
+            return self.favourites[:1]
+        share_ppm = (100_000, 300_000, 500_000)[kind - 1]
+        own = [name for name in self.options if key(self._seed, "kind", kind, name) % MILLION < share_ppm]
+        return own + [name for name in self.favourites if key(self._seed, "favourite", kind, name) % 4]
+
+    def options_of_command(self, kind: type[c.Command]) -> Sequence[str]:
+        options = options_of(kind, self.level)
+        return [name for name in options if self._is_on(f"{kind.__name__}.{name}")] or options
 
 
 class DrawnRequests(Requests):
@@ -127,12 +139,15 @@ class DrawnRequests(Requests):
     def __init__(self, client: Requester, case: Case) -> None:
         super().__init__(client, case)
         self._swarm = Swarm(case)
+        if key(case.seed, "patience", client.id) % 3:
+            self.patience_ms = OUTCOME_MS  # Otherwise an election would drop most commands.
 
     def jobs(self, op: Op, *always: str) -> None:
-        """Enqueue up to five jobs of one kind, in one command or with short pauses."""
+        """Enqueue a series of jobs of one kind, in one command or with short pauses."""
         draw = self.draw(op, "jobs")
-        make = partial(self.drawn_job, draw, draw.below(KINDS), always)
-        count, pause_ms = draw.between(1, 5), draw.choice((0, 1, 10, 40))
+        kind = 0 if always and draw.chance(500_000) else draw.below(KINDS)
+        make = partial(self.drawn_job, draw, kind, always, op.draw)
+        count, pause_ms = draw.between(1, 5 if kind else 8), draw.choice((0, 1, 10, 40))
         if not pause_ms:
             self.enqueue(*[make() for _ in range(count)])
         for position in range(count if pause_ms else 0):
@@ -183,16 +198,19 @@ class DrawnRequests(Requests):
 
     # ------------------------------------------------------------------ jobs
 
-    def drawn_job(self, draw: Stream, kind: int, always: Sequence[str] = ()) -> Made:
-        """Return a job of this kind that also has the options `always`."""
+    def drawn_job(self, draw: Stream, kind: int, always: Sequence[str] = (), series: int = 0) -> Made:
+        """Return a job of this kind that also has the options `always`. Each value is that of the
+        kind, or that of all jobs with this number `series`, or the job's own."""
         swarm, values = self._swarm, Values(c.NewJob, self._sources(draw, None))
-        options = set(swarm.options_of_kind(kind))
+        options = set(swarm.options_of_kind(kind) if kind or not always else ())
         while swarm.options and draw.chance(300_000):
             options ^= {draw.choice(swarm.options)}
 
         def value_of(field: Field) -> Any:
-            is_own = draw.chance(200_000)
-            return values.of(field, draw if is_own else Stream(self.case.seed, "value", kind, field.name))
+            seed = self.case.seed
+            shared_by = series if key(seed, "series", series, field.name) % 2 else kind
+            is_own = draw.chance(150_000)
+            return values.of(field, draw if is_own else Stream(seed, "value", shared_by, field.name))
 
         job = build(c.NewJob, completed((*options, *always)), value_of)
         if job.start is not None and self.client.oracles.model is not None:
@@ -215,11 +233,17 @@ class DrawnRequests(Requests):
             ids = [job_id for _, job_id in enqueued_by(command, value)] if error is None else []
             self.client.on_enqueued([order for _, order in made], ids, error)
 
-        options = options_of(kind, self._swarm.level)
-        values = Values(kind, {**self._sources(draw, job), c.NewJob: new_job})
+        options = self._swarm.options_of_command(kind)
+        sources = {**self._sources(draw, job), c.NewJob: new_job}
+        if kind is c.SetRule:  # Tenants and limits have different names and settings.
+            ruled = draw.choice(("tenant", "tenant", "limit"))
+            options = [name for name in options if name in (*SETTINGS[ruled], "reset")] or SETTINGS[ruled]
+            sources |= {"kind": lambda: ruled, "name": lambda: draw.choice(RULE_NAMES[ruled])}
+        values = Values(kind, sources)
+        count = draw.choice((1, 1, 2) if kind is c.SetRule else (0, 1, 1, 2))
         for _ in range(TRIES_MAX):
             made.clear()
-            chosen = completed(draw.sample(options, draw.choice((0, 1, 1, 2))))
+            chosen = completed(draw.sample(options, count))
             command = build(kind, chosen, partial(values.of, draw=draw))
             if is_well_formed(command):
                 self.submit(command, on_answer)

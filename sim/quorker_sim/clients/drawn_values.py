@@ -17,7 +17,8 @@ from quorker_sim.oracles.steps import DURABLE
 from quorker_sim.world.randomness import Stream
 
 TENANTS: Final = ("a", "a", "b", "c")
-LIMIT_KEYS: Final = ("a", "a", "b/1")  # A rule for "a" or "b" covers a tenant or a group of keys.
+LIMIT_KEYS: Final = ("a", "a", "b/1")
+RULE_NAMES: Final = {"tenant": (ALL_TENANTS, ALL_TENANTS, *TENANTS), "limit": (*LIMIT_KEYS, "b", "a/1 0 1")}
 SIGNALS: Final = ("left", "right")
 POOLS: Final[Mapping[str, Sequence[Any]]] = {
     "NewJob.queue": QUEUES[1:],
@@ -33,8 +34,7 @@ POOLS: Final[Mapping[str, Sequence[Any]]] = {
     "NewJob.start.rate_ms": (20, 60),
     "NewJob.start.burst": (2, 3),
     "CreateJob.args": (b"contract",),
-    "SetRule.name": (ALL_TENANTS, *TENANTS, "b/1", "a/1 0 1"),
-    "SetRule.waiting_max": (0, 2, 3, 6),
+    "SetRule.waiting_max": (0, 1, 2, 3, 4, 6),
     "SetRule.rate_ms": (20, 60),
     "SetRetention.scope": ("queue", "task"),
     "SetRetention.name": (*QUEUES, "task", DURABLE),

@@ -22,6 +22,7 @@ from quorker_sim.oracles.steps import DURABLE, StepOracles
 from quorker_sim.world.connection import SimQuery
 from quorker_sim.world.randomness import Stream
 
+OUTDATED: Final = 2  # the client that runs an older version of the task
 INTERRUPTED_PPM: Final = 90_000
 CHANGED_CODE_PPM: Final = 150_000
 CANCELLED_PPM: Final = 250_000
@@ -51,7 +52,7 @@ class DurableClient(SimClient):
         """Send a command, with the durable task among the tasks of this worker."""
         if isinstance(command, c.Subscribe):
             tasks = command.tasks and (*command.tasks, DURABLE)
-            command = replace(command, tasks=tasks, durable=((DURABLE, 1),))
+            command = replace(command, tasks=tasks, durable=((DURABLE, 1 if self.id == OUTDATED else 2),))
         elif isinstance(command, c.PrefetchJobs):
             command = replace(command, tasks=(*command.tasks, DURABLE))
         super().submit(command, patience_ms, resolve)

@@ -61,6 +61,8 @@ class Requester(Protocol):
 class Requests:
     """Performs a group of operations for one client."""
 
+    patience_ms = PATIENCE_MS
+
     def __init__(self, client: Requester, case: Case) -> None:
         self.client = client
         self.case = case
@@ -68,10 +70,8 @@ class Requests:
     def forget(self) -> None:
         """Forget what the process knew, because it crashed."""
 
-    def submit(
-        self, command: Command, resolve: Resolve | None = None, patience_ms: int = PATIENCE_MS
-    ) -> None:
-        self.client.submit(command, patience_ms, resolve)
+    def submit(self, command: Command, resolve: Resolve | None = None, patience_ms: int = 0) -> None:
+        self.client.submit(command, patience_ms or self.patience_ms, resolve)
 
     def draw(self, op: Op, *purpose: str) -> Stream:
         """Return the random stream for the details of an operation."""

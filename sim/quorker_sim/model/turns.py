@@ -1,7 +1,8 @@
 """Judges the turns of tenants.
 
 The model does not repeat the store's scheduler. It accepts the store's choice among the jobs that
-may start, and counts how often each other tenant passes a tenant that runs nothing [F1].
+may start, if no other tenant runs fewer jobs for its weight. It also counts how often each other
+tenant passes a tenant that runs nothing [F1].
 """
 
 from __future__ import annotations
@@ -38,6 +39,7 @@ def next_in_turn(state: ModelState, queue: str) -> QueueEntry | None:
     job_id = state.taken_in_turn.pop(0) if state.taken_in_turn else ""
     chosen = next((entry for entry in oldest.values() if entry[2] == job_id), None)
     if chosen is not None:
+        _check_shares(state, queue, oldest, chosen)
         _count_passing(state, queue, oldest, chosen)
     return chosen or entries[0]
 
@@ -46,6 +48,25 @@ def _party(state: ModelState, entry: QueueEntry) -> tuple[str, str]:
     """Return the tenant of an entry, and its limit key if several tenants have used that key."""
     rules = state.rules_of(entry[2])
     return rules.tenant, rules.key if len(state.tenants_by_key.get(rules.key, ())) > 1 else ""
+
+
+def _check_shares(
+    state: ModelState, queue: str, oldest: dict[tuple[str, str], QueueEntry], chosen: QueueEntry
+) -> None:
+    """Check that the turn goes to a tenant that runs the fewest jobs of the queue for its weight.
+    Shared keys take turns of their own, and the storage API can fetch a job from any queue."""
+    winner, shared_key = _party(state, chosen)
+    if shared_key or state.fetched:
+        return
+    running = Counter(
+        state.rules_of(job.id).tenant
+        for job in state.jobs.values()
+        if job.taken_from == queue and state.holder(job.id) is not None
+    )
+    for tenant, key in oldest:
+        if not key and running[tenant] // _weight(state, tenant) < running[winner] // _weight(state, winner):
+            shares = f"{winner!r} runs {running[winner]} jobs, and {tenant!r} only {running[tenant]}"
+            raise Violation(TURNS, f"at {state.index}, {chosen[2]} starts, although {shares}")
 
 
 def _count_passing(

@@ -21,7 +21,7 @@ def durable(seed: int) -> Case:
 
 
 def _any_token_writes(held_by: Any, tables: Tables, command: Any) -> Any:
-    is_write = isinstance(command, c.WriteStep)
+    is_write = isinstance(command, c.WriteStep) and command.job_id in tables.jobs
     return (None, tables.jobs[command.job_id]) if is_write else held_by(tables, command)
 
 

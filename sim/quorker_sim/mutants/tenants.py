@@ -5,12 +5,13 @@ from __future__ import annotations
 from typing import Final
 
 from quorker_core.jobs.rules import debounce, enqueue
-from quorker_core.jobs.tables import ordered_keys
+from quorker_core.jobs.tables import ordered_keys, turns
 from quorker_core.jobs.tables.limiters import Limiters
 from quorker_core.jobs.tables.tenants import Tenant
 from quorker_core.jobs.tables.turns import Turns
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import TENANTS, expand_plain
+from quorker_sim.cases.expansion_clients import after_warm_up
 from quorker_sim.mutants.jobs import MODEL
 from quorker_sim.mutants.mutant import always, around, bug, instead
 
@@ -18,12 +19,16 @@ IDLE: Final = "no slot idles for fairness [F2]"
 
 
 def with_tenants(seed: int) -> Case:
-    return expand_plain(seed, TENANTS)
+    return after_warm_up(expand_plain(seed, TENANTS))
 
 
 FAIRNESS: Final = (
     bug("turns-are-not-counted", "A tenant that starts a job keeps its turn.",
         instead(Turns, "serve_first", always(None)),
+        oracles=("tenants take turns [F1]",), budget=40, case=with_tenants),
+    bug("weights-are-ignored", "A tenant's weight gives it no larger share of the slots.",
+        around(turns, "rank_of", lambda rank, party, urgency, position, served, share:
+            rank(party, urgency, position, served, share._replace(weight=1))),
         oracles=("tenants take turns [F1]",), budget=40, case=with_tenants),
     bug("weights-are-limits", "A tenant runs no more jobs than its weight, although slots are free.",
         instead(Tenant, "is_blocked", property(lambda tenant:

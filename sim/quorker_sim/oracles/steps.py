@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.commands.outcome import ApplyResult, Reply
+from quorker_core.jobs.commands.outcome import ApplyResult, Notice, Reply
 from quorker_core.jobs.commands.steps import StepRecord, step_from_wire
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.records import Job
@@ -56,7 +56,10 @@ class Ledger:
     seen: object = None  # the row of the job in the table of steps, at the last check
     restarts: list[c.Command] = field(default_factory=list[c.Command])  # by operators, in this entry
     was_restarted: bool = False
+    has_progressed: bool = False  # It has a new record in this entry.
+    was_deleted: bool = False
     was_rewound: bool = False
+    version: int = 0  # of the worker that has written its first record
     is_deleted: bool = False  # by an operator, so that it has no undos
 
     def require(self, holds: object, oracle: str, problem: str) -> None:
@@ -72,6 +75,8 @@ class StepOracles(JobOracles):
         self.model = None
         self._ledgers: defaultdict[str, Ledger] = defaultdict(Ledger)
         self._named: list[str] = []  # by the commands of this entry
+        self._versions: dict[int, int] = {}  # of the durable task, by session
+        self._has_lent = False  # This entry has started a job beyond its limit on purpose.
         self._ids: dict[bytes, str] = {}
         self._mismatches: dict[int, str] = {}  # places, by the token of the run
 
@@ -123,17 +128,29 @@ class StepOracles(JobOracles):
 
     def _on_effect(self, session: int, seq: int, command: c.Command, reply: Reply, term: int) -> None:
         super()._on_effect(session, seq, command, reply, term)
-        if reply[0] == 0:
+        if reply[0] == 0 and isinstance(command, c.Subscribe):
+            self._versions[session] = dict(command.durable).get(DURABLE, 0)
+        elif reply[0] == 0:
             self._on_accepted(command, reply[1])
         elif isinstance(command, c.WriteStep) and command.token not in self.store.leases:
             self._raft.note("stale step record refused")
 
+    def _on_notice(self, notice: Notice, term: int) -> None:
+        super()._on_notice(notice, term)
+        grant = notice.payload
+        if isinstance(grant, c.JobGrant) and grant.steps is not None and grant.job_id not in self._foreign:
+            ledger, version = self._ledgers[grant.job_id], self._versions.get(notice.session, 0)
+            ledger.version = ledger.version if grant.steps.records else grant.steps.version
+            is_able = version >= max(grant.steps.version, ledger.version)
+            ledger.require(is_able, RECORDED, f"of version {ledger.version} goes to version {version}")
+            ledger.require(not grant.is_prefetched, UNDONE, "is prefetched, so a step may never begin")
+
     def _on_enqueued(self, jobs: tuple[c.NewJob, ...], ids: tuple[str, ...]) -> None:
-        if jobs[0].task != DURABLE or name_in(jobs[0].args) in self.orders:
+        if all(job.task != DURABLE or name_in(job.args) in self.orders for job in jobs):
             super()._on_enqueued(jobs, ids)
 
     def _on_accepted(self, command: c.Command, value: Any) -> None:
-        self._named += getattr(command, "job_ids", [getattr(command, "job_id", "")])
+        self._named += _jobs_named_by(command)
         match command:
             case c.WriteStep(job_id, token, record, enclosed):
                 ledger = self._ledgers[job_id]
@@ -149,12 +166,16 @@ class StepOracles(JobOracles):
                     ledger.sent.append((name, content))
                 ledger.signal_keys.add(unique)
             case c.CancelJob(job_id) if value:
-                self._ledgers[job_id].is_cancelled = True
-            case c.DeleteJob(job_id):
-                self._ledgers[job_id].is_deleted = True
-            case c.DeleteJobs(job_ids):
-                for job_id in job_ids:
-                    self._ledgers[job_id].is_deleted = True
+                ledger = self._ledgers[job_id]
+                has_committed = any(each.kind == "commit" for each in ledger.records.values())
+                is_certain = self._named.count(job_id) == 1 and job_id not in self._foreign
+                ledger.require(not (has_committed and is_certain), CANCELLED, "is cancelled after its commit")
+                ledger.is_cancelled = True
+            case c.LendPlace() if value:
+                self._has_lent = True
+            case c.DeleteJob() | c.DeleteJobs():
+                for ledger in map(self._ledgers.__getitem__, _jobs_named_by(command)):
+                    ledger.is_deleted = ledger.was_deleted = True
             case c.RequeueJob(job_id) | c.RescheduleJob(job_id) | c.RestoreJob(job_id) if value:
                 self._ledgers[job_id].restarts.append(command)
             case c.EndRun(job_id, how="park"):
@@ -167,11 +188,12 @@ class StepOracles(JobOracles):
     # ------------------------------------------------------------------ what the store says
 
     def _judge(self, entry: Entry, outcome: ApplyResult) -> None:
-        self._named.clear()
+        self._named, self._has_lent = [], False
         super()._judge(entry, outcome)
-        granted = [
-            notice.payload.job_id for notice in outcome.notices if isinstance(notice.payload, c.JobGrant)
-        ]
+        grants = [notice.payload for notice in outcome.notices if isinstance(notice.payload, c.JobGrant)]
+        granted = [grant.job_id for grant in grants]
+        for grant in () if self._has_lent else grants:
+            self._check_limits(grant.token)
         changed = [
             job_id for job_id, now in self.store.steps.items() if now is not self._ledgers[job_id].seen
         ]
@@ -187,6 +209,24 @@ class StepOracles(JobOracles):
             self._check_state(ledger, job)
             ledger.state, ledger.is_deleted = job.state, False
 
+    def _check_limits(self, token: int) -> None:
+        """Check the concurrency limits of a job that this entry has started, as the model would."""
+        store, leases = self.store, self.store.leases
+        rules = store.jobs[leases[token].job_id].spec.start if token in leases else None
+        if rules is None:
+            return
+        earlier = [each for each in leases.values() if each.token < token]
+        by_key = store.run_rules.effective("limit", rules.key).concurrency or rules.limit
+        by_tenant = store.run_rules.effective("tenant", rules.tenant).concurrency
+        for name, limit, count in (
+            (rules.key, by_key, sum(each.limit_key == rules.key for each in earlier)),
+            (rules.tenant, by_tenant, sum(each.tenant == rules.tenant for each in earlier)),
+        ):
+            if name and 0 < limit <= count:
+                raise Violation(
+                    "within its limit [J21]", f"{leases[token].job_id} starts beside {count} jobs of {name}"
+                )
+
     def durable_jobs(self) -> list[Job]:
         """Return the durable jobs, except those that the storage API has moved."""
         jobs = self.store.jobs.values()
@@ -201,6 +241,7 @@ class StepOracles(JobOracles):
         before = ledger.records
         records = (StepRecord(*row) for row in self._query("job_steps", ledger)["rows"])
         ledger.records = {record.place: record for record in records}
+        ledger.has_progressed = not ledger.records.keys() <= before.keys()
         if ledger.restarts:
             before = self._on_restarted(ledger, before)
         ledger.require(before.keys() <= ledger.records.keys(), RECORDED, "has lost a step record")
@@ -242,6 +283,24 @@ class StepOracles(JobOracles):
             ledger.received.append((new.signals[0], new.value))
         if new.kind == "commit":
             ledger.to_undo.clear()
+        if new.kind in ("job", "all") and new.state in _DECIDED:
+            self._check_awaited(ledger, new, (old or new).jobs)
+
+    def _check_awaited(self, ledger: Ledger, record: StepRecord, job_ids: tuple[str, ...]) -> None:
+        """Check that a wait for jobs has ended with them, and tells how they ended."""
+        if record.state == "timed_out" or ledger.was_restarted or any(map(self._was_moved, job_ids)):
+            return
+        states = [self.store.jobs.state_of(job_id) for job_id in job_ids]
+        ledger.require(
+            {*states} <= {None, *_FINISHED}, WOKEN, f"ends {record.place} while it waits for {states}"
+        )
+        if record.kind == "job":
+            told = _codec.unpackb(record.value)[0]
+            is_true = told in _FINISHED and states[0] in (None, told)
+            is_true &= (record.state == "done") == (told == "Succeeded")
+            ledger.require(
+                is_true, WOKEN, f"is told at {record.place} that {job_ids[0]} is {told!r}, not {states[0]}"
+            )
 
     def _check_signals(self, ledger: Ledger) -> None:
         unread = [(row["name"], row["value"]) for row in self._query("job_signals", ledger)["rows"]]
@@ -265,6 +324,13 @@ class StepOracles(JobOracles):
         ledger.require(
             not ledger.is_cancelled or job.state != "Succeeded", CANCELLED, "succeeds after a cancel"
         )
+        if (
+            job.token
+            and ledger.has_progressed
+            and job.current
+            and job.current.log_index < self.store.applied_index
+        ):
+            ledger.require(not job.failures and not job.lost, RECORDED, "does not get its attempts back")
         if ledger.is_deleted:
             ledger.to_undo.clear()
         if job.state in ("Failed", "Deleted"):
@@ -276,14 +342,21 @@ class StepOracles(JobOracles):
             ledger.require(not any(map(self._has_never_ended, children)), UNDONE, "ends before its children")
 
     def _has_never_ended(self, job_id: str) -> bool:
-        ledger, state = self._ledgers[job_id], self.store.jobs.state_of(job_id)
-        is_moved = ledger.was_restarted or ledger.restarts or job_id in self._foreign
-        return state not in (None, *_FINISHED) and not is_moved
+        return self.store.jobs.state_of(job_id) not in (None, *_FINISHED) and not self._was_moved(job_id)
+
+    def _was_moved(self, job_id: str) -> bool:
+        """Return whether an operator or the storage API may have changed how a job has ended."""
+        ledger = self._ledgers[job_id]
+        return ledger.was_restarted or ledger.was_deleted or bool(ledger.restarts) or job_id in self._foreign
 
     def unfinished(self, store: JobStore) -> list[str]:
         """Return the jobs that still have to run. Quarantined durable jobs must end too."""
         durable = [f"{job.id} {job.state}" for job in self.durable_jobs() if job.state == "Quarantined"]
         return durable or super().unfinished(store)
+
+
+def _jobs_named_by(command: c.Command) -> tuple[str, ...]:
+    return getattr(command, "job_ids", (getattr(command, "job_id", ""),))
 
 
 def split_at_restart(

@@ -81,8 +81,9 @@ def check_store(store: JobStore, restored: JobStore | None = None) -> None:
     """Raise `AssertionError` with the first ten broken invariants of the store, if any. Pass
     `restored` to reuse a store that was already restored from this store's snapshot."""
     restored = restored or JobStore.restore(store.snapshot().chunks())
+    kept, made = _of_object(store), _contents_once(restored)
     problems = [
-        *_differences("store", _of_object(store), _contents_once(restored)),
+        *_differences("store", {name: kept[name] for name in made}, made),  # A subclass may have more.
         *_differences("queue entries", *map(_tracked, (store, restored))),
         *[problem for table in store.all_tables for problem in table.problems()],
         *_jobs(store),

@@ -61,7 +61,9 @@ def test_seeds_turn_on_different_subsets():
 
 def test_older_level_gets_only_what_it_accepts():
     swarms = [Swarm(at_level(replace(DURABLE, seed=seed), 4)) for seed in range(20)]
-    assert not any("start.tenant" in swarm.options or c.SetRule in swarm.commands for swarm in swarms)
+    assert not any(
+        "start.tenant" in swarm.options + swarm.favourites or c.SetRule in swarm.commands for swarm in swarms
+    )
 
 
 class Inner(NamedTuple):

@@ -4,7 +4,7 @@ A *call* is a job in an enqueue that the store has accepted. It creates a job, o
 stands for it. The checks compare what clients asked for with what workers get:
 
 * The job stays in the store until it ends.
-* Each run gets the arguments of the job's newest call or edit.
+* Each run gets the arguments of the job's newest call or edit, and the options of its call.
 * The job does not end before such a run, unless somebody asked for that or its options allow it.
 * No call of an ordered key starts while an earlier call is unfinished.
 
@@ -155,6 +155,7 @@ class Calls:
 
     def _on_merged(self, job: CalledJob, spec: c.NewJob, job_id: str) -> None:
         job.args, job.is_owed, job.ended_index = spec.args, True, 0
+        job.spec = job.spec._replace(headers=spec.headers)
         rules = spec.start or _NO_RULES
         if job_id in self._lines.get(rules.key, ()) and self._store.level >= DEBOUNCE_KEEPS_ORDER:
             self._join_line(rules.key, job_id)
@@ -185,6 +186,11 @@ class Calls:
             return
         if job.args not in (None, grant.args):
             raise Violation(ACCOUNTED, f"{grant.job_id} runs with {grant.args!r} instead of {job.args!r}")
+        spec = job.spec
+        asked = spec.task, spec.timeout_ms, spec.batch_id, (spec.start or _NO_RULES).tenant, spec.headers
+        given = grant.task, grant.timeout_ms, grant.batch_id, grant.tenant, grant.headers[: len(spec.headers)]
+        if given != asked:
+            raise Violation(ACCOUNTED, f"{grant.job_id} is granted with {given} instead of {asked}")
         job.is_owed = False
         self._started.append(grant.job_id)
 

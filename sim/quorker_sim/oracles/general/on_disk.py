@@ -20,13 +20,15 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_entry
 from quorker_core.jobs.commands.outcome import ApplyResult, Reply
 from quorker_core.jobs.history_record import Record
-from quorker_core.jobs.rules.history import move_surplus
+from quorker_core.jobs.rules.history import load_record, move_surplus
 from quorker_core.jobs.store import DEFERRED, JobStore
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.general.reloaded import first_difference
+from quorker_sim.oracles.store_invariants import require_invariants
 
 SAME_ANSWERS: Final = "jobs on disk get the same answers"
 RECALLS_MAX: Final = 10  # for one command; a recalled job may need another one
+_PARTS_OF_A_JOB: Final = ("job_journal", "job_steps", "job_signals")
 _DEPEND_ON_MEMORY: Final = frozenset({c.CancelBatch.OP, c.ConfigureHistory.OP, c.RecallJobs.OP})
 
 
@@ -41,13 +43,13 @@ class MovingStore(JobStore):
         self.late_reports: set[tuple[int, int]] = set()  # by session and sequence number
         self._is_recalling = False
 
-    def move_all(self) -> None:
+    def move_all(self) -> list[Record]:
+        """Move all jobs that may move, and return the records of this entry's moves."""
         self.history.memory_jobs = self.history.cursor = 0
         move_surplus(self, len(self.jobs))
-        self._write_records()
-
-    def _write_records(self) -> None:
-        self.disk.update((record.job_id, record) for record in self.outcome.records if record.job_id)
+        records = [record for record in self.outcome.records if record.job_id]
+        self.disk.update((record.job_id, record) for record in records)
+        return records
 
     def _perform(self, seq: int, wire: Any) -> Reply:
         if self._is_recalling:
@@ -74,19 +76,19 @@ class MovingStore(JobStore):
 
 
 class OnDisk:
-    """Compares a `MovingStore`, loaded from `chunks`, with the store of that snapshot."""
+    """Compares a `MovingStore` with `running`. It is loaded from `chunks`, their snapshot."""
 
-    def __init__(self, chunks: Sequence[bytes], note: Callable[[str], None]) -> None:
+    def __init__(self, running: JobStore, chunks: Sequence[bytes], note: Callable[[str], None]) -> None:
         store = MovingStore.restore(chunks)
         assert isinstance(store, MovingStore)
-        self._store = store
+        self._store, self._running = store, running
         self._note = note
+        self._move_all()
 
     def follow(self, index: int, data: bytes, expected: ApplyResult) -> bool:
-        """Apply an entry, whose outcome in the other store was `expected`. Return False if the two
-        stores cannot be compared any more."""
+        """Apply an entry, whose outcome in the running store was `expected`. Return False if the
+        two stores cannot be compared any more."""
         store = self._store
-        store.move_all()
         lt = max(store.lt, decode_entry(data).lt)
         if _depends_on_memory(expected) or any(record.expires_lt <= lt for record in store.disk.values()):
             return False
@@ -97,7 +99,20 @@ class OnDisk:
             self._note("job recalled from the history")
         if difference := first_difference(self._told(outcome), self._told(expected)):
             raise Violation(SAME_ANSWERS, f"at {index}, a store with jobs on disk tells {difference}")
+        self._move_all()
         return True
+
+    def check_invariants(self) -> None:
+        require_invariants("the store with jobs on disk", self._store)
+
+    def _move_all(self) -> None:
+        """Move jobs, and check that each record has all that clients can read of its job."""
+        for record in self._store.move_all():
+            alone = JobStore(level=self._running.level)
+            load_record(alone, record.data)
+            job_id = record.job_id
+            if difference := first_difference(_readable(alone, job_id), _readable(self._running, job_id)):
+                raise Violation(SAME_ANSWERS, f"the record of {job_id} has {difference}")
 
     def _told(self, outcome: ApplyResult) -> list[object]:
         """Return what clients learn from an entry. A report that comes too late recalls no job, so
@@ -107,6 +122,11 @@ class OnDisk:
             (to, seq, reply[0] if (to, seq) in late else reply) for to, seq, reply in outcome.replies if to
         ]
         return [*replies, *outcome.notices, *outcome.finished, *outcome.faults]
+
+
+def _readable(store: JobStore, job_id: str) -> list[object]:
+    parts = [store.query(name, {"job_id": job_id}) for name in _PARTS_OF_A_JOB]
+    return [store.jobs.get(job_id), *parts]
 
 
 def _depends_on_memory(outcome: ApplyResult) -> bool:

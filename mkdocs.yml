@@ -88,7 +88,6 @@ nav:
       - workflows.md
       - steps.md
       - limits-and-locks.md
-      - runtime-limits.md
       - tenants.md
       - ordering.md
       - debounce.md
@@ -103,7 +102,6 @@ nav:
       - recipes/idempotency.md
       - recipes/sentry.md
       - recipes/failure-alerts.md
-      - recipes/fan-out.md
       - recipes/large-files.md
   - Operations:
       - topologies.md

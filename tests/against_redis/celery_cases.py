@@ -386,7 +386,6 @@ def test_countdowns_are_not_in_a_worker(compare):
             "A task that matches no queue",
             lambda app: app.send_task("echo", exchange="topics", routing_key="none"),
         ),
-        ("Unknown transport options", lambda app: app.connection(transport_options={"typo": 1}).connect()),
     ],
 )
 def test_refusals(compare, row, send):

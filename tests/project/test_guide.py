@@ -13,7 +13,7 @@ DOCS = Path(__file__).resolve().parents[2] / "docs"
 PAGES = {
     "dashboard.md", "filters.md", "limits-and-locks.md", "monitoring.md", "scheduling.md", "tasks.md", "testing.md", "workers.md",
     "workflows.md", "steps.md", "concepts.md", "storage-api.md",
-    "tenants.md", "ordering.md", "debounce.md", "runtime-limits.md", "large-values.md",
+    "tenants.md", "ordering.md", "debounce.md", "large-values.md",
     *(f"recipes/{path.name}" for path in DOCS.glob("recipes/*.md")),
 }  # fmt: skip
 RUN_ELSEWHERE = {

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import pytest
 
-from quorker import App, current_job
+from quorker import App, Filter, current_job
 from quorker.client.operations import run_sync
 from quorker.durable.checking import check_job, read_unfinished
 
@@ -111,6 +111,13 @@ class Shop:
                 self.got.add((call.site, result))
 
 
+class EndNow(Filter):
+    """Cancels a job where it stands, or lets it fail there if it has committed."""
+
+    def performing(self, attempt):
+        attempt.cancel("it must be undone")
+
+
 def play(old, new, with_undo, hours, **options):
     """Deploy the new body under a waiting job. Return the verdict, the final state and the shop."""
     shop = Shop()
@@ -123,7 +130,7 @@ def play(old, new, with_undo, hours, **options):
         [saved] = run_sync(shop.app, "", read_unfinished(shop.app))
         got, verdict = {*shop.got}, check_job(shop.app, saved)
         shop.got = got  # without the guesses of the check
-        if options:  # A requeue lets the job see its deadline, and so it fails where it stands.
+        if options:
             job.requeue()
         store.run(20 * HOUR)
         return verdict, job.state(), shop
@@ -139,16 +146,16 @@ def test_check_accepts_exactly_the_edits_that_replay():
         verdict, continued, shop = play(*case)
         if verdict is None:
             continue
-        _, failed, undoing = play(*case, deadline=1)
-        works = (continued, failed) == ("Succeeded", "Failed")
-        assert works or "Quarantined" in (continued, failed), seed
-        assert works == (not verdict.problem), (seed, verdict, continued, failed)
+        _, undone, undoing = play(*case, filters=[EndNow()])
+        works = continued == "Succeeded" and undone in ("Deleted", "Failed")
+        assert works or "Quarantined" in (continued, undone), seed
+        assert works == (not verdict.problem), (seed, verdict, continued, undone)
         assert len(shop.ran) == len({*shop.ran}) or edit in ("move", "rename", "argument"), seed
         if continued == "Succeeded" and edit != "move":  # Equal calls that trade places are no edit.
             assert all(site == result for site, result in shop.got), seed
         assert {*undoing.undone} <= {*undoing.ran, None}, seed
         seen[edit, works] += 1
-        seen["only the undo"] += (continued, failed) == ("Succeeded", "Quarantined")
+        seen["only the undo"] += (continued, undone) == ("Succeeded", "Quarantined")
         seen["after the wait"] += verdict.problem.startswith("when the job continues")
         seen["ignored"] += works and bool(verdict.ignored)
     cases = [(edit, works) for edit in EDITS[:-1] for works in (False, True)]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import sys
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial, update_wrapper
@@ -121,8 +120,9 @@ class Step(Generic[P, R]):
             return run_now(body.step(self, key, args, kwargs))
         call: Any = self._await(body, key, args, kwargs)
         call.__qualname__ = self.name
-        frame = sys._getframe(1 if key else 2)  # Once a task runs the coroutine, nobody knows this line.
-        body.step_coroutines[call] = line_of(frame)
+        here: Any = inspect.currentframe()  # Once a task runs the coroutine, nobody knows its line.
+        body.step_coroutines[call] = line_of(here.f_back if key else here.f_back.f_back)
+        del here  # A frame that refers to itself would wait for the garbage collector.
         return call
 
     async def _await(

@@ -11,6 +11,7 @@ from quorker import App, current_job
 from quorker_core.jobs.commands.steps import STEP_RECORDS_MAX
 
 app = App("bench", runs_in="trio")
+ends: list[float] = []
 
 
 @app.step
@@ -23,7 +24,8 @@ async def flow() -> float:
     for number in range(STEP_RECORDS_MAX - 1):
         await step(number)
     await current_job.areceive("go")
-    return time.process_time()
+    ends.append(time.process_time())
+    return ends[0]  # The test store replays the body once more.
 
 
 with app.testing() as store:

@@ -15,7 +15,6 @@ from quorker_sim.cases import real_stack
 from quorker_sim.cases.case import FASTEST_PPM, NODES_MAX, Case, Fault, FaultKind, Op, OpKind, Trap
 from quorker_sim.cases.data import slots_of
 from quorker_sim.cases.fault_rules import rule_of, why_idle
-from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.cases.units import FRACTION, duration_text
 from quorker_sim.oracles.steady import obstacle
 from quorker_sim.world.kernel import MS
@@ -25,6 +24,7 @@ ELECTIONS_IN_RECOVERY: Final = 5  # votes can split, and members have to catch u
 AFTER_CHAOS_NS: Final = 50 * MS  # seeds draw second jobs of a key up to this late
 OF_BARE_MEMBERS: Final = frozenset({OpKind.PROPOSE, OpKind.READ})
 K = OpKind
+OF_MEMBERSHIP: Final = real_stack.OF_MEMBERSHIP
 
 
 def checked_seed(seed: SupportsIndex, where: str) -> int:

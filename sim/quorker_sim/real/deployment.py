@@ -65,7 +65,6 @@ class Deployment:
                 name, NodeClock(clock.rate_ppm, clock.wall_offset_ms), supports=knobs.supports
             )
         for name in nodes:
-            self.computers[name].rejoins_if_empty = case.application and case.seed % 8 == 2
             self.computers[name].is_retired = name in nodes[case.voters :]
             self.computers[name].first_members = {
                 node: address_of(node) for node in case.nodes[: case.voters]

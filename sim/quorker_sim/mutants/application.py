@@ -3,9 +3,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
-from functools import partial
 from typing import Any, Final
 
 from quorker_core.history.archive import Archive, Copy
@@ -18,15 +17,23 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import HISTORY, PRODUCT, WORKFLOWS, expand
 from quorker_sim.mutants.mutant import always, around, before, bug, instead
 
-of_history: Final[Callable[[int], Case]] = partial(expand, profile=HISTORY)
-of_workflows: Final[Callable[[int], Case]] = partial(expand, profile=WORKFLOWS)
-of_product: Final[Callable[[int], Case]] = partial(expand, profile=PRODUCT)
-
 LOST: Final = "acknowledged is not lost [J1]"
 KEPT: Final = "finished jobs are kept [D6]"
 RECORDED: Final = "recorded steps stay [W1]"
 UNDONE: Final = "undone before the end [W6]"
 MISREAD: Final = (KEPT, "readers get what was stored", LOST)
+
+
+def of_history(seed: int) -> Case:
+    return expand(seed, HISTORY)
+
+
+def of_workflows(seed: int) -> Case:
+    return expand(seed, WORKFLOWS)
+
+
+def of_product(seed: int) -> Case:
+    return expand(seed, PRODUCT)
 
 
 def _cover_before_writing(

@@ -417,7 +417,7 @@ def wait_until_ended(batch_id: str, timeout: float) -> Operation[BatchCounts]:
         counts = yield from read_counts(batch_id)
         if not counts.pending:
             return counts
-        if this_machine().job_clock.monotonic() > deadline:
+        if this_machine().job_clock.monotonic() >= deadline:
             raise BatchPending(
                 f"{counts.pending} of {counts.total} jobs of batch {batch_id} did not finish within {timeout:g} s"
             )

@@ -132,3 +132,10 @@ def test_run_with_a_planted_bug_is_rejected(bug, actions, oracle):
 def test_change_of_members_that_is_only_acknowledged_is_rejected():
     case = using("read", voters=3, spares=1, ops=[Op(1_100 * MS, OpKind.ADD_MEMBER, 4)])
     assert first_violation("follower-drops-a-change-of-members", case) == "members change as asked"
+
+
+@pytest.mark.slow
+def test_wait_for_a_batch_ends_exactly_at_its_deadline():
+    """In a member's process, such a wait would otherwise loop while simulated time stands still."""
+    case = using(*6 * ["batch"], jobs=JobsKnobs(clients=1, colocated=1, slots=1))
+    assert run_case(case).violation is None

@@ -43,6 +43,10 @@ def _frozen_past_its_lease(seed: int) -> Case:
     return Case(seed, chaos_ns=3 * SECOND, plan=(freeze,), ops=(Op(400 * MS, OpKind.ENQUEUE, 1),), jobs=jobs)
 
 
+def _stop_judging_time(oracles: JobOracles, *_: object) -> None:
+    oracles.judges_time = False
+
+
 def _lose_the_page_cache(disk: LogDisk) -> None:
     disk.durable.entries.clear()
 
@@ -58,7 +62,7 @@ SAFEGUARDS: Final = (
         oracles=("witness [C1]",), budget=10, case=_frozen_past_its_lease),
     bug("leases-follow-the-wall-clock", "Leases are measured with the wall clock, while no oracle times the log.",
         instead(LogClock, "stamp", stamp_with_wall_time),
-        before(JobOracles, "_judge_time", lambda oracles, *_: setattr(oracles, "judges_time", False)),
+        before(JobOracles, "_judge_time", _stop_judging_time),
         oracles=("leases last [T2]", "log time is fast enough [T5]"), case=cases.busy),
     bug("the-log-is-never-synced", "The log stays in the page cache, and a crash loses all of it.",
         after(LogDisk, "crash", _lose_the_page_cache),

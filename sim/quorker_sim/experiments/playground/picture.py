@@ -156,7 +156,8 @@ def _message(event: Event, now_ns: int, latency_ns: int) -> Data:
 
 def _job(row: JobRow, cluster: Phases[Any], narration: Narration, views: list[NodeView]) -> Data:
     """Describe a job. It is lost if the newest leader lacks the entry that created it."""
-    leader, store = leader_of(cluster.nodes), narration.board.store
+    leader: ReplicaNode | None = leader_of(cluster.nodes)
+    store = narration.board.store
     job: Data = {name: getattr(row, name) for name in ("name", "state", "deliveries", "worker", "token")}
     if leader is not None and row.entry is not None and _lacks(views[leader.id - 1], row.entry, views):
         return job | {"state": "Lost"}

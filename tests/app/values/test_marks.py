@@ -207,12 +207,12 @@ OTHERS = [
 ]
 
 
-@pytest.mark.parametrize(("value", "wanted"), RECORDS + OTHERS, ids=repr)
+@pytest.mark.parametrize(("value", "wanted"), RECORDS + OTHERS)
 def test_value_arrives_as_it_was_sent(value, wanted):
     assert repr(carried(value, wanted)) == repr(value)
 
 
-@pytest.mark.parametrize(("value", "wanted"), RECORDS, ids=repr)
+@pytest.mark.parametrize(("value", "wanted"), RECORDS)
 def test_signal_arrives_as_it_was_sent(value, wanted):
     assert repr(signalled(value, wanted)) == repr(value)
 

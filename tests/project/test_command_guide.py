@@ -51,6 +51,7 @@ PATTERNS = {
 NEEDS_A_SHELL = re.compile("[|<>&\n]")
 PORTS = ("127.0.0.1:7701", "127.0.0.1:7702", "127.0.0.1:7703", "127.0.0.1:8000")
 LASTING = ("id", "port", "leader", "number")  # what later commands refer to
+ABOUT_PEERS = " INFO quorker.transport.peers: "  # a member logs these lines at any moment of its start
 PATIENCE_SECONDS = 240  # the tutorial installs packages
 
 
@@ -135,7 +136,8 @@ class Session:
         process = self.popen(command)
         self.background.append(process)
         assert process.stdout is not None
-        self.compare(command, "".join(process.stdout.readline() for _ in printed.splitlines()), printed)
+        lines = (line for line in iter(process.stdout.readline, "") if ABOUT_PEERS not in line)
+        self.compare(command, "".join(next(lines, "") for _ in printed.splitlines()), printed)
 
     def popen(self, command: str) -> subprocess.Popen[str]:
         return subprocess.Popen(

@@ -92,7 +92,7 @@ groups:
           summary: Workers vanished within the last 10 minutes while they ran {{ $labels.task }}.
             The jobs run again.
           runbook: Look for workers that were killed, ran out of memory or lost their network. See
-            docs/troubleshooting.md
+            docs/troubleshooting.md#a-job-ran-twice
 
       - alert: QuorkerWorkerProcessDied
         expr: |
@@ -122,7 +122,7 @@ groups:
         annotations:
           summary: The member or worker {{ $labels.instance }} has not answered for 5 minutes.
           runbook: Read why it exited, then start it again. A member catches up by itself. See
-            docs/troubleshooting.md
+            docs/troubleshooting.md#a-member-is-down-exits-or-does-not-start
 
       - alert: QuorkerMemberCutOff
         expr: min by (job, peer) (quorker_raft_peer_connected) == 0
@@ -261,7 +261,7 @@ groups:
           summary: The process {{ $labels.instance }} has not reached the cluster for a minute,
             although others do.
           runbook: Read the log of this process, and compare its addresses and secret with those of
-            the others. See docs/troubleshooting.md
+            the others. See docs/troubleshooting.md#a-worker-or-command-cannot-connect
 
       - alert: QuorkerEventLoopLate
         expr: |

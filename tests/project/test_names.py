@@ -43,6 +43,7 @@ OF_OTHERS = {
     "--pythonpath": "manage.py",
     "--seconds": "bench/",
     "--settings": "manage.py",
+    "--version": "quorker itself",
     "--worker-class": "gunicorn",
 }
 EXAMPLES = {
@@ -53,6 +54,8 @@ EXAMPLES = {
     "dsn",  # of Sentry
     "stale",  # of the HTTP API
     "member",  # of the HTTP API
+    "no_history",  # of the HTTP API
+    "abandon_on_cancel",  # of trio
     "filename",  # of Content-Disposition
     "worker_prefetch_multiplier",  # of Celery
     "on_message",  # of Celery

@@ -181,6 +181,8 @@ def test_simulator_uses_no_real_clock_or_randomness() -> None:
         modules = {module.split(".")[0] for module in imported_modules(parsed(path))}
         if name.startswith("real/"):
             modules.discard("trio")  # it runs in virtual time there, with a seeded scheduler
+        if name == "real/threads.py":
+            modules.discard("threading")  # its threads never run at the same time as the event loop
         if name not in AROUND_RUNS:
             found += [f"{name}: {module}" for module in sorted(modules & REAL_WORLD)]
         found += [f"{name}: {call}" for call in REAL_CALLS.findall(text)]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import math
-import os
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager
@@ -70,7 +69,7 @@ class Site:
     @contextmanager
     def scratch_directory(self) -> Generator[None]:
         """Provide `scratch`, a real directory for the files of SQLite."""
-        parent = IN_MEMORY if os.access(IN_MEMORY, os.W_OK) else None
+        parent = IN_MEMORY if Path(IN_MEMORY).is_dir() else None
         with TemporaryDirectory(prefix="quorker-sim-", dir=parent) as directory:
             self.scratch = Path(directory)
             yield

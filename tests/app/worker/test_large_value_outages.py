@@ -117,10 +117,12 @@ def test_callers_get_errors_of_quorker(app, tmp_path, kind, why):
     with app.testing() as jobs:
         job = task.enqueue()
         jobs.drain()
+        timeout = 0.2 if kind == "frozen" else 60
         with outage(*tmp_path.glob("values/*/*/*"), kind):
-            for read in (job.result, lambda timeout: app.results([job], timeout=timeout)):
-                with pytest.raises(BadPayload, match=why):
-                    read(timeout=0.2 if kind == "frozen" else 60)
+            with pytest.raises(BadPayload, match=why):
+                job.result(timeout=timeout)
+            with pytest.raises(BadPayload, match=why):
+                app.results([job], timeout=timeout)
         assert job.result() == LARGE
 
 

@@ -169,7 +169,7 @@ def test_every_kind_of_fault_is_drawn(expanded: list[Case]) -> None:
 
 @pytest.mark.slow
 def test_every_kind_of_operation_is_drawn() -> None:
-    assert {*MEMBER_OP_KINDS, *CHANGES, *CLIENT_OP_KINDS} == {*OpKind}
+    assert {*MEMBER_OP_KINDS, *CHANGES, *CLIENT_OP_KINDS} == {*OpKind} - {OpKind.USE}  # it needs an App
     for asked, kinds in (
         (member_ops(500, 4, 0), MEMBER_OP_KINDS),
         (member_ops(500, 4, 1), (*MEMBER_OP_KINDS, *CHANGES)),

@@ -373,15 +373,18 @@ class AppWorkload:
     async def _uncover_damage(self) -> None:
         """Read each history, because damage is noticed only then, and wait for its repair."""
         for name in self._deployment.members:
-            async with self._operator.connect(name) as client:
-                with suppress(QuorkerError):
-                    await client.query("history_copy", {"ranges": [(1, 1 << 30)]})
-                    for start, stop in self._deployment.nodes[name].job_history.archive.covered[1:]:
-                        await client.query("history_copy", {"ranges": [(start, stop)]})
+            await self._read_history(name)
         with trio.move_on_after(self._site.case.calm_ns / 1e9):
             while self._missing_copies():  # noqa: ASYNC110  # the members have no such event
                 await trio.sleep(0.1)
         require(not self._missing_copies(), "liveness", self._missing_copies())
+
+    async def _read_history(self, name: str) -> None:
+        async with self._operator.connect(name) as client:
+            with suppress(QuorkerError):
+                await client.query("history_copy", {"ranges": [(1, 1 << 30)]})
+                for start, stop in self._deployment.nodes[name].job_history.archive.covered[1:]:
+                    await client.query("history_copy", {"ranges": [(start, stop)]})
 
     def _excuse_gaps(self) -> None:
         """Excuse the jobs that a reported gap or a size limit has removed at all members."""

@@ -75,11 +75,13 @@ DOCUMENTS = {
     "keys": "keys",
     "check-determinism": "check-determinism {small}",
 }
-"""A command of each verb. `replay-recording` and `score` are tried in their own test files."""
+"""A command of each verb. `replay-recording`, `score` and `lines` are tried in other files."""
 
 
 def test_every_verb_is_tried_with_json_output() -> None:
-    assert {*DOCUMENTS, "replay-recording", "score"} == {verb.__name__.replace("_", "-") for verb in VERBS}
+    assert {*DOCUMENTS, "replay-recording", "score", "lines"} == {
+        verb.__name__.replace("_", "-") for verb in VERBS
+    }
 
 
 @pytest.mark.parametrize("verb", DOCUMENTS)

@@ -53,3 +53,11 @@ def test_campaign_fails_for_functions_that_never_ran_and_have_no_excuse(capsys, 
         assert reason.endswith(".")
         assert fnmatch.filter(function_probe().names, pattern), f"{pattern} excuses no function"
         assert not fnmatch.filter(missing, pattern)
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+def test_runs_without_a_job_store_miss_the_goals_for_lines(capsys):
+    assert main(["sim", "lines", "--profile", "short", "--seeds", "1", "--jobs", "1", "-o", "json"]) == 1
+    shares = {each["package"]: each["percent"] for each in json.loads(capsys.readouterr().out)}
+    assert 0 == shares["quorker.durable"] < shares["quorker_core"] < 90

@@ -241,10 +241,9 @@ class DrawnRequests(Requests):
             sources |= {"kind": lambda: ruled, "name": lambda: draw.choice(RULE_NAMES[ruled])}
         values = Values(kind, sources)
         count = draw.choice((1, 1, 2) if kind is c.SetRule else (0, 1, 1, 2))
-        always = ("value",) if kind is c.SignalJob else ()  # The oracles tell signals by their values.
         for _ in range(TRIES_MAX):
             made.clear()
-            chosen = completed((*draw.sample(options, count), *always))
+            chosen = completed(draw.sample(options, count))
             command = build(kind, chosen, partial(values.of, draw=draw))
             if is_well_formed(command):
                 self.submit(command, on_answer)

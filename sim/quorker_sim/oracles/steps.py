@@ -161,7 +161,8 @@ class StepOracles(JobOracles):
                     self._on_accepted(enclosed, reply_in(step_from_wire(value[1])))
             case c.SignalJob(job_id, name, content, unique) if value:
                 ledger = self._ledgers[job_id]
-                ledger.require((name, content) not in ledger.sent, ONCE, f"is sent {content!r} twice")
+                is_repeated = content and (name, content) in ledger.sent  # Empty signals all look alike.
+                ledger.require(not is_repeated, ONCE, f"is sent {content!r} twice")
                 if not unique or unique not in ledger.signal_keys:
                     ledger.sent.append((name, content))
                 ledger.signal_keys.add(unique)

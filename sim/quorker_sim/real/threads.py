@@ -10,7 +10,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar, copy_context
 from queue import SimpleQueue
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar, cast
 
 import outcome
 import trio
@@ -31,11 +31,10 @@ async def run_in_thread(call: Callable[[], T]) -> T:
     await trio.lowlevel.checkpoint()
     thread = threading.Thread(target=copy_context().run, args=(main,), daemon=True)
     thread.start()
-    while callable(request := requests.get()):
+    while not isinstance(request := requests.get(), outcome.Outcome):
         answers.put(await outcome.acapture(request))
     thread.join()
-    result: T = request.unwrap()
-    return result
+    return cast("outcome.Outcome[T]", request).unwrap()
 
 
 def call_in_loop(start: Callable[[], Awaitable[T]]) -> T:

@@ -58,11 +58,10 @@ def _needed_jobs(tables: Tables, command: Any) -> Iterator[str]:
     elif isinstance(command, c.RequeueJob | c.RescheduleJob | c.RestoreJob):
         yield command.job_id
         yield from _awaited_jobs(tables, command.job_id)
+        if (tables.recalls_parents or isinstance(command, c.RestoreJob)) and command.job_id in tables.jobs:
+            yield tables.jobs[command.job_id].spec.parent_id
     else:
         yield getattr(command, "job_id", "")
-    continues = tables.recalls_parents and isinstance(command, c.RequeueJob | c.RescheduleJob)
-    if (continues or isinstance(command, c.RestoreJob)) and command.job_id in tables.jobs:
-        yield tables.jobs[command.job_id].spec.parent_id
 
 
 def _awaited_jobs(tables: Tables, job_id: str) -> Iterator[str]:

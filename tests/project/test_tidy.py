@@ -115,11 +115,11 @@ ENTRY_POINT_NAMES = ("__init__", "__main__")
 
 
 def test_no_dead_module() -> None:
-    """Each source module is imported, is an entry point, or is named by the Makefile, a notebook, a
+    """Each source module is imported, is an entry point, or is named by a campaign, a notebook, a
     test or the table of commands."""
     sources = [path for root in SOURCE_ROOTS for path in (ROOT / root).rglob("*.py")]
     imported = {name for path in python_files() for name in imported_modules(parsed(path))}
-    texts = (ROOT / "Makefile").read_text() + (ROOT / "pyproject.toml").read_text()
+    texts = (ROOT / "tests/campaigns.toml").read_text() + (ROOT / "pyproject.toml").read_text()
     commands = ROOT / "app/quorker/cli/program.py"
     naming = (*(ROOT / "tests").rglob("*.py"), *(ROOT / "notebooks").glob("*.ipynb"), commands)
     named = texts + "".join(path.read_text() for path in naming)

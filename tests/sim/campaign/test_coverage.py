@@ -61,7 +61,7 @@ def test_profiles_must_reach_only_what_they_can() -> None:
 
 
 def test_long_campaign_needs_every_profile_and_situation() -> None:
-    lines = re.findall(r"quorker sim fuzz (.+)", (ROOT / "Makefile").read_text())
+    lines = re.findall(r'quorker sim fuzz ([^"]+)', (ROOT / "tests/campaigns.toml").read_text())
     held, free = set[str](), set[str]()
     for line in lines:
         named = re.search(r"--profile (\S+)", line)

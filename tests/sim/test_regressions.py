@@ -23,7 +23,7 @@ from quorker_sim.oracles.job_checks import JobOracles
 from quorker_sim.oracles.owed_jobs import OwedJobs
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.jobs_cluster import JobsRecovery
-from quorker_sim.runs.replica_node import ReplicaNode
+from quorker_sim.runs.member_node import MemberNode
 from quorker_sim.world.host import Host
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import MILLION
@@ -36,7 +36,7 @@ MISTAKES = {
         around(OwedJobs, "_waits_for_good", lambda look, owed, job: not owed._path and look(owed, job))
     ],
     "new-leader-stamps-a-corrected-time": [
-        instead(ReplicaNode, "observe_core", lambda node, now_ms: node.replica.observe_time(now_ms))
+        instead(MemberNode, "observe_core", lambda node, now_ms: node.replica.observe_time(now_ms))
     ],
     "removed-member-unseats-leaders": [instead(JobsRecovery, "_stop_removed", always(None))],
     "voter-that-never-heard-of-its-leader": [instead(election, "_would_request_vote", always(True))],

@@ -1,14 +1,13 @@
-"""Simulates a client process: the real session and worker, with one connection to any member.
+"""Simulates a client process of the job store, with the real session and the real worker.
 
-It stands in for `quorker_transport.client`, and can crash, freeze and lose its connection. Some of
+Some of
 its jobs report after they were stopped, as those of a frozen process would. It reports the jobs and
 locks that it believes to hold to the oracle `Beliefs`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
 from typing import Any, Final
 
 from quorker_core.errors import QuorkerError
@@ -17,34 +16,26 @@ from quorker_core.jobs.commands.batch import decode_group
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import Cancelled, LockGrant, Notice
 from quorker_core.jobs.rules.capacity import LEAST_RETENTION, SETTINGS_KEY
-from quorker_core.session import ClientSession, SessionConfig, SessionState
-from quorker_core.wire.requests import ProposeRefused
+from quorker_core.session import SessionState
 from quorker_core.worker import Worker
-from quorker_sim.cases.case import QUEUES, JobsKnobs, Op, OpKind
+from quorker_sim.cases.case import QUEUES, Op, OpKind
 from quorker_sim.clients.aimed_requests import AimedRequests
 from quorker_sim.clients.drawn_requests import DrawnRequests
 from quorker_sim.clients.job_requests import JobRequests
 from quorker_sim.clients.ordering import PLAIN, POISON, OrderingClient
 from quorker_sim.clients.requests import OUTCOME_MS, Resolve, StoreRequests, handler_of
+from quorker_sim.clients.session_client import Dialer, SessionClient
 from quorker_sim.clients.storage_api_requests import StorageApiRequests
 from quorker_sim.oracles.beliefs import Beliefs
 from quorker_sim.oracles.job_checks import JobOracles, Order
-from quorker_sim.oracles.prompt.sessions import WatchedSession
-from quorker_sim.runs.replica_node import ReplicaNode
-from quorker_sim.stories.recording import inbox_for
+from quorker_sim.runs.member_node import MemberNode
 from quorker_sim.stories.story import Kind
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.connection import SimConnection
 from quorker_sim.world.kernel import MS, Call
-from quorker_sim.world.randomness import Stream, key, mix
+from quorker_sim.world.randomness import key, mix
 from quorker_sim.world.trace import What
-from quorker_sim.world.world import World
 
-TICK_MS_MIN: Final = 5
-TICK_MS_MAX: Final = 250
-RETRY_TICK_MS: Final = 20
 IDLE_MS: Final = 100
-DIAL_AGAIN_NS: Final = 30 * MS
 SHUTDOWN_NS: Final = 500 * MS
 GRANTED: Final = -1  # in place of the ticket, once the lock is granted
 REBORN_NS: Final = 40 * MS
@@ -54,21 +45,8 @@ POSTPONE_MS: Final = (0, 0, 30)  # delays of released jobs, in turn
 RETRY_MS: Final = (None, 0, 10)  # delays of retries, in turn
 
 
-@dataclass(slots=True)
-class Dialer:
-    """Connects clients. Connections are numbered over the whole run."""
-
-    world: World
-    members: Sequence[ReplicaNode]
-    made: int = 0
-
-    def dial(self, client: SimClient, member: ReplicaNode) -> SimConnection:
-        self.made += 1
-        return SimConnection(self.world, self.made, client, member, near=client.home is not None)
-
-
-class SimClient(OrderingClient):
-    """Runs one client. It lives in the process of the member `home`, or tries members in turn."""
+class SimClient(SessionClient, OrderingClient):
+    """Enqueues jobs, runs them and takes locks."""
 
     def __init__(
         self,
@@ -77,23 +55,15 @@ class SimClient(OrderingClient):
         dialer: Dialer,
         jobs: JobOracles,
         beliefs: Beliefs,
-        home: ReplicaNode | None = None,
+        home: MemberNode | None = None,
     ) -> None:
+        super().__init__(number, clock, dialer, home)
         world = dialer.world
-        self.id = number
-        self.clock = clock
-        self.home = home
         self.oracles = jobs
-        self.incarnation = 0
-        self.alive = self.paused = self.waking = self.calm = False
-        self.inbox = inbox_for(world.trace.story)
-        self.session: ClientSession
         self.worker: Worker
-        self.connection: SimConnection | None = None
         self.known_jobs: list[str] = []
         self.takes_jobs = False
         self.declares_tasks = False
-        self.seen = 0  # the highest log index that this process knows
         self.store_requests = StoreRequests(self, world.case)
         self._requests = (
             self.store_requests,
@@ -102,97 +72,36 @@ class SimClient(OrderingClient):
             DrawnRequests(self, world.case),
             AimedRequests(self, world.case),
         )
-        self._world = world
-        self._knobs = world.case.jobs or JobsKnobs()
-        self._dialer = dialer
         self._beliefs = beliefs
-        self._draw = Stream(world.case.seed, "client", number)
         self._work_key = key(world.case.seed, "work", number)
-        self._member = number
-        self._dialed: ReplicaNode | None = None
         self._executing: dict[int, JobGrant] = {}
         self._completed: list[int] = []  # tokens that will be reported together
         self._locks: dict[str, int] = {}  # resource -> token
         self._wanted: dict[str, int] = {}  # resource -> ticket; 0 until it is known
         self._leaving = False  # it has closed its session
         self._ends = False  # its process ends, so it opens no other session
-        self._received_ms = 0
-        self._ticks = 0
 
     # ------------------------------------------------------------------ process
 
     def start(self) -> None:
-        """Start a new process, whose session replaces the previous one."""
-        knobs = self._knobs
-        self.alive, self.takes_jobs = True, not 0 <= knobs.clients - self.id < knobs.visitors
+        self.takes_jobs = not 0 <= self._knobs.clients - self.id < self._knobs.visitors
         self._leaving = self._ends = False
-        if self._world.trace.story is not None:
-            self._world.trace.story.started(f"c{self.id}", "starts")
         self.worker, self._completed = Worker(), []
-        idle_ms = 0 if self.takes_jobs else IDLE_MS
-        config = SessionConfig(f"c{self.id}", knobs.ttl_ms, knobs.retransmit_ms, idle_ms=idle_ms)
-        self.session = (WatchedSession if self._world.case.prompt else ClientSession)(config, 0, self.now_ms)
+        self.idle_ms = 0 if self.takes_jobs else IDLE_MS
+        super().start()
+
+    def _on_started(self) -> None:
         self._open()
         if self.id == 1 and self._knobs.least_retention_ms:
             least = ((LEAST_RETENTION, str(self._knobs.least_retention_ms)),)
             self.submit(c.SetRangeInHash(SETTINGS_KEY, least), self._knobs.ttl_ms)
-        self._dial()
-        self._arm()
 
-    def crash(self, restart_after_ns: int | None) -> None:
-        if not self.alive:
-            return
-        self.alive = self.paused = False
-        self.incarnation += 1
-        for memory in (self.inbox, self._executing, self._locks, self._wanted):
+    def _forget(self) -> None:
+        for memory in (self._executing, self._locks, self._wanted):
             memory.clear()
         for requests in self._requests:
             requests.forget()
         self._beliefs.forget(self)
-        if self._world.trace.story is not None:
-            self._world.trace.story.crashed(f"c{self.id}", "crashes")
-        connection, self.connection = self.connection, None
-        if connection is not None:
-            connection.break_now()
-        if restart_after_ns is not None:
-            self._world.kernel.after(restart_after_ns, self._restart, self.incarnation)
-
-    def _restart(self, call: Call) -> None:
-        if not self.alive and call.payload == self.incarnation:
-            self.start()
-
-    def pause(self) -> None:
-        self.paused = self.alive
-        if self.paused and not self._crawls:
-            self._narrate("is frozen", Kind.PAUSE)
-
-    def resume(self) -> None:
-        """Handle what arrived while the process was frozen, and then read the clock."""
-        if not self.paused:
-            return
-        self.paused = False
-        self.waking = True
-        if not self._crawls:
-            self._narrate("resumes", Kind.RESUME)
-        inbox = list(self.inbox)
-        self.inbox.clear()
-        incarnation = self.incarnation
-        for arrived in inbox:
-            if self.incarnation == incarnation:
-                arrived()
-        self._tick()
-        self.waking = False
-
-    @property
-    def _crawls(self) -> bool:
-        return self.home is not None and self.home.crawling
-
-    def wall_ms(self) -> int:
-        return self.clock.wall_ms(self._world.kernel.now)
-
-    @property
-    def now_ms(self) -> int:
-        return self.clock.monotonic_ms(self._world.kernel.now)
 
     @property
     def in_hand(self) -> Sequence[JobGrant]:
@@ -204,84 +113,26 @@ class SimClient(OrderingClient):
         """Return whether another client may already hold what the session was granted."""
         return self.now_ms >= self.session.lease_deadline_ms
 
-    def later(self, wait_ms: int, act: Callable[[], None]) -> None:
-        """Call `act` after `wait_ms`, unless the process has crashed by then. A frozen process
-        makes the call when it resumes."""
-
-        def act_and_send() -> None:
-            act()
-            self._send_pending()
-
-        self._after(wait_ms * MS, act_and_send)
-
-    def _after(self, delay_ns: int, act: Callable[[], None]) -> None:
-        self._world.kernel.after(delay_ns, self._act, (self.incarnation, act))
-
-    def _act(self, call: Call) -> None:
-        incarnation, act = call.payload
-        if incarnation != self.incarnation:
-            return
-        if self.paused:
-            self.inbox.append(lambda: self._act(call))
-        else:
-            act()
-
     # ------------------------------------------------------------------ the connection
 
-    def _dial(self) -> None:
-        """Connect to the member in whose process this client lives, or else to the next member in
-        turn."""
-        members = self._dialer.members
-        self._member += 1
-        member = self._dialed = self.home or members[self._member % len(members)]
-        self.connection = self._dialer.dial(self, member)
-        self._note_received()
-        self.session.on_route_changed()
-        if self.session.state is SessionState.OPEN:
-            self.connection.to_member(member.on_attach, self.connection, self.session.session_id)
-        self._flush(is_new_connection=True)
-
-    def on_disconnected(self, connection: SimConnection) -> None:
-        if connection is self.connection:
-            self.connection = None
-            self._after(DIAL_AGAIN_NS, self._dial_again)
-
-    def _dial_again(self) -> None:
-        if self.connection is None:
-            self._dial()
-
-    def _send_pending(self) -> None:
-        self._flush()
-        self._arm()
-
-    def _flush(self, *, is_new_connection: bool = False) -> None:
-        connection, gaps = self.connection, self.oracles.lease_gaps
-        while connection is not None and connection.up and (group := self.session.take_group()):
-            sent = decode_group(group)
-            seqs = [seq for seq, _ in sent.commands]
-            gaps.on_sent(sent.session, seqs, self._world.kernel.now)
-            if is_new_connection:
-                gaps.on_reconnected(sent.session, seqs)
-            connection.to_member(connection.member.on_submit, connection, group)
+    def _on_sent(self, group: bytes, *, is_new_connection: bool) -> None:
+        sent, gaps = decode_group(group), self.oracles.lease_gaps
+        seqs = [seq for seq, _ in sent.commands]
+        gaps.on_sent(sent.session, seqs, self._world.kernel.now)
+        if is_new_connection:
+            gaps.on_reconnected(sent.session, seqs)
 
     # ------------------------------------------------------------------ from the member
 
     def on_opened(self, nonce: int, session_id: int) -> None:
-        self._note_received()
         if nonce == self.session.nonce:
             self.oracles.lease_gaps.on_opened(nonce, session_id)
-            self.session.on_opened(session_id)
-            self._narrate(f"has session {session_id}")
-        self._flush()
+        super().on_opened(nonce, session_id)
 
     def on_reply(self, session_id: int, seq: int, reply: Any) -> None:
-        self._note_received()
         if session_id and session_id == self.session.session_id:
             self.oracles.lease_gaps.on_reply(session_id, seq, reply)
-            self.session.on_reply(seq, reply)
-            if self.session.state is SessionState.LOST:
-                self._on_lost(self.session.lost_reason)
-        self._flush()
+        super().on_reply(session_id, seq, reply)
 
     def on_notice(self, notice: Notice) -> None:
         self._note_received()
@@ -303,24 +154,10 @@ class SimClient(OrderingClient):
                 self._on_lost(reason)
         self._flush()
 
-    def on_refused(self, refused: ProposeRefused) -> None:
-        self._note_received()
-        if refused.session == self.session.session_id or self.session.nonce in refused.seqs:
-            self.session.on_refused(refused.seqs, refused.retry_after_ms, refused.reason, refused.leader)
-            self._arm()
-
-    def on_route_changed(self) -> None:
-        self._note_received()
-        self.session.on_route_changed()
-        self._flush()
-
     def on_answer(self, number: int, index: int, value: Any) -> None:
         del value  # judged where it was read
         self._note_received()
         self.store_requests.on_answer(number, index)
-
-    def _note_received(self) -> None:
-        self._received_ms = self.session.now_ms = self.now_ms
 
     # ------------------------------------------------------------------ the session
 
@@ -328,10 +165,6 @@ class SimClient(OrderingClient):
         """Open a session and subscribe to jobs."""
         self._open_session()
         self.subscribe()
-
-    def _open_session(self) -> None:
-        nonce = key(self._world.case.seed, "nonce", self.id, self._draw.below(1 << 32)) >> 2
-        self.session.open(self.now_ms, nonce)
 
     def subscribe(self) -> None:
         """Declare how many jobs this client takes, of any task."""
@@ -365,36 +198,9 @@ class SimClient(OrderingClient):
 
         seq = self.session.submit(command, now, now + patience_ms, resolved)
 
-    def _arm(self) -> None:
-        """Schedule the next timer tick."""
-        self._ticks += 1
-        now = self.now_ms
-        wait = self.session.next_deadline() - now
-        if self._executing or self._locks:
-            wait = min(wait, self.session.lease_deadline_ms - now)
-        wait = min(max(wait, TICK_MS_MIN), RETRY_TICK_MS if self.session.has_unsent else TICK_MS_MAX)
-        due_ns = self.clock.true_ns(now + wait)
-        self._world.kernel.after(max(due_ns - self._world.kernel.now, 0), self._timer, self._ticks)
-
-    def _timer(self, call: Call) -> None:
-        if call.payload == self._ticks and self.alive and not self.paused:
-            if self._world.trace.story is not None:
-                self._world.trace.story.timer(f"c{self.id}", "looks at the clock")
-            self._tick()
-
-    def _tick(self) -> None:
-        now = self.now_ms
-        self.session.tick(now)
-        if now >= self.session.lease_deadline_ms and (self._executing or self._locks):
-            self.note("lease not renewed in time")
-            self._give_up()
-        self._flush()
-        waits = self.session.unanswered > 0 or self.session.state is SessionState.OPENING
-        if self.connection is not None and waits and now - self._received_ms >= self._knobs.stuck_ms:
-            self.note("client gives up on a member")
-            self._received_ms = now
-            self.connection.break_now()
-        self._arm()
+    @property
+    def _has_leases(self) -> bool:
+        return bool(self._executing or self._locks)
 
     # ------------------------------------------------------------------ working
 
@@ -550,11 +356,3 @@ class SimClient(OrderingClient):
     def _leave(self, call: Call) -> None:
         if call.payload == self.incarnation and self._leaving:
             self.crash(0)
-
-    def note(self, what: str) -> None:
-        """Record a situation for the coverage report."""
-        self._world.note(what)
-
-    def _narrate(self, text: str, kind: Kind = Kind.NOTE) -> None:
-        if self._world.trace.story is not None:
-            self._world.trace.story.begin(f"c{self.id}", kind, text)

@@ -30,10 +30,11 @@ from quorker_core.wire.frames import HEADER_BYTES, FrameReader
 from quorker_core.wire.raft_codec import RaftEncoder
 from quorker_core.worker import Worker
 from quorker_sim.clients.client import SimClient
+from quorker_sim.clients.session_client import SessionClient
 from quorker_sim.mutants import cases
 from quorker_sim.mutants.mutant import after, always, around, before, bug, instead, keeping
 from quorker_sim.mutants.raft import OFFERED_BEHIND_A_SNAPSHOT
-from quorker_sim.runs.replica_node import ReplicaNode
+from quorker_sim.runs.member_node import MemberNode
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.connection import SimConnection
 from quorker_sim.world.network import Connection, Network
@@ -64,7 +65,7 @@ def _wake_at_once(wait: Any, replica: Any) -> int | None:
     return replica.now_ms if overdue and not replica._can_maintain() else deadline
 
 
-def _acknowledge_renewals(_: ReplicaNode, connection: SimConnection, data: bytes) -> None:
+def _acknowledge_renewals(_: MemberNode, connection: SimConnection, data: bytes) -> None:
     group = decode_group(data)
     for seq, wire in group.commands:
         if wire[0] == KeepAlive.OP:
@@ -142,7 +143,7 @@ REPLICA: Final = (
         oracles=("liveness",), case=cases.joining),
     bug("leaders-wake-themselves", "A leader without room for due maintenance wakes itself without end.",
         around(Replica, "next_deadline", _wake_at_once),
-        instead(ReplicaNode, "deadline", lambda node: node.replica.next_deadline()),  # no loop of a driver stops it
+        instead(MemberNode, "deadline", lambda node: node.replica.next_deadline()),  # no loop of a driver stops it
         oracles=("event budget",), case=cases.busy, known="this replica, jobs profile, seed 1"),
     bug("maintenance-of-the-past", "A leader plans maintenance before it has applied what it took over.",
         instead(Replica, "has_applied_own_term", property(always(True))),
@@ -157,7 +158,7 @@ REPLICA: Final = (
         around(Replica, "_group_of", lambda group_of, replica, claim: group_of(replica, claim._replace(at=claim.at - 1))),
         oracles=(AGREE,), budget=10, case=cases.busy),
     bug("renewals-are-acknowledged-too-soon", "A member acknowledges renewals before they are in the log.",
-        after(ReplicaNode, "on_submit", _acknowledge_renewals),
+        after(MemberNode, "on_submit", _acknowledge_renewals),
         oracles=("leases last [T2]",), case=cases.cut_off),
     bug("upkeep-comes-late", "A leader looks for what is due only once a second.",
         around(Replica, "_maintain", _maintain_each_second),
@@ -243,8 +244,8 @@ LOG_TIME: Final = (
             setattr(replica.store, "wt", max(replica.store.wt, replica.wall_ms))),
         oracles=DIFFERENT, case=cases.busy),
     bug("frozen-time-does-not-count", "A process that was frozen does not count the time in which it was.",
-        before(SimClient, "pause", lambda client: setattr(client, "frozen_ms", client.now_ms)),
-        before(SimClient, "resume", _skip_frozen_time),
+        before(SessionClient, "pause", lambda client: setattr(client, "frozen_ms", client.now_ms)),
+        before(SessionClient, "resume", _skip_frozen_time),
         oracles=OVERLAP, budget=40, case=cases.cut_off, known="CLOCK_MONOTONIC does not count suspension"),
     bug("log-time-is-slow", "Log time passes half as fast as the leader's clock: leases last twice as long.",
         instead(LogClock, "lt", lambda clock, now_ms: clock.base_lt + max(0, now_ms - clock.since_ms) // 2),
@@ -362,7 +363,7 @@ CLIENT: Final = (
             setattr(session, "_answered_below", max([session._answered_below, *session._outstanding]))),
         oracles=(*DISHONEST, *ONCE, "liveness"), budget=200, case=cases.busy),
     bug("refusals-are-not-waited-out", "A client that is refused asks again at once, and again.",
-        around(SimClient, "on_refused", _refuse_without_delay), oracles=("event budget",), case=cases.busy),
+        around(SessionClient, "on_refused", _refuse_without_delay), oracles=("event budget",), case=cases.busy),
     bug("arguments-are-cut-short", "Arguments are sent without their last byte.",
         around(client_session, "encode", _encode_shortened),
         oracles=("no job from nowhere [J2]",), budget=10, case=cases.busy),
@@ -396,10 +397,10 @@ ANSWERS: Final = (
         around(Freshness, "age_ms", lambda age_ms, freshness, _, now_ms: age_ms(freshness, 1 << 62, now_ms)),
         oracles=TOO_NEW, budget=100, case=cases.asking),
     bug("sessions-may-go-back", "A member answers before it has what this session has seen elsewhere.",
-        around(ReplicaNode, "on_query", lambda ask, node, line, query: ask(node, line, replace(query, min_index=0))),
+        around(MemberNode, "on_query", lambda ask, node, line, query: ask(node, line, replace(query, min_index=0))),
         oracles=("reads never go back [C4]",), budget=60, case=cases.roaming),
     bug("linearizable-reads-are-local", "A member answers a linearizable read from its memory.",
-        around(ReplicaNode, "on_query", lambda ask, node, line, query: ask(node, line, replace(query, linearizable=False))),
+        around(MemberNode, "on_query", lambda ask, node, line, query: ask(node, line, replace(query, linearizable=False))),
         oracles=("linearizable read [C4]",), budget=60, case=cases.asking),
 )  # fmt: skip
 

@@ -18,7 +18,8 @@ from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import ClockKnobs, Fault, FaultKind, JobsKnobs, Op
-from quorker_sim.clients.client import Dialer, SimClient
+from quorker_sim.clients.client import SimClient
+from quorker_sim.clients.session_client import Dialer
 from quorker_sim.disks.disk import DurableLog, LogDisk
 from quorker_sim.faults.network import End, Strike, missed
 from quorker_sim.oracles.beliefs import Beliefs
@@ -27,9 +28,10 @@ from quorker_sim.oracles.job_checks import JobOracles, Order
 from quorker_sim.oracles.late_ends import pace_of
 from quorker_sim.oracles.lease_gaps import fastest_ppm
 from quorker_sim.oracles.memory import weigh_at_rest, weigh_client
+from quorker_sim.runs.member_node import MAINTENANCE_MS
 from quorker_sim.runs.membership import CHANGES, check_addresses, planned
 from quorker_sim.runs.phases import Phases, Recovery
-from quorker_sim.runs.replica_node import MAINTENANCE_MS, ReplicaNode
+from quorker_sim.runs.replica_node import ReplicaNode
 from quorker_sim.runs.upgrades import Builds, UpgradableNode, has_upgrades, owed_raise
 from quorker_sim.runs.upgrades import strikes as strikes_of_upgrades
 from quorker_sim.stories.story import Kind

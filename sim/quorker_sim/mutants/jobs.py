@@ -507,7 +507,7 @@ STUCK: Final = ("liveness", "store invariant", *MODEL)
 
 STARTS: Final = (
     bug("limits-are-off-by-one", "A limit lets one more run than it says.",
-        around(Limiter, "admits", lambda admits, limiter, limit, rated: admits(limiter, limit and limit + 1, rated)),
+        around(Limiter, "refusal", lambda refusal, limiter, limit, rated: refusal(limiter, limit and limit + 1, rated)),
         oracles=LIMIT, case=cases.limited, known="off by one; Sidekiq and Solid Queue count before they add"),
     bug("pulled-jobs-do-not-count", "Jobs that are pulled do not count under their key.",
         _leased_as(lambda lease: lease._replace(limit_key="") if lease.kind is LeaseKind.PULLED else lease),

@@ -199,6 +199,17 @@ class Survey:
         can_lend = bool(job.token and store.level >= 6 and (_rules(job).tenant or _rules(job).key))
         expected = {"can_lend": can_lend, "job_id": None}  # A running job needs no place.
         self._expect("borrower", expected, job_id=job.id, token=job.token or 1, awaited_id=job.id)
+        self._blockers(job)
+
+    def _blockers(self, job: Job) -> None:
+        """Check that a waiting job has a blocker, unless dispatch has yet to visit its queue."""
+        store = self._store
+        is_held = job.token or job.id in store.index.fetched
+        if is_held or job.state in ("Succeeded", "Failed", "Deleted"):
+            self._expect("job_blockers", [], job_id=job.id)
+        elif not store.queues.to_dispatch:
+            is_explained = bool(store.query("job_blockers", {"job_id": job.id}))
+            self._agree(f"whether job {job.id} has a blocker", is_explained, True)
 
     def _lists_with(self, job: Job) -> None:
         task, state, tag = job.spec.task, job.state or MISSING, (*job.spec.tags, MISSING)[0]

@@ -7,6 +7,7 @@ from typing import Any, Final
 from quorker_core.jobs.queries import (
     activity,
     batches,
+    blockers,
     collections,
     form,
     jobs,
@@ -30,6 +31,7 @@ QUERIES: Final[dict[str, Query]] = {
     **monitoring.QUERIES,
     **recurring.QUERIES,
     **batches.QUERIES,
+    **blockers.QUERIES,
     **search.QUERIES,
     **steps.QUERIES,
     **tenants.QUERIES,

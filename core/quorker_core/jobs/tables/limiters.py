@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from heapq import merge
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 from quorker_core.jobs.commands.new_job import StartRules
 from quorker_core.jobs.ordered import OrderedRows, Timers
@@ -26,6 +26,8 @@ from quorker_core.jobs.tables.turns import NO_TENANT, Offer, Party, Place, Share
 LIMITER_BYTES: Final = 600
 LIMIT_QUEUE_BYTES: Final = 700
 _US: Final = 1000  # in a millisecond
+
+KeyRefusal: TypeAlias = Literal["limit_paused", "concurrency", "rate"]
 
 
 class LimitedJob(NamedTuple):
@@ -100,12 +102,15 @@ class Limiter:
     def waiting(self) -> int:
         return sum(len(limit_queue.entries) for limit_queue in self.queues.values())
 
-    def admits(self, limit: int, rated: bool) -> bool:
-        """Return whether a job with this limit may start now. Other jobs' limits do not matter."""
+    def refusal(self, limit: int, rated: bool) -> KeyRefusal | None:
+        """Return why a job with this limit may not start now, or None if it may. Other jobs' limits
+        do not matter."""
         rule = self.rule
-        if rule.paused or (self.closed and (rated or rule.rate)):
-            return False
-        return not 0 < (rule.concurrency or limit) <= self.holders
+        if rule.paused:
+            return "limit_paused"
+        if 0 < (rule.concurrency or limit) <= self.holders:
+            return "concurrency"
+        return "rate" if self.closed and (rated or rule.rate) else None
 
 
 class Limiters:
@@ -143,7 +148,7 @@ class Limiters:
         limiter = self.by_key.get(rules.key)
         if limiter is None:
             return not self._rules.effective("limit", rules.key).paused
-        return limiter.admits(rules.limit, has_rate)
+        return not limiter.refusal(rules.limit, has_rate)
 
     def set_rule(self, limiter: Limiter, rule: Rule) -> None:
         """Give a key another rule. A changed rate does not count the starts under the old one."""
@@ -238,7 +243,7 @@ class Limiters:
         row = turns.first() if turns else limit_queue.rows.head
         offer, party = None, NO_TENANT
         job = limit_queue.entries[row[1]] if row else None
-        if row and job and limiter.admits(job.limit, job.has_rate):
+        if row and job and not limiter.refusal(job.limit, job.has_rate):
             offer = row[0], row[1], limiter.key, job.id
             party = ("", limiter.key) if turns else (job.tenant, "") if job.tenant else NO_TENANT
         if offer == limit_queue.offer and party == limit_queue.party:

@@ -1,0 +1,226 @@
+"""The answer to "why is this job not running?" agrees with what dispatch does."""
+
+from random import Random
+
+import pytest
+
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.queries.blockers import BlockerFacts
+from tests.support.lone_store import FIRST_WT, LoneStore
+
+DAY_MS = 24 * 3600 * 1000
+
+
+def blockers(lone, job_id):
+    return [BlockerFacts(**each) for each in lone.store.query("job_blockers", {"job_id": job_id})]
+
+
+def codes(lone, job_id):
+    return [each.code for each in blockers(lone, job_id)]
+
+
+def limited(**rules):
+    return c.NewJob("task", start=c.StartRules(**rules))
+
+
+@pytest.fixture
+def lone():
+    return LoneStore()
+
+
+def test_missing_running_and_finished_jobs_have_no_blockers(lone):
+    lone.worker()
+    (job_id,) = lone.enqueue()
+    assert blockers(lone, job_id) == []
+    lone.do(c.DeleteJob(job_id))
+    assert blockers(lone, job_id) == []
+    assert lone.store.query("job_blockers", {"job_id": "missing"}) is None
+
+
+def test_job_has_all_its_blockers_at_once(lone):
+    lone.do(c.SetQueuePaused("default", True, "deployment", "ada"))
+    lone.do(c.SetRule("limit", "key", paused=True))
+    first, second = lone.enqueue(*[limited(key="key", ordered="hold")] * 2)
+    assert blockers(lone, second) == [
+        BlockerFacts("queue_paused", "default", detail="deployment"),
+        BlockerFacts("ordered", first, "Enqueued", "key"),
+        BlockerFacts("limit_paused", "key"),
+        BlockerFacts("no_worker", "default"),
+    ]
+
+
+def test_job_waits_for_the_stricter_limit_of_the_job_before_it(lone):
+    lone.worker(slots=5)
+    *_, job_id = lone.enqueue(
+        limited(key="key", limit=1), limited(key="key", limit=1), limited(key="key", limit=9)
+    )
+    assert blockers(lone, job_id) == [BlockerFacts("concurrency", "key", number=1, limit=1)]
+
+
+def test_rate_says_when_it_allows_the_next_start(lone):
+    lone.worker(slots=5)
+    _, job_id = lone.enqueue(*[limited(key="key", rate=1, rate_ms=5000)] * 2)
+    assert blockers(lone, job_id) == [BlockerFacts("rate", "key", number=1, until_wt=FIRST_WT + 5000)]
+
+
+def test_disconnected_worker_is_not_reported_as_busy(lone):
+    lone.do(c.SuspendSessions((lone.worker(),)))
+    assert codes(lone, *lone.enqueue()) == ["workers_offline"]
+
+
+def test_callback_counts_the_unfinished_jobs_of_its_batch(lone):
+    lone.do(c.EnqueueBatch("batch", (c.NewJob("task"),) * 3, (c.NewJob("report"),)))
+    (batch,) = lone.store.batches.values()
+    assert blockers(lone, *batch.callbacks) == [BlockerFacts("batch", batch.id, "Pending", "success", 3, 3)]
+
+
+def test_many_waits_of_a_durable_job_are_one_blocker_that_names_the_earliest(lone):
+    lone.do(c.Subscribe(("default",), 1, durable=(("task", 1),)), lone.open())
+    (job_id,) = lone.enqueue()
+    held, places = (job_id, lone.job(job_id).token), [f"sleep#{number}" for number in range(1, 4)]
+    for place, delay_ms in zip(places, (900, 300, 600), strict=True):
+        lone.do(c.WriteStep(*held, c.StepRecord(place, "sleep", delay_ms=delay_ms)))
+    lone.do(c.EndRun(*held, "park", tuple(places)))
+    assert blockers(lone, job_id) == [BlockerFacts("sleep", "sleep#2", number=3, until_wt=FIRST_WT + 300)]
+
+
+def test_job_of_the_storage_api_waits_for_its_program(lone):
+    lone.do(c.CreateJob("own", "task", b"", "default", (), DAY_MS))
+    assert codes(lone, "own") == ["storage_api"]
+
+
+# Random stores ------------------------------------------------------------------------------------
+
+
+class Scene:
+    """Fills a store at random, and then does only what the blockers of one job say."""
+
+    def __init__(self, seed):
+        self.draw, self.lone = Random(seed), LoneStore(careful=False)
+        self.store, self.seen = self.lone.store, set()
+        for _ in range(self.draw.randint(0, 2)):
+            self.add_worker(self.draw.choice((("task",), ("task", "flow"))), version=2)
+        for _ in range(25):
+            self.lone.entry(*[(0, each) for each in self.any_commands()])
+            self.lone.pass_time(self.draw.choice((0, 20)))
+        for session in [*self.store.sessions] if self.draw.random() < 0.3 else ():
+            self.lone.do(c.CloseSession(), session)
+            self.add_worker(("task", "flow"), version=1)
+        self.lone.maintain()
+
+    def add_worker(self, tasks=("task", "flow"), version=2, slots=2):
+        session = self.lone.open(f"worker-{self.store.applied_index}", DAY_MS)
+        durable = (("flow", version),) if "flow" in tasks else ()
+        self.lone.do(c.Subscribe(("default",), slots, tasks=tasks, durable=durable), session)
+
+    def any_job(self):
+        pick = self.draw.choice
+        rules = pick(
+            (
+                c.StartRules(),
+                c.StartRules("line", ordered=pick(("hold", "continue"))),
+                c.StartRules("pool", pick((1, 2))),
+                c.StartRules("paced", rate=1, rate_ms=500),
+            )
+        )
+        return c.NewJob(
+            pick(("task", "flow")),
+            delay_ms=pick((0, 0, 0, 700)),
+            retry=c.RetryPolicy(pick((0, 1)), (700,)),
+            parent_id=pick([*self.store.jobs]) if self.store.jobs and self.draw.random() < 0.15 else "",
+            start=rules._replace(tenant=pick(("", "a", "b"))),
+        )
+
+    def any_commands(self):
+        pick, leases = self.draw.choice, [*self.store.leases.values()]
+        worker = pick([*self.store.sessions.by_name, "nobody"])
+        choices = [
+            *[[c.EnqueueJobs((self.any_job(),))]] * 8,
+            [c.SetQueuePaused("default", pick((True, False, False)), "", "")],
+            [c.SetServerPaused(worker, True, "", "")],
+            [c.SetRule("tenant", pick("*ab"), concurrency=1)],
+            [c.SetRule("limit", pick(("pool", "paced", "line")), paused=pick((True, False)))],
+        ]
+        for lease in leases[:2]:
+            held, place = (lease.job_id, lease.token), f"at#{self.store.applied_index}"
+            choices += [[c.FailJob(*held, "Error", "why", "")], [c.ReleaseJob(*held, 700)]]
+            waits = (
+                c.StepRecord(place, "sleep", delay_ms=700),
+                c.StepRecord(place, "receive", signals=("go",)),
+                c.StepRecord(place, "job", jobs=(next(iter(self.store.jobs)),), delay_ms=5000),
+            )
+            if lease.job_id in self.store.steps:
+                choices += [[c.WriteStep(*held, wait), c.EndRun(*held, "park", (place,))] for wait in waits]
+        return pick(choices)
+
+    def complete(self, is_chosen):
+        """Complete the running jobs that use up a limit. There must be one."""
+        leases = [each for each in self.store.leases.values() if is_chosen(each)]
+        assert leases
+        self.lone.entry(*[(0, c.CompleteJob(each.job_id, each.token)) for each in leases])
+
+    def remove(self, job_id, blocker):
+        """Do what the blocker says, and check that the store had such an obstacle."""
+        lone, name = self.lone, blocker.subject
+        self.seen.add(blocker.code)
+        if blocker.until_wt and blocker.code != "signal":
+            assert blocker.until_wt > lone.wt
+            lone.advance(blocker.until_wt - lone.wt)
+            return
+        match blocker.code:
+            case "queue_paused":
+                assert lone.do(c.SetQueuePaused(name, False, "", ""))
+            case "limit_paused":
+                assert lone.do(c.SetRule("limit", name, paused=False))
+            case "workers_paused":
+                assert lone.do(c.SetServerPaused(name, False, "", ""))
+            case "no_worker" | "unknown_task" | "old_version" | "workers_busy":
+                self.add_worker(slots=4)
+            case "tenant":
+                self.complete(lambda lease: lease.tenant == name)
+            case "concurrency":
+                self.complete(lambda lease: lease.limit_key == name)
+            case "signal":
+                assert lone.do(c.SignalJob(job_id, name))
+            case "ordered" | "parent":
+                assert lone.state(name) == blocker.state
+                assert lone.do(c.DeleteJob(name))
+
+    def follow(self, job_id):
+        """Remove one blocker after the other, until the job has started or ended."""
+        for _ in range(60):
+            job, found = self.lone.job(job_id), blockers(self.lone, job_id)
+            assert bool(found) == (job.state in ("Enqueued", "Scheduled", "Awaiting")), job
+            if not found:
+                return
+            self.remove(job_id, self.draw.choice(found))
+            self.lone.maintain()
+        raise AssertionError(f"job {job_id} is still held by {found}")
+
+    def check_that_blockers_hold(self):
+        """Give the store ample workers. Only jobs that lacked nothing but a worker may start."""
+        about_workers = {"no_worker", "unknown_task", "old_version", "workers_paused", "workers_busy"}
+        held = [each for each in self.store.jobs if set(codes(self.lone, each)) - about_workers]
+        self.add_worker(slots=100)
+        assert [each for each in held if self.lone.job(each).token] == []
+
+
+@pytest.mark.slow
+def test_blocked_jobs_do_not_start_when_workers_are_free():
+    for seed in range(40):
+        Scene(seed).check_that_blockers_hold()
+
+
+@pytest.mark.slow
+def test_job_starts_once_its_blockers_are_removed():
+    seen = set()
+    for seed in range(120):
+        scene = Scene(seed)
+        for job_id in scene.draw.sample([*scene.store.jobs], min(3, len(scene.store.jobs))):
+            scene.follow(job_id)
+        seen |= scene.seen
+    assert seen >= {
+        *("delay", "retry", "postponed", "parent", "sleep", "signal", "child"),
+        *("queue_paused", "tenant", "ordered", "limit_paused", "concurrency", "rate"),
+        *("no_worker", "unknown_task", "old_version", "workers_paused", "workers_busy"),
+    }

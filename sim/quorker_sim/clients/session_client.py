@@ -271,6 +271,11 @@ class SessionClient(ABC):
         nonce = key(self._world.case.seed, "nonce", self.id, self._draw.below(1 << 32)) >> 2
         self.session.open(self.now_ms, nonce)
 
+    @property
+    def _is_waiting(self) -> bool:
+        """Return whether an answer of the member is due."""
+        return self.session.unanswered > 0 or self.session.state is SessionState.OPENING
+
     def _arm(self) -> None:
         """Schedule the next timer tick."""
         self._ticks += 1
@@ -295,8 +300,11 @@ class SessionClient(ABC):
             self.note("lease not renewed in time")
             self._give_up()
         self._flush()
-        waits = self.session.unanswered > 0 or self.session.state is SessionState.OPENING
-        if self.connection is not None and waits and now - self._received_ms >= self._knobs.stuck_ms:
+        if (
+            self.connection is not None
+            and self._is_waiting
+            and now - self._received_ms >= self._knobs.stuck_ms
+        ):
             self.note("client gives up on a member")
             self._received_ms = now
             self.connection.break_now()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable
 from typing import Final
 
@@ -14,6 +15,7 @@ from quorker_core.errors import InvalidInput
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.effects import LoadSnapshot, SaveSnapshot
 from quorker_core.member.replica import Replica
+from quorker_core.member.state_machine import MachineError
 from quorker_core.raft.messages import InstallSnapshot, SnapshotMeta
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.directory.disk import Disk
@@ -23,6 +25,8 @@ from quorker_transport.directory.snapshot_sender import Channel, SnapshotSender
 from quorker_transport.memory_pauses import freeze_along, freeze_store, return_free_memory, short_turns
 from quorker_transport.status_log import log_if_slow
 from quorker_transport.threads import in_thread
+
+log = logging.getLogger("quorker.transport.node")
 
 STOP_SECONDS: Final = 10.0
 SPACED_MS_MAX: Final = 20 * 60_000  # at 1,000 jobs a second, the log outgrows a million jobs sooner
@@ -107,6 +111,10 @@ class SnapshotMover:
                 size = await self._write_out(effect)
         except DiskFull:
             size = 0
+        except MachineError as error:
+            text = "node %s cannot save a snapshot, so its log keeps growing: %s"
+            log.error(text, self._replica.node_id, error, exc_info=error.__cause__)
+            size = 0
         if size:
             took_ms = monotonic_ms() - began
             self.save_seconds.add(took_ms / 1000)
@@ -166,10 +174,10 @@ class SnapshotMover:
         await in_thread(return_free_memory)
 
     def _rebuild(self, meta: SnapshotMeta) -> JobStore:
+        old = self._replica.store
         if meta.index <= BOOTSTRAP_INDEX:
-            return JobStore(self._replica.store.wanted, epoch=self._replica.store.epoch)
-        chunks = freeze_along(self._disk.open_snapshot(meta))
-        return JobStore.restore(chunks, self._replica.store.wanted)
+            return type(old)(old.wanted, epoch=old.epoch)
+        return type(old).restore(freeze_along(self._disk.open_snapshot(meta)), old.wanted)
 
     def send(self, message: InstallSnapshot) -> None:
         self.sender.send(message)

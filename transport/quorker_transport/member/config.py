@@ -13,6 +13,7 @@ from quorker_core.errors import ConfigurationError
 from quorker_core.history.database import Database
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.changes import MEMBER_ID_MAX
+from quorker_core.member.state_machine import CLUSTER_MARK, StateMachine
 from quorker_core.member.upgrade import RAISE_AFTER_MS
 from quorker_core.wire.handshake import Secret
 from quorker_transport.network.credential_files import open_secrets
@@ -77,6 +78,7 @@ class NodeConfig:
     `raise_after_ms`: how long all members must support a new level before the leader raises it.
     `supports`: the highest level that this member applies; lower ones are for tests of upgrades.
     `history_database`: replaces the SQLite file of the history, for simulations.
+    `machine`: a state machine to replicate instead of jobs; `quorker.machines` sets it.
     `observe`: open while this process has the directory; called with the `Node` before it runs.
     """
 
@@ -109,6 +111,7 @@ class NodeConfig:
     record: Path | None = None
     record_bytes_max: int = 256 << 20
     history_database: Database | None = None
+    machine: type[StateMachine] | None = None
     observe: Callable[[], AbstractAsyncContextManager[Callable[[Any], object]]] | None = None
 
     @property
@@ -174,7 +177,17 @@ class NodeConfig:
             raise ConfigurationError(
                 f"a recording of {self.record_bytes_max} bytes is too small: allow at least {RECORD_BYTES_MIN}"
             )
+        self._validate_machine()
         open_secrets(self.secret)  # raises if it is invalid
+
+    def _validate_machine(self) -> None:
+        if self.machine is None and CLUSTER_MARK in self.cluster:
+            raise ConfigurationError(
+                f"cluster {self.cluster!r} runs a state machine, whose data a job store would destroy: "
+                "start its members with quorker.machines.open_member"
+            )
+        if self.machine is not None and self.record:
+            raise ConfigurationError("only a job store can be recorded: leave out `record`")
 
     def _validate_timing(self) -> None:
         longest = TIMINGS[self.profile].session_ttl_ms // ELECTIONS_PER_SESSION / 1000

@@ -64,11 +64,19 @@ def _announced_in(cluster_id: bytes, entry: Entry) -> Iterator[PeerIdentity]:
     try:
         groups = [decode_group(packed).commands for packed in decode_entry(entry.data).groups]
         for _, wire in itertools.chain.from_iterable(map(decode_numbered, groups)):
-            command = commands.decode(wire)
+            command = commands.decode(wire) if _is_hash_write(wire) else None
             if isinstance(command, SetRangeInHash) and command.key == MEMBERS_KEY:
                 yield from _parties(cluster_id, command.fields)
     except (BadEntry, BadCommand):
         return  # an invalid entry has no effect
+
+
+def _is_hash_write(wire: object) -> bool:
+    match wire:
+        case [SetRangeInHash.OP, *_]:
+            return True
+        case _:
+            return False
 
 
 def _parties(cluster_id: bytes, fields: Iterable[tuple[str, str | None]]) -> Iterator[PeerIdentity]:

@@ -262,6 +262,8 @@ class ConnectedClient:
     async def _copy(self, request: CopyStore) -> Answer:
         """Return the next chunk of a backup. Each chunk needs a request, so a slow client uses no
         more memory than the copy of the store."""
+        if self._node.config.machine is not None:
+            raise Rejected("not_a_job_store", "this cluster runs a state machine: only jobs can be backed up")
         if request.begins:
             if not request.linearizable:
                 self._require_data()

@@ -25,9 +25,11 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables.tables import FIRST_LEVEL
 from quorker_core.member.changes import table_in
 from quorker_core.member.config import APPLY_BYTES, INFLIGHT_BYTES, KEEP_BYTES
+from quorker_core.member.machine_store import HostedMachine, store_type
 from quorker_core.member.replica import Replica, ReplicaConfig
 from quorker_core.member.restore import is_placeholder, mark_of
 from quorker_core.member.shutdown import Shutdown
+from quorker_core.member.state_machine import MachineError
 from quorker_core.raft.config import DurableState, RaftConfig
 from quorker_core.raft.messages import CONFIG_KINDS, NOBODY, ConfState, DataLoss, NodeId, SnapshotMeta
 from quorker_core.wire.handshake import PeerIdentity, Reason, Refusal, cluster_id_of
@@ -202,10 +204,11 @@ def _recover(config: NodeConfig, disk: Disk) -> tuple[DurableState, JobStore]:
     is_named |= any(entry.kind in CONFIG_KINDS for entry in durable.entries)  # perhaps in one of them
     if not is_named and not config.join and not forgotten:
         log.warning("node %s is not among the members %s of its own log", config.node_id, members.voters)
-    store = JobStore()
+    kind = _store_type(config)
+    store = kind()
     if durable.snapshot.index > BOOTSTRAP_INDEX:
         return_free_memory()
-        store = JobStore.restore(disk.open_snapshot(durable.snapshot))
+        store = kind.restore(disk.open_snapshot(durable.snapshot))
     store.epoch = max(store.epoch, disk.identity.restore_epoch)
     _check_members(config, durable, store)
     if is_placeholder(store):
@@ -215,6 +218,15 @@ def _recover(config: NodeConfig, disk: Disk) -> tuple[DurableState, JobStore]:
             min(members.voters),
         )
     return durable, store
+
+
+def _store_type(config: NodeConfig) -> type[JobStore]:
+    def log_error(error: MachineError) -> None:
+        log.error("node %s: %s", config.node_id, error, exc_info=error.__cause__)
+
+    return (
+        JobStore if config.machine is None else store_type(partial(HostedMachine, config.machine, log_error))
+    )
 
 
 def _check_members(config: NodeConfig, durable: DurableState, store: JobStore) -> None:

@@ -1,0 +1,112 @@
+"""Defines the class from which users derive their own state machines, and how its values travel.
+
+Commands, queries, results and snapshots cross process boundaries as msgpack. The log and the
+sessions carry them as opaque bytes, so nothing between a client and a machine depends on their
+shape. `machine_store` runs a machine inside a member.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import Annotated, Any, Final
+
+import msgpack  # type: ignore[import-untyped]  # no stubs are published
+
+from quorker_core.errors import InvalidInput, OperationError, Rejected
+from quorker_core.frozen import record
+from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.commands.catalogue import Command, Urgency
+from quorker_core.wire.records import REFUSALS
+
+_codec: Any = msgpack
+VALUE_BYTES_MAX: Final = 256 << 10  # of a command, a query, or the result of a command
+READ_QUERY: Final = "machine_read"
+FAILED: Final = "machine_error"  # the reason of the reply when the machine's code fails
+REFUSED: Final = "machine:"  # precedes the machine's own reasons, which sessions must not act on
+CLUSTER_MARK: Final = " (machine "
+
+
+class StateMachine(ABC):
+    """Base class of a replicated state machine. Every member has its own instance, which it creates
+    without arguments, and applies the same commands to it in the same order.
+
+    Commands, queries, results and snapshots consist of None, bool, int, float, str, bytes, lists
+    and dicts. A tuple arrives as a list.
+    """
+
+    name = ""
+    """Identifies the machine in data directories and connections. The default is the class name."""
+
+    now_ms = 0
+    """The log time of the newest command, in milliseconds. It is the same on every member and never
+    goes back, so use it instead of a clock."""
+
+    @abstractmethod
+    def apply(self, command: Any) -> object:
+        """Change the state and return the result for the caller. Both must depend only on the state
+        and the command. To refuse a command, raise `Rejected` before changing anything."""
+
+    def read(self, query: Any) -> object:
+        """Answer a query without changing the state."""
+        raise Rejected("no_read", f"{type(self).__name__} defines no method `read`")
+
+    @abstractmethod
+    def snapshot(self) -> object:
+        """Return the whole state. The value is encoded at once, so it need not be a copy."""
+
+    @abstractmethod
+    def restore(self, state: Any) -> None:
+        """Give a new instance the state that `snapshot` returned."""
+
+
+class MachineError(OperationError):
+    """A method of a state machine raised an exception, or returned a value that cannot be sent.
+    Changes that `apply` made before it failed remain in effect, on every member."""
+
+
+@record
+class MachineCommand(Command):
+    """Carries a packed command to a state machine. Job stores do not know this command."""
+
+    OP = 250
+    LEVEL = bounds.FIRST_LEVEL
+    URGENCY = Urgency.NORMAL
+    MAKES_TOKENS = False
+
+    data: Annotated[bytes, bounds.binary("command", VALUE_BYTES_MAX)]
+
+
+def name_of(machine: type[StateMachine]) -> str:
+    return machine.name or machine.__name__
+
+
+def cluster_name(machine: type[StateMachine], cluster: str) -> str:
+    """Return the full name of a cluster. It includes the machine's name, so the identity checks
+    refuse the data directories, members and clients of any other machine."""
+    return f"{cluster}{CLUSTER_MARK}{name_of(machine)})"
+
+
+def pack_value(value: object, what: str, bytes_max: int | None = VALUE_BYTES_MAX) -> bytes:
+    """Encode a value, or raise `InvalidInput`. `what` names the value in the error."""
+    try:
+        packed: bytes = _codec.packb(value)
+        unpack_value(packed)  # A tuple as the key of a dict can be packed, but not unpacked.
+    except REFUSALS as error:
+        raise InvalidInput(
+            f"{what} cannot be encoded ({error}): use None, bool, 64-bit int, float, str, bytes, "
+            "lists, and dicts whose keys are str, bytes or int"
+        ) from None
+    if bytes_max is not None and len(packed) > bytes_max:
+        raise InvalidInput(f"{what} has {len(packed)} bytes, but at most {bytes_max} are allowed: split it")
+    return packed
+
+
+def unpack_value(packed: bytes) -> Any:
+    return _codec.unpackb(packed, strict_map_key=False)
+
+
+def error_for_caller(refusal: Rejected) -> OperationError:
+    """Return the error that a caller gets for the refusal in a reply."""
+    if refusal.reason == FAILED:
+        return MachineError(refusal.detail)
+    return Rejected(refusal.reason.removeprefix(REFUSED), refusal.detail)

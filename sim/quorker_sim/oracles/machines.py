@@ -1,0 +1,123 @@
+"""Checks that a user's state machine keeps the rules that replication depends on.
+
+Each call of the machine is repeated on two copies that were restored from its snapshot a moment
+before. If the copies disagree with each other, the code is not deterministic. If they agree, but
+differ from the running machine, the snapshot leaves something out. Only behaviour is compared, so a
+machine may have caches that `restore` rebuilds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from itertools import pairwise
+from reprlib import Repr
+from typing import Any, NamedTuple
+
+from quorker_core.jobs.commands.outcome import Reply
+from quorker_core.member.machine_store import HostedMachine
+from quorker_core.member.state_machine import MachineError, StateMachine, unpack_value
+from quorker_sim.oracles.checks import Violation
+
+
+class Outcome(NamedTuple):
+    """Holds the reply to a call, and the packed state after it."""
+
+    reply: Reply
+    saved: bytes
+
+    @property
+    def result(self) -> Any:
+        return self.reply[1:] if self.reply[0] else unpack_value(self.reply[1])
+
+    def equals(self, other: Outcome) -> bool:
+        return self.reply == other.reply and _is_same_state(self.saved, other.saved)
+
+    def __str__(self) -> str:
+        return f"result {_shown(self.result)} and snapshot {_shown(_state_in(self.saved))}"
+
+
+class CheckedMachine(HostedMachine):
+    """Hosts a machine, and raises a `Violation` when a call breaks a rule."""
+
+    def __init__(self, machine: type[StateMachine]) -> None:
+        super().__init__(machine, _fail)
+
+    def apply(self, command: bytes, now_ms: int) -> Reply:
+        call = f"{self.name}.apply({_shown(unpack_value(command))})"
+        before, after = self._compare(call, lambda hosted: HostedMachine.apply(hosted, command, now_ms))
+        if after.reply[0] and not _is_same_state(before, after.saved):
+            raise Violation("a refusal changes nothing", f"{call} raised Rejected after it changed the state")
+        return after.reply
+
+    def read(self, query: bytes) -> Reply:
+        call = f"{self.name}.read({_shown(unpack_value(query))})"
+        before, after = self._compare(call, lambda hosted: HostedMachine.read(hosted, query))
+        if not _is_same_state(before, after.saved):
+            raise Violation("a read changes nothing", f"{call} changed the state of one member")
+        return after.reply
+
+    def _compare(self, call: str, perform: Callable[[HostedMachine], Reply]) -> tuple[bytes, Outcome]:
+        """Perform a call on this machine and on two copies. Return the packed state before the
+        call, and the outcome."""
+        try:
+            before = self.save()
+            copies = [self._copy(before), self._copy(before)]
+            hint = _differing_attributes(self.machine, copies[0].machine)
+            own, first, second = (Outcome(perform(each), each.save()) for each in (self, *copies))
+        except MachineError as error:
+            raise Violation("the machine raises nothing", f"{call}: {error}") from error.__cause__
+        if not first.equals(second):
+            raise Violation(
+                "the machine is deterministic",
+                f"{call} on the same state gave {first}, and then {second}: use no clock, random "
+                "number or variable outside the instance",
+            )
+        if not own.equals(first):
+            raise Violation(
+                "a snapshot holds the whole state",
+                f"{call} gave {own}, but after a restore {first}{hint}",
+            )
+        return before, own
+
+    def _copy(self, saved: bytes) -> HostedMachine:
+        copy = HostedMachine(type(self.machine), _fail)
+        copy.load(saved)
+        return copy
+
+
+def check_equal(members: Mapping[int, HostedMachine]) -> None:
+    """Check that members which have applied the same entries have the same state."""
+    for (one, first), (other, second) in pairwise((node, each.save()) for node, each in members.items()):
+        if not _is_same_state(first, second):
+            raise Violation(
+                "the machine is deterministic",
+                f"after the same commands, n{one} has {_shown(_state_in(first))} and n{other} has "
+                f"{_shown(_state_in(second))}",
+            )
+
+
+def _fail(error: MachineError) -> None:
+    raise error
+
+
+def _state_in(saved: bytes) -> Any:
+    _now_ms, state = unpack_value(saved)
+    return state
+
+
+def _is_same_state(first: bytes, second: bytes) -> bool:
+    """Compare two packed states. The order of the keys of a dict may differ."""
+    return first == second or bool(_state_in(first) == _state_in(second))
+
+
+def _differing_attributes(running: StateMachine, restored: StateMachine) -> str:
+    """Name the attributes that a restore did not bring back, as a hint at the end of a message."""
+    theirs = vars(restored)
+    names = [name for name, value in vars(running).items() if name not in theirs or theirs[name] != value]
+    return f": these attributes differ after a restore: {', '.join(names)}" if names else ""
+
+
+def _shown(value: object) -> str:
+    short = Repr()
+    short.maxstring = short.maxother = 60
+    return short.repr(value)

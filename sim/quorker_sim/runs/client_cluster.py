@@ -1,0 +1,181 @@
+"""Runs members and the clients that connect to them, whatever the members replicate."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Callable, Collection, Container, Mapping
+from typing import Generic, TypeVar, cast
+
+from quorker_core.raft.confchange import ConfigChange
+from quorker_core.raft.core import Raft
+from quorker_core.raft.messages import NodeId
+from quorker_sim.cases.case import ClockKnobs, Fault, FaultKind, JobsKnobs, Op
+from quorker_sim.clients.session_client import Dialer, SessionClient
+from quorker_sim.faults.network import End, Strike, missed
+from quorker_sim.runs.member_node import MemberNode
+from quorker_sim.runs.membership import CHANGES, planned
+from quorker_sim.runs.phases import Phases
+from quorker_sim.stories.story import Kind
+from quorker_sim.world.clock import NodeClock
+from quorker_sim.world.host import Host, leader_of
+from quorker_sim.world.kernel import Call
+
+NodeT = TypeVar("NodeT", bound=MemberNode)
+ClientT = TypeVar("ClientT", bound=SessionClient)
+
+
+class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
+    """Starts the clients, which are numbered from 1, strikes them, and changes the members."""
+
+    empty_state = b""
+
+    def prepare(self) -> None:
+        self.knobs = self.case.jobs or JobsKnobs()
+        self.clients: dict[int, ClientT] = {}
+
+    @abstractmethod
+    def client(self, number: int, clock: NodeClock, home: NodeT | None) -> ClientT: ...
+
+    @abstractmethod
+    def perform(self, op: Op) -> None:
+        """Perform an operation of the case that is no change of the members."""
+
+    def _hire(self, number: int, home: NodeT | None) -> ClientT:
+        position = len(self.nodes) + number - 1
+        knobs = self.case.clocks[position] if position < len(self.case.clocks) else ClockKnobs()
+        clock = home.clock if home is not None else NodeClock(knobs.rate_ppm, knobs.wall_offset_ms)
+        client = self.client(number, clock, home)
+        if home is not None:
+            home.colocated.append(client)
+        client.start()
+        return client
+
+    def begin(self) -> None:
+        self._dialer = Dialer(self.world, list(self.nodes.values()))
+        for number in range(1, self.knobs.clients + 1):
+            self.clients[number] = self._hire(
+                number, self.nodes[number] if number <= self.knobs.colocated else None
+            )
+        for op in self.case.ops:
+            self.schedule(op)
+
+    def schedule(self, op: Op) -> None:
+        kernel = self.world.kernel
+        kernel.after(op.at_ns - kernel.now, self._perform, op)
+
+    def _perform(self, call: Call) -> None:
+        if call.payload.kind in CHANGES:
+            self._change(call.payload)
+            return
+        self.perform(call.payload)
+
+    def _change(self, op: Op) -> None:
+        """Send a membership change to the leader, because other members would drop it."""
+        leader = leader_of(self.nodes)
+        if leader is None:
+            return
+        if self.world.trace.story is not None:
+            text = f"is asked for {CHANGES[op.kind](op)}"
+            self.world.trace.story.enter(f"n{leader.id}", Kind.OPERATION, text)
+
+        def propose(_: Raft) -> None:
+            made = planned(op, leader.view())
+            if made is not None:
+                leader.replica.change_members(made.change, made.group)
+
+        leader.ask(propose)
+
+    # ------------------------------------------------------------------ faults of clients
+
+    def strikes(self) -> Mapping[FaultKind, Strike]:
+        return {
+            FaultKind.CLIENT_CRASH: self._client_crash,
+            FaultKind.CLIENT_PAUSE: self._client_pause,
+            FaultKind.CLIENT_CLOCK_RATE: self._client_clock_rate,
+            FaultKind.CLIENT_WALL_JUMP: self._client_wall_jump,
+            FaultKind.LINE_RESET: self._line_reset,
+            FaultKind.LINE_STALL: self._line_stall,
+            FaultKind.WALL_JUMP: self._wall_jump,
+        }
+
+    def _wall_jump(self, node: Host, fault: Fault) -> None:
+        self._jump(node.clock, fault.amount)
+
+    def _client(self, fault: Fault) -> ClientT:
+        """Return a client with its own process, if there is one."""
+        clients = list(self.clients.values())
+        return clients[max(fault.node % len(clients), min(self.knobs.colocated, len(clients) - 1))]
+
+    def _client_crash(self, _: Host, fault: Fault) -> End | None:
+        client = self._client(fault)
+        if client.home is not None or not client.alive:
+            return missed
+        client.crash(fault.for_ns)
+        return None
+
+    def _client_pause(self, _: Host, fault: Fault) -> End:
+        client = self._client(fault)
+        if client.home is not None:
+            return missed
+        client.pause()
+        return client.resume
+
+    def _client_clock_rate(self, _: Host, fault: Fault) -> End | None:
+        client = self._client(fault)
+        if client.home is not None:
+            return missed
+        client.clock.set_rate(self.world.kernel.now, fault.amount)
+        return None
+
+    def _client_wall_jump(self, _: Host, fault: Fault) -> End | None:
+        client = self._client(fault)
+        if client.home is not None:
+            return missed
+        self._jump(client.clock, fault.amount)
+        return None
+
+    def _line_reset(self, node: Host, _: Fault) -> None:
+        cast("MemberNode", node).break_connections()
+
+    def _line_stall(self, node: Host, _: Fault) -> Callable[[], None]:
+        return cast("MemberNode", node).stall_connections()
+
+    def _jump(self, clock: NodeClock, by_ms: int) -> None:
+        clock.jump_wall(by_ms)
+
+    # ------------------------------------------------------------------ the recovery phase
+
+    def lift_limits(self) -> None:
+        for node in self.nodes.values():
+            if node.raft is not None:
+                node.lift_limits()
+
+    def revive(self, client: ClientT) -> None:
+        client.calm = True
+        client.resume()
+        if not client.alive and client.home is None:
+            client.start()
+
+    def settle_members(self, leader: NodeT, core: Collection[NodeT]) -> list[NodeT]:
+        """Help a change of the members to end, and return the running members among `core`."""
+        conf_state = leader.replica.raft.conf_state
+        if conf_state.voters_outgoing and not conf_state.auto_leave:
+            leader.ask(lambda raft: raft.propose_config(ConfigChange(), 0))
+        named = {*conf_state.voters, *conf_state.learners, *conf_state.voters_outgoing}
+        self._stop_removed(leader, named, core)
+        return [node for node in core if node.id in named and node.raft is not None]
+
+    def _stop_removed(self, leader: MemberNode, named: Container[NodeId], core: Collection[NodeT]) -> None:
+        """Stop removed members that still consider themselves voters, because they may unseat every
+        leader (§4.2.3). Real members prevent that with PreVote and CheckQuorum, so this only acts
+        if one of the two is off."""
+        knobs, replica = self.world.case.raft, leader.replica
+        is_final = not replica.is_changing_members and replica.store_index == self.world.oracles.commit_index
+        if is_final and not (knobs.pre_vote and knobs.check_quorum):
+            for node in core:
+                if (
+                    node.id not in named
+                    and node.raft is not None
+                    and node.id in node.raft.configuration.voters
+                ):
+                    node.crash(None)

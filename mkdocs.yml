@@ -1,42 +1,35 @@
 # The documentation site: `make docs` serves it, and `make site` builds it in dist/site.
+# Zensical reads this file, after docs/site/build.py has prepared the pages in dist/site-source.
 site_name: quorker
 site_description: Background jobs for Python with no Redis, database or broker
+docs_dir: dist/site-source/pages
 site_dir: dist/site
 use_directory_urls: false
-hooks: [docs/site/hooks.py]
-watch: [app, notebooks]
 extra_css: [site/style.css]
-extra_javascript: [site/search.js]
-exclude_docs: |
-  *.py
-  __pycache__/
-  /playground/runtime/
-not_in_nav: |
-  /architecture.md
-  /benchmarks.md
-  /chaos.md
-  /contributing.md
-  /decisions/
-  /project/
 
 # With --strict, each warning fails the build.
 validation:
-  omitted_files: warn
-  absolute_links: warn
-  unrecognized_links: warn
-  anchors: warn
+  invalid_links: true
+  invalid_link_anchors: true
 
 theme:
-  name: material
+  custom_dir: dist/site-source/theme
   font: false
-  features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, toc.follow]
+  logo: site/logo.svg
+  favicon: site/logo.svg
+  features:
+    - content.code.copy
+    - navigation.footer
+    - navigation.sections
+    - navigation.tabs
+    - toc.follow
   palette:
     - media: "(prefers-color-scheme: light)"
       scheme: default
-      toggle: { icon: material/weather-night, name: Switch to dark mode }
+      toggle: { icon: lucide/moon, name: Switch to dark mode }
     - media: "(prefers-color-scheme: dark)"
       scheme: slate
-      toggle: { icon: material/weather-sunny, name: Switch to light mode }
+      toggle: { icon: lucide/sun, name: Switch to light mode }
 
 markdown_extensions:
   - toc:
@@ -50,9 +43,7 @@ markdown_extensions:
           format: !!python/name:pymdownx.superfences.fence_code_format
 
 plugins:
-  - search:
-      separator: '[\s\-,:!?=\[\]()"`/@]+|\.(?!\d)'
-      fields: { title: { boost: 8.0 } }
+  - search
   - mkdocstrings:
       handlers:
         python:

@@ -166,7 +166,7 @@ def test_reference_describes_every_name_and_long_parameter_list():
 
 @pytest.mark.slow
 def test_site_rewrites_only_links_to_existing_files_outside_docs(monkeypatch):
-    with_site_links = runpy.run_path(str(ROOT / "docs/site/hooks.py"))["with_site_links"]
+    with_site_links = runpy.run_path(str(ROOT / "docs/site/pages.py"))["with_site_links"]
     kept = "[a](../tasks.md#retries) [b](../../missing.py) [c](https://example.com)\n```\n[d](../../LICENSE)\n```\n"
     monkeypatch.setattr(
         Path, "read_text", lambda *_, **__: kept + "[e](../../Makefile) [f](../../notebooks/#top)"

@@ -1,0 +1,106 @@
+"""Builds the documentation site with Zensical, or serves it with `--serve HOST:PORT`.
+
+Zensical runs no hooks, so this script first writes all that the site consists of to
+dist/site-source: the pages, the playground, a timeline of the simulator and some scripts.
+
+The scripts come from npm. Without them, the theme loads Mermaid from its CDN and uses its own
+search, and the page of the playground says what is missing.
+"""
+
+import argparse
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from runpy import run_path
+
+import watchfiles
+from pages import DOCS, ROOT, all_pages
+
+from quorker_sim import run
+from quorker_sim.stories.diagram import page_of
+
+SOURCE = ROOT / "dist/site-source"
+PAGES = SOURCE / "pages"
+NPM = Path(sys.prefix) / "node_modules"
+MERMAID = NPM / "@mermaid-js/tiny/dist/mermaid.tiny.js"
+SEARCH_LIBRARIES = {
+    "minisearch.js": NPM / "minisearch/dist/es/index.js",
+    "stemmer.js": NPM / "stemmer/index.js",
+}
+PLAYGROUND = run_path(str(DOCS / "make_playground.py"))
+NO_PLAYGROUND = "**This site was built without the npm package Pyodide, which the playground needs.**"
+FRAME = re.compile(r"<!-- frame: (\S+) -->")
+ZENSICAL = [sys.executable, "-m", "zensical"]
+BUILD = [*ZENSICAL, "build", "--clean", "--strict"]
+
+
+def page_for_theme(name: str, markdown: str, navigation: list[str]) -> str:
+    """Add frames, scripts and front matter. Only the pages of the navigation can be searched."""
+    settings = [] if name in navigation and "CHANGELOG" not in name else ["search: {exclude: true}"]
+    if MERMAID.exists() and "```mermaid" in markdown:
+        markdown += f'\n\n<script src="{"../" * name.count("/")}site/mermaid.js"></script>\n'
+    if name == "playground.md" and not PLAYGROUND["PYODIDE"].exists():
+        markdown = FRAME.sub(NO_PLAYGROUND, markdown)
+    if FRAME.search(markdown):
+        settings.append("hide: [toc]")
+        title = markdown.partition("\n")[0].removeprefix("# ")
+        frame = rf'[Open it in the whole window.](\1)\n\n<iframe src="\1" title="{title}"></iframe>'
+        markdown = FRAME.sub(frame, markdown)
+    return "\n".join(["---", *settings, "---", markdown]) if settings else markdown
+
+
+def write_pages() -> None:
+    """Write only the pages that have changed, so that the server builds only these again."""
+    navigation = re.findall(r"[\w./-]+\.md$", (ROOT / "mkdocs.yml").read_text(), re.MULTILINE)
+    for name, markdown in all_pages().items():
+        file, text = PAGES / name, page_for_theme(name, markdown, navigation)
+        if not file.exists() or file.read_text(encoding="utf-8") != text:
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_text(text, encoding="utf-8")
+
+
+def write_other_files() -> None:
+    unused = shutil.ignore_patterns("*.md", "*.py", "__pycache__", "runtime", "search.html")
+    shutil.copytree(DOCS, PAGES, ignore=unused)
+    timeline = page_of(run("partition-leader", seed=3).check().story, "partition-leader", "seed 3")
+    (PAGES / "partition-leader.html").write_text(timeline, encoding="utf-8")
+    if MERMAID.exists():
+        shutil.copy(MERMAID, PAGES / "site/mermaid.js")
+    if PLAYGROUND["PYODIDE"].exists():
+        PLAYGROUND["add_runtime"](PAGES / "playground")
+
+
+def add_search(source: Path) -> None:
+    (source / "theme/partials").mkdir(parents=True)
+    if all(library.exists() for library in SEARCH_LIBRARIES.values()):
+        shutil.copy(DOCS / "site/search.html", source / "theme/partials")
+        for name, library in SEARCH_LIBRARIES.items():
+            shutil.copy(library, source / "pages/site" / name)
+
+
+def serve(address: str) -> None:
+    with subprocess.Popen([*ZENSICAL, "serve", "--dev-addr", address], cwd=ROOT) as server:
+        watched = [DOCS, ROOT / "notebooks", *ROOT.glob("*.md")]
+        for _ in watchfiles.watch(*watched, raise_interrupt=False):
+            write_pages()
+        server.terminate()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--serve", metavar="HOST:PORT")
+    address = parser.parse_args().serve
+    shutil.rmtree(SOURCE, ignore_errors=True)
+    write_other_files()
+    add_search(SOURCE)
+    write_pages()
+    if address:
+        serve(address)
+    else:
+        sys.exit(subprocess.run(BUILD, cwd=ROOT, check=False).returncode)
+
+
+if __name__ == "__main__":
+    main()

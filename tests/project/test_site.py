@@ -1,0 +1,75 @@
+"""The documentation site. `make site` builds all of it; these tests build two pages."""
+
+import functools
+import re
+import runpy
+import shutil
+import subprocess
+import threading
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[2]
+CONFIGURATION = (ROOT / "mkdocs.yml").read_text()
+FOR_CONTRIBUTORS = ("architecture.md", "benchmarks.md", "chaos.md", "contributing.md", "decisions/")
+
+
+def test_every_page_for_users_is_in_the_navigation():
+    pages = [page.relative_to(ROOT / "docs").as_posix() for page in (ROOT / "docs").rglob("*.md")]
+    listed = set(re.findall(r"[\w./-]+\.md$", CONFIGURATION, re.MULTILINE))
+    assert [page for page in pages if (page in listed) == page.startswith(FOR_CONTRIBUTORS)] == []
+
+
+@pytest.fixture
+def script(monkeypatch):
+    monkeypatch.syspath_prepend(ROOT / "docs/site")
+    return runpy.run_path(str(ROOT / "docs/site/build.py"))
+
+
+def build(script, folder, pages):
+    """Build a site with our configuration, in whose navigation only index.md is."""
+    source = folder / "dist/site-source"
+    shutil.copytree(ROOT / "docs/site", source / "pages/site")
+    script["add_search"](source)
+    for name, text in pages.items():
+        (source / "pages" / name).write_text(script["page_for_theme"](name, text, ["index.md"]))
+    (folder / "mkdocs.yml").write_text(CONFIGURATION.partition("  - mkdocstrings:")[0])
+    return subprocess.run(script["BUILD"], cwd=folder, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("target", ["missing.md", "other.md#missing"])
+def test_broken_link_fails_the_build(script, tmp_path, target):
+    built = build(script, tmp_path, {"index.md": f"# One\n\n[link]({target})\n", "other.md": "# Other\n"})
+    assert built.returncode != 0
+    assert "does not exist" in built.stderr
+
+
+@pytest.mark.slow
+async def test_search_answers_a_question_from_the_pages_for_users(script, tmp_path, open_chromium):
+    if not all(library.exists() for library in script["SEARCH_LIBRARIES"].values()):
+        pytest.skip("needs the npm packages minisearch and stemmer")
+    pages = {
+        "index.md": "# Birds\n\n## Feed a duck\n\nUse oats.\n\n## Count ducks\n\nType `<b>`.\n\n## Geese\n\nRun.\n",
+        "internal.md": "# Feeding ducks\n\nThis is for contributors.\n",
+    }
+    built = build(script, tmp_path, pages)
+    assert built.returncode == 0, built.stderr
+    handler = functools.partial(SimpleHTTPRequestHandler, directory=tmp_path / "dist/site")
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        async with open_chromium() as page:
+            await page.visit(f"http://127.0.0.1:{server.server_port}/index.html")
+            await page.press("/")
+            await page.call("Input.insertText", text="What is best for feeding my ducks?")
+            await page.wait_for("document.querySelectorAll('#search-dialog a').length")
+            found = await page.run(
+                "[...document.querySelectorAll('#search-dialog a')].map(a => a.textContent)"
+            )
+            assert ["Feed a duck" in found[0], "Type <b>" in found[1], len(found)] == [True, True, 2]
+            await page.press("Enter")
+            await page.wait_for("location.hash == '#feed-a-duck' && !document.querySelector('dialog').open")
+            assert page.errors == []
+        server.shutdown()

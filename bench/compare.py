@@ -1,9 +1,9 @@
-"""Compares quorker with other queues, and prints Markdown tables. Exits with 1 if a goal is missed.
+"""Compares quorker with other queues, and prints Markdown tables.
 
     python bench/compare.py --rounds 1 --systems quorker-3 celery --workloads enqueue drain
 
 docs/benchmarks.md describes the workloads. `store` and `trio` measure only quorker, whatever
-`--systems` says. It needs Linux.
+`--systems` says. It needs Linux. Exit code 1 means a missed goal, or a round that stayed disturbed.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from __future__ import annotations
 import argparse
 import signal
 import sys
+import tempfile
 import time
 from contextlib import ExitStack
 from functools import partial
@@ -20,6 +21,7 @@ from typing import Final
 
 import option_costs
 from deployments import SYSTEMS, WORKLOADS, Deployment, Figures, programs_of
+from disturbance import ForeignLoad, disturbed
 from member_protocol import FOLDER, Member
 from report import report
 from rounds import Round, in_turns, measure_rounds, parser_of
@@ -52,17 +54,35 @@ def compare_trio(folder: Path, scale: float) -> Round:
     }
 
 
+def measure_system(given: argparse.Namespace, name: str, folder: Path) -> Round:
+    system, home = SYSTEMS[name], folder.absolute() / name
+    home.mkdir()
+    programs = programs_of(system, given.peers)
+    began, others = time.monotonic(), ForeignLoad()
+    with ExitStack() as stack:
+        deployment = Deployment(system, programs, home, given.scale, stack)
+        found = {each: run(deployment) for each, run in WORKLOADS.items() if each in given.workloads}
+    print(f"{name} took {time.monotonic() - began:.0f} s", file=sys.stderr)
+    return found | {"machine": {"foreign_cores": others.cores()}}
+
+
+def repeat_disturbed(given: argparse.Namespace, rounds: list[Round]) -> bool:
+    """Measure a system again where its round was disturbed. Return whether all rounds are clean."""
+    for _ in range(given.repeats):
+        for index, name, reason in list(disturbed(rounds)):
+            if name in SYSTEMS:
+                print(f"repeating {name} of round {index + 1}: {reason}", flush=True)
+                with tempfile.TemporaryDirectory(prefix="quorker-bench-", dir=given.folder) as folder:
+                    rounds[index][name] = measure_system(given, name, Path(folder))
+    left = list(disturbed(rounds))
+    for index, name, reason in left:
+        print(f"Do not publish these figures. {name} was disturbed in round {index + 1}: {reason}")
+    return not left
+
+
 def measure_round(given: argparse.Namespace, _: int, folder: Path) -> Round:
-    found: Round = {}
-    workloads = {name: run for name, run in WORKLOADS.items() if name in given.workloads}
-    for name in dict.fromkeys(given.systems) if workloads else ():
-        system, home = SYSTEMS[name], folder.absolute() / name
-        home.mkdir()
-        programs, began = programs_of(system, given.peers), time.monotonic()
-        with ExitStack() as stack:
-            deployment = Deployment(system, programs, home, given.scale, stack)
-            found[name] = {workload: run(deployment) for workload, run in workloads.items()}
-        print(f"{name} took {time.monotonic() - began:.0f} s", file=sys.stderr)
+    systems = dict.fromkeys(given.systems) if WORKLOADS.keys() & given.workloads else ()
+    found: Round = {name: measure_system(given, name, folder) for name in systems}
     if "store" in given.workloads:
         count = int(20_000 * given.scale)
         found |= {
@@ -78,11 +98,14 @@ def main() -> int | str:
     parser.add_argument("--workloads", nargs="+", choices=workloads, default=workloads)
     parser.add_argument("--scale", type=float, default=1, help="factor for all sizes and time limits")
     parser.add_argument("--peers", type=Path, default=INSTALLED, help="where the other queues are installed")
+    parser.add_argument("--repeats", type=int, default=2, help="how often a disturbed system is repeated")
     given = parser.parse_args()
     if given.rounds < 1 or given.scale <= 0:
         parser.error("--rounds and --scale must be greater than 0")
     try:
-        return int(not report(measure_rounds(given, partial(measure_round, given))))
+        rounds = measure_rounds(given, partial(measure_round, given))
+        is_clean = repeat_disturbed(given, rounds)
+        return int(not (report(rounds) and is_clean))
     except CannotInstall as reason:
         return f"{reason}; or choose other --systems"
 

@@ -85,13 +85,18 @@ def programs_of(system: System, peers: Path) -> Path:
     )
 
 
+def _cpu_clock(pid: int) -> int:
+    """Return what clock_getcpuclockid(3) returns on Linux. psutil counts only in steps of 10 ms."""
+    return ~pid << 3 | 2
+
+
 def cpu_seconds(pids: Sequence[int]) -> float:
     """Return the CPU time of these processes and all their descendants."""
     total = 0.0
     for process in [each for pid in pids for each in with_descendants(pid)]:
-        with suppress(psutil.NoSuchProcess):
+        with suppress(psutil.NoSuchProcess, OSError):
             used = process.cpu_times()
-            total += used.user + used.system + used.children_user + used.children_system
+            total += time.clock_gettime(_cpu_clock(process.pid)) + used.children_user + used.children_system
     return total
 
 
@@ -102,28 +107,42 @@ class Deployment:
         self._system, self._programs, self._folder, self._scale = system, programs, folder, scale
         self._jobs = max(20, int(JOBS * scale))
         self._server = stack.enter_context(system.server(folder))
-        memory = os.memfd_create("finished")
-        stack.callback(os.close, memory)
-        os.ftruncate(memory, self._jobs)
+        memory, clock = _shared_memory(self._jobs, stack), _shared_memory(8, stack)
         self._finished = stack.enter_context(mmap.mmap(memory, 0))
         self._environment = {
             **ENVIRONMENT,
             **self._server.environment,
             "BENCH_URL": self._server.url,
             "BENCH_FINISHED": f"/proc/{os.getpid()}/fd/{memory}",
+            "BENCH_STARTED": f"/proc/{os.getpid()}/fd/{clock}",
             "PYTHONPATH": str(QUEUES),
         }
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
         self._client: Any = stack.enter_context(self._start(f"python -m sender {system.module}", **pipes))
         self._send("concurrently", "parked", 128, 10)  # opens its connections
 
-    def enqueue(self, how: str) -> Figures:
-        """Enqueue for a second while no worker runs."""
+    def enqueue(self, how: str, seconds: float = 1) -> Figures:
+        """Enqueue while no worker runs."""
         self._server.clear()
         pids = [self._client.pid, *self._server.pids]
         before = cpu_seconds(pids)
-        sent = self._send(how, "parked", self._jobs, self._scale)
+        sent = self._send(how, "parked", self._jobs, seconds * self._scale)
         return sent | _rates(sent["jobs"], sent["seconds"], cpu_seconds(pids) - before)
+
+    def run_quietly(self) -> Figures:
+        """Run ten jobs a second, and then measure the same processes at rest."""
+        self._server.clear()
+        with self._workers("sync") as workers:
+            pids = [self._client.pid, *self._server.pids, *(each.pid for each in workers)]
+            self._send("until_started", "sync", 20, PATIENCE_SECONDS)  # waits until the workers run
+            before = cpu_seconds(pids)
+            sent = self._send("until_started", "sync", self._jobs, 3 * self._scale)
+            cpu_us = (cpu_seconds(pids) - before) / sent["jobs"] * 1e6
+            time.sleep(2 * self._scale)
+            before, seconds = cpu_seconds(pids), 5 * self._scale
+            time.sleep(seconds)
+            idle = (cpu_seconds(pids) - before) / seconds * 100
+            return {"p50_ms": sent["p50_ms"], "cpu_us": cpu_us, "idle_percent": idle}
 
     def drain(self, kind: str) -> Figures:
         """Run jobs from a full queue. The start of the workers and the last jobs do not count."""
@@ -193,11 +212,20 @@ class Deployment:
         )
 
 
+def _shared_memory(size: int, stack: ExitStack) -> int:
+    descriptor = os.memfd_create("bench")
+    stack.callback(os.close, descriptor)
+    os.ftruncate(descriptor, size)
+    return descriptor
+
+
 def _rates(jobs: float, seconds: float, cpu: float) -> Figures:
     return {"jobs": jobs, "per_second": jobs / seconds, "cpu_us": cpu / jobs * 1e6}
 
 
 WORKLOADS: Final[Mapping[str, Callable[[Deployment], Figures]]] = {
+    "quiet": Deployment.run_quietly,
+    "paced": partial(Deployment.enqueue, how="paced", seconds=4),
     "enqueue": partial(Deployment.enqueue, how="one_by_one"),
     "callers": partial(Deployment.enqueue, how="concurrently"),
     "drain": partial(Deployment.drain, kind="sync"),

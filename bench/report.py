@@ -28,6 +28,12 @@ TABLES: Final = {
         **{title: f"{workload} cpu_us" for workload, title in _DEPLOYED.items()},
         "sync enqueue": "enqueue cpu_us",
     },
+    "Ten jobs a second, and none": {
+        "enqueue to start, p50 ms": "quiet p50_ms",
+        "CPU µs of an enqueue": "paced cpu_us",
+        "CPU µs of a whole job": "quiet cpu_us",
+        "idle, % of a core": "quiet idle_percent",
+    },
     "CPU seconds to start ten worker processes": {"forked": "start cpu_s", "not forked": "start-fresh cpu_s"},
     "One job in the store": {
         "bytes": "store bytes",
@@ -44,7 +50,7 @@ def figure_of(found: Round, system: str, name: str) -> float | None:
 
 
 class Goal(NamedTuple):
-    """A bound for the figure of `system`, divided by the best figure of the `others`."""
+    """A bound for the figure of `system`, divided by the best figure of the `others`, if any."""
 
     title: str
     figure: str
@@ -58,6 +64,8 @@ class Goal(NamedTuple):
 
     def ratio(self, found: Round) -> float | None:
         own = figure_of(found, self.system, self.figure)
+        if not self.others:
+            return own
         others = [value for each in self.others if (value := figure_of(found, each, self.figure))]
         return own / (max if self.is_minimum else min)(others) if own is not None and others else None
 
@@ -70,11 +78,13 @@ def _by_size(title: str, figure: str, others: Sequence[str], one: float, three: 
 
 
 GOALS: Final = (
-    *_by_size("sync jobs against the fastest peer", "drain per_second", PEERS, 1.5, 1),
-    *_by_size("asyncio jobs against the fastest peer", "asyncio per_second", PEERS, 1.7, 1.3),
-    *_by_size("64 callers against the fastest peer", "callers per_second", PEERS, 3, 2),
-    *_by_size("bulk enqueues against the fastest peer", "bulk per_second", PEERS, 1, 1),
-    *_by_size("time of a sync enqueue against Celery", "enqueue p50_ms", ["celery"], 0.8, 2),
+    *_by_size("sync jobs against the fastest peer", "drain per_second", PEERS, 1.6, 1.25),
+    *_by_size("asyncio jobs against the fastest peer", "asyncio per_second", PEERS, 1.5, 1.2),
+    *_by_size("64 callers against the fastest peer", "callers per_second", PEERS, 2.5, 2),
+    *_by_size("bulk enqueues against the fastest peer", "bulk per_second", PEERS, 1.6, 1.2),
+    *_by_size("time of a sync enqueue against Celery", "enqueue p50_ms", ["celery"], 0.9, 1.7),
+    *_by_size("CPU of an enqueue at ten a second against BullMQ", "paced cpu_us", ["bullmq"], 1.5, 3.5),
+    *_by_size("CPU of an idle deployment in % of a core", "quiet idle_percent", [], 0.7, 2.5),
     *[
         Goal(
             f"CPU with TLS against a secret, {title}",

@@ -13,16 +13,28 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from functools import partial
 from itertools import islice, takewhile
-from time import perf_counter
+from time import monotonic, perf_counter, sleep
+
+import work
 
 CALLERS = 64
+PACE_SECONDS = 0.1
 THREADS = 40  # as many as Starlette has for sync calls
 
 queue = importlib.import_module(sys.argv[1])
 
 
-async def one_by_one(kind, numbers):
-    """Time each call. A queue without a sync client is awaited."""
+async def send_each(kind, numbers):
+    """Enqueue one job after the other. A queue without a sync client is awaited."""
+    if hasattr(queue, "send"):
+        await asyncio.to_thread(lambda: [queue.send(kind, number) for number in numbers])
+    else:
+        for number in numbers:
+            await queue.asend(kind, number)
+
+
+async def one_by_one(kind, numbers, pause=0.0):
+    """Time each call."""
     seconds = []
 
     def timed():
@@ -30,12 +42,31 @@ async def one_by_one(kind, numbers):
             began = perf_counter()
             yield number
             seconds.append(perf_counter() - began)
+            if pause:
+                sleep(max(0, pause - seconds[-1]))
 
-    if hasattr(queue, "send"):
-        await asyncio.to_thread(lambda: [queue.send(kind, number) for number in timed()])
-    else:
-        for number in timed():
-            await queue.asend(kind, number)
+    await send_each(kind, timed())
+    return {"jobs": len(seconds), "p50_ms": statistics.median(seconds) * 1000}
+
+
+async def paced(kind, numbers):
+    return await one_by_one(kind, numbers, PACE_SECONDS)
+
+
+async def until_started(kind, numbers):
+    """Time each job from the call until its function begins, at ten jobs a second."""
+    seconds = []
+
+    def timed():
+        for number in numbers:
+            work.finished[number], began = 0, monotonic()
+            yield number
+            sleep(PACE_SECONDS)
+            while not work.finished[number]:
+                sleep(PACE_SECONDS)
+            seconds.append(work.started[0] - began)
+
+    await send_each(kind, timed())
     return {"jobs": len(seconds), "p50_ms": statistics.median(seconds) * 1000}
 
 
@@ -61,7 +92,7 @@ async def in_bulk(kind, numbers):
 async def measure(how, kind, count, seconds):
     began = perf_counter()
     numbers = takewhile(lambda number: not number or perf_counter() < began + seconds, range(count))
-    ways = {way.__name__: way for way in (one_by_one, concurrently, in_bulk)}
+    ways = {way.__name__: way for way in (one_by_one, paced, until_started, concurrently, in_bulk)}
     return await ways[how](kind, numbers) | {"seconds": perf_counter() - began}
 
 

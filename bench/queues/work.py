@@ -18,8 +18,12 @@ for module in os.environ.get("BENCH_IMPORTS", "").split():
 with open(os.environ["BENCH_FINISHED"], "r+b") as file:
     finished = mmap.mmap(file.fileno(), 0)
 
+with open(os.environ["BENCH_STARTED"], "r+b") as file:
+    started = memoryview(mmap.mmap(file.fileno(), 0)).cast("d")  # when the newest job started
+
 
 def finish(number: int, text: str) -> None:
+    started[0] = time.monotonic()
     finished[number] = 1
 
 

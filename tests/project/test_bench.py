@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import subprocess
 import sys
+from argparse import Namespace
 from collections.abc import Callable
 from pathlib import Path
 from types import ModuleType
@@ -112,10 +113,31 @@ def test_goals_are_judged_against_the_best_peer_of_the_same_round(load, capsys):
         return {"drain": {"per_second": per_second}, "enqueue": {"p50_ms": p50_ms}}
 
     report, peers = load("report").report, {"celery": figures(100, 2), "huey": figures(200, 1)}
-    assert report([peers | {"quorker-1": figures(300, 1.5)}])
-    assert not report([peers | {"quorker-1": figures(300, 1.7)}])
+    assert report([peers | {"quorker-1": figures(320, 1.7)}])
+    assert not report([peers | {"quorker-1": figures(320, 1.9)}])
     assert not report([peers | {"quorker-1": figures(280, 1.5)}])
-    assert "fastest peer, one member | 1.40 | at least 1.5 | no |" in capsys.readouterr().out
+    assert "fastest peer, one member | 1.40 | at least 1.6 | no |" in capsys.readouterr().out
+
+
+def test_slow_or_crowded_system_is_measured_again(load, monkeypatch, capsys):
+    def figures(per_second, cores=0.0):
+        return {"drain": {"per_second": per_second}, "machine": {"foreign_cores": cores}}
+
+    compare = load("compare")
+    rounds = [
+        {"pgqueuer": figures(3200), "celery": figures(350, cores=0.8)},
+        {"pgqueuer": figures(555), "celery": figures(340)},
+    ]
+    again = {"pgqueuer": figures(3100), "celery": figures(350, cores=0.9)}
+    monkeypatch.setattr(compare, "measure_system", lambda _, name, folder: again[name])
+    assert not compare.repeat_disturbed(Namespace(repeats=2, folder=None), rounds)
+    assert rounds[1]["pgqueuer"] == figures(3100)
+    assert capsys.readouterr().out.splitlines() == [
+        "repeating celery of round 1: other processes used 0.80 cores",
+        "repeating pgqueuer of round 2: drain reached 555 a second, and 3,200 in another round",
+        "repeating celery of round 1: other processes used 0.90 cores",
+        "Do not publish these figures. celery was disturbed in round 1: other processes used 0.90 cores",
+    ]
 
 
 @pytest.mark.slow

@@ -1,0 +1,66 @@
+"""Notices measurements that something else on the machine has disturbed.
+
+There are two signs. Other processes, or other guests of the same host, used CPU time meanwhile. Or
+a system was far slower than in its best round, which also reveals causes that no counter shows,
+such as a busy disk.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+import psutil
+from rounds import Round
+from servers import with_descendants
+
+FOREIGN_CORES_MAX: Final = 0.1
+SLOWDOWN_MAX: Final = 1.5
+KERNEL_THREADS: Final = 2  # Linux starts them from this process. They do the benchmark's own I/O.
+
+
+class ForeignLoad:
+    """Measures the CPU time that is used outside this process and its descendants."""
+
+    def __init__(self) -> None:
+        self._began, self._before = time.monotonic(), _foreign_seconds()
+
+    def cores(self) -> float:
+        """Return the average number of cores that others have used since this object was made."""
+        used = sum(seconds - self._before.get(pid, 0) for pid, seconds in _foreign_seconds().items())
+        return used / (time.monotonic() - self._began)
+
+
+def _foreign_seconds() -> dict[int, float]:
+    """Return the CPU time by process id. The id 0 stands for the time that the host withheld."""
+    own = {each.pid for each in with_descendants(os.getpid())}
+    found = {0: psutil.cpu_times().steal}
+    for process in psutil.process_iter():
+        with suppress(psutil.Error):
+            if process.pid not in own and process.ppid() not in (0, KERNEL_THREADS):
+                used = process.cpu_times()
+                found[process.pid] = used.user + used.system
+    return found
+
+
+def disturbed(rounds: list[Round]) -> Iterator[tuple[int, str, str]]:
+    """Yield the index of the round, the system and the reason for each disturbed measurement."""
+    for index, found in enumerate(rounds):
+        for system in found:
+            if reason := _reason(found[system], [each[system] for each in rounds]):
+                yield index, system, reason
+
+
+def _reason(own: Round, all_rounds: list[Round]) -> str:
+    if (cores := own.get("machine", {}).get("foreign_cores", 0)) > FOREIGN_CORES_MAX:
+        return f"other processes used {cores:.2f} cores"
+    for workload, figures in own.items():
+        best = max(each[workload].get("per_second", 0) for each in all_rounds)
+        if figures.get("per_second", best) * SLOWDOWN_MAX < best:
+            return (
+                f"{workload} reached {figures['per_second']:,.0f} a second, and {best:,.0f} in another round"
+            )
+    return ""

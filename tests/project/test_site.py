@@ -48,6 +48,7 @@ def test_broken_link_fails_the_build(script, tmp_path, target):
 
 
 @pytest.mark.slow
+@pytest.mark.trio
 async def test_search_answers_a_question_from_the_pages_for_users(script, tmp_path, open_chromium):
     if not all(library.exists() for library in script["SEARCH_LIBRARIES"].values()):
         pytest.skip("needs the npm packages minisearch and stemmer")

@@ -128,14 +128,12 @@ WITH_UPGRADES: Final = {
 WITH_STEPS: Final = {
     "stale step record refused": "a worker writes a step record after its lease has ended",
     "wait ended before its job parked": "a wait ends between its record and the end of the run",
-    "step without a record undone": "a step loses its worker, and then its job closes",
-    "changed code met a step record": "a replay calls a step with other arguments",
 }
 SITUATION_GROUPS: Final[tuple[tuple[Mapping[str, str], Callable[[Profile], bool]], ...]] = (
     (ANYWHERE, lambda _: True),
     (WITHOUT_JOBS, lambda profile: not profile.jobs),
-    (WITH_JOBS, lambda profile: profile.jobs and not profile.durable_jobs),
-    (WITH_STEPS, lambda profile: profile.durable_jobs > 0),
+    (WITH_JOBS, lambda profile: profile.jobs),
+    (WITH_STEPS, lambda profile: profile.durable_ppm > 0),
     (IN_BURSTS, lambda profile: profile.bursts),
     (ALL_AT_ONCE, lambda profile: profile.mixed),
     (AIMED_AT, lambda profile: profile.aimed_ops_max > 0),

@@ -35,6 +35,7 @@ WORKFLOWS: Final = (
     "back-up",
     "restore",
 )
+STEPS: Final = (*8 * ("workflow",), "recipe", "change", "change")
 HISTORY: Final = (
     *2 * ("burst", "batch", "recall", "back-up", "read", "search", "damage-history"),
     "enqueue", "chain", "workflow", "change", "bulk", "retain", "restore",

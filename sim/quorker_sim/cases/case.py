@@ -397,7 +397,7 @@ class JobsKnobs:
     max_jobs: int = within(1_000_000, 1, 1_000_000)  # in the store
     least_retention_ms: int = within(0, 0, HOUR_MS)  # of ended jobs in a full store
     max_locks: int = within(100_000, 1, 100_000)  # this limit and max_jobs end with the chaos
-    durable_jobs: int = within(0, 0, 100)  # with random bodies; above 0, `jobs` draws durable ones too
+    durable_jobs: int = within(0, 0, 100)  # with random step records; above 0, `jobs` draws durable ones too
     max_bytes: int = within(0, 0, 1 << 30)  # of the store during the chaos, without the model; 0: as usual
     compare_entries: bool = False  # compare the touched records with the reference model after every entry
     expire_all: bool = False  # at the end, let every time to live pass in the store and the model

@@ -34,7 +34,6 @@ from quorker_sim.cases.expansion_clients import (
     using_level_5,
     with_aimed_operations,
     with_drawn_operations,
-    with_durable_jobs,
     with_every_operation,
     with_more_operations,
     with_tenants,
@@ -77,7 +76,6 @@ class Profile:
     upgrades: bool = False  # members of two versions; in the end all are new, and the level rises
     bursts: bool = False  # clients ask in bursts
     tenant_ops_max: int = 0  # of each kind that uses tenants, order, debounce or rules
-    durable_jobs: int = 0
     aimed_ops_max: int = 0  # blended jobs and surveys; twice as many operations are chosen from the state
     drawn_ops_max: int = 0  # jobs and commands that are drawn from their declarations
     durable_ppm: int = 0  # share of the runs with those operations in which jobs may be durable
@@ -150,9 +148,6 @@ AIMED: Final = replace(
     durable_ppm=250_000,
 )
 """Most of these runs have one member, so that their time goes into the rules of the job store."""
-STEPS: Final = replace(
-    JOBS, name="steps", faults_max=8, ops_max=8, bursts=False, durable_jobs=6, drawn_ops_max=18
-)
 PACED: Final = Profile("paced", (3,), (20_000, 60_000), 24, 160, 200_000, slower=8)  # as real clusters are
 FILES: Final = Profile("files", (3, 3, 3, 5, 2, 1), (300, 900), 16, 40, 150_000, files_ppm=MILLION)
 UPGRADES: Final = Profile(
@@ -179,6 +174,8 @@ PRODUCT: Final = replace(
 WORKFLOWS: Final = replace(
     PRODUCT, name="workflows", sizes=(1, 1, 3), ops_max=24, actions=application.WORKFLOWS
 )
+STEPS: Final = replace(WORKFLOWS, name="steps", sizes=(1,), actions=application.STEPS)
+"""These runs have one member, so that their time goes into the bodies of durable jobs."""
 HISTORY: Final = replace(PRODUCT, name="history", sizes=(3,), actions=application.HISTORY)
 PROFILES: Final = {
     profile.name: profile
@@ -272,8 +269,6 @@ def expand_plain(seed: int, profile: Profile = SHORT) -> Case:
         case = with_tenants(case, profile.tenant_ops_max)
     if profile.aimed_ops_max:
         case = with_aimed_operations(case, profile.aimed_ops_max)
-    if profile.durable_jobs:
-        case = with_durable_jobs(case, profile.durable_jobs)
     case = without_idle_faults(on_files(case, profile.files_ppm, profile.faults_max))
     is_steady = not obstacle(case) and Stream(seed, "steadiness").chance(profile.steady_ppm)
     return replace(case, steady=is_steady)

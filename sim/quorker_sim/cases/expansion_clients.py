@@ -211,7 +211,7 @@ def with_drawn_operations(case: Case, most: int, durable_ppm: int) -> Case:
     assert case.jobs is not None
     draw = Stream(case.seed, "drawn")
     may_be_durable = case.jobs.supports == NEWEST and not case.changes_versions
-    if draw.chance(durable_ppm) and may_be_durable and not case.jobs.durable_jobs:
+    if draw.chance(durable_ppm) and may_be_durable:
         case = with_durable_jobs(case, draw.between(1, 3))
     ops = [
         op

@@ -65,11 +65,12 @@ class SimClient(SessionClient, OrderingClient):
         self.takes_jobs = False
         self.declares_tasks = False
         self.store_requests = StoreRequests(self, world.case)
+        self.drawn_requests = DrawnRequests(self, world.case)
         self._requests = (
             self.store_requests,
             JobRequests(self, world.case),
             StorageApiRequests(self, world.case),
-            DrawnRequests(self, world.case),
+            self.drawn_requests,
             AimedRequests(self, world.case),
         )
         self._beliefs = beliefs

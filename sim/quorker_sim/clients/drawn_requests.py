@@ -23,11 +23,10 @@ from quorker_core.jobs.rules.run_rules import SETTINGS
 from quorker_core.jobs.tables.records import Job
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
 from quorker_sim.clients.declarations import Field, build, fields_of, job_options, options_of
-from quorker_sim.clients.drawn_values import RULE_NAMES, WAIT_MS_MAX, Values
+from quorker_sim.clients.drawn_values import DURABLE, RULE_NAMES, WAIT_MS_MAX, Values
 from quorker_sim.clients.requests import OUTCOME_MS, Made, Requester, Requests
 from quorker_sim.oracles.general.calls import enqueued_by
 from quorker_sim.oracles.job_checks import EDITED, name_in
-from quorker_sim.oracles.steps import DURABLE
 from quorker_sim.world.randomness import MILLION, Stream, key
 
 KINDS: Final = 4
@@ -192,7 +191,7 @@ class DrawnRequests(Requests):
         draw, model = self.draw(op, "command"), self.client.oracles.model
         kinds = [kind for kind in self._swarm.commands if model is None or model.replays(kind)]
         weighted = [kind for kind in kinds for _ in fields_of(kind)]
-        job, pause_ms = self._some_job(draw), draw.choice((0, 1, 30, 200))
+        job, pause_ms = self.some_job(draw), draw.choice((0, 1, 30, 200))
         for position in range(draw.between(1, 3) if kinds else 0):
             self.client.later(position * pause_ms, partial(self._send, draw.choice(weighted), draw, job))
 
@@ -225,13 +224,21 @@ class DrawnRequests(Requests):
     def _send(self, kind: type[c.Command], draw: Stream, job: Job | None = None) -> None:
         made: list[Made] = []
 
+        def on_answer(value: Any, error: QuorkerError | None) -> None:
+            ids = [job_id for _, job_id in enqueued_by(command, value)] if command and error is None else []
+            self.client.on_enqueued([order for _, order in made], ids, error)
+
+        if command := self.drawn_command(kind, draw, job, made):
+            self.submit(command, on_answer)
+
+    def drawn_command(
+        self, kind: type[c.Command], draw: Stream, job: Job | None, made: list[Made]
+    ) -> c.Command | None:
+        """Return a well-formed command about this job, or None. `made` receives its new jobs."""
+
         def new_job() -> c.NewJob:
             made.append(self.drawn_job(draw, draw.below(KINDS)))
             return _fitted(kind, made[-1][0])
-
-        def on_answer(value: Any, error: QuorkerError | None) -> None:
-            ids = [job_id for _, job_id in enqueued_by(command, value)] if error is None else []
-            self.client.on_enqueued([order for _, order in made], ids, error)
 
         options = self._swarm.options_of_command(kind)
         sources = {**self._sources(draw, job), c.NewJob: new_job}
@@ -246,8 +253,8 @@ class DrawnRequests(Requests):
             chosen = completed(draw.sample(options, count))
             command = build(kind, chosen, partial(values.of, draw=draw))
             if is_well_formed(command):
-                self.submit(command, on_answer)
-                return
+                return command
+        return None
 
     def _sources(self, draw: Stream, job: Job | None) -> dict[Any, Callable[[], Any]]:
         """Return the functions that draw the values which depend on the run."""
@@ -256,7 +263,7 @@ class DrawnRequests(Requests):
         job_id = job.id if job else self.known_job(draw.below(1 << 16)) or "unknown"
 
         def any_job_id() -> str:
-            return found.id if (found := self._some_job(draw)) else ""
+            return found.id if (found := self.some_job(draw)) else ""
 
         def batch_id() -> str:
             pending = [batch.id for batch in store.batches.values() if batch.pending]
@@ -290,7 +297,7 @@ class DrawnRequests(Requests):
         }
         return sources
 
-    def _some_job(self, draw: Stream) -> Job | None:
+    def some_job(self, draw: Stream) -> Job | None:
         """Return a job of a random state, preferably one of the newest."""
         by_state: dict[str, list[Job]] = {}
         for job in self.client.oracles.current_store().jobs.values():

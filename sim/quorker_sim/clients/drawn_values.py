@@ -13,9 +13,9 @@ from quorker_core.jobs.commands.bounds import ALL_TENANTS, UNTIL_START
 from quorker_core.jobs.tables.lifecycle import STATES
 from quorker_sim.cases.case import QUEUES
 from quorker_sim.clients.declarations import Field, alternatives, build, fields_of
-from quorker_sim.oracles.steps import DURABLE
 from quorker_sim.world.randomness import Stream
 
+DURABLE: Final = "durable"  # the name of a task
 TENANTS: Final = ("a", "a", "b", "c")
 LIMIT_KEYS: Final = ("a", "a", "b/1")
 RULE_NAMES: Final = {"tenant": (ALL_TENANTS, ALL_TENANTS, *TENANTS), "limit": (*LIMIT_KEYS, "b", "a/1 0 1")}

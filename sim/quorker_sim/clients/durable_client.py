@@ -1,7 +1,8 @@
-"""Simulates a client that also enqueues, signals, cancels and runs durable jobs.
+"""Simulates a client whose worker sends drawn step records for durable jobs.
 
-Besides the faults of the case, its runs are interrupted between any two requests, write after
-their lease has ended, are cancelled just before they report, and sometimes have changed code.
+It has no bodies and replays nothing: only the real stack runs `quorker.durable`. This client lets
+durable jobs meet the other features of the store, in runs that are much cheaper. Like other drawn
+commands, its records depend on the oracles' store, and include some that the store must refuse.
 """
 
 from __future__ import annotations
@@ -12,31 +13,36 @@ from typing import Any, Final
 
 from quorker_core.errors import QuorkerError, Rejected
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.commands.steps import step_from_wire
-from quorker_sim.cases.case import QUEUES
-from quorker_sim.clients.bodies import BodyRun, Running, body_of
+from quorker_core.jobs.commands.steps import ENCLOSABLE, StepRecord
+from quorker_core.replay import UNDO
+from quorker_sim.cases.case import QUEUES, Op, OpKind
 from quorker_sim.clients.client import SimClient
-from quorker_sim.clients.drawn_values import SIGNALS
+from quorker_sim.clients.drawn_values import DURABLE, SIGNALS
 from quorker_sim.clients.requests import OUTCOME_MS, PATIENCE_MS, Resolve
-from quorker_sim.oracles.steps import DURABLE, StepOracles
-from quorker_sim.world.connection import SimQuery
-from quorker_sim.world.randomness import Stream
+from quorker_sim.oracles.job_checks import EDITED, name_in
+from quorker_sim.world.kernel import MS
 
 OUTDATED: Final = 2  # the client that runs an older version of the task
+RECORDS_MAX: Final = 10  # of one job
+ENDS_PPM: Final = 200_000  # after each record
 INTERRUPTED_PPM: Final = 90_000
-CHANGED_CODE_PPM: Final = 150_000
-CANCELLED_PPM: Final = 250_000
-CANCELLED_AT_REPORT_PPM: Final = 150_000
+CANCELLED_PPM: Final = 150_000  # just before a report
 
 
 class DurableClient(SimClient):
-    """Runs the bodies of durable jobs, and other jobs as every client does."""
-
-    oracles: StepOracles  # pyright: ignore[reportIncompatibleVariableOverride]
+    """Enqueues its share of `jobs.durable_jobs`, and runs other jobs as every client does."""
 
     def start(self) -> None:
-        self._loading: dict[int, c.JobGrant] = {}  # by token, which also numbers the query
         super().start()
+        for _ in (
+            range(self.id - 1, self._knobs.durable_jobs, self._knobs.clients) if not self.incarnation else ()
+        ):
+            self.later(self._draw.between(0, self._world.case.chaos_ns // MS // 2), self._enqueue_durable)
+
+    def _enqueue_durable(self) -> None:
+        job, order = self.new_job(Op(0, OpKind.ENQUEUE, self.id))
+        if not self.calm:
+            self.drawn_requests.enqueue((job._replace(task=DURABLE), order))
 
     def subscribe(self) -> None:
         """Declare the durable task. A new cluster refuses that until it has raised its level."""
@@ -57,91 +63,99 @@ class DurableClient(SimClient):
             command = replace(command, tasks=(*command.tasks, DURABLE))
         super().submit(command, patience_ms, resolve)
 
-    def send_later(self, wait_ms: int, command: c.Command) -> None:
-        self.later(wait_ms, partial(self.submit, command, PATIENCE_MS))
+    def _send_later(self, wait_ms_max: int, command: c.Command, resolve: Resolve | None = None) -> None:
+        self.later(
+            self._draw.log_uniform(1, wait_ms_max), partial(self.submit, command, PATIENCE_MS, resolve)
+        )
 
-    def enqueue_durable(self, number: int) -> None:
-        """Enqueue a durable job. Then send it signals, and perhaps cancel it."""
-        args = b"durable %d" % number
-
-        def on_answer(ids: Any, error: QuorkerError | None) -> None:
-            if error is None:
-                self._disturb(ids[0], Stream(self._world.case.seed, "signals", number))
-
-        self.submit(c.EnqueueJobs((c.NewJob(DURABLE, args),)), OUTCOME_MS, on_answer)
-
-    def _disturb(self, job_id: str, draw: Stream) -> None:
-        for number in range(draw.below(6)):
-            signal = c.SignalJob(job_id, draw.choice(SIGNALS), b"%d" % number, draw.choice(("", "", "key")))
-            self.send_later(draw.log_uniform(1, 400), signal)
-        if draw.chance(CANCELLED_PPM):
-            self.send_later(draw.log_uniform(10, 600), c.CancelJob(job_id))
+    # ------------------------------------------------------------------ runs
 
     def _execute(self, grant: c.JobGrant) -> None:
-        if grant.task != DURABLE:
+        if grant.steps is None:
             super()._execute(grant)
-            return
-        if grant.steps is None:  # It was fetched before the task was declared.
-            self._release(grant)
             return
         if grant.timeout_ms:
             self.later(grant.timeout_ms * 8 // 10, partial(self._stop, grant.token))
         self._beliefs.hold(grant.job_id, grant.token, self)
         self._executing[grant.token] = grant
-        self._narrate(f"replays {grant.job_id} by {grant.token}")
-        if grant.steps.records:
-            self._load(grant)
+        self._narrate(f"continues {grant.job_id} by {grant.token}")
+        for _ in range(0 if self.calm else self._draw.below(3)):
+            value, key = b"%d" % self._draw.below(1 << 32), self._draw.choice(("", "", "key"))
+            self._send_later(200, c.SignalJob(grant.job_id, self._draw.choice(SIGNALS), value, key))
+        self._continue(grant, None, None)
+
+    def _continue(self, grant: c.JobGrant, _: Any, error: QuorkerError | None) -> None:
+        self.later(self._draw.log_uniform(1, 20), partial(self._advance, grant, has_failed=error is not None))
+
+    def _advance(self, grant: c.JobGrant, *, has_failed: bool) -> None:
+        """Write a record, or end the run. An interrupted run writes after its lease has ended."""
+        draw, records = self._draw, self.oracles.current_store().steps.of(grant.job_id).records
+        waits = tuple(place for place, record in records.items() if record.state == "waiting")
+        if (
+            has_failed
+            or grant.token not in self._executing
+            or (not self.calm and draw.chance(INTERRUPTED_PPM))
+        ):
+            self._end(grant, c.ReleaseJob(grant.job_id, grant.token))
+            late = c.WriteStep(grant.job_id, grant.token, StepRecord(f"late#{grant.token}", tries=1))
+            self._send_later(100, late, self._note_refusal)
+        elif waits and draw.below(4):
+            self.later(
+                draw.log_uniform(1, 30), partial(self._end, grant, self._end_run(grant, "park", waits))
+            )
+        elif self.calm or len(records) >= RECORDS_MAX or draw.chance(ENDS_PPM):
+            self._end(grant, self._report_of(grant))
         else:
-            self._begin(grant, [])
+            self.submit(self._write(grant, records), OUTCOME_MS, partial(self._continue, grant))
 
-    def _load(self, grant: c.JobGrant) -> None:
-        """Ask for the job's records, and release the job if no answer comes."""
-        self._loading[grant.token] = grant
-        if (connection := self.connection) is not None:
-            query = SimQuery(grant.token, "job_steps", grant.job_id, linearizable=True, min_index=self.seen)
-            connection.to_member(connection.member.on_query, connection, query)
-        self.later(PATIENCE_MS, partial(self._stop_loading, grant))
+    def _note_refusal(self, _: Any, error: QuorkerError | None) -> None:
+        if isinstance(error, Rejected):
+            self.note("stale step record refused")
 
-    def _stop_loading(self, grant: c.JobGrant) -> None:
-        if self._loading.pop(grant.token, None):
-            self._release(grant)
+    def _write(self, grant: c.JobGrant, records: dict[str, StepRecord]) -> c.WriteStep:
+        assert grant.steps is not None
+        draw, requests = self._draw, self.drawn_requests
+        write = partial(c.WriteStep, grant.job_id, grant.token)
+        if due := next((each for each in records.values() if each.state == "due"), None):
+            return write(StepRecord(due.place, tries=due.tries + 1))
+        new = partial(StepRecord, f"{UNDO if grant.steps.closing else ''}call#{grant.token}.{len(records)}")
+        if not draw.below(4):
+            kind = draw.choice((c.EnqueueJobs, c.EnqueueJobs, *ENCLOSABLE.values()))
+            if command := requests.drawn_command(kind, draw, requests.some_job(draw), []):
+                return write(new("command"), command)
+        delay_ms, signals = draw.log_uniform(1, 200), (draw.choice(SIGNALS),)
+        children = tuple(child for each in records.values() for child in each.children)
+        choices = [
+            new(state=draw.choice(("done", "done", "failed", "waiting")), tries=1, delay_ms=delay_ms),
+            new("sleep", delay_ms=delay_ms),
+            *2 * [new("receive", delay_ms=delay_ms, signals=signals)],
+            new("any", delay_ms=delay_ms, jobs=children, signals=signals),
+            new("commit") if draw.below(2) else new(tries=1),
+        ]
+        if children:
+            choices += [
+                new("job", jobs=children[-1:]),
+                new(draw.choice(("all", "cancel")), jobs=children),
+            ] * 2
+        return write(draw.choice(choices))
 
-    def on_answer(self, number: int, index: int, value: Any) -> None:
-        super().on_answer(number, index, value)
-        if (grant := self._loading.pop(number, None)) is not None:
-            self._begin(grant, [step_from_wire(row) for row in value["rows"]])
+    def _end_run(self, grant: c.JobGrant, how: Any, waits: tuple[str, ...] = ()) -> c.EndRun:
+        return c.EndRun(grant.job_id, grant.token, how, waits, args=name_in(grant.args) + EDITED + b"again")
 
-    def _begin(self, grant: c.JobGrant, records: list[c.StepRecord]) -> None:
-        run = BodyRun(grant, records, self.oracles)
-        if records and self._draw.chance(CHANGED_CODE_PPM):
-            run.changed = self._draw.choice(records).place
-        self._resume(grant, run.run(body_of(self._world.case.seed, grant.args)), None, None)
-
-    def _resume(self, grant: c.JobGrant, run: Running[c.Command], value: Any, error: object) -> None:
-        act = partial(self._release, grant) if error else partial(self._advance, grant, run, value)
-        self.later(0, act)
-
-    def _advance(self, grant: c.JobGrant, run: Running[c.Command], value: Any) -> None:
-        try:
-            request = run.send(value)
-        except StopIteration as stop:
-            self._end(grant, stop.value)
-            return
-        if grant.token not in self._executing or self._draw.chance(INTERRUPTED_PPM):
-            self._release(grant)
-            if isinstance(request, c.WriteStep):
-                self.send_later(self._draw.log_uniform(1, 100), request)
-        elif request is None:
-            self.later(self._draw.log_uniform(1, 40), partial(self._advance, grant, run, None))
-        else:
-            self.submit(request, OUTCOME_MS, partial(self._resume, grant, run))
-
-    def _release(self, grant: c.JobGrant) -> None:
-        self._end(grant, c.ReleaseJob(grant.job_id, grant.token))
+    def _report_of(self, grant: c.JobGrant) -> c.Command:
+        assert grant.steps is not None
+        way = 0 if self.calm else self._draw.below(10)
+        if way == 1:
+            return self._end_run(grant, "quarantine")
+        if grant.steps.closing or way == 2:
+            return self._end_run(grant, "closed" if grant.steps.closing else "restart")
+        if way in (3, 4, 5):
+            return c.FailJob(grant.job_id, grant.token, "Error", "it happens", "", final=way > 3, delay_ms=10)
+        return c.CompleteJob(grant.job_id, grant.token)
 
     def _end(self, grant: c.JobGrant, report: c.Command) -> None:
         self._stop(grant.token)
-        if not isinstance(report, c.EndRun) and self._draw.chance(CANCELLED_AT_REPORT_PPM):
+        if not self.calm and not isinstance(report, c.EndRun) and self._draw.chance(CANCELLED_PPM):
             self.submit(c.CancelJob(grant.job_id), PATIENCE_MS)
         if self.worker.on_finished(grant.token):
             self.submit(report, OUTCOME_MS)

@@ -1,8 +1,10 @@
-"""Defines planted bugs of durable jobs, in the store and in the simulated worker."""
+"""Defines planted bugs of durable jobs, in the store and in `quorker.durable`. Ordinary seeds of
+the profiles `features` and `steps` must find them."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from importlib import import_module
+from itertools import count
 from typing import Any, Final
 
 from quorker_core.jobs.commands import catalogue as c
@@ -10,14 +12,19 @@ from quorker_core.jobs.rules import leases, step_waits, steps
 from quorker_core.jobs.tables.steps import Steps
 from quorker_core.jobs.tables.tables import Tables
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.expansion import STEPS, expand_plain
-from quorker_sim.clients.bodies import BodyRun, Running
+from quorker_sim.cases.expansion import FEATURES, STEPS, expand
 from quorker_sim.mutants.mutant import always, around, bug, instead
-from quorker_sim.oracles.steps import CANCELLED, MATCHED, ONCE, RECEIVED, RECORDED, UNDONE, WOKEN
+from quorker_sim.oracles.general.steps import CANCELLED, RECEIVED, RECORDED, UNDONE, WOKEN
 
 
 def durable(seed: int) -> Case:
-    return expand_plain(seed, STEPS)
+    """Return a case of `features` that has durable jobs."""
+    cases = (expand(each, FEATURES) for each in count(100 * seed))
+    return next(case for case in cases if case.jobs and case.jobs.durable_jobs)
+
+
+def with_bodies(seed: int) -> Case:
+    return expand(seed, STEPS)
 
 
 def _any_token_writes(held_by: Any, tables: Tables, command: Any) -> Any:
@@ -25,23 +32,19 @@ def _any_token_writes(held_by: Any, tables: Tables, command: Any) -> Any:
     return (None, tables.jobs[command.job_id]) if is_write else held_by(tables, command)
 
 
-def _enqueue_then_record(
-    write: Callable[..., Running[Any]], run: BodyRun, record: c.StepRecord, command: Any
-) -> Running[Any]:
-    if not isinstance(command, c.EnqueueJobs):
-        return (yield from write(run, record, command))
-    ids = yield command
-    return (yield from write(run, record._replace(kind="any", jobs=tuple(ids), delay_ms=0), None))
+async def _send_then_record(write: Any, run: Any, record: c.StepRecord, command: Any = None) -> Any:
+    if isinstance(command, c.EnqueueUnique) and run.code.is_async:
+        await run.gateway.request(import_module("quorker.client.gateway").Submit(command))
+    return await write(run, record, command)
 
 
-def _time_out_locally(outcome: Any, run: BodyRun, record: c.StepRecord) -> Any:
-    is_late = record.kind == "receive" and record.state == "waiting" and record.place in run.records
-    return outcome(run, record._replace(state="timed_out") if is_late else record)
+def _time_out_locally(ended: Any, branch: Any, record: c.StepRecord) -> Any:
+    is_late = record.kind == "receive" and record.state == "waiting"
+    return ended(branch, record._replace(state="timed_out") if is_late else record)
 
 
-def _only_if_recorded(note: Any, run: BodyRun, place: str) -> None:
-    if place in run.records:
-        note(run, place)
+def _only_if_recorded(calls_to_undo: Any, run: Any) -> list[Any]:
+    return [call for call in calls_to_undo(run) if call.place in run.records]
 
 
 def _divert_only(*, failures: bool) -> Any:
@@ -54,14 +57,16 @@ def _divert_only(*, failures: bool) -> Any:
 DURABLE_JOBS: Final = (
     bug("stale-tokens-write-steps", "A worker that has lost its job can still write step records.",
         around(leases, "held_by", _any_token_writes), oracles=(RECORDED,), case=durable),
-    bug("enqueue-and-record-are-separate", "A body enqueues a job, and records that with a second command.",
-        around(BodyRun, "write", _enqueue_then_record), oracles=(ONCE,), case=durable),
+    bug("enqueue-and-record-are-separate", "A body sends an enqueue by itself, and again with its record.",
+        around("quorker.durable.run.BodyRun", "write", _send_then_record),
+        oracles=("commands of a body apply once [W2]",), case=with_bodies),
     bug("parking-ignores-ended-waits", "A job parks although its wait has just ended.",
         instead(steps, "is_still_open", always(answer=True)), oracles=(WOKEN,), case=durable),
     bug("waits-end-when-examined", "A sleep ends as soon as the store looks at it.",
         instead(step_waits, "is_due", lambda _, record: record.due_wt > 0), oracles=(WOKEN,), case=durable),
-    bug("timeouts-are-not-recorded", "A woken worker decides by itself that a receive has timed out.",
-        around(BodyRun, "outcome", _time_out_locally), oracles=(RECEIVED,), case=durable),
+    bug("timeouts-are-not-recorded", "A worker decides by itself that a receive has timed out.",
+        around("quorker.durable.branch.Branch", "ended", _time_out_locally), oracles=(WOKEN, RECEIVED, RECORDED),
+        case=with_bodies),
     bug("newest-signal-comes-first", "A new signal goes to the front of the mailbox.",
         around(Steps, "add_signal", lambda add, table, job_id, signal: add(table, job_id, signal, as_oldest=True)),
         oracles=(RECEIVED,), case=durable),
@@ -70,7 +75,9 @@ DURABLE_JOBS: Final = (
     bug("failure-skips-the-undos", "A job that fails for good ends without a closing run.",
         around(leases, "divert_end", _divert_only(failures=False)), oracles=(UNDONE,), case=durable),
     bug("lost-steps-are-not-undone", "A step that lost its worker before its record is not undone.",
-        around(BodyRun, "may_have_begun", _only_if_recorded), oracles=(UNDONE,), budget=30, case=durable),
-    bug("step-arguments-are-not-compared", "A replay accepts the record of a call with other arguments.",
-        instead(BodyRun, "matches", always(answer=True)), oracles=(MATCHED,), budget=30, case=durable),
+        around("quorker.durable.closing", "calls_to_undo", _only_if_recorded), oracles=(UNDONE,), budget=100,
+        case=with_bodies),
+    bug("step-arguments-are-not-compared", "A replay accepts the record of a step that had other arguments.",
+        instead("quorker.durable.step_calls", "call_digest", always(b"the same")),
+        oracles=("no step after a mismatch [W7]",), budget=40, case=with_bodies),
 )  # fmt: skip

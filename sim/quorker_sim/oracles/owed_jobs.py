@@ -51,7 +51,9 @@ class OwedJobs:
                 job.spec.queue not in QUEUES or self._waits_for_a_fetch(job) or self._is_held(job)
             )
         if job.is_parked:
-            return any(map(self._may_never_end, self._awaited_by(job)))
+            return any(
+                each.state == "Quarantined" or self._may_never_end(each) for each in self._awaited_by(job)
+            )
         if job.spec.parent_id.startswith(BATCH_REFERENCE):
             return self._waits_for_batch(job)
         parent = self._store.jobs.get(job.spec.parent_id)

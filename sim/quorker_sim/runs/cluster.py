@@ -19,7 +19,6 @@ from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.runs.node import SimNode
 from quorker_sim.runs.phases import Phases, Recovery
 from quorker_sim.runs.recovery import RaftRecovery
-from quorker_sim.runs.steps_cluster import StepsCluster
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.words import lanes_named
 from quorker_sim.world.clock import NodeClock
@@ -83,7 +82,7 @@ def build(case: Case, trace: Trace) -> Cluster | JobsCluster:
     """Return the simulated cluster for a case, without starting it."""
     if case.jobs is None:
         return Cluster(case, trace)
-    return StepsCluster(case, trace) if case.jobs.durable_jobs else JobsCluster(case, trace)
+    return JobsCluster(case, trace)
 
 
 def run_case(

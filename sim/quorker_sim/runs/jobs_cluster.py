@@ -19,6 +19,7 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import ClockKnobs, Fault, FaultKind, JobsKnobs, Op
 from quorker_sim.clients.client import SimClient
+from quorker_sim.clients.durable_client import DurableClient
 from quorker_sim.clients.session_client import Dialer
 from quorker_sim.disks.disk import DurableLog, LogDisk
 from quorker_sim.faults.network import End, Strike, missed
@@ -49,17 +50,17 @@ class JobsCluster(Phases[ReplicaNode]):
     """Runs members with a job store and their clients, which are numbered from 1."""
 
     empty_state = b""
-    client_class: type[SimClient] = SimClient
-    oracles_class: type[JobOracles] = JobOracles
 
     def prepare(self) -> None:
         self.knobs = self.case.jobs or JobsKnobs()
         pace = pace_of(self.case, MAINTENANCE_MS)
         lost_max = self.knobs.max_lost_deliveries
-        self.jobs = self.oracles_class(self.world.oracles, fastest_ppm(self.case), pace, lost_max)
+        self.jobs = JobOracles(self.world.oracles, fastest_ppm(self.case), pace, lost_max)
         self.jobs.compares_entries = self.knobs.compare_entries
         if self.knobs.max_bytes:
             self.jobs.check_byte_limit()
+        if self.knobs.durable_jobs:
+            self.jobs.model = None  # It does not know durable jobs.
         if self.knobs.compare_entries or self.knobs.durable_jobs:
             self.jobs.check_in_general(self.case.seed)
         self.beliefs = Beliefs(self.world)
@@ -98,7 +99,8 @@ class JobsCluster(Phases[ReplicaNode]):
         position = len(self.nodes) + number - 1
         knobs = self.case.clocks[position] if position < len(self.case.clocks) else ClockKnobs()
         clock = home.clock if home is not None else NodeClock(knobs.rate_ppm, knobs.wall_offset_ms)
-        client = self.client_class(number, clock, self._dialer, self.jobs, self.beliefs, home)
+        client_class = DurableClient if self.knobs.durable_jobs else SimClient
+        client = client_class(number, clock, self._dialer, self.jobs, self.beliefs, home)
         self.clients[number] = client
         if home is not None:
             home.colocated.append(client)

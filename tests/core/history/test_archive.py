@@ -1,4 +1,4 @@
-"""A store with a history answers like one that keeps all jobs in memory, on both databases."""
+"""A store with a history answers like one that keeps all jobs in memory."""
 
 from contextlib import closing
 
@@ -10,7 +10,6 @@ from quorker_core.history.archive import Archive
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.tables.history import RetentionRule
 from quorker_core.jobs.tables.limits import Limits
-from quorker_sim.history.fake import FakeDatabase
 from quorker_transport.history.sqlite import SqliteDatabase
 from tests.support.archived_store import ArchivedStore
 from tests.support.lone_store import LoneStore
@@ -46,14 +45,13 @@ def move_after_each_entry(monkeypatch):
     monkeypatch.setattr("quorker_core.jobs.store.MOVE_EVERY", 1)
 
 
-@pytest.fixture(params=["sqlite", "fake"])
-def database(request, tmp_path):
-    with closing(SqliteDatabase(tmp_path / "db") if request.param == "sqlite" else FakeDatabase()) as opened:
-        yield opened
+@pytest.fixture
+def database(new_database):
+    return new_database()
 
 
-def test_queries_do_not_show_where_a_job_is(database):
-    moved, kept = Stored(database), Stored(FakeDatabase(), 1000)
+def test_queries_do_not_show_where_a_job_is(database, new_database):
+    moved, kept = Stored(database), Stored(new_database(), 1000)
     assert (len(moved.store.jobs), len(kept.store.jobs)) == (28, 150)
     lists = {
         "state": {"state": "Succeeded"},
@@ -89,8 +87,8 @@ def test_queries_do_not_show_where_a_job_is(database):
         assert moved.search(**args) == kept.search(**args) != []
 
 
-def test_deep_page_decodes_no_job_on_the_event_loop(monkeypatch):
-    lone, args = Stored(FakeDatabase(), 100), {"task": "task0", "start": 30, "count": 5}
+def test_deep_page_decodes_no_job_on_the_event_loop(monkeypatch, new_database):
+    lone, args = Stored(new_database(), 100), {"task": "task0", "start": 30, "count": 5}
     expected = lone.query("jobs_by_task", **args)
     lone.store.jobs.pack()
     with monkeypatch.context() as patch:
@@ -131,11 +129,11 @@ def test_full_store_evicts_to_the_history(database):
     assert all(lone.query("job_results", job_ids=lone.ids))
 
 
-def test_stalled_disk_causes_a_gap_that_is_copied_in_parts(database, monkeypatch):
+def test_stalled_disk_causes_a_gap_that_is_copied_in_parts(database, new_database, monkeypatch):
     source = Stored(database)
     monkeypatch.setattr(archives, "UNWRITTEN_BYTES_MAX", -1)
     monkeypatch.setattr(archives, "COPY_RECORDS", 50)
-    stalled = Stored(FakeDatabase())
+    stalled = Stored(new_database())
     for first in (1, 51, 101):
         assert stalled.gaps == ((first, 123),)
         stalled.archive.store(source.archive.perform(lambda archive: archive.copy(stalled.gaps)))

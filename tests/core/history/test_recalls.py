@@ -12,7 +12,6 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.rules.recall import CHECKED_FIRST, CHECKED_IF_REFUSED, RECALLED_MS
 from quorker_core.jobs.tables.limits import Limits
 from quorker_core.jobs.tables.records import job_id_of
-from quorker_sim.history.fake import FakeDatabase
 from tests.support.archived_store import ArchivedStore
 
 JOB = c.NewJob("task", b"arguments", "unserved")
@@ -22,7 +21,7 @@ class Member(ArchivedStore):
     """A store with three deleted jobs, which moves each job to disk as soon as it finishes."""
 
     def __init__(self, memory_jobs=0, *, careful=False, **options):
-        super().__init__(FakeDatabase(), careful=careful, **options)
+        super().__init__(self.new_database(), careful=careful, **options)
         self.session = self.open(ttl_ms=3_600_000)
         self.do(c.ConfigureHistory(memory_jobs))
         self.ids = self.enqueue(JOB, JOB, JOB)
@@ -48,6 +47,11 @@ class Member(ArchivedStore):
         self.advance(RECALLED_MS)
         for _ in range(3):
             self.enqueue(JOB)
+
+
+@pytest.fixture(autouse=True)
+def give_members_databases(monkeypatch, new_database):
+    monkeypatch.setattr(Member, "new_database", staticmethod(new_database), raising=False)
 
 
 @pytest.fixture(autouse=True)

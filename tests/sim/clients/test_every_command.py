@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from itertools import count
+from itertools import chain
 from typing import Any, Final, get_args
 
 import pytest
@@ -11,12 +11,14 @@ import pytest
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_entry, decode_group
 from quorker_core.raft.messages import EntryKind
-from quorker_sim.cases.expansion import LONG_JOBS, STEPS, TENANTS, expand, expand_plain
+from quorker_sim.cases.expansion import LONG_JOBS, expand
 from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.model.strange import MALFORMED
+from quorker_sim.mutants.steps import durable
+from quorker_sim.real.cluster import RealCluster
 from quorker_sim.runs.jobs_cluster import JobsCluster
-from quorker_sim.runs.steps_cluster import StepsCluster
 from quorker_sim.world.trace import Trace
+from tests.sim.real.test_application import using
 
 BY_LEADERS: Final[dict[type[Any], str]] = {
     c.ExpireSessions: "the leader ends sessions that are silent for too long",
@@ -26,6 +28,7 @@ BY_LEADERS: Final[dict[type[Any], str]] = {
     c.SetLimits: "the leader brings its configured limits into the log, and would undo what a client wants",
     c.AdvanceRecurring: "the leader finds which slots of recurring jobs are due",
     c.SuspendSessions: "members stop grants to clients and members that are gone",
+    c.RecallJobs: "members bring back the jobs on disk that a command needs",
     c.ClaimDigest: "members claim what their state is, to be compared",
 }
 """Not sent by clients, and why."""
@@ -34,7 +37,7 @@ OF_THE_HISTORY: Final = {c.RecallJobs, c.ConfigureHistory, c.SetRetention}
 """The reference model does not know the history. The general checks cover these commands."""
 
 OF_DURABLE_JOBS: Final = {c.WriteStep, c.EndRun, c.SignalJob, c.CancelJob}
-"""`StepOracles` checks these commands in place of the reference model."""
+"""`StepRecords` checks these commands in place of the reference model."""
 
 RUNS_MAX: Final = 60
 
@@ -47,8 +50,8 @@ class Sent:
         self.by_leaders: set[type[Any]] = set()
         self.preconditions: set[type[Any]] = set()
 
-    def take(self, cluster: JobsCluster) -> None:
-        for entry in cluster.world.oracles.committed:
+    def take(self, entries) -> None:
+        for entry in entries:
             is_batch = entry.kind is EntryKind.NORMAL and entry.data
             for packed in decode_entry(entry.data).groups if is_batch else ():
                 group = decode_group(packed)
@@ -66,7 +69,7 @@ class Sent:
 
     def missing(self) -> list[str]:
         wanted = {
-            *(set(c.COMMANDS.values()) - set(BY_LEADERS) - OF_THE_HISTORY - self.by_clients),
+            *(set(c.COMMANDS.values()) - set(BY_LEADERS) - self.by_clients),
             *(set(BY_LEADERS) - self.by_leaders),
             *(set(get_args(c.Precondition)) - self.preconditions),
         }
@@ -76,15 +79,15 @@ class Sent:
 @pytest.mark.slow
 def test_some_run_sends_every_command() -> None:
     sent = Sent()
-    for cluster in (JobsCluster(expand_plain(0, TENANTS), Trace()), StepsCluster(expand(0, STEPS), Trace())):
+    real = RealCluster(using("burst", *5 * ["read"], "recall"), Trace())
+    real.run()
+    sent.take(real.deployment.log.entries)
+    seeds = ((durable(seed), expand(seed, LONG_JOBS)) for seed in range(RUNS_MAX))
+    for case in chain.from_iterable(seeds):
+        cluster = JobsCluster(replace(case, dead_in_calm=0), Trace())
         cluster.run()
-        sent.take(cluster)
-    for seed in count():
-        case = replace(expand(seed, LONG_JOBS), dead_in_calm=0)
-        cluster = JobsCluster(case, Trace())
-        cluster.run()
-        sent.take(cluster)
-        if not sent.missing() or seed == RUNS_MAX:
+        sent.take(cluster.world.oracles.committed)
+        if not sent.missing():
             break
     assert not sent.missing()
     assert not set(BY_LEADERS) & sent.by_clients

@@ -1,4 +1,4 @@
-"""Random bodies keep the guarantees of durable jobs, and each oracle finds its planted bug."""
+"""Drawn step records keep the guarantees of durable jobs, and each oracle finds its planted bug."""
 
 from dataclasses import replace
 
@@ -17,7 +17,7 @@ ONE_MEMBER = Case(voters=1, jobs=JobsKnobs(durable_jobs=8))
 
 
 @pytest.mark.slow
-def test_random_bodies_keep_the_guarantees_under_faults():
+def test_drawn_records_keep_the_guarantees_under_faults():
     busy = replace(ONE_MEMBER, jobs=JobsKnobs(durable_jobs=24, slots=8))
     reports = [run_case(case) for case in (durable(0), durable(1), busy)]
     assert [report.violation for report in reports] == [None] * 3
@@ -29,12 +29,11 @@ def test_random_bodies_keep_the_guarantees_under_faults():
     ("bug", "oracle"),
     [
         ("stale-tokens-write-steps", "recorded steps stay [W1]"),
-        ("enqueue-and-record-are-separate", "commands of a body apply once [W2]"),
         ("parking-ignores-ended-waits", "no wake-up is lost [W3]"),
-        ("timeouts-are-not-recorded", "signals are received once [W4]"),
+        ("waits-end-when-examined", "no wake-up is lost [W3]"),
+        ("newest-signal-comes-first", "signals are received once [W4]"),
         ("completion-ignores-the-cancel", "cancelled jobs stop [W5]"),
-        ("lost-steps-are-not-undone", "undone before the end [W6]"),
-        ("step-arguments-are-not-compared", "no step after a mismatch [W7]"),
+        ("failure-skips-the-undos", "undone before the end [W6]"),
     ],
 )
 def test_oracle_rejects_a_run_with_its_bug(bug, oracle):

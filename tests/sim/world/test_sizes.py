@@ -31,7 +31,7 @@ def chains(entries, *, restarts):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("profile", "seed"), [("long-jobs", 117), ("aimed", 0), ("tenants", 0), ("steps", 0)]
+    ("profile", "seed"), [("long-jobs", 117), ("aimed", 0), ("tenants", 0), ("features", 0)]
 )
 def test_log_has_the_same_effects_with_tiny_chunks_and_restarts(profile, seed):
     cluster = build(expand(seed, PROFILES[profile]), Trace())

@@ -13,9 +13,9 @@ A job that a storage API call has moved is *foreign*. Its caller decides its fat
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_command, decode_entry, decode_group
@@ -28,6 +28,8 @@ from quorker_sim.oracles.checks import Violation
 ACCOUNTED: Final = "acknowledged calls are accounted for"
 IN_ORDER: Final = "calls keep their order [F3]"
 DEBOUNCE_KEEPS_ORDER: Final = 6  # At earlier levels, a debounced call may overtake.
+Accepted: TypeAlias = Sequence[tuple[c.Command, Any]]
+"""Lists the commands of clients that take effect in an entry, each with the value of its reply."""
 _NO_RULES: Final = c.StartRules()
 _MOVE_JOBS: Final = (c.CreateJob, c.SetJobState, c.AddToQueue, c.ExpireJob, c.PersistJob)
 
@@ -71,10 +73,10 @@ class Calls:
         self._started: list[str] = []
         self._first_token = 0
 
-    def on_entry(self, data: bytes, outcome: ApplyResult, first_token: int) -> None:
+    def on_entry(self, accepted: Accepted, outcome: ApplyResult, first_token: int) -> None:
         """Check an entry. The jobs that it has created have ids from `first_token` on."""
         self._first_token, self._started = first_token, []
-        for command, value in self._accepted(data, outcome):
+        for command, value in accepted:
             self._on_accepted(command, value)
         for notice in outcome.notices:
             if isinstance(notice.payload, c.JobGrant):
@@ -96,7 +98,7 @@ class Calls:
 
     # ------------------------------------------------------------------ what clients ask for
 
-    def _accepted(self, data: bytes, outcome: ApplyResult) -> Iterator[tuple[c.Command, Any]]:
+    def accepted(self, data: bytes, outcome: ApplyResult) -> Iterator[tuple[c.Command, Any]]:
         """Yield each command of a client that takes effect in this entry, and its value."""
         for group in map(decode_group, decode_entry(data).groups):
             self._unanswered.update(((group.session, seq), wire) for seq, wire in group.commands)

@@ -11,6 +11,8 @@ from quorker_sim.oracles.general.calls import Calls
 from quorker_sim.oracles.general.drained import check_drains
 from quorker_sim.oracles.general.on_disk import OnDisk
 from quorker_sim.oracles.general.reloaded import Reloaded
+from quorker_sim.oracles.general.starts import Starts
+from quorker_sim.oracles.general.steps import StepRecords
 from quorker_sim.world.host import ignore
 from quorker_sim.world.randomness import Stream
 
@@ -36,6 +38,8 @@ class GeneralChecks:
     ) -> None:
         self.store = store
         self.calls = Calls(store)
+        self._steps = StepRecords(store, self.calls.foreign, note)
+        self._starts = Starts(store, self.calls.foreign)
         self._note = note
         self._keeps_history = keeps_history
         self._reload_every = reload_every
@@ -47,7 +51,10 @@ class GeneralChecks:
         """Apply an entry with a batch of commands, and return its outcome."""
         first_token = self.store.first_future_token
         outcome = self.store.apply(index, data)
-        self.calls.on_entry(data, outcome, first_token)
+        accepted = [*self.calls.accepted(data, outcome)]
+        self.calls.on_entry(accepted, outcome, first_token)
+        self._steps.on_entry(accepted, outcome)
+        self._starts.on_entry(accepted, outcome)
         if self._reloaded is not None:
             self._reloaded.follow(index, data, outcome)
         if self._on_disk is not None and not self._on_disk.follow(index, data, outcome):

@@ -81,7 +81,7 @@ class Actions:
     def _job(self) -> JobHandle[Any] | None:
         """Return a job of any process: one on disk, a recent one, or any."""
         timeline = self._program.timeline
-        ids = self._draw.choice(([*timeline.on_disk], [*timeline.jobs][-6:], [*timeline.jobs])) or [
+        ids = self._draw.choice((timeline.calls_on_disk(), [*timeline.jobs][-6:], [*timeline.jobs])) or [
             *timeline.jobs
         ]
         return self._app.job(self._draw.choice(ids)) if ids else None
@@ -205,7 +205,7 @@ class Actions:
 
     async def recall(self) -> None:
         """Requeue jobs that are on disk. All clients do this at once, with the same jobs."""
-        for job_id in self._draw.sample([*self._program.timeline.on_disk], 3):
+        for job_id in self._draw.sample(self._program.timeline.calls_on_disk(), 3):
             with suppress(QuorkerError), audit.finding(self._program, job_id):
                 await self._change(self._app.job(job_id), "requeue")
             await self._pause(30)

@@ -101,6 +101,10 @@ class Timeline:
             return [each for each in self.jobs.values() if BATCH_REFERENCE + each.spec.batch_id == parent_id]
         return [self.jobs[parent_id]] if parent_id in self.jobs else []
 
+    def calls_on_disk(self) -> list[str]:
+        """Return the ids of the jobs on disk, except for recipes, which must end undisturbed."""
+        return [job_id for job_id in self.on_disk if job_id in self.jobs]
+
     def holds(self, job_id: str, token: int) -> bool:
         """Return whether a run still has its lease. Little is promised about other runs [T4]."""
         return job_id in self.jobs and self.jobs[job_id].token == token

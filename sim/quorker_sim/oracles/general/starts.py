@@ -1,0 +1,154 @@
+"""Checks which jobs start, by bounds that hold whatever the scheduler chooses.
+
+No job starts beyond a limit, a rate or a pause [T7]. A job that nothing holds back is *free*. It
+does not wait beside a free slot [F2], and only so many other jobs may pass it [F1].
+
+The reference model predicts each grant, but these checks also cover the runs without it. Dispatch
+is the last thing that an entry does, so a job that is free after an entry was free for all its
+grants.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Container
+from typing import Final
+
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.bounds import UNTIL_START
+from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tables.lifecycle import ENQUEUED
+from quorker_core.jobs.tables.records import WOKEN, Job
+from quorker_sim.oracles.checks import Violation
+from quorker_sim.oracles.general.calls import Accepted
+
+LIMITED: Final = "within its limit [J21]"
+PACED: Final = "within its rate [J22]"
+TURNS: Final = "tenants take turns [F1]"
+BUSY: Final = "no slot idles for fairness [F2]"
+_NO_RULES: Final = c.StartRules()
+
+
+class Starts:
+    """Follows the grants in a log. `store` must have applied each entry that it is told about."""
+
+    def __init__(self, store: JobStore, foreign: Container[str]) -> None:
+        self._store = store
+        self._foreign = foreign
+        self._paces: dict[str, tuple[object, int]] = {}  # by key: its rate, and until when it is spent
+        self._rules_by_key = defaultdict[str, set[tuple[str, int, int]]](set)  # tenants, limits, rates
+        self._passed: dict[str, Counter[str]] = {}  # by the id of a free job: the starts of each tenant
+
+    def on_entry(self, accepted: Accepted, outcome: ApplyResult) -> None:
+        store = self._store
+        if any(isinstance(command, c.SetRule) for command, _ in accepted):
+            self._paces.clear()
+            self._passed.clear()
+        grants = [notice.payload for notice in outcome.notices if isinstance(notice.payload, c.JobGrant)]
+        if any(isinstance(command, c.LendPlace) and value for command, value in accepted):
+            grants.clear()  # One of them is beyond its limit and out of turn, on purpose.
+        started = [store.jobs[grant.job_id] for grant in grants if grant.token in store.leases]
+        for grant in grants:
+            self._check_prefetch(grant)
+        for job in started:
+            self._check_limits(job)
+            self._check_rate(job)
+        free = self._free_jobs(started)
+        self._passed = {job.id: self._passed.get(job.id, Counter()) for job in free}
+        for job in free:
+            self._check_wait(job, started)
+
+    def _rules(self, job: Job) -> c.StartRules:
+        rules = job.spec.start or _NO_RULES
+        return self._store.run_rules.effective("limit", rules.key).applied_to(rules) if rules.key else rules
+
+    def _running(self, rules: c.StartRules, before_token: int = 1 << 63) -> tuple[int, int]:
+        """Return how many jobs run with this key, and how many with this tenant."""
+        leases = [each for each in self._store.leases.values() if each.token < before_token]
+        return sum(each.limit_key == rules.key for each in leases), sum(
+            each.tenant == rules.tenant for each in leases
+        )
+
+    def _obstacle(self, job: Job, before_token: int = 1 << 63) -> str:
+        """Return the limit or pause that forbids a start of the job, or ""."""
+        store, rules = self._store, self._rules(job)
+        of_key, of_tenant = self._running(rules, before_token) if job.spec.start else (0, 0)
+        if rules.key and 0 < rules.limit <= of_key:
+            return f"{of_key} running jobs of the key {rules.key}"
+        if rules.tenant and 0 < store.run_rules.effective("tenant", rules.tenant).concurrency <= of_tenant:
+            return f"{of_tenant} running jobs of the tenant {rules.tenant}"
+        if rules.key and store.run_rules.effective("limit", rules.key).paused:
+            return f"the pause of the key {rules.key}"
+        queue = store.queues.get(job.spec.queue)
+        return f"the pause of the queue {queue.name}" if queue and queue.paused else ""
+
+    # ------------------------------------------------------------------ jobs that start
+
+    def _check_prefetch(self, grant: c.JobGrant) -> None:
+        if grant.is_prefetched and (job := self._store.jobs.get(grant.job_id)):
+            is_early = job.spec.start or job.spec.unique_ms == UNTIL_START or job.lost or grant.steps
+            if is_early:
+                raise Violation(LIMITED, f"{job.id} is prefetched, but it is {job.spec} and lost {job.lost}")
+
+    def _check_limits(self, job: Job) -> None:
+        if job.id not in self._foreign and (obstacle := self._obstacle(job, job.token)):
+            raise Violation(LIMITED, f"{job.id} starts despite {obstacle}")
+
+    def _check_rate(self, job: Job) -> None:
+        """Apply the generic cell rate algorithm. A woken job continues its earlier start."""
+        rules, now_us = self._rules(job), self._store.lt * 1000
+        if len(job.history) > 1 and job.history[-2].data == WOKEN:
+            return
+        pace = rules.rate, rules.rate_ms, rules.burst
+        known, spent_us = self._paces.pop(rules.key, (pace, 0))
+        if rules.rate:
+            spent_us = max(now_us, spent_us if known == pace else 0)
+            if (early_us := spent_us - (rules.burst - 1) * rules.interval_us - now_us) > 0:
+                raise Violation(PACED, f"{job.id} starts {early_us} µs earlier than its rate {pace} allows")
+            self._paces[rules.key] = pace, spent_us + rules.interval_us
+
+    # ------------------------------------------------------------------ jobs that wait
+
+    def _free_jobs(self, started: list[Job]) -> list[Job]:
+        """Return the free jobs. Those of a key with a rate, or with several limits or tenants, may
+        have to wait for each other, and do not count."""
+        store = self._store
+        waiting = [store.jobs[job_id] for _, job_id in store.index.states[ENQUEUED].after(0)]
+        for job in (*waiting, *started):
+            if (rules := self._rules(job)).key:
+                self._rules_by_key[rules.key].add((rules.tenant, job.spec.start.limit, rules.rate))  # type: ignore[union-attr]
+        return [
+            job
+            for job in waiting
+            if job.id not in self._foreign and self._has_plain_key(job)
+            if not self._obstacle(job) and not store.ordered_keys.first_ahead_of(job)
+        ]
+
+    def _has_plain_key(self, job: Job) -> bool:
+        rules = job.spec.start or _NO_RULES
+        return not rules.key or self._rules_by_key[rules.key] == {(rules.tenant, rules.limit, 0)}
+
+    def _check_wait(self, job: Job, started: list[Job]) -> None:
+        queue, rules = self._store.queues.get(job.spec.queue), job.spec.start or _NO_RULES
+        if queue and queue.ready:
+            raise Violation(BUSY, f"{job.id} waits in {queue.name}, where a worker has a free slot")
+        rivals = [
+            each for each in started if each.spec.queue == job.spec.queue and each.id not in self._foreign
+        ]
+        for rival in rivals:
+            if rival.spec.priority < job.spec.priority:
+                raise Violation(TURNS, f"{rival.id} starts before {job.id}, which has a higher priority")
+        if self._running(rules)[1]:
+            self._passed[job.id].clear()
+            return
+        for rival in filter(self._has_plain_key, rivals):
+            tenant = (rival.spec.start or _NO_RULES).tenant
+            self._passed[job.id][tenant] += rival.spec.priority == job.spec.priority
+            if (count := self._passed[job.id][tenant]) > self._weight(tenant) // self._weight(
+                rules.tenant
+            ) + 1:
+                raise Violation(TURNS, f"{count} jobs of tenant {tenant!r} pass {job.id} of {rules.tenant!r}")
+
+    def _weight(self, tenant: str) -> int:
+        return (tenant and self._store.run_rules.effective("tenant", tenant).weight) or 1

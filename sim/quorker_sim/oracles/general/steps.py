@@ -1,0 +1,278 @@
+"""Checks the step records, signals and waits of durable jobs, as the log shows them.
+
+A `Ledger` for each job collects what the log has acknowledged. After each entry it is compared with
+what the public queries say about the job. `real/application/workflows.py` checks what bodies see.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+import msgpack  # type: ignore[import-untyped]  # no stubs are published
+
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.commands.steps import StepRecord, step_from_wire
+from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tables.records import Job, number_of
+from quorker_core.replay import UNDO
+from quorker_sim.oracles.checks import Violation
+from quorker_sim.oracles.general.calls import Accepted
+
+RECORDED: Final = "recorded steps stay [W1]"
+WOKEN: Final = "no wake-up is lost [W3]"
+RECEIVED: Final = "signals are received once [W4]"
+CANCELLED: Final = "cancelled jobs stop [W5]"
+UNDONE: Final = "undone before the end [W6]"
+_codec: Any = msgpack
+_DECIDED: Final = ("done", "failed", "timed_out")
+_FINISHED: Final = ("Succeeded", "Failed", "Deleted")
+
+
+@dataclass(slots=True)
+class Ledger:
+    """Holds what is known about one job. A signal is a pair of its name and its value."""
+
+    job_id: str
+    is_complete: bool  # No part of the job's life is unknown, as after a restore or a move to disk.
+    records: dict[str, StepRecord] = field(default_factory=dict[str, StepRecord])
+    parked_at: tuple[str, ...] = ()
+    sent: list[tuple[str, bytes]] = field(default_factory=list[tuple[str, bytes]])
+    received: list[tuple[str, bytes]] = field(default_factory=list[tuple[str, bytes]])
+    signal_keys: set[str] = field(default_factory=set[str])
+    is_cancelled: bool = False
+    state: str = ""
+    seen: object = None  # the row of the job in the table of steps, at the last check
+    ended_by: str = ""  # how a run has ended in this entry
+    restarts: list[c.Command] = field(default_factory=list[c.Command])  # by operators, in this entry
+    has_progressed: bool = False  # It has a new record in this entry.
+    was_restarted: bool = False
+    was_deleted: bool = False
+    was_rewound: bool = False
+    version: int = 0  # of the worker that has written its first record
+
+    def require(self, holds: object, oracle: str, problem: str) -> None:
+        if not holds:
+            raise Violation(oracle, f"{self.job_id} {problem}")
+
+
+class StepRecords:
+    """Follows the durable jobs in a log. `store` must have applied each entry that it is told
+    about. Nothing is promised about `foreign` jobs."""
+
+    def __init__(self, store: JobStore, foreign: Container[str], note: Callable[[str], None]) -> None:
+        self.store = store
+        self._foreign = foreign
+        self._note = note
+        self._first_token = store.first_future_token
+        self._ledgers: dict[str, Ledger] = {}
+        self._named: list[str] = []  # by the commands of this entry
+        self._tokens = {*store.leases}  # before this entry
+
+    def on_entry(self, accepted: Accepted, outcome: ApplyResult) -> None:
+        self._named = []
+        for command, value in accepted:
+            self._on_accepted(command, value)
+        for job_id in (*outcome.evicted, *(record.job_id for record in outcome.records)):
+            self._ledgers[job_id] = Ledger(job_id, is_complete=False)
+        changed = [job_id for job_id, row in self.store.steps.items() if row is not self._ledger(job_id).seen]
+        for job_id in dict.fromkeys([*self._named, *outcome.finished, *changed]):
+            self._check(self._ledger(job_id))
+        for notice in outcome.notices:
+            if isinstance(notice.payload, c.JobGrant) and notice.session in self.store.sessions:
+                self._check_version(notice.payload, self.store.sessions[notice.session].versions)
+        self._tokens = {*self.store.leases}
+
+    def _ledger(self, job_id: str) -> Ledger:
+        if job_id not in self._ledgers:
+            self._ledgers[job_id] = Ledger(job_id, number_of(job_id) >= self._first_token)
+        return self._ledgers[job_id]
+
+    # ------------------------------------------------------------------ what the log acknowledges
+
+    def _on_accepted(self, command: c.Command, value: Any) -> None:
+        self._named += _jobs_named_by(command)
+        match command:
+            case c.WriteStep(job_id, token, record, enclosed):
+                ledger = self._ledger(job_id)
+                ledger.require(token in self._tokens, RECORDED, f"gets {record.place} from stale {token}")
+                if enclosed is not None and record.place not in ledger.records:
+                    self._on_accepted(enclosed, reply_in(step_from_wire(value[1])))
+            case c.SignalJob(job_id, name, content, unique) if value:
+                ledger = self._ledger(job_id)
+                if not unique or unique not in ledger.signal_keys:
+                    ledger.sent.append((name, content))
+                ledger.signal_keys.add(unique)
+            case c.CancelJob(job_id) if value:
+                ledger = self._ledger(job_id)
+                has_committed = any(each.kind == "commit" for each in ledger.records.values())
+                is_certain = self._named.count(job_id) == 1 and job_id not in self._foreign
+                ledger.require(not (has_committed and is_certain), CANCELLED, "is cancelled after its commit")
+                ledger.is_cancelled = True
+            case c.DeleteJob() | c.DeleteJobs():
+                for ledger in map(self._ledger, _jobs_named_by(command)):
+                    ledger.was_deleted = True
+            case c.RequeueJob(job_id) | c.RescheduleJob(job_id) | c.RestoreJob(job_id) if value:
+                self._ledger(job_id).restarts.append(command)
+            case c.EndRun(job_id, how=how):
+                self._ledger(job_id).parked_at, self._ledger(job_id).ended_by = command.waits, how
+                if command.waits and value != "Awaiting":
+                    self._note("wait ended before its job parked")
+            case _:
+                pass
+
+    def _check_version(self, grant: c.JobGrant, versions: dict[str, int]) -> None:
+        if grant.steps is not None and grant.job_id not in self._foreign:
+            ledger, version = self._ledger(grant.job_id), versions.get(grant.task, 0)
+            ledger.version = ledger.version if grant.steps.records else grant.steps.version
+            is_able = version >= max(grant.steps.version, ledger.version)
+            ledger.require(is_able, RECORDED, f"of version {ledger.version} goes to version {version}")
+
+    # ------------------------------------------------------------------ what the store says
+
+    def _check(self, ledger: Ledger) -> None:
+        job, ledger.seen = self.store.jobs.get(ledger.job_id), self.store.steps.get(ledger.job_id)
+        if job is not None and ledger.is_complete and job.id not in self._foreign:
+            if ledger.seen or ledger.records or ledger.sent:
+                self._check_records(ledger)
+                self._check_signals(ledger)
+                self._check_state(ledger, job)
+            else:
+                ledger.was_restarted |= bool(ledger.restarts)
+                ledger.is_cancelled = False
+            ledger.state = job.state
+        ledger.restarts, ledger.ended_by = [], ""
+
+    def _query(self, name: str, ledger: Ledger) -> Any:
+        return self.store.query(name, {"job_id": ledger.job_id})
+
+    def _check_records(self, ledger: Ledger) -> None:
+        before = ledger.records
+        records = (StepRecord(*row) for row in self._query("job_steps", ledger)["rows"])
+        ledger.records = {record.place: record for record in records}
+        ledger.has_progressed = not ledger.records.keys() <= before.keys()
+        if ledger.ended_by == "restart" and not ledger.records:
+            before = {}
+        if ledger.restarts:
+            before = self._on_restarted(ledger, before)
+        ledger.require(before.keys() <= ledger.records.keys(), RECORDED, "has lost a step record")
+        for place, record in ledger.records.items():
+            if record != before.get(place):
+                self._on_changed(ledger, before.get(place), record)
+
+    def _on_restarted(self, ledger: Ledger, before: dict[str, StepRecord]) -> dict[str, StepRecord]:
+        """Check what an operator's requeue has dropped, and return the records that must stay."""
+        (command, *others), ledger.was_restarted = ledger.restarts, True
+        is_certain = not others and ledger.job_id not in self.store.outcome.finished
+        if is_certain:
+            kept, dropped = split_at_restart(before, ledger.state, command)
+            left = [place for place in dropped if place in ledger.records]
+            ledger.require(not left, RECORDED, f"keeps {left} after {command}, in the state {ledger.state}")
+        else:
+            kept = {place: record for place, record in before.items() if ledger.records.get(place) == record}
+        is_from_step = isinstance(command, c.RequeueJob) and command.from_step
+        if ledger.state in _FINISHED or is_from_step or not is_certain:
+            ledger.is_cancelled = False
+        for place, record in before.items():
+            if place not in kept and (record.kind, record.state) == ("receive", "done"):
+                ledger.received.remove((record.signals[0], record.value))
+                ledger.was_rewound = True
+        return kept
+
+    def _on_changed(self, ledger: Ledger, old: StepRecord | None, new: StepRecord) -> None:
+        if old is not None:
+            ledger.require(old.state not in _DECIDED, RECORDED, f"changes {old} to {new}")
+            is_same_wait = old.state == new.state == "waiting"
+            ledger.require(not is_same_wait or old.due_wt == new.due_wt, WOKEN, f"restarts {new.place}")
+        if new.state == "timed_out" or (new.kind, new.state) == ("sleep", "done"):
+            is_due = self.store.wt >= new.due_wt or self.store.lt >= new.due_lt > 0
+            ledger.require(is_due, WOKEN, f"ends {new.place} early")
+        if (new.kind, new.state) == ("receive", "done"):
+            ledger.received.append((new.signals[0], new.value))
+        if new.kind in ("job", "all", "cancel") and new.state in _DECIDED:
+            self._check_awaited(ledger, new, (old or new).jobs)
+
+    def _check_awaited(self, ledger: Ledger, record: StepRecord, job_ids: tuple[str, ...]) -> None:
+        """Check that a wait for jobs has ended with them, and tells how they ended."""
+        if record.state == "timed_out" or ledger.was_restarted or any(map(self._was_moved, job_ids)):
+            return
+        states = [self.store.jobs.state_of(job_id) for job_id in job_ids]
+        ledger.require(
+            {*states} <= {None, *_FINISHED}, WOKEN, f"ends {record.place} while it waits for {states}"
+        )
+        if record.kind == "job":
+            told = _codec.unpackb(record.value)[0]
+            is_true = told in _FINISHED and states[0] in (None, told)
+            is_true &= (record.state == "done") == (told == "Succeeded")
+            ledger.require(
+                is_true, WOKEN, f"is told at {record.place} that {job_ids[0]} is {told!r}, not {states[0]}"
+            )
+
+    def _check_signals(self, ledger: Ledger) -> None:
+        unread = [(row["name"], row["value"]) for row in self._query("job_signals", ledger)["rows"]]
+        for name in sorted({name for name, _ in (*ledger.sent, *ledger.received, *unread)}):
+            sent, taken, left = (
+                [value for of, value in signals if of == name]
+                for signals in (ledger.sent, ledger.received, unread)
+            )
+            is_in_order = sorted(sent[: len(taken)]) == sorted(taken) and sent[len(taken) :] == left
+            if ledger.was_rewound:  # Returned signals have the order of their records.
+                is_in_order = sorted(sent) == sorted(taken + left)
+            ledger.require(is_in_order, RECEIVED, f"was sent {sent}, has received {taken}, and lists {left}")
+
+    def _check_state(self, ledger: Ledger, job: Job) -> None:
+        if job.is_parked:
+            ledger.require(not job.token, WOKEN, "holds a lease while it waits")
+            names = {signal[0] for signal in ledger.sent if signal not in ledger.received}
+            for record in map(ledger.records.__getitem__, ledger.parked_at):
+                is_open = record.state == "waiting" and names.isdisjoint(record.signals)
+                ledger.require(is_open, WOKEN, f"still waits, although {record.place} is over")
+        ledger.require(
+            not ledger.is_cancelled or job.state != "Succeeded", CANCELLED, "succeeds after a cancel"
+        )
+        if (
+            job.token
+            and ledger.has_progressed
+            and job.current
+            and job.current.log_index < self.store.applied_index
+        ):
+            ledger.require(not job.failures and not job.lost, RECORDED, "does not get its attempts back")
+        if job.state == "Failed" != ledger.state and ledger.records and not ledger.restarts:
+            ledger.require(ledger.ended_by == "closed", UNDONE, "fails without a run for its undos")
+
+    def _was_moved(self, job_id: str) -> bool:
+        """Return whether an operator or the storage API may have changed how a job has ended."""
+        ledger = self._ledger(job_id)
+        return ledger.was_restarted or ledger.was_deleted or bool(ledger.restarts) or job_id in self._foreign
+
+
+def _jobs_named_by(command: c.Command) -> tuple[str, ...]:
+    return getattr(command, "job_ids", (getattr(command, "job_id", ""),))
+
+
+def split_at_restart(
+    records: dict[str, StepRecord], state: str, command: c.Command
+) -> tuple[dict[str, StepRecord], list[str]]:
+    """Return the records that must stay when an operator restarts a job in this state, and the
+    places of those that must go. Failed records may do either."""
+    places, count = [*records], len(records)
+    if isinstance(command, c.RestoreJob):
+        return records, []
+    if isinstance(command, c.RequeueJob) and command.from_step:
+        count = places.index(command.from_step) if command.from_step in records else count
+    elif state in ("Succeeded", "Deleted"):
+        count = 0
+    elif state == "Failed" and any(place.startswith(UNDO) for place in places):
+        count = max((at + 1 for at, place in enumerate(places) if records[place].kind == "commit"), default=0)
+    elif state in ("Failed", "Quarantined"):
+        return {
+            place: each for place, each in records.items() if each.state not in ("failed", "timed_out")
+        }, []
+    return {place: records[place] for place in places[:count]}, places[count:]
+
+
+def reply_in(record: StepRecord) -> Any:
+    """Return the value with which the store answered the command of a record, or None."""
+    return _codec.unpackb(record.value)[1] if record.state == "done" else None

@@ -9,7 +9,7 @@ from quorker_jepsen_like.chaos import run
 from quorker_jepsen_like.chaos.disk import VolatileFiles
 from quorker_jepsen_like.chaos.nemesis import Fault, FaultKind, draw_faults
 from quorker_jepsen_like.chaos.report import Call, Observations, calls_of
-from quorker_jepsen_like.histories import Kind, Line
+from quorker_sim.linearizability.histories import Kind, Line
 from quorker_transport.directory.disk import lock_directory
 
 

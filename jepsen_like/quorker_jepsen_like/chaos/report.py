@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from matplotlib.figure import Figure
 
 from quorker_jepsen_like.chaos.nemesis import FaultKind, Injected
-from quorker_jepsen_like.histories import Kind, Line
+from quorker_sim.linearizability.histories import Kind, Line
 
 _OUTCOMES: Final = {
     Kind.OK: ("succeeded", "#0072b2", "."),

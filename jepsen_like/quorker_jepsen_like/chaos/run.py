@@ -24,12 +24,12 @@ from quorker_core.errors import EXIT_OK, EXIT_REFUSED
 from quorker_jepsen_like.chaos.cluster import ChaosCluster
 from quorker_jepsen_like.chaos.nemesis import Fault, FaultKind, draw_faults, inject
 from quorker_jepsen_like.chaos.report import Observations, write_report
-from quorker_jepsen_like.histories import write_history
 from quorker_jepsen_like.real.case import Pace
 from quorker_jepsen_like.real.clients import Workload
 from quorker_jepsen_like.real.nemesis import running_linked
 from quorker_jepsen_like.real.run import judge_cluster
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
+from quorker_sim.linearizability.histories import write_history
 
 CLIENTS: Final = 3
 CALLS_PER_SECOND: Final = 20

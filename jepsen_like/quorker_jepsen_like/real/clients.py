@@ -25,13 +25,13 @@ from quorker_core.jobs.commands.catalogue import (
     SetRangeInHash,
 )
 from quorker_core.jobs.commands.new_job import NewJob
-from quorker_jepsen_like.histories import Kind, Line
 from quorker_jepsen_like.kill_single import CallOutcomes
 from quorker_jepsen_like.links import Links
 from quorker_jepsen_like.real.case import Pace
 from quorker_jepsen_like.recorded_tasks import recorded_app
 from quorker_sim.cases.case import Case, Op, OpKind
 from quorker_sim.clients.ordering import RETRIES
+from quorker_sim.linearizability.histories import Kind, Line
 from quorker_sim.world.kernel import MS
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection

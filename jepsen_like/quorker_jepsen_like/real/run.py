@@ -25,17 +25,17 @@ from quorker.demo.ledger import Execution, read_ledger
 from quorker.demo.story import wait_settled
 from quorker.demo.verdict import JobRecord, Verdict, completions, counted, is_lost, is_stuck
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
-from quorker_jepsen_like import linearizability
-from quorker_jepsen_like.histories import Line, Operation, operations, write_history
 from quorker_jepsen_like.kill_single import judge_calls, read_jobs
-from quorker_jepsen_like.linearizability import FencedLock, Judgement, TextMap
-from quorker_jepsen_like.linearizability import Verdict as Order
 from quorker_jepsen_like.processes import Say
 from quorker_jepsen_like.real.case import CHAOS_SECONDS_MAX, left_out, pace_of, require_possible
 from quorker_jepsen_like.real.clients import DEFINITE_SECONDS, Record, Workload
 from quorker_jepsen_like.real.nemesis import LinkedCluster, RealNemesis, linked_cluster
 from quorker_sim.cases.case import Op, OpKind
 from quorker_sim.cases.scenario import Scenario, load, shipped
+from quorker_sim.linearizability import search as linearizability
+from quorker_sim.linearizability.histories import Line, Operation, operations, write_history
+from quorker_sim.linearizability.search import FencedLock, Judgement, TextMap
+from quorker_sim.linearizability.search import Verdict as Order
 from quorker_transport.client.client import open_client
 
 OF_LOCKS: Final = frozenset({"acquire", "release"})

@@ -15,7 +15,6 @@ import trio
 from quorker.demo.ledger import Execution
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE, InvalidInput, NotApplied
 from quorker_core.jobs.commands.catalogue import AcquireLock
-from quorker_jepsen_like.histories import Kind, Line
 from quorker_jepsen_like.links import Link, Links
 from quorker_jepsen_like.processes import ProcessCluster
 from quorker_jepsen_like.real import run as real_run
@@ -26,6 +25,7 @@ from quorker_jepsen_like.real.run import judge, run_real
 from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, JobsKnobs, Op, OpKind, RaftKnobs
 from quorker_sim.cases.data import slots_of_op
 from quorker_sim.cases.scenario import Scenario, load, shipped
+from quorker_sim.linearizability.histories import Kind, Line
 from quorker_sim.world.kernel import SECOND
 
 CHAOS_SECONDS = 5.0

@@ -18,8 +18,8 @@ from itertools import chain
 from random import Random
 from typing import Any, Final, NamedTuple, Protocol, runtime_checkable
 
-from quorker_jepsen_like.histories import Kind, Operation
-from quorker_jepsen_like.state_uses import State, StateUses, Use, mask_of
+from quorker_sim.linearizability.histories import Kind, Operation
+from quorker_sim.linearizability.state_uses import State, StateUses, Use, mask_of
 
 STEPS_MAX: Final = 3_000_000
 STEPS_A_TURN: Final = 2_000

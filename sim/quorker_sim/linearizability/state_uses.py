@@ -15,7 +15,7 @@ from itertools import chain, pairwise
 from math import inf
 from typing import NamedTuple
 
-from quorker_jepsen_like.histories import Operation
+from quorker_sim.linearizability.histories import Operation
 
 
 class State(Enum):

@@ -23,8 +23,8 @@ from rounds import parser_of
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import INT64_MAX, JOBS_PER_COMMAND_MAX
 from quorker_core.jobs.levels import NEWEST
-from quorker_core.jobs.rules.run_rules import SWEPT_MAX
 from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tenants.handlers import SWEPT_MAX
 from quorker_transport.memory_pauses import tune_gc
 
 RulesOf = Callable[[str, int], c.StartRules]

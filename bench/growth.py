@@ -23,8 +23,8 @@ from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, OpenSession, Subscribe
 from quorker_core.jobs.commands.new_job import JobGrant, StartRules
 from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.records.lifecycle import ENQUEUED
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.lifecycle import ENQUEUED
 from quorker_transport.memory_pauses import tune_gc
 
 ROUNDS: Final = 15

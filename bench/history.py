@@ -31,12 +31,12 @@ from quorker import App
 from quorker_core.history.archive import Archive, Copy
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
-from quorker_core.jobs.history_record import Record
+from quorker_core.jobs.history.moving import decode_record, move_surplus
+from quorker_core.jobs.history.table import MEMORY_JOBS
 from quorker_core.jobs.levels import NEWEST
-from quorker_core.jobs.rules.history import decode_record, move_surplus
+from quorker_core.jobs.records.finished import Record
+from quorker_core.jobs.records.jobs import job_id_of
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.history import MEMORY_JOBS
-from quorker_core.jobs.tables.records import job_id_of
 from quorker_transport.client.client import Client, open_client
 from quorker_transport.history.sqlite import FILE, SqliteDatabase
 from quorker_transport.member.backup import write_directory

@@ -37,7 +37,7 @@ from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import CancelBatch, EnqueueBatch, NewJob
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
-from quorker_core.jobs.tables.lifecycle import ENDED
+from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_transport.machine import this_machine
 
 logger = logging.getLogger("quorker.batches")

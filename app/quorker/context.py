@@ -35,7 +35,7 @@ from quorker_core.jobs.commands.job_log import (
     amount,
 )
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
-from quorker_core.jobs.commands.recurring import RECURRING_HEADER, SLOT_HEADER
+from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
 from quorker_core.session_terms import Resolve
 
 

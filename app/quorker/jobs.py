@@ -77,7 +77,7 @@ from quorker_core.jobs.commands.catalogue import (
     SignalJob,
 )
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
-from quorker_core.jobs.tables.lifecycle import ENDED, ENQUEUED, NO_WORKER, UNFINISHED
+from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED, NO_WORKER, UNFINISHED
 from quorker_transport.machine import this_machine
 
 T = TypeVar("T")

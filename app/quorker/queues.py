@@ -11,7 +11,7 @@ from quorker.admin.records import QueueInfo, WorkerInfo, queue_info, worker_info
 from quorker.client.operations import Host, Operation, run_async, run_sync
 from quorker.runtime.late_imports import LateModule
 from quorker.values.checks import Duration, author_or_default
-from quorker_core.jobs.tables.lifecycle import ENQUEUED
+from quorker_core.jobs.records.lifecycle import ENQUEUED
 
 if TYPE_CHECKING:
     from quorker.admin import bulk, changes, kinds, reads

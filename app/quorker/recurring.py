@@ -19,7 +19,7 @@ from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import NewJob, decode, encode
-from quorker_core.jobs.commands.recurring import EVERY_MIN_MS, RECURRING_ID, SetDatedRecurring, SetRecurring
+from quorker_core.jobs.schedules.commands import EVERY_MIN_MS, RECURRING_ID, SetDatedRecurring, SetRecurring
 
 logger = logging.getLogger("quorker.recurring")
 

@@ -36,7 +36,7 @@ from quorker.tasks import AppHost
 from quorker.values.checks import checked_option, reason_and_author
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.recurring import (
+from quorker_core.jobs.schedules.commands import (
     PauseRecurring,
     RemoveRecurring,
     SetDatedRecurring,

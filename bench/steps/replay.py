@@ -8,7 +8,7 @@ import sys
 import time
 
 from quorker import App, current_job
-from quorker_core.jobs.commands.steps import STEP_RECORDS_MAX
+from quorker_core.jobs.steps.commands import STEP_RECORDS_MAX
 
 app = App("bench", runs_in="trio")
 ends: list[float] = []

@@ -22,7 +22,7 @@ from quorker.application import App
 from quorker.demo.ledger import read_ledger
 from quorker.demo.story import wait_settled
 from quorker.demo.verdict import Verdict, counted
-from quorker_core.jobs.commands.recurring import RECURRING_HEADER, SLOT_HEADER
+from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
 from quorker_jepsen_like.kill_single import read_jobs
 from quorker_jepsen_like.processes import ProcessCluster, Say, exit_code_of, judged_run, parser_of
 from quorker_jepsen_like.recorded_tasks import recorded_app

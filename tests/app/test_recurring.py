@@ -18,7 +18,7 @@ from quorker.client.declared_schedules import declaring
 from quorker.client.operations import PAGE_ROWS
 from quorker_core.errors import ConfigurationError, InvalidInput, NotApplied, Rejected
 from quorker_core.jobs.commands.catalogue import Command, NewJob
-from quorker_core.jobs.commands.recurring import SetRecurring
+from quorker_core.jobs.schedules.commands import SetRecurring
 from quorker_transport.connection import Connection
 from quorker_transport.member.memory import FIRST_WT, MemoryConnection, MemoryStore
 

@@ -14,7 +14,7 @@ import yaml
 
 from quorker.cli.node import NodeOptions
 from quorker.cli.worker import WorkerOptions
-from quorker_core.jobs.tables.limits import DEFAULT_LIMITS
+from quorker_core.jobs.records.limits import DEFAULT_LIMITS
 
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy"

@@ -22,11 +22,11 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import ApplyResult, Cancelled, LockGrant, Notice, Reply
-from quorker_core.jobs.commands.recurring import SetRecurring
 from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.schedules.commands import SetRecurring
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.limits import Limits
-from quorker_core.jobs.tables.records import Job
 from quorker_sim.oracles.store_invariants import check_store, check_successors
 
 FIRST_WT: Final = 1_767_225_600_000  # 2026-01-01 UTC, ms

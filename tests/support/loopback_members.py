@@ -10,8 +10,8 @@ import trio
 from quorker_core.jobs.commands.catalogue import JobGrant
 from quorker_core.jobs.commands.new_job import grant_to_wire
 from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.kernel.dispatch import held_grants
 from quorker_core.jobs.levels import NEWEST
-from quorker_core.jobs.rules.dispatch import held_grants
 from quorker_core.jobs.store import JobStore
 from quorker_core.wire import requests
 from quorker_core.wire.frames import WireLimits

@@ -18,9 +18,9 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.records.lifecycle import STATES
+from quorker_core.jobs.records.limits import Limits
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.lifecycle import STATES
-from quorker_core.jobs.tables.limits import Limits
 
 QUEUES: Final = ("default", "low", "high")
 TASKS: Final = ("send", "resize", "report")

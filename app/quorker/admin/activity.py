@@ -19,7 +19,7 @@ from typing import Final, Literal, TypeAlias
 from quorker.admin import reads
 from quorker.admin.reads import run
 from quorker_core.jobs.commands.bounds import INT64_MAX
-from quorker_core.jobs.tables.lifecycle import FAILED, SUCCEEDED
+from quorker_core.jobs.records.lifecycle import FAILED, SUCCEEDED
 from quorker_transport.connection import Connection
 
 Subject: TypeAlias = tuple[Literal["all", "task", "queue"], str]

@@ -26,7 +26,7 @@ from quorker.client.gateway import QueryRequest, Submit
 from quorker.client.operations import Operation
 from quorker_core.errors import QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import AppendAudit, ExpireList, InsertToList, Transaction, TrimList
-from quorker_core.jobs.rules.audit import AUDIT_ENTRIES_MAX, AUDIT_KEPT_MS, AUDIT_KEY, ROUTINE_AUDIT_KEY
+from quorker_core.jobs.operators.audit import AUDIT_ENTRIES_MAX, AUDIT_KEPT_MS, AUDIT_KEY, ROUTINE_AUDIT_KEY
 from quorker_transport.clock import wall_ms
 
 logger = logging.getLogger("quorker.audit")

@@ -35,7 +35,7 @@ from quorker.errors import JobNotFound
 from quorker.values.checks import Duration, checked_states, milliseconds
 from quorker_core.errors import InvalidInput, OperationError, QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import NOT_RECALLED, DeleteJob, DeleteJobs
-from quorker_core.jobs.tables.lifecycle import ENQUEUED, WAITING
+from quorker_core.jobs.records.lifecycle import ENQUEUED, WAITING
 from quorker_transport.connection import Connection
 
 STEP_SECONDS: Final = 1.0

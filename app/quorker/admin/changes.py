@@ -23,6 +23,7 @@ from quorker.client.operations import Operation
 from quorker.errors import JobNotFound
 from quorker.values.checks import checked_option
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
+from quorker_core.jobs.capacity import LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import (
     Command,
@@ -33,10 +34,9 @@ from quorker_core.jobs.commands.catalogue import (
     SetRangeInHash,
     SetServerPaused,
 )
-from quorker_core.jobs.commands.recurring import PauseRecurring, RemoveRecurring, TriggerRecurring
-from quorker_core.jobs.rules.capacity import LEAST_RETENTION, SETTINGS_KEY
-from quorker_core.jobs.tables.lifecycle import AWAITING, DELETED, QUARANTINED, SCHEDULED, UNFINISHED
-from quorker_core.jobs.tables.limits import Limits, range_of
+from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, QUARANTINED, SCHEDULED, UNFINISHED
+from quorker_core.jobs.records.limits import Limits, range_of
+from quorker_core.jobs.schedules.commands import PauseRecurring, RemoveRecurring, TriggerRecurring
 
 States: TypeAlias = tuple[str, ...]
 Ending: TypeAlias = Literal["changed", "unchanged", "skipped", "failed"]

@@ -27,7 +27,7 @@ from quorker.values.payload import PAYLOAD_BYTES_MAX, encode_call, readable_call
 from quorker.values.references import reference_in
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import EditJob
-from quorker_core.jobs.tables.lifecycle import FAILED, QUARANTINED, WAITING
+from quorker_core.jobs.records.lifecycle import FAILED, QUARANTINED, WAITING
 from quorker_transport.client.session_driver import LEVEL_HINT
 
 Position: TypeAlias = int | str

@@ -13,7 +13,7 @@ from typing import Any, Final
 from quorker.admin.rows import JobRow
 from quorker.client.operations import PAGE_ROWS
 from quorker_core.errors import InvalidInput
-from quorker_core.jobs.tables.lifecycle import STATES
+from quorker_core.jobs.records.lifecycle import STATES
 from quorker_transport.connection import Connection
 
 PAGES_MAX: Final = 20  # of one state, in one read

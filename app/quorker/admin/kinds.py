@@ -11,7 +11,7 @@ from quorker.errors import BatchNotFound, JobNotFound, RecurringNotFound, Worker
 from quorker.values.checks import checked_option
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.recurring import RECURRING_ID
+from quorker_core.jobs.schedules.commands import RECURRING_ID
 
 
 @dataclass(frozen=True, kw_only=True)

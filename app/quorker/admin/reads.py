@@ -40,7 +40,7 @@ from quorker.values.checks import checked_option
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.queries.search import SAMPLE_MAX
-from quorker_core.jobs.tables.lifecycle import AWAITING, QUARANTINED, UNFINISHED
+from quorker_core.jobs.records.lifecycle import AWAITING, QUARANTINED, UNFINISHED
 from quorker_transport.connection import Connection, Consistency, Status
 
 T = TypeVar("T")

@@ -22,7 +22,7 @@ from quorker.limits import TENANT_NAME, read_rate
 from quorker.values.checks import UNIT_MS, checked_option, milliseconds
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.run_rules import RULE_KIND, SetRule
+from quorker_core.jobs.tenants.commands import RULE_KIND, SetRule
 
 T = TypeVar("T")
 

@@ -22,7 +22,7 @@ from quorker.admin.search import TASK_PATTERN, Filter, JobSearch, condition
 from quorker.values.checks import checked_option, checked_states, parse_duration
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.tables.lifecycle import STATES
+from quorker_core.jobs.records.lifecycle import STATES
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Consistency
 

@@ -20,7 +20,7 @@ from quorker.client.step_records import checked_place, failure_of, has_value, ne
 from quorker.values.failure import error_line
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import RequeueJob
-from quorker_core.jobs.commands.steps import StepRecord
+from quorker_core.jobs.steps.commands import StepRecord
 from quorker_core.replay import UNDO
 
 

@@ -20,8 +20,8 @@ from quorker.admin.rows import (
     Row,
     WorkerRow,
 )
-from quorker_core.jobs.commands.recurring import RECURRING_HEADER, SLOT_HEADER
-from quorker_core.jobs.cron import BadSchedule, explain
+from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
+from quorker_core.jobs.schedules.cron import BadSchedule, explain
 from quorker_transport.clock import wall_ms
 
 CALL_CHARS: Final = 60

@@ -16,7 +16,7 @@ from quorker.cli.resources import Resource, is_confirmed, print_page, read
 from quorker.cli.values import StateOption, option
 from quorker.values.checks import checked_option, checked_states
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.tables.lifecycle import UNFINISHED
+from quorker_core.jobs.records.lifecycle import UNFINISHED
 
 BATCHES: Final = Resource[BatchRow](
     kinds.BATCH,

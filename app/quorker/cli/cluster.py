@@ -39,9 +39,9 @@ from quorker.cli.resources import (
 from quorker.cli.values import DurationOption, StateOption, option
 from quorker.values.checks import checked_option, milliseconds
 from quorker_core.errors import InvalidInput, QuorkerError
+from quorker_core.jobs.capacity import LEAST_RETENTION
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.queries.search import SAMPLE_MAX
-from quorker_core.jobs.rules.capacity import LEAST_RETENTION
 
 QUEUES: Final = Resource[QueueRow](
     kinds.QUEUE,

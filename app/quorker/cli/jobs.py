@@ -28,7 +28,7 @@ from quorker.cli.resources import Resource, change_and_report, is_confirmed, not
 from quorker.cli.steps import list_steps, requeue_from, signal
 from quorker.cli.values import DurationOption, StateOption, option
 from quorker_core.errors import InvalidInput, QuorkerError
-from quorker_core.jobs.tables.lifecycle import ENDED, STATES
+from quorker_core.jobs.records.lifecycle import ENDED, STATES
 from quorker_transport.clock import wall_ms
 
 LOG_LINES_SHOWN: Final = 10

@@ -49,8 +49,8 @@ from quorker.recurring import read_timing
 from quorker.values.checks import checked_option
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.cron import mistakes, slots, zone_of
-from quorker_core.jobs.tables.lifecycle import ENQUEUED, SCHEDULED
+from quorker_core.jobs.records.lifecycle import ENQUEUED, SCHEDULED
+from quorker_core.jobs.schedules.cron import mistakes, slots, zone_of
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection
 

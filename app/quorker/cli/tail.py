@@ -18,7 +18,7 @@ from quorker.cli.output import Format, print_note, print_result
 from quorker.cli.resources import note_staleness
 from quorker.cli.values import AS_DURATION, option
 from quorker_core.errors import InvalidInput
-from quorker_core.jobs.tables.lifecycle import STATES
+from quorker_core.jobs.records.lifecycle import STATES
 from quorker_transport.connection import Connection
 
 INTERVAL_MIN: Final = 1.0

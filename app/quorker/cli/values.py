@@ -11,7 +11,7 @@ from cyclopts import Parameter, Token
 from quorker.runtime.task_logging import LogFormat
 from quorker.values.checks import parse_duration
 from quorker_core.errors import InvalidInput
-from quorker_core.jobs.tables.lifecycle import STATES
+from quorker_core.jobs.records.lifecycle import STATES
 
 if TYPE_CHECKING:
     from quorker.options import QueueChoice, WorkerSlots

@@ -42,7 +42,7 @@ from quorker_core.jobs.commands.catalogue import (
     SetJobState,
     Transaction,
 )
-from quorker_core.jobs.tables.lifecycle import AWAITING, SUCCEEDED
+from quorker_core.jobs.records.lifecycle import AWAITING, SUCCEEDED
 from quorker_core.session_terms import GROUP_BYTES_MAX
 from quorker_transport.machine import this_machine
 

@@ -1,6 +1,6 @@
 """Lends the place of a waiting job under its concurrency limits to the job that it waits for.
 
-`quorker_core.jobs.rules.lending` has the rules. Asking is only a read, so a wait that no limit
+`quorker_core.jobs.tenants.lending` has the rules. Asking is only a read, so a wait that no limit
 blocks writes nothing to the log.
 """
 

@@ -15,7 +15,7 @@ from quorker.values.checks import checked_option
 from quorker.values.payload import decode_result
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.tables.lifecycle import AWAITING, ENDED, SUCCEEDED
+from quorker_core.jobs.records.lifecycle import AWAITING, ENDED, SUCCEEDED
 from quorker_transport.connection import Consistency
 from quorker_transport.machine import this_machine
 

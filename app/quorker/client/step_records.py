@@ -17,7 +17,7 @@ from quorker.values.typed_values import checked_value, primitive_value
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.steps import SignalJob, StepRecord
+from quorker_core.jobs.steps.commands import SignalJob, StepRecord
 from quorker_core.replay import has_name
 
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorker.admin.changes import CANCEL, DELETE, REQUEUE, RESTORE, RUN_NOW, JobVerb
-from quorker_core.jobs.tables.lifecycle import AWAITING, DELETED, ENDED, SCHEDULED, STATES, UNFINISHED
+from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, ENDED, SCHEDULED, STATES, UNFINISHED
 
 
 @dataclass(frozen=True, slots=True)

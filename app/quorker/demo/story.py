@@ -22,7 +22,7 @@ from quorker.demo.tasks import register_tasks
 from quorker.demo.verdict import DemoResult, JobRecord, Kill, judge
 from quorker.members.local_members import LocalMembers
 from quorker_core.errors import NotApplied, QuorkerError, Unknown
-from quorker_core.jobs.tables.lifecycle import UNFINISHED
+from quorker_core.jobs.records.lifecycle import UNFINISHED
 from quorker_transport.connection import Connection
 
 CLIENTS: Final = 4

@@ -14,7 +14,7 @@ from quorker.durable.loops import seconds_to_timeout
 from quorker.durable.run import BodyRun, recorded
 from quorker.values.failure import describe
 from quorker_core.jobs.commands.bounds import DURATION_MAX
-from quorker_core.jobs.commands.steps import StepRecord
+from quorker_core.jobs.steps.commands import StepRecord
 from quorker_core.wire.records import pack
 
 

@@ -36,8 +36,8 @@ from quorker.values.typed_values import checked_value, is_never_stored, primitiv
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
-from quorker_core.jobs.commands.steps import JobEnd, StepKind, StepRecord
-from quorker_core.jobs.tables.lifecycle import SUCCEEDED
+from quorker_core.jobs.records.lifecycle import SUCCEEDED
+from quorker_core.jobs.steps.commands import JobEnd, StepKind, StepRecord
 from quorker_core.replay import GATHER
 from quorker_core.wire.records import pack
 from quorker_transport.machine import this_machine

@@ -37,8 +37,8 @@ from quorker_core.jobs.commands.catalogue import (
     step_from_wire,
 )
 from quorker_core.jobs.commands.new_job import TENANT_HEADER
-from quorker_core.jobs.tables.lifecycle import AWAITING, ENQUEUED, PROCESSING, QUARANTINED, SCHEDULED
-from quorker_core.jobs.tables.records import PARKED
+from quorker_core.jobs.records.jobs import PARKED
+from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, PROCESSING, QUARANTINED, SCHEDULED
 from quorker_core.replay import is_keyed
 from quorker_core.wire.records import pack
 

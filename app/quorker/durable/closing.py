@@ -14,7 +14,7 @@ from quorker.durable.run import BodyRun, StepCall
 from quorker.durable.step_calls import result_of, try_step
 from quorker.errors import StepFailed
 from quorker.steps import RESULT
-from quorker_core.jobs.commands.steps import StepKind, StepRecord
+from quorker_core.jobs.steps.commands import StepKind, StepRecord
 from quorker_core.replay import UNDO
 
 

@@ -12,8 +12,8 @@ from typing import Any, Final
 
 from quorker.durable.run import BodyCode, BodyRun
 from quorker_core.jobs.commands.catalogue import Command, EnqueueUnique, JobGrant
-from quorker_core.jobs.commands.steps import JobEnd, StepRecord
-from quorker_core.jobs.tables.lifecycle import SUCCEEDED
+from quorker_core.jobs.records.lifecycle import SUCCEEDED
+from quorker_core.jobs.steps.commands import JobEnd, StepRecord
 from quorker_core.wire.records import pack
 
 GUESSES_MAX: Final = 200

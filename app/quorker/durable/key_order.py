@@ -21,7 +21,7 @@ from typing import Final, TypeAlias
 
 from quorker.client.gateway import wait_for
 from quorker.durable.loops import yield_to_loop
-from quorker_core.jobs.commands.steps import StepRecord
+from quorker_core.jobs.steps.commands import StepRecord
 from quorker_core.replay import is_keyed
 
 LOOP_TURNS: Final = 12

@@ -26,7 +26,8 @@ from quorker.values.printable import printable
 from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected
 from quorker_core.jobs.commands.bounds import REASON_CHARS_MAX
 from quorker_core.jobs.commands.catalogue import Command, JobGrant, ReleaseJob, StepsGrant
-from quorker_core.jobs.commands.steps import (
+from quorker_core.jobs.records.lifecycle import PROCESSING
+from quorker_core.jobs.steps.commands import (
     STEP_BYTES_MAX,
     STEP_RECORDS_MAX,
     EndRun,
@@ -35,7 +36,6 @@ from quorker_core.jobs.commands.steps import (
     WriteStep,
     has_room_for_step,
 )
-from quorker_core.jobs.tables.lifecycle import PROCESSING
 from quorker_core.replay import Matcher
 from quorker_transport.machine import this_machine
 

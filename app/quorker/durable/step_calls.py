@@ -39,7 +39,7 @@ from quorker.values.failure import Failure, error_line, exception_of, qualified_
 from quorker.values.payload import decode_result
 from quorker.values.references import MARK
 from quorker.values.typed_values import packed_result, require_storable_result, typed_result
-from quorker_core.jobs.commands.steps import StepRecord, StepState
+from quorker_core.jobs.steps.commands import StepRecord, StepState
 from quorker_core.wire.records import pack
 from quorker_transport.machine import this_machine
 
@@ -221,7 +221,7 @@ def _new_record(call: StepCall, state: StepState, value: bytes, tries: int, bega
 
 def _retry_delay_ms(call: StepCall, tries: int, failure: Failure) -> int | None:
     """Return the time until the next try, or None if there is none."""
-    from quorker_core.jobs.rules.leases import retry_delay_ms  # The rules are slow to import.
+    from quorker_core.jobs.kernel.leases import retry_delay_ms
 
     retry = call.step.retry
     if failure.kind == qualified_name(ResultNotStored) or not may_retry(retry.headers(), failure.error_types):

@@ -14,7 +14,15 @@ from quorker.runtime.unsupported import is_patcher_imported, refuse_green_thread
 
 __all__ = ["cron_rules", "import_the_rest", "in_trio_run", "platform", "trio"]
 
-_REST: Final = ("trio", "decimal", "pathlib", "platform", "secrets", "uuid", "quorker_core.jobs.cron")
+_REST: Final = (
+    "trio",
+    "decimal",
+    "pathlib",
+    "platform",
+    "secrets",
+    "uuid",
+    "quorker_core.jobs.schedules.cron",
+)
 
 
 class LateModule:
@@ -39,9 +47,9 @@ if TYPE_CHECKING:
 
     import trio
 
-    from quorker_core.jobs import cron as cron_rules
+    from quorker_core.jobs.schedules import cron as cron_rules
 else:
-    cron_rules, platform, trio = map(LateModule, ("quorker_core.jobs.cron", "platform", "trio"))
+    cron_rules, platform, trio = map(LateModule, ("quorker_core.jobs.schedules.cron", "platform", "trio"))
 
 
 def import_the_rest() -> None:

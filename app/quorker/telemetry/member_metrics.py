@@ -17,8 +17,8 @@ from quorker.telemetry.messaging import sent_samples
 from quorker.telemetry.metrics import Sample
 from quorker_core.counts import LABELS_MAX, OTHER
 from quorker_core.jobs.queries.monitoring import waiting_since_wt
-from quorker_core.jobs.tables.lifecycle import STATES
-from quorker_core.jobs.tables.tables import Tables
+from quorker_core.jobs.records.lifecycle import STATES
+from quorker_core.jobs.tables import Tables
 from quorker_core.member.clocks import clock_differences
 from quorker_core.member.findings import KINDS
 from quorker_core.member.job_counts import JobCounts

@@ -22,8 +22,8 @@ from quorker.values.folders import load
 from quorker.values.payload import decode_call, decode_result
 from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.frozen import record
-from quorker_core.jobs.commands.recurring import SetRecurring
-from quorker_core.jobs.tables.lifecycle import SUCCEEDED
+from quorker_core.jobs.records.lifecycle import SUCCEEDED
+from quorker_core.jobs.schedules.commands import SetRecurring
 from quorker_transport.member.memory import MemoryConnection, MemoryStore
 
 ATTEMPTS_MAX: Final = 10_000

@@ -14,7 +14,7 @@ from quorker.runtime.late_imports import platform
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand
-from quorker_core.jobs.tables.lifecycle import STATES
+from quorker_core.jobs.records.lifecycle import STATES
 
 T = TypeVar("T")
 Duration: TypeAlias = float | timedelta | str

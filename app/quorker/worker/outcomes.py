@@ -51,7 +51,7 @@ from quorker_core.jobs.commands.catalogue import (
     Transaction,
     WriteStep,
 )
-from quorker_core.jobs.tables.lifecycle import DELETED, ENQUEUED, FAILED, SCHEDULED, SUCCEEDED, UNFINISHED
+from quorker_core.jobs.records.lifecycle import DELETED, ENQUEUED, FAILED, SCHEDULED, SUCCEEDED, UNFINISHED
 from quorker_transport.client.session_driver import LEVEL_HINT, needs_higher_level
 
 logger = logging.getLogger("quorker.worker")

@@ -22,7 +22,7 @@ from quorker_core.disk.state_slots import SLOT_NAMES, Slot
 from quorker_core.disk.storage_open import Trust
 from quorker_core.disk.wal import Record, Truncate
 from quorker_core.errors import ConfigurationError, InvalidInput, StorageError
-from quorker_core.jobs.levels import RULES
+from quorker_core.jobs.levels import LEVELS
 from quorker_core.raft.config import DurableState
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import HardState, SnapshotMeta
@@ -332,7 +332,7 @@ class LogStorage:
     def _write_slot(self) -> None:
         segments, seq = self._segments, self._slots.newest.seq + 1
         position = (segments.last_batch, self._shape.last_index, segments.segment, segments.offset)
-        known = RULES.get(self._claimed)
+        known = LEVELS.get(self._claimed)
         level = self._claimed, known.since if known else ""
         slot = Slot(seq, self.identity.incarnation, self._hard_state, *position, *level, self.applied)
         self._slots.write(slot)

@@ -1,6 +1,6 @@
 """Keeps finished jobs on each member's disk, and answers queries from memory and disk together.
 
-The job store decides which jobs leave memory (`jobs/rules/history.py`). It emits them as records
+The job store decides which jobs leave memory (`jobs/history/moving.py`). It emits them as records
 with consecutive numbers, which are the same on all members. Each member's `Archive` writes them to
 a `Database`, together with the ranges of numbers that it has dealt with. Any other number up to the
 store's newest one is a gap, whatever the cause: a new member, a crash, a full disk or damage. So

@@ -10,8 +10,8 @@ from typing import Any, Final, NamedTuple, TypeVar
 from quorker_core.history.database import Database, HistoryDamaged, HistoryUnavailable, Hit, Scan, size_of
 from quorker_core.history.ranges import Ranges, contains, union, without
 from quorker_core.jobs.commands.bounds import INT64_MAX
-from quorker_core.jobs.history_record import Record
-from quorker_core.jobs.tables.history import RetentionRule
+from quorker_core.jobs.history.table import RetentionRule
+from quorker_core.jobs.records.finished import Record
 
 T = TypeVar("T")
 

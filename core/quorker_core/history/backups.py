@@ -15,9 +15,9 @@ from quorker_core.history.archive import COPY_BYTES, UNWRITTEN_BYTES_MAX, Archiv
 from quorker_core.history.database import size_of
 from quorker_core.history.ranges import Ranges, contains, without
 from quorker_core.jobs.commands.bounds import INT64_MAX
-from quorker_core.jobs.history_record import Record
-from quorker_core.jobs.tables.records import number_of
-from quorker_core.jobs.tables.tables import Tables
+from quorker_core.jobs.records.finished import Record
+from quorker_core.jobs.records.jobs import number_of
+from quorker_core.jobs.tables import Tables
 
 
 class HistoryCopy:

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple, Protocol
 
 from quorker_core.history.ranges import Ranges
 from quorker_core.jobs.commands.bounds import INT64_MAX
-from quorker_core.jobs.history_record import Record
+from quorker_core.jobs.records.finished import Record
 
 RECORD_BYTES: Final = 200  # that a record takes in addition to its data, mostly in indexes
 

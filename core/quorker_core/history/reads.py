@@ -16,15 +16,15 @@ from typing import Any, Final, TypeAlias
 from quorker_core.history.archive import Archive, up_to_bytes
 from quorker_core.history.database import Group, Hit, Scan
 from quorker_core.jobs.commands.bounds import INT64_MAX
-from quorker_core.jobs.history_record import Record, batch_label, tag_label
-from quorker_core.jobs.ordered import Timeline
+from quorker_core.jobs.history.moving import decode_record, load_record
 from quorker_core.jobs.queries import catalogue, search
 from quorker_core.jobs.queries.form import EXAMINED_BYTES_MAX, Fields, checked_arguments, page_end
 from quorker_core.jobs.queries.jobs import RESULTS_BYTES_MAX, summary
 from quorker_core.jobs.queries.search import CHANGED, CREATED
-from quorker_core.jobs.rules.history import decode_record, load_record
-from quorker_core.jobs.tables.records import Job
-from quorker_core.jobs.tables.tables import Tables
+from quorker_core.jobs.records.finished import Record, batch_label, tag_label
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.ordered import Timeline
+from quorker_core.jobs.tables import Tables
 
 Read: TypeAlias = Callable[[Archive], Any]
 

@@ -1,4 +1,4 @@
-"""Builds a member's answer to a deferred command. `jobs/rules/recall.py` explains the protocol."""
+"""Builds a member's answer to a deferred command. See `jobs/history/recall.py`."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorker_core.history.archive import Found
-from quorker_core.jobs.commands.history import RECORD_BYTES_MAX, RECORDS_MAX, RecallJobs
 from quorker_core.jobs.commands.outcome import Deferred
-from quorker_core.jobs.history_record import Record
-from quorker_core.jobs.tables.tables import Tables
+from quorker_core.jobs.history.commands import RECORD_BYTES_MAX, RECORDS_MAX, RecallJobs
+from quorker_core.jobs.records.finished import Record
+from quorker_core.jobs.tables import Tables
 from quorker_core.wire.records import pack
 
 RECALL_BYTES_MAX: Final = 3 << 20  # It must fit into one frame between members.

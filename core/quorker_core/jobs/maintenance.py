@@ -11,6 +11,7 @@ from itertools import islice, takewhile
 from operator import itemgetter
 from typing import Final
 
+from quorker_core.jobs.capacity import drop_unused_queues, evict
 from quorker_core.jobs.commands.catalogue import (
     AdvanceRecurring,
     ClaimDigest,
@@ -23,20 +24,19 @@ from quorker_core.jobs.commands.catalogue import (
     encode,
 )
 from quorker_core.jobs.commands.outcome import OK, DigestClaim, Reply, done, rejected
-from quorker_core.jobs.recurring_plan import due_steps, next_slot_due
-from quorker_core.jobs.rules.capacity import drop_unused_queues, evict
-from quorker_core.jobs.rules.clocks import CLOCK_ERROR_MS, next_delay, set_back_ms
-from quorker_core.jobs.rules.dispatch import expire_late
-from quorker_core.jobs.rules.enqueue import delete_waiting, resolve
-from quorker_core.jobs.rules.handlers import handles
-from quorker_core.jobs.rules.leases import lose, time_out
-from quorker_core.jobs.rules.locks import expire_locks
-from quorker_core.jobs.rules.run_rules import sweep
-from quorker_core.jobs.rules.step_waits import end_due_waits
-from quorker_core.jobs.rules.transitions import enter
-from quorker_core.jobs.tables.lifecycle import ENQUEUED
-from quorker_core.jobs.tables.limits import Limits
-from quorker_core.jobs.tables.tables import Tables
+from quorker_core.jobs.kernel.clocks import CLOCK_ERROR_MS, next_delay, set_back_ms
+from quorker_core.jobs.kernel.dispatch import expire_late
+from quorker_core.jobs.kernel.enqueue import delete_waiting, resolve
+from quorker_core.jobs.kernel.handlers import handles
+from quorker_core.jobs.kernel.leases import lose, time_out
+from quorker_core.jobs.kernel.transitions import enter
+from quorker_core.jobs.locks.handlers import expire_locks
+from quorker_core.jobs.records.lifecycle import ENQUEUED
+from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.schedules.plan import due_steps, next_slot_due
+from quorker_core.jobs.steps.waits import end_due_waits
+from quorker_core.jobs.tables import Tables
+from quorker_core.jobs.tenants.handlers import sweep
 
 KEPT_BATCH_MS: Final = 24 * 3600 * 1000
 _INSTANT: Final = itemgetter(0)
@@ -50,7 +50,7 @@ def expire_records(tables: Tables, command: ExpireRecords) -> Reply:
     others = sum(table.expire_due(tables.lt, limit) for table in tables.all_tables)
     locks = expire_locks(tables, limit)
     batches = evict_batches(tables, limit)
-    if tables.makes_room:
+    if tables.at_level.makes_room:
         drop_unused_queues(tables)
     return done(evicted + orphans + others + locks + batches)
 

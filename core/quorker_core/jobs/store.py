@@ -16,6 +16,7 @@ from zlib import crc32
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
 from quorker_core.jobs import maintenance
+from quorker_core.jobs.capacity import begin_ages, drop_unused_queues, note_age
 from quorker_core.jobs.commands.batch import (
     BadEntry,
     CommandBatch,
@@ -27,27 +28,20 @@ from quorker_core.jobs.commands.batch import (
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import Command, RecallJobs, Wire
 from quorker_core.jobs.commands.outcome import ApplyResult, Deferred, Reply, rejected
-from quorker_core.jobs.levels import RULES
+from quorker_core.jobs.history.moving import MOVE_EVERY, move_surplus
+from quorker_core.jobs.history.recall import CHECKED_FIRST, CHECKED_IF_REFUSED, jobs_on_disk
+from quorker_core.jobs.kernel.clocks import carry_over, replan, set_back_ms
+from quorker_core.jobs.kernel.dispatch import open_due, settle
+from quorker_core.jobs.kernel.enqueue import resolve
+from quorker_core.jobs.kernel.sessions import end_session, resume
+from quorker_core.jobs.kernel.snapshot import SnapshotView, load, take
+from quorker_core.jobs.kernel.transitions import count_ended
+from quorker_core.jobs.levels import LEVELS
 from quorker_core.jobs.queries import catalogue as queries
-from quorker_core.jobs.rules.capacity import begin_ages, drop_unused_queues, note_age
-from quorker_core.jobs.rules.clocks import carry_over, replan, set_back_ms
-from quorker_core.jobs.rules.dispatch import open_due, settle
-from quorker_core.jobs.rules.enqueue import resolve
-from quorker_core.jobs.rules.history import MOVE_EVERY, move_surplus
-from quorker_core.jobs.rules.prefetch import serve_prefetches
-from quorker_core.jobs.rules.recall import CHECKED_FIRST, CHECKED_IF_REFUSED, jobs_on_disk
-from quorker_core.jobs.rules.sessions import end_session, resume
-from quorker_core.jobs.rules.transitions import count_ended
-from quorker_core.jobs.snapshot import SnapshotView, load, take
-from quorker_core.jobs.tables.limits import DEFAULT_LIMITS, Limits
-from quorker_core.jobs.tables.records import Session
-from quorker_core.jobs.tables.tables import (
-    EPOCH_MAX,
-    FIRST_LEVEL,
-    INDEX_MAX,
-    ORDINALS_FOR_COMMANDS,
-    Tables,
-)
+from quorker_core.jobs.records.limits import DEFAULT_LIMITS, Limits
+from quorker_core.jobs.records.sessions import Session
+from quorker_core.jobs.tables import EPOCH_MAX, FIRST_LEVEL, INDEX_MAX, ORDINALS_FOR_COMMANDS, Tables
+from quorker_core.jobs.workers.prefetch import serve_prefetches
 
 _codec: Any = msgpack
 _packer: Any = _codec.Packer(unicode_errors="surrogatepass")
@@ -97,7 +91,7 @@ class JobStore(Tables):
 
     def __init__(self, limits: Limits | None = None, epoch: int = 0, level: int = FIRST_LEVEL) -> None:
         assert 0 <= epoch <= EPOCH_MAX
-        super().__init__(RULES[level].add_limits(DEFAULT_LIMITS), epoch)
+        super().__init__(LEVELS[level].add_limits(DEFAULT_LIMITS), epoch)
         self.wanted = limits
         self.obey(level)
         self._missing = frozenset[str]()  # the jobs that were not found for the resumed command
@@ -106,22 +100,11 @@ class JobStore(Tables):
     def obey(self, level: int) -> None:
         """Switch to the rules of a level."""
         self.level = level
-        self.rules = RULES[level]
-        self.follows_clock, self.makes_room = self.rules.follows_clock, self.rules.makes_room
-        self.knows_waits, self.keeps_unique_jobs = self.rules.knows_waits, self.rules.keeps_unique_jobs
-        self.has_history, self.recalls_parents = self.rules.has_history, self.rules.recalls_parents
-        self.remembers_deleted_history = self.rules.remembers_deleted_history
-        self.evicts_results = self.rules.evicts_results
-        self.evicts_failed_last = self.rules.evicts_failed_last
-        self.isolates_suspects = self.rules.isolates_suspects
-        self.records_deleted_deadlines = self.rules.records_deleted_deadlines
-        self.has_exact_quotas = self.rules.has_exact_quotas
-        self.accepts_member_rows = self.rules.accepts_member_rows
-        self.separates_debounces = self.rules.separates_debounces
-        self.jobs.row_names = self.rules.rows
+        self.at_level = LEVELS[level]
+        self.jobs.row_names = self.at_level.rows
         for table in self.all_tables:
-            table.weights = self.rules.weights
-        if self.makes_room and not self.index.keeps_parents:
+            table.weights = self.at_level.weights
+        if self.at_level.makes_room and not self.index.keeps_parents:
             self.index.keep_parents()
 
     # --- writing ---
@@ -149,14 +132,14 @@ class JobStore(Tables):
         assert self.applied_index < index <= INDEX_MAX
         self.begin(index, ApplyResult())
         self.applied_index = index
-        followed, has_evicted = self.follows_clock, self.makes_room
+        followed, has_evicted = self.at_level.follows_clock, self.at_level.makes_room
         self.obey(max(self.level, level))
-        self.limits = self.rules.add_limits(self.limits)
-        if self.follows_clock and not followed:
+        self.limits = self.at_level.add_limits(self.limits)
+        if self.at_level.follows_clock and not followed:
             carry_over(self)
-        if self.makes_room and not has_evicted:
+        if self.at_level.makes_room and not has_evicted:
             begin_ages(self)
-        if self.has_exact_quotas:
+        if self.at_level.has_exact_quotas:
             self.queues.tenants.miscounts.clear()
         self.chain = link(self, bytes([level]))
 
@@ -165,10 +148,10 @@ class JobStore(Tables):
         if entry is not None:
             lt, wt, groups = entry
             back_ms = set_back_ms(self, lt, wt)
-            if self.makes_room:
+            if self.at_level.makes_room:
                 note_age(self, lt)
             self.lt = max(self.lt, lt)
-            self.wt = self.rules.wall_time(self.wt, wt)
+            self.wt = self.at_level.wall_time(self.wt, wt)
             if back_ms:
                 replan(self, back_ms)
             if self.queues.limiters.due.head:
@@ -177,7 +160,7 @@ class JobStore(Tables):
                 self._apply_group(group)
         try:
             self._finish_entry()
-            if self.order // MOVE_EVERY != order // MOVE_EVERY and self.has_history:
+            if self.order // MOVE_EVERY != order // MOVE_EVERY and self.at_level.has_history:
                 move_surplus(self, MOVE_EVERY + self.order - order)
         except Exception as error:  # noqa: BLE001  any bug at all
             self.prefetches.clear()  # No snapshot has them, so they must not reach the next entry.
@@ -194,7 +177,7 @@ class JobStore(Tables):
             serve_prefetches(self)
         if self.ended_counts or self.left_counts:
             count_ended(self)
-        if len(self.queues) > self.limits.max_queues and self.makes_room:
+        if len(self.queues) > self.limits.max_queues and self.at_level.makes_room:
             drop_unused_queues(self)
 
     def _apply_group(self, data: bytes) -> None:
@@ -246,7 +229,7 @@ class JobStore(Tables):
 
     def _perform(self, seq: int, wire: Any) -> Reply:
         try:
-            command = self.rules.decode(wire, self.rules.commands)
+            command = self.at_level.decode(wire, self.at_level.commands)
         except BadCommand as error:
             return rejected("bad_command", error.reason)
         if command.MAKES_TOKENS and self.tokens_used > ORDINALS_FOR_COMMANDS:
@@ -255,7 +238,7 @@ class JobStore(Tables):
         try:
             if self.history.last and type(command) in CHECKED_FIRST and self._defer(command, wire):
                 return DEFERRED
-            reply = self.rules.handlers[command.OP](self, command)
+            reply = self.at_level.handlers[command.OP](self, command)
             if reply[0] and type(command) in CHECKED_IF_REFUSED and self._defer(command, wire):
                 return DEFERRED
             if type(command) is RecallJobs and self.session is None:
@@ -310,7 +293,7 @@ class JobStore(Tables):
 
         If `has_space` is false because the disk is nearly full, the commands create no new jobs.
         """
-        wt = self.rules.wall_time(self.wt, wt_now)
+        wt = self.at_level.wall_time(self.wt, wt_now)
         key, (due_lt, due_wt) = self._next_due
         if key == (self.applied_index, has_space, self.wanted) and not set_back_ms(self, lt_now, wt):
             is_early = due_lt is None or max(lt_now, self.lt) < due_lt

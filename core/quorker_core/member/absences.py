@@ -34,7 +34,7 @@ class Absences:
             received.pop(each, None)  # until it speaks again
             if each in store.sessions and store.sessions[each].slots:
                 taking.append(each)
-        if taking and SuspendSessions.OP in store.rules.commands:
+        if taking and SuspendSessions.OP in store.at_level.commands:
             command = encode(SuspendSessions(tuple(taking[:SESSIONS_MAX])))
             self._replica.submit(encode_group(0, 0, [(0, command)]), self._replica.node_id)
             self._check_later()  # the log may refuse the command, and nobody repeats it

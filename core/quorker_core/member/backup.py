@@ -32,8 +32,8 @@ from quorker_core.errors import ConfigurationError, CorruptionError, InvalidInpu
 from quorker_core.history.archive import Archive, Copy
 from quorker_core.history.backups import store_up_to
 from quorker_core.history.ranges import Ranges, count_of, union, without
-from quorker_core.jobs.history_record import Record
 from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, level_in
 from quorker_core.member.restore import Position, begin_anew

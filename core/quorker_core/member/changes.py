@@ -17,9 +17,9 @@ from enum import IntEnum
 from typing import Final
 
 from quorker_core.errors import Rejected
+from quorker_core.jobs.capacity import ADDRESSES_KEY, check_reserve
 from quorker_core.jobs.commands.batch import encode_group
 from quorker_core.jobs.commands.catalogue import SetRangeInHash, encode
-from quorker_core.jobs.rules.capacity import ADDRESSES_KEY, check_reserve
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.confchange import ChangeKind, ChangeStep, ConfigChange, Configuration
 from quorker_core.raft.messages import NodeId
@@ -121,7 +121,7 @@ def table_in(store: JobStore) -> MemberTable:
 
 def refuses_rows(store: JobStore) -> bool:
     """Return whether the store would refuse to write to the member table now."""
-    return not store.accepts_member_rows and check_reserve(store) is not None
+    return not store.at_level.accepts_member_rows and check_reserve(store) is not None
 
 
 def plan(view: ClusterView, asked: MemberChange) -> MemberPlan:

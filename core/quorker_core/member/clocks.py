@@ -13,8 +13,8 @@ from typing import Final
 from quorker_core.jobs.commands.batch import encode_group
 from quorker_core.jobs.commands.catalogue import SetRangeInHash, encode
 from quorker_core.jobs.commands.outcome import Reply
-from quorker_core.jobs.rules.clocks import CLOCK_ERROR_MS
-from quorker_core.jobs.tables.tables import Tables
+from quorker_core.jobs.kernel.clocks import CLOCK_ERROR_MS
+from quorker_core.jobs.tables import Tables
 from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import NodeId
 from quorker_core.wire.records import group_names
@@ -49,7 +49,7 @@ class ClockWatch:
 
     def on_submit(self, group: bytes) -> None:
         replica = self._replica
-        if replica.now_ms < self._check_at_ms or not replica.store.follows_clock:
+        if replica.now_ms < self._check_at_ms or not replica.store.at_level.follows_clock:
             return
         session, seqs = group_names(group)
         if session and seqs:

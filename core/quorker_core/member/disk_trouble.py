@@ -7,8 +7,8 @@ from itertools import islice
 from typing import Final
 
 from quorker_core.jobs.commands.catalogue import ExpireJob, Wire, encode
+from quorker_core.jobs.records.lifecycle import DELETED
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.lifecycle import DELETED
 from quorker_core.member.store_health import sample_jobs
 
 SLOW_WRITE_MS: Final = 250

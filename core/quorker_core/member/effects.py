@@ -7,7 +7,7 @@ from typing import TypeAlias
 
 from quorker_core.frozen import record
 from quorker_core.jobs.commands.outcome import ApplyResult
-from quorker_core.jobs.snapshot import SnapshotView
+from quorker_core.jobs.kernel.snapshot import SnapshotView
 from quorker_core.member.divergence import Contradicted, Diverged
 from quorker_core.raft.effects import (
     ConfigChanged,

@@ -12,11 +12,10 @@ from typing import Final
 
 from quorker_core.counts import SLOW, Histograms, Labels
 from quorker_core.jobs.commands.new_job import PLACEHOLDER_TASK, JobGrant
-from quorker_core.jobs.rules.restore import RESTORED
+from quorker_core.jobs.operators.restore import RESTORED
+from quorker_core.jobs.records.jobs import STARTED, Job, could_start_wt
+from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.lifecycle import ENDED
-from quorker_core.jobs.tables.records import Job
-from quorker_core.jobs.tables.waits import STARTED, could_start_wt
 
 REASONS: Final = {"JobTimeout": "timeout", "WorkerProcessDied": "died", "lost": "lost"}
 """Maps error types to the label `reason`. All other types are errors of the task."""

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
-from quorker_core.jobs.levels import Rules
+from quorker_core.jobs.records.level import Level
 from quorker_core.raft import membership
 from quorker_core.raft.messages import LEVEL, NORMAL, Entry
 
@@ -32,7 +32,7 @@ class LogClock:
     def lt(self, now_ms: int) -> int:
         return self.base_lt + max(0, now_ms - self.since_ms)
 
-    def stamp(self, now_ms: int, wall_ms: int, rules: Rules) -> tuple[int, int]:
+    def stamp(self, now_ms: int, wall_ms: int, rules: Level) -> tuple[int, int]:
         """Return the (log time, wall time) for a new log entry."""
         self.wt = rules.wall_time(self.wt, wall_ms)
         return self.lt(now_ms), self.wt

@@ -18,10 +18,10 @@ from typing import Any, ClassVar, Final
 from quorker_core.errors import ConfigurationError, InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import CloseSession, KeepAlive, ReplaceSessions, SetRangeInHash
 from quorker_core.jobs.commands.outcome import Reply, done, rejected
+from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.limits import Limits
-from quorker_core.jobs.tables.table import FrozenRows, Row, RowReaders, Table
-from quorker_core.jobs.tables.tables import FIRST_LEVEL
+from quorker_core.jobs.tables import FIRST_LEVEL
 from quorker_core.member.state_machine import (
     FAILED,
     READ_QUERY,

@@ -13,8 +13,8 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from quorker_core.frozen import record
 from quorker_core.jobs.commands.outcome import ApplyResult, Deferred, Notice, Reply
-from quorker_core.jobs.history_record import Record
-from quorker_core.jobs.rules.sessions import missed_by
+from quorker_core.jobs.kernel.sessions import missed_by
+from quorker_core.jobs.records.finished import Record
 from quorker_core.member.absences import Absences
 from quorker_core.member.changes import ClusterView, due_promotion, refuses_rows, table_in
 from quorker_core.member.clocks import ClockWatch

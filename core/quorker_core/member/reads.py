@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
-from quorker_core.jobs.tables.lifecycle import ENDED
+from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.member.replica import Replica
 from quorker_core.member.restore import PLACEHOLDER_INDEX, is_placeholder
 from quorker_core.raft.effects import ReadFailed, ReadReady

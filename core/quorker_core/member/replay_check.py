@@ -36,4 +36,4 @@ class ReplayCheck:
     def _is_doubtful(self, store: JobStore) -> bool:
         """Return whether 0.3.0 may have acknowledged an enqueue that a quota refuses in this
         replay. That version could miscount, and stored no digest to compare with."""
-        return not self.index and not store.has_exact_quotas
+        return not self.index and not store.at_level.has_exact_quotas

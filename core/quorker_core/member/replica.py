@@ -16,7 +16,7 @@ from quorker_core.jobs.commands.catalogue import ClaimDigest, encode
 from quorker_core.jobs.commands.outcome import DigestClaim
 from quorker_core.jobs.commands.urgency import fits_full_disk, is_urgent
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.tables import FIRST_LEVEL
+from quorker_core.jobs.tables import FIRST_LEVEL
 from quorker_core.member.config import ReplicaConfig
 from quorker_core.member.disk_trouble import SpaceReclaimer
 from quorker_core.member.divergence import DivergenceDetector
@@ -193,7 +193,7 @@ class Replica:
         """
         before, context = self.raft.last_index, self._next_context
         if membership.would_take_effect(self.raft, change):
-            batch = (*self.clock.stamp(self.now_ms, self.wall_ms, self.store.rules), [group])
+            batch = (*self.clock.stamp(self.now_ms, self.wall_ms, self.store.at_level), [group])
             self._next_context += 1
             self.raft.propose_config(replace(change, context=self._packer.pack(batch)), context)
         return self.raft.last_index if self.raft.last_index > before else 0
@@ -378,7 +378,7 @@ class Replica:
     def _propose_batch(self, batch: list[PendingGroup]) -> int:
         context = self._next_context
         self._next_context += 1
-        lt, wt = self.clock.stamp(self.now_ms, self.wall_ms, self.store.rules)
+        lt, wt = self.clock.stamp(self.now_ms, self.wall_ms, self.store.at_level)
         self._rounds[context] = batch
         self.raft.propose([self._packer.pack((lt, wt, [group.bytes for group in batch]))], context)
         return context
@@ -391,7 +391,7 @@ class Replica:
         """
         if not self._can_maintain():
             return False
-        lt, wt = self.clock.stamp(self.now_ms, self.wall_ms, self.store.rules)
+        lt, wt = self.clock.stamp(self.now_ms, self.wall_ms, self.store.at_level)
         commands = self.store.due(lt, wt, has_space=self.has_space)
         if not self.has_space and self.store_index == self.raft.last_index:
             commands = self._reclaimer.due(self.store, self.now_ms) + commands

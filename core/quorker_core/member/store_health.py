@@ -13,16 +13,17 @@ from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from typing import Final, NamedTuple
 
-from quorker_core.jobs.queries.monitoring import LANES_EXAMINED_MAX, waiting_since_wt
-from quorker_core.jobs.rules.capacity import (
+from quorker_core.jobs.capacity import (
     FAILED_EVICTED_RECENTLY,
     check_capacity,
     least_retention_ms,
     unused_queues,
 )
+from quorker_core.jobs.queries.monitoring import LANES_EXAMINED_MAX, waiting_since_wt
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import DELETED, NO_WORKER, QUARANTINED, SCHEDULED, SUCCEEDED
+from quorker_core.jobs.records.queues import Queue
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.lifecycle import DELETED, NO_WORKER, QUARANTINED, SCHEDULED, SUCCEEDED
-from quorker_core.jobs.tables.records import Job, Queue
 from quorker_core.member import findings as kinds
 from quorker_core.member.findings import Finding
 from quorker_core.member.restore import PAUSED_BY
@@ -138,7 +139,7 @@ def _capacity(store: JobStore) -> Iterator[Finding]:
 
 
 def _remedy(store: JobStore, limit: str) -> str:
-    if limit not in ("jobs", "bytes") or not store.makes_room:  # at level 3, deleted jobs count too
+    if limit not in ("jobs", "bytes") or not store.at_level.makes_room:  # at level 3, deleted jobs count too
         return _REMEDIES[limit]
     retention = ", lower --keep-at-least" if least_retention_ms(store) else ""
     return f"{_REMEDIES[limit]}{retention}, or delete jobs with `quorker queue purge`"
@@ -152,7 +153,7 @@ def _job_usage(store: JobStore) -> Iterator[Usage]:
     if jobs <= NEARLY_FULL * jobs_max and size <= NEARLY_FULL * size_max:
         return
     refuses = check_capacity(store, 1) is not None
-    if store.makes_room and not refuses:
+    if store.at_level.makes_room and not refuses:
         samples = chain.from_iterable(sample_jobs(store, state) for state in store.index.states)
         kept = [(job, count) for job, count in samples if not _is_disposable(store, job)]
         overhead = store.collections.size() - _disposable_result_bytes(store) + store.queues.size()
@@ -165,7 +166,7 @@ def _job_usage(store: JobStore) -> Iterator[Usage]:
 def _disposable_result_bytes(store: JobStore) -> int:
     """Estimate from a sample how many bytes of Celery's and Dramatiq's results may be evicted."""
     hashes = store.collections.hashes
-    if not store.evicts_results:
+    if not store.at_level.evicts_results:
         return 0
     step = len(hashes.evictable) // RESULT_SAMPLES + 1
     latest_lt = store.lt - least_retention_ms(store)
@@ -182,7 +183,7 @@ def _is_disposable(store: JobStore, job: Job) -> bool:
 
 def _other_usage(store: JobStore) -> Iterator[Usage]:
     limits, queues, batches = store.limits, len(store.queues), len(store.batches)
-    if store.makes_room:
+    if store.at_level.makes_room:
         batches -= len(store.batches.expiry)
         if queues > NEARLY_FULL * limits.max_queues:
             queues -= len(unused_queues(store))

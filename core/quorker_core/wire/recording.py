@@ -21,7 +21,7 @@ import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
 from quorker_core.errors import CorruptionError, ProtocolError
 from quorker_core.jobs.commands.new_job import JobGrant
-from quorker_core.jobs.snapshot import SnapshotView
+from quorker_core.jobs.kernel.snapshot import SnapshotView
 from quorker_core.raft.config import DurableState
 from quorker_core.raft.core import Raft
 from quorker_core.raft.effects import Role

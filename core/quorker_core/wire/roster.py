@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
 
-from quorker_core.jobs.levels import RULES
+from quorker_core.jobs.levels import LEVELS
 from quorker_core.raft.messages import NodeId
 from quorker_core.wire.handshake import Hello, PeerIdentity, Reason, Refusal
 from quorker_core.wire.requests import Role
@@ -121,7 +121,7 @@ class Roster:
 def _other_level(party: PeerIdentity, local: PeerIdentity) -> Refusal:
     """Return the refusal for a member that would apply the log differently, or not at all."""
     older, newer = (party, local) if party.supports < local.state_machine else (local, party)
-    known = RULES.get(newer.state_machine)
+    known = LEVELS.get(newer.state_machine)
     install = f"quorker {known.since} or newer" if known else f"the version of node {newer.node_id}"
     return Refusal(
         Reason.STATE_MACHINE,

@@ -12,7 +12,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 from quorker_core.jobs.levels import NEWEST
-from quorker_core.jobs.tables.tables import FIRST_LEVEL
+from quorker_core.jobs.tables import FIRST_LEVEL
 from quorker_sim.world.kernel import MS, SECOND, US
 from quorker_sim.world.randomness import MILLION
 

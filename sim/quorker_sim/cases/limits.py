@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final, SupportsIndex
 
 from quorker_core.errors import InvalidInput
-from quorker_core.jobs.commands.steps import WriteStep
+from quorker_core.jobs.steps.commands import WriteStep
 from quorker_core.member.snapshot_plan import MARKS_KEPT
 from quorker_sim.cases import real_stack
 from quorker_sim.cases.case import FASTEST_PPM, NODES_MAX, Case, Fault, FaultKind, Op, OpKind, Trap

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from hypothesis import strategies as st
 
-from quorker_core.jobs.levels import NEWEST, RULES
+from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_sim.cases.case import (
     GROUPED_MAX,
     LATENCIES,
@@ -115,7 +115,7 @@ CHOICES: Final[dict[type[Any], dict[str, Sequence[Any]]]] = {
         "invisibility_ms": (300_000, 1_500, 300),
         "pending_groups": (0, 0, 0, 1, 4),
         "max_lost_deliveries": (10, 1, 2),
-        "supports": tuple(sorted(RULES, reverse=True)),
+        "supports": tuple(sorted(LEVELS, reverse=True)),
         "upgrades_to": (NEWEST,),
         "max_jobs": (1_000_000, 1_000_000, 5),
         "least_retention_ms": (0, 200),

@@ -12,9 +12,9 @@ from functools import partial
 from typing import Any, Final
 
 from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.lifecycle import ENDED
-from quorker_core.jobs.tables.records import Job
 from quorker_sim.cases.case import Op, OpKind
 from quorker_sim.clients.drawn_requests import KINDS, DrawnRequests
 from quorker_sim.clients.job_requests import OF_CHAINS

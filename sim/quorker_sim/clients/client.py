@@ -11,11 +11,11 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from quorker_core.errors import QuorkerError
+from quorker_core.jobs.capacity import LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_group
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import Cancelled, LockGrant, Notice
-from quorker_core.jobs.rules.capacity import LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.session import SessionState
 from quorker_core.worker import Worker
 from quorker_sim.cases.case import QUEUES, Op, OpKind
@@ -260,7 +260,7 @@ class SimClient(SessionClient, OrderingClient):
 
     def _knows(self, kind: type[c.Command]) -> bool:
         member = self.connection and self._dialed
-        return bool(member and member.raft and kind.OP in member.replica.store.rules.commands)
+        return bool(member and member.raft and kind.OP in member.replica.store.at_level.commands)
 
     def _report_completed(self) -> None:
         tokens, self._completed = tuple(self._completed), []

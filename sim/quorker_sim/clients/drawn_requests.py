@@ -19,8 +19,8 @@ from typing import Any, Final
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import BadCommand
-from quorker_core.jobs.rules.run_rules import SETTINGS
-from quorker_core.jobs.tables.records import Job
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.tenants.handlers import SETTINGS
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
 from quorker_sim.clients.declarations import Field, build, fields_of, job_options, options_of
 from quorker_sim.clients.drawn_values import DURABLE, RULE_NAMES, WAIT_MS_MAX, Values

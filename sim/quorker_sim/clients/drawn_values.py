@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, Literal, get_args, get_origin
 
 from quorker_core.jobs.commands.bounds import ALL_TENANTS, UNTIL_START
-from quorker_core.jobs.tables.lifecycle import STATES
+from quorker_core.jobs.records.lifecycle import STATES
 from quorker_sim.cases.case import QUEUES
 from quorker_sim.clients.declarations import Field, alternatives, build, fields_of
 from quorker_sim.world.randomness import Stream

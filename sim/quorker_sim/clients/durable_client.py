@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from quorker_core.errors import QuorkerError, Rejected
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.commands.steps import ENCLOSABLE, StepRecord
+from quorker_core.jobs.steps.commands import ENCLOSABLE, StepRecord
 from quorker_core.replay import UNDO
 from quorker_sim.cases.case import QUEUES, Op, OpKind
 from quorker_sim.clients.client import SimClient

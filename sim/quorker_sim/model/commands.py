@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import Reply
-from quorker_core.jobs.tables.limits import DEFAULT_LIMITS, Limits
+from quorker_core.jobs.records.limits import DEFAULT_LIMITS, Limits
 from quorker_sim.model import job_logs, lending, tenants
 from quorker_sim.model.batches import (
     finish_creating,

@@ -19,13 +19,13 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Any, Final, TypeAlias
 
+from quorker_core.jobs.capacity import LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import CommandBatch, decode_group
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import ApplyResult
-from quorker_core.jobs.rules.capacity import LEAST_RETENTION, SETTINGS_KEY
+from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.records import Job
 from quorker_sim.model import job_logs
 from quorker_sim.model.commands import ANY_ANSWER, ModelCommands
 from quorker_sim.model.dispatch import dispatch, give_slots, what_forbids

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
 from quorker_core.jobs.commands.catalogue import NewJob, PrefetchJobs, StartRules
-from quorker_core.jobs.tables.limits import DEFAULT_LIMITS
+from quorker_core.jobs.records.limits import DEFAULT_LIMITS
 
 DAY_MS: Final = 24 * 3600 * 1000
 LOST_MAX: Final = 10

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorker_core.jobs.ordered import Numbered
-from quorker_core.jobs.rules import enqueue
+from quorker_core.jobs.kernel import enqueue
+from quorker_core.jobs.records.ordered import Numbered
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import AIMED, expand_plain
 from quorker_sim.mutants.jobs import MODEL

@@ -11,8 +11,8 @@ from quorker_core.history.archive import Archive, Copy
 from quorker_core.history.backups import HistoryCopy
 from quorker_core.history.ranges import Ranges
 from quorker_core.jobs import store
-from quorker_core.jobs.history_record import Record
-from quorker_core.jobs.rules import recall
+from quorker_core.jobs.history import recall
+from quorker_core.jobs.records.finished import Record
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import HISTORY, PRODUCT, WORKFLOWS, expand
 from quorker_sim.mutants.mutant import always, around, before, bug, instead

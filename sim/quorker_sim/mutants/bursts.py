@@ -7,12 +7,13 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Any, Final
 
-from quorker_core.jobs import snapshot, storage_api
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.rules import enqueue, leases, locks
+from quorker_core.jobs.kernel import enqueue, leases, snapshot
+from quorker_core.jobs.locks import handlers as locks
+from quorker_core.jobs.locks.table import Lock
+from quorker_core.jobs.storage_api import handlers as storage_api
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.records import Lock
-from quorker_core.jobs.tables.tables import Tables
+from quorker_core.jobs.tables import Tables
 from quorker_core.member.reads import Waits
 from quorker_core.raft import election
 from quorker_core.raft.roles import Leader

@@ -15,7 +15,7 @@ from quorker_core.errors import NotApplied
 from quorker_core.jobs.commands.batch import decode_group
 from quorker_core.jobs.commands.catalogue import Command, EnqueueJobs, JobGrant, KeepAlive
 from quorker_core.jobs.commands.outcome import OK
-from quorker_core.jobs.levels import Rules
+from quorker_core.jobs.records.level import Level
 from quorker_core.member.effects import Refused
 from quorker_core.member.log_time import LogClock
 from quorker_core.member.member import Member
@@ -185,7 +185,7 @@ REPLICA: Final = (
 # ---------------------------------------------------------------------- time
 
 
-def stamp_with_wall_time(clock: LogClock, _: int, wall_ms: int, __: Rules) -> tuple[int, int]:
+def stamp_with_wall_time(clock: LogClock, _: int, wall_ms: int, __: Level) -> tuple[int, int]:
     clock.wt = max(clock.wt, wall_ms)
     return max(0, clock.wt - EPOCH_MS), clock.wt
 

@@ -6,10 +6,16 @@ from typing import Any, Final
 
 from quorker_core.jobs import store
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.rules import control, debounce, dispatch, lending, recall, step_lifecycle
-from quorker_core.jobs.tables.jobs import UniqueKeys
-from quorker_core.jobs.tables.records import Job, Session
-from quorker_core.jobs.tables.tables import Tables
+from quorker_core.jobs.debounce import merging as debounce
+from quorker_core.jobs.history import recall
+from quorker_core.jobs.kernel import dispatch
+from quorker_core.jobs.operators import control
+from quorker_core.jobs.options.tables import UniqueKeys
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.sessions import Session
+from quorker_core.jobs.steps import lifecycle as step_lifecycle
+from quorker_core.jobs.tables import Tables
+from quorker_core.jobs.tenants import lending
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import FEATURES, expand
 from quorker_sim.mutants.jobs import MODEL

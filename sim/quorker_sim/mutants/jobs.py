@@ -9,32 +9,30 @@ from operator import itemgetter
 from types import SimpleNamespace
 from typing import Any, Final
 
-from quorker_core.jobs import maintenance, recurring_plan, storage_api
+from quorker_core.jobs import capacity, maintenance
 from quorker_core.jobs import store as job_store
+from quorker_core.jobs.batches.table import MEMBER_COUNTS, JobBatch
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.new_job import StartRules
 from quorker_core.jobs.commands.outcome import Reply, done
-from quorker_core.jobs.levels import Rules
-from quorker_core.jobs.rules import (
-    capacity,
-    control,
-    dispatch,
-    enqueue,
-    leases,
-    recurring,
-    sessions,
-    transitions,
-)
-from quorker_core.jobs.rules.enqueue import make_available
+from quorker_core.jobs.kernel import dispatch, enqueue, leases, sessions, transitions
+from quorker_core.jobs.kernel import job_index as index
+from quorker_core.jobs.kernel.enqueue import make_available
+from quorker_core.jobs.kernel.queue_table import Queues
+from quorker_core.jobs.kernel.session_table import Leases
+from quorker_core.jobs.operators import control
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.level import Level
+from quorker_core.jobs.records.lifecycle import ENQUEUED, STATES, TAKEABLE
+from quorker_core.jobs.records.queues import Queue
+from quorker_core.jobs.records.sessions import Lease, LeaseKind, Session
+from quorker_core.jobs.schedules import handlers as recurring
+from quorker_core.jobs.schedules import plan as recurring_plan
+from quorker_core.jobs.schedules.table import Recurring
+from quorker_core.jobs.storage_api import handlers as storage_api
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables import index
-from quorker_core.jobs.tables.batches import MEMBER_COUNTS
-from quorker_core.jobs.tables.lifecycle import ENQUEUED, STATES, TAKEABLE
-from quorker_core.jobs.tables.limiters import Limiter, Limiters
-from quorker_core.jobs.tables.queues import Queues
-from quorker_core.jobs.tables.records import Job, JobBatch, Lease, LeaseKind, Queue, Recurring, Session
-from quorker_core.jobs.tables.sessions import Leases
-from quorker_core.jobs.tables.tables import Tables
+from quorker_core.jobs.tables import Tables
+from quorker_core.jobs.tenants.limiters import Limiter, Limiters
 from quorker_sim.mutants import cases
 from quorker_sim.mutants.mutant import (
     COMMAND_HANDLERS,
@@ -315,7 +313,7 @@ RECURRING: Final = (
         instead(recurring_plan, "_latest", lambda first, _, __: first),
         oracles=(AS_DECLARED,), case=cases.keeping_time, known="celery beat after a long stop"),
     bug("wall-time-never-goes-back", "Once a clock was ahead, schedules stop until real time has caught up.",
-        instead(Rules, "wall_time", lambda _, known, latest: max(known, latest)),
+        instead(Level, "wall_time", lambda _, known, latest: max(known, latest)),
         oracles=("due jobs do not wait [T6]",), case=cases.wrong_for_good, known="quorker 0.1.0, celery 4920"),
     bug("pauses-are-forgotten", "A paused entry keeps firing.",
         instead(Recurring, "is_live", lambda entry: not entry.error),

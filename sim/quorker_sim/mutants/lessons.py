@@ -33,7 +33,7 @@ def _accept_from_ended_session(answer: Any, store: JobStore, session_id: int, se
     job = store.jobs.get(command.job_id)
     if job is not None and job.token in store.leases:
         store.session = store.sessions[store.leases[job.token].session]
-        reply = store.rules.handlers[command.OP](store, replace(command, token=job.token))
+        reply = store.at_level.handlers[command.OP](store, replace(command, token=job.token))
     return reply
 
 

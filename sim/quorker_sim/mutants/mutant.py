@@ -14,7 +14,7 @@ from pkgutil import resolve_name
 from typing import Any, Final, TypeAlias
 from unittest.mock import patch
 
-from quorker_core.jobs.levels import RULES
+from quorker_core.jobs.levels import LEVELS
 from quorker_sim.cases.case import Case
 from quorker_sim.mutants.cases import short
 
@@ -30,7 +30,7 @@ Act: TypeAlias = (
 """Matches any function of one to seven arguments. With `...`, the arguments of a lambda would have
 no type."""
 
-COMMAND_HANDLERS: Final = tuple(rules.handlers for rules in RULES.values())
+COMMAND_HANDLERS: Final = tuple(rules.handlers for rules in LEVELS.values())
 """Each level has its own table of handlers. A bug in a command is planted in all of them."""
 
 

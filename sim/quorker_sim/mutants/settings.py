@@ -9,10 +9,10 @@ from dataclasses import replace
 from typing import Any, Final
 
 from quorker_core.disk import storage_open
-from quorker_core.jobs.ordered import Numbered
-from quorker_core.jobs.rules import capacity
-from quorker_core.jobs.tables.collections import Collections
-from quorker_core.jobs.tables.jobs import StartDeadlines
+from quorker_core.jobs import capacity
+from quorker_core.jobs.options.tables import StartDeadlines
+from quorker_core.jobs.records.ordered import Numbered
+from quorker_core.jobs.storage_api.table import Collections
 from quorker_core.member.replica import Replica
 from quorker_core.member.snapshot_plan import SnapshotPlan
 from quorker_core.raft.core import Raft

@@ -8,9 +8,11 @@ from itertools import count
 from typing import Any, Final
 
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.rules import leases, step_waits, steps
-from quorker_core.jobs.tables.steps import Steps
-from quorker_core.jobs.tables.tables import Tables
+from quorker_core.jobs.kernel import leases
+from quorker_core.jobs.steps import handlers as steps
+from quorker_core.jobs.steps import waits as step_waits
+from quorker_core.jobs.steps.table import Steps
+from quorker_core.jobs.tables import Tables
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import FEATURES, STEPS, expand
 from quorker_sim.mutants.mutant import always, around, bug, instead

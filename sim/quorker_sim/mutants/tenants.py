@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorker_core.jobs.rules import debounce, enqueue
-from quorker_core.jobs.tables import ordered_keys, turns
-from quorker_core.jobs.tables.limiters import Limiters
-from quorker_core.jobs.tables.tenants import Tenant
-from quorker_core.jobs.tables.turns import Turns
+from quorker_core.jobs.debounce import merging as debounce
+from quorker_core.jobs.kernel import enqueue
+from quorker_core.jobs.tenants import ordered_keys, turns
+from quorker_core.jobs.tenants.counts import Tenant
+from quorker_core.jobs.tenants.limiters import Limiters
+from quorker_core.jobs.tenants.turns import Turns
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import TENANTS, expand_plain
 from quorker_sim.cases.expansion_clients import after_warm_up

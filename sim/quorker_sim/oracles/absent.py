@@ -44,7 +44,7 @@ class AbsentSessions:
             return
         if may_refuse(replica):
             return
-        if SuspendSessions.OP not in store.rules.commands:
+        if SuspendSessions.OP not in store.at_level.commands:
             return
         for session_id, through in replica.connected_through.items():
             session = store.sessions.get(session_id)

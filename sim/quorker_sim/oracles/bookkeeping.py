@@ -10,9 +10,9 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import Any, Final
 
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.table import Weights
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.records import Job
-from quorker_core.jobs.tables.table import Weights
 from quorker_core.raft.core import Raft
 from quorker_core.raft.progress import REPLICATE
 from quorker_sim.oracles.checks import Violation

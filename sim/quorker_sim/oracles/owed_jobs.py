@@ -10,9 +10,9 @@ from collections.abc import Container
 from typing import Final
 
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import ENDED, FAILURES
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.lifecycle import ENDED, FAILURES
-from quorker_core.jobs.tables.records import Job
 from quorker_sim.cases.case import QUEUES
 
 WAITING: Final = frozenset({"Enqueued", "Scheduled", "Processing", "Awaiting"})

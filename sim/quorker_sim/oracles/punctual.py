@@ -13,8 +13,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.records import Job
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.schedules import Schedules
 from quorker_sim.oracles.store_invariants import WALL_FOLLOWS

@@ -17,9 +17,8 @@ from zlib import crc32
 
 from quorker_core.jobs.commands.new_job import StartRules
 from quorker_core.jobs.commands.wire_form import to_wire
+from quorker_core.jobs.records.jobs import Job, could_start_wt
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.records import Job
-from quorker_core.jobs.tables.waits import could_start_wt
 from quorker_sim.cases.case import QUEUES
 from quorker_sim.model.collections import ModelCollections
 from quorker_sim.model.reference_model import ReferenceModel

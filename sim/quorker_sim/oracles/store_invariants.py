@@ -11,29 +11,21 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 from typing import Any, Final, cast
 
-from quorker_core.jobs.ordered import OrderedRows, Timeline, Timers
+from quorker_core.jobs.kernel.job_index import JobIndex
+from quorker_core.jobs.kernel.queue_table import QueueEntry
+from quorker_core.jobs.locks.table import Lock
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import ENDED, is_hopeless, is_met
+from quorker_core.jobs.records.ordered import OrderedRows, Timeline, Timers
+from quorker_core.jobs.records.queues import PriorityLevel, Queue
+from quorker_core.jobs.records.retention import Retention
+from quorker_core.jobs.records.sessions import Session, Shares
+from quorker_core.jobs.records.table import Table
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.index import JobIndex
-from quorker_core.jobs.tables.lifecycle import (
-    ENDED,
-    is_hopeless,
-    is_met,
-)
-from quorker_core.jobs.tables.limiters import Limiter, Limiters, LimitQueue
-from quorker_core.jobs.tables.queues import QueueEntry
-from quorker_core.jobs.tables.records import (
-    Job,
-    Lock,
-    PriorityLevel,
-    Queue,
-    Session,
-    Shares,
-)
-from quorker_core.jobs.tables.retention import Retention
-from quorker_core.jobs.tables.table import Table
-from quorker_core.jobs.tables.tables import Tables
-from quorker_core.jobs.tables.tenants import Tenant, Tenants
-from quorker_core.jobs.tables.turns import Lane, Turns
+from quorker_core.jobs.tables import Tables
+from quorker_core.jobs.tenants.counts import Tenant, Tenants
+from quorker_core.jobs.tenants.limiters import Limiter, Limiters, LimitQueue
+from quorker_core.jobs.tenants.turns import Lane, Turns
 from quorker_sim.oracles.checks import Violation
 
 WALL_FOLLOWS: Final = 4  # the first level at which the wall time of a store may go back

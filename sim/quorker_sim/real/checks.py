@@ -7,8 +7,8 @@ from typing import Final
 
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.records.lifecycle import SUCCEEDED
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.lifecycle import SUCCEEDED
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import Entry
 from quorker_sim.oracles.beliefs import Beliefs, Believer

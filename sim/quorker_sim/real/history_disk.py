@@ -13,7 +13,7 @@ from pathlib import Path
 
 from quorker_core.history.database import HistoryUnavailable
 from quorker_core.history.ranges import Ranges
-from quorker_core.jobs.history_record import Record
+from quorker_core.jobs.records.finished import Record
 from quorker_transport.history.sqlite import FILE, SqliteDatabase
 
 

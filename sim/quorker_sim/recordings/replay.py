@@ -9,9 +9,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from quorker_core.errors import CorruptionError, ProtocolError
-from quorker_core.jobs.snapshot import BadSnapshot
+from quorker_core.jobs.kernel.snapshot import BadSnapshot
+from quorker_core.jobs.records.limits import Limits
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.limits import Limits
 from quorker_core.member.effects import ReplicaEffect
 from quorker_core.member.replica import Replica, ReplicaConfig
 from quorker_core.raft.confchange import decode_change

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
-from quorker_core.jobs.snapshot import BadSnapshot
+from quorker_core.jobs.kernel.snapshot import BadSnapshot
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Case, FaultKind
 from quorker_sim.clients.workload import Workload

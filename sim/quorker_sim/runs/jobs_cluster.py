@@ -10,9 +10,9 @@ from typing import Final, cast
 
 from quorker_core.jobs.commands.batch import decode_entry
 from quorker_core.jobs.commands.catalogue import RemoveRecurring, SetQueuePaused, SetRule, SetServerPaused
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import DELETED, QUARANTINED
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.lifecycle import DELETED, QUARANTINED
-from quorker_core.jobs.tables.records import Job
 from quorker_core.member.log_time import batch_in, level_in
 from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.core import Raft

@@ -11,9 +11,9 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
 from quorker_core.jobs.commands.outcome import Notice
+from quorker_core.jobs.records.lifecycle import ENDED
+from quorker_core.jobs.records.limits import DEFAULT_LIMITS, Limits
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.lifecycle import ENDED
-from quorker_core.jobs.tables.limits import DEFAULT_LIMITS, Limits
 from quorker_core.member.changes import ClusterView, awaiting_vote, table_in
 from quorker_core.member.disk_trouble import SLOW_WRITE_MS
 from quorker_core.member.divergence import Contradicted, Diverged

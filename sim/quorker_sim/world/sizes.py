@@ -17,8 +17,12 @@ from typing import Final
 
 from quorker_core import session
 from quorker_core.disk import snapshot_files
-from quorker_core.jobs import ordered, recurring_plan, snapshot, store
-from quorker_core.jobs.tables import collections, job_map, jobs, retention, table
+from quorker_core.jobs import store
+from quorker_core.jobs.kernel import job_table as jobs
+from quorker_core.jobs.kernel import snapshot
+from quorker_core.jobs.records import job_map, ordered, retention, table
+from quorker_core.jobs.schedules import plan as recurring_plan
+from quorker_core.jobs.storage_api import table as collections
 from quorker_core.member import divergence, reads, replica, snapshot_plan
 from quorker_sim.cases.case import SizeKnobs
 

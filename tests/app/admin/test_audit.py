@@ -13,7 +13,7 @@ from quorker.admin.reads import run
 from quorker.admin.search_language import read_search
 from quorker_core.errors import OutOfSpace, QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import AppendAudit, DeleteJob, EnqueueJobs, InsertToList, NewJob
-from quorker_core.jobs.rules.audit import AUDIT_KEY
+from quorker_core.jobs.operators.audit import AUDIT_KEY
 
 pytestmark = pytest.mark.trio
 

@@ -14,7 +14,7 @@ from quorker.admin.text import json_text
 from quorker.cli.jobs import JOBS, print_details
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import CompleteJob, EnqueueJobs, FetchJobs, NewJob, RequeueJob
-from quorker_core.jobs.commands.recurring import RECURRING_HEADER, SLOT_HEADER
+from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
 
 ODD_VALUES = {
     "not msgpack": b"\xc1",

@@ -29,7 +29,7 @@ from quorker_core.errors import (
     EXIT_REFUSED,
     EXIT_USAGE,
 )
-from quorker_core.jobs.tables.lifecycle import STATES
+from quorker_core.jobs.records.lifecycle import STATES
 from quorker_jepsen_like.commands import COMMAND, Quorker, Ran
 from quorker_jepsen_like.waiting import until
 from quorker_transport.client.client import Client

@@ -21,7 +21,7 @@ from quorker_core.jobs.commands.catalogue import (
     SetJobState,
     WriteJournal,
 )
-from quorker_core.jobs.commands.recurring import RECURRING_HEADER, SLOT_HEADER
+from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
 from quorker_jepsen_like.waiting import poll
 
 NESTED = b"\x91" * 1000 + b"\x01"

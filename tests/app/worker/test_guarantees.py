@@ -15,7 +15,7 @@ from trio.testing import wait_all_tasks_blocked
 from quorker import App, JobFailed, JobHandle, OpenConnection, current_job
 from quorker.connection_context import attach
 from quorker.options import WorkerSettings
-from quorker_core.jobs.tables.limits import Limits
+from quorker_core.jobs.records.limits import Limits
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.member.memory import MemoryStore
 

@@ -18,7 +18,7 @@ from quorker.values.references import Reference, reference_in
 from quorker.worker import large_values
 from quorker_core.errors import InvalidInput, NotApplied, Rejected
 from quorker_core.jobs.commands.catalogue import ConfigureHistory
-from quorker_core.jobs.rules.history import MOVE_EVERY
+from quorker_core.jobs.history.moving import MOVE_EVERY
 from quorker_core.jobs.store import JobStore
 from quorker_transport.member.job_history import HistoryService
 

@@ -8,8 +8,8 @@ from quorker_core.history import archive as archives
 from quorker_core.history import reads
 from quorker_core.history.archive import Archive
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.tables.history import RetentionRule
-from quorker_core.jobs.tables.limits import Limits
+from quorker_core.jobs.history.table import RetentionRule
+from quorker_core.jobs.records.limits import Limits
 from quorker_transport.history.sqlite import SqliteDatabase
 from tests.support.archived_store import ArchivedStore
 from tests.support.lone_store import LoneStore
@@ -92,7 +92,7 @@ def test_deep_page_decodes_no_job_on_the_event_loop(monkeypatch, new_database):
     expected = lone.query("jobs_by_task", **args)
     lone.store.jobs.pack()
     with monkeypatch.context() as patch:
-        patch.delattr("quorker_core.jobs.tables.job_map.unpack_job")
+        patch.delattr("quorker_core.jobs.records.job_map.unpack_job")
         read, as_of = reads.plan(lone.store, "jobs_by_task", args), lone.store.history.last
     lone.do(c.DeleteJobs(lone.ids))
     assert lone.archive.perform(read, as_of) == expected

@@ -9,9 +9,9 @@ from quorker_core.history import archive as archives
 from quorker_core.history import reads, recalls
 from quorker_core.history.archive import Archive
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.rules.recall import CHECKED_FIRST, CHECKED_IF_REFUSED, RECALLED_MS
-from quorker_core.jobs.tables.limits import Limits
-from quorker_core.jobs.tables.records import job_id_of
+from quorker_core.jobs.history.recall import CHECKED_FIRST, CHECKED_IF_REFUSED, RECALLED_MS
+from quorker_core.jobs.records.jobs import job_id_of
+from quorker_core.jobs.records.limits import Limits
 from tests.support.archived_store import ArchivedStore
 
 JOB = c.NewJob("task", b"arguments", "unserved")

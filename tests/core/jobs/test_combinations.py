@@ -8,10 +8,10 @@ import pytest
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import UNTIL_START
+from quorker_core.jobs.debounce.table import kind_of
+from quorker_core.jobs.kernel.job_table import Jobs
+from quorker_core.jobs.records.limits import Limits
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.debounced import kind_of
-from quorker_core.jobs.tables.jobs import Jobs
-from quorker_core.jobs.tables.limits import Limits
 from tests.support.lone_store import LoneStore
 from tests.support.store_and_model import Pair
 

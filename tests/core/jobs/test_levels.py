@@ -24,14 +24,24 @@ from typing import Any, get_args, get_type_hints
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 import pytest
 
-from quorker_core.jobs import levels, snapshot
-from quorker_core.jobs.commands import bounds, compound, job_log, new_job, recurring
+from quorker_core.jobs import levels
+from quorker_core.jobs.batches.table import JobBatch
+from quorker_core.jobs.commands import basic, bounds, job_log, new_job
 from quorker_core.jobs.commands import catalogue as commands
 from quorker_core.jobs.commands.batch import encode_entry
-from quorker_core.jobs.levels import NEWEST, RULES, Rules
+from quorker_core.jobs.kernel import snapshot
+from quorker_core.jobs.levels import LEVELS, NEWEST
+from quorker_core.jobs.locks.table import Waiter
+from quorker_core.jobs.options.tables import UniqueKey
+from quorker_core.jobs.records import job_formats, table
+from quorker_core.jobs.records import jobs as records
+from quorker_core.jobs.records.level import Level
+from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.sessions import Lease, ServerPause
+from quorker_core.jobs.schedules import commands as recurring
+from quorker_core.jobs.schedules.table import Recurring
+from quorker_core.jobs.steps import table as steps
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables import job_formats, records, steps, table
-from quorker_core.jobs.tables.limits import Limits
 
 HERE = Path(__file__).parent
 LOG = HERE / "recorded_log.bin"
@@ -39,21 +49,21 @@ ENTRIES = 150
 codec: Any = msgpack
 
 
-def described(rules: Rules) -> str:
+def described(rules: Level) -> str:
     lines = [*command_lines(rules), *bound_lines(rules), *row_lines(rules), *log_lines(rules.level)]
     return "\n".join([f"level {rules.level}", *lines, ""])
 
 
-def command_lines(rules: Rules) -> Iterator[str]:
+def command_lines(rules: Level) -> Iterator[str]:
     for number, command in sorted(rules.commands.items()):
         yield f"command {number} {shape_of(command, commands.field_count(command, rules.level))}"
     for condition in get_args(commands.Precondition):
         yield f"precondition {condition.KIND} {shape_of(condition)}"
 
 
-def bound_lines(rules: Rules) -> Iterator[str]:
+def bound_lines(rules: Level) -> Iterator[str]:
     is_narrow = rules.level == bounds.FIRST_LEVEL
-    for module in (bounds, compound, recurring, job_log):
+    for module in (bounds, basic, recurring, job_log):
         for name, value in sorted(vars(module).items()):
             if type(value) is int and name != "FIRST_LEVEL" and not (is_narrow and name.startswith("WIDE_")):
                 yield f"bound {name} {value}"
@@ -75,23 +85,25 @@ def row_constants() -> dict[str, int]:
     }
 
 
-def row_lines(rules: Rules) -> Iterator[str]:
+def row_lines(rules: Level) -> Iterator[str]:
     """The contents of a snapshot: kinds of rows, and the fields of their records."""
     yield f"snapshot mark {rules.mark}"
-    later = RULES[NEWEST].rows - rules.rows
+    later = LEVELS[NEWEST].rows - rules.rows
     for name, value in sorted(row_constants().items()):
         if name not in later:
             yield f"row {name} {value}"
     named = {**vars(job_log), **vars(new_job), **vars(records), "Limits": Limits}
+    named |= {each.__name__: each for each in (JobBatch, Lease, Recurring, ServerPause, UniqueKey, Waiter)}
+    del named["StepsGrant"]  # it travels in a header
     if commands.WriteStep.OP in rules.commands:
         stored = commands.StepRecord, commands.JobEnd, steps.Progress, steps.Signal
         named |= {each.__name__: each for each in stored}
     for _, value in sorted(named.items()):
-        if value is records.Recurring and commands.SetDatedRecurring.OP not in rules.commands:
+        if value is Recurring and commands.SetDatedRecurring.OP not in rules.commands:
             yield f"record {shape_of(value, len(value('r', new_job.NewJob('t')).stored_fields()))}"
-        elif value is records.Lease and commands.SetRule.OP not in rules.commands:
+        elif value is Lease and commands.SetRule.OP not in rules.commands:
             yield f"record {shape_of(value, value._fields.index('tenant'))}"
-        elif value is records.Lease and commands.LendPlace.OP not in rules.commands:
+        elif value is Lease and commands.LendPlace.OP not in rules.commands:
             yield f"record {shape_of(value, value._fields.index('lent_to'))}"
         elif value is commands.FromLevel:
             continue
@@ -149,9 +161,9 @@ def list_of(level: int) -> Path:
     return HERE / f"level_{level}.txt"
 
 
-@pytest.mark.parametrize("level", RULES)
+@pytest.mark.parametrize("level", LEVELS)
 def test_each_level_matches_its_description(level: int) -> None:
-    found = described(RULES[level])
+    found = described(LEVELS[level])
     if level == NEWEST and os.environ.get("QUORKER_REWRITE"):
         list_of(level).write_text(found)
     expected = list_of(level).read_text()
@@ -184,7 +196,7 @@ def test_raised_level_is_part_of_the_state() -> None:
     raised.raise_level(2, 4)
     assert raised.chain != other.chain
     again = JobStore.restore(raised.snapshot().chunks())
-    assert (again.level, again.rules, again.digest()) == (4, RULES[4], raised.digest())
+    assert (again.level, again.at_level, again.digest()) == (4, LEVELS[4], raised.digest())
     again.raise_level(3, 3)
     assert again.level == 4, "no level is ever lowered"
 

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from quorker_core.jobs.levels import RULES
+from quorker_core.jobs.levels import LEVELS
 from quorker_core.jobs.store import JobStore
 from quorker_sim.oracles.store_invariants import check_store, check_successors
 from tests.support.store_traffic import SMALL_LIMITS, StoreTraffic
@@ -26,7 +26,7 @@ print(traffic.store.digest().hex())
 
 @pytest.mark.slow
 @settings(deadline=None, max_examples=settings().max_examples // 6)
-@given(st.integers(0, 2**32), st.sampled_from([*RULES]))
+@given(st.integers(0, 2**32), st.sampled_from([*LEVELS]))
 def test_replica_restored_at_any_point_stays_equal(seed: int, level: int) -> None:
     traffic, dice = StoreTraffic(seed, level), Random(seed)
     replica = JobStore(SMALL_LIMITS, level=level)
@@ -43,7 +43,7 @@ def test_replica_restored_at_any_point_stays_equal(seed: int, level: int) -> Non
 
 @pytest.mark.slow
 @settings(deadline=None, max_examples=settings().max_examples // 12)
-@given(st.integers(0, 2**32), st.sampled_from([*RULES]))
+@given(st.integers(0, 2**32), st.sampled_from([*LEVELS]))
 def test_random_traffic_keeps_the_invariants(seed: int, level: int) -> None:
     traffic = StoreTraffic(seed, level)
     for _ in traffic.entries(200):
@@ -83,7 +83,7 @@ def test_digest_does_not_depend_on_the_hash_seed(other_seed: str) -> None:
     assert found.stdout.strip() == traffic.store.digest().hex()
 
 
-@pytest.mark.parametrize("level", RULES)
+@pytest.mark.parametrize("level", LEVELS)
 def test_queries_and_due_checks_do_not_change_the_store(level: int) -> None:
     traffic, quiet = StoreTraffic(3, level), JobStore(SMALL_LIMITS, level=level)
     for number, (data, _) in enumerate(traffic.entries(150)):

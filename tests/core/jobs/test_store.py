@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from quorker_core.jobs import store
+from quorker_core.jobs import store, tables
 from quorker_core.jobs.commands import catalogue as commands
 from quorker_core.jobs.commands.batch import BadEntry, decode_entry, decode_group, encode_entry, encode_group
 from quorker_core.jobs.commands.catalogue import (
@@ -29,11 +29,10 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import Reply
-from quorker_core.jobs.levels import NEWEST, RULES
+from quorker_core.jobs.levels import LEVELS, NEWEST
+from quorker_core.jobs.records.jobs import job_id_of
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables import tables
-from quorker_core.jobs.tables.records import job_id_of
-from quorker_core.jobs.tables.tables import ORDINALS_FOR_COMMANDS, ORDINALS_MAX, Tables
+from quorker_core.jobs.tables import ORDINALS_FOR_COMMANDS, ORDINALS_MAX, Tables
 from quorker_sim.oracles.store_invariants import check_store
 from tests.support.lone_store import LoneStore
 from tests.support.store_traffic import SMALL_LIMITS, StoreTraffic
@@ -179,7 +178,7 @@ def test_entry_survives_encoding_and_decoding() -> None:
 
 
 def test_every_command_has_a_handler() -> None:
-    assert set(RULES[NEWEST].handlers) == set(commands.COMMANDS)
+    assert set(LEVELS[NEWEST].handlers) == set(commands.COMMANDS)
 
 
 # --- bugs in quorker ---
@@ -195,7 +194,7 @@ def broken(error: Exception) -> Callable[..., Reply]:
 def test_bug_in_a_handler_refuses_only_its_command_and_reports_a_fault(
     lone: LoneStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(RULES[NEWEST].handlers, KeepAlive.OP, broken(KeyError("oops")))
+    monkeypatch.setitem(LEVELS[NEWEST].handlers, KeepAlive.OP, broken(KeyError("oops")))
     lone.careful = False
     replies = lone.entry((0, KeepAlive()), (0, IncrementCounter("k", 1)))
     assert replies == [(1, "internal_error", "KeyError"), (0, 1)]
@@ -217,7 +216,7 @@ def test_bug_in_dispatch_reports_a_fault_and_stops_nothing(
 def test_machine_errors_stop_this_member(
     lone: LoneStore, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
-    monkeypatch.setitem(RULES[NEWEST].handlers, KeepAlive.OP, broken(error))
+    monkeypatch.setitem(LEVELS[NEWEST].handlers, KeepAlive.OP, broken(error))
     with pytest.raises(type(error)):
         lone.entry((0, KeepAlive()))
 
@@ -341,7 +340,7 @@ def test_lock_without_a_token_is_passed_on_by_the_next_command() -> None:
     lone.store.begin(index, lone.outcome)
     while lone.store.tokens_left:
         lone.store.next_token()
-    assert RULES[NEWEST].handlers[ReleaseLock.OP](lone.store, ReleaseLock("r", token)) == (0, True)
+    assert LEVELS[NEWEST].handlers[ReleaseLock.OP](lone.store, ReleaseLock("r", token)) == (0, True)
     assert lone.store.locks["r"].session == 0
     assert lone.pass_time(1) >= 1
     assert lone.store.locks["r"].session == other

@@ -31,7 +31,7 @@ from quorker_core.jobs.commands.catalogue import (
     encode,
 )
 from quorker_core.jobs.commands.new_job import NewJob
-from quorker_core.jobs.tables.limits import Limits
+from quorker_core.jobs.records.limits import Limits
 from tests.support.lone_store import FIRST_WT, LoneStore
 
 HOUR = 3600 * 1000

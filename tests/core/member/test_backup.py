@@ -4,6 +4,7 @@ import pytest
 
 from quorker_core.disk.snapshot_files import BLOCK_HEADER_BYTES
 from quorker_core.errors import ConfigurationError, CorruptionError, InvalidInput
+from quorker_core.jobs.capacity import ADDRESSES_KEY, MEMBERS_KEY
 from quorker_core.jobs.commands.catalogue import (
     EnqueueJobs,
     FetchJobs,
@@ -11,9 +12,8 @@ from quorker_core.jobs.commands.catalogue import (
     SetRangeInHash,
 )
 from quorker_core.jobs.commands.new_job import NewJob
-from quorker_core.jobs.rules.capacity import ADDRESSES_KEY, MEMBERS_KEY
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.tables import EPOCH_MAX
+from quorker_core.jobs.tables import EPOCH_MAX
 from quorker_core.member.backup import MAGIC, BackupEncoder, Origin, read_backup
 from quorker_core.member.restore import Position, begin_anew, first_position
 from quorker_sim.oracles.store_invariants import check_store

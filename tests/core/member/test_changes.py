@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from quorker_core.errors import Rejected
+from quorker_core.jobs.capacity import ADDRESSES_KEY, MEMBERS_KEY
 from quorker_core.jobs.commands.batch import encode_entry
 from quorker_core.jobs.commands.catalogue import IncrementCounter, NewJob, SetLimits, SetRangeInHash
-from quorker_core.jobs.rules.capacity import ADDRESSES_KEY, MEMBERS_KEY
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.changes import (
     CAUGHT_UP_ENTRIES,

@@ -24,7 +24,7 @@ from quorker_core.jobs.commands.catalogue import (
     Subscribe,
     encode,
 )
-from quorker_core.jobs.levels import RULES
+from quorker_core.jobs.levels import LEVELS
 from quorker_core.member.effects import Applied, Forward, Refused
 from quorker_core.member.log_time import LogClock
 from quorker_core.member.replica import Replica
@@ -135,13 +135,13 @@ def test_log_time_stands_still_without_a_leader(cluster: Any) -> None:
 def test_new_leader_continues_from_the_latest_time_in_its_log() -> None:
     clock = LogClock()
     clock.take_over(5_000, 70, now_ms=100)
-    assert clock.stamp(100, 60, RULES[3]) == (5_000, 70)
-    assert clock.stamp(350, 90, RULES[3]) == (5_250, 90)
-    assert clock.stamp(340, 10, RULES[3]) == (
+    assert clock.stamp(100, 60, LEVELS[3]) == (5_000, 70)
+    assert clock.stamp(350, 90, LEVELS[3]) == (5_250, 90)
+    assert clock.stamp(340, 10, LEVELS[3]) == (
         5_240,
         90,
     )  # the driver's clock is monotonic; wall time is clamped
-    assert clock.stamp(340, 10, RULES[4]) == (5_240, 10)
+    assert clock.stamp(340, 10, LEVELS[4]) == (5_240, 10)
 
 
 def test_8_executed_serial_number_gets_its_old_reply(cluster: Any) -> None:

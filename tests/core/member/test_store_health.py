@@ -3,6 +3,7 @@
 import pytest
 
 from quorker_core.errors import Rejected
+from quorker_core.jobs.capacity import LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.jobs.commands.catalogue import (
     CompleteJob,
     DeleteJob,
@@ -12,10 +13,9 @@ from quorker_core.jobs.commands.catalogue import (
     SetRangeInHash,
 )
 from quorker_core.jobs.commands.new_job import StartRules
-from quorker_core.jobs.levels import RULES
-from quorker_core.jobs.rules.capacity import LEAST_RETENTION, SETTINGS_KEY
+from quorker_core.jobs.levels import LEVELS
+from quorker_core.jobs.records.limits import Limits
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.limits import Limits
 from quorker_core.member import store_health
 from quorker_core.member.restore import PAUSED_BY
 from quorker_core.member.store_health import QUEUES_CHECKED_MAX, SUBJECTS_MAX, QueueRotation, store_findings
@@ -34,7 +34,7 @@ def keys(lone, prefix="store"):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("level", RULES)
+@pytest.mark.parametrize("level", LEVELS)
 def test_checks_work_on_any_state_and_change_nothing(level):
     """The leader runs them every second, so an error or a side effect would harm the cluster."""
     codes = set()

@@ -42,7 +42,7 @@ ELSEWHERE: Final = {
     "S10 what was applied and its index differ": "core/jobs/test_replicas.py::test_replica_restored_at_any_point_stays_equal",
     "S11 term and vote are two writes": "core/disk/test_crash_states.py::test_every_crash_state_recovers",
     "S12 a full disk leaves half a record": "core/disk/test_storage_errors.py::test_full_disk_refuses_a_batch_until_there_is_space",
-    "N5 a snapshot without the sessions": "core/jobs/rules/test_sessions.py::test_replies_survive_a_restore",
+    "N5 a snapshot without the sessions": "core/jobs/kernel/test_sessions.py::test_replies_survive_a_restore",
     "M4 an id is used again": "core/wire/test_roster.py::test_operator_mistakes_are_refused_with_an_alarm",
     "R4 leases by the wall clock": (
         "core/jobs/test_time.py::test_wall_clock_an_hour_ahead_expires_no_lease_lock_or_session"

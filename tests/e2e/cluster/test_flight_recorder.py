@@ -15,7 +15,7 @@ import trio
 
 from quorker.cli import main
 from quorker_core.errors import EXIT_CORRUPT, EXIT_OK, EXIT_REFUSED, EXIT_USAGE, ConfigurationError
-from quorker_core.jobs.levels import Rules
+from quorker_core.jobs.records.level import Level
 from quorker_core.member.changes import Action, MemberChange
 from quorker_core.member.log_time import LogClock
 from quorker_core.member.replica import Replica
@@ -131,7 +131,7 @@ def test_replay_detects_a_core_that_reads_a_clock(
     """A replay with another clock differs at the first drain with a new entry."""
     plain = LogClock.stamp
 
-    def impure(self: LogClock, now_ms: int, wall_ms: int, rules: Rules) -> tuple[int, int]:
+    def impure(self: LogClock, now_ms: int, wall_ms: int, rules: Level) -> tuple[int, int]:
         lt, _ = plain(self, now_ms, wall_ms, rules)
         return lt, time.time_ns()
 

@@ -37,7 +37,7 @@ pytestmark = [pytest.mark.trio, pytest.mark.slow]
 async def fill(cluster, args=b""):
     """Return the ids of jobs that are only in the history: not in memory, and not in the log."""
     node = await cluster.elect(1)
-    await wait_until(lambda: node.replica.store.has_history, "the cluster has raised its level")
+    await wait_until(lambda: node.replica.store.at_level.has_history, "the cluster has raised its level")
     await node.submit(c.ConfigureHistory(memory_jobs=0))
     ids = await node.submit(c.EnqueueJobs((c.NewJob("task", args, tags=("tag",)),) * 300))
     await node.submit(c.DeleteJobs(ids))

@@ -17,7 +17,7 @@ from quorker import App, OpenConnection
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.jobs.commands.batch import decode_entry, decode_group
 from quorker_core.jobs.commands.catalogue import ClaimDigest, KeepAlive, NewJob, decode
-from quorker_core.jobs.commands.recurring import AdvanceRecurring, SetRecurring
+from quorker_core.jobs.schedules.commands import AdvanceRecurring, SetRecurring
 from quorker_core.member.log_time import batch_in
 from quorker_core.session import RENEW_SHARE
 from quorker_jepsen_like.waiting import wait_until

@@ -19,7 +19,7 @@ from quorker import App, RecurringJob, current_job
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.jobs.commands.bounds import MISFIRE
 from quorker_core.jobs.commands.catalogue import ClaimDigest, KeepAlive, NewJob
-from quorker_core.jobs.commands.recurring import RECURRING_HEADER, SLOT_HEADER, AdvanceRecurring, SetRecurring
+from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER, AdvanceRecurring, SetRecurring
 from quorker_jepsen_like.recurring_kills import Span, judge_slots, recurring_kills
 from quorker_jepsen_like.waiting import poll, wait_until
 from quorker_transport.clock import wall_ms

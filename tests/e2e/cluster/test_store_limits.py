@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from quorker_core.errors import Rejected
-from quorker_core.jobs.tables.limits import Limits
+from quorker_core.jobs.records.limits import Limits
 from quorker_jepsen_like.waiting import poll, wait_until
 from quorker_transport.client.client import open_client
 from tests.support.calls import count_up, enqueue, ignore_cancel, receive

@@ -25,8 +25,8 @@ from quorker.demo.verdict import Kill, judge
 from quorker.members.local_members import MemberNotStarted
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import EXIT_OK, EXIT_USAGE, Rejected
-from quorker_core.jobs.commands.recurring import RECURRING_HEADER, SLOT_HEADER
-from quorker_core.jobs.levels import NEWEST, RULES
+from quorker_core.jobs.levels import LEVELS, NEWEST
+from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
 from quorker_core.member.upgrade import hold
 from quorker_core.wire.recording import read_recording
 from quorker_jepsen_like.kill_single import read_jobs
@@ -50,7 +50,7 @@ CLIENT, UPGRADED_MEMBER = (
     str(Path(__file__).with_name(name)) for name in ("client.py", "upgraded_member.py")
 )
 OLD, NEW = 3, NEWEST
-TOO_OLD = f"node 4 supports level 3: install quorker {RULES[NEWEST].since} or newer on node 4"
+TOO_OLD = f"node 4 supports level 3: install quorker {LEVELS[NEWEST].since} or newer on node 4"
 JOB = (0.01, b"x" * 1000)
 PAUSE_SECONDS = 0.1
 SLOT_MS = 1000

@@ -21,7 +21,7 @@ import msgpack
 import pytest
 
 import quorker_core
-from quorker_core.jobs.commands import bounds, compound, job_log, recurring
+from quorker_core.jobs.commands import basic, bounds, job_log
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.commands.bounds import INSTANT_MAX, INT64_MAX, SEQUENCE_MAX, BadCommand
 from quorker_core.jobs.commands.catalogue import (
@@ -36,9 +36,10 @@ from quorker_core.jobs.commands.catalogue import (
     decode,
     encode,
 )
+from quorker_core.jobs.records.limits import DEFAULT_LIMITS, Limits
+from quorker_core.jobs.schedules import commands as recurring
 from quorker_core.jobs.store import WINDOW, JobStore
-from quorker_core.jobs.tables.limits import DEFAULT_LIMITS, Limits
-from quorker_core.jobs.tables.tables import ORDINALS_FOR_COMMANDS
+from quorker_core.jobs.tables import ORDINALS_FOR_COMMANDS
 from tests.core.jobs.test_combinations import apply_any_commands
 from tests.support.lone_store import LoneStore
 from tests.support.store_traffic import SMALL_LIMITS, StoreTraffic
@@ -51,7 +52,7 @@ TRAFFIC_ENTRIES = 300
 
 # Values around bounds ---------------------------------------------------------------------------
 
-MODULES = (bounds, compound, job_log, recurring)
+MODULES = (bounds, basic, job_log, recurring)
 TABLE = {value for each in MODULES for value in vars(each).values() if type(value) is int and value > 0}
 POINTS = sorted({*range(65), *(2**n for n in range(64)), 2**64 - 1, *TABLE})
 NUMBERS = [*(-each for each in reversed(POINTS[1:-1])), *POINTS]

@@ -8,7 +8,7 @@ import zlib
 import msgpack
 import pytest
 
-from quorker_core.jobs.levels import NEWEST, RULES
+from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_sim.cases.case import Case, JobsKnobs, at_level
 from quorker_sim.cases.data import RAW, to_table
 from quorker_sim.cases.expansion import AIMED, JOBS, PROFILES, UPGRADES, expand
@@ -35,7 +35,7 @@ def test_profile_runs_the_newest_level_and_some_profiles_run_the_older_ones_too(
     if profile.actions:  # The operator upgrades some of these clusters.
         assert levels == {NEWEST - 1, NEWEST}
     else:
-        assert levels == (set(RULES) if profile in (JOBS, AIMED, UPGRADES) else {NEWEST})
+        assert levels == (set(LEVELS) if profile in (JOBS, AIMED, UPGRADES) else {NEWEST})
 
 
 @pytest.mark.slow
@@ -44,14 +44,14 @@ def test_shipped_scenarios_run_the_newest_level():
     assert {case.jobs.supports for case in cases if case.jobs} == {NEWEST}
 
 
-@pytest.mark.parametrize("level", RULES)
+@pytest.mark.parametrize("level", LEVELS)
 def test_run_ends_at_the_level_that_its_case_names(level):
     cluster = JobsCluster(at_level(CASE, level), Trace())
     cluster.run()
     assert {node.replica.store.level for node in cluster.nodes.values()} == {level}
 
 
-@pytest.mark.parametrize("level", RULES)
+@pytest.mark.parametrize("level", LEVELS)
 def test_tokens_and_saved_scenarios_name_their_level(level):
     case = at_level(CASE, level)
     assert to_table(case, RAW)["jobs"] == {"supports": level, "upgrades_to": NEWEST}
@@ -72,7 +72,7 @@ def test_scenario_with_an_upgrade_begins_at_level_3_unless_it_names_another():
 
 
 def test_bug_in_a_command_is_planted_at_every_level():
-    before = [dict(rules.handlers) for rules in RULES.values()]
+    before = [dict(rules.handlers) for rules in LEVELS.values()]
     with planted(MUTANTS["stale-reports-are-accepted"]):
-        assert all(rules.handlers != old for rules, old in zip(RULES.values(), before, strict=True))
-    assert [rules.handlers for rules in RULES.values()] == before
+        assert all(rules.handlers != old for rules, old in zip(LEVELS.values(), before, strict=True))
+    assert [rules.handlers for rules in LEVELS.values()] == before

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from quorker_core.errors import InvalidInput
-from quorker_core.jobs import ordered
+from quorker_core.jobs.records import ordered
 from quorker_sim import run
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind, RaftKnobs, SizeKnobs
 from quorker_sim.cases.expansion import JOBS, expand

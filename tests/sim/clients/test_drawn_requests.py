@@ -26,7 +26,7 @@ def sent():
     cluster.run()
     store, client, commands = cluster.jobs.store, cluster.clients[1], []
     batch = c.EnqueueBatch("pending", (c.NewJob("task", delay_ms=1000),))
-    store.rules.handlers[batch.OP](store, batch)
+    store.at_level.handlers[batch.OP](store, batch)
     client.submit = lambda command, *_: commands.append(command)
     client.later = lambda _, act: act()
     for seed in range(120):

@@ -3,7 +3,7 @@
 import pytest
 
 from quorker_core.disk.snapshot_files import SnapshotStore
-from quorker_core.jobs.rules import transitions
+from quorker_core.jobs.kernel import transitions
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.reads import Waits
 from quorker_core.raft import membership, replication

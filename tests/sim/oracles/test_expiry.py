@@ -3,7 +3,7 @@
 import pytest
 
 from quorker_core.jobs import maintenance
-from quorker_core.jobs.tables.jobs import Jobs
+from quorker_core.jobs.kernel.job_table import Jobs
 from quorker_sim.cases.case import Case, JobsKnobs
 from quorker_sim.oracles import expiry
 from quorker_sim.oracles.checks import Violation

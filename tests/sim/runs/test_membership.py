@@ -6,8 +6,8 @@ from itertools import count
 
 import pytest
 
+from quorker_core.jobs.capacity import ADDRESSES_KEY
 from quorker_core.jobs.commands.catalogue import SetRangeInHash
-from quorker_core.jobs.rules.capacity import ADDRESSES_KEY
 from quorker_core.member.log_time import batch_in
 from quorker_core.raft.messages import Entry, EntryKind
 from quorker_sim.cases.expansion import JOBS_CHURN, expand

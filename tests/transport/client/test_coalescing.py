@@ -21,8 +21,8 @@ from quorker_core.jobs.commands.catalogue import (
     decode,
 )
 from quorker_core.jobs.levels import NEWEST
-from quorker_core.jobs.tables.limits import Limits
-from quorker_core.jobs.tables.tables import FIRST_LEVEL
+from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.tables import FIRST_LEVEL
 from quorker_core.session import SessionConfig
 from quorker_transport.client import coalescing
 from quorker_transport.client.session_driver import SessionDriver

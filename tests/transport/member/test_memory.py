@@ -18,8 +18,8 @@ from quorker_core.jobs.commands.catalogue import (
     RetryPolicy,
     SlotAllocation,
 )
+from quorker_core.jobs.records.limits import Limits
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.limits import Limits
 from quorker_transport.member.memory import FIRST_WT, MemoryConnection, MemoryStore
 
 pytestmark = pytest.mark.trio

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeAlias
 
-from quorker_core.jobs.tables.lifecycle import AWAITING, DELETED, FAILED, PROCESSING, SUCCEEDED
+from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, FAILED, PROCESSING, SUCCEEDED
 
 Read: TypeAlias = Callable[..., Awaitable[Any]]
 Row: TypeAlias = dict[str, Any]

@@ -20,7 +20,7 @@ from zlib import crc32
 
 from quorker_core.history.database import Group, HistoryDamaged, HistoryUnavailable, Hit, Scan, size_of
 from quorker_core.history.ranges import Ranges
-from quorker_core.jobs.history_record import Record
+from quorker_core.jobs.records.finished import Record
 from quorker_core.member.backup import Origin
 
 FILE: Final = "history/jobs.sqlite"  # in a data directory

@@ -20,8 +20,8 @@ from quorker_core.disk.storage import StorageSettings
 from quorker_core.disk.storage_open import read_directory, read_identity, require_known_level
 from quorker_core.errors import InvalidInput
 from quorker_core.history.archive import Archive
-from quorker_core.jobs.history_record import Record
 from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.backup import Backup, Origin, apply_log_tail, log_tail_chunks
 from quorker_core.member.restore import first_configuration, is_placeholder

@@ -13,11 +13,11 @@ from dataclasses import replace
 from typing import Final
 
 from quorker_core.disk.identity import Identity
+from quorker_core.jobs.capacity import MEMBERS_KEY
 from quorker_core.jobs.commands import catalogue as commands
 from quorker_core.jobs.commands.batch import BadEntry, decode_entry, decode_group, decode_numbered
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import SetRangeInHash
-from quorker_core.jobs.rules.capacity import MEMBERS_KEY
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.changes import is_member_id
 from quorker_core.member.replica import Replica

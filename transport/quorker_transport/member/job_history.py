@@ -36,9 +36,9 @@ from quorker_core.history.ranges import Ranges, count_of, union, without
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.batch import encode_group
 from quorker_core.jobs.commands.catalogue import Command, ConfigureHistory, ExpireRecords, encode
-from quorker_core.jobs.commands.history import PAUSE_LEVEL
+from quorker_core.jobs.history.commands import PAUSE_LEVEL
+from quorker_core.jobs.history.table import HistoryState
 from quorker_core.jobs.queries import catalogue
-from quorker_core.jobs.tables.history import HistoryState
 from quorker_core.member.findings import HISTORY_GAP, Finding
 from quorker_core.member.replica import Replica
 from quorker_core.wire.records import pack

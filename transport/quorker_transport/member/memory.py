@@ -29,9 +29,9 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.outcome import ApplyResult, Cancelled, Notice, Reply
 from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.records.lifecycle import ENDED
+from quorker_core.jobs.records.limits import Limits
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.lifecycle import ENDED
-from quorker_core.jobs.tables.limits import Limits
 from quorker_core.member.findings import FINDINGS_QUERY
 from quorker_core.member.store_health import store_findings
 from quorker_core.session import check_size

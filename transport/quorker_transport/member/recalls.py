@@ -1,6 +1,6 @@
 """Reads the jobs that deferred commands need from the history, and submits them to the log.
 
-`quorker_core.jobs.rules.recall` explains the protocol.
+`quorker_core.jobs.history.recall` explains the protocol.
 """
 
 from __future__ import annotations

@@ -30,8 +30,8 @@ from quorker_core.jobs.commands.catalogue import (
     Transaction,
 )
 from quorker_core.jobs.commands.new_job import DEFAULT_QUEUE, PLACEHOLDER_TASK
-from quorker_core.jobs.tables.keyed import EVICTABLE_FIELD
-from quorker_core.jobs.tables.lifecycle import SUCCEEDED
+from quorker_core.jobs.records.lifecycle import SUCCEEDED
+from quorker_core.jobs.storage_api.keyed import EVICTABLE_FIELD
 
 Stored: TypeAlias = Mapping[str, str | None]
 """A stored result is a hash. Its field `value` has the serialized result."""

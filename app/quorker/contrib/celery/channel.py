@@ -39,7 +39,7 @@ from quorker_core.jobs.commands.catalogue import (
     ReleaseJob,
 )
 from quorker_core.jobs.commands.new_job import grant_from_wire
-from quorker_core.jobs.tables.lifecycle import ENQUEUED
+from quorker_core.jobs.records.lifecycle import ENQUEUED
 
 if TYPE_CHECKING:
     from quorker.contrib.broker.client import ClusterClient

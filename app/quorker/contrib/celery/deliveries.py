@@ -36,7 +36,7 @@ from quorker.values.failure import Failure, describe
 from quorker_core.errors import OperationError
 from quorker_core.jobs.commands.bounds import TRACE_CHARS_MAX
 from quorker_core.jobs.commands.catalogue import Command, CompleteJob, JobGrant, ReleaseJob
-from quorker_core.jobs.tables.lifecycle import ENDED
+from quorker_core.jobs.records.lifecycle import ENDED
 
 _errors: Any = celery.exceptions
 _virtual: Any = kombu.transport.virtual

@@ -23,7 +23,7 @@ from quorker.values.payload import decode_call, decode_result
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import DeleteJob, EditJob, JobGrant, NewJob, RequeueJob
 from quorker_core.jobs.commands.new_job import StartRules
-from quorker_core.jobs.tables.lifecycle import ENQUEUED, SCHEDULED, WAITING
+from quorker_core.jobs.records.lifecycle import ENQUEUED, SCHEDULED, WAITING
 from quorker_core.wire.records import pack
 
 _json: Any = kombu.utils.json  # writes dates, decimals and UUIDs, too

@@ -25,7 +25,7 @@ from quorker.contrib.django.tasks_api import (
 )
 from quorker.values.payload import decode_call, decode_result
 from quorker_core.jobs.commands.bounds import JOB_ID, BadCommand
-from quorker_core.jobs.tables.lifecycle import ENDED, PROCESSING, SUCCEEDED
+from quorker_core.jobs.records.lifecycle import ENDED, PROCESSING, SUCCEEDED
 
 P = ParamSpec("P")
 R = TypeVar("R")

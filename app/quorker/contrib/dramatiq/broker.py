@@ -21,7 +21,7 @@ from quorker.contrib.dramatiq.consumers import Inbox, QueueConsumer
 from quorker.contrib.dramatiq.messages import AnyMessage, HeldMessage, finishing, job_of, noting_failure
 from quorker.runtime.unsupported import refuse_green_threads
 from quorker_core.errors import OperationError, Rejected
-from quorker_core.jobs.tables.lifecycle import ENQUEUED, PROCESSING, SCHEDULED
+from quorker_core.jobs.records.lifecycle import ENQUEUED, PROCESSING, SCHEDULED
 
 
 class QuorkerBroker(Broker):

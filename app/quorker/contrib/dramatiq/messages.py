@@ -37,7 +37,7 @@ from quorker_core.jobs.commands.catalogue import (
     NewJob,
     ReleaseJob,
 )
-from quorker_core.jobs.tables.lifecycle import FAILED
+from quorker_core.jobs.records.lifecycle import FAILED
 
 AnyMessage: TypeAlias = Message[Any]
 

@@ -8,7 +8,7 @@ from typing import Any, Final, TypeAlias
 
 from quorker.admin.rows import StoreLimitsRow
 from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX
-from quorker_core.jobs.tables.lifecycle import STATES
+from quorker_core.jobs.records.lifecycle import STATES
 
 Schema: TypeAlias = dict[str, Any]
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from quorker.admin.rows import HistoryRow
 from quorker.values.failure import error_line
-from quorker_core.jobs.tables.lifecycle import DELETED, FAILED, PROCESSING, QUARANTINED, STATES, SUCCEEDED
+from quorker_core.jobs.records.lifecycle import DELETED, FAILED, PROCESSING, QUARANTINED, STATES, SUCCEEDED
 
 FRAME: Final = re.compile(r'^  File "(.*?)", line \d+', re.MULTILINE)
 LIBRARY: Final = re.compile(r"[/\\](site-packages|dist-packages|python3\.\d+)[/\\]|^<frozen ")

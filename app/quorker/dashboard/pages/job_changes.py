@@ -28,7 +28,7 @@ from quorker.dashboard.pages.rendering import bare_page, page, redirect
 from quorker.dashboard.routing import SiteRequest, route, status_of
 from quorker.values.payload import PAYLOAD_BYTES_MAX
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
-from quorker_core.jobs.tables.lifecycle import ENDED, FAILED, QUARANTINED
+from quorker_core.jobs.records.lifecycle import ENDED, FAILED, QUARANTINED
 
 COUNT_SECONDS: Final = 1.0
 EDIT_BYTES_MAX: Final = 8 * PAYLOAD_BYTES_MAX  # JSON is longer than msgpack, and forms quote it

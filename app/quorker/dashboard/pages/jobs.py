@@ -21,7 +21,7 @@ from quorker.dashboard.pages.steps import TimeAxis
 from quorker.dashboard.routing import SiteRequest, route
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.bounds import ERROR_TYPE_CHARS_MAX
-from quorker_core.jobs.tables.lifecycle import AWAITING, ENDED, FAILED, QUARANTINED, SCHEDULED
+from quorker_core.jobs.records.lifecycle import AWAITING, ENDED, FAILED, QUARANTINED, SCHEDULED
 from quorker_transport.clock import wall_ms
 
 JOBS_PER_PAGE: Final = 50

@@ -21,8 +21,8 @@ from quorker.dashboard.pages.pausing import RECURRING_PAUSING
 from quorker.dashboard.pages.rendering import one_page, page, redirect
 from quorker.dashboard.pages.timetable import axis_start, clock_warning, day_ticks, schedule_words
 from quorker.dashboard.routing import SiteRequest, route
-from quorker_core.jobs.cron import mistakes
-from quorker_core.jobs.tables.lifecycle import FAILED, SUCCEEDED
+from quorker_core.jobs.records.lifecycle import FAILED, SUCCEEDED
+from quorker_core.jobs.schedules.cron import mistakes
 from quorker_transport.clock import wall_ms
 
 NEXT_RUNS: Final = 5

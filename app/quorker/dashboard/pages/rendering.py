@@ -32,7 +32,7 @@ from quorker.dashboard.pages.quorum import quorum_of, survives
 from quorker.dashboard.proxies import root_of, route_path
 from quorker.dashboard.routing import SiteRequest
 from quorker.values.printable import printable
-from quorker_core.jobs.tables.lifecycle import STATES
+from quorker_core.jobs.records.lifecycle import STATES
 from quorker_core.member.store_health import LATE_MS
 from quorker_transport.clock import wall_ms
 

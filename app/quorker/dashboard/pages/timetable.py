@@ -9,7 +9,7 @@ from typing import Final
 
 from quorker.admin.rows import RecurringRow
 from quorker.admin.text import exact_duration_text, in_words
-from quorker_core.jobs.cron import BadSchedule, next_clock_change, slots
+from quorker_core.jobs.schedules.cron import BadSchedule, next_clock_change, slots
 
 MINUTE_MS: Final = 60_000
 HOUR_MS: Final = 60 * MINUTE_MS

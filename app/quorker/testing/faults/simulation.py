@@ -31,7 +31,7 @@ from quorker.testing.faults.story import Story, is_called_by_user, user_line
 from quorker.testing.memory_gateway import MemoryGateway
 from quorker.values.failure import sole_member
 from quorker.worker.worker import serve_jobs
-from quorker_core.jobs.tables.lifecycle import SCHEDULED, TAKEABLE
+from quorker_core.jobs.records.lifecycle import SCHEDULED, TAKEABLE
 from quorker_transport.member.memory import MemoryStore
 
 RESTART_SECONDS: Final = 5.0

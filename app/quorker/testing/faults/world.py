@@ -18,7 +18,7 @@ from quorker.testing.faults.watched import PerProcess, Watched, WorldGateway
 from quorker.testing.memory_gateway import MemoryGateway
 from quorker.values.checks import Duration, JobState
 from quorker_core.errors import InvalidInput
-from quorker_core.jobs.commands.recurring import SetRecurring
+from quorker_core.jobs.schedules.commands import SetRecurring
 from quorker_transport.member.memory import MemoryConnection
 
 P = ParamSpec("P")

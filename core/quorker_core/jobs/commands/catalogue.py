@@ -10,18 +10,20 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from quorker_core.jobs.batches.commands import *
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.compound import *
+from quorker_core.jobs.commands.basic import *
 from quorker_core.jobs.commands.declaration import *
-from quorker_core.jobs.commands.history import *
 from quorker_core.jobs.commands.job_log import *
 from quorker_core.jobs.commands.new_job import *
-from quorker_core.jobs.commands.recurring import *
-from quorker_core.jobs.commands.run_rules import *
-from quorker_core.jobs.commands.steps import *
-from quorker_core.jobs.commands.steps_grant import *
-from quorker_core.jobs.commands.storage_api import *
 from quorker_core.jobs.commands.wire_form import *
+from quorker_core.jobs.history.commands import *
+from quorker_core.jobs.locks.commands import *
+from quorker_core.jobs.operators.commands import *
+from quorker_core.jobs.schedules.commands import *
+from quorker_core.jobs.steps.commands import *
+from quorker_core.jobs.storage_api.commands import *
+from quorker_core.jobs.tenants.commands import *
 
 
 def encode(command: Command) -> Wire:

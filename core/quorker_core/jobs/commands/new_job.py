@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from operator import is_, itemgetter
 from typing import Annotated, Any, Final, NamedTuple
 
-from quorker_core.jobs.commands import bounds, steps_grant
+from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import (
     ON,
     ON_EXCEED,
@@ -199,9 +199,9 @@ class JobGrant(NamedTuple):
         return dict(self.headers).get(TENANT_HEADER, "")
 
     @property
-    def steps(self) -> steps_grant.StepsGrant | None:
+    def steps(self) -> StepsGrant | None:
         """Return what the run of a durable job needs to know, or None for any other job."""
-        return steps_grant.steps_in(self.headers)
+        return steps_in(self.headers)
 
 
 def new_job_from_wire(value: Any) -> NewJob:
@@ -242,3 +242,30 @@ def grant_to_wire(grant: JobGrant) -> tuple[Any, ...]:
 def grant_from_wire(value: Any) -> JobGrant:
     """Decode a `JobGrant`, or raise `BadCommand`."""
     return from_wire(JobGrant, bounds.array("grant", value))
+
+
+STEPS_HEADER: Final = "quorker-steps"
+"""The store adds this header to the grant of a durable job. `JobGrant.steps` decodes it."""
+
+
+class StepsGrant(NamedTuple):
+    """Describes a durable job at its grant. `generation` rises whenever steps need new ids.
+    `closing` is "cancel" or "failure" if this run must undo the job's steps."""
+
+    version: int
+    generation: int
+    records: int
+    closing: str = ""
+
+    @property
+    def header(self) -> tuple[str, str]:
+        return STEPS_HEADER, ",".join(map(str, self))
+
+
+def steps_in(headers: tuple[tuple[str, str], ...]) -> StepsGrant | None:
+    """Decode the `STEPS_HEADER` among the headers of a grant, if there is a valid one."""
+    *numbers, closing = dict(headers).get(STEPS_HEADER, "").split(",")
+    if len(numbers) != 3 or not all(map(str.isdecimal, numbers)):
+        return None
+    version, generation, records = map(int, numbers)
+    return StepsGrant(version, generation, records, closing)

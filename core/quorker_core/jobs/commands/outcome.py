@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any, ClassVar, Final, Literal, NamedTuple, TypeAlias
 
 from quorker_core.jobs.commands.new_job import JobGrant
-from quorker_core.jobs.history_record import Record
+from quorker_core.jobs.records.finished import Record
 
 Value: TypeAlias = Any
 """A value is anything that msgpack can pack, with tuples for arrays."""

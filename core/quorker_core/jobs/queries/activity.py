@@ -10,7 +10,7 @@ from quorker_core.jobs.commands.bounds import StateName, Token
 from quorker_core.jobs.commands.new_job import PLACEHOLDER_TASK
 from quorker_core.jobs.queries.form import EXAMINED_BYTES_MAX, Count, Fields, Start, page_end, query
 from quorker_core.jobs.queries.jobs import summary
-from quorker_core.jobs.tables.tables import Tables
+from quorker_core.jobs.tables import Tables
 
 EXAMINED_MAX: Final = 2_000
 

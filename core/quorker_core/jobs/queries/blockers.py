@@ -14,17 +14,19 @@ from collections.abc import Iterator, Mapping
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
+from quorker_core.jobs.debounce.merging import DEBOUNCED
+from quorker_core.jobs.kernel.dispatch import is_takeable
+from quorker_core.jobs.kernel.queue_table import QueueEntry
 from quorker_core.jobs.queries.form import AnyJobId, query
 from quorker_core.jobs.queries.jobs import wall_time_at
-from quorker_core.jobs.rules.debounce import DEBOUNCED
-from quorker_core.jobs.rules.dispatch import is_takeable
-from quorker_core.jobs.rules.isolation import ISOLATED
-from quorker_core.jobs.rules.step_lifecycle import has_version
-from quorker_core.jobs.tables.lifecycle import AWAITING, FINISHED, NO_WORKER, POSTPONED, QUARANTINED
-from quorker_core.jobs.tables.limiters import KeyRefusal
-from quorker_core.jobs.tables.queues import QueueEntry
-from quorker_core.jobs.tables.records import Job, Queue, Session
-from quorker_core.jobs.tables.tables import Tables
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import AWAITING, FINISHED, NO_WORKER, POSTPONED, QUARANTINED
+from quorker_core.jobs.records.queues import Queue
+from quorker_core.jobs.records.sessions import Session
+from quorker_core.jobs.steps.lifecycle import has_version
+from quorker_core.jobs.tables import Tables
+from quorker_core.jobs.tenants.limiters import KeyRefusal
+from quorker_core.jobs.workers.routing import ISOLATED
 
 BlockerCode: TypeAlias = Literal[
     "delay", "retry", "debounce", "postponed", "isolated",

@@ -4,22 +4,14 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from quorker_core.jobs.queries import (
-    activity,
-    batches,
-    blockers,
-    collections,
-    form,
-    jobs,
-    limits,
-    monitoring,
-    recurring,
-    search,
-    steps,
-    tenants,
-)
+from quorker_core.jobs.batches import queries as batches
+from quorker_core.jobs.queries import activity, blockers, form, jobs, monitoring, search
 from quorker_core.jobs.queries.form import Query, QueryError
-from quorker_core.jobs.tables.tables import Tables
+from quorker_core.jobs.schedules import queries as recurring
+from quorker_core.jobs.steps import queries as steps
+from quorker_core.jobs.storage_api import queries as collections
+from quorker_core.jobs.tables import Tables
+from quorker_core.jobs.tenants import queries as tenants
 
 __all__ = ["QUERIES", "QueryError", "check", "run"]
 
@@ -27,7 +19,6 @@ QUERIES: Final[dict[str, Query]] = {
     **activity.QUERIES,
     **collections.QUERIES,
     **jobs.QUERIES,
-    **limits.QUERIES,
     **monitoring.QUERIES,
     **recurring.QUERIES,
     **batches.QUERIES,

@@ -15,8 +15,8 @@ from typing import Annotated, Any, Final, NamedTuple, TypeAlias, get_type_hints
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand, Check
-from quorker_core.jobs.ordered import Timeline
-from quorker_core.jobs.tables.tables import Tables
+from quorker_core.jobs.records.ordered import Timeline
+from quorker_core.jobs.tables import Tables
 
 PAGE_ROWS_MAX: Final = 10_000
 EXAMINED_BYTES_MAX: Final = 16 << 20  # of the jobs that one call of a scanning query decodes

@@ -15,21 +15,14 @@ from quorker_core.jobs.commands.bounds import Key, Name, QueueNames, StateName, 
 from quorker_core.jobs.commands.job_log import EMPTY
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
 from quorker_core.jobs.commands.wire_form import Wire, to_wire
-from quorker_core.jobs.ordered import Timeline, merged_page
-from quorker_core.jobs.queries.form import (
-    AnyJobId,
-    AnyQueue,
-    Count,
-    Fields,
-    Page,
-    Start,
-    page_end,
-    query,
-)
-from quorker_core.jobs.tables.lifecycle import AWAITING, ENQUEUED, FAILED, SUCCEEDED
-from quorker_core.jobs.tables.queues import QueueEntry
-from quorker_core.jobs.tables.records import Job, Lease, Queue, StateRecord
-from quorker_core.jobs.tables.tables import Tables
+from quorker_core.jobs.kernel.queue_table import QueueEntry
+from quorker_core.jobs.queries.form import AnyJobId, AnyQueue, Count, Fields, Page, Start, page_end, query
+from quorker_core.jobs.records.jobs import Job, StateRecord
+from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, FAILED, SUCCEEDED
+from quorker_core.jobs.records.ordered import Timeline, merged_page
+from quorker_core.jobs.records.queues import Queue
+from quorker_core.jobs.records.sessions import Lease
+from quorker_core.jobs.tables import Tables
 
 ARGS_SHOWN_BYTES: Final = 1024
 RESULTS_BYTES_MAX: Final = 2 * 1024 * 1024

@@ -9,29 +9,24 @@ from datetime import UTC, datetime, timedelta
 from itertools import chain, islice, takewhile
 from typing import Annotated, Any, Final, Literal, TypeAlias
 
-from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.bounds import Key, TaskName, Token
-from quorker_core.jobs.ordered import OrderedRows
-from quorker_core.jobs.queries.form import AnyQueue, Count, Fields, Start, fields_of, page_end, query
-from quorker_core.jobs.queries.jobs import enqueued_jobs, scheduled_count, wall_time_at
-from quorker_core.jobs.rules.capacity import (
+from quorker_core.jobs.capacity import (
     FAILED_EVICTED,
     FAILED_EVICTED_RECENTLY,
     LEAST_RETENTION,
     least_retention_ms,
 )
-from quorker_core.jobs.tables.lifecycle import (
-    AWAITING,
-    ENQUEUED,
-    FAILED,
-    FAILURES,
-    PROCESSING,
-    QUARANTINED,
-)
-from quorker_core.jobs.tables.limiters import Limiter
-from quorker_core.jobs.tables.records import Lock, Queue, Session
-from quorker_core.jobs.tables.tables import Tables
-from quorker_core.jobs.tables.waits import could_start_wt
+from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.commands.bounds import Key, TaskName, Token
+from quorker_core.jobs.locks.table import Lock
+from quorker_core.jobs.queries.form import AnyQueue, Count, Fields, Start, fields_of, page_end, query
+from quorker_core.jobs.queries.jobs import enqueued_jobs, scheduled_count, wall_time_at
+from quorker_core.jobs.records.jobs import could_start_wt
+from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, FAILED, FAILURES, PROCESSING, QUARANTINED
+from quorker_core.jobs.records.ordered import OrderedRows
+from quorker_core.jobs.records.queues import Queue
+from quorker_core.jobs.records.sessions import Session
+from quorker_core.jobs.tables import Tables
+from quorker_core.jobs.tenants.limiters import Limiter
 
 RETRIES_SET: Final = "retries"
 RECURRING_SET: Final = "recurring-jobs"

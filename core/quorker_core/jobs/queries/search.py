@@ -16,12 +16,12 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias
 
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import MaybeInstant, StateNames, refuse
-from quorker_core.jobs.ordered import Timeline
 from quorker_core.jobs.queries.form import EXAMINED_BYTES_MAX, Count, Fields, Start, page_end, query
 from quorker_core.jobs.queries.jobs import last_error, summary
-from quorker_core.jobs.tables.lifecycle import STATES, SUCCEEDED
-from quorker_core.jobs.tables.records import Job
-from quorker_core.jobs.tables.tables import Tables
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import STATES, SUCCEEDED
+from quorker_core.jobs.records.ordered import Timeline
+from quorker_core.jobs.tables import Tables
 
 EXAMINED_MAX: Final = 5_000
 ROWS_MAX: Final = 500

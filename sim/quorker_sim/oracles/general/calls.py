@@ -20,9 +20,9 @@ from typing import Any, Final, TypeAlias
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_command, decode_entry, decode_group
 from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.records.jobs import number_of
+from quorker_core.jobs.records.lifecycle import DELETED, ENDED, FAILURES, QUARANTINED
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.lifecycle import DELETED, ENDED, FAILURES, QUARANTINED
-from quorker_core.jobs.tables.records import number_of
 from quorker_sim.oracles.checks import Violation
 
 ACCOUNTED: Final = "acknowledged calls are accounted for"

@@ -11,8 +11,8 @@ from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
+from quorker_core.jobs.records.lifecycle import FINAL
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.lifecycle import FINAL
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.store_invariants import require_invariants
 

@@ -19,8 +19,8 @@ from quorker_core.history.recalls import Recall
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_entry
 from quorker_core.jobs.commands.outcome import ApplyResult, Reply
-from quorker_core.jobs.history_record import Record
-from quorker_core.jobs.rules.history import load_record, move_surplus
+from quorker_core.jobs.history.moving import load_record, move_surplus
+from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.store import DEFERRED, JobStore
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.general.reloaded import first_difference

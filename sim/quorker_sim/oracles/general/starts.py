@@ -17,9 +17,9 @@ from typing import Final
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import UNTIL_START
 from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.records.jobs import WOKEN, Job
+from quorker_core.jobs.records.lifecycle import ENQUEUED
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.lifecycle import ENQUEUED
-from quorker_core.jobs.tables.records import WOKEN, Job
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.general.calls import Accepted
 

@@ -14,9 +14,9 @@ import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import ApplyResult
-from quorker_core.jobs.commands.steps import StepRecord, step_from_wire
+from quorker_core.jobs.records.jobs import Job, number_of
+from quorker_core.jobs.steps.commands import StepRecord, step_from_wire
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.records import Job, number_of
 from quorker_core.replay import UNDO
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.general.calls import Accepted

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from quorker_core.jobs.tables.lifecycle import ENDED
+from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.member.effects import Forward, Refused
 from quorker_core.member.member import (
     Member,

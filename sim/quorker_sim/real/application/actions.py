@@ -16,7 +16,7 @@ from quorker.admin.health import read_findings
 from quorker.admin.member_reports import read_log, read_reports, read_workers
 from quorker.admin.reads import run
 from quorker.admin.search_language import search_of
-from quorker_core.jobs.tables.lifecycle import DELETED, FAILED, QUARANTINED, SUCCEEDED
+from quorker_core.jobs.records.lifecycle import DELETED, FAILED, QUARANTINED, SUCCEEDED
 from quorker_sim.cases.case import QUEUES
 from quorker_sim.real.application import audit
 from quorker_sim.real.application.bodies import APPROVAL, SIGNALS

@@ -11,8 +11,8 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 from quorker import JobCancelled, JobFailed, JobHandle, JobNotFound, JobPending
-from quorker_core.jobs.tables.lifecycle import DELETED, FAILED, SUCCEEDED
-from quorker_core.jobs.tables.records import Job
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import DELETED, FAILED, SUCCEEDED
 from quorker_sim.cases.case import QUEUES
 from quorker_sim.real.application.bodies import STAGE
 from quorker_sim.real.application.calls import DURABLE_TASKS, PLAIN_TASKS, TAGS

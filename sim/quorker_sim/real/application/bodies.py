@@ -27,7 +27,7 @@ from quorker import (
     WaitTimeout,
     current_job,
 )  # fmt: skip
-from quorker_core.jobs.tables.lifecycle import PROCESSING
+from quorker_core.jobs.records.lifecycle import PROCESSING
 from quorker_sim.real.application.attempts import Attempt, Planned, attempt_of
 from quorker_sim.real.application.calls import SHARED, Call, Parcel, parcel_of
 from quorker_sim.real.application.timeline import require

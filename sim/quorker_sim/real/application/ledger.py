@@ -7,10 +7,10 @@ from collections.abc import Callable
 from typing import TypeAlias
 
 from quorker_core.jobs.commands.outcome import ApplyResult
-from quorker_core.jobs.rules.history import decode_record
+from quorker_core.jobs.history.moving import decode_record
+from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.records import Job
-from quorker_core.jobs.tables.tables import INDEX_MAX
+from quorker_core.jobs.tables import INDEX_MAX
 from quorker_sim.real.application.calls import Features
 from quorker_sim.real.application.timeline import Applied, Intents, Timeline, name_of
 from quorker_sim.real.devices import Site

@@ -19,7 +19,7 @@ from msgspec import Struct
 from quorker import App, JobHandle, JobNotFound, Retry, Step, StepFailed, WaitTimeout, current_job
 from quorker.client.operations import run_async
 from quorker.durable.checking import check_job, pack_jobs, read_unfinished, unpack_jobs
-from quorker_core.jobs.tables.lifecycle import FAILED, QUARANTINED, SUCCEEDED
+from quorker_core.jobs.records.lifecycle import FAILED, QUARANTINED, SUCCEEDED
 from quorker_sim.real.application.calls import PAYLOAD_BYTES_MAX
 from quorker_sim.real.application.program import Program, this_program
 from quorker_sim.real.application.timeline import AS_DECLARED, require

@@ -16,7 +16,7 @@ from quorker.options import WorkerSettings
 from quorker.tasks import result_limit
 from quorker.worker.attempts import Executor
 from quorker.worker.worker import serve_jobs
-from quorker_core.jobs.tables.lifecycle import SUCCEEDED
+from quorker_core.jobs.records.lifecycle import SUCCEEDED
 from quorker_sim.cases.case import QUEUES
 from quorker_sim.real.application.attempts import Attempt, Planned, attempt_of
 from quorker_sim.real.application.bodies import NOT_FOR_CHILDREN, workflow

@@ -13,9 +13,9 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
-from quorker_core.jobs.history_record import Record
-from quorker_core.jobs.tables.lifecycle import DELETED, FAILED, PROCESSING, QUARANTINED, SUCCEEDED
-from quorker_core.jobs.tables.records import Job
+from quorker_core.jobs.records.finished import Record
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import DELETED, FAILED, PROCESSING, QUARANTINED, SUCCEEDED
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.application.calls import SHARED, Call
 from quorker_sim.real.application.workflows import UNDONE, Workflow

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from quorker_core.jobs.tables.lifecycle import DELETED, FAILED, QUARANTINED, SUCCEEDED
+from quorker_core.jobs.records.lifecycle import DELETED, FAILED, QUARANTINED, SUCCEEDED
 from quorker_sim.oracles.checks import Violation
 
 RECORDED: Final = "recorded steps stay [W1]"

@@ -22,9 +22,9 @@ from quorker.worker.large_values import sweep
 from quorker_core.history.ranges import Ranges, contains, without
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.records.jobs import Job, number_of
+from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, FAILED, QUARANTINED
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables.lifecycle import AWAITING, DELETED, FAILED, QUARANTINED
-from quorker_core.jobs.tables.records import Job, number_of
 from quorker_core.raft.messages import Entry
 from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
 from quorker_sim.real.application import audit

@@ -8,7 +8,7 @@ from celery.exceptions import TaskRevokedError
 from celery.worker import state
 
 from quorker_core.jobs.commands.catalogue import DeleteJob, RequeueJob
-from quorker_core.jobs.tables.lifecycle import ENDED
+from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_jepsen_like.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("shared_worker")]

@@ -41,7 +41,7 @@ async def test_edits_and_changes_of_many_jobs_leave_entries(shop, open_dashboard
 
 @pytest.mark.trio
 async def test_old_entries_are_forgotten(shop, open_dashboard, see, monkeypatch):
-    monkeypatch.setattr("quorker_core.jobs.rules.audit.AUDIT_ENTRIES_MAX", 3)
+    monkeypatch.setattr("quorker_core.jobs.operators.audit.AUDIT_ENTRIES_MAX", 3)
     monkeypatch.setattr(logs, "AUDIT_ENTRIES", 2)
     async with open_dashboard(workers=0) as browser:
         for number in range(5):

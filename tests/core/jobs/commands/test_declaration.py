@@ -8,8 +8,8 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import encode_group
 from quorker_core.jobs.commands.bounds import BadCommand, Name, Reason
 from quorker_core.jobs.commands.urgency import fits_full_disk, is_urgent, may_overtake
-from quorker_core.jobs.levels import NEWEST, RULES
-from quorker_core.jobs.rules.handlers import handles
+from quorker_core.jobs.kernel.handlers import handles
+from quorker_core.jobs.levels import LEVELS, NEWEST
 
 
 @pytest.fixture
@@ -53,7 +53,7 @@ def test_later_field_must_come_last_and_have_a_default():
             c.to_wire(record)
 
 
-@pytest.mark.parametrize("level", sorted(set(RULES) - {NEWEST}))
+@pytest.mark.parametrize("level", sorted(set(LEVELS) - {NEWEST}))
 def test_every_older_level_decodes_by_its_own_rules(level):
     """Only the newest level may use `decode` without `decode_at`."""
 
@@ -61,11 +61,11 @@ def test_every_older_level_decodes_by_its_own_rules(level):
         name: Annotated[Name, c.FromLevel(level + 1)] = ""
 
     with pytest.raises(BadCommand, match="has 1 fields"):
-        RULES[level].decode([999, "x"], {999: Later})
+        LEVELS[level].decode([999, "x"], {999: Later})
 
 
 def test_each_command_of_a_level_has_exactly_one_handler():
-    assert all(rules.handlers.keys() == rules.commands.keys() for rules in RULES.values())
+    assert all(rules.handlers.keys() == rules.commands.keys() for rules in LEVELS.values())
     with pytest.raises(ValueError, match="DeleteJob already has a handler at level 3"):
         handles(c.DeleteJob)(lambda *_: None)
 

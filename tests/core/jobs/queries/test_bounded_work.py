@@ -5,8 +5,8 @@ import pytest
 from quorker_core.jobs.commands.catalogue import DeleteJob, NewJob
 from quorker_core.jobs.commands.new_job import StartRules
 from quorker_core.jobs.levels import NEWEST
-from quorker_core.jobs.ordered import merged_page
 from quorker_core.jobs.queries import activity, search
+from quorker_core.jobs.records.ordered import merged_page
 from quorker_core.jobs.store import JobStore
 from tests.support.lone_store import LoneStore
 from tests.support.store_traffic import StoreTraffic

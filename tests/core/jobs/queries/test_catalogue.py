@@ -38,8 +38,8 @@ from quorker_core.jobs.commands.catalogue import (
     encode,
 )
 from quorker_core.jobs.levels import NEWEST
-from quorker_core.jobs.queries.catalogue import QUERIES, QueryError, check
-from quorker_core.jobs.queries.form import PAGE_ROWS_MAX, REQUIRED
+from quorker_core.jobs.queries.catalogue import QUERIES, check
+from quorker_core.jobs.queries.form import PAGE_ROWS_MAX, REQUIRED, QueryError
 from quorker_core.jobs.store import JobStore
 
 codec: Any = msgpack

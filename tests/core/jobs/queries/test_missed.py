@@ -7,7 +7,7 @@ import pytest
 from quorker_core.jobs.commands.catalogue import CloseSession, EnqueueJobs, OpenSession, Subscribe
 from quorker_core.jobs.commands.new_job import JobGrant, NewJob
 from quorker_core.jobs.commands.outcome import ApplyResult, Notice
-from quorker_core.jobs.rules.sessions import missed_by
+from quorker_core.jobs.kernel.sessions import missed_by
 from quorker_core.jobs.store import JobStore
 from tests.support.lone_store import LoneStore
 

@@ -23,7 +23,7 @@ from quorker_core.jobs.commands.catalogue import (
     encode,
 )
 from quorker_core.jobs.levels import NEWEST
-from quorker_core.jobs.queries.catalogue import QueryError
+from quorker_core.jobs.queries.form import QueryError
 from quorker_core.jobs.queries.search import EXAMINED_MAX, is_like
 from quorker_core.jobs.store import JobStore
 

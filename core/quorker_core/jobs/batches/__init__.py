@@ -1,0 +1,1 @@
+"""Groups jobs into batches, whose callbacks wait until all members have ended."""

@@ -1,0 +1,292 @@
+"""Checks the store's capacity for new jobs, batches and queues, and evicts records to free it.
+
+From level 4 on, a full store evicts ended jobs before it refuses a new one: first the one whose
+retention would end first. Each job stays for the least retention, unless it was deleted, and as
+long as a continuation or a callback may read it (`JobIndex.read_later`). Names of unused queues do
+not count.
+
+From level 5 on, failed jobs are evicted last, and only while they fill more than half of the store
+(decision 26). A store that is over its size also evicts the results of Celery and Dramatiq
+(decision 34).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Iterable, Iterator
+from heapq import merge
+from itertools import islice
+from typing import Final, NamedTuple
+
+from quorker_core.jobs.batches.table import JobBatch
+from quorker_core.jobs.commands.outcome import Reply, rejected
+from quorker_core.jobs.history.moving import record_evicted
+from quorker_core.jobs.kernel.transitions import forget_member
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import DELETED, ENDED, FAILED
+from quorker_core.jobs.records.retention import Expiry
+from quorker_core.jobs.storage_api.table import EXPIRY_BYTES
+from quorker_core.jobs.tables import Tables
+
+SETTINGS_KEY: Final = "quorker:store"
+"""The key of the hash with the operator's settings. Every level can change a hash."""
+ADDRESSES_KEY: Final = "quorker:addresses"
+MEMBERS_KEY: Final = "quorker:members"
+LEVEL_KEY: Final = "quorker:level"
+CLUSTER_KEYS: Final = (ADDRESSES_KEY, MEMBERS_KEY, LEVEL_KEY)
+"""These hashes hold the members' addresses, their directories, and the control of upgrades."""
+LEAST_RETENTION: Final = "least_retention_ms"
+DIGITS: Final = re.compile("[0-9]{1,15}")
+AGES: Final = 16  # marks of log time in one least retention
+PASSED_OVER_MAX: Final = 1000  # jobs that may not go, at the head of the line
+SURPLUS_MAX: Final = 1000  # jobs that one entry evicts on top of those that it makes
+FAILED_EVICTED: Final = "stats:failed-evicted"
+"""This counter has the number of failed jobs that were evicted before their retention ended."""
+FAILED_EVICTED_RECENTLY: Final = "stats:failed-evicted:recently"
+"""This counter also counts failed jobs that were evicted early, but it is removed after
+`RECENTLY_MS` without such an eviction."""
+RECENTLY_MS: Final = 3600 * 1000
+OLD_RESULT_MS: Final = 600 * 1000  # results of this age are evicted before succeeded jobs
+
+
+class _Result(NamedTuple):
+    key: str
+    size: int
+
+
+def has_capacity(tables: Tables, jobs: int) -> bool:
+    """Return whether this many new jobs fit without an eviction."""
+    limits = tables.limits
+    return len(tables.jobs) + jobs <= limits.max_jobs and tables.state_bytes < limits.max_state_bytes
+
+
+def check_capacity(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> Reply | None:
+    """Return a refusal if this many new jobs do not fit even after evictions. The jobs in `needed`
+    may not be evicted."""
+    if has_capacity(tables, jobs) or _enough(tables, jobs, needed):
+        return None
+    limits, count, size = tables.limits, len(tables.jobs), tables.state_bytes
+    if count + jobs > limits.max_jobs:
+        return rejected("store_full", f"the store holds {count} jobs of {limits.max_jobs}")
+    return rejected("store_full", f"the store holds {size} of {limits.max_state_bytes} bytes")
+
+
+def check_reserve(tables: Tables, needed: Iterable[str] = ()) -> Reply | None:
+    """Return a refusal if the store has used up its reserve of memory, and cannot evict enough."""
+    limits, used = tables.limits, tables.state_bytes
+    if used * 100 >= limits.max_state_bytes * limits.reserve_percent and check_capacity(tables, 0, needed):
+        return rejected("store_full", f"the store holds {used} bytes, more than its reserve")
+    return None
+
+
+def evict_for(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> bool:
+    """Evict ended jobs until the new ones fit. Return False, without effect, if
+    they cannot fit."""
+    if has_capacity(tables, jobs):
+        return True
+    found = _enough(tables, jobs, needed)
+    record_evicted(tables, [job for job in found if isinstance(job, Job)])
+    for job in found:
+        if isinstance(job, _Result):
+            tables.collections.hashes.drop(job.key)
+            continue
+        evict(tables, job)
+        tables.outcome.evicted.append(job.id)
+        if tables.at_level.evicts_failed_last and job.state == FAILED:
+            tables.collections.counters.add(FAILED_EVICTED, 1)
+            tables.collections.counters.add(FAILED_EVICTED_RECENTLY, 1, tables.lt + RECENTLY_MS)
+    return bool(found)
+
+
+def _enough(tables: Tables, jobs: int, needed: Iterable[str]) -> list[Job | _Result]:
+    """Return the ended jobs and stored results to evict so that `jobs` new jobs fit, or an empty
+    list if too few can be evicted.
+
+    If the limits were lowered, one log entry cannot evict the whole surplus. New jobs are accepted
+    anyway, because the store shrinks with each entry.
+    """
+    if not tables.at_level.makes_room:
+        return []
+    limits = tables.limits
+    too_many = len(tables.jobs) + jobs - limits.max_jobs
+    too_large = tables.state_bytes - limits.max_state_bytes + 1
+    most = jobs + max(0, SURPLUS_MAX - len(tables.outcome.evicted))
+    found: list[Job | _Result] = []
+
+    def wants_bytes() -> bool:
+        return too_large > 0
+
+    for each in _candidates(tables, most, set(needed), wants_bytes):
+        found.append(each)
+        too_many -= not isinstance(each, _Result)
+        too_large -= each.size
+        if tables.steps and isinstance(each, Job):
+            too_large -= tables.steps.bytes_of(each.id)
+        if (too_many <= 0 and too_large <= 0) or len(found) >= most:
+            return found
+    return []
+
+
+def _candidates(
+    tables: Tables, most: int, needed: Collection[str], wants_bytes: Callable[[], bool]
+) -> Iterator[Job | _Result]:
+    """Yield the jobs and stored results that may be evicted, in the order of eviction. Evicting a
+    result frees bytes, but does not lower the number of jobs."""
+    yield from _results(tables, needed, wants_bytes, old=True)
+    index, examined = tables.index, most + PASSED_OVER_MAX
+    rows = index.retention if tables.at_level.evicts_failed_last else index.expiring()
+    yield from _removable(tables, islice(rows, examined), needed)
+    if tables.at_level.evicts_failed_last:
+        yield from _removable(tables, _deleted_behind(tables, examined), needed)
+        yield from _results(tables, needed, wants_bytes, old=False)
+        yield from _surplus_of_failed(tables, examined, needed)
+
+
+def _results(
+    tables: Tables, needed: Collection[str], wants_bytes: Callable[[], bool], *, old: bool
+) -> Iterator[_Result]:
+    """Yield the old or the recent results whose minimum retention is over, oldest first."""
+    hashes = tables.collections.hashes
+    for stored_lt, key in hashes.evictable if tables.at_level.evicts_results else ():
+        age_ms = tables.lt - stored_lt
+        if not wants_bytes() or age_ms < max(least_retention_ms(tables), OLD_RESULT_MS if old else 0):
+            return
+        if key not in needed and (old or age_ms < OLD_RESULT_MS):
+            yield _Result(key, hashes.bytes_of(key) + EXPIRY_BYTES)
+
+
+def _removable(tables: Tables, rows: Iterable[Expiry], needed: Collection[str]) -> Iterator[Job]:
+    """Yield the jobs of these rows that have ended long enough ago, and that nothing needs."""
+    for _, _, job_id in rows:
+        if job_id in tables.index.children or job_id in tables.unresolved or job_id in needed:
+            continue
+        job = tables.jobs[job_id]
+        state = job.state
+        if state in ENDED and _is_old(tables, state, job.order) and not tables.queues.entries_of(job):
+            yield job
+
+
+def _deleted_behind(tables: Tables, examined: int) -> Iterator[Expiry]:
+    """Yield deleted jobs beyond the examined rows. Without this, jobs within the minimum retention
+    would hide them, and deleting would not free a full store."""
+    index = tables.index
+    first_hidden = next(islice(index.retention, examined, None), None)
+    if first_hidden is None:
+        return
+    for _, job_id in islice(index.states[DELETED], examined):
+        job = tables.jobs[job_id]
+        row = job.expires_lt, job.created, job.id
+        if row >= first_hidden and not index.is_pinned(job):
+            yield row
+
+
+def _surplus_of_failed(tables: Tables, examined: int, needed: Collection[str]) -> Iterator[Job]:
+    """Yield the failed jobs beyond half of the store, each from the queue that then has most."""
+    capacity = tables.limits.max_jobs
+    if tables.state_bytes >= tables.limits.max_state_bytes:
+        capacity = min(capacity, len(tables.jobs))
+    surplus = max(0, tables.index.count(FAILED) - capacity // 2)
+
+    def ranked(queue: str) -> Iterator[tuple[int, str, Job]]:
+        rows = tables.index.failed_by_queue[queue]
+        for taken, job in enumerate(_removable(tables, islice(rows, examined), needed)):
+            yield taken - len(rows), queue, job
+
+    for _, _, job in islice(merge(*map(ranked, tables.index.failed_by_queue)), surplus):
+        yield job
+
+
+def _is_old(tables: Tables, state: str, order: int) -> bool:
+    """Return whether the minimum retention of a job is over. A deleted job has no such minimum."""
+    return not tables.ages or order <= tables.ages[0][1] or state == DELETED
+
+
+def least_retention_ms(tables: Tables) -> int:
+    """Return the minimum time for which ended jobs are kept, or 0 if the setting is missing or
+    invalid."""
+    setting = tables.collections.hashes.field(SETTINGS_KEY, LEAST_RETENTION)
+    return int(setting) if setting and DIGITS.fullmatch(setting) else 0
+
+
+def note_age(tables: Tables, lt: int) -> None:
+    """Note the running number before log time moves to `lt`. The first item of `ages` is one
+    minimum retention old, so jobs that ended up to its number may be evicted."""
+    least_ms, ages = least_retention_ms(tables), tables.ages
+    if not least_ms:
+        ages.clear()
+        return
+    if not ages or lt - ages[-1][0] > least_ms // AGES:
+        ages.append((tables.lt, tables.order))
+    while len(ages) > 1 and ages[1][0] + least_ms <= lt:
+        del ages[0]
+
+
+def begin_ages(tables: Tables) -> None:
+    """Treat all ended jobs as recent when eviction begins, because level 3 did not note their
+    age."""
+    if least_retention_ms(tables):
+        tables.ages.append((tables.lt, 0))
+
+
+def evict(tables: Tables, job: Job) -> int:
+    """Remove a job from the store, and return how many queue entries it had."""
+    unique = tables.unique_keys.get(job.spec.unique_key)
+    if unique is not None and unique.job_id == job.id and not unique.expires_lt:
+        tables.unique_keys.remove(unique)
+    entries = tables.remove_job(job)
+    if job.spec.batch_id:
+        forget_member(tables, job.spec.batch_id, job.state)
+    return entries
+
+
+# --- batches and queues ---
+
+
+def check_batch_capacity(tables: Tables, needed: Iterable[str]) -> Reply | None:
+    """Return a refusal if there are too many batches and none can be evicted."""
+    count, limit = len(tables.batches), tables.limits.max_batches
+    if count < limit or _ended_batch(tables, needed):
+        return None
+    return rejected("store_full", f"there are {count} batches of {limit}")
+
+
+def evict_for_batch(tables: Tables, needed: Iterable[str]) -> None:
+    batch = _ended_batch(tables, needed) if len(tables.batches) >= tables.limits.max_batches else None
+    if batch is not None:
+        tables.batches.remove(batch)
+
+
+def _ended_batch(tables: Tables, needed: Iterable[str]) -> JobBatch | None:
+    if not tables.at_level.makes_room:
+        return None
+    batches = (tables.batches[batch_id] for _, batch_id in islice(tables.batches.expiry, PASSED_OVER_MAX))
+    is_needed = {*needed, *tables.index.read_later, *tables.unresolved}
+    return next((batch for batch in batches if batch.reference not in is_needed), None)
+
+
+def check_queue_capacity(tables: Tables, names: dict[str, None]) -> Reply | None:
+    """Return a refusal if creating these queues would exceed the limit."""
+    limit, count = tables.limits.max_queues, len(tables.queues)
+    fresh = sum(name not in tables.queues for name in names)
+    if not fresh or count + fresh <= limit:
+        return None
+    if tables.at_level.makes_room and count + fresh - len(unused_queues(tables, names)) <= limit:
+        return None
+    return rejected("store_full", f"there are {count} queues of {limit}")
+
+
+def unused_queues(tables: Tables, needed: Collection[str] = ()) -> list[str]:
+    """Return queues without entries, leases, ready sessions and pause."""
+    return [
+        name
+        for name, queue in tables.queues.items()
+        if not (queue.length or queue.fetched or queue.ready or queue.paused) and name not in needed
+    ]
+
+
+def drop_unused_queues(tables: Tables) -> int:
+    """Remove the unused queues, and return how many there were."""
+    names = unused_queues(tables)
+    for name in names:
+        del tables.queues[name]
+    return len(names)

@@ -1,0 +1,1 @@
+"""Merges repeated enqueues into one waiting job."""

@@ -1,0 +1,92 @@
+"""Merges a debounced enqueue into a waiting job of the same kind.
+
+If there is no such job, or merging would overtake other jobs of an ordered key, the enqueue creates
+a job. Either way, a run with the newest arguments is still to come. Debounced jobs and other unique
+jobs never stand for each other, even if they have the same key.
+
+Level 5 knows only the holder of the unique key: `can_merge` and `are_mergeable` are its rules.
+"""
+
+from __future__ import annotations
+
+from operator import attrgetter
+from typing import Final
+
+from quorker_core.jobs.commands.new_job import NewJob
+from quorker_core.jobs.debounce.table import kind_of, newest_of
+from quorker_core.jobs.kernel.clocks import due_data
+from quorker_core.jobs.kernel.transitions import enter, forget_records, replace_call, set_latest_start
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import ENQUEUED, SCHEDULED
+from quorker_core.jobs.tables import Tables
+
+DEBOUNCED: Final = "debounced"
+_KIND: Final = attrgetter("task", "queue", "batch_id", "start.tenant", "start.key")
+
+
+def is_debounced(spec: NewJob) -> bool:
+    return spec.start is not None and spec.start.debounce
+
+
+def is_debounced_job(tables: Tables, job_id: str) -> bool:
+    job = tables.jobs.get(job_id)
+    return job is not None and is_debounced(job.spec)
+
+
+def merge_target(tables: Tables, spec: NewJob) -> str | None:
+    """Return the waiting job that takes the arguments of a debounced call, or None."""
+    kind = kind_of(spec)
+    job_id = newest_of(tables.jobs.debounced, kind) if kind else None
+    if job_id is None or job_id in tables.index.fetched:
+        return None
+    return None if would_overtake(tables, job_id, spec) else job_id
+
+
+def would_overtake(tables: Tables, job_id: str, spec: NewJob) -> bool:
+    """Return whether other jobs of the call's ordered key wait behind this job."""
+    line = line_of(spec)
+    return line != "" and next(reversed(tables.ordered_keys[line])) != job_id
+
+
+def line_of(spec: NewJob) -> str:
+    """Return the ordered key of a job, or "" if it has none."""
+    return spec.start.key if spec.start is not None and spec.start.ordered else ""
+
+
+def are_mergeable(held: NewJob, new: NewJob) -> bool:
+    """Return whether two jobs are so alike that a run of the first can stand for the second."""
+    return is_debounced(held) and not (held.parent_id or new.parent_id) and _KIND(held) == _KIND(new)
+
+
+def can_merge(tables: Tables, holder_id: str, spec: NewJob) -> bool:
+    holder = tables.jobs.get(holder_id)
+    if holder is None or holder.deliveries or holder_id in tables.index.fetched:
+        return False
+    return holder.state in (ENQUEUED, SCHEDULED) and are_mergeable(holder.spec, spec)
+
+
+def merge(tables: Tables, holder: Job, spec: NewJob, due_wt: int) -> None:
+    """Give the holder the arguments, headers and expiry of `spec`, and delay it until `due_wt` at
+    most."""
+    rules = spec.start
+    assert rules is not None
+    job = replace_call(tables, holder, spec)
+    if rules.debounce_max_ms:
+        due_wt = min(due_wt, job.created_wt + rules.debounce_max_ms)
+    if due_wt > tables.wt:
+        job = _postpone(tables, job, due_wt)
+    if tables.at_level.separates_debounces:
+        within_wt = rules.within_ms and max(tables.wt, job.due_wt) + rules.within_ms
+        tables.start_by.put(job.id, min(filter(None, (rules.by_wt, within_wt)), default=0))
+    elif due_wt > tables.wt:
+        tables.start_by.put(job.id, rules.by_wt)
+        set_latest_start(tables, job, due_wt)
+
+
+def _postpone(tables: Tables, job: Job, due_wt: int) -> Job:
+    if job.history and job.history[-1].reason == DEBOUNCED:
+        job = forget_records(tables, job, 1)  # Repeated enqueues would displace the real history.
+    tables.queues.remove_job(job)
+    return enter(
+        tables, job, SCHEDULED, DEBOUNCED, due_data(tables, due_wt, due_wt - tables.wt), due_wt=due_wt
+    )

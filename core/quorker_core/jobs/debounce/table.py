@@ -1,0 +1,45 @@
+"""Defines the index in which a debounced enqueue finds the waiting job to merge into.
+
+Calls with one unique key can be of several kinds, for example of two tenants. The key has only one
+holder, so it cannot lead to the waiting job of each kind. The index follows from the jobs, and a
+restore rebuilds it.
+"""
+
+from __future__ import annotations
+
+from typing import TypeAlias
+
+from quorker_core.jobs.commands.new_job import NewJob
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import ENQUEUED, SCHEDULED
+from quorker_core.jobs.records.ordered import OrderedRows
+
+Kind: TypeAlias = tuple[str, ...]
+"""Debounced calls are merged if they agree in these fields; see `kind_of`."""
+DebouncedJobs: TypeAlias = OrderedRows[tuple[Kind, int, str]]
+"""Holds (kind, -created, job id) of the debounced jobs that wait for their first start."""
+
+
+def kind_of(spec: NewJob) -> Kind | None:
+    """Return the kind of a debounced call, or None for a call that is never merged."""
+    rules = spec.start
+    if rules is None or not rules.debounce or not spec.unique_key or spec.parent_id:
+        return None
+    return spec.unique_key, spec.task, spec.queue, spec.batch_id, rules.tenant, rules.key, rules.ordered
+
+
+def follow_debounced(rows: DebouncedJobs, old: Job | None, new: Job | None) -> None:
+    """Follow a debounced job that was created, changed or removed."""
+    job = new or old
+    if job is not None and (kind := kind_of(job.spec)):
+        rows.toggle((kind, -job.created, job.id), was=_waits(old), now=_waits(new))
+
+
+def _waits(job: Job | None) -> bool:
+    return job is not None and not job.deliveries and job.state in (ENQUEUED, SCHEDULED)
+
+
+def newest_of(rows: DebouncedJobs, kind: Kind) -> str | None:
+    """Return the id of the newest waiting job of a kind, or None."""
+    first = next(rows.since((kind, -(2**63), "")), None)
+    return first[2] if first is not None and first[0] == kind else None

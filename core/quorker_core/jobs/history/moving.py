@@ -1,0 +1,166 @@
+"""Moves finished jobs from memory to the history. `recall` brings them back.
+
+Applying an entry never touches the disk. It only adds records to its outcome, which each member
+then stores. `quorker_core.history` describes the rest.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from heapq import merge
+from itertools import islice
+from typing import Any, Final
+
+import msgpack  # type: ignore[import-untyped]  # no stubs are published
+
+from quorker_core.frozen import new_tuple
+from quorker_core.jobs.commands.outcome import OK, Reply, rejected
+from quorker_core.jobs.history.commands import ConfigureHistory, SetRetention
+from quorker_core.jobs.history.table import NO_RULE, RetentionRule
+from quorker_core.jobs.kernel.handlers import handles
+from quorker_core.jobs.records.finished import Record, batch_label, tag_label
+from quorker_core.jobs.records.job_formats import options_from_row, unpack_job
+from quorker_core.jobs.records.jobs import Job, number_of
+from quorker_core.jobs.records.lifecycle import DELETED, SUCCEEDED
+from quorker_core.jobs.records.table import Row
+from quorker_core.jobs.tables import Tables
+
+_codec: Any = msgpack
+
+MOVE_EVERY: Final = 256  # running numbers; a job takes about four
+MOVED_BYTES_MAX: Final = 16 << 20  # in one entry
+CROWDED_BYTES: Final = 64 << 20
+CROWDED_JOBS: Final = 100  # finished jobs that stay in memory while jobs take `CROWDED_BYTES`
+DURABLE_BYTES_MAX: Final = 1 << 20  # a job with its steps; half of what `RecallJobs` can carry
+RULES_MAX: Final = 1000
+
+
+def move_surplus(tables: Tables, most: int) -> None:
+    """Move up to `most` of the oldest succeeded and deleted jobs, if memory has too many.
+
+    The cursor passes over jobs that must stay, and returns to them when it has reached the end.
+    """
+    history, kept = tables.history, tables.history.memory_jobs
+    if tables.jobs.size() + tables.steps.size() > CROWDED_BYTES:
+        kept = min(kept, CROWDED_JOBS)
+    if len(tables.jobs) <= kept or not history.max_bytes or history.is_paused:
+        return
+    finished = [tables.index.states[state] for state in (SUCCEEDED, DELETED)]
+    count = min(most, sum(map(len, finished)) - kept)
+    if count <= 0:
+        return
+    oldest = [*islice(merge(*[each.after(history.cursor) for each in finished]), count)]
+    moved, size = list[tuple[Job, Row]](), 0
+    for order, job_id in oldest:
+        history.cursor = order
+        job, row = tables.jobs.with_row(job_id)
+        size += job.size + (tables.steps.bytes_of(job_id) if job_id in tables.steps else 0)
+        if _may_move(tables, job):
+            moved.append((job, row))
+        if size > MOVED_BYTES_MAX:
+            break
+    if len(oldest) < count and tables.lt >= history.resting_lt:
+        history.cursor = 0
+    _record_jobs(tables, moved)
+    for job, _ in moved:
+        tables.remove_unqueued_job(job)
+
+
+def _may_move(tables: Tables, job: Job) -> bool:
+    """Return whether no rule will need this job unless a command names it."""
+    index, job_id, unique = tables.index, job.id, tables.unique_keys.get(job.spec.unique_key)
+    is_needed = (
+        job_id in index.children
+        or job_id in tables.unresolved
+        or job_id in index.deleted_children
+        or job.spec.parent_id in index.deleted_children
+        or (unique is not None and unique.job_id == job_id)
+        or index.is_pinned(job)
+        or tables.queues.entries_of(job)
+    )
+    return not is_needed and _fits_history(tables, job)
+
+
+def _fits_history(tables: Tables, job: Job) -> bool:
+    """Return whether the job expires later, can be recalled, and has an id that no other job can
+    get."""
+    if job.id in tables.steps and job.size + tables.steps.bytes_of(job.id) > DURABLE_BYTES_MAX:
+        return False
+    return job.expires_lt > tables.lt and 0 < number_of(job.id) < tables.first_future_token
+
+
+def record_evicted(tables: Tables, jobs: Iterable[Job]) -> None:
+    """Record the jobs that a full store is about to evict, if it has a history."""
+    if tables.at_level.has_history and tables.history.max_bytes:
+        _record_jobs(
+            tables, [(job, tables.jobs.packed_row(job.id)) for job in jobs if _fits_history(tables, job)]
+        )
+
+
+def _record_jobs(tables: Tables, jobs: Iterable[tuple[Job, Row]]) -> None:
+    """Add a record of each job and its row to the outcome. The caller then removes the jobs."""
+    history, pack, records = tables.history, _codec.Packer().pack, tables.outcome.records
+    owners = tables.tables_with("rows_of")
+    for job, row in jobs:
+        spec, state, rows = job.spec, job.state, [row]
+        for table in owners:
+            rows += table.rows_of(job.id)
+        labels = tuple(map(tag_label, spec.tags)) if spec.tags else ()
+        if spec.batch_id:
+            labels += (batch_label(spec.batch_id),)
+        history.last += 1
+        history.states.add(state)
+        indexed = job.id, state, spec.task, spec.queue, job.created, job.order, job.created_wt, labels
+        records.append(new_tuple(Record, (history.last, job.expires_lt, *indexed, pack(rows), 0)))
+
+
+def decode_record(data: bytes) -> tuple[Job, Sequence[Row]]:
+    """Return the job in the data of a record, and the rows that belong to it."""
+    (_, job_id, options, created, body), *rows = _codec.unpackb(data, use_list=False)
+    return unpack_job(job_id, options_from_row(options), created, body), rows
+
+
+def load_record(tables: Tables, data: bytes) -> Job:
+    """Add the job of a record to the tables, with all that belongs to it."""
+    job, rows = decode_record(data)
+    tables.jobs.put_back(job)
+    if rows:
+        readers = {
+            kind: read for table in tables.tables_with("rows_of") for kind, read in table.readers().items()
+        }
+        for kind, *fields in rows:
+            readers[kind](*fields)
+    return job
+
+
+@handles(ConfigureHistory)
+def configure_history(tables: Tables, command: ConfigureHistory) -> Reply:
+    history = tables.history
+    if command.memory_jobs is not None:
+        history.memory_jobs = command.memory_jobs
+    if command.paused is not None:
+        history.is_paused = command.paused
+    if command.max_bytes is not None:
+        if tables.at_level.remembers_deleted_history and 0 in (history.max_bytes, command.max_bytes):
+            history.deleted = history.last
+        history.max_bytes = command.max_bytes
+    if command.forget_gaps or command.max_bytes == 0:
+        history.forgotten = history.last
+    return OK
+
+
+@handles(SetRetention)
+def set_retention(tables: Tables, command: SetRetention) -> Reply:
+    rules, key = tables.history.rules, (command.scope, command.name)
+    old = rules.get(key, NO_RULE)
+    rule = RetentionRule(
+        old.keep_ms if command.keep_ms is None else command.keep_ms,
+        old.max_bytes if command.max_bytes is None else command.max_bytes,
+    )
+    if rule == NO_RULE:
+        rules.pop(key, None)
+    elif key in rules or len(rules) < RULES_MAX:
+        rules[key] = rule
+    else:
+        return rejected("bad_limits", f"there are {RULES_MAX} retention rules already: remove one first")
+    return OK

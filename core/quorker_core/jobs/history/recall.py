@@ -1,0 +1,129 @@
+"""Brings jobs back from the history when a command needs them.
+
+Applying an entry never reads the disk. So the store *defers* a command that names a job which may
+be there: the command has no effect and gets no reply. The member to which its client is connected
+then looks for the jobs, and submits `RecallJobs` with their records and the command. That loads the
+jobs and applies the command in one step, so no job can move away in between.
+
+The store keeps nothing about a deferred command. To the client it looks like a lost message: if the
+member fails, the client sends the command again, and its sequence number lets it take effect once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.outcome import OK, Reply, rejected
+from quorker_core.jobs.history.moving import load_record
+from quorker_core.jobs.kernel.handlers import handles
+from quorker_core.jobs.records.finished import Record
+from quorker_core.jobs.records.jobs import Job, number_of
+from quorker_core.jobs.records.lifecycle import ENDED
+from quorker_core.jobs.records.table import require
+from quorker_core.jobs.tables import Tables
+
+RECALLS_KEPT: Final = 1000
+RECALLED_MS: Final = 10_000
+
+CHECKED_FIRST: Final = frozenset({
+    c.DeleteJob, c.DeleteJobs, c.CancelJob, c.RequeueJob, c.RescheduleJob, c.RestoreJob, c.EditJob,
+    c.SignalJob, c.WriteStep, c.Transaction, c.CreateJob, c.SetJobParameter, c.SetJobState,
+    c.AddJobState, c.ExpireJob, c.PersistJob, c.AddToQueue,
+})  # fmt: skip
+"""The store looks for the jobs of these commands before it applies them."""
+CHECKED_IF_REFUSED: Final = frozenset({c.EnqueueJobs, c.EnqueueUnique, c.EnqueueFollowUps, c.EnqueueBatch})
+"""These commands are frequent, so the store looks for their parents only after a refusal."""
+
+
+def jobs_on_disk(tables: Tables, command: c.Command) -> tuple[str, ...]:
+    """Return the jobs that a command needs, and that are in the history if they exist at all."""
+    return tuple(
+        job_id
+        for job_id in dict.fromkeys(_needed_jobs(tables, command))
+        if job_id not in tables.jobs and 0 < number_of(job_id) < tables.first_future_token
+    )
+
+
+def _needed_jobs(tables: Tables, command: Any) -> Iterator[str]:
+    if isinstance(command, c.Transaction):
+        yield from (getattr(each, "job_id", "") for each in (*command.preconditions, *command.ops))
+    elif isinstance(command, c.WriteStep):
+        yield from _needed_jobs(tables, command.command) if command.command else command.record.jobs
+    elif isinstance(command, c.DeleteJobs):
+        yield from command.job_ids
+    elif isinstance(command, c.EnqueueJobs | c.EnqueueBatch):
+        yield from (spec.parent_id for spec in command.jobs)
+    elif isinstance(command, c.RequeueJob | c.RescheduleJob | c.RestoreJob):
+        yield command.job_id
+        yield from _awaited_jobs(tables, command.job_id)
+        if (
+            tables.at_level.recalls_parents or isinstance(command, c.RestoreJob)
+        ) and command.job_id in tables.jobs:
+            yield tables.jobs[command.job_id].spec.parent_id
+    else:
+        yield getattr(command, "job_id", "")
+
+
+def _awaited_jobs(tables: Tables, job_id: str) -> Iterator[str]:
+    """Yield the jobs for which a durable job was waiting when it ended."""
+    for record in tables.steps.of(job_id).records.values():
+        if record.state == "waiting":
+            yield from record.jobs
+
+
+@handles(c.RecallJobs)
+def recall_jobs(tables: Tables, command: c.RecallJobs) -> Reply:
+    """Load the jobs of the records that are still current. `JobStore` then resumes the deferred
+    command, or gives it this function's refusal."""
+    limits = tables.limits
+    if command.failure:
+        return rejected(c.NOT_RECALLED, command.failure)
+    try:
+        jobs = _checked_jobs(tables, command)
+    except (ValueError, TypeError, LookupError, AttributeError, OverflowError):
+        return rejected(c.NOT_RECALLED, "a record is not from this cluster's history")
+    if jobs and 100 * tables.state_bytes >= limits.max_state_bytes * limits.reserve_percent:
+        return rejected(
+            c.NOT_RECALLED,
+            f"job {jobs[0].id} cannot return from the history, because the store holds {tables.state_bytes} of "
+            f"{limits.max_state_bytes} bytes: try again when it has room",
+        )
+    for job, number, data in zip(jobs, command.numbers, command.records, strict=True):
+        is_current = not _may_be_replaced(tables.history.recalled, number, command.as_of)
+        exists = number > tables.history.deleted and job.expires_lt > tables.lt
+        if is_current and exists and job.id not in tables.jobs:
+            _load(tables, number, data)
+    return OK
+
+
+def _load(tables: Tables, number: int, data: bytes) -> None:
+    """Put a job back into memory, and replace its record with a tombstone."""
+    history, job = tables.history, load_record(tables, data)
+    history.resting_lt = tables.lt + RECALLED_MS
+    history.last += 1
+    history.recalled[number] = history.last
+    if len(history.recalled) > RECALLS_KEPT:
+        del history.recalled[next(iter(history.recalled))]
+    tables.outcome.records.append(Record(history.last, job.expires_lt, replaces=number))
+
+
+def _may_be_replaced(recalled: dict[int, int], number: int, as_of: int) -> bool:
+    """Return whether the record has a tombstone, or was read too long ago to rule that out."""
+    is_too_old = len(recalled) == RECALLS_KEPT and as_of < next(iter(recalled.values()))
+    return is_too_old or number in recalled
+
+
+def _checked_jobs(tables: Tables, command: c.RecallJobs) -> list[Job]:
+    """Load the records into empty tables, so that bad data fails before it changes the store."""
+    require(len(command.numbers) == len(command.records), "a record without a number")
+    require(max(command.numbers, default=0) <= tables.history.last, "an unknown record")
+    trial = Tables(tables.limits, tables.epoch)
+    jobs = [load_record(trial, data) for data in command.records]
+    trial.jobs.pack()
+    for job in jobs:
+        require(job.state in ENDED and not job.token and not job.due_wt, "an unfinished job")
+        require(0 < number_of(job.id) < tables.first_future_token, "an unknown id")
+        require(0 < job.created <= job.order <= tables.order, "an unknown position")
+    return jobs

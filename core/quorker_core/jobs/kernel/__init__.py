@@ -1,0 +1,1 @@
+"""Implements a leased job queue: enqueue, dispatch, lease, complete, expire and snapshot."""

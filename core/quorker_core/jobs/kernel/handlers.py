@@ -1,0 +1,40 @@
+"""Registers the function that applies each command.
+
+A handler takes the tables and a decoded command, and returns the reply. It either refuses the
+command before changing anything, or applies all of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, TypeAlias, TypeVar
+
+from quorker_core.jobs.commands.declaration import Command
+from quorker_core.jobs.commands.outcome import Reply
+from quorker_core.jobs.tables import Tables
+
+Handler: TypeAlias = Callable[[Tables, Any], Reply]
+HandlerT = TypeVar("HandlerT", bound=Handler)
+
+_registered: Final[dict[tuple[int, int], Handler]] = {}  # by first level and wire number
+
+
+def handles(*commands: type[Command], from_level: int = 0) -> Callable[[HandlerT], HandlerT]:
+    """Register a function as the handler of commands, from the level that declares them.
+
+    With `from_level`, the function replaces the earlier handler at that level and above.
+    """
+
+    def register(handler: HandlerT) -> HandlerT:
+        for command in commands:
+            key = max(from_level, command.LEVEL), command.OP
+            if _registered.setdefault(key, handler) is not handler:
+                raise ValueError(f"{command.__name__} already has a handler at level {key[0]}")
+        return handler
+
+    return register
+
+
+def handlers_at(level: int) -> dict[int, Handler]:
+    """Return the handlers of a level by wire number, from the modules that have been imported."""
+    return {op: handler for (first, op), handler in sorted(_registered.items()) if first <= level}

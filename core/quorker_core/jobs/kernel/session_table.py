@@ -1,0 +1,252 @@
+"""Stores the tables of sessions and of what they hold: leases and locks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from heapq import heappop, heappush, heapreplace
+from operator import attrgetter
+from typing import Any, Final
+
+from quorker_core.jobs.kernel.job_table import Jobs
+from quorker_core.jobs.kernel.queue_table import Queues
+from quorker_core.jobs.records.ordered import OrderedRows
+from quorker_core.jobs.records.sessions import BUSY_KINDS, Lease, LeaseKind, ServerPause, Session, Shares
+from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table, fill, without_defaults
+
+SESSION_ROW: Final = 4
+LEASE_ROW: Final = 5
+SERVER_PAUSE_ROW: Final = 24
+SESSION_TASKS_ROW: Final = 25
+
+_FETCHED: Final = LeaseKind.FETCHED  # reading a member of an enum is slow
+_SESSION_FIELDS: Final = ("id", "name", "nonce", "ttl_ms", "expires_lt", "opened_wt", "acked_below", "queues", "asked", "turn")  # fmt: skip
+
+
+class PausedWorkers(dict[str, ServerPause], Table):
+    """Holds the pauses of workers by session name, oldest first. The table has no index, so rules
+    change it like any dict."""
+
+    def freeze(self) -> FrozenRows:
+        rows = [(SERVER_PAUSE_ROW, name, *pause) for name, pause in self.items()]
+        return lambda: rows
+
+    def readers(self) -> RowReaders:
+        return {SERVER_PAUSE_ROW: self._read}
+
+    def _read(self, name: str, *fields: Any) -> None:
+        self[name] = ServerPause(*fields)
+
+
+class Sessions(dict[int, Session], Table):
+    """Holds sessions by id. `by_nonce` and `by_name` find their ids."""
+
+    def __init__(self, queues: Queues, paused: PausedWorkers) -> None:
+        self._queues = queues
+        self._paused = paused
+        self.by_nonce: dict[int, int] = {}
+        self.by_name: dict[str, dict[int, None]] = {}
+        # Every command renews a session, so (expires_lt, id) is corrected only at the top.
+        self._heap: list[tuple[int, int]] = []
+
+    def add(self, session: Session) -> None:
+        self[session.id] = session
+        self.by_nonce[session.nonce] = session.id
+        self.by_name.setdefault(session.name, {})[session.id] = None
+        heappush(self._heap, (session.expires_lt, session.id))
+
+    def remove(self, session: Session) -> None:
+        del self[session.id], self.by_nonce[session.nonce], self.by_name[session.name][session.id]
+        if not self.by_name[session.name]:
+            del self.by_name[session.name]
+
+    def next_timeout(self) -> int | None:
+        """Return the log time at which the first session ends unless it is renewed, or None."""
+        while self._heap:
+            noted_lt, session_id = self._heap[0]
+            session = self.get(session_id)
+            if session is None:
+                heappop(self._heap)
+            elif session.expires_lt > noted_lt:
+                heapreplace(self._heap, (session.expires_lt, session_id))
+            else:
+                return session.expires_lt
+        return None
+
+    def timed_out(self, lt: int, limit: int) -> list[int]:
+        """Return the ids of sessions that are over at `lt`, with about `limit` leases in all."""
+        due: list[int] = []
+        leases = 0
+        while (
+            leases <= limit
+            and len(due) < limit
+            and (first := self.next_timeout()) is not None
+            and first <= lt
+        ):
+            _, session_id = heappop(self._heap)
+            due.append(session_id)
+            leases += len(self[session_id].leases)
+        for session_id in due:
+            heappush(self._heap, (self[session_id].expires_lt, session_id))
+        return due
+
+    def freeze(self) -> FrozenRows:
+        rows = [row for session in self.values() for row in _session_rows(session)]
+        return lambda: rows
+
+    def readers(self) -> RowReaders:
+        return {SESSION_ROW: self._read, SESSION_TASKS_ROW: self._read_tasks}
+
+    def _read(self, *fields: Any) -> None:
+        session = Session(0, "", 0, 0, 0, 0)
+        replies, *shares = fill(session, _SESSION_FIELDS, fields)
+        session.replies = dict(replies)
+        session.slots = 0 if session.name in self._paused else session.asked
+        if shares:
+            weights, slots, credit = shares
+            session.shares = Shares(session.queues, weights, slots)
+            session.shares.credit = dict(zip(session.shares.weights, credit, strict=True))
+        self.add(session)
+
+    def _read_tasks(
+        self, session_id: int, tasks: tuple[str, ...], suspended: bool = False, versions: Row = ()
+    ) -> None:
+        session = self[session_id]
+        session.declare(tasks)
+        session.versions = dict(versions)
+        if suspended:
+            session.suspended, session.slots = True, 0
+
+    def finish_restore(self) -> None:
+        for session in sorted(self.values(), key=attrgetter("turn")):
+            session.leases = dict.fromkeys(sorted(session.leases))
+            session.locks = dict(sorted(session.locks.items()))
+            session.waits = dict(sorted(session.waits.items()))
+            for name in session.queues if session.turn else ():
+                if session.shares is None or session.shares.has_capacity(name):
+                    self._queues[name].ready[session.id] = None
+
+    def problems(self) -> Iterator[str]:
+        for session in self.values():
+            if bool(session.turn) != (session.busy < session.slots and bool(session.queues)):
+                yield f"session {session.id} should{' not' if session.turn else ''} wait for jobs"
+            if session.shares is not None and sum(session.shares.credit.values()) != 0:
+                yield f"session {session.id} counts its shares wrong"
+            if any(seq < session.acked_below for seq in session.replies):
+                yield f"session {session.id} keeps replies that were acknowledged"
+        for queue in self._queues.values():
+            turns = [self[session_id].turn for session_id in queue.ready]
+            if turns != sorted(turns) or 0 in turns:
+                yield f"queue {queue.name} has its sessions out of turn"
+
+
+def _session_rows(session: Session) -> Iterator[Row]:
+    row = (SESSION_ROW, *attrgetter(*_SESSION_FIELDS)(session), tuple(session.replies.items()))
+    shares = session.shares
+    by_queue = () if shares is None else (shares.weights, shares.slots, shares.credit)
+    yield (*row, *[tuple(each.values()) for each in by_queue])
+    if session.versions:
+        yield (
+            SESSION_TASKS_ROW,
+            session.id,
+            session.tasks,
+            session.suspended,
+            tuple(session.versions.items()),
+        )
+    elif session.suspended:
+        yield (SESSION_TASKS_ROW, session.id, session.tasks, True)
+    elif session.tasks:
+        yield (SESSION_TASKS_ROW, session.id, session.tasks)
+
+
+class Leases(dict[int, Lease], Table):
+    """Holds leases by token, in order of their last renewal.
+
+    `fetched` has the tokens that must be renewed, in the same order. `deadlines` has (deadline_lt,
+    token) for the jobs with a timeout.
+    """
+
+    def __init__(self, queues: Queues, jobs: Jobs, sessions: Sessions) -> None:
+        self._queues = queues
+        self._jobs = jobs
+        self._sessions = sessions
+        self.fetched: dict[int, None] = {}
+        self.deadlines: OrderedRows[tuple[int, int]] = OrderedRows()
+
+    def add(self, leases: Iterable[Lease]) -> None:
+        queues = self._queues
+        for lease in leases:
+            token = lease.token
+            self[token] = lease
+            queues[lease.queue].fetched[token] = lease.job_id
+            if lease.kind is _FETCHED:
+                self.fetched[token] = None
+                self._jobs.index.pin(lease.job_id, self._jobs.index.fetched)
+            if lease.deadline_lt:
+                self.deadlines.add((lease.deadline_lt, token))
+            if lease.session:
+                self._sessions[lease.session].leases[token] = None
+            if lease.tenant:
+                queues.follow_lease(lease, 1)
+            if lease.limit_key:
+                queues.limiters.acquire(lease.limit_key)
+                queues.dispatch_opened()
+
+    def renew(self, lease: Lease, lt: int) -> None:
+        """Move a fetched lease behind all others. Its time never goes back."""
+        token, of_queue = lease.token, self._queues[lease.queue].fetched
+        del self[token], self.fetched[token], of_queue[token]
+        self[token] = lease._replace(since_lt=max(lease.since_lt, lt))
+        self.fetched[token] = None
+        of_queue[token] = lease.job_id
+
+    def lend(self, lease: Lease, borrower_token: int) -> None:
+        """Note that another lease has begun in the place of this one."""
+        self[lease.token] = lease._replace(lent_to=borrower_token)
+
+    def remove(self, lease: Lease) -> None:
+        token = lease.token
+        del self[token], self._queues[lease.queue].fetched[token]
+        if lease.kind is _FETCHED:
+            del self.fetched[token]
+            self._jobs.index.unpin(lease.job_id, self._jobs.index.fetched)
+        if lease.deadline_lt:
+            self.deadlines.remove((lease.deadline_lt, token))
+        if lease.session:
+            del self._sessions[lease.session].leases[token]
+        if lease.tenant:
+            self._queues.follow_lease(lease, -1)
+        if lease.limit_key:
+            self._queues.limiters.release(lease.limit_key)
+            self._queues.dispatch_opened()
+
+    def size(self) -> int:
+        return len(self) * self.weights.lease
+
+    def freeze(self) -> FrozenRows:
+        leases = list(self.values())
+        return lambda: map(lease_row, leases)
+
+    def readers(self) -> RowReaders:
+        return {LEASE_ROW: self._read}
+
+    def _read(self, *fields: Any) -> None:
+        lease = Lease(*fields)
+        self.add([lease._replace(kind=LeaseKind(lease.kind))])
+        if lease.kind in BUSY_KINDS:
+            holder = self._sessions[lease.session]
+            holder.busy += 1
+            if holder.shares is not None:
+                holder.shares.count(lease.queue, 1)
+
+    def problems(self) -> Iterator[str]:
+        for token, lease in self.items():
+            job = self._jobs.get(lease.job_id)
+            if lease.kind != _FETCHED and (job is None or job.token != token):
+                yield f"lease {token} of {lease.job_id}, which knows nothing of it"
+        since = [self[token].since_lt for token in self.fetched]
+        if since != sorted(since):
+            yield "fetched leases are out of order"
+
+
+def lease_row(lease: Lease) -> Row:
+    return (LEASE_ROW, *without_defaults(lease, "limit_key", "start_by_wt", "tenant", "lent_to"))

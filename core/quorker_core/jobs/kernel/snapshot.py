@@ -1,0 +1,173 @@
+"""Encodes the whole store as canonical bytes: rows of msgpack in chunks, between a header and a
+checksum.
+
+The same applied entries give the same bytes on every member, whatever snapshots and restores
+happened in between. So tables are written in their own order, which is part of the state, without
+what a restore can rebuild.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from hashlib import sha256
+from itertools import chain, islice
+from typing import Any, Final, NamedTuple
+
+import msgpack  # type: ignore[import-untyped]  # no stubs are published
+
+from quorker_core.errors import CorruptionError
+from quorker_core.jobs.levels import LEVELS
+from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.table import FrozenRows, Row, require
+from quorker_core.jobs.tables import EPOCH_MAX, INDEX_MAX, Tables
+
+_codec: Any = msgpack
+
+FORMAT: Final = "quorker jobs"
+END_ROW: Final = 10
+END_MARK: Final = b"QEND"
+FOOTER_BYTES: Final = 4 + 8 + 32
+CHUNK_BYTES: Final = 65536
+ROWS_AT_ONCE: Final = 16  # few, as one may be large
+ROW_ITEMS_MAX: Final = 2**20
+TEXT_BYTES_MAX: Final = 2**23  # a character can have four
+
+
+class BadSnapshot(CorruptionError):
+    """The bytes are not a snapshot that this version can read. Nothing was built from them."""
+
+    def __init__(self, why: str, offset: int = 0) -> None:
+        super().__init__("snapshot of the job store", offset, why)
+
+
+class SnapshotView(NamedTuple):
+    """Holds a point-in-time copy of the store, which later changes do not affect."""
+
+    applied_index: int
+    head: Row
+    tables: list[FrozenRows]
+    end: Row
+
+    def rows(self) -> Iterator[Row]:
+        return chain([self.head], chain.from_iterable(rows() for rows in self.tables), [self.end])
+
+    def chunks(self, limit_bytes: int = CHUNK_BYTES) -> Iterator[bytes]:
+        """Yield the canonical bytes in chunks of `limit_bytes`. The last chunk may be shorter."""
+        pack = _codec.Packer().pack
+        seen, rows = sha256(), 0
+        buffer = bytearray()
+        packed_rows: Iterator[bytes] = map(pack, self.rows())
+        while some := [*islice(packed_rows, ROWS_AT_ONCE)]:
+            packed = b"".join(some)
+            seen.update(packed)
+            buffer += packed
+            rows += len(some)
+            while len(buffer) >= limit_bytes:
+                yield bytes(buffer[:limit_bytes])
+                del buffer[:limit_bytes]
+        buffer += END_MARK + rows.to_bytes(8, "big") + seen.digest()
+        for start in range(0, len(buffer), limit_bytes):
+            yield bytes(buffer[start : start + limit_bytes])
+
+    def digest(self) -> bytes:
+        """Return the SHA-256 of the canonical bytes before the footer, which repeats it."""
+        pack, seen = _codec.Packer().pack, sha256()
+        for row in self.rows():
+            seen.update(pack(row))
+        return seen.digest()
+
+
+def take(tables: Tables) -> SnapshotView:
+    """Copy the store. This is quick, because the copy shares the chunks of jobs and queues."""
+    numbers = tables.applied_index, tables.lt, tables.wt, tables.order, tables.epoch
+    head = (FORMAT, *LEVELS[tables.level].mark, *numbers, tables.chain, tables.limits.values())
+    end = (END_ROW, list(tables.queues.to_dispatch), *tables.ages)
+    return SnapshotView(tables.applied_index, head, [table.freeze() for table in tables.all_tables], end)
+
+
+def load(tables: Tables, chunks: Iterable[bytes]) -> None:
+    """Fill empty tables from the chunks of a snapshot. After `BadSnapshot`, discard the tables."""
+    readers = {kind: read for table in tables.all_tables for kind, read in table.readers().items()}
+    rows, has_ended = 0, False
+    try:
+        for row in _verified(chunks):
+            require(not has_ended, "a row after the last")
+            if rows == 0:
+                _restore_head(tables, row)
+            elif has_ended := row[0] == END_ROW:
+                _, to_dispatch, *tables.ages = row
+                tables.queues.to_dispatch = dict.fromkeys(to_dispatch)
+            else:
+                readers[row[0]](*row[1:])
+            rows += 1
+        require(has_ended, "the last row is missing")
+        for table in tables.all_tables:
+            table.finish_restore()
+    except CorruptionError:  # also of the file that the chunks come from
+        raise
+    except Exception as error:  # damaged rows break reading in any way there is
+        raise BadSnapshot(f"row {rows}: {type(error).__name__}: {error}"[:500]) from error
+
+
+def _restore_head(tables: Tables, row: Row) -> None:
+    tables.level, (*numbers, digest, limits) = _read_head(row)
+    tables.applied_index, tables.lt, tables.wt, tables.order, tables.epoch = numbers
+    require(all(type(number) is int and number >= 0 for number in numbers), "head")
+    require(tables.applied_index <= INDEX_MAX and tables.epoch <= EPOCH_MAX, "head")
+    require(type(digest) is bytes, "chain")
+    tables.chain = digest
+    tables.limits = Limits.from_values(limits)
+    tables.jobs.restorable_numbers = range(1, tables.first_future_token)
+
+
+def level_of(begin: bytes) -> int:
+    """Return the level of a snapshot from its first bytes, or 0 if the bytes are not recognized."""
+    unpacker = _codec.Unpacker(use_list=False)
+    unpacker.feed(begin)
+    try:
+        return _read_head(unpacker.unpack())[0]
+    except (ValueError, CorruptionError, _codec.UnpackException):
+        return 0
+
+
+def _read_head(found: Any) -> tuple[int, Row]:
+    """Return the level of a snapshot and the remaining fields of its first row."""
+    row: Row = found if type(found) is tuple else ()  # pyright: ignore[reportUnknownVariableType]  # of anything
+    if row[:1] != (FORMAT,):
+        raise BadSnapshot("it does not begin as a snapshot of the job store")
+    for level, rules in LEVELS.items():
+        size = 1 + len(rules.mark)
+        if row[1:size] == rules.mark:
+            return level, row[size:]
+    raise BadSnapshot(f"it begins with {row[1:3]!r:.40}, which this version of quorker does not know")
+
+
+def _verified(chunks: Iterable[bytes]) -> Iterator[Any]:
+    """Yield the rows, and raise `BadSnapshot` at the end if the footer does not match them."""
+    unpacker = _codec.Unpacker(
+        use_list=False,
+        strict_map_key=False,
+        max_buffer_size=2**30,
+        max_array_len=ROW_ITEMS_MAX,
+        max_map_len=0,
+        max_str_len=TEXT_BYTES_MAX,
+        max_bin_len=TEXT_BYTES_MAX,
+        max_ext_len=0,
+    )
+    seen, rows, offset = sha256(), 0, 0
+    held = b""
+    for chunk in chunks:
+        held += chunk
+        ready, held = held[:-FOOTER_BYTES], held[-FOOTER_BYTES:]
+        seen.update(ready)
+        offset += len(ready)
+        unpacker.feed(ready)
+        for row in unpacker:
+            rows += 1
+            yield row
+    if held[:4] != END_MARK or len(held) != FOOTER_BYTES:
+        raise BadSnapshot("it is cut off", offset)
+    if held[12:] != seen.digest() or unpacker.tell() != offset:
+        raise BadSnapshot("its checksum does not match", offset)
+    if int.from_bytes(held[4:12], "big") != rows or not rows:
+        raise BadSnapshot(f"it has {rows} rows, its footer names another number", offset)

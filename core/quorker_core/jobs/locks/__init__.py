@@ -1,0 +1,1 @@
+"""Implements named locks with fencing tokens."""

@@ -1,0 +1,226 @@
+"""Defines the encodings of a `Job`. No other module knows the order of their fields.
+
+The packed encoding holds any job. It is used in memory for jobs that have not changed recently, and
+in snapshots from level 5 on. Snapshots of levels 3 and 4 have a full row for each job, except that
+level 4 has a short row for a job without options. Changing an encoding needs a new level.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import lru_cache
+from operator import itemgetter
+from typing import Any, Final, NamedTuple
+
+import msgpack  # type: ignore[import-untyped]  # no stubs are published
+
+from quorker_core.frozen import new_tuple
+from quorker_core.jobs.commands.new_job import NewJob, RetentionByEnd, RetryPolicy, StartRules
+from quorker_core.jobs.records.jobs import Job, StateRecord, index_of, job_id_of, number_of
+from quorker_core.jobs.records.lifecycle import (
+    AWAITING,
+    DELETED,
+    ENQUEUED,
+    FAILED,
+    PROCESSING,
+    SCHEDULED,
+    SUCCEEDED,
+)
+from quorker_core.jobs.records.table import FIRST_WEIGHTS, Row, without_defaults
+
+_codec: Any = msgpack
+_NO_DATA: Final[tuple[Row, Row]] = (), ()
+LAST_OF_HISTORY: Final = -1
+
+
+def spec_row(spec: NewJob, last_required: str) -> Row:
+    """Return the fields of a `NewJob` up to `last_required`, and the later ones that are in use."""
+    if spec.start is not None:
+        stored: Any = without_defaults(spec.start, "tenant")
+        spec = spec._replace(start=stored)
+    return without_defaults(spec, *NewJob._fields[NewJob._fields.index(last_required) + 1 :])
+
+
+def with_records(spec: NewJob) -> NewJob:
+    """Turn the nested tuples of a stored `NewJob` back into records. Bounds are not checked again,
+    because they may have changed since the job was accepted."""
+    if spec.start is not None:
+        spec = spec._replace(start=StartRules(*spec.start))
+    if not isinstance(spec.retention_ms, int):
+        spec = spec._replace(retention_ms=RetentionByEnd(*spec.retention_ms))
+    return spec if spec.retry is None else spec._replace(retry=RetryPolicy(*spec.retry))
+
+
+def _encode_current(job: Job) -> int | StateRecord | None:
+    """Return the index of the current state in the history, or the state if it is not there."""
+    current, history = job.current, job.history
+    if history and history[-1] is current:
+        return LAST_OF_HISTORY
+    for at, record in enumerate(history):
+        if record is current:
+            return at
+    return current
+
+
+def _decode_current(stored: Any, history: tuple[StateRecord, ...]) -> StateRecord | None:
+    if stored is None:
+        return None
+    return history[stored] if type(stored) is int else StateRecord(*stored)
+
+
+# --- the packed encoding ---
+
+
+def _picker(names: Iterable[str], among: tuple[str, ...]) -> Callable[[Row], Row]:
+    """Return a function that picks the named values from a tuple with the fields `among`."""
+    return itemgetter(*map(among.index, names))
+
+
+_OWN: Final = ("args", "delay_ms", "at_wt", "unique_key", "parent_id", "headers", "tags", "batch_id", "start")
+"""The fields of `NewJob` that often differ between the jobs of a task. All others are shared."""
+_SHARED: Final = tuple(name for name in NewJob._fields if name not in _OWN)
+_IN_BODY: Final = tuple(
+    name for name in Job._fields if name not in ("id", "spec", "created", "current", "history")
+)
+
+shared_options: Final = _picker(_SHARED, NewJob._fields)
+_own_options: Final = _picker(_OWN, NewJob._fields)
+_body_fields: Final = _picker(_IN_BODY, Job._fields)
+_in_spec_order: Final = _picker(NewJob._fields, _SHARED + _OWN)
+_in_job_order: Final = _picker(Job._fields, ("id", "spec", "created", "current", "history", *_IN_BODY))
+
+_LAYOUTS: Final[tuple[tuple[str, tuple[str, ...]], ...]] = (
+    (ENQUEUED, ()),
+    (PROCESSING, ("worker", "token")),
+    (SUCCEEDED, ("latency_ms", "duration_ms", "token")),
+    (SCHEDULED, ("due_wt",)),
+    (SCHEDULED, ("due_wt", "due_lt")),
+    (FAILED, ("error_type", "message", "trace", "token", "attempt")),
+    (AWAITING, ("parent_id", "on")),
+    (DELETED, ()),
+)
+"""Lists the usual states with the keys of their data. A packed state record stores an index into
+this list instead of the names."""
+_LAYOUT_NUMBERS: Final[dict[Row, int]] = {layout: number for number, layout in enumerate(_LAYOUTS)}
+
+
+@lru_cache(maxsize=256)
+def options_row(options: Row) -> Row:
+    """Return shared options as they are stored: without the defaults at the end."""
+    defaults, end = shared_options(NewJob("")), len(options)
+    while end > 1 and options[end - 1] == defaults[end - 1]:
+        end -= 1
+    return options[:end]
+
+
+@lru_cache(maxsize=256)
+def options_from_row(row: Row) -> Row:
+    return shared_options(with_records(NewJob(**dict(zip(_SHARED, row, strict=False)))))
+
+
+def pack_bodies(jobs: Iterable[Job]) -> Iterator[bytes]:
+    """Encode each job without its id, its `created` and its shared options."""
+    pack = _codec.Packer().pack
+    for job in jobs:
+        states: list[Row] = []
+        for record in job.history:
+            keys, values = zip(*record.data) if record.data else _NO_DATA  # noqa: B905  see `unpack_job`
+            layout = record.name, keys
+            number = _LAYOUT_NUMBERS.get(layout, layout)
+            states.append((number, record.reason, record.at_wt - job.created_wt, record.log_index, values))
+        yield pack((_own_options(job.spec), _body_fields(job), _encode_current(job), states))
+
+
+_START: Final = _OWN.index("start")
+_CREATED_WT: Final = _IN_BODY.index("created_wt")
+
+
+def unpack_job(job_id: str, options: Row, created: int, body: bytes) -> Job:
+    """Return the job whose body `pack_bodies` encoded."""
+    own, fields, current, states = _codec.unpackb(body, use_list=False)
+    if own[_START] is not None:
+        own = (*own[:_START], StartRules(*own[_START]), *own[_START + 1 :])
+    spec: NewJob = new_tuple(NewJob, _in_spec_order(options + own))
+    history: tuple[StateRecord, ...] = ()
+    for layout, reason, after_ms, log_index, values in states:
+        name, keys = _LAYOUTS[layout] if type(layout) is int else layout
+        data = tuple(zip(keys, values)) if keys else ()  # noqa: B905  a keyword doubles the time
+        history += (new_tuple(StateRecord, (name, reason, fields[_CREATED_WT] + after_ms, data, log_index)),)
+    job: Job = new_tuple(
+        Job, _in_job_order((job_id, spec, created, _decode_current(current, history), history, *fields))
+    )
+    return job
+
+
+# --- the rows of levels 3 and 4 ---
+
+
+def full_row(job: Job) -> Row:
+    encoded: dict[str, Any] = {"spec": spec_row(job.spec, "batch_id"), "current": _encode_current(job)}
+    return job._replace(**encoded)
+
+
+def from_full_row(row: Row) -> Job:
+    stored = Job(*row)
+    history = tuple([new_tuple(StateRecord, record) for record in stored.history])
+    current = _decode_current(stored.current, history)
+    return stored._replace(spec=with_records(NewJob(*stored.spec)), current=current, history=history)
+
+
+class _ShortRow(NamedTuple):
+    """Encodes a job without options that waits, runs for the first time, or succeeded at that
+    attempt. The row ends before `order` while the job waits, and before `ended_wt` while it runs.
+    """
+
+    number: int
+    call: tuple[str, bytes, str]  # task, arguments, queue
+    created: int
+    created_wt: int
+    order: int = 0
+    token: int = 0
+    worker: str = ""
+    since_wt: int = 0
+    ended_wt: int = 0
+    log_index: int = 0
+    expires_lt: int = 0
+    result: bytes | None = None
+
+
+def short_row(job: Job) -> Row | None:
+    """Return the short row of a job, or None if the job could not be restored from one."""
+    history, spec, number = job.history, job.spec, number_of(job.id)
+    call = spec.task, spec.args, spec.queue
+    if not number or not 0 < len(history) <= 3 or job.current is not history[-1] or spec != NewJob(*call):
+        return None
+    row: Row = (number, call, job.created, job.created_wt)
+    if len(history) > 1:
+        held = dict(history[1].data)
+        if type(held.get("token")) is not int or type(held.get("worker")) is not str:
+            return None
+        row += (job.order, held["token"], held["worker"], history[1].at_wt)
+    if len(history) > 2:
+        row += (history[2].at_wt, history[2].log_index, job.expires_lt, job.result)
+    return row if from_short_row(row) == job else None
+
+
+def from_short_row(fields: Row) -> Job:
+    row = _ShortRow(*fields)
+    spec = NewJob(*row.call)
+    history = [StateRecord(ENQUEUED, "", row.created_wt, (), index_of(row.number))]
+    if row.token:
+        held = ("worker", row.worker), ("token", row.token)
+        history.append(StateRecord(PROCESSING, "", row.since_wt, held, index_of(row.token)))
+    if row.expires_lt:
+        latency_ms, duration_ms = max(0, row.since_wt - row.created_wt), max(0, row.ended_wt - row.since_wt)
+        data = ("latency_ms", latency_ms), ("duration_ms", duration_ms), ("token", row.token)
+        history.append(StateRecord(SUCCEEDED, "", row.ended_wt, data, row.log_index))
+    texts = len(spec.args) + len(row.worker) + len(row.result or b"")
+    return Job(
+        job_id_of(row.number), spec, row.created, row.created_wt, history[-1], tuple(history),
+        order=row.order or row.created,
+        deliveries=1 if row.token else 0,
+        token=0 if row.expires_lt else row.token,
+        expires_lt=row.expires_lt,
+        result=row.result,
+        size=FIRST_WEIGHTS.job + FIRST_WEIGHTS.state * len(history) + texts,
+    )  # fmt: skip

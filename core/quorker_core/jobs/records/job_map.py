@@ -1,0 +1,204 @@
+"""Implements a mapping from job id to `Job` that needs little memory.
+
+As Python objects, a job takes 1 to 2 KB, and the garbage collector has to visit them. So only the
+jobs that run or have changed recently are kept as objects. `pack` encodes the others as bytes, with
+a reference to the options that they share, and reading such a job decodes it. When a member packs
+is its own business: callers always get an equal `Job`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping
+from heapq import merge
+from itertools import filterfalse
+from operator import attrgetter
+from typing import Any, Final, NamedTuple
+
+import msgpack  # type: ignore[import-untyped]  # no stubs are published
+
+from quorker_core.jobs.records.job_formats import (
+    options_from_row,
+    options_row,
+    pack_bodies,
+    shared_options,
+    unpack_job,
+)
+from quorker_core.jobs.records.jobs import Job, job_id_of, number_of
+from quorker_core.jobs.records.ordered import PackedRows
+from quorker_core.jobs.records.table import Row
+
+_codec: Any = msgpack
+_TOKEN: Final = attrgetter("token")
+_CREATED: Final = attrgetter("created")
+OPTION_SETS_MAX: Final = 4096
+"""At most this many different sets of options are shared. Further sets are stored with each job."""
+
+
+class PackedJob(NamedTuple):
+    """Holds the stored form of a packed job, from which `unpack_job` rebuilds its record."""
+
+    id: str
+    options: Row
+    created: int
+    body: bytes
+
+
+def as_job(stored: Job | PackedJob) -> Job:
+    return stored if isinstance(stored, Job) else unpack_job(*stored)
+
+
+def as_packed(stored: Job | PackedJob) -> PackedJob:
+    if isinstance(stored, PackedJob):
+        return stored
+    return PackedJob(stored.id, shared_options(stored.spec), stored.created, next(pack_bodies([stored])))
+
+
+class JobMap(MutableMapping[str, Job]):
+    """Maps ids to jobs, in order of creation.
+
+    A job in `recent` hides its packed version. An id that the store generated encodes a number that
+    grows with each job, so `_numbered` needs no hash table. `_named` has the ids that callers
+    chose, with empty bytes until the job is packed.
+    """
+
+    def __init__(self) -> None:
+        self.recent: dict[str, Job] = {}
+        self._numbered = PackedRows()
+        self._named: dict[str, bytes] = {}
+        self._option_sets: list[Row] = []  # only grows, so frozen copies can share it
+        self._option_numbers: dict[Row, int] = {}
+        self._count = 0
+
+    def get(self, job_id: str) -> Job | None:  # type: ignore[override]  # no caller needs a default
+        job = self.recent.get(job_id)
+        if job is not None:
+            return job
+        data = self._named.get(job_id) or self._numbered.get(number_of(job_id))
+        return None if data is None else unpack_job(*self._open(job_id, data))
+
+    def __getitem__(self, job_id: str) -> Job:
+        job = self.get(job_id)
+        if job is None:
+            raise KeyError(job_id)
+        return job
+
+    def __setitem__(self, job_id: str, job: Job) -> None:
+        if job_id not in self:
+            self._insert({job_id: job}, is_named=True)
+        self.recent[job_id] = job
+
+    def __delitem__(self, job_id: str) -> None:
+        was_recent = self.recent.pop(job_id, None) is not None
+        if (
+            self._named.pop(job_id, None) is None
+            and not self._numbered.discard(number_of(job_id))
+            and not was_recent
+        ):
+            raise KeyError(job_id)
+        self._count -= 1
+
+    def __contains__(self, job_id: object) -> bool:
+        if job_id in self.recent or job_id in self._named:
+            return True
+        return isinstance(job_id, str) and self._numbered.get(number_of(job_id)) is not None
+
+    def __iter__(self) -> Iterator[str]:
+        return (stored.id for stored in self.frozen_jobs()())
+
+    def __len__(self) -> int:
+        return self._count
+
+    def stored(self, job_id: str) -> Job | PackedJob:
+        """Return an existing job in the form in which it is stored."""
+        data = None if job_id in self.recent else self._numbered.get(number_of(job_id))
+        return self[job_id] if data is None else PackedJob._make(self._open(job_id, data))
+
+    def state_of(self, job_id: str) -> str | None:
+        """Return the state of a job, or None if there is no such job."""
+        job = self.get(job_id)
+        return None if job is None else job.state
+
+    def unused(self, generated_ids: Iterable[str]) -> Iterator[str]:
+        """Yield the newly generated ids that do not collide with an id that a caller has chosen."""
+        return filterfalse(self._named.__contains__, generated_ids)
+
+    def with_header(self, name: str) -> Iterator[Job]:
+        """Yield the jobs that have a header, without decoding most of the others."""
+        likely = (
+            each for each in self.frozen_jobs()() if isinstance(each, Job) or name.encode() in each.body
+        )
+        return (job for job in map(as_job, likely) if name in dict(job.spec.headers))
+
+    def frozen_map(self) -> JobMap:
+        """Copy the mapping quickly, so that another thread can look up jobs."""
+        other = JobMap()
+        other.recent, other._numbered, other._named = (
+            self.recent.copy(),
+            self._numbered.copy(),
+            self._named.copy(),
+        )
+        other._option_sets, other._count = self._option_sets, self._count
+        return other
+
+    def frozen_jobs(self) -> Callable[[], Iterator[Job | PackedJob]]:
+        """Copy the mapping quickly, and return a function that yields the jobs of that copy."""
+        recent, numbered, named = self.recent.copy(), self._numbered.copy(), self._named.copy()
+
+        def visible(rows: Iterable[tuple[str, bytes]]) -> Iterator[Job | PackedJob]:
+            return (
+                PackedJob._make(self._open(job_id, data)) for job_id, data in rows if job_id not in recent
+            )
+
+        return lambda: merge(
+            sorted(recent.values(), key=_CREATED),
+            visible((job_id_of(number), data) for number, data in numbered),
+            visible(named.items()),
+            key=_CREATED,
+        )
+
+    def _lookup(self) -> JobMap:
+        """Return a map for looking up these jobs by id, which shares their containers. An index can
+        hold it without a reference cycle, which would keep a replaced store in memory."""
+        other = JobMap()
+        other.recent, other._numbered, other._named = self.recent, self._numbered, self._named
+        other._option_sets = self._option_sets
+        return other
+
+    def _insert(self, jobs: Mapping[str, Job], *, is_named: bool) -> None:
+        self.recent.update(jobs)
+        self._count += len(jobs)
+        if is_named:
+            self._named.update(dict.fromkeys(jobs, b""))
+
+    def _pack(self, known_bodies: Mapping[str, bytes]) -> None:
+        """Encode the recent jobs that are not running. `known_bodies` is either empty or has the
+        encoded body of each of these jobs."""
+        jobs = sorted(filterfalse(_TOKEN, self.recent.values()), key=_CREATED)
+        bodies = [known_bodies[job.id] for job in jobs] if known_bodies else pack_bodies(jobs)
+        pack = _codec.Packer().pack
+        numbered: dict[int, bytes] = {}
+        for job, body in zip(jobs, bodies, strict=True):
+            options = shared_options(job.spec)
+            reference = self._option_numbers.get(options)
+            data = pack((self._share(options) if reference is None else reference, job.created, body))
+            if job.id in self._named:
+                self._named[job.id] = data
+            else:
+                numbered[number_of(job.id)] = data
+        self._numbered.extend([*numbered], [*numbered.values()])
+        for job in jobs:
+            del self.recent[job.id]
+
+    def _share(self, options: Row) -> int | Row:
+        """Return a number for a new set of options, or the options if there are too many sets."""
+        if len(self._option_sets) >= OPTION_SETS_MAX:
+            return options_row(options)
+        number = self._option_numbers[options] = len(self._option_sets)
+        self._option_sets.append(options)
+        return number
+
+    def _open(self, job_id: str, data: bytes) -> tuple[str, Row, int, bytes]:
+        """Return the fields of a `PackedJob`."""
+        reference, created, body = _codec.unpackb(data, use_list=False)
+        options = self._option_sets[reference] if type(reference) is int else options_from_row(reference)
+        return job_id, options, created, body

@@ -1,0 +1,152 @@
+"""Defines the records of the store: jobs, leases, locks, sessions, queues, batches, recurring jobs.
+
+`Job`, `StateRecord` and `Lease` are immutable and replaced on change, so a copy of a table is a
+consistent snapshot. `order` and `created` come from a running number that rises with every change.
+`*_lt` is log time, `*_wt` wall time, both in milliseconds; 0 means "none".
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Final, NamedTuple, TypeAlias
+
+from quorker_core.jobs.commands.bounds import Pairs
+from quorker_core.jobs.commands.new_job import NewJob
+from quorker_core.jobs.records.lifecycle import NO_WORKER
+from quorker_core.jobs.records.table import FIRST_WEIGHTS
+
+StateData: TypeAlias = tuple[tuple[str, str | int | None], ...]
+
+PARKED: Final = "waits"
+"""A durable job that is Awaiting between two runs has the number of its waits under this key."""
+WOKEN: Final[StateData] = (("woken", 1),)
+"""A durable job that is Enqueued after a wait has this data. The storage API cannot set numbers."""
+
+
+class StateRecord(NamedTuple):
+    """Records a state that a job entered at the log entry `log_index`.
+
+    The keys of `data` depend on the state. Enqueued has none. Scheduled has `due_wt`, and from
+    level 4 on also `due_lt` if the job waits for a delay. Processing has `worker` (the session's
+    name) and `token`. Failed has `error_type`, `message`, `trace`, `token` and `attempt`. Awaiting
+    has `parent_id` and `on`. Succeeded has `latency_ms`, `duration_ms` and `token`. The latency
+    ends when the job starts. It counts from the job's creation at level 3, and from when the job
+    could start at later levels.
+    """
+
+    name: str
+    reason: str
+    at_wt: int
+    data: StateData
+    log_index: int = 0
+
+
+class Job(NamedTuple):
+    """Holds one job. `current` is None until a state is set, and need not be last in `history`.
+
+    `order` is the running number of the last state change, so that the jobs of a state can be
+    listed by time. `failures` counts failed attempts, `deliveries` counts grants, and `lost` counts
+    deliveries whose worker vanished. `token` identifies the lease of a running job.
+    """
+
+    id: str
+    spec: NewJob
+    created: int
+    created_wt: int
+    current: StateRecord | None
+    history: tuple[StateRecord, ...]
+    order: int
+    failures: int = 0
+    deliveries: int = 0
+    lost: int = 0
+    token: int = 0
+    due_wt: int = 0
+    expires_lt: int = 0
+    result: bytes | None = None
+    parameters: Pairs = ()
+    size: int = FIRST_WEIGHTS.job
+
+    @property
+    def state(self) -> str:
+        """Return the name of the current state, or "" if the job has no state."""
+        return self.current.name if self.current else ""
+
+    @property
+    def is_parked(self) -> bool:
+        """Return whether this is a durable job that waits between two runs."""
+        return self.current is not None and type(dict(self.current.data).get(PARKED)) is int
+
+    @property
+    def is_woken(self) -> bool:
+        return self.current is not None and self.current.data == WOKEN
+
+    @property
+    def due_lt(self) -> int:
+        """Return the log time at which the job's delay ends; 0 if it has no delay, or was scheduled
+        below level 4."""
+        data = self.current.data if self.current and self.due_wt else ()
+        name, due_lt = data[1] if len(data) > 1 else ("", 0)
+        return due_lt if name == "due_lt" and isinstance(due_lt, int) else 0
+
+
+ALPHABET: Final = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
+ID_CHARS: Final = 13
+_PAIRS: Final = tuple(high + low for high in ALPHABET for low in ALPHABET)
+_DIGITS: Final = bytes(b"0123456789abcdefghijklmnopqrstuv?"[ALPHABET.find(chr(code))] for code in range(256))
+
+
+def job_id_of(token: int) -> str:
+    """Return the id of the job created under this token (0 <= token < 2**65)."""
+    return _head(token >> 15) + ALPHABET[token >> 10 & 31] + _PAIRS[token & 1023]
+
+
+def job_ids_of(tokens: range) -> list[str]:
+    """Return the ids for a range of tokens, five times faster than `job_id_of`."""
+    ids: list[str] = []
+    while tokens:
+        first = tokens[0]
+        head, low = _head(first >> 15) + ALPHABET[first >> 10 & 31], first & 1023
+        ids += [head + pair for pair in _PAIRS[low : low + len(tokens)]]
+        tokens = tokens[1024 - low :]
+    return ids
+
+
+def number_of(job_id: str) -> int:
+    """Return the token that `job_id_of` encoded in this id, or 0 if the id has another form."""
+    try:
+        return int(job_id.encode().translate(_DIGITS), 32) if len(job_id) == ID_CHARS else 0
+    except ValueError:
+        return 0
+
+
+def index_of(token: int) -> int:
+    """Return the index of the log entry that made this token."""
+    return token >> 16 & (1 << 39) - 1
+
+
+@lru_cache(maxsize=16)
+def _head(high: int) -> str:
+    """Return the first ten characters, which all ids of one log entry share."""
+    pairs = _PAIRS
+    first = pairs[high >> 40 & 1023] + pairs[high >> 30 & 1023] + pairs[high >> 20 & 1023]
+    return first + pairs[high >> 10 & 1023] + pairs[high & 1023]
+
+
+STILL_WAITING: Final = -1
+STARTED: Final = -2
+
+
+def could_start_wt(job: Job, at: int = STILL_WAITING) -> int:
+    """Return since when a job could start, including the time in which no worker had its task. `at`
+    is the history index of the state in which it waits (STILL_WAITING) or has waited (STARTED)."""
+    history = job.history
+    behind = len(history) + at
+    if behind < 0:
+        return job.created_wt
+    since_wt = history[at].at_wt
+    if behind and history[at - 1].reason == NO_WORKER:
+        data = dict(history[at - 1].data)  # see `dispatch.defer`
+        since_lt, due_lt, due_wt = data.get("since_lt"), data.get("due_lt"), data.get("due_wt")
+        if type(since_lt) is int and type(due_lt) is int and type(due_wt) is int:
+            return min(since_wt, since_lt + due_wt - due_lt)
+    return since_wt

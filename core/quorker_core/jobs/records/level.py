@@ -1,0 +1,51 @@
+"""Describes a level: a version of the store's behaviour, on which the members agree."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from typing import Any, TypeAlias
+
+from quorker_core.jobs.commands.declaration import Command
+from quorker_core.jobs.commands.outcome import Reply
+from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.table import FIRST_WEIGHTS, Weights
+
+Decode: TypeAlias = Callable[[Any, Mapping[int, type[Command]]], Command]
+
+
+@dataclass(frozen=True, slots=True)
+class Level:
+    """Describes one level. Fields with a default are the differences from level 3."""
+
+    level: int
+    since: str  # the first version of quorker that supports the level
+    mark: tuple[int, ...]  # how its snapshots begin
+    commands: Mapping[int, type[Command]]  # by wire number
+    handlers: Mapping[int, Callable[..., Reply]]  # by wire number
+    decode: Decode  # checks a command against the level's bounds
+    untaken_ms: int = 0  # the default of the limit with this name
+    rows: frozenset[str] = frozenset()  # the kinds of snapshot rows that level 3 lacks
+    weights: Weights = FIRST_WEIGHTS  # the estimated sizes of records
+    follows_clock: bool = False  # wall time goes back with the leader's clock
+    makes_room: bool = False  # a full store evicts ended jobs for new ones
+    knows_waits: bool = False  # latency counts from when a job could start
+    keeps_unique_jobs: bool = False  # a job is kept for as long as it holds its unique key
+    has_history: bool = False  # finished jobs move to disk
+    evicts_results: bool = False
+    evicts_failed_last: bool = False  # failed jobs go last, and only down to half of the store
+    isolates_suspects: bool = False  # jobs that often lost their worker do not share one
+    records_deleted_deadlines: bool = False  # a deleted job keeps its start deadline for a restore
+    has_exact_quotas: bool = False  # wake-ups of durable jobs do not widen a tenant's quota
+    accepts_member_rows: bool = False  # even a store beyond its reserve records changes of members
+    separates_debounces: bool = False  # debounce respects order, tenants, expiry and other unique jobs
+    remembers_deleted_history: bool = False  # a member that missed the deletion catches up on it
+    recalls_parents: bool = False  # a requeued continuation brings its parent back from the history
+
+    def add_limits(self, limits: Limits) -> Limits:
+        """Return the limits with defaults for those that this level adds."""
+        return limits if limits.untaken_ms else replace(limits, untaken_ms=self.untaken_ms)
+
+    def wall_time(self, known: int, latest: int) -> int:
+        """Return the store's wall time after an entry whose wall time is `latest`."""
+        return latest if self.follows_clock else max(known, latest)

@@ -1,1 +1,0 @@
-"""Applies each command to jobs, sessions and locks, with all its consequences."""

@@ -1,0 +1,69 @@
+"""Reads the step records and the unread signals of a job."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Final, TypeVar
+
+from quorker_core.jobs.queries.form import (
+    PAGE_ROWS_MAX,
+    AnyJobId,
+    Count,
+    Fields,
+    Start,
+    fields_of,
+    page_end,
+    query,
+)
+from quorker_core.jobs.steps.commands import StepRecord
+from quorker_core.jobs.steps.table import Signal
+from quorker_core.jobs.tables import Tables
+
+PAGE_BYTES: Final = 1 << 20
+RowT = TypeVar("RowT", StepRecord, Signal)
+
+
+def _page(rows: Iterable[RowT], start: int, count: int) -> Iterator[RowT]:
+    """Yield the rows of a page, which ends early after `PAGE_BYTES`."""
+    size = 0
+    for row in islice(rows, start, page_end(start, count)):
+        yield row
+        size += row.size
+        if size >= PAGE_BYTES:
+            return
+
+
+def job_steps(
+    tables: Tables, job_id: AnyJobId, start: Start = 0, count: Count = PAGE_ROWS_MAX
+) -> Fields | None:
+    """Return a page of a job's records, oldest first, with what else a replay needs. Returns None
+    if there is no such job."""
+    job, durable = tables.jobs.get(job_id), tables.steps.of(job_id)
+    if job is None:
+        return None
+    records = [*_page(durable.records.values(), start, count)]
+    return {
+        "rows": [*map(tuple, records)],
+        "abandoned": [
+            each.place for each in records if each.state == "waiting" and not durable.is_open(each)
+        ],
+        "total": len(durable.records),
+        "bytes": durable.size,
+        "unread": len(durable.mailbox),
+        **fields_of(job.spec, "task", "args"),
+        **fields_of(durable.progress, "version", "generation", "closing", "committed"),
+    }
+
+
+def job_signals(
+    tables: Tables, job_id: AnyJobId, start: Start = 0, count: Count = PAGE_ROWS_MAX
+) -> Fields | None:
+    """Return a page of a job's unread signals, oldest first, or None if there is no such job."""
+    if job_id not in tables.jobs:
+        return None
+    mailbox = tables.steps.of(job_id).mailbox
+    return {"rows": [each._asdict() for each in _page(mailbox, start, count)], "total": len(mailbox)}
+
+
+QUERIES: Final = {each.__name__: query(each) for each in (job_steps, job_signals)}

@@ -1,0 +1,246 @@
+"""Stores the step records and mailboxes of durable jobs, with indexes of their open waits."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import takewhile
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from quorker_core.jobs.kernel.job_table import Jobs
+from quorker_core.jobs.records.jobs import StateData
+from quorker_core.jobs.records.lifecycle import FINISHED
+from quorker_core.jobs.records.ordered import OrderedRows
+from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table, require
+from quorker_core.jobs.steps.commands import StepRecord
+from quorker_core.replay import UNDO
+
+PROGRESS_ROW: Final = 140
+STEP_ROW: Final = 141
+SIGNAL_ROW: Final = 142
+DURABLE_JOB_BYTES: Final = 500
+STEP_BYTES: Final = 400
+SIGNAL_BYTES: Final = 200
+
+WaitTimers: TypeAlias = OrderedRows[tuple[int, str, str]]
+
+
+class Progress(NamedTuple):
+    """Says where a durable job stands.
+
+    `version` is 0 until a worker gets the job. `closing` is "cancel", or "failure" with the error
+    in `failure`. `cancelled_token` is the lease that the job had when it was cancelled.
+    `version_min` is the version that the job had before its restart, which chose its arguments.
+    """
+
+    version: int = 0
+    generation: int = 0
+    committed: bool = False
+    closing: str = ""
+    failure: StateData = ()
+    cancelled_token: int = 0
+    is_finished: bool = False
+    version_min: int = 0
+
+    @property
+    def version_needed(self) -> int:
+        return self.version or self.version_min
+
+
+class Signal(NamedTuple):
+    """Holds a signal that its job has not received yet."""
+
+    name: str
+    value: bytes
+    sent_wt: int
+
+    @property
+    def size(self) -> int:
+        return SIGNAL_BYTES + len(self.name) + len(self.value)
+
+
+class DurableJob(NamedTuple):
+    """Holds a job's records by place, and its unread signals, both oldest first. `size` is the sum
+    of the sizes of the records."""
+
+    progress: Progress
+    records: dict[str, StepRecord]
+    size: int = 0
+    mailbox: tuple[Signal, ...] = ()
+
+    def is_open(self, record: StepRecord) -> bool:
+        """Return whether the store is watching this wait. A closing job only waits in undos."""
+        if record.state != "waiting" or self.progress.is_finished:
+            return False
+        return not self.progress.closing or record.place.startswith(UNDO)
+
+
+NOT_STARTED: Final = DurableJob(Progress(), {})
+
+
+class Steps(dict[str, DurableJob], Table):
+    """Holds the jobs that have started as durable jobs or have got a signal, by id.
+
+    `by_wt`, `by_lt`, `by_job` and `by_signal` index the open waits by what ends them. They are
+    sorted, so a restored member decides waits in the same order as the others. `kept` counts the
+    records of unfinished jobs that protect each job or batch from eviction.
+    """
+
+    def __init__(self, jobs: Jobs) -> None:
+        self._jobs = jobs
+        self._unshared: set[str] = set()  # A snapshot may be reading the records of all other jobs.
+        self.by_wt: WaitTimers = OrderedRows()  # (instant, job id, place)
+        self.by_lt: WaitTimers = OrderedRows()
+        self.by_job: OrderedRows[tuple[str, str, str]] = OrderedRows()  # (awaited, job id, place)
+        self.by_signal: OrderedRows[tuple[str, str, str]] = OrderedRows()  # (job id, name, place)
+        self.kept: dict[str, int] = {}
+
+    def of(self, job_id: str) -> DurableJob:
+        return self.get(job_id, NOT_STARTED)
+
+    def has_started(self, job_id: str) -> bool:
+        return self.of(job_id).progress.version > 0
+
+    def is_durable(self, job_id: str) -> bool:
+        """Like `has_started`, but this stays true between a restart and the next grant."""
+        return self.of(job_id).progress.version_needed > 0
+
+    def waits_for(self, reference: str) -> Iterator[tuple[str, str]]:
+        """Yield the job id and place of each open wait for a job or batch."""
+        rows = takewhile(lambda row: row[0] == reference, self.by_job.since((reference, "", "")))
+        return ((job_id, place) for _, job_id, place in rows)
+
+    def listeners(self, job_id: str, name: str) -> list[str]:
+        """Return the places at which a job waits for a signal of this name."""
+        rows = takewhile(lambda row: row[:2] == (job_id, name), self.by_signal.since((job_id, name, "")))
+        return [place for _, _, place in rows]
+
+    # --- changes ---
+
+    def set_progress(self, job_id: str, **changes: Any) -> None:
+        old = self.of(job_id)
+        self[job_id] = new = old._replace(progress=old.progress._replace(**changes))
+        if "closing" in changes or "is_finished" in changes:
+            for record in old.records.values():
+                self._index(job_id, old, record, -1)
+                self._index(job_id, new, record, 1)
+
+    def follow_state(self, job_id: str, state: str) -> None:
+        """Close the waits of a job that has finished, or open them again if it is restarted."""
+        if self[job_id].progress.is_finished != (state in FINISHED):
+            self.set_progress(job_id, is_finished=state in FINISHED)
+
+    def put(self, job_id: str, record: StepRecord) -> None:
+        """Add a record, or replace the one at its place without changing their order."""
+        job = self._writable(job_id)
+        old = job.records.get(record.place)
+        if old is not None:
+            self._index(job_id, job, old, -1)
+        job.records[record.place] = record
+        self._index(job_id, job, record, 1)
+        growth = record.size - (old.size if old else 0)
+        self._bytes += growth if old else growth + STEP_BYTES
+        self[job_id] = DurableJob(job.progress, job.records, job.size + growth, job.mailbox)
+
+    def drop(self, job_id: str, records: Iterable[StepRecord]) -> None:
+        job, size = self._writable(job_id), 0
+        for record in [*records]:
+            self._index(job_id, job, job.records.pop(record.place), -1)
+            self._bytes -= STEP_BYTES + record.size
+            size += record.size
+        self[job_id] = job._replace(size=job.size - size)
+
+    def add_signal(self, job_id: str, signal: Signal, *, as_oldest: bool = False) -> None:
+        job = self.of(job_id)
+        self[job_id] = job._replace(mailbox=(signal, *job.mailbox) if as_oldest else (*job.mailbox, signal))
+        self._bytes += signal.size
+
+    def take_signal(self, job_id: str, name: str) -> Signal | None:
+        """Remove and return the oldest signal of this name, if there is one."""
+        job = self[job_id]
+        for at, signal in enumerate(job.mailbox):
+            if signal.name == name:
+                self[job_id] = job._replace(mailbox=job.mailbox[:at] + job.mailbox[at + 1 :])
+                self._bytes -= signal.size
+                return signal
+        return None
+
+    def remove(self, job_id: str) -> None:
+        self.drop(job_id, self[job_id].records.values())
+        self._bytes -= sum(signal.size for signal in self.pop(job_id).mailbox)
+        self._unshared.remove(job_id)
+
+    def _writable(self, job_id: str) -> DurableJob:
+        if job_id not in self._unshared:
+            self._unshared.add(job_id)
+            self[job_id] = self[job_id]._replace(records=self[job_id].records.copy())
+        return self[job_id]
+
+    def _index(self, job_id: str, job: DurableJob, record: StepRecord, change: int) -> None:
+        """Add a record to the indexes (1), or remove it from them (-1)."""
+        if record.jobs and not job.progress.is_finished:
+            for reference in record.jobs[:1] if record.kind in ("all", "cancel") else record.jobs:
+                self._keep(reference, change)
+        if not job.is_open(record):
+            return
+        was, now, place = change < 0, change > 0, record.place
+        if record.due_wt:
+            self.by_wt.toggle((record.due_wt, job_id, place), was=was, now=now)
+        if record.due_lt:
+            self.by_lt.toggle((record.due_lt, job_id, place), was=was, now=now)
+        for reference in dict.fromkeys(record.jobs if record.kind == "any" else record.jobs[:1]):
+            self.by_job.toggle((reference, job_id, place), was=was, now=now)
+        for name in dict.fromkeys(record.signals):
+            self.by_signal.toggle((job_id, name, place), was=was, now=now)
+
+    def _keep(self, reference: str, change: int) -> None:
+        index = self._jobs.index
+        (index.pin if change > 0 else index.unpin)(reference, index.read_later)
+        if count := self.kept.pop(reference, 0) + change:
+            self.kept[reference] = count
+
+    # --- size, snapshots and invariants ---
+
+    def size(self) -> int:
+        return self._bytes + len(self) * DURABLE_JOB_BYTES
+
+    def bytes_of(self, job_id: str) -> int:
+        """Return one job's part of `size`."""
+        if (job := self.get(job_id)) is None:
+            return 0
+        unread = sum(signal.size for signal in job.mailbox)
+        return DURABLE_JOB_BYTES + STEP_BYTES * len(job.records) + job.size + unread
+
+    def rows_of(self, job_id: str) -> tuple[Row, ...]:
+        return tuple(_rows(job_id, self[job_id])) if job_id in self else ()
+
+    def freeze(self) -> FrozenRows:
+        jobs = self.copy()
+        self._unshared.clear()
+        return lambda: (row for job_id, job in jobs.items() for row in _rows(job_id, job))
+
+    def readers(self) -> RowReaders:
+        return {PROGRESS_ROW: self._read_progress, STEP_ROW: self._read_step, SIGNAL_ROW: self._read_signal}
+
+    def _read_progress(self, job_id: str, *fields: Any) -> None:
+        require(job_id in self._jobs, "steps of no job")
+        self[job_id] = NOT_STARTED._replace(progress=Progress(*fields))
+
+    def _read_step(self, job_id: str, *fields: Any) -> None:
+        self.put(job_id, StepRecord(*fields))
+
+    def _read_signal(self, job_id: str, *fields: Any) -> None:
+        self.add_signal(job_id, Signal(*fields))
+
+    def problems(self) -> Iterator[str]:
+        for job_id, durable in self.items():
+            job = self._jobs.get(job_id)
+            if job is None or durable.progress.is_finished != (job.state in FINISHED):
+                yield f"the steps of {job_id} have not followed the job's state"
+            elif job.is_parked and not any(map(durable.is_open, durable.records.values())):
+                yield f"{job_id} is parked, and nothing will wake it"
+
+
+def _rows(job_id: str, job: DurableJob) -> Iterator[Row]:
+    yield (PROGRESS_ROW, job_id, *job.progress)
+    yield from ((STEP_ROW, job_id, *record) for record in job.records.values())
+    yield from ((SIGNAL_ROW, job_id, *signal) for signal in job.mailbox)

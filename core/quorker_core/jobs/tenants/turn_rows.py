@@ -1,0 +1,82 @@
+"""Writes and reads the snapshot rows of turns, and of rules that a sweep has yet to replace.
+
+Lanes exist only while they have offers, and offers depend on entries, jobs and leases. This table
+therefore comes after those, and sets the virtual times of the lanes that they have rebuilt.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain
+from typing import Any, Final
+
+from quorker_core.jobs.commands.bounds import ALL_TENANTS
+from quorker_core.jobs.kernel.queue_table import Queues
+from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table, segments
+from quorker_core.jobs.tenants.commands import RULE_KIND
+from quorker_core.jobs.tenants.rule_table import Rule, RunRules
+from quorker_core.jobs.tenants.turns import Party, Turns
+
+OUTDATED_RULE_ROW: Final = 134
+TURNS_ROW: Final = 135
+
+
+class TurnRows(Table):
+    """Stores the part of the queues' state that can only be restored after the leases."""
+
+    def __init__(self, queues: Queues, rules: RunRules) -> None:
+        self._queues = queues
+        self._rules = rules
+
+    def freeze(self) -> FrozenRows:
+        queues, outdated = self._queues, sorted(self._outdated()) if self._rules.sweeps else []
+        limited = (queues.limiters.by_key[key].queues[name] for name, key in sorted(queues.limiters.shared))
+        # The turns within a key decide what it offers to its queue, so they come first.
+        used: list[Turns[Any]] = [each.turns for each in limited if each.turns]
+        used += [queue.turns for queue in queues.values() if queue.turns.now]
+        copies = [
+            (
+                (*each.place, each.now, each.outside_served),
+                {party: lane.served for party, lane in each.lanes.items()},
+            )
+            for each in used
+        ]
+        return lambda: chain(outdated, (row for head, served in copies for row in _rows(head, served)))
+
+    def _outdated(self) -> Iterator[Row]:
+        for key, limiter in self._queues.limiters.by_key.items():
+            if limiter.rule != self._rules.effective("limit", key):
+                yield OUTDATED_RULE_ROW, "limit", key, *limiter.rule
+        for name, tenant in self._queues.tenants.by_name.items():
+            if tenant.rule != self._rules.effective("tenant", name):
+                yield OUTDATED_RULE_ROW, "tenant", name, *tenant.rule
+
+    def readers(self) -> RowReaders:
+        return {OUTDATED_RULE_ROW: self._read_outdated, TURNS_ROW: self._read_turns}
+
+    def _read_outdated(self, kind: RULE_KIND, name: str, *settings: Any) -> None:
+        limiters = self._queues.limiters
+        if kind == "tenant":
+            self._queues.set_tenant_rule(self._queues.tenants.of(name), Rule(*settings))
+        else:
+            limiters.by_key[name].rule = Rule(*settings)
+            limiters.offer_all(limiters.by_key[name])
+
+    def _read_turns(self, name: str, key: str, now: int, outside_served: int, lanes: Row) -> None:
+        limiters = self._queues.limiters
+        turns = limiters.turns_within(limiters.by_key[key].queues[name]) if key else self._queues[name].turns
+        turns.now, turns.outside_served = now, outside_served
+        for party, served in lanes:
+            turns.set_served(party, served)
+        if key:
+            limiters.offer_all(limiters.by_key[key])
+
+    def finish_restore(self) -> None:
+        """Add the tenants that have a rule but no jobs."""
+        for (name,) in self._rules.names["tenant"]:
+            if name != ALL_TENANTS:
+                self._queues.tenants.of(name)
+
+
+def _rows(head: Row, served: dict[Party, int]) -> list[Row]:
+    return [(TURNS_ROW, *head, part) for part in [*segments(sorted(served.items()))] or [()]]

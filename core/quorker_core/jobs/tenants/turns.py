@@ -1,0 +1,118 @@
+"""Decides whose job starts next when several tenants have one that may start (decision 36).
+
+Priority comes first. Then the party with the fewest running jobs for its weight wins, so that slow
+jobs cannot take all slots. Among equals, stride scheduling decides: a party's next turn is
+`STRIDE // weight` after its last one, on a virtual clock that moves to each turn that is served. A
+party that arrives counts as just served, so it can neither save up credit nor jump the line.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Generic, NamedTuple, TypeAlias, TypeVar
+
+from quorker_core.jobs.records.ordered import OrderedRows
+
+STRIDE: Final = 3_603_600  # Small weights divide it, and it exceeds the square of the largest.
+
+Offer: TypeAlias = tuple[int, int, str, str]
+"""A job that its limit key allows to start: (-priority, position, limit key, job id)."""
+OfferT = TypeVar("OfferT", bound=Offer | tuple[int, int])
+"""Within one limit key, an offer is only (-priority, position)."""
+Party: TypeAlias = tuple[str, str]
+"""Who takes turns: (tenant, ""), or ("", limit key) for a key with jobs of several tenants."""
+Place: TypeAlias = tuple[str, str]
+"""Where turns are taken: (queue, ""), or (queue, limit key) among the tenants of one key."""
+Rank: TypeAlias = tuple[int, int, int, int, Party]
+"""The lowest rank wins: (-priority, running jobs for the weight, next turn, position, party)."""
+
+NO_TENANT: Final[Party] = ("", "")
+
+
+class Share(NamedTuple):
+    """Says what a party uses and may use. It is blocked while it is at its concurrency limit."""
+
+    running: int
+    weight: int = 1
+    is_blocked: bool = False
+
+
+class Lane(Generic[OfferT]):
+    """Holds the offers of one party. `served` is the virtual time of its last turn."""
+
+    __slots__ = ("offers", "rank", "served", "share")
+
+    def __init__(self, served: int, share: Share) -> None:
+        self.offers: OrderedRows[OfferT] = OrderedRows()
+        self.served = served
+        self.share = share
+        self.rank: Rank | None = None
+
+
+def rank_of(party: Party, urgency: int, position: int, served: int, share: Share) -> Rank:
+    return urgency, share.running // share.weight, served + STRIDE // share.weight, position, party
+
+
+class Turns(Generic[OfferT]):
+    """Ranks the parties that have offers in one place. `now` is the virtual clock.
+
+    A queue keeps its jobs without a tenant outside the lanes, so that they pay nothing for turns.
+    `outside_served` is the virtual time of their last turn.
+    """
+
+    __slots__ = ("lanes", "now", "outside_served", "place", "ranks")
+
+    def __init__(self, place: Place) -> None:
+        self.place = place
+        self.now = self.outside_served = 0
+        self.lanes: dict[Party, Lane[OfferT]] = {}
+        self.ranks: OrderedRows[Rank] = OrderedRows()
+
+    def add(self, party: Party, offer: OfferT, share: Share) -> None:
+        if party not in self.lanes:
+            self.lanes[party] = Lane(self.now, share)
+        self.lanes[party].offers.add(offer)
+        self._rerank(party)
+
+    def remove(self, party: Party, offer: OfferT) -> None:
+        offers = self.lanes[party].offers
+        offers.remove(offer)
+        self._rerank(party)
+        if not offers:
+            del self.lanes[party]
+
+    def set_share(self, party: Party, share: Share) -> None:
+        if party in self.lanes:
+            self.lanes[party].share = share
+            self._rerank(party)
+
+    def set_served(self, party: Party, served: int) -> None:
+        self.lanes[party].served = served
+        self._rerank(party)
+
+    def _rerank(self, party: Party) -> None:
+        lane, rank = self.lanes[party], None
+        if lane.offers.head is not None and not lane.share.is_blocked:
+            urgency, position = lane.offers.head[0], lane.offers.head[1]
+            rank = rank_of(party, urgency, position, lane.served, lane.share)
+        if rank == lane.rank:
+            return
+        if lane.rank is not None:
+            self.ranks.remove(lane.rank)
+        if rank is not None:
+            self.ranks.add(rank)
+        lane.rank = rank
+
+    def first(self) -> OfferT | None:
+        """Return the offer whose turn it is, or None if no lane may start a job."""
+        return self.lanes[self.ranks.head[-1]].offers.head if self.ranks.head else None
+
+    def serve_first(self) -> None:
+        """Count a turn of the party that made the first offer."""
+        assert self.ranks.head is not None
+        _, _, turn, _, party = self.ranks.head
+        self.now = max(self.now, turn)
+        self.set_served(party, self.now)
+
+    def serve_outside(self) -> None:
+        """Count a turn of the jobs outside the lanes."""
+        self.now = self.outside_served = max(self.now, self.outside_served + STRIDE)

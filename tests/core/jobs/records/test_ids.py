@@ -1,0 +1,32 @@
+"""Job ids: fixed width, sorted by creation, in an alphabet without look-alike letters."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from quorker_core.jobs.commands.bounds import job_id
+from quorker_core.jobs.records.jobs import ALPHABET, ID_CHARS, job_id_of
+
+tokens = st.integers(0, 2**63 - 1)
+
+
+def test_known_ids() -> None:
+    assert job_id_of(0) == "0" * ID_CHARS
+    assert job_id_of(31) == "000000000000Z"
+    assert job_id_of(2**63 - 1) == "7ZZZZZZZZZZZZ"
+
+
+@given(tokens)
+def test_id_is_the_token_in_base_32(token: int) -> None:
+    number = 0
+    for character in job_id_of(token):
+        number = number * 32 + ALPHABET.index(character)
+    assert number == token
+
+
+@given(tokens, tokens)
+def test_ids_sort_like_tokens(one: int, other: int) -> None:
+    assert (job_id_of(one) < job_id_of(other)) == (one < other)
+    assert len(job_id_of(one)) == ID_CHARS
+    assert job_id(job_id_of(one)) == job_id_of(one)

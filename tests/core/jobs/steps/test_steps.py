@@ -1,0 +1,422 @@
+"""The store's rules for durable jobs. Every entry is also applied to a restored twin."""
+
+import msgpack
+import pytest
+
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.history import moving as history
+from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.steps import commands as steps
+from quorker_core.jobs.store import JobStore
+from tests.support.lone_store import LoneStore
+
+DAY = 24 * 3600 * 1000
+CHILD = c.NewJob("child", queue="children", retention_ms=1)
+
+
+class Flow(LoneStore):
+    """A store with one worker, which runs one durable job."""
+
+    def __init__(self, limits=None, store_options=(), **options):
+        super().__init__(limits, **dict(store_options))
+        self.session = self.open(ttl_ms=DAY)
+        self.deploy(2)
+        (self.id,) = self.enqueue(c.NewJob("flow", **options))
+
+    def deploy(self, version, slots=1):
+        self.do(
+            c.Subscribe(("default",), slots, durable=(("flow", version),) if version else ()), self.session
+        )
+
+    @property
+    def lease(self):
+        return self.id, self.job(self.id).token
+
+    @property
+    def now(self):
+        return self.state(self.id)
+
+    @property
+    def records(self):
+        rows = self.store.query("job_steps", {"job_id": self.id})["rows"]
+        return {each.place: each for each in map(c.step_from_wire, rows)}
+
+    @property
+    def unread(self):
+        return [row["value"] for row in self.store.query("job_signals", {"job_id": self.id})["rows"]]
+
+    def write(self, place, kind="step", command=None, **fields):
+        """Returns the stored record, or the reason of the refusal."""
+        reply = self.reply(c.WriteStep(*self.lease, c.StepRecord(place, kind, **fields), command))
+        return reply[1] if reply[0] else self.records[place]
+
+    def end(self, how, *waits, **fields):
+        return self.do(c.EndRun(*self.lease, how, waits, **fields))
+
+    def wait(self, place, kind, **fields):
+        self.write(place, kind, **fields)
+        assert self.end("park", place) == "Awaiting"
+
+    def spawn(self, *jobs):
+        return self.write("enqueue#1", "command", c.EnqueueJobs(jobs)).children
+
+    def finish_child(self):
+        (grant,) = map(c.grant_from_wire, self.do(c.FetchJobs(("children",), 1), self.session))
+        self.do(c.CompleteJob(grant.job_id, grant.token, b"result"))
+
+    def fail(self, final=True):
+        return self.do(c.FailJob(*self.lease, "Declined", "no", "", final))
+
+
+def test_the_first_record_of_a_place_stays_and_a_stale_token_writes_nothing():
+    flow = Flow()
+    stale = flow.lease
+    flow.write("a#1", value=b"first")
+    flow.do(c.ReleaseJob(*stale))
+    assert flow.write("a#1", value=b"second").value == b"first"
+    assert flow.reply(c.WriteStep(*stale, c.StepRecord("b#1")))[1] == "lease_lost"
+    assert flow.reply(c.EndRun(*stale, "restart"))[1] == "lease_lost"
+    assert flow.take_grants()[-1].steps == c.StepsGrant(2, 0, 1)
+    assert flow.spawn(CHILD) == flow.spawn(CHILD)
+    assert len(flow.store.jobs) == 2
+
+
+def test_a_sleep_holds_nothing_and_its_wake_up_needs_no_rate_or_delivery():
+    flow = Flow(start=c.StartRules("key", limit=1, rate=1, rate_ms=DAY))
+    flow.enqueue(flow.job(flow.id).spec)
+    flow.wait("sleep#1", "sleep", delay_ms=5000)
+    assert not flow.store.leases
+    assert flow.pass_time(4999) == 0
+    flow.pass_time(1)
+    assert (flow.now, flow.job(flow.id).deliveries) == ("Processing", 1)
+
+
+def test_a_sleep_ends_although_the_clock_was_set_back():
+    flow = Flow()
+    flow.wait("sleep#1", "sleep", delay_ms=5000)
+    flow.wt -= DAY
+    flow.pass_time(6000)
+    assert flow.records["sleep#1"].state == "done"
+
+
+def test_woken_jobs_go_first_and_the_oldest_of_them_leads():
+    flow = Flow()
+    first = flow.id
+    flow.wait("sleep#1", "sleep", delay_ms=1)
+    (flow.id,) = flow.enqueue(c.NewJob("flow"))
+    flow.wait("sleep#1", "sleep", delay_ms=2)
+    flow.deploy(2, slots=0)
+    (fresh,) = flow.enqueue()
+    flow.pass_time(2)
+    flow.deploy(2, slots=3)
+    assert [each.job_id for each in flow.take_grants()[2:]] == [first, flow.id, fresh]
+
+
+def test_a_retry_is_a_wait_and_a_repeated_write_does_not_restart_it():
+    flow = Flow()
+    flow.wait("a#1", "step", state="waiting", tries=1, delay_ms=10)
+    flow.pass_time(10)
+    assert flow.write("a#1", state="waiting", tries=1, delay_ms=10).state == "due"
+    assert flow.write("a#1", tries=2).state == "done"
+
+
+def test_signals_arrive_once_and_in_order_also_across_a_restart():
+    flow = Flow()
+    for value in "aab":
+        assert flow.do(c.SignalJob(flow.id, "go", value.encode(), value))
+    assert flow.write("go#1", "receive", signals=("go",)).value == b"a"
+    flow.deploy(3)
+    flow.end("restart", args=b"new")
+    grant = flow.take_grants()[-1]
+    assert (grant.args, grant.steps) == (b"new", c.StepsGrant(3, 1, 0))
+    assert msgpack.unpackb(flow.write("any#1", "any", signals=("stop", "go")).value) == 1
+    assert flow.write("go#1", "receive", signals=("go",)).value == b"b"
+    flow.do(c.CompleteJob(*flow.lease))
+    assert not flow.do(c.SignalJob(flow.id, "go"))
+    flow.pass_time(100 * DAY)
+    assert flow.store.steps.size() == 0
+
+
+def test_a_timeout_is_final_and_is_not_missed_by_a_late_park():
+    flow = Flow()
+    flow.write("go#1", "receive", signals=("go",), delay_ms=10)
+    flow.pass_time(10)
+    flow.do(c.SignalJob(flow.id, "go", b"late"))
+    assert flow.end("park", "go#1") == "Enqueued"
+    assert (flow.records["go#1"].state, flow.unread) == ("timed_out", [b"late"])
+
+
+def test_a_full_mailbox_takes_only_the_awaited_signal(monkeypatch):
+    monkeypatch.setattr(c, "UNREAD_SIGNALS_MAX", 1)
+    flow = Flow()
+    flow.wait("go#1", "receive", signals=("go",))
+    replies = [flow.reply(c.SignalJob(flow.id, name))[1] for name in ("other", "other", "go")]
+    assert (replies, flow.now) == ([True, "mailbox_full", True], "Processing")
+
+
+def test_children_and_batches_are_kept_until_their_parent_has_finished():
+    flow = Flow()
+    batch, child = flow.write("batch#1", "command", c.EnqueueBatch("b", (CHILD,), (), 1)).jobs
+    flow.wait("wait#1", "job", jobs=(batch,))
+    flow.finish_child()
+    flow.pass_time(1000)
+    ends = [
+        c.JobEnd(*msgpack.unpackb(flow.write(each, "job", jobs=(each,)).value)) for each in (batch, child)
+    ]
+    assert [(end.state, end.result) for end in ends] == [("Succeeded", None), ("Succeeded", b"result")]
+    flow.do(c.CompleteJob(*flow.lease))
+    flow.maintain()
+    assert child not in flow.store.jobs
+
+
+def test_a_wait_for_all_ends_with_the_last_job():
+    flow = Flow()
+    flow.wait("all#1", "all", jobs=flow.spawn(CHILD, CHILD))
+    flow.finish_child()
+    assert flow.now == "Awaiting"
+    flow.finish_child()
+    assert flow.now == "Processing"
+
+
+def test_a_parked_continuation_is_not_released_by_its_parent():
+    flow = Flow(queue="children")
+    parent = flow.id
+    (flow.id,) = flow.enqueue(c.NewJob("flow", parent_id=parent))
+    flow.finish_child()
+    flow.wait("sleep#1", "sleep", delay_ms=DAY)
+    flow.do(c.DeleteJob(parent))
+    assert flow.now == "Awaiting"
+
+
+def test_a_parent_outwaits_quarantine_and_its_cancel_waits_for_the_undos_of_the_child():
+    flow = Flow()
+    parent, (child,) = flow.id, flow.spawn(c.NewJob("flow"))
+    flow.wait("result#1", "job", jobs=(child,))
+    flow.do(c.EndRun(child, flow.job(child).token, "quarantine"))
+    assert flow.now == "Awaiting"
+    flow.do(c.CancelJob(parent))
+    flow.wait("undo/enqueue#1", "cancel", jobs=(child,))
+    flow.do(c.EndRun(child, flow.job(child).token, "closed"))
+    assert flow.end("closed") == "Deleted"
+    assert flow.reply(c.RestoreJob(parent))[1] == "not_restorable"
+
+
+@pytest.mark.parametrize(
+    ("report", "fields"),
+    [(c.CompleteJob, ()), (c.FailJob, ("E", "", "")), (c.EndRun, ("restart",)), (c.EndRun, ("closed",))],
+)
+def test_however_a_cancelled_run_ends_a_closing_run_follows(report, fields):
+    flow = Flow()
+    assert flow.do(c.CancelJob(flow.id))
+    assert flow.do(c.WriteStep(*flow.lease, c.StepRecord("a#1"))) == (True, None)
+    assert flow.write("commit#1", "commit") == flow.write("undo/a#1") == "closing"
+    flow.do(report(*flow.lease, *fields))
+    assert flow.take_grants()[-1].steps == c.StepsGrant(2, 0, 1, "cancel")
+    assert flow.write("b#1") == "closing"
+
+
+def test_cancelling_a_batch_closes_its_durable_members():
+    flow = Flow(queue="other")
+    batch, (flow.id, plain), _ = flow.do(c.EnqueueBatch("b", (c.NewJob("flow"), CHILD)))
+    flow.wait("sleep#1", "sleep", delay_ms=DAY)
+    assert flow.do(c.CancelBatch(batch)) == (2, None)
+    assert (flow.take_grants()[-1].steps.closing, flow.state(plain)) == ("cancel", "Deleted")
+
+
+def test_a_job_fails_only_after_its_undos_and_is_requeued_from_its_commit():
+    flow = Flow()
+    flow.write("commit#1", "commit")
+    assert not flow.do(c.CancelJob(flow.id))
+    flow.write("a#1")
+    assert (flow.fail(), flow.now) == ("Failed", "Processing")
+    flow.write("undo/a#1", state="failed", tries=3)
+    assert flow.fail() == "Quarantined"
+    assert flow.reply(c.RequeueJob(flow.id, from_step="a#1"))[1] == "undone"
+    flow.do(c.RequeueJob(flow.id))
+    assert flow.write("undo/a#1", tries=1).state == "done"
+    assert flow.end("closed") == "Failed"
+    assert dict(flow.job(flow.id).current.data)["error_type"] == "Declined"
+    flow.do(c.RequeueJob(flow.id))
+    assert flow.take_grants()[-1].steps == c.StepsGrant(2, 1, 1)
+
+
+def test_a_requeue_retries_only_what_failed_last():
+    flow = Flow()
+    for place in ("gather#1/0/a#1", "b#1", "gather#2/0/a#1", "gather#2/1/a#1"):
+        flow.write(place, state="failed", tries=1)
+    flow.fail()
+    flow.end("closed")
+    assert flow.reply(c.EditJob(flow.id, b"other"))[1] == "has_steps"
+    flow.do(c.RequeueJob(flow.id))
+    assert [each.state for each in flow.records.values()] == ["failed", "failed", "due", "due"]
+    assert flow.take_grants()[-1].steps == c.StepsGrant(2, 0, 4)
+
+
+def test_a_requeue_from_a_step_returns_signals_and_renews_later_ids():
+    flow = Flow()
+    for value in (b"1", b"2", b"3", b"4"):
+        flow.do(c.SignalJob(flow.id, "go", value))
+    for place in ("go#1", "go#2", "go#3"):
+        flow.write(place, "receive", signals=("go",))
+    assert flow.reply(c.RequeueJob(flow.id, from_step="go#2"))[1] == "wrong_state"
+    flow.wait("sleep#1", "sleep", delay_ms=DAY)
+    assert flow.reply(c.RequeueJob(flow.id, from_step="go#9"))[1] == "no_such_step"
+    flow.do(c.RequeueJob(flow.id, from_step="go#2"))
+    flow.write("a#1")
+    assert flow.unread == [b"2", b"3", b"4"]
+    assert [each.generation for each in flow.records.values()] == [0, 1]
+
+
+def test_a_restored_job_learns_what_ended_while_it_was_deleted():
+    flow = Flow()
+    flow.wait("result#1", "job", jobs=flow.spawn(CHILD))
+    flow.do(c.DeleteJob(flow.id))
+    flow.finish_child()
+    flow.do(c.RestoreJob(flow.id))
+    assert (flow.end("park", "result#1"), flow.records["result#1"].state) == ("Enqueued", "done")
+
+
+@pytest.mark.parametrize("older", [0, 1])
+def test_no_older_worker_gets_the_job(older):
+    flow = Flow()
+    flow.deploy(older)
+    flow.end("park")
+    assert flow.now == "Scheduled"
+    flow.deploy(older, slots=0)
+    flow.pass_time(1000)
+    assert flow.do(c.FetchJobs(("default",), 1), flow.session) == ()
+    flow.deploy(3)
+    flow.pass_time(1000)
+    assert (flow.now, flow.take_grants()[-1].steps.version) == ("Processing", 2)
+
+
+def test_a_record_resets_the_attempts():
+    flow = Flow(retry=c.RetryPolicy(1, (0,)))
+    for place in ("a#1", "a#2"):
+        assert flow.fail(final=False) == "Enqueued"
+        flow.write(place)
+
+
+def test_children_use_the_reserve_and_only_lasting_refusals_are_recorded():
+    flow = Flow(Limits(max_jobs=1))
+    assert flow.spawn(CHILD)
+    assert flow.write("enqueue#2", "command", c.EnqueueJobs((CHILD,) * 5)) == "store_full"
+    assert flow.write("signal#1", "command", c.SignalJob("gone", "go")).state == "failed"
+    assert [*flow.records] == ["enqueue#1", "signal#1"]
+
+
+def test_a_job_with_too_many_records_can_still_undo(monkeypatch):
+    monkeypatch.setattr(steps, "STEP_RECORDS_MAX", 1)
+    flow = Flow()
+    flow.write("a#1")
+    assert flow.write("a#2") == "steps_full"
+    flow.fail()
+    assert flow.write("undo/a#1").state == "done"
+
+
+def test_records_that_could_never_end_are_refused():
+    flow = Flow(start=c.StartRules("key", ordered="hold"))
+    for kind in ("step", "sleep", "receive", "job", "any", "command"):
+        assert flow.write("a#1", kind, state="waiting") == "bad_command"
+    for awaited in (flow.id, *flow.spawn(flow.job(flow.id).spec)):
+        assert flow.write("a#1", "job", jobs=(awaited,)) == "waits_for_itself"
+
+
+def test_an_ordered_job_keeps_its_place_while_it_waits():
+    flow = Flow(start=c.StartRules("key", ordered="hold"))
+    (behind,) = flow.enqueue(flow.job(flow.id).spec)
+    flow.wait("sleep#1", "sleep", delay_ms=1000)
+    assert flow.state(behind) == "Enqueued"
+    flow.pass_time(1000)
+    assert (flow.now, flow.state(behind)) == ("Processing", "Enqueued")
+    flow.do(c.CompleteJob(*flow.lease))
+    assert flow.state(behind) == "Processing"
+
+
+def test_a_snapshot_does_not_see_later_records():
+    flow = Flow()
+    flow.write("a#1")
+    view = flow.store.snapshot()
+    flow.write("a#2")
+    assert [*JobStore.restore(view.chunks()).steps[flow.id].records] == ["a#1"]
+
+
+def test_waits_for_a_batch_in_the_same_line_or_for_an_own_continuation_are_refused():
+    flow = Flow(start=c.StartRules("key", ordered="hold"))
+    batch, behind, free = flow.write(
+        "b#1", "command", c.EnqueueBatch("b", (flow.job(flow.id).spec, CHILD))
+    ).jobs
+    for awaited in (batch, behind, *flow.spawn(CHILD._replace(parent_id=flow.id))):
+        for kind in ("job", "all", "any"):
+            assert flow.write("a#1", kind, jobs=(awaited,)) == "waits_for_itself"
+    assert flow.write("a#1", "any", jobs=(behind, free)).state == "waiting"
+    assert flow.write("a#2", "any", jobs=(behind,), signals=("stop",)).state == "waiting"
+
+
+def finish_with_records(flow, count):
+    for number in range(count):
+        flow.do(c.WriteStep(*flow.lease, c.StepRecord(f"a#{number}", value=bytes(200_000))))
+    flow.do(c.CompleteJob(*flow.lease))
+
+
+def test_a_full_store_counts_the_records_that_an_eviction_frees():
+    flow = Flow(Limits(max_state_bytes=1_100_000))
+    finish_with_records(flow, 6)
+    assert [*flow.enqueue()] == [*flow.store.jobs]
+
+
+@pytest.mark.parametrize(("count", "stays"), [(1, False), (6, True)])
+def test_records_move_to_disk_early_unless_they_could_not_be_recalled(monkeypatch, count, stays):
+    monkeypatch.setattr(history, "CROWDED_BYTES", 100_000)
+    monkeypatch.setattr(history, "CROWDED_JOBS", 0)
+    flow = Flow()
+    flow.do(c.ConfigureHistory(max_bytes=1 << 30))
+    finish_with_records(flow, count)
+    flow.enqueue(*[CHILD] * history.MOVE_EVERY)
+    assert (flow.id in flow.store.jobs) == stays
+
+
+def test_a_restart_goes_to_no_older_worker_but_a_job_that_starts_over_does():
+    flow = Flow()
+    flow.deploy(1)
+    flow.end("restart", args=b"for version 2")
+    assert flow.now == "Scheduled"
+    flow.do(c.DeleteJob(flow.id))
+    flow.do(c.RequeueJob(flow.id))
+    assert flow.take_grants()[-1].steps.version == 1
+
+
+def test_a_quarantined_job_keeps_its_unique_key_until_it_is_deleted():
+    flow = Flow(unique_key="order")
+    spec = flow.job(flow.id).spec
+    flow.end("quarantine")
+    assert flow.id in flow.enqueue(spec)
+    flow.do(c.DeleteJob(flow.id))
+    assert flow.id not in flow.enqueue(spec)
+
+
+def test_a_step_has_not_ended_while_its_next_try_is_due():
+    record = Flow().write("a#1", state="waiting", tries=1, delay_ms=0)
+    assert (record.state, record.ended_wt) == ("due", 0)
+
+
+def accepted_after_sleeps(flow, count):
+    """Let the job sleep, and return how many jobs a quota of 2 then accepts."""
+    flow.do(c.SetRule("tenant", "acme", waiting_max=2))
+    for number in range(count):
+        flow.wait(f"sleep#{number}", "sleep", delay_ms=10)
+        flow.pass_time(10)
+    assert flow.store.query("tenant", {"name": "acme"})["waiting"] == 0
+    later = c.EnqueueJobs((c.NewJob("later", delay_ms=DAY, start=c.StartRules(tenant="acme")),))
+    return sum(flow.reply(later)[0] == 0 for _ in range(10))
+
+
+def test_wake_ups_do_not_change_the_quota_of_a_tenant():
+    assert accepted_after_sleeps(Flow(start=c.StartRules(tenant="acme")), 3) == 2
+
+
+def test_level_5_keeps_its_miscount_until_the_level_rises():
+    flow = Flow(store_options={"level": 5, "careful": False}, start=c.StartRules(tenant="acme"))
+    assert accepted_after_sleeps(flow, 3) == 5
+    flow.raise_level(6)
+    assert not flow.store.queues.tenants.miscounts

@@ -1,0 +1,423 @@
+"""Turns and quotas of tenants, ordered keys, debounce, and rules that change at run time.
+
+A careful `LoneStore` also checks after every entry that a restored snapshot decides alike.
+"""
+
+from collections import Counter
+from functools import partial
+from itertools import islice
+from random import Random
+
+import pytest
+
+from quorker_core.errors import Rejected
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.bounds import UNTIL_START
+from quorker_core.jobs.kernel import dispatch
+from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.tenants import handlers as run_rules
+from quorker_core.jobs.tenants.limiters import Limiter
+from tests.support.lone_store import LoneStore
+
+
+@pytest.fixture
+def lone():
+    return LoneStore()
+
+
+def job(tenant="", key="", **rules):
+    return c.NewJob("task", start=c.StartRules(key, tenant=tenant, **rules) if tenant or key else None)
+
+
+def ordered(key="k", how="hold", **fields):
+    return job(key=key, ordered=how)._replace(**fields)
+
+
+def debounced(number, wait_ms=5_000, tenant=""):
+    rules = c.StartRules(tenant=tenant, debounce=True, debounce_max_ms=60_000)
+    return c.NewJob(
+        "task", b"%d" % number, delay_ms=wait_ms, unique_key="u", unique_ms=UNTIL_START, start=rules
+    )
+
+
+def complete(lone, *grants):
+    lone.entry(*[(0, c.CompleteJob(each.job_id, each.token)) for each in grants])
+
+
+def fail(lone, grant, **how):
+    lone.do(c.FailJob(grant.job_id, grant.token, "Error", "why", "", **how))
+
+
+def run(lone, count):
+    """Complete jobs one by one, and return their grants."""
+    grants = []
+    for _ in range(count):
+        lone.pass_time(1)
+        grants.append(lone.take_grant())
+        complete(lone, grants[-1])
+    return grants
+
+
+def tenants_of(grants):
+    return "".join(each.tenant or "-" for each in grants)
+
+
+# Turns --------------------------------------------------------------------------------------------
+
+KINDS = {
+    "no key": lambda tenant, _: job(tenant),
+    "shared rate": lambda tenant, _: job(tenant, "api", rate=1, rate_ms=1),
+    "own ordered keys": lambda tenant, number: job(tenant, f"{tenant}/{number}", ordered="hold"),
+}
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(("large", "small"), [("a", "b"), ("", "b"), ("a", "")])
+def test_small_tenant_is_among_the_next_two_starts(lone, kind, large, small):
+    lone.enqueue(*[KINDS[kind](large, number) for number in range(5)])
+    (wanted,) = lone.enqueue(KINDS[kind](small, 0))
+    lone.worker()
+    assert wanted in [each.job_id for each in run(lone, 2)]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_changed_weight_divides_the_starts_of_the_backlog(lone, kind):
+    lone.enqueue(*[KINDS[kind](tenant, number) for tenant in "ab" for number in range(7)])
+    lone.do(c.SetRule("tenant", "b", weight=3))
+    lone.worker()
+    assert tenants_of(run(lone, 8)) == "bbabbbab"
+
+
+def test_slow_jobs_take_only_their_share_of_slots():
+    lone = LoneStore(careful=False)
+    lone.enqueue(*[job("slow")] * 40, *[job("quick")] * 40)
+    lone.worker(slots=20)
+    for _ in range(3):
+        complete(lone, *[each for each in lone.take_grants() if each.tenant == "quick"])
+        assert [row["running"] for row in lone.store.query("tenants", {})["rows"]] == [10, 10]
+
+
+@pytest.mark.parametrize("rules", [{}, {"key": "k", "limit": 1}])
+def test_tenant_that_comes_and_goes_starves_no_other(lone, rules):
+    lone.do(c.SetRule("tenant", "a", weight=3))
+    lone.enqueue(*[job(**rules)] * 3, job("a", **rules))
+    lone.worker()
+    grants = []
+    for _ in range(4):
+        lone.enqueue(job("a", **rules))
+        grants += run(lone, 1)
+    assert tenants_of(grants) == "aa-a"
+
+
+def test_priority_comes_before_turns_and_no_slot_stays_idle(lone):
+    lone.enqueue(job("b"), *[job("a")._replace(priority=1)] * 3)
+    lone.worker(slots=4)
+    grants = lone.take_grants()
+    assert tenants_of(grants) == "aaab"
+    complete(lone, *grants)
+    assert lone.store.query("tenants", {}) == {"rows": [], "total": 0}
+    assert lone.store.queues.tenants.bytes == 0
+
+
+def test_concurrency_of_a_tenant_spans_queues_and_keys(lone):
+    lone.do(c.SetRule("tenant", "*", concurrency=1))
+    ids = lone.enqueue(
+        job("a"), job("a")._replace(queue="other"), job("a", "k", limit=9), job("b", "k", limit=9)
+    )
+    lone.worker("default", "other", slots=9)
+    assert tenants_of(lone.take_grants()) == "ab"
+    assert lone.store.query("job_details", {"job_id": ids[1]})["waits_for_limit"]
+    assert lone.store.query("tenant", {"name": "a"})["waiting_since_wt"] == lone.wt
+    lone.do(c.SetRule("tenant", "a", concurrency=3))
+    assert tenants_of(lone.take_grants()) == "aa"
+
+
+# Quotas -------------------------------------------------------------------------------------------
+
+
+def test_quota_refuses_whole_commands_but_no_retry_or_merge(lone):
+    lone.do(c.SetRule("tenant", "a", waiting_max=1))
+    lone.worker()
+    lone.enqueue(job("a"))
+    lone.enqueue(debounced(1, tenant="a"), debounced(2, tenant="a"))
+    lone.enqueue(debounced(3, tenant="a"))
+    for command in (c.EnqueueJobs, c.EnqueueFollowUps, partial(c.EnqueueBatch, "batch")):
+        assert lone.reply(command(jobs=(job("b"), job("a"))))[1] == "over_quota"
+    fail(lone, lone.take_grant(), delay_ms=0)
+    assert (lone.take_grant().attempt, len(lone.store.jobs)) == (2, 2)
+    assert lone.store.query("tenants", {"at_quota": True})["total"] == 1
+
+
+@pytest.mark.parametrize("limits", [Limits(max_jobs=20), Limits(max_state_bytes=50_000)])
+def test_store_that_one_tenant_has_filled_takes_jobs_of_others(limits):
+    lone = LoneStore(limits, careful=False)
+    replies = [lone.reply(c.EnqueueJobs((job("a"),))) for _ in range(100)]
+    assert {reply[1] for reply in replies if reply[0]} == {"over_quota"}
+    assert len(lone.enqueue(job("b"), job())) == 2
+
+
+# Order --------------------------------------------------------------------------------------------
+
+
+def test_first_job_keeps_its_place_through_delay_retry_and_lost_worker(lone):
+    first, second = lone.enqueue(ordered(delay_ms=5), ordered(priority=9, queue="other"))
+    lone.worker("other", "default", slots=2)
+    assert lone.store.query("job_details", {"job_id": second})["behind"] == first
+    lone.pass_time(5)
+    fail(lone, lone.take_grant(), delay_ms=5)
+    lone.pass_time(5)
+    assert lone.take_grant().job_id == first
+    lone.pass_time(70_000)
+    lone.worker("other", "default", slots=2)
+    assert [each.job_id for each in run(lone, 2)] == [first, second]
+    assert lone.store.ordered_keys.size() == 0
+
+
+@pytest.mark.parametrize(("command", "following"), [(c.RequeueJob, 0), (c.DeleteJob, 1)])
+def test_failed_job_holds_only_its_key_and_is_kept(lone, command, following):
+    ids = lone.enqueue(ordered(), ordered(), ordered("other"))
+    lone.worker()
+    fail(lone, lone.take_grant(), final=True)
+    assert run(lone, 1)[0].job_id == ids[2]
+    lone.pass_time(2 * lone.store.limits.failed_ttl_ms)
+    lone.worker(slots=2)
+    (held,) = lone.store.query("held_keys", {})["rows"]
+    assert (held["key"], held["job_id"], held["waiting"], lone.take_grants()) == ("k", ids[0], 1, [])
+    lone.do(command(ids[0]))
+    assert lone.take_grant().job_id == ids[following]
+    assert lone.store.query("held_keys", {})["total"] == 0
+
+
+def test_requeued_job_joins_at_the_tail_and_its_continuation_after_it(lone):
+    each = ordered(how="continue")
+    parent, child, other = lone.enqueue(each, each._replace(parent_id="#0"), each)
+    lone.worker(slots=3)
+    fail(lone, lone.take_grant(), final=True)
+    lone.do(c.RequeueJob(parent))
+    assert [each.job_id for each in run(lone, 3)] == [other, parent, child]
+
+
+# Debounce -----------------------------------------------------------------------------------------
+
+
+def test_enqueues_each_second_give_one_run_a_minute():
+    lone = LoneStore(careful=False)
+    session = lone.worker(slots=20)
+    for second in range(600):
+        lone.enqueue(debounced(second), session=session)
+        lone.pass_time(1_000)
+    assert [int(each.args) for each in lone.take_grants()] == [*range(59, 600, 60)]
+    assert {len(each.history) for each in lone.store.jobs.values()} == {4}
+
+
+def test_full_store_refuses_newer_arguments():
+    lone = LoneStore(Limits(max_state_bytes=100))
+    (first,) = lone.enqueue(debounced(1))
+    assert lone.reply(c.EnqueueJobs((debounced(22),)))[1] == "store_full"
+    assert lone.job(first).spec.args == b"1"
+
+
+def test_debounce_without_a_wait_only_replaces(lone):
+    first, _, again = lone.enqueue(
+        debounced(1, 0), job(), debounced(22, 0)._replace(headers=(("user", "b"),))
+    )
+    lone.worker()
+    grant = lone.take_grant()
+    assert (again, grant.args, grant.headers) == (first, b"22", (("user", "b"),))
+    assert lone.enqueue(debounced(3, 0)) != (first,)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [{"task": "other"}, {"queue": "other"}, {"start": None}, {"start": debounced(0, tenant="b").start}],
+)
+def test_debounce_leaves_another_kind_of_holder_alone(lone, change):
+    ids = lone.enqueue(debounced(1)._replace(**change), debounced(2), debounced(3))
+    assert [lone.job(each).spec.args for each in ids] == [b"1", b"3", b"3"]
+
+
+def with_rules(spec, **rules):
+    return spec._replace(start=spec.start._replace(**rules))
+
+
+def test_debounced_call_does_not_overtake_a_job_of_its_ordered_key(lone):
+    saves = [with_rules(debounced(number, 0), key="k", ordered="hold") for number in (1, 2, 3)]
+    lone.enqueue(saves[0], ordered(args=b"remove"), saves[1], saves[2])
+    lone.worker()
+    assert [each.args for each in run(lone, 3)] == [b"1", b"remove", b"3"]
+
+
+def test_debounced_calls_of_two_tenants_make_one_job_each(lone):
+    lone.do(c.SetRule("tenant", "*", waiting_max=1))
+    ids = lone.enqueue(*[debounced(number, tenant="ab"[number % 2]) for number in range(6)])
+    assert [lone.job(each).spec.args for each in dict.fromkeys(ids)] == [b"4", b"5"]
+    again = c.EnqueueUnique((debounced(6, tenant="a"), debounced(7, tenant="c")))
+    assert lone.do(again)[1] == (True, False)
+
+
+@pytest.mark.parametrize("window_ms", [0, 60_000])
+def test_debounced_and_other_unique_jobs_do_not_stand_for_each_other(lone, window_ms):
+    once = c.NewJob("task", b"once", unique_key="u", unique_ms=window_ms)
+    first, own, last, repeated = lone.enqueue(debounced(1), once, debounced(2), once)
+    assert first == last != own == repeated
+    assert lone.enqueue(with_rules(debounced(3), tenant="other"), once)[1] == own
+
+
+@pytest.mark.parametrize(("first_wait_ms", "within_ms"), [(0, 10_000), (0, 0), (30_000, 10_000)])
+def test_merged_job_expires_like_its_last_call(lone, first_wait_ms, within_ms):
+    (job_id,) = lone.enqueue(with_rules(debounced(1, first_wait_ms), within_ms=10_000))
+    lone.pass_time(9_000)
+    lone.enqueue(with_rules(debounced(2, 0), within_ms=within_ms))
+    lone.pass_time(max(9_000, first_wait_ms))
+    assert lone.state(job_id) == "Enqueued"
+    lone.pass_time(2_000)
+    assert lone.state(job_id) == ("Deleted" if within_ms else "Enqueued")
+
+
+# Rules at run time --------------------------------------------------------------------------------
+
+
+def test_rule_of_a_key_overrides_its_group_which_overrides_the_jobs(lone):
+    lone.enqueue(*[job(name, f"export/{name}", limit=1) for name in "aaaabbbb"])
+    lone.worker(slots=9)
+    lone.do(c.SetRule("limit", "export/a", concurrency=2))
+    lone.do(c.SetRule("limit", "export", concurrency=3))
+    assert Counter(tenants_of(lone.take_grants())) == {"a": 2, "b": 3}
+    assert [lone.do(c.SetRule("limit", "export/a", reset=True)) for _ in range(2)] == [True, False]
+    assert lone.take_grant().tenant == "a"
+    assert [row["name"] for row in lone.store.query("rules", {"kind": "limit"})["rows"]] == ["export"]
+    assert lone.store.query("rule", {"kind": "limit", "name": "export"})["is_used"]
+
+
+def test_changed_rate_applies_to_the_backlog_at_once(lone):
+    lone.enqueue(*[job(key="api", rate=1, rate_ms=3_600_000)] * 4)
+    lone.worker(slots=9)
+    lone.do(c.SetRule("limit", "api", rate=1, rate_ms=10))
+    lone.pass_time(9)
+    assert len(lone.take_grants()) == 2
+    lone.pass_time(1)
+    assert len(lone.take_grants()) == 1
+
+
+@pytest.mark.parametrize(("kind", "name"), [("limit", "g"), ("tenant", "*")])
+def test_rule_for_many_holds_at_once_and_is_applied_in_pieces(lone, monkeypatch, kind, name):
+    monkeypatch.setattr(run_rules, "SWEPT_MAX", 2)
+    monkeypatch.setattr(dispatch, "TOKENS_PER_RULE_UPDATE", 40_000)
+    lone.enqueue(*[job(each, f"g/{each}", limit=9) for each in "abcde" * 2])
+    lone.worker(slots=5)
+    assert tenants_of(lone.take_grants()) == "abcde"
+    lone.do(c.SetRule(kind, name, concurrency=1))
+    lone.worker(slots=5)
+    assert lone.store.queues.to_dispatch, "one entry updates a bounded number of rules"
+    lone.maintain()
+    assert not lone.take_grants()
+    lone.do(c.SetRule(kind, name, concurrency=2))
+    assert tenants_of(lone.take_grants()) == "ab"
+    assert lone.maintain() == 2
+    assert tenants_of(lone.take_grants()) == "cde"
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        c.SetRule("tenant", "a", paused=True),
+        c.SetRule("tenant", "a" * 201, weight=1),
+        c.SetRule("limit", "k", weight=2),
+        c.SetRule("limit", "k", rate=5),
+        c.SetRule("limit", "k", burst=5),
+        c.EnqueueJobs((job("*"),)),
+        c.EnqueueJobs((job("a", ordered="hold"),)),
+    ],
+)
+def test_wrong_rules_are_refused(lone, command):
+    assert lone.reply(command)[1] == "bad_command"
+    assert not lone.store.run_rules
+
+
+def test_number_of_rules_is_bounded(lone, monkeypatch):
+    monkeypatch.setattr(run_rules, "RULES_MAX", 1)
+    lone.do(c.SetRule("limit", "a", paused=True))
+    with pytest.raises(Rejected, match="reset one first"):
+        lone.do(c.SetRule("limit", "b", paused=True))
+    assert lone.do(c.SetRule("limit", "a", concurrency=2))
+
+
+def test_level_4_refuses_the_new_options():
+    lone = LoneStore(level=4)
+    assert {lone.reply(c.EnqueueJobs((each,)))[1] for each in (job("a"), ordered(), debounced(1))} == {
+        "bad_command"
+    }
+
+
+# All together -------------------------------------------------------------------------------------
+
+
+def any_job(draw):
+    tenant, key = draw.choice(("", "a", "b", "c")), draw.choice(("g/1", "g/2", "g/3"))
+    kinds = (
+        job(tenant),
+        job(tenant, key, limit=draw.randint(1, 3)),
+        job(tenant, key, rate=1, rate_ms=3),
+        job(tenant, key, ordered=draw.choice(("hold", "continue"))),
+        debounced(1, 2, tenant),
+    )
+    return draw.choice(kinds)._replace(queue=draw.choice("pq"), priority=draw.choice((0, 0, 1)))
+
+
+def any_command(draw, store):
+    found, number = draw.choice([*store.jobs.values()]), draw.randint(0, 2)
+    commands = [
+        *[c.EnqueueJobs((any_job(draw), any_job(draw)))] * 2,
+        draw.choice((c.DeleteJob, c.RequeueJob, c.RestoreJob))(found.id),
+        c.SetRule("tenant", draw.choice("*ab"), concurrency=number, weight=draw.randint(0, 3)),
+        c.SetRule(
+            "limit", draw.choice(("g", "g/1")), rate=number, rate_ms=number, paused=draw.random() < 0.2
+        ),
+        c.AddToQueue(queue=draw.choice("pq"), job_id=found.id),
+        c.FetchNext(("p", "q")),
+        c.ReleaseDue(),
+    ]
+    for each in store.leases.values():
+        failure = c.FailJob(each.job_id, each.token, "Error", "why", "", final=not number, delay_ms=1)
+        commands.append(draw.choice((c.CompleteJob(each.job_id, each.token), failure)))
+    return draw.choice(commands)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+def test_restored_store_decides_alike_after_any_commands(lone, monkeypatch, seed):
+    monkeypatch.setattr(run_rules, "SWEPT_MAX", 1)
+    draw = Random(seed)
+    lone.enqueue(*[any_job(draw) for _ in range(8)])
+    lone.worker("p", "q", slots=3)
+    for _ in range(50):
+        lone.advance(1)
+        lone.entry(*[(0, any_command(draw, lone.store)) for _ in range(2)])
+    assert lone.take_grants()
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_snapshot_that_is_read_slowly_shows_no_later_change(seed):
+    lone, draw, readers = LoneStore(careful=False), Random(seed), []
+    lone.enqueue(*[any_job(draw) for _ in range(12)])
+    lone.worker("p", "q", slots=3)
+    for _ in range(60):
+        view = lone.store.snapshot()
+        readers.append(([*view.rows()], [], view.rows()))
+        lone.advance(1)
+        lone.entry((0, any_command(draw, lone.store)))
+        for _, read, rows in readers:
+            read += islice(rows, 1)
+    for expected, read, rows in readers:
+        assert [*read, *rows] == expected
+
+
+def test_snapshot_copies_only_the_keys_that_change_while_it_is_open(monkeypatch):
+    lone, copied, copy = LoneStore(careful=False), [], Limiter.copy
+    monkeypatch.setattr(Limiter, "copy", lambda limiter: copied.append(limiter.key) or copy(limiter))
+    lone.enqueue(*map(ordered, "abc"))
+    view = lone.store.snapshot()
+    lone.enqueue(*map(ordered, "bbd"))
+    del view
+    lone.enqueue(ordered("c"))
+    assert copied == ["b"]

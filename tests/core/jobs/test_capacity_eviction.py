@@ -1,0 +1,96 @@
+"""A full store evicts failed jobs last, and can always be freed by deleting jobs."""
+
+import pytest
+
+from quorker_core.jobs.capacity import LEAST_RETENTION, PASSED_OVER_MAX, SETTINGS_KEY
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.records.limits import Limits
+from tests.support.lone_store import LoneStore
+from tests.support.store_and_model import RestartingPair
+
+ONE_MORE = c.EnqueueJobs((c.NewJob("t", queue="runaway"),))
+HOUR_MS = 3600_000
+
+
+def kept(pair, ids):
+    return [job_id in pair.store.jobs for job_id in ids]
+
+
+def evictions(pair):
+    health = pair.store.query("health", {})
+    return health["failed_evicted"], health["failed_evicted_recently"]
+
+
+@pytest.mark.parametrize(("level", "is_kept"), [(4, False), (5, True)])
+def test_runaway_queue_is_refused_before_it_erases_failed_jobs(level, is_kept):
+    pair = RestartingPair(level)
+    pair.set_limits(max_jobs=6)
+    failed = pair.failed_jobs(3)
+    assert pair.do(*[ONE_MORE] * 7) == "store_full"
+    assert kept(pair, failed) == [is_kept] * 3
+    assert evictions(pair) == (0, 0)
+
+
+def test_failed_job_outlasts_a_job_that_would_expire_later():
+    pair = RestartingPair(4)
+    pair.set_limits(max_jobs=4, failed_ttl_ms=1000)
+    failed = pair.failed_jobs(3)
+    pair.raise_level(5)
+    pair.worker(1)
+    (succeeded,) = pair.jobs(1)
+    pair.complete(succeeded)
+    pair.do(ONE_MORE)
+    assert kept(pair, (*failed, succeeded)) == [True, True, True, False]
+    pair.lt = 1000
+    pair.do(c.ExpireRecords())
+    assert not any(kept(pair, failed))
+    assert evictions(pair) == (0, 0)
+
+
+def test_queue_with_the_most_failed_jobs_loses_its_oldest_and_they_are_counted():
+    pair = RestartingPair()
+    pair.set_limits(max_jobs=8)
+    billing, noisy = pair.failed_jobs(2, queue="billing"), pair.failed_jobs(6, queue="noisy")
+    assert pair.do(c.EnqueueJobs(ONE_MORE.jobs * 5)) == "store_full"
+    assert evictions(pair) == (0, 0)
+    pair.jobs(3)
+    assert pair.do(ONE_MORE, ONE_MORE) == "store_full"
+    assert all(kept(pair, billing))
+    assert kept(pair, noisy) == [False] * 4 + [True] * 2
+    assert evictions(pair) == (4, 4)
+    pair.lt = HOUR_MS
+    pair.do(c.ExpireRecords())
+    assert evictions(pair) == (4, 0)
+
+
+def end_jobs(lone, count, report):
+    session = lone.open()
+    for chunk in (count // 2, count - count // 2):
+        lone.enqueue(*[c.NewJob("t")] * chunk)
+        grants = map(c.grant_from_wire, lone.do(c.FetchJobs(("default",), chunk), session))
+        lone.entry(*[(0, report(grant.job_id, grant.token)) for grant in grants])
+
+
+def fail(job_id, token):
+    return c.FailJob(job_id, token, "Error", "", "x" * 10_000, final=True)
+
+
+def test_failed_jobs_that_fill_the_memory_do_not_block_new_jobs():
+    lone = LoneStore(Limits(max_state_bytes=80_000))
+    end_jobs(lone, 8, fail)
+    lone.do(ONE_MORE)
+    assert 4 <= lone.store.query("statistics", {})["failed"] < 8
+
+
+@pytest.mark.parametrize("report", [c.CompleteJob, fail])
+def test_deleting_frees_a_store_that_is_full_of_protected_jobs(report):
+    protected = PASSED_OVER_MAX + 1100
+    lone = LoneStore(Limits(max_jobs=protected + 1, failed_ttl_ms=HOUR_MS), careful=False)
+    lone.do(c.SetRangeInHash(SETTINGS_KEY, ((LEAST_RETENTION, str(HOUR_MS)),)))
+    for _ in range(2):
+        end_jobs(lone, protected // 2, report)
+    (unwanted,) = lone.do(ONE_MORE)
+    assert lone.reply(ONE_MORE)[1] == "store_full"
+    lone.do(c.DeleteJob(unwanted))
+    lone.do(ONE_MORE)
+    assert lone.outcome.evicted == [unwanted]

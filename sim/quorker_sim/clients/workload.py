@@ -8,13 +8,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from simpy.events import ProcessGenerator
+
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Op, OpKind
 from quorker_sim.runs.membership import CHANGES
 from quorker_sim.runs.node import SimNode
 from quorker_sim.stories.story import Kind
 from quorker_sim.world.host import leader_of
-from quorker_sim.world.kernel import Call
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.trace import What
 from quorker_sim.world.world import World
@@ -24,7 +25,7 @@ SIZES: Final = (8, 8, 20, 100, 400)  # bytes of a payload
 
 
 class Workload:
-    """Performs the operations of a case and keeps the fate of each payload."""
+    """Performs each operation of a case in a simpy process, and keeps the fate of each payload."""
 
     def __init__(self, world: World, nodes: Mapping[NodeId, SimNode]) -> None:
         self._world = world
@@ -38,7 +39,7 @@ class Workload:
 
     def start(self) -> None:
         for op in self._world.case.ops:
-            self._world.kernel.after(op.at_ns, self._perform, op)
+            self._world.kernel.process(self._perform(op))
 
     def propose(self, node: SimNode, count: int = 1) -> bytes | None:
         """Propose entries through `node`. Return the name of the last, or None if it is down."""
@@ -58,8 +59,8 @@ class Workload:
         node.read(self._contexts)
         return self._contexts
 
-    def _perform(self, call: Call) -> None:
-        op: Op = call.payload
+    def _perform(self, op: Op) -> ProcessGenerator:
+        yield self._world.kernel.until(op.at_ns)
         node = self._nodes[op.node] if op.node else leader_of(self._nodes)
         if node is None:
             return

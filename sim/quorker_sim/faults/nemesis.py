@@ -5,15 +5,17 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from simpy.events import ProcessGenerator
+
 from quorker_core.raft.messages import NodeId
 from quorker_core.raft.roles import Leader
 from quorker_sim.cases.case import Fault, FaultKind, Target
 from quorker_sim.faults.damage import FileFaults, LogDamage
 from quorker_sim.faults.network import End, Faults, NetworkFaults, Strike, missed
-from quorker_sim.stories.story import NEMESIS, Kind
+from quorker_sim.stories.story import NEMESIS, NOTHING, Kind
 from quorker_sim.world.clock import STOPPED_PPM
 from quorker_sim.world.host import Host, leader_of
-from quorker_sim.world.kernel import MS, Call
+from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.trace import What
 from quorker_sim.world.world import World
@@ -32,7 +34,8 @@ happens."""
 
 
 class Nemesis:
-    """Starts the faults of a case. Each fault ends after its duration, or with the chaos phase."""
+    """Runs each fault of a case as a simpy process. A fault ends after its duration, or with the
+    chaos phase."""
 
     def __init__(
         self, world: World, nodes: Mapping[NodeId, Host], others: Mapping[FaultKind, Strike] | None = None
@@ -52,8 +55,7 @@ class Nemesis:
             self.schedule(fault)
 
     def schedule(self, fault: Fault) -> None:
-        kernel = self._world.kernel
-        kernel.after(fault.at_ns - kernel.now, self._strike, fault)
+        self._world.kernel.process(self._perform(fault))
 
     def end_all(self) -> None:
         """Heals disks, resumes frozen processes and restarts dead ones."""
@@ -71,33 +73,43 @@ class Nemesis:
         for faults in self._faults:
             faults.scan()
 
-    def _strike(self, call: Call) -> None:
-        fault: Fault = call.payload
-        node, world = self._target(fault), self._world
-        world.trace.record(world.kernel.now, What.FAULT, node.id, len(fault.kind), fault.for_ns)
-        story, number = world.trace.story, 0
-        if story is not None:
-            amount = f", amount {fault.amount}" if fault.amount else ""
-            whom = "" if fault.kind in OF_NO_MEMBER else f" on n{node.id}"
-            text = f"{fault.kind}{whom} for {fault.for_ns / 1e6:.3f} ms{amount}"
-            about = {"fault": str(fault.kind), "node": node.id if whom else 0, "for_ns": fault.for_ns}
-            number = story.enter(NEMESIS, Kind.FAULT, text, **about)
+    def _perform(self, fault: Fault) -> ProcessGenerator:
+        """Wait for the fault's time, strike, wait for its duration, and heal."""
+        world = self._world
+        yield world.kernel.until(fault.at_ns)
+        node = self._target(fault)
+        event = self._record(fault, node)
+        end = self._strike(fault, node)
+        if end is None:
+            return
+        yield world.kernel.timeout(fault.for_ns)
+        if world.calm:
+            return
+        if world.trace.story is not None:
+            world.trace.story.fault_ends(event)
+        end()
+
+    def _record(self, fault: Fault, node: Host) -> int:
+        """Record that the fault begins, and return the number of its event in the story."""
+        trace = self._world.trace
+        trace.record(self._world.kernel.now, What.FAULT, node.id, len(fault.kind), fault.for_ns)
+        if trace.story is None:
+            return NOTHING
+        amount = f", amount {fault.amount}" if fault.amount else ""
+        whom = "" if fault.kind in OF_NO_MEMBER else f" on n{node.id}"
+        text = f"{fault.kind}{whom} for {fault.for_ns / 1e6:.3f} ms{amount}"
+        about = {"fault": str(fault.kind), "node": node.id if whom else 0, "for_ns": fault.for_ns}
+        return trace.story.enter(NEMESIS, Kind.FAULT, text, **about)
+
+    def _strike(self, fault: Fault, node: Host) -> End | None:
+        """Begin the fault, and return the function that ends it, if it needs one."""
         strike = self._strikes.get(fault.kind)
         end = strike(node, fault) if strike is not None else missed
         if end is missed:
-            return
+            return None
         if fault.kind not in STRIKE_LATE:
-            world.note(f"fault {fault.kind}")
-        if end is not None:
-            world.kernel.after(fault.for_ns, self._end, (end, number))
-
-    def _end(self, call: Call) -> None:
-        if self._world.calm:
-            return
-        end, number = call.payload
-        if self._world.trace.story is not None:
-            self._world.trace.story.fault_ends(number)
-        end()
+            self._world.note(f"fault {fault.kind}")
+        return end
 
     def _target(self, fault: Fault) -> Host:
         leader = leader_of(self._nodes)

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
 from typing import TypeAlias
+
+import simpy
+from simpy.events import ProcessGenerator
 
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Fault, FaultKind, Target
 from quorker_sim.world.host import Host, leader_of
-from quorker_sim.world.kernel import MS, Call
+from quorker_sim.world.kernel import MS
 from quorker_sim.world.naming import FILTERED
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.world import World
@@ -40,17 +42,20 @@ class Faults:
 
     def _repeat(self, act: Callable[[], int], heal: End) -> End:
         """Calls `act` now, and again after as many ns as it returns, until the fault ends."""
-        ended: list[bool] = []
+        world, kernel = self._world, self._world.kernel
+        ended = kernel.event()
 
-        def again(_: Call | None = None) -> None:
-            if not ended and not self._world.calm:
-                self._world.kernel.after(act(), again)
+        def repeat(pause: simpy.Timeout) -> ProcessGenerator:
+            yield pause
+            while not (ended.triggered or world.calm):
+                yield kernel.timeout(act())
 
         def end() -> None:
-            ended.append(True)
+            ended.succeed()
             heal()
 
-        again()
+        if not world.calm:
+            kernel.process(repeat(kernel.timeout(act())))
         return end
 
 
@@ -117,17 +122,20 @@ class NetworkFaults(Faults):
     def swizzle(self, _: Host, fault: Fault) -> None:
         """Hold back the messages of half of the members from random moments on, and release the
         members in another order."""
-        draw, network = self._draw(fault), self._world.network
+        draw, kernel = self._draw(fault), self._world.kernel
         half = max(1, fault.for_ns // 2)
         for node_id in self._shuffled(fault)[: (len(self._nodes) + 1) // 2]:
             pairs = self._around(self._nodes[node_id])
             begin, end = draw.below(min(half, 1 << 32)), half + draw.below(min(half, 1 << 32))
-            self._world.kernel.after(begin, self._unless_healed, partial(network.clog, pairs))
-            self._world.kernel.after(end, self._unless_healed, partial(network.unclog, pairs))
+            kernel.process(self._clog_between(pairs, kernel.timeout(begin), kernel.timeout(end)))
 
-    def _unless_healed(self, call: Call) -> None:
+    def _clog_between(self, pairs: Pairs, begin: simpy.Timeout, end: simpy.Timeout) -> ProcessGenerator:
+        yield begin
         if not self._world.calm:
-            call.payload()
+            self._world.network.clog(pairs)
+        yield end
+        if not self._world.calm:
+            self._world.network.unclog(pairs)
 
     # ------------------------------------------------------------------ hardships
 

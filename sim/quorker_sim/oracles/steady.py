@@ -9,9 +9,12 @@ timeout.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
+
+import simpy
+from simpy.events import ProcessGenerator
 
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Case, FaultKind, NetworkKnobs
@@ -19,7 +22,7 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.membership import CHANGES
 from quorker_sim.stories.story import NEMESIS, Kind
 from quorker_sim.world.host import Host, leader_of
-from quorker_sim.world.kernel import MS, Call
+from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.world import World
 
@@ -58,36 +61,42 @@ class TermLeader:
 
 
 class Steadiness:
-    """Runs the steps of the steady phase. Each step checks the outcome of the one before, and the
-    last sets `done`."""
+    """Runs the steady phase: one fault at a time, each followed by a check of its outcome."""
 
     def __init__(self, world: World, nodes: Mapping[NodeId, Host]) -> None:
         self._world = world
         self._nodes = nodes
         self._upper_ns = 2 * world.case.raft.election_ms * MS * 11 // 10  # slow clocks included
         self._leadership = TermLeader(0, 0)
-        self._late_ns = 0
-        self.done = False
+        self._late_ns = world.network.quiet_at_ns - world.kernel.now
 
     @property
     def longest_ns(self) -> int:
         """Return the longest time from the start to the last step."""
         return self._late_ns + self._upper_ns * (AWAY + 9 * SETTLES + 2 * HANDOVER + 2 * SUCCESSION + 1)
 
-    def start(self) -> None:
+    def watch(self) -> ProcessGenerator:
         """Start once the messages that the chaos delayed have arrived, because an old transfer
         request may depose a leader."""
-        kernel, network = self._world.kernel, self._world.network
-        network.set_knobs(EVEN)
-        self._late_ns = network.quiet_at_ns - kernel.now
-        kernel.after(self._late_ns, lambda _: self._after(SETTLES, self._isolate))
+        has_jobs = self._world.case.jobs is not None
+        self._world.network.set_knobs(EVEN)
+        yield self._world.kernel.timeout(self._late_ns)
+        yield self._timeouts(SETTLES)
+        yield from self._isolate()
+        yield from self._stall()
+        if has_jobs:
+            yield from self._fill()
+        yield from self._deafen()
+        if has_jobs:
+            yield from self._stop()
+        yield from self._kill()
 
     def verdict(self) -> Violation:
         return Violation("liveness", f"the steady steps took more than {self.longest_ns} ns")
 
     # ------------------------------------------------------------------ one member is cut off
 
-    def _isolate(self) -> None:
+    def _isolate(self) -> ProcessGenerator:
         self._leadership = self._current_leader()
         draw = Stream(self._world.case.seed, "steady")
         others = [node_id for node_id in self._nodes if node_id != self._leadership.leader]
@@ -95,104 +104,81 @@ class Steadiness:
         hears = [(other, victim) for other in self._nodes] if way != 1 else []
         speaks = [(victim, other) for other in self._nodes] if way != 0 else []
         self._record_phase(f"n{victim} is {('deaf', 'mute', 'cut off')[way]}")
-        network = self._world.network
-        network.cut(hears + speaks)
-
-        def heal() -> None:
-            network.cut(hears + speaks, by=-1)
-            self._after(SETTLES, self._expect_the_same)
-
-        self._after(AWAY, heal)
-
-    def _expect_the_same(self) -> None:
+        self._world.network.cut(hears + speaks)
+        yield self._timeouts(AWAY)
+        self._world.network.cut(hears + speaks, by=-1)
+        yield self._timeouts(SETTLES)
         leadership = self._current_leader()
         if leadership != self._leadership:
             raise Violation("stable leader [A2]", f"one follower ended {self._leadership}: {leadership}")
         self._world.note("stable leader kept")
-        self._stall()
 
     # ------------------------------------------------------------------ the leader has to go
 
-    def _stall(self) -> None:
+    def _stall(self) -> ProcessGenerator:
         leader = self._nodes[self._leadership.leader]
         self._record_phase(f"the disk of n{leader.id} stalls")
         leader.disk.stall()
         leader.ask(lambda raft: raft.propose([b""], WRITE))
-        self._until_succeeded(HANDOVER, self._expect_another)
-
-    def _expect_another(self) -> None:
+        yield from self._wait_for_successor(HANDOVER)
         if not self._is_succeeded():
             raise Violation(
                 "stalled leader hands over [A1]", f"its disk stalled, and now: {self._current_leader()}"
             )
         self._world.note("stalled leader handed over")
-        self._nodes[self._leadership.leader].disk.resume()
-        self._after(SETTLES, self._deafen if self._world.case.jobs is None else self._fill)
+        leader.disk.resume()
+        yield self._timeouts(SETTLES)
 
-    def _fill(self) -> None:
+    def _fill(self) -> ProcessGenerator:
         """Fill the leader's disk. It must hand over to a member with free space."""
         self._leadership = self._current_leader()
         leader = self._nodes[self._leadership.leader]
         self._record_phase(f"the disk of n{leader.id} is full")
         leader.disk.full = True
-        self._until_succeeded(HANDOVER, self._expect_free_space)
-
-    def _expect_free_space(self) -> None:
+        yield from self._wait_for_successor(HANDOVER)
         if not self._is_succeeded():
             raise Violation(
                 "full leader hands over [D5]", f"its disk is full, and now: {self._current_leader()}"
             )
         self._world.note("full leader handed over")
-        self._nodes[self._leadership.leader].disk.full = False
-        self._after(SETTLES, self._deafen)
+        leader.disk.full = False
+        yield self._timeouts(SETTLES)
 
-    def _deafen(self) -> None:
+    def _deafen(self) -> ProcessGenerator:
         """Drop all messages to the leader. It must step down, because members that get its
         heartbeats elect no other."""
         self._leadership = self._current_leader()
         leader = self._leadership.leader
         self._record_phase(f"n{leader} is deaf")
         self._world.network.cut((other, leader) for other in self._nodes)
-        self._until_succeeded(SUCCESSION, self._expect_it_to_doubt_itself)
-
-    def _expect_it_to_doubt_itself(self) -> None:
+        yield from self._wait_for_successor(SUCCESSION)
         self._expect_a_successor()
-        self._world.network.cut(((other, self._leadership.leader) for other in self._nodes), by=-1)
-        self._after(SETTLES, self._kill if self._world.case.jobs is None else self._stop)
+        self._world.network.cut(((other, leader) for other in self._nodes), by=-1)
+        yield self._timeouts(SETTLES)
 
-    def _stop(self) -> None:
+    def _stop(self) -> ProcessGenerator:
         """Stop the leader. It must have a successor before any election timeout passes."""
         self._leadership = self._current_leader()
         leader, raft, kernel = self._nodes[self._leadership.leader], self._world.case.raft, self._world.kernel
         self._record_phase(f"n{leader.id} is stopped")
         leader.stop(SETTLES * self._upper_ns)
-
-        def wait_for_its_end(_: Call) -> None:
-            if leader.raft is not None:
-                kernel.after(MS, wait_for_its_end)
-            else:
-                kernel.after((raft.election_ms - raft.heartbeat_ms) * MS * 9 // 10, self._expect_no_pause)
-
-        kernel.after(MS, wait_for_its_end)
-
-    def _expect_no_pause(self, _: Call) -> None:
+        yield kernel.timeout(MS)
+        while leader.raft is not None:
+            yield kernel.timeout(MS)
+        yield kernel.timeout((raft.election_ms - raft.heartbeat_ms) * MS * 9 // 10)
         if not self._is_succeeded():
             raise Violation(
                 "stopped leader hands over [A1]", f"{self._leadership} stopped, then {self._current_leader()}"
             )
         self._world.note("stopped leader handed over")
-        self._after(3 * SETTLES, self._kill)
+        yield self._timeouts(3 * SETTLES)
 
-    def _kill(self) -> None:
+    def _kill(self) -> ProcessGenerator:
         self._leadership = self._current_leader()
         self._record_phase(f"n{self._leadership.leader} crashes")
         self._nodes[self._leadership.leader].crash(None)
-        self._until_succeeded(SUCCESSION, self._end)
-
-    def _end(self) -> None:
+        yield from self._wait_for_successor(SUCCESSION)
         self._expect_a_successor()
-        self.done = True
-        self._world.kernel.stop()
 
     def _expect_a_successor(self) -> None:
         if not self._is_succeeded():
@@ -210,19 +196,16 @@ class Steadiness:
     def _is_succeeded(self) -> bool:
         return self._current_leader().leader not in (self._leadership.leader, 0)
 
-    def _until_succeeded(self, timeouts: int, step: Callable[[], None]) -> None:
-        """Call `step`, which checks the outcome, once another member leads or `timeouts` election
-        timeouts have passed."""
-        if timeouts == 0 or self._is_succeeded():
-            step()
-        else:
-            self._after(1, lambda: self._until_succeeded(timeouts - 1, step))
+    def _wait_for_successor(self, timeouts: int) -> ProcessGenerator:
+        """Wait until another member leads, but at most for `timeouts` election timeouts."""
+        for _ in range(timeouts):
+            if self._is_succeeded():
+                return
+            yield self._timeouts(1)
 
-    def _after(self, timeouts: int, step: Callable[[], None]) -> None:
-        def take(_: Call) -> None:
-            step()
-
-        self._world.kernel.after(timeouts * self._upper_ns, take)
+    def _timeouts(self, count: int) -> simpy.Timeout:
+        """Return an event that happens after `count` of the longest election timeouts."""
+        return self._world.kernel.timeout(count * self._upper_ns)
 
     def _record_phase(self, what: str) -> None:
         if self._world.trace.story is not None:

@@ -15,6 +15,8 @@ from traceback import extract_tb
 from types import TracebackType
 from typing import Any, ClassVar, Final
 
+from simpy.events import ProcessGenerator
+
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, Fault, FaultKind, Op
 from quorker_sim.disks.disk import LogDisk
@@ -133,7 +135,7 @@ class ServiceRun(Phases[Any]):
     def begin(self) -> None:
         self.service.begin()
         for op in self.case.ops:
-            self.world.kernel.after(op.at_ns, self._request, op)
+            self.world.kernel.process(self._request(op))
 
     def recovery(self, core: list[int]) -> Recovery:
         return ServiceRecovery(self.world, self.service)
@@ -149,8 +151,8 @@ class ServiceRun(Phases[Any]):
             story.also = tuple(starts)
         self.service.judge({node_id: node.process for node_id, node in self.nodes.items()})
 
-    def _request(self, call: Call) -> None:
-        op: Op = call.payload
+    def _request(self, op: Op) -> ProcessGenerator:
+        yield self.world.kernel.until(op.at_ns)
         if self.world.trace.story is not None:
             self.world.trace.story.enter(f"n{CLIENT}", Kind.OPERATION, "asks")
         self.service.request(Stream(op.draw, "request"))
@@ -168,23 +170,17 @@ class ServiceRecovery:
     """Waits until the service says that it works again."""
 
     def __init__(self, world: World, service: Service) -> None:
-        self.done = False
         self._world = world
         self._service = service
 
-    def start(self) -> None:
-        self._world.kernel.after(0, self._poll)
+    def watch(self) -> ProcessGenerator:
+        yield self._world.kernel.timeout(0)
+        while not self._service.has_recovered():
+            yield self._world.kernel.timeout(POLL_NS)
 
     def verdict(self) -> Violation:
         calm_s = self._world.case.calm_ns // (1_000 * MS)
         return Violation("recovery", f"has_recovered() is still false {calm_s} s after the last fault")
-
-    def _poll(self, _: Call) -> None:
-        self.done = self._service.has_recovered()
-        if self.done:
-            self._world.kernel.stop()
-        else:
-            self._world.kernel.after(POLL_NS, self._poll)
 
 
 def _crash(node: Any, fault: Fault) -> End | None:

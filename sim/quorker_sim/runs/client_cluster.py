@@ -6,6 +6,8 @@ from abc import abstractmethod
 from collections.abc import Callable, Collection, Container, Mapping
 from typing import Generic, TypeVar, cast
 
+from simpy.events import ProcessGenerator
+
 from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import NodeId
@@ -18,7 +20,6 @@ from quorker_sim.runs.phases import Phases
 from quorker_sim.stories.story import Kind
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.host import Host, leader_of
-from quorker_sim.world.kernel import Call
 
 NodeT = TypeVar("NodeT", bound=MemberNode)
 ClientT = TypeVar("ClientT", bound=SessionClient)
@@ -60,14 +61,14 @@ class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
             self.schedule(op)
 
     def schedule(self, op: Op) -> None:
-        kernel = self.world.kernel
-        kernel.after(op.at_ns - kernel.now, self._perform, op)
+        self.world.kernel.process(self._perform(op))
 
-    def _perform(self, call: Call) -> None:
-        if call.payload.kind in CHANGES:
-            self._change(call.payload)
-            return
-        self.perform(call.payload)
+    def _perform(self, op: Op) -> ProcessGenerator:
+        yield self.world.kernel.until(op.at_ns)
+        if op.kind in CHANGES:
+            self._change(op)
+        else:
+            self.perform(op)
 
     def _change(self, op: Op) -> None:
         """Send a membership change to the leader, because other members would drop it."""

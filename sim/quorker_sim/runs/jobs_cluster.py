@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Hashable, Mapping
 from typing import Final, cast
 
+from simpy.events import ProcessGenerator
+
 from quorker_core.jobs.commands.batch import decode_entry
 from quorker_core.jobs.commands.catalogue import RemoveRecurring, SetQueuePaused, SetRule, SetServerPaused
 from quorker_core.jobs.records.jobs import Job
@@ -38,7 +40,7 @@ from quorker_sim.runs.upgrades import strikes as strikes_of_upgrades
 from quorker_sim.stories.story import Kind
 from quorker_sim.world.clock import EPOCH_MS, NodeClock
 from quorker_sim.world.host import Host, leader_of
-from quorker_sim.world.kernel import MS, Call
+from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.world import World
 
@@ -85,8 +87,7 @@ class JobsCluster(Phases[ReplicaNode]):
             self.schedule(op)
 
     def schedule(self, op: Op) -> None:
-        kernel = self.world.kernel
-        kernel.after(op.at_ns - kernel.now, self._perform, op)
+        self.world.kernel.process(self._perform(op))
 
     def _on_lease_expired(self, session_id: int) -> None:
         """Note an expired lease. That is expected if its process is dead, and means a partition if
@@ -107,13 +108,14 @@ class JobsCluster(Phases[ReplicaNode]):
         client.start()
         return client
 
-    def _perform(self, call: Call) -> None:
-        if call.payload.kind in CHANGES:
-            self._change(call.payload)
+    def _perform(self, op: Op) -> ProcessGenerator:
+        yield self.world.kernel.until(op.at_ns)
+        if op.kind in CHANGES:
+            self._change(op)
             return
-        client = self.clients.get(call.payload.node)
+        client = self.clients.get(op.node)
         if client is not None:
-            client.perform(call.payload)
+            client.perform(op)
 
     def _change(self, op: Op) -> None:
         """Send a membership change to the leader, because other members would drop it."""
@@ -299,11 +301,10 @@ def is_expired(job: Job) -> bool:
 
 
 class JobsRecovery:
-    """Watches the recovery phase. It is `done` when each member has served its own client, all jobs
+    """Watches the recovery phase, which ends when each member has served its own client, all jobs
     have finished and the stores are equal."""
 
     def __init__(self, cluster: JobsCluster, core: list[NodeId]) -> None:
-        self.done = False
         self._cluster = cluster
         self._world: World = cluster.world
         self._nodes = {node_id: cluster.nodes[node_id] for node_id in core}
@@ -317,8 +318,15 @@ class JobsRecovery:
         for node in self._nodes.values():
             node.on_read = lambda node_id, _: self._read.add(node_id)
 
-    def start(self) -> None:
-        self._world.kernel.after(POLL_MS * MS, self._poll)
+    def watch(self) -> ProcessGenerator:
+        kernel = self._world.kernel
+        yield kernel.timeout(POLL_MS * MS)
+        while self._judged_until_ns:
+            self._judge_lateness()
+            yield kernel.timeout(POLL_MS * MS)
+        while (leader := self._recovered_leader()) is None:
+            yield kernel.timeout(POLL_MS * MS)
+        self._check_store(leader)
 
     def verdict(self) -> Violation:
         shown = ", ".join(
@@ -343,32 +351,28 @@ class JobsRecovery:
             if punctual.judged:
                 self._world.note("lateness judged after clocks were wrong")
 
-    def _poll(self, _: Call) -> None:
-        if self._judged_until_ns:
-            self._judge_lateness()
-            self._world.kernel.after(POLL_MS * MS, self._poll)
-            return
+    def _recovered_leader(self) -> ReplicaNode | None:
+        """Return the leader if the cluster has nothing left to do."""
         leader = leader_of(self._nodes)
-        if leader is not None and leader.raft is not None:
-            conf_state = leader.raft.conf_state
-            if conf_state.voters_outgoing and not conf_state.auto_leave:
-                leader.ask(lambda raft: raft.propose_config(ConfigChange(), 0))
-            named = {*conf_state.voters, *conf_state.learners, *conf_state.voters_outgoing}
-            self._stop_removed(leader, named)
-            members = [node for node in self._nodes.values() if node.id in named and node.raft is not None]
-            self._why = self._owed(leader, members)
-            self.done = not self._why
-        if self.done and leader is not None:
-            check_addresses(leader.replica)
-            self._cluster.jobs.compare(leader.replica.store)
-            self._cluster.jobs.scan(leader.replica.store)
-            if any(job.state == QUARANTINED for job in leader.replica.store.jobs.values()):
-                self._world.note("job quarantined")
-            if any(is_expired(job) for job in leader.replica.store.jobs.values()):
-                self._world.note("job expired")
-            self._world.kernel.stop()
-        else:
-            self._world.kernel.after(POLL_MS * MS, self._poll)
+        if leader is None or leader.raft is None:
+            return None
+        conf_state = leader.raft.conf_state
+        if conf_state.voters_outgoing and not conf_state.auto_leave:
+            leader.ask(lambda raft: raft.propose_config(ConfigChange(), 0))
+        named = {*conf_state.voters, *conf_state.learners, *conf_state.voters_outgoing}
+        self._stop_removed(leader, named)
+        members = [node for node in self._nodes.values() if node.id in named and node.raft is not None]
+        self._why = self._owed(leader, members)
+        return None if self._why else leader
+
+    def _check_store(self, leader: ReplicaNode) -> None:
+        check_addresses(leader.replica)
+        self._cluster.jobs.compare(leader.replica.store)
+        self._cluster.jobs.scan(leader.replica.store)
+        if any(job.state == QUARANTINED for job in leader.replica.store.jobs.values()):
+            self._world.note("job quarantined")
+        if any(is_expired(job) for job in leader.replica.store.jobs.values()):
+            self._world.note("job expired")
 
     def _stop_removed(self, leader: ReplicaNode, named: Container[NodeId]) -> None:
         """Stop removed members that still consider themselves voters, because they may unseat every

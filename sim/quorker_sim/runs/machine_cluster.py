@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from simpy.events import ProcessGenerator
+
 from quorker_core.member.machine_store import check_machine
 from quorker_core.member.state_machine import StateMachine
 from quorker_core.raft.messages import NodeId
@@ -23,7 +25,7 @@ from quorker_sim.runs.membership import check_addresses
 from quorker_sim.runs.phases import Recovery
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.host import leader_of
-from quorker_sim.world.kernel import MS, Call
+from quorker_sim.world.kernel import MS
 from quorker_sim.world.trace import Trace
 
 POLL_NS: Final = 50 * MS
@@ -81,22 +83,17 @@ class MachineRecovery:
     """Watches the recovery phase, and then compares the members."""
 
     def __init__(self, cluster: MachineCluster, core: list[NodeId]) -> None:
-        self.done = False
         self._cluster = cluster
         self._world = cluster.world
         self._nodes = {node_id: cluster.nodes[node_id] for node_id in core}
         self._probes: dict[NodeId, MachineClient] = {}
         self._why = "there is no leader"
 
-    def start(self) -> None:
-        self._world.kernel.after(POLL_NS, self._poll)
-
-    def _poll(self, _: Call) -> None:
-        self.done = self._has_recovered()
-        if self.done:
-            self._world.kernel.stop()
-        else:
-            self.start()
+    def watch(self) -> ProcessGenerator:
+        while True:
+            yield self._world.kernel.timeout(POLL_NS)
+            if self._has_recovered():
+                return
 
     def verdict(self) -> Violation:
         return Violation("liveness", f"no recovery after all faults ended: {self._why}")

@@ -1,5 +1,6 @@
 """Runs the phases of every run: faults, recovery, a power cut, and a check of the disks.
 
+Each phase is a simpy process. Beside it run the processes of the nemesis and of the workload.
 Subclasses in `cluster` and `jobs_cluster` define the replicated state and its clients.
 """
 
@@ -9,6 +10,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final, Generic, Protocol
+
+import simpy
+from simpy.events import ProcessGenerator
 
 from quorker_core.raft.messages import ConfState, HardState, NodeId, SnapshotMeta
 from quorker_sim.cases.case import Case, ClockKnobs, DiskKnobs, FaultKind, NetworkKnobs
@@ -35,11 +39,11 @@ HEALTHY_DISK: Final = DiskKnobs(latency="uniform", median_ns=100 * US)
 
 
 class Recovery(Protocol):
-    """Watches the last phase, and stops it when everything works again."""
+    """Watches a phase that must reach a goal in time."""
 
-    done: bool
-
-    def start(self) -> None: ...
+    def watch(self) -> ProcessGenerator:
+        """Run as a simpy process that returns when everything works again."""
+        ...
 
     def verdict(self) -> Violation:
         """Return the violation that says why the cluster has not recovered in time."""
@@ -55,7 +59,6 @@ class Phases(ABC, Generic[HostT]):
 
     def __init__(self, case: Case, trace: Trace) -> None:
         self.case = case
-        self._phases = 0
         kernel = kernel_for(trace.story)
         self._first = ConfState(voters=tuple(range(1, case.voters + 1)))
         durables = {node_id: self._formatted(node_id) for node_id in case.nodes}
@@ -106,9 +109,7 @@ class Phases(ABC, Generic[HostT]):
     def live(self) -> None:
         """Runs all phases and leaves the members running. Raises Violation."""
         self.suffer()
-        recovery = self._begin_recovery()
-        recovery.start()
-        self.phase("calm", self.case.calm_ns, recovery)
+        self.phase("calm", self.case.calm_ns, self._begin_recovery())
         self._demand_steadiness()
 
     def _check_disks(self) -> None:
@@ -125,7 +126,6 @@ class Phases(ABC, Generic[HostT]):
         phase."""
         if self.case.steady and not obstacle(self.case):
             steadiness = Steadiness(self.world, self.nodes)
-            steadiness.start()
             self.phase("steady", steadiness.longest_ns, steadiness)
 
     def suffer(self) -> None:
@@ -135,7 +135,7 @@ class Phases(ABC, Generic[HostT]):
         self.phase("chaos", self.case.chaos_ns)
 
     def start(self) -> None:
-        """Start the members, and schedule the operations and faults of the case."""
+        """Start the members, and the processes of the operations and faults of the case."""
         for node in self.nodes.values():
             node.start()
         self.begin()
@@ -164,22 +164,26 @@ class Phases(ABC, Generic[HostT]):
             world.trace.record(world.kernel.now, DELIVERED, target, source)
             node.deliver(item)
 
-    def phase(self, name: str, length_ns: int, calm: Recovery | None = None) -> None:
-        """Run events for `length_ns`, or until `calm` is done. Raise a violation if `calm` is not
-        done in time, or if too many events indicate a livelock."""
-        world, budget = self.world, self.case.events_max
-        kernel = world.kernel
-        world.trace.record(kernel.now, What.PHASE, 0, length_ns)
-        self._phases += 1
-        kernel.after(length_ns, self._end_phase, self._phases)
-        if not kernel.run_until_stopped(budget):
+    def phase(self, name: str, length_ns: int, goal: Recovery | None = None) -> None:
+        """Run a phase for `length_ns`, or until `goal` is reached. Raise a violation if the goal is
+        not reached in time, or if too many events indicate a livelock."""
+        kernel, budget = self.world.kernel, self.case.events_max
+        self.world.trace.record(kernel.now, What.PHASE, 0, length_ns)
+        if goal is None:
+            phase = kernel.process(self._last_for(length_ns))
+        else:
+            phase = kernel.process(goal.watch())
+            kernel.process(self._limit(phase, length_ns, goal))
+        if not kernel.finish(phase, budget):
             raise Violation("event budget", f"{budget} events in the {name} phase at {kernel.now} ns")
-        if calm is not None and not calm.done:
-            raise calm.verdict()
 
-    def _end_phase(self, call: Call) -> None:
-        if call.payload == self._phases:  # a phase that was done early leaves its end behind
-            self.world.kernel.stop()
+    def _last_for(self, length_ns: int) -> ProcessGenerator:
+        yield self.world.kernel.timeout(length_ns)
+
+    def _limit(self, phase: simpy.Process, length_ns: int, goal: Recovery) -> ProcessGenerator:
+        yield self.world.kernel.timeout(length_ns)
+        if phase.is_alive:
+            raise goal.verdict()
 
     def _begin_recovery(self) -> Recovery:
         """End all faults. Some members may stay down permanently."""

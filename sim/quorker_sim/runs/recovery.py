@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from simpy.events import ProcessGenerator
+
 from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.messages import NodeId
 from quorker_sim.clients.workload import Workload
@@ -17,7 +19,7 @@ from quorker_sim.oracles.bookkeeping import check_pipelining
 from quorker_sim.oracles.checks import FIRST, Violation
 from quorker_sim.runs.node import SimNode
 from quorker_sim.world.host import leader_of
-from quorker_sim.world.kernel import MS, Call
+from quorker_sim.world.kernel import MS
 from quorker_sim.world.world import World
 
 
@@ -33,8 +35,7 @@ class Probe:
 
 
 class RaftRecovery:
-    """Watches the recovery phase, and sets `done` when each participating member of `core` has
-    recovered."""
+    """Watches the recovery phase, until each participating member of `core` has recovered."""
 
     def __init__(
         self, world: World, nodes: Mapping[NodeId, SimNode], core: list[NodeId], workload: Workload
@@ -45,12 +46,14 @@ class RaftRecovery:
         self._probes = {node_id: Probe() for node_id in core}
         self._interval_ns = world.case.raft.election_ms * MS // 2
         self._scanned = world.oracles.commit_index
-        self.done = False
         for node in self._nodes.values():
             node.on_read = self._on_read
 
-    def start(self) -> None:
-        self._world.kernel.after(self._interval_ns, self._poll)
+    def watch(self) -> ProcessGenerator:
+        while True:
+            yield self._world.kernel.timeout(self._interval_ns)
+            if self._has_recovered():
+                return
 
     def verdict(self) -> Violation:
         """Return the violation that says why the cluster has not recovered in time."""
@@ -64,23 +67,22 @@ class RaftRecovery:
     def _on_read(self, node_id: NodeId, _: int) -> None:
         self._probes[node_id].read_answered = True
 
-    def _poll(self, _: Call) -> None:
+    def _has_recovered(self) -> bool:
         self._see_commits()
         leader = leader_of(self._nodes)
-        if leader is not None and leader.id in self._nodes and leader.raft is not None:
-            conf_state = leader.raft.conf_state
-            if conf_state.voters_outgoing and not conf_state.auto_leave:
-                leader.propose_config(ConfigChange(), 0)
-            named = {*conf_state.voters, *conf_state.learners, *conf_state.voters_outgoing}
-            members = [node for node in self._nodes.values() if node.id in named]
-            self.done = self._all_read(members) and self._all_committed(members) and self._converged(members)
-            for node in members:
-                if self.done and node is not leader:
-                    check_pipelining(leader.raft, node.id)
-        if self.done:
-            self._world.kernel.stop()
-        else:
-            self._world.kernel.after(self._interval_ns, self._poll)
+        if leader is None or leader.raft is None:
+            return False
+        conf_state = leader.raft.conf_state
+        if conf_state.voters_outgoing and not conf_state.auto_leave:
+            leader.propose_config(ConfigChange(), 0)
+        named = {*conf_state.voters, *conf_state.learners, *conf_state.voters_outgoing}
+        members = [node for node in self._nodes.values() if node.id in named]
+        if not (self._all_read(members) and self._all_committed(members) and self._converged(members)):
+            return False
+        for node in members:
+            if node is not leader:
+                check_pipelining(leader.raft, node.id)
+        return True
 
     def _all_read(self, members: list[SimNode]) -> bool:
         owed = [node for node in members if not self._probes[node.id].read_answered]

@@ -8,6 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any, Self
 
+import simpy
+from simpy.core import SimTime
+from simpy.events import NORMAL, EventPriority
+
 from quorker_sim.cases.case import NetworkKnobs
 from quorker_sim.stories.story import NOTHING, Kind, Story
 from quorker_sim.stories.words import answered, asks, line_words, message_details, message_words
@@ -28,6 +32,16 @@ class RecordingKernel(Kernel):
         self, delay_ns: int, function: Callable[[Call], None], payload: object = None, rank: int = 1
     ) -> None:
         super().after(delay_ns, self._story.within(function), payload, rank)
+
+    def schedule(self, event: simpy.Event, priority: EventPriority = NORMAL, delay: SimTime = 0) -> None:
+        story, cause = self._story, self._story.cause
+        event.callbacks.insert(0, lambda _: story.follow(cause))
+        super().schedule(event, priority, delay)
+
+    def step(self) -> None:
+        before = self._story.cause
+        super().step()
+        self._story.follow(before)  # an exception keeps its cause, from which the violation follows
 
 
 class TracedMessage(tuple[Any, ...]):

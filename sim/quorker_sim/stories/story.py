@@ -140,8 +140,12 @@ class Story:
 
     def enter(self, lane: str, kind: Kind, text: str, **details: Any) -> int:
         """Record an event that has no cause in the run, and that causes the next events."""
-        self.cause, self._pending = NOTHING, None
+        self.follow(NOTHING)
         return self.begin(lane, kind, text, **details)
+
+    def follow(self, cause: int) -> None:
+        """Make an earlier event the cause of the next events."""
+        self.cause, self._pending = cause, None
 
     def emit(self, number: int) -> None:
         if self.sink is not None:

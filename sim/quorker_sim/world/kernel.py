@@ -1,7 +1,13 @@
-"""Implements the event queue of a simulated world: simpy's, with cheaper events.
+"""Provides the simpy environment of a simulated world. Time is true time, in whole nanoseconds.
 
-Time is true time in nanoseconds. Frequent events, such as deliveries and timers, are slotted `Call`
-objects. Rare ones can be simpy processes.
+Whatever has a course of its own is an ordinary simpy process: each phase of a run, each fault and
+each operation. Add yours with `kernel.process(generator)`.
+
+Messages, timers and disk writes are nearly all events of a run, and each is a single call. They use
+`Kernel.after`, which puts a slotted `Call` directly into simpy's queue. That needs simpy's private
+`_queue`, `_eid`, `_now` and `_ok`, and so does looking into the queue, for which simpy has no
+interface. No other module touches them, and pyproject.toml allows only the minor version of simpy
+that was tested.
 """
 
 from __future__ import annotations
@@ -13,10 +19,13 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 import simpy
+from simpy.core import SimTime
+from simpy.events import NORMAL, EventPriority
 
 US: Final = 1_000
 MS: Final = 1_000_000
 SECOND: Final = 1_000_000_000
+BEFORE_ALL: Final = EventPriority(-1)
 
 
 class Call:
@@ -24,42 +33,44 @@ class Call:
 
     __slots__ = ("callbacks", "payload")
 
-    _ok: Final = True  # what simpy looks for in an event that it has processed
+    _ok: Final = True  # simpy reads this from every event that it has processed
 
-    def __init__(self, function: Callable[[Any], None], payload: object) -> None:
+    def __init__(self, function: Callable[[Call], None], payload: object) -> None:
         self.callbacks = (function,)
         self.payload: Any = payload
 
 
-class Timeline(simpy.Environment):
-    """Extends simpy's environment to keep the time in the attribute `now`, which is faster than a
-    property."""
+class Kernel(simpy.Environment):
+    """Holds the true time and all future events. Simultaneous events run by `rank`, which is
+    simpy's priority, and then in the order of scheduling."""
 
-    # simpy allows floats; only integers are ever scheduled here
-    now: int  # pyright: ignore[reportIncompatibleMethodOverride]  # simpy's is a property, a call each time
+    _queue: list[Any]  # simpy's heap of (time, priority, serial number, event)
+
+    # The time is read several times for each event, so it is an attribute instead of a property.
+    now: int  # pyright: ignore[reportIncompatibleMethodOverride]
     if not TYPE_CHECKING:
         now = 0
         _now = property(attrgetter("now"), lambda self, now: setattr(self, "now", now))
 
+    def until(self, at_ns: int) -> simpy.Timeout:
+        """Return an event that happens at the time `at_ns`, or now if that has passed."""
+        return self.timeout(max(0, at_ns - self.now))
 
-class Kernel(Timeline):
-    """Holds the true time and all future events. Simultaneous events run by `rank`, and then in the
-    order of scheduling."""
-
-    _queue: list[Any]  # of (when, rank, serial number, event), as simpy keeps it
-
-    def __init__(self) -> None:
-        super().__init__(0)
-        self._stopped = False
+    def schedule(self, event: simpy.Event, priority: EventPriority = NORMAL, delay: SimTime = 0) -> None:
+        """Schedule an event. The failure of a process comes before all other events, so that a run
+        ends exactly where a guarantee breaks."""
+        has_failed = isinstance(event, simpy.Process) and not event.ok
+        super().schedule(event, BEFORE_ALL if has_failed else priority, round(delay))
 
     def after(
         self, delay_ns: int, function: Callable[[Call], None], payload: object = None, rank: int = 1
     ) -> None:
+        """Call `function` after a delay, like a cheap `timeout` for which nothing can wait."""
         heappush(self._queue, (self.now + delay_ns, rank, next(self._eid), Call(function, payload)))
 
     def latest(self, *functions: Callable[[Call], None]) -> int:
         """Return when the last scheduled call of these functions runs, or now."""
-        # A story wraps whatever is planned.
+        # A run that records a story wraps each scheduled function.
         planned = [
             at
             for at, _, _, event in self._queue
@@ -72,22 +83,36 @@ class Kernel(Timeline):
         self._queue[:] = [(at_ns, *each[1:]) if each[0] == planned_ns else each for each in self._queue]
         heapify(self._queue)
 
-    def run_until_stopped(self, events_max: int) -> bool:
-        """Run events until one calls `stop`. Return False if that did not happen within
-        `events_max` events."""
-        self._stopped = False
+    def finish(self, process: simpy.Process, events_max: int) -> bool:
+        """Run events until `process` returns. Return False if that takes over `events_max` events.
+
+        Unlike `run`, this processes no other event of the last instant.
+        """
         queue = self._queue
         for _ in range(events_max):
             event = queue[0][3]
             if type(event) is Call:
                 self.now = heappop(queue)[0]
                 event.callbacks[0](event)
-            else:
-                self.step()
-            if self._stopped:
+                continue
+            self.step()
+            if process.triggered and process.ok:
                 return True
         return False
 
-    def stop(self) -> None:
-        """Ends `run_until_stopped` after this event."""
-        self._stopped = True
+    def step(self) -> None:
+        """Process the next event. If a process has failed, raise its error instead of a copy."""
+        event = self._queue[0][3] if self._queue else None
+        try:
+            super().step()
+        except Exception:
+            if not isinstance(event, simpy.Event) or event.ok or event.defused:
+                raise
+            error = _original(event.value)
+            raise error from error.__cause__
+
+
+def _original(error: Any) -> BaseException:
+    """Return the error as it was first raised. simpy gives a copy to each process that waits."""
+    cause = error.__cause__
+    return _original(cause) if type(cause) is type(error) and cause.args == error.args else error

@@ -30,6 +30,42 @@ def open_to_group(folder, group):
         path.chmod(mode | (0o2770 if path.is_dir() else 0o660))
 
 
+def variables(container, pod_name, index):
+    """The environment of a container."""
+    fields = {"metadata.name": pod_name, "metadata.labels['apps.kubernetes.io/pod-index']": str(index)}
+    found = {}
+    for each in container["env"]:
+        match each:
+            case {"value": text}:
+                value = re.sub(r"\$\((\w+)\)", lambda name: found[name.group(1)], text)
+            case {"valueFrom": {"fieldRef": {"fieldPath": path}}}:
+                value = fields[path]
+            case {"valueFrom": {"secretKeyRef": _}}:
+                value = SECRET
+        found[each["name"]] = value
+    return found
+
+
+def answers(container, probe, address):
+    """Whether the container's probe of this name succeeds, or there is none."""
+    asked = container.get(probe)
+    if asked is None:
+        return True
+    ports = {each["name"]: each["containerPort"] for each in container["ports"]}
+    port = ports[(asked.get("httpGet") or asked["tcpSocket"])["port"]]
+    connection = http.client.HTTPConnection(address, port, timeout=asked.get("timeoutSeconds", 1))
+    try:
+        connection.connect()
+        if "httpGet" not in asked:
+            return True
+        connection.request("GET", asked["httpGet"]["path"])
+        return connection.getresponse().status == 200
+    except OSError:
+        return False
+    finally:
+        connection.close()
+
+
 class Pod:
     """One pod of a workload, with its ordinal in a StatefulSet. `container`: the one that runs."""
 
@@ -65,7 +101,7 @@ class Pod:
         settings = Settings(
             image=self.cluster.images[spec["image"]],
             command=[*spec.get("command", ()), *spec.get("args", ())],
-            env=self._variables(),
+            env=variables(spec, self.name, self.index),
             user=security.get("runAsUser", 0),
             groups=(group,) if group else (),
             grace_seconds=self.spec.get("terminationGracePeriodSeconds", 30),
@@ -84,43 +120,8 @@ class Pod:
                 settings.read_only_mounts[mount["mountPath"]] = self.cluster.secret(volume["secret"], group)
         return settings
 
-    def _variables(self):
-        fields = {
-            "metadata.name": self.name,
-            "metadata.labels['apps.kubernetes.io/pod-index']": str(self.index),
-        }
-        found = {}
-        for each in self.container_spec["env"]:
-            match each:
-                case {"value": text}:
-                    value = re.sub(r"\$\((\w+)\)", lambda name: found[name.group(1)], text)
-                case {"valueFrom": {"fieldRef": {"fieldPath": path}}}:
-                    value = fields[path]
-                case {"valueFrom": {"secretKeyRef": _}}:
-                    value = SECRET
-            found[each["name"]] = value
-        return found
-
     def answers(self, probe):
-        """Whether the probe of this name succeeds, or there is none."""
-        asked = self.container_spec.get(probe)
-        if asked is None:
-            return True
-        ports = {each["name"]: each["containerPort"] for each in self.container_spec["ports"]}
-        port = ports[(asked.get("httpGet") or asked["tcpSocket"])["port"]]
-        connection = http.client.HTTPConnection(
-            self.container.address, port, timeout=asked.get("timeoutSeconds", 1)
-        )
-        try:
-            connection.connect()
-            if "httpGet" not in asked:
-                return True
-            connection.request("GET", asked["httpGet"]["path"])
-            return connection.getresponse().status == 200
-        except OSError:
-            return False
-        finally:
-            connection.close()
+        return answers(self.container_spec, probe, self.container.address)
 
     def wait_ready(self):
         until(self.check, f"{self.name} to be ready", READY_SECONDS)

@@ -1,15 +1,34 @@
 #!/bin/sh
-# `make deploy-test`: builds the images and runs the containers of deploy/, without a container engine.
-# It installs programs from Debian, and from conda-forge those that Debian 12 lacks.
+# `make deploy-test`: applies the manifests to a real Kubernetes API server. Then it builds the images
+# and runs the containers of deploy/, without a container engine. ONLY=kubernetes stops after the first
+# part, which needs no root. It installs missing programs from Debian and from conda-forge.
 set -eu
 cd "$(dirname "$0")/../.."
-cache=${QUORKER_DEPLOY_CACHE:-/var/cache/quorker-deploy-test}
+if [ "$(id -u)" = 0 ]; then caches=/var/cache; else caches=${XDG_CACHE_HOME:-$HOME/.cache}; fi
+cache=${QUORKER_DEPLOY_CACHE:-$caches/quorker-deploy-test}
 mkdir -p "$cache"
 export BUILDAH="--root $cache/storage --runroot $cache/run"
-export PATH="$cache/programs/bin:$PATH" PYTHONPATH=tests/deploy
+export PATH="$cache/kubernetes/bin:$cache/programs/bin:$PATH" PYTHONPATH=tests/deploy
+
+case "${ONLY:-}" in
+  "" | kubernetes) ;;
+  *) echo "ONLY is '$ONLY': give ONLY=kubernetes, or omit it to run everything" >&2; exit 2 ;;
+esac
+
+for program in etcd kube-apiserver kube-controller-manager kubectl; do
+  command -v $program > /dev/null && continue
+  if ! command -v micromamba > /dev/null; then
+    echo "$program is missing: put it on PATH (https://kubernetes.io/releases/download, https://etcd.io)," >&2
+    echo "or install micromamba, with which this script takes it from conda-forge" >&2
+    exit 2
+  fi
+  micromamba create -qy -p "$cache/kubernetes" --override-channels -c conda-forge etcd kubernetes-server kubernetes-client
+done
+.venv/bin/python -m pytest -q -rP tests/deploy/on_api_server.py "$@" || [ $? = 5 ]  # 5: -k selected no test
+if [ -n "${ONLY:-}" ]; then exit; fi
 
 if [ "$(id -u)" != 0 ]; then
-  echo "deploy-test needs root, for networks and users of containers: run it in a virtual machine" >&2
+  echo "the rest of deploy-test needs root, for the networks and users of containers: run it in a virtual machine" >&2
   exit 2
 fi
 
@@ -23,9 +42,9 @@ if [ -n "$missing" ]; then
   DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends $missing
 fi
 if docker compose version > /dev/null 2>&1; then export COMPOSE="docker compose"; else export COMPOSE=docker-compose; fi
-if ! command -v kubectl > /dev/null || ! $COMPOSE version > /dev/null 2>&1; then
-  command -v micromamba > /dev/null || { echo "install kubectl and docker-compose 2, or micromamba" >&2; exit 2; }
-  micromamba create -qy -p "$cache/programs" -c conda-forge docker-compose kubernetes-client
+if ! $COMPOSE version > /dev/null 2>&1; then
+  command -v micromamba > /dev/null || { echo "install docker-compose 2, or micromamba" >&2; exit 2; }
+  micromamba create -qy -p "$cache/programs" -c conda-forge docker-compose
 fi
 
 # In place of python:3.13-slim, which needs a registry.

@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 from dataclasses import fields
+from importlib.metadata import version
 from pathlib import Path
 
 import pytest
@@ -75,6 +76,22 @@ def test_manifests_are_valid(overlay, tmp_path):
     assert code == 0, said
 
 
+@pytest.mark.parametrize("overlay", OVERLAYS, ids=name)
+def test_pods_are_restricted_and_recover(overlay):
+    """`make deploy-test` shows with a real API server that these settings are enough."""
+    objects = yaml.safe_load_all(rendered(overlay))
+    workloads = {each["metadata"]["name"]: each["spec"] for each in objects if "template" in each["spec"]}
+    pods = {workload: spec["template"]["spec"] for workload, spec in workloads.items()}
+    for pod in pods.values():
+        assert pod["securityContext"]["runAsNonRoot"] is True
+        assert pod["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}
+        for container in (*pod.get("initContainers", ()), *pod["containers"]):
+            assert container["securityContext"]["allowPrivilegeEscalation"] is False
+            assert container["securityContext"]["capabilities"] == {"drop": ["ALL"]}
+    assert {"name": "QUORKER_REJOIN_IF_EMPTY", "value": "true"} in pods["quorker"]["containers"][0]["env"]
+    assert "replicas" not in workloads["worker"]
+
+
 def test_kustomization_of_the_page_names_another_app(tmp_path):
     page = (ROOT / "docs/kubernetes.md").read_text()
     text = re.search(r"```yaml\n(resources:.*?)```", page, re.DOTALL).group(1)
@@ -85,7 +102,7 @@ def test_kustomization_of_the_page_names_another_app(tmp_path):
     (worker,) = objects["Deployment"]["spec"]["template"]["spec"]["containers"]
     cluster = {"name": "QUORKER_CLUSTER", "value": "mine"}
     assert (member["image"], worker["image"]) == (
-        "registry.example.org/quorker:0.2",
+        f"registry.example.org/quorker:{version('quorker')}",
         "registry.example.org/mine:1",
     )
     assert cluster in member["env"]

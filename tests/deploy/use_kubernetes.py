@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from containers import Container, Network, Settings, image
+from load_notes import check_all_jobs_ran, lines
 from pods import Cluster, open_to_group
 from shop_page import order_tea
 
@@ -37,10 +38,6 @@ def cluster(tmp_path, notes):
     network.close()
 
 
-def lines(path):
-    return path.read_text().splitlines() if path.exists() else []
-
-
 @contextmanager
 def load(cluster, notes, enqueue_timeout=5):
     """Enqueue jobs while the block runs. All calls must succeed, and all jobs must run."""
@@ -59,11 +56,7 @@ def load(cluster, notes, enqueue_timeout=5):
     until(lambda: len(lines(notes / "calls")) > 100, "load")
     yield
     assert container.stop() == 0, log.read_text()
-    calls = dict(line.split(" ", 1) for line in lines(notes / "calls"))
-    failed = {number: outcome for number, outcome in calls.items() if not outcome[0].isdigit()}
-    assert failed == {}
-    until(lambda: calls.keys() <= set(lines(notes / "ran")), "all jobs to run")
-    print(f"{len(calls)} jobs, slowest call {max(map(float, calls.values()))} s")
+    check_all_jobs_ran(notes)
 
 
 def test_three_members_are_updated_under_load(cluster, notes):
@@ -136,7 +129,7 @@ def test_members_begin_with_a_backup(cluster, notes):
         shutil.rmtree(cluster.folder / f"data-{pod.name}")
         del cluster.pods[pod.name]
     cluster.apply(KUBERNETES / "restoring")
-    for pod in cluster.of("quorker"):
+    for pod in reversed(cluster.of("quorker")):
         pod.container.execute(
             "sh", "-c", f"echo '{backup}' | base64 -d > /data/part && mv /data/part /data/backup"
         )

@@ -53,6 +53,7 @@ spec:
             - {name: QUORKER_LISTEN, value: "$(POD_NAME).quorker:7701"}  # addresses of pods change
             - {name: QUORKER_CLUSTER, value: shop}
             - {name: QUORKER_DATA, value: /data/member}  # Kubernetes changes the permissions of /data
+            - {name: QUORKER_REJOIN_IF_EMPTY, value: "true"}  # on an empty volume, ask the others first
             - {name: QUORKER_SECRET_FILE, value: /secret/secret}
             - {name: QUORKER_HTTP, value: "0.0.0.0:7780"}
           ports:

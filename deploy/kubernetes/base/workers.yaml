@@ -5,7 +5,7 @@ metadata:
   name: worker
   labels: {app.kubernetes.io/name: worker}
 spec:
-  replicas: 1
+  # No `replicas`: applying the manifests would undo `kubectl scale` and the work of an autoscaler.
   selector:
     matchLabels: {app.kubernetes.io/name: worker}
   template:

@@ -26,6 +26,7 @@ spec:
         runAsGroup: 999
         fsGroup: 999
         fsGroupChangePolicy: OnRootMismatch  # PostgreSQL refuses data that its group may change
+        seccompProfile: {type: RuntimeDefault}
       containers:
         - name: postgresql
           image: postgres:17
@@ -37,6 +38,9 @@ spec:
             - {name: postgresql, containerPort: 5432}
           readinessProbe:
             tcpSocket: {port: postgresql}
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /data}
   volumeClaimTemplates:

@@ -4,14 +4,13 @@ each call."""
 import os
 import signal
 from itertools import count
-from pathlib import Path
 
 import trio
 from shop.tasks import NOTES, app, note
 
 from quorker import QuorkerError
 
-RATE = 70
+RATE = int(os.environ.get("RATE", "70"))
 TIMEOUT = float(os.environ["ENQUEUE_TIMEOUT"])
 
 
@@ -26,8 +25,7 @@ async def enqueue(number, calls):
 
 
 async def enqueue_until_stopped():
-    secret = Path(os.environ["QUORKER_SECRET_FILE"])
-    connection = app.connect(os.environ["QUORKER_ADDRESS"], secret=secret, wait=False)
+    connection = app.connect(wait=False)
     with (
         (NOTES / "calls").open("a", buffering=1) as calls,
         trio.open_signal_receiver(signal.SIGTERM) as signals,

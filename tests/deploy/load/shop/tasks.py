@@ -1,11 +1,12 @@
 """An app in place of the shop: each job notes its number."""
 
+import os
 from pathlib import Path
 
 from quorker import App
 
 app = App("shop")
-NOTES = Path("/notes")
+NOTES = Path(os.environ.get("NOTES", "/notes"))
 
 
 @app.task

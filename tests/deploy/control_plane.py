@@ -7,6 +7,7 @@ import ssl
 import subprocess
 import urllib.request
 from contextlib import ExitStack, contextmanager
+from urllib.error import HTTPError
 
 import trustme
 
@@ -47,6 +48,17 @@ class Api:
         request = urllib.request.Request(self.url + path, data, headers, method=method)
         with self._opener.open(request, timeout=60) as answer:
             return answer.read()
+
+    def accepts(self, method, path, body, refusals):
+        """Whether the request succeeds. Raises `HTTPError` for a status outside `refusals`."""
+        try:
+            self.request(method, path, body)
+        except HTTPError as error:
+            error.close()
+            if error.code not in refusals:
+                raise
+            return False
+        return True
 
     def is_ready(self):
         try:

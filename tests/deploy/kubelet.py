@@ -17,7 +17,6 @@ import time
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
-from urllib.error import HTTPError
 
 from pods import SECRET, answers, variables
 
@@ -190,10 +189,5 @@ class Kubelet(threading.Thread):
 
     def _change(self, method, pod, part, body):
         """Returns False if a controller has deleted or replaced the pod meanwhile."""
-        try:
-            self._api.request(method, f"{self._path}/pods/{pod['metadata']['name']}{part}", body)
-        except HTTPError as error:
-            with error:
-                assert error.code in (404, 409), error.read()
-            return False
-        return True
+        path = f"{self._path}/pods/{pod['metadata']['name']}{part}"
+        return self._api.accepts(method, path, body, refusals=(404, 409))

@@ -9,7 +9,6 @@ import sys
 from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
-from urllib.error import HTTPError
 
 import pytest
 from control_plane import Refused, control_plane
@@ -87,13 +86,7 @@ class Namespace:
         """Ask as `kubectl drain` does, without an effect. Returns whether the budget allows it."""
         eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}}
         path = f"/api/v1/namespaces/{self.name}/pods/{name}/eviction?dryRun=All"
-        try:
-            self.api.request("POST", path, eviction)
-        except HTTPError as error:
-            with error:
-                assert error.code == 429, error.read()
-            return False
-        return True
+        return self.api.accepts("POST", path, eviction, refusals=(429,))
 
     def quorker(self, name, *words):
         return self.pods[name].execute("quorker", *words).decode()

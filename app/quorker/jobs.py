@@ -221,7 +221,8 @@ class JobHandle(Generic[R_co]):
 
     def delete(self, *, expected: Expected = ()) -> bool:
         """Delete the job in any state, and return whether it changed. A running job is stopped. The
-        deleted job is kept for its retention.
+        deleted job is kept for its retention. A durable job runs no undos, unlike after `cancel`,
+        and its children are cancelled unless its task says otherwise.
 
         With `expected`, the job is deleted only if it is in one of these states.
         """

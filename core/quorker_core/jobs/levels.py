@@ -102,6 +102,7 @@ LEVEL_6: Final = replace(
     decode=commands.decode,
     remembers_deleted_history=True,
     recalls_parents=True,
+    deletes_children=True,
     weights=replace(MEASURED_WEIGHTS, debounced_row=350),
     has_exact_quotas=True,
     accepts_member_rows=True,

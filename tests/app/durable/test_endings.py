@@ -71,6 +71,48 @@ def test_children_end_before_the_undos(app, store, note, ship, calls, ending, po
     assert (job.state(), calls) == (state, expected)
 
 
+@pytest.mark.parametrize(
+    ("policy", "fate", "expected"),
+    [
+        ({}, "children_cancelled", ["undo pack"]),
+        ({"children": "cancel"}, "children_cancelled", ["undo pack"]),
+        ({"children": "wait"}, "children_left", ["ship"]),
+        ({"children": "leave"}, "children_left", ["ship"]),
+    ],
+)
+def test_delete_follows_the_policy_and_counts_what_it_skips(
+    app, store, note, ship, calls, policy, fate, expected
+):
+    @app.task(durable=True)
+    def pack():
+        note("pack")
+        current_job.sleep("1h")
+
+    @app.task(durable=True, **policy)
+    def flow():
+        ship.using(delay="2h").enqueue("committed")
+        current_job.commit()
+        note("charge")
+        ship.using(after=current_job.id, on="deleted").enqueue("continuation")
+        app.results([pack.enqueue(), ship.using(delay="1h").enqueue()])
+
+    job = flow.enqueue()
+    store.drain()
+    assert (job.delete(), job.state()) == (True, "Deleted")
+    assert app.monitoring.job(job.id).history[0].data == {"steps_not_undone": 1, fate: 2}
+    store.run("3h")
+    assert sorted(calls) == sorted(["charge", "pack", "continuation", "committed", *expected])
+
+
+def test_restore_brings_back_the_children_of_a_deleted_job(app, store, ship, calls):
+    job = app.task(durable=True, name="flow")(lambda: ship.using(delay=60).enqueue().result()).enqueue()
+    store.drain()
+    assert job.delete()
+    assert job.restore()
+    store.run(61)
+    assert (job.state(), calls) == ("Succeeded", ["ship"])
+
+
 def test_filter_deletes_a_job_with_nothing_to_undo_at_once(app, store):
     app.task(durable=True, filters=[DeleteFailed()], name="flow")(lambda: 1 / 0).enqueue()
     store.drain()

@@ -32,6 +32,7 @@ from quorker_core.jobs.debounce.table import Kind, kind_of
 from quorker_core.jobs.kernel.clocks import due_data
 from quorker_core.jobs.kernel.handlers import handles
 from quorker_core.jobs.kernel.transitions import create, enter, join_batch, set_latest_start, settle_batch
+from quorker_core.jobs.operators.control import cancel_children
 from quorker_core.jobs.records.jobs import Job, StateData
 from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, ENQUEUED, SCHEDULED, is_hopeless, is_met
 from quorker_core.jobs.steps.waits import resolve_waits
@@ -331,6 +332,8 @@ def resolve(tables: Tables, budget: int) -> int:
         spent += len(decided)
         if parent_id in tables.steps.kept:
             spent += resolve_waits(tables, parent_id, budget - spent)
+        if parent_id in tables.steps:
+            spent += cancel_children(tables, parent_id, budget - spent)
         if spent < budget:
             tables.unresolved.pop(parent_id, None)
     return spent

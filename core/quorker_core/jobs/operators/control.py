@@ -26,9 +26,23 @@ from quorker_core.jobs.kernel.handlers import handles
 from quorker_core.jobs.kernel.leases import revoke
 from quorker_core.jobs.kernel.transitions import KEEP, enter, enter_all, replace_call
 from quorker_core.jobs.records.jobs import Job, StateData
-from quorker_core.jobs.records.lifecycle import DELETED, ENDED, ENQUEUED, FAILURES, SCHEDULED, WAITING
+from quorker_core.jobs.records.lifecycle import (
+    DELETED,
+    ENDED,
+    ENQUEUED,
+    FAILURES,
+    FINISHED,
+    SCHEDULED,
+    WAITING,
+)
 from quorker_core.jobs.records.limits import Limits
 from quorker_core.jobs.records.ordered import Timeline
+from quorker_core.jobs.steps.children import (
+    cancellable_children,
+    deleted_with,
+    deletion_data,
+    has_cancelled_children,
+)
 from quorker_core.jobs.steps.lifecycle import cancel_started, check_rewind, prepare_requeue
 from quorker_core.jobs.tables import Tables
 
@@ -61,9 +75,23 @@ def _delete(tables: Tables, jobs: Sequence[Job], reason: str) -> None:
     for job in jobs:
         start_by_wt = tables.start_by.get(job.id) if tables.at_level.records_deleted_deadlines else None
         data.append((("start_by_wt", start_by_wt),) if start_by_wt else ())
+        if job.id in tables.steps:
+            data[-1] += deletion_data(tables, job)
         withdraw(tables, job, "deleted")  # freeing a slot may take a running number too
         orders.append(tables.next_order())
-    enter_all(tables, jobs, DELETED, reason, data, orders)
+    for job in enter_all(tables, jobs, DELETED, reason, data, orders):
+        if job.id in tables.steps and has_cancelled_children(job):
+            tables.unresolved[job.id] = None
+
+
+def cancel_children(tables: Tables, job_id: str, limit: int) -> int:
+    """Cancel up to `limit` children of a durable job that was deleted, and return how many."""
+    job = tables.jobs.get(job_id)
+    if job is None or not has_cancelled_children(job):
+        return 0
+    return cancel_all(
+        tables, [*islice(cancellable_children(tables, job), limit)], deleted_with(job), FINISHED
+    )
 
 
 @handles(CancelJob)

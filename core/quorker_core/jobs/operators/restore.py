@@ -6,6 +6,7 @@ to that state and keeps its attempts. A job that was running is enqueued again.
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Final
 
 from quorker_core.jobs.capacity import check_queue_capacity
@@ -27,6 +28,7 @@ from quorker_core.jobs.records.lifecycle import (
     is_hopeless,
     is_met,
 )
+from quorker_core.jobs.steps.children import children_of, deleted_with, has_cancelled_children
 from quorker_core.jobs.tables import Tables
 
 RESTORED: Final = "restored by hand"
@@ -52,8 +54,23 @@ def restore_job(tables: Tables, command: RestoreJob) -> Reply:
         return refusal
     tables.queues.remove_job(job)  # a storage API call may have queued it
     restored = (_restore_failed if former.name in FAILURES else _restore_waiting)(tables, job, former)
-    children = sorted(tables.index.deleted_children.get(job.id, ()))
-    return done((restored.state, tuple(children[:JOBS_PER_COMMAND_MAX])))
+    continuations = sorted(tables.index.deleted_children.get(job.id, ()))
+    if has_cancelled_children(job):
+        continuations += _restore_children(tables, job)
+    return done((restored.state, tuple(continuations[:JOBS_PER_COMMAND_MAX])))
+
+
+def _restore_children(tables: Tables, parent: Job) -> list[str]:
+    """Restore the children that were deleted with a durable job, before it runs and finds them
+    deleted. Return the jobs that further commands must restore."""
+    reason = deleted_with(parent)
+    deleted = (
+        each.id for each in children_of(tables, parent) if each.current and each.current.reason == reason
+    )
+    replies = [restore_job(tables, RestoreJob(each)) for each in [*islice(deleted, JOBS_PER_COMMAND_MAX)]]
+    return [each for reply in replies if not reply[0] for each in reply[1][1]] + [
+        *islice(deleted, JOBS_PER_COMMAND_MAX)
+    ]
 
 
 def _check_former_state(tables: Tables, job: Job, former: StateRecord) -> Reply | None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from itertools import takewhile
 from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias
 
 from quorker_core.jobs.batches.commands import CancelBatch, EnqueueBatch
@@ -17,6 +19,8 @@ UNREAD_SIGNALS_MAX: Final = 1000
 SIGNAL_KEY_MS: Final = 24 * 3600 * 1000
 STEP_RETRY_REASONS: Final = frozenset({"store_full", "over_quota", "mailbox_full", "entry_full"})
 """These refusals depend on load, so they are never recorded and must not reach a body."""
+KEEPS_CHILDREN: Final = "children@#kept"
+"""A record at this place tells the store that a delete must not cancel the job's children."""
 
 StepKind: TypeAlias = Literal["step", "sleep", "receive", "job", "any", "all", "command", "commit", "cancel"]
 StepState: TypeAlias = Literal["waiting", "done", "failed", "due", "timed_out"]
@@ -88,6 +92,13 @@ def has_room_for_step(count: int, size: int, place: str) -> bool:
     Undos have as much room again, so that a full job can still be cancelled."""
     factor = 2 if place.startswith(UNDO) else 1
     return count < factor * STEP_RECORDS_MAX and size < factor * STEP_BYTES_MAX
+
+
+def uncommitted(records: Mapping[str, StepRecord]) -> list[StepRecord]:
+    """Return the records of a body since its last commit, newest first. The end of a job undoes
+    only these steps, and cancels only these children."""
+    own = (each for each in reversed([*records.values()]) if not each.place.startswith(UNDO))
+    return [*takewhile(lambda each: each.kind != "commit", own)]
 
 
 def step_from_wire(value: Any) -> StepRecord:

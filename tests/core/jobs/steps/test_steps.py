@@ -267,8 +267,21 @@ def test_a_requeue_from_a_step_returns_signals_and_renews_later_ids():
     assert [each.generation for each in flow.records.values()] == [0, 1]
 
 
+@pytest.mark.parametrize(("level", "state"), [(5, "Enqueued"), (6, "Deleted")])
+def test_a_delete_cancels_the_children_piece_by_piece_and_a_restore_brings_them_back(level, state):
+    flow = Flow(Limits(piece=2), {"level": level})
+    children = flow.spawn(*[c.NewJob("child", queue="children")] * 5)
+    flow.do(c.DeleteJob(flow.id))
+    assert [*map(flow.state, children)] == [state] * 2 + ["Enqueued"] * 3
+    flow.do(c.ReleaseDue())
+    assert {*map(flow.state, children)} == {state}
+    flow.do(c.RestoreJob(flow.id))
+    assert {*map(flow.state, children)} == {"Enqueued"}
+
+
 def test_a_restored_job_learns_what_ended_while_it_was_deleted():
     flow = Flow()
+    flow.write(steps.KEEPS_CHILDREN)
     flow.wait("result#1", "job", jobs=flow.spawn(CHILD))
     flow.do(c.DeleteJob(flow.id))
     flow.finish_child()

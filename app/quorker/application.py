@@ -34,7 +34,7 @@ from quorker.connection_context import (
     open_client_connection,
     open_member,
 )
-from quorker.durable.scope import body_threads, current_body, waiting_body
+from quorker.durable.scope import current_body, origin_of_thread, thread_origin
 from quorker.errors import NotConnected
 from quorker.filters import BUILT_IN, Filter, FilterChain, delays_of, require_filter
 from quorker.hooks import WorkerHooks
@@ -797,8 +797,8 @@ class App(WorkerHooks, DeclaresSteps):
         if (body := current_body.get()) is not None:
             recording: Gateway = body.gateway_of(self)
             return recording
-        if body_threads and (body := waiting_body()) is not None:
-            body.on_unrecorded_call()
+        if thread_origin.get() is not None and (origin := origin_of_thread()) is not None:
+            origin.body.on_unrecorded_call(is_repeated=origin.is_repeated)
         if not self._gateways and self._inherited_gateway() is None:
             connect_from_settings(self)
             connect_in_app_context(self)

@@ -65,6 +65,15 @@ def _stem(call: str) -> str:
     return call.rpartition("#")[0]
 
 
+def _overtaken(recorded: Sequence[str], turns: Mapping[str, int]) -> Iterator[str]:
+    """Yield the calls that do not come after exactly those that were recorded before them."""
+    ordered, latest = sorted(recorded, key=turns.__getitem__), -1
+    for call, now in zip(recorded, ordered, strict=True):
+        latest = max(latest, turns[call])
+        if call != now or latest != turns[call]:
+            yield call
+
+
 class Matcher:
     """Follows one run of a body through the places of its stored records, given oldest first, and
     the `digests` of their arguments. A branch is named by the prefix of its places, which is "" for
@@ -72,6 +81,7 @@ class Matcher:
 
     def __init__(self, places: Iterable[str], digests: Mapping[str, bytes] | None = None) -> None:
         self.reached: set[str] = set()
+        self._in_order: list[str] = []  # the same places, except those of steps with a key
         self.doubt = ""
         self._counts: dict[str, int] = {}  # the highest number for each stem
         self._recorded: dict[str, list[str]] = {}  # the calls of each branch
@@ -104,6 +114,7 @@ class Matcher:
             number = self._counts[stem] = self._counts.get(stem, 0) + 1
             place = f"{stem}#{number}"
         self.reached.add(place)
+        self._in_order.append(place)
         if branch in self._recorded:
             self._used.add((stem, digest))
             self.doubt = self.doubt or self._doubt_at(self._recorded[branch], place)
@@ -126,6 +137,22 @@ class Matcher:
         """Return the recorded calls that no call has got, although their branch has passed them."""
         passed = (calls for calls in self._recorded.values() if calls[-1] in self.reached)
         return [call for calls in passed for call in dict.fromkeys(calls) if call not in self.reached]
+
+    def uncertain(self, changed: Iterable[str]) -> list[str]:
+        """Return the records that may belong to another call, although the replay has matched.
+
+        A branch has not recorded its later calls. So if a call that equals its newest record is
+        removed, a later one can make up the number. That shows only if such a call has moved among
+        the other calls, or is `changed` in what is no argument, such as its duration.
+        """
+        found, turns = [], {place: turn for turn, place in enumerate(self._in_order)}
+        for calls in self._recorded.values():
+            reached = [call for call in dict.fromkeys(calls) if call in turns]
+            moved = {*changed, *_overtaken(reached, turns)}
+            found += [
+                call for call in reached if call in moved and self._kinds[call] == self._kinds[calls[-1]]
+            ]
+        return found
 
     def unreached_like(self, place: str) -> str:
         """Return the first unreached record with the branch and the name of this place, or ""."""

@@ -28,12 +28,14 @@ def check(
     source: Annotated[
         Path | None, option("Read the jobs from a saved file, without a cluster.", "--from")
     ] = None,
+    strict: Annotated[bool, option("Exit with 1 after a warning too.")] = False,
     client: ClientOptions = ClientOptions(),
 ) -> int:
     """Check that unfinished durable jobs can continue, and can be undone, with this code.
 
     The jobs are replayed here. No step runs, and the cluster is not changed. The exit code is 1 if
-    a job does not match its step records.
+    a job does not match its step records. A warning names a change that is safe only if no equal
+    call follows, which the records cannot show.
     """
     with redirect_stdout(sys.stderr):  # The app may print.
         loaded = load_app(app)
@@ -45,7 +47,7 @@ def check(
     versions = [{"task": task, "version": version, "jobs": count} for (task, version), count in counts]
     mismatches = [
         {"id": job.grant.job_id, "task": job.grant.task, "problem": problem}
-        for job, (problem, _) in zip(jobs, verdicts, strict=True)
+        for job, (problem, _, _) in zip(jobs, verdicts, strict=True)
         if problem
     ]
     unused = Counter(
@@ -54,15 +56,33 @@ def check(
     ignored = [
         {"task": task, "place": place, "jobs": count} for (task, place), count in sorted(unused.items())
     ]
+    doubts = Counter(
+        (job.grant.task, text) for job, each in zip(jobs, verdicts, strict=True) for text in each.warnings
+    )
+    warnings = [
+        {"task": task, "warning": text, "jobs": count} for (task, text), count in sorted(doubts.items())
+    ]
+    warned = sum(bool(each.warnings) for each in verdicts)
     print_result(
         client.output,
-        {"checked": len(jobs), "versions": versions, "mismatches": mismatches, "ignored": ignored},
+        {
+            "checked": len(jobs),
+            "versions": versions,
+            "mismatches": mismatches,
+            "ignored": ignored,
+            "warnings": warnings,
+        },
         *map("{task}, version {version}: {jobs} unfinished".format_map, versions),
         *map("{task}: the code no longer calls {place}, recorded by {jobs} of its jobs".format_map, ignored),
+        *map(
+            "warning for {jobs} jobs of {task}: {warning}. To be safe, guard the change with a version".format_map,
+            warnings,
+        ),
         *map("{id} ({task}): {problem}".format_map, mismatches),
-        f"{len(jobs) - len(mismatches)} of {len(jobs)} jobs match this code",
+        f"{len(jobs) - len(mismatches)} of {len(jobs)} jobs match this code"
+        + (f", {warned} of them with a warning" if warned else ""),
     )
-    return EXIT_REFUSED if mismatches else EXIT_OK
+    return EXIT_REFUSED if mismatches or (strict and warnings) else EXIT_OK
 
 
 async def _read(app: App, client: ClientOptions) -> list[SavedJob]:

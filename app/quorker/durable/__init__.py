@@ -26,9 +26,10 @@ requests block instead, so `scope.run_now` can run them without an event loop.
     branch      finds and writes the records of one branch, and stops its code
     run         holds what the branches of one run share, and talks to the store
     key_order   replays steps with keys in their first order
+    threads     follows the threads of a body, and stops a body that is stuck on one
     digests     compares arguments
     output      drops the log lines and spans that a replay repeats
     checking    replays stored jobs with new code, for `quorker job check`, with `guessing`
 
-`frames`, `threads` and `loops` look at what Python is running.
+`frames` and `loops` look at what Python is running.
 """

@@ -6,6 +6,7 @@ import inspect
 import sys
 import uuid
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -21,10 +22,11 @@ from quorker.durable.branch import Branch
 from quorker.durable.digests import digest_of
 from quorker.durable.frames import stop_tracing
 from quorker.durable.loops import concurrently
-from quorker.durable.run import Suspended, recorded
-from quorker.durable.scope import DefaultTimeout, current_body
+from quorker.durable.run import recorded
+from quorker.durable.scope import DefaultTimeout, Suspended, current_body
 from quorker.durable.step_calls import call_step
 from quorker.durable.store_calls import RecordingGateway
+from quorker.durable.threads import ThreadWork
 from quorker.errors import BadPayload, BatchNotFound, BatchPending, JobPending, WaitTimeout
 from quorker.jobs import JobHandle, ReadResult, error_of, no_such_job
 from quorker.steps import Step
@@ -113,6 +115,14 @@ class Body:
         return self.branch.is_repeating or not self.is_live
 
     @property
+    def is_suspended(self) -> bool:
+        return self.branch.is_suspended
+
+    @property
+    def has_ended(self) -> bool:
+        return self._run.has_ended
+
+    @property
     def is_called_by_owner(self) -> bool:
         return self.branch.is_called_by_owner
 
@@ -120,13 +130,26 @@ class Body:
         self.branch.require_running()
         self.branch.misuse(problem)
 
-    def on_unrecorded_call(self) -> None:
-        """Warn of a call to the cluster from a thread of the body, and never let it be repeated."""
+    def on_thread(self, ended: Future[Any], *, is_daemon: bool) -> None:
+        if not self._run.is_over:
+            self._run.threads.append(ThreadWork(ended, self.branch.line(), is_daemon))
+
+    def on_late_call(self) -> None:
+        """Report a step in a thread that has outlived the job, where it is an ordinary call."""
+        self._run.warn(
+            f"{self.branch.line()}: this call is not recorded, because the body has ended without its thread"
+        )
+
+    def on_unrecorded_call(self, *, is_repeated: bool) -> None:
+        """Warn of a call to the cluster from a thread of the body, and never let it be repeated. A
+        thread that outlives the run may serve the whole program."""
+        if self._run.is_over:
+            return
         problem = (
             "a thread of the body calls the cluster, which is not recorded, so each replay would repeat it: "
             "make the call in the body itself or in a step"
         )
-        if not self.is_live:
+        if is_repeated:
             self.misuse(problem)
         if not self._has_warned:
             self._has_warned = True
@@ -160,7 +183,7 @@ class Body:
             return encode_result(plain, bytes_max=self._run.code.value_bytes_max)
 
         packed = encode()  # A replay must raise the same errors.
-        await self._once(published_name(name), lambda: packed)
+        await self._once(published_name(name), lambda: packed, packed)
 
     async def read_once(self, name: str, operation: Operation[Any]) -> Any:
         """Record the answer of a query as a step."""
@@ -170,7 +193,7 @@ class Body:
 
         return await self._once(name, read)
 
-    async def _once(self, name: str, make: Callable[[], Any]) -> Any:
+    async def _once(self, name: str, make: Callable[[], Any], expected: bytes | None = None) -> Any:
         """Return a recorded value. If there is none, `make` returns it packed, or awaits it."""
         record = self.branch.find(place := self.branch.reach(name), b"")
         if record is None:
@@ -179,7 +202,10 @@ class Body:
             with self.branch.uninterrupted(place):
                 value = await self._run.fitted(await made if inspect.iscoroutine(made := make()) else made)
                 record = await self._run.write(StepRecord(place, value=value, tries=1))
-        return decode_result(await self._run.read_file(record.value))
+        packed = await self._run.read_file(record.value)
+        if expected is not None and packed != expected:
+            self._run.changed.append(place)
+        return decode_result(packed)
 
     # ---------------------------------------- times and signals
 
@@ -363,6 +389,7 @@ async def run_branch(body: Body, start: Callable[[], Any]) -> Ending:
     branch, ending = body.branch, Ending()
     outer = current_body.set(body)
     try:
+        branch.is_running = True
         if body.is_async:
             branch.coroutine = start()
         ending = Ending(await branch.coroutine if body.is_async else start())
@@ -379,7 +406,7 @@ async def run_branch(body: Body, start: Callable[[], Any]) -> Ending:
             raise
         branch.is_suspended = True
     finally:
-        branch.coroutine = None
+        branch.coroutine, branch.is_running = None, False
         stop_tracing(branch)
         current_body.reset(outer)
     if ending.error is not None and (branch.run.only_replays or RECORDED in vars(ending.error)):

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import sys
+import threading
+import time
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from typing import Any, Final, NoReturn
 
 from quorker.durable.frames import caller, frames_of, line_of, own_frames, raise_until_left
-from quorker.durable.run import BodyRun, Suspended
+from quorker.durable.run import BodyRun
+from quorker.durable.scope import Suspended
+from quorker.durable.threads import interrupt_body
 from quorker_core.jobs.commands.catalogue import Command, StepRecord
 from quorker_core.replay import keyed_place
 
@@ -17,6 +21,7 @@ REPEATED_MAX: Final = 1000
 """A suspended branch is forced out of its loop after so many further calls: few if it has caught
 `Suspended`, and many if they may come from `finally` blocks or from other tasks."""
 STUCK_SECONDS: Final = 0.5
+"""A branch gets this long to notice that one of its tasks or threads was suspended."""
 
 
 class Branch:
@@ -28,6 +33,7 @@ class Branch:
         self.prefix = prefix
         self.parent = parent
         self.coroutine: Any = None  # It is set while the code of an async branch runs.
+        self.is_running = False
         self.is_suspended = False
         self.is_stopped = False  # The branch has cancelled its own asyncio task.
         self.is_repeating = False  # An earlier run has passed the code after its latest call.
@@ -47,6 +53,8 @@ class Branch:
             self.run.require_room(place)
             with self.uninterrupted(place):
                 record = await self.run.write(new._replace(place=place), command)
+        elif record.delay_ms != new.delay_ms or (new.delay_ms is None and record.due_wt != new.due_wt):
+            self.run.changed.append(place)
         await self.run.let_others_run()
         return record
 
@@ -181,12 +189,31 @@ class Branch:
         raise_until_left(frames, Suspended, self)
 
     def _stop_owner_soon(self) -> None:
-        """Cancel an asyncio branch that does not notice that one of its tasks was suspended, for
+        """Stop a branch that does not notice that one of its tasks or threads was suspended, for
         example because it waits for a queue."""
-        if not self.is_suspended and hasattr(self._owner, "get_loop") and not self.is_called_by_owner:
+        if self.is_suspended or self.is_called_by_owner:
+            return
+        if not self.run.code.is_async:
+            threading.Thread(target=self._stop_owner_thread, name="quorker stuck body", daemon=True).start()
+        elif hasattr(self._owner, "get_loop"):
             with suppress(RuntimeError):  # The event loop has closed.
                 loop = self._owner.get_loop()
                 loop.call_soon_threadsafe(loop.call_later, STUCK_SECONDS, self._stop_owner)
+
+    def _stop_owner_thread(self) -> None:
+        run = self.run
+        while self.is_running:
+            time.sleep(STUCK_SECONDS)
+            if run.running_steps or not self.is_running:
+                continue
+            if run.can_interrupt:
+                interrupt_body(self._owner)
+            elif run.code.abandon is not None:
+                run.warn(
+                    f"{self.line()}: the body waits for a thread that has stopped, so its own thread is given up"
+                )
+                run.code.abandon(run.park())
+                return
 
     def _stop_owner(self) -> None:
         if self.coroutine is not None and self.run.running_steps:

@@ -17,9 +17,9 @@ from quorker.client.step_records import read_steps
 from quorker.context import JobLogWriter, enter_job, job_context
 from quorker.durable.closing import calls_to_undo
 from quorker.durable.guessing import GuessingRun
-from quorker.durable.run import BodyRun, Suspended
+from quorker.durable.run import BodyRun
 from quorker.durable.runner import code_of, replay
-from quorker.durable.scope import run_now
+from quorker.durable.scope import Suspended, run_now
 from quorker.errors import BadPayload
 from quorker.jobs import Parent
 from quorker.tasks import AppHost, RegisteredTask
@@ -45,6 +45,8 @@ from quorker_core.wire.records import pack
 FILE_FORMAT: Final = "quorker step records 1"
 _STATES: Final = (AWAITING, SCHEDULED, ENQUEUED, PROCESSING, AWAITING, QUARANTINED)
 """Jobs pass the states in this order, so a job that wakes or parks during the listing is found."""
+_REMOVED: Final = "{} was removed: a later call with its name and arguments would quarantine the job"
+_CHANGED: Final = "{} has moved, or has another time or value: if you have removed this call, an equal later call gets its record"
 
 
 class SavedJob(NamedTuple):
@@ -129,10 +131,12 @@ class _NeverStopped:
 
 class Verdict(NamedTuple):
     """`problem` says why the code cannot continue or undo a job, and is "" if it can. `ignored` has
-    the places of the records that the code no longer calls."""
+    the places of the records that the code no longer calls. `warnings` says what depends on calls
+    that the job has not made yet, and is empty if the deploy is safe."""
 
     problem: str
     ignored: Sequence[str] = ()
+    warnings: Sequence[str] = ()
 
 
 def check_job(app: AppHost, job: SavedJob) -> Verdict:
@@ -156,14 +160,14 @@ def check_job(app: AppHost, job: SavedJob) -> Verdict:
     keyed = [
         each.place for each in job.records if is_keyed(each.place) and each.place not in run.matcher.reached
     ]
-    if not (ignored := run.matcher.unreached() + keyed):
-        return Verdict("")
-    later = GuessingRun(code, job.grant, job.records)
-    Context().run(_replay, task, later, *_arguments(task, job))
-    is_taken = not later.matcher.reached.isdisjoint(ignored) and isinstance(later.report, EndRun)
-    return Verdict(
-        f"when the job continues, {cast('EndRun', later.report).reason}" if is_taken else "", ignored
-    )
+    unreached = run.matcher.unreached()
+    if unreached + keyed:
+        later = GuessingRun(code, job.grant, job.records)
+        Context().run(_replay, task, later, *_arguments(task, job))
+        if isinstance(later.report, EndRun) and not later.matcher.reached.isdisjoint(unreached + keyed):
+            return Verdict(f"when the job continues, {later.report.reason}", unreached + keyed)
+    warnings = [*map(_REMOVED.format, unreached), *map(_CHANGED.format, run.matcher.uncertain(run.changed))]
+    return Verdict("", unreached + keyed, warnings)
 
 
 def _arguments(task: RegisteredTask, job: SavedJob) -> tuple[Any, Any]:

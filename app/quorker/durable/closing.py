@@ -14,8 +14,15 @@ from quorker.durable.run import BodyRun, StepCall
 from quorker.durable.step_calls import result_of, try_step
 from quorker.errors import StepFailed
 from quorker.steps import RESULT
-from quorker_core.jobs.steps.commands import StepKind, StepRecord
+from quorker_core.jobs.steps.commands import KEEPS_CHILDREN, StepKind, StepRecord, uncommitted
 from quorker_core.replay import UNDO
+from quorker_core.wire.records import pack
+
+
+async def record_policy(run: BodyRun) -> None:
+    """Tell the store if the job's children must outlive it, because a delete asks no worker."""
+    if run.code.options.children in ("wait", "leave") and KEEPS_CHILDREN not in run.records:
+        await run.write(StepRecord(KEEPS_CHILDREN, value=pack(run.code.options.children), tries=1))
 
 
 async def close(run: BodyRun) -> NoReturn:
@@ -28,17 +35,11 @@ async def close(run: BodyRun) -> NoReturn:
     run.end("closed")
 
 
-def _uncommitted(run: BodyRun) -> list[StepRecord]:
-    """Return the records of the body since its last commit, newest first."""
-    own = [each for each in reversed(run.records.values()) if not each.place.startswith(UNDO)]
-    return [*takewhile(lambda each: each.kind != "commit", own)]
-
-
 def calls_to_undo(run: BodyRun) -> list[StepCall]:
     """Return the replayed calls that must be undone, in this order. Those without a record go
     first, because a lost worker may have begun them. A call that is missing is a mismatch."""
     calls = {call.place: call for call in run.to_undo}
-    records = _uncommitted(run)
+    records = uncommitted(run.records)
     for each in reversed(records):
         if each.has_undo and each.place not in calls:
             run.mismatch(f"{each.place} may have to be undone, but the code does not call it with an undo")
@@ -65,7 +66,7 @@ def _enqueues_to_end(run: BodyRun, *, has_undos: bool) -> list[StepRecord]:
     then resumes it, whereas a job that has written undo records must start from its last commit.
     The children that report a failure are kept too.
     """
-    policy, records = run.code.options.children, _uncommitted(run)
+    policy, records = run.code.options.children, uncommitted(run.records)
     has_failed = run.closing == "failure"
     if policy == "leave" or (has_failed and not has_undos and policy != "cancel"):
         return []

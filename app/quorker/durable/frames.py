@@ -15,8 +15,7 @@ from typing import Any, Final
 from quorker.runtime.late_imports import in_trio_run, trio
 
 BRANCH_ENTRY: Final = "run_branch"
-STEP_ENTRY: Final = "_perform"
-"""These functions call the code of a branch, and that of a step."""
+"""This function calls the code of a branch."""
 _LIBRARIES: Final = frozenset(
     {"anyio", "asyncio", "concurrent", "contextlib", "quorker", "threading", "trio"}
 )
@@ -54,8 +53,8 @@ def is_users(frame: FrameType) -> bool:
     return package_of(frame) not in _LIBRARIES
 
 
-def is_entry(frame: FrameType, function: str) -> bool:
-    return frame.f_code.co_name == function and package_of(frame) == "quorker"
+def _is_branch_entry(frame: FrameType) -> bool:
+    return frame.f_code.co_name == BRANCH_ENTRY and package_of(frame) == "quorker"
 
 
 def running_frames() -> dict[int, FrameType]:
@@ -70,6 +69,14 @@ def stack(frame: FrameType | None) -> Iterator[FrameType]:
     while frame is not None:
         yield frame
         frame = frame.f_back
+
+
+def runs_users_code(frame: FrameType | None) -> bool:
+    """Return whether this frame belongs to a branch that is not inside a call to quorker."""
+    own = (each for each in stack(frame) if package_of(each) == "quorker")
+    return (
+        (innermost := next(own, None)) is not frame and innermost is not None and _is_branch_entry(innermost)
+    )
 
 
 def awaited(coroutine: Any) -> Iterator[Any]:
@@ -98,7 +105,7 @@ def _inside_branch(innermost: FrameType | None, outermost: FrameType | None) -> 
     frames: list[FrameType] = []
     for frame in stack(innermost):
         frames.append(frame)
-        if frame is outermost or is_entry(frame, BRANCH_ENTRY):
+        if frame is outermost or _is_branch_entry(frame):
             break
     return [*filter(is_users, frames)]
 

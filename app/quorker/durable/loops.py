@@ -7,11 +7,12 @@ import gc
 import math
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, TypeVar
 
 from quorker.durable.frames import awaited, running_asyncio_task
 from quorker.runtime.late_imports import trio
 
+T = TypeVar("T")
 Call: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
 _background: Final[set[Any]] = set()  # asyncio refers to its tasks only weakly.
 
@@ -30,6 +31,13 @@ async def concurrently(calls: Sequence[Call]) -> None:
     async with sys.modules["asyncio"].TaskGroup() as group:
         for call in calls:
             group.create_task(call())
+
+
+async def in_thread(call: Callable[[], T]) -> T:
+    if running_asyncio_task() is None:
+        return await trio.to_thread.run_sync(call, abandon_on_cancel=True)
+    result: T = await sys.modules["asyncio"].to_thread(call)
+    return result
 
 
 def start_in_background(call: Call) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
+from functools import partial
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar, cast
 
@@ -16,8 +17,9 @@ from quorker.client.operations import Operation, run_operation, run_operation_sy
 from quorker.client.step_records import read_steps, stored_record
 from quorker.context import current_job
 from quorker.durable.key_order import KeyOrder
-from quorker.durable.loops import start_in_background, yield_to_loop
-from quorker.durable.scope import StepObserver, current_body
+from quorker.durable.loops import in_thread, start_in_background, yield_to_loop
+from quorker.durable.scope import StepObserver, Suspended, current_body
+from quorker.durable.threads import ThreadWork, wait_for_threads
 from quorker.options import DurableOptions
 from quorker.steps import Step
 from quorker.values.failure import RECORDED, Failure
@@ -51,10 +53,6 @@ CROWDED_VALUE_BYTES: Final = 256
 """Once the records of a job have `CROWDED_BYTES`, all values above this size go to files."""
 
 
-class Suspended(BaseException):
-    """Unwinds a body that cannot continue in this run. Do not catch it."""
-
-
 def recorded(error: AnyError) -> AnyError:
     """Mark an error that each replay would raise again, so that it causes no retry of the job."""
     setattr(error, RECORDED, True)
@@ -82,6 +80,7 @@ class BodyCode(NamedTuple):
     options: DurableOptions = DurableOptions()
     lost: Mapping[tuple[str, int], Failure] = MappingProxyType({})
     observer: StepObserver | None = None  # It also sees steps in threads without the job's context.
+    abandon: Callable[[Command], None] | None = None  # gives up the thread of the body, and sends its report
     is_alone: bool = False  # No other job runs in this process at the same time.
     runs_steps: bool = True
     has_signals: bool = False  # The job may use SIGALRM.
@@ -126,7 +125,11 @@ class BodyRun:
         self.running_steps = 0
         self.step_coroutines: dict[Any, str] = {}  # those of async steps, with the lines of the calls
         self.is_past_deadline = False  # A step has been told so.
-        self.has_ended = False
+        self.has_ended = False  # The body has given its result or its error to the worker.
+        self.is_over = False  # The run has ended in any way.
+        self.threads: list[ThreadWork] = []
+        self.can_interrupt = False  # A signal reaches the thread of the body.
+        self.changed: list[str] = []  # the places of waits and values that the code now gives otherwise
         # A replay collects these for `closing`. The sets have the places of enqueues.
         self.to_undo: list[StepCall] = []
         self.made_in_handlers: set[str] = set()  # in an `except` or `finally` block
@@ -306,10 +309,11 @@ class BodyRun:
         self.report = self.report or EndRun(self.grant.job_id, self.grant.token, how, (), reason, args)
         raise Suspended
 
-    def park(self) -> None:
-        """Let the job wait, unless the run has ended otherwise."""
+    def park(self) -> Command:
+        """Let the job wait, unless the run has ended otherwise, and return the report."""
         waits = tuple(dict.fromkeys(self.waits and self.waits + self.alarms))[:STEP_RECORDS_MAX]
         self.report = self.report or EndRun(self.grant.job_id, self.grant.token, "park", waits)
+        return self.report
 
     def warn(self, problem: str) -> None:
         """Write a warning to the log of the worker and to that of the job."""
@@ -363,6 +367,17 @@ class BodyRun:
             yield
         finally:
             ended.set_result(None)
+
+    async def wait_for_threads(self) -> None:
+        """Wait for the threads that the body has left running, because they may yet call a step."""
+        if not all(each.ended.done() for each in self.threads):
+            wait = partial(wait_for_threads, self.threads)
+            for left in (await in_thread(wait) if self.code.is_async else wait())[:1]:
+                self.warn(
+                    f"{left.line}: the body has left a thread running, whose calls cannot be recorded: join the "
+                    f"thread, or start it in a step"
+                )
+        self.threads.clear()
 
     async def wait_for_steps(self) -> None:
         """Wait for the running steps, so that none overlaps with its undo or with the next run."""

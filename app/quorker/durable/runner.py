@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from copy import deepcopy
@@ -14,13 +13,14 @@ from quorker.client.gateway import Gateway
 from quorker.durable.alarms import watch_deadline
 from quorker.durable.body import Body, Ending, run_branch
 from quorker.durable.branch import Branch
-from quorker.durable.closing import close
+from quorker.durable.closing import close, record_policy
 from quorker.durable.digests import digest_of
 from quorker.durable.frames import running_asyncio_task
 from quorker.durable.loops import yield_to_loop
 from quorker.durable.output import muted_replay
-from quorker.durable.run import BodyCode, BodyRun, Suspended
-from quorker.durable.scope import body_threads, process_body, run_now
+from quorker.durable.run import BodyCode, BodyRun
+from quorker.durable.scope import Suspended, process_body, run_now
+from quorker.durable.threads import allow_interrupts, follow_threads
 from quorker.errors import BadPayload
 from quorker.hooks import with_job_hooks
 from quorker.tasks import ON_LOOPS, RegisteredTask
@@ -80,6 +80,8 @@ async def _run(run: BodyRun, args: Sequence[Any], kwargs: Mapping[str, Any]) -> 
     """Return the result of the body or raise its error, unless the run gets a `report`."""
     try:
         await run.load()
+        if not run.closing:
+            await record_policy(run)
         if run.code.options.deadline_ms and not run.closing:
             await watch_deadline(run)
         untouched = deepcopy((args, kwargs)) if run.code.replays_at_end else None
@@ -95,7 +97,7 @@ async def _run(run: BodyRun, args: Sequence[Any], kwargs: Mapping[str, Any]) -> 
         run.park()
         return None
     finally:
-        run.has_ended = run.report is None
+        run.is_over, run.has_ended = True, run.report is None
 
 
 async def _replay_again(run: BodyRun, result: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
@@ -111,18 +113,19 @@ async def _replay_again(run: BodyRun, result: Any, args: Sequence[Any], kwargs: 
 
 async def replay(run: BodyRun, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Ending:
     """Run the body once. Raises `Suspended` if the run has got its report, as after a mismatch."""
-    body, thread = Body(Branch(run)), threading.get_ident()
+    body = Body(Branch(run))
+    follow_threads()
+    run.can_interrupt = not run.code.is_async and allow_interrupts()
     if run.code.is_alone:
         process_body[:] = [body]
-    body_threads.append(thread)
     try:
         with muted_replay() if run.records or run.only_replays else nullcontext():
             ending = await run_branch(body, partial(run.code.function, *args, **kwargs))
         if run.code.is_async and running_asyncio_task() is not None:
             await yield_to_loop()  # A task that the body has created at its end has not begun yet.
+        await run.wait_for_threads()
         await run.wait_for_steps()
     finally:
-        body_threads.remove(thread)
         if run.code.is_alone:
             process_body.clear()
     if run.report is not None:

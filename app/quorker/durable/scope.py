@@ -3,18 +3,17 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol, TypeAlias, TypeVar, overload
 
-from quorker.durable.threads import body_of_thread, context_of_waiter
 from quorker.errors import NotInJob
 from quorker.values.checks import Duration
 
 if TYPE_CHECKING:
+    from concurrent.futures import Future
     from uuid import UUID
 
 T = TypeVar("T")
@@ -22,6 +21,10 @@ T = TypeVar("T")
 
 class DefaultTimeout(float):
     """Marks a timeout that the caller did not choose. It does not apply in a body."""
+
+
+class Suspended(BaseException):
+    """Unwinds a body that cannot continue in this run. Do not catch it."""
 
 
 class RunningBody(Protocol):
@@ -36,11 +39,17 @@ class RunningBody(Protocol):
     @property
     def is_live(self) -> bool: ...
     @property
+    def is_suspended(self) -> bool: ...
+    @property
+    def has_ended(self) -> bool: ...
+    @property
     def is_called_by_owner(self) -> bool: ...
     @property
     def step_coroutines(self) -> dict[Any, str]: ...
     def misuse(self, problem: str) -> NoReturn: ...
-    def on_unrecorded_call(self) -> None: ...
+    def on_thread(self, ended: Future[Any], *, is_daemon: bool) -> None: ...
+    def on_unrecorded_call(self, *, is_repeated: bool) -> None: ...
+    def on_late_call(self) -> None: ...
     def gateway_of(self, app: Any) -> Any: ...
     async def now(self) -> datetime: ...
     async def uuid(self) -> UUID: ...
@@ -61,6 +70,13 @@ class RunningBody(Protocol):
     async def gather(self, branches: Sequence[Any]) -> list[Any]: ...
     async def commit(self) -> None: ...
     async def restart(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> NoReturn: ...
+
+
+class ThreadOrigin(NamedTuple):
+    """The body that has started a thread. `is_repeated` is true if a replay has."""
+
+    body: RunningBody
+    is_repeated: bool
 
 
 class RunningStep(NamedTuple):
@@ -100,24 +116,26 @@ current_body: Final[ContextVar[RunningBody | None]] = ContextVar("quorker_body",
 current_step: Final[ContextVar[RunningStep | None]] = ContextVar("quorker_step", default=None)
 process_body: Final[list[RunningBody]] = []
 """A worker process keeps its body here while no step runs, for threads that have no context."""
-body_threads: Final[list[int]] = []
-"""Has the id of a thread once for each body that runs in it."""
+thread_origin: Final[ContextVar[ThreadOrigin | None]] = ContextVar("quorker_thread_origin", default=None)
+"""This is set in the threads of a body; see `threads`."""
+
+
+def origin_of_thread() -> ThreadOrigin | None:
+    """Return the body for which the calling thread works, unless the thread is inside a step."""
+    origin = thread_origin.get()
+    return origin if origin is None or current_step.get() is None else None
 
 
 def calling_body() -> RunningBody | None:
     """Return the body that calls a step, also from one of its threads."""
-    body = current_body.get()
-    if body is None and body_threads:
-        return (current_step.get() is None and next(iter(process_body), None)) or waiting_body()
-    return body
-
-
-def waiting_body() -> RunningBody | None:
-    """Return the body that waits for the calling thread, which does not have its context."""
-    if current_step.get() is not None or threading.get_ident() in body_threads:
+    if (body := current_body.get()) is not None or current_step.get() is not None:
+        return body
+    if (origin := thread_origin.get()) is None:
+        return next(iter(process_body), None)
+    if origin.body.has_ended and not origin.is_repeated:
+        origin.body.on_late_call()
         return None
-    body: RunningBody | None = body_of_thread(body_threads)
-    return body or (context.get(current_body) if (context := context_of_waiter()) is not None else None)
+    return origin.body
 
 
 def run_now(call: Coroutine[Any, Any, T]) -> T:

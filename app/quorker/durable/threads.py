@@ -1,73 +1,127 @@
-"""Finds the body for which a thread works, although the thread has none of its context variables.
+"""Follows the threads of a body, and stops a sync body that waits for a stopped thread.
 
-Python does not record who has started a thread or given it work. But whoever waits for the work
-holds the thread, its future or its pool. So a thread belongs to a body whose frames hold one of
-these. A thread that no body waits for is taken for a thread of the rest of the program.
+A thread gets no context variables from the code that starts it or gives it work. So the first body
+of a process wraps `Thread.start` and `ThreadPoolExecutor.submit`, as tracing libraries do. Outside
+of bodies, the wrappers change nothing.
+
+A call that cannot continue raises `Suspended` in its own thread. The body may then wait forever for
+that thread's result. Only the main thread can be interrupted in such a wait, by a signal. The
+worker gives up any other thread.
 """
 
 from __future__ import annotations
 
+import signal
+import sys
 import threading
-from concurrent.futures import Future
-from contextvars import Context
-from inspect import currentframe
-from types import FrameType
-from typing import Any, Final, cast
+import time
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import suppress
+from functools import cache
+from types import FrameType, MethodType
+from typing import Any, Final, NamedTuple, TypeVar
 
-from quorker.durable.frames import BRANCH_ENTRY, STEP_ENTRY, is_entry, is_users, running_frames, stack
+from quorker.durable.frames import is_users, runs_users_code
+from quorker.durable.scope import (
+    RunningBody,
+    Suspended,
+    ThreadOrigin,
+    current_body,
+    origin_of_thread,
+    thread_origin,
+)
 
-_POOLS: Final = {"ThreadPoolExecutor": "_threads", "ThreadPool": "_pool"}  # where they keep their threads
-
-
-def body_of_thread(body_threads: list[int]) -> Any:
-    """Return the body that waits for the calling thread, or None. Bodies run in these threads."""
-    future, running = _own_future(), running_frames()
-    for thread in {*body_threads}:
-        if (body := _body_that_holds(running.get(thread), future)) is not None:
-            return body
-    return None
-
-
-def context_of_waiter() -> Context | None:
-    """Return the context of the asyncio task that has passed the calling thread's work to
-    `run_in_executor`, or None. asyncio keeps it with the callback that links the two futures."""
-    for callback in [*getattr(_own_future(), "_done_callbacks", ())]:
-        for cell in getattr(callback, "__closure__", None) or ():
-            for _, context in getattr(cell.cell_contents, "_callbacks", None) or ():
-                return cast("Context", context)
-    return None
+T = TypeVar("T")
+THREAD_SECONDS: Final = 10.0
+DAEMON_SECONDS: Final = 1.0
+"""A body that has ended waits this long for its threads. Daemons of libraries may never end."""
+INTERRUPT: Final = signal.SIGURG  # Processes ignore it by default, and hardly any program uses it.
 
 
-def _own_future() -> Future[Any] | None:
-    """Return the future whose work the calling thread of a `ThreadPoolExecutor` does."""
-    for frame in stack(currentframe()):
-        if frame.f_globals.get("__name__") == "concurrent.futures.thread":
-            return getattr(frame.f_locals.get("self"), "future", None)
-    return None
+class ThreadWork(NamedTuple):
+    """A thread of a body, or work that it has given to a pool. `line` has started it."""
+
+    ended: Future[Any]
+    line: str
+    is_daemon: bool = False
 
 
-def _body_that_holds(innermost: FrameType | None, future: Future[Any] | None) -> Any:
-    frames: list[FrameType] = []
-    for frame in stack(innermost):
-        if is_entry(frame, STEP_ENTRY):
-            break
-        if is_entry(frame, BRANCH_ENTRY):
-            return frame.f_locals["body"] if any(_holds(each, future) for each in frames) else None
-        frames.append(frame)
-    return None
+@cache
+def follow_threads() -> None:
+    """Let threads and the work of thread pools know from now on which body has started them."""
+    start, submit = threading.Thread.start, ThreadPoolExecutor.submit
+
+    def start_thread(thread: threading.Thread) -> None:
+        # The threads of pools and event loops serve the whole program.
+        if (origin := _origin()) is None or not is_users(sys._getframe(1)):  # pyright: ignore[reportPrivateUsage]
+            return start(thread)
+        run, ended = thread.run, Future[None]()
+
+        def run_for_body(_: threading.Thread) -> None:
+            try:
+                with suppress(Suspended):
+                    _call_for(origin, run)
+            finally:
+                ended.set_result(None)
+
+        thread.run = MethodType(run_for_body, thread)  # type: ignore[method-assign]
+        start(thread)
+        return origin.body.on_thread(ended, is_daemon=thread.daemon)
+
+    def submit_work(
+        pool: ThreadPoolExecutor, call: Callable[..., T], /, *args: Any, **kwargs: Any
+    ) -> Future[T]:
+        if (origin := _origin()) is None:
+            return submit(pool, call, *args, **kwargs)
+        ended = submit(pool, _call_for, origin, lambda: call(*args, **kwargs))
+        origin.body.on_thread(ended, is_daemon=False)
+        return ended
+
+    threading.Thread.start = start_thread  # type: ignore[method-assign, assignment]
+    ThreadPoolExecutor.submit = submit_work  # type: ignore[method-assign, assignment]
 
 
-def _holds(frame: FrameType, future: Future[Any] | None) -> bool:
-    thread = threading.current_thread()
-    for value in [*frame.f_locals.values()]:
-        kind = type(cast("object", value))  # `isinstance` would evaluate lazy objects.
-        items = [*value] if kind in (list, tuple, set, dict) else [value]
-        if any(each is thread or (each is future and future) for each in items):
-            return True
-        if (
-            kind.__name__ in _POOLS
-            and is_users(frame)
-            and thread in getattr(value, _POOLS[kind.__name__], ())
-        ):
-            return True
-    return False
+def _origin() -> ThreadOrigin | None:
+    """Return the origin of a thread that the caller starts, or None if the caller is no body."""
+    body: RunningBody | None = current_body.get()
+    return origin_of_thread() if body is None else ThreadOrigin(body, is_repeated=not body.is_live)
+
+
+def _call_for(origin: ThreadOrigin, call: Callable[[], T]) -> T:
+    before = thread_origin.set(origin)
+    try:
+        return call()
+    finally:
+        thread_origin.reset(before)
+
+
+def wait_for_threads(works: list[ThreadWork]) -> list[ThreadWork]:
+    """Wait for the threads, which may add further ones to the list. Return those that still run,
+    except for daemon threads."""
+    began = time.monotonic()
+    for work in works:
+        limit = DAEMON_SECONDS if work.is_daemon else THREAD_SECONDS
+        if not work.ended.done():
+            wait([work.ended], max(0.0, began + limit - time.monotonic()))
+    return [work for work in works if not work.is_daemon and not work.ended.done()]
+
+
+def allow_interrupts() -> bool:
+    """Prepare the calling thread for `interrupt_body`, and return whether that is possible."""
+    if threading.current_thread() is not threading.main_thread():
+        return False
+    if signal.getsignal(INTERRUPT) == signal.SIG_DFL:
+        signal.signal(INTERRUPT, _on_interrupt)
+    return signal.getsignal(INTERRUPT) is _on_interrupt
+
+
+def interrupt_body(thread_id: int) -> None:
+    """Raise `Suspended` in the main thread, if it runs the code of a suspended branch."""
+    signal.pthread_kill(thread_id, INTERRUPT)
+
+
+def _on_interrupt(_: int, frame: FrameType | None) -> None:
+    body = current_body.get()
+    if body is not None and body.is_suspended and runs_users_code(frame):
+        raise Suspended

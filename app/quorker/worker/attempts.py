@@ -216,7 +216,7 @@ class Executor:
     async def _body_in_thread(
         self, task: RegisteredTask, grant: JobGrant, packed: bytes, watch: StepWatch, lost: Lost
     ) -> Any:
-        code = code_of(task)._replace(lost=lost, observer=noting(watch.note_of_thread))
+        code = code_of(task)._replace(lost=lost, observer=noting(watch.note_of_thread), abandon=watch.abandon)
         function = body_function(task.host, code, grant, self._gateway or task.host.gateway())
         args, kwargs = typed_arguments(task.function, *decode_call(packed))  # A run may change them.
         return await self._run_in_thread(partial(function, *args, **kwargs))

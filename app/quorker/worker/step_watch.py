@@ -18,8 +18,10 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import trio
 
 from quorker.context import StopState
+from quorker.durable.runner import RunEnded
 from quorker.durable.scope import Abandoned, StepTry, step_observers
 from quorker.values.failure import Failure, describe, exception_of
+from quorker_core.jobs.commands.catalogue import Command
 
 GRACE_SECONDS: Final = 1.0
 """A step gets this long after its timeout to end by itself, which saves its process."""
@@ -62,6 +64,7 @@ class StepWatch:
 
     def __init__(self) -> None:
         self.scope = trio.CancelScope()
+        self.report: Command | None = None  # of a body that is stuck after its run has ended
         self._loop = trio.lowlevel.current_trio_token()
         self._running: dict[StepTry, _Running] = {}
         self._is_abandoned = False  # Threads read this.
@@ -80,6 +83,12 @@ class StepWatch:
         if note.step.timeout is not None:
             with suppress(trio.RunFinishedError):
                 self._loop.run_sync_soon(self._take, note)
+
+    def abandon(self, report: Command) -> None:
+        """Give up the thread of a body, and let the worker send this report. It is thread-safe."""
+        self.report = report
+        with suppress(trio.RunFinishedError):
+            self._loop.run_sync_soon(self.scope.cancel)
 
     def _take(self, note: StepNote) -> None:
         if self.scope.cancel_called:
@@ -123,5 +132,7 @@ async def run_watched(start: Callable[[StepWatch, Lost], Awaitable[Any]], job: S
                 death = outcome
         finally:
             lost = watch.give_up(death)
+        if watch.report is not None:
+            raise RunEnded(watch.report)
         if not lost:
             return outcome

@@ -1,7 +1,9 @@
 """The app of `test_step_failures.py`. Its steps hang in a database driver, or end their process."""
 
 import os
+import queue
 import sqlite3
+import threading
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -42,7 +44,16 @@ def flow(folder, how):
         return error.failure.kind, current_job.attempt
 
 
+answers = queue.Queue()
+
+
+def stuck(folder):
+    threading.Thread(target=lambda: answers.put(begin(folder))).start()
+    answers.get()
+
+
 for kind in ("process", "thread"):
+    app.task(name=f"stuck-{kind}", durable=True, runs_in=kind)(stuck)
     app.task(name=kind, durable=True, runs_in=kind, retry=NO_RETRY)(flow)
 
 

@@ -69,6 +69,37 @@ def test_check_predicts_what_a_deploy_does(app, store, calls, tmp_path, monkeypa
     assert (job.result(), calls) == (9, [1, 5, 9])
 
 
+@pytest.mark.parametrize(
+    ("old", "new", "warning"),
+    [
+        ("sleep(60); sleep(7200)", "sleep(60); sleep(9000)", ""),
+        ("sleep(1); receive('a')", "sleep(5); receive('a')", ""),
+        ("sleep(60); sleep(7200)", "sleep(7200)", "sleep#1 has moved, or has another time"),
+        ("sleep(9); charge(1); sleep(9); sleep(9)", "charge(1); sleep(9); sleep(9)", "sleep#1 has moved"),
+        (
+            "charge(1); receive('a') == 'x' and charge(1)",
+            "receive('a') == 'x' and charge(1)",
+            "charge#1 was removed",
+        ),
+    ],
+)
+def test_check_warns_of_what_depends_on_later_calls(
+    app, store, calls, tmp_path, monkeypatch, capsys, old, new, warning
+):
+    def qualified(code):
+        return code.replace("sleep", "current_job.sleep").replace("receive", "current_job.receive")
+
+    deploy(app, calls, qualified(old)).enqueue()
+    store.run(10)
+    (saved := tmp_path / "jobs.steps").write_bytes(pack_jobs(run_sync(app, "", read_unfinished(app))))
+    deploy(app, calls, qualified(new))
+    monkeypatch.setattr(job_check, "load_app", lambda _: app)
+    assert job_check.check("tasks:app", source=saved) == 0
+    output = capsys.readouterr().out
+    assert (warning in output, "1 of them with a warning" in output) == (True, bool(warning))
+    assert job_check.check("tasks:app", source=saved, strict=True) == bool(warning)
+
+
 def test_check_reports_missing_tasks_and_damaged_files(app, store, calls, tmp_path, monkeypatch, capsys):
     deploy(app, calls, ORIGINAL).enqueue()
     store.drain()

@@ -64,6 +64,10 @@ def edited(random, sites, body, edit, depth=0):
     return body
 
 
+def sites_in(body):
+    return {call.site for call in body}.union(*(sites_in(each) for call in body for each in call.branches))
+
+
 class Shop:
     """Runs bodies. A step returns the site of the call that has run it."""
 
@@ -96,7 +100,7 @@ class Shop:
             make = {
                 "step": partial(step or print, call.argument),
                 "keyed": lambda call=call, step=step: step.using(key=str(call.site))(call.argument),
-                "sleep": partial(current_job.sleep, HOUR),
+                "sleep": partial(current_job.sleep, HOUR + call.site / 10),
                 "receive": partial(current_job.wait_any, call.name, timeout=HOUR),
                 "child": lambda call=call: self.child.enqueue(call.argument).result(),
                 "uuid": current_job.uuid,
@@ -128,6 +132,7 @@ def play(old, new, with_undo, hours, **options):
             return None, "", shop
         shop.deploy(new, with_undo, **options)
         [saved] = run_sync(shop.app, "", read_unfinished(shop.app))
+        shop.records = saved.records
         got, verdict = {*shop.got}, check_job(shop.app, saved)
         shop.got = got  # without the guesses of the check
         if options:
@@ -153,10 +158,16 @@ def test_check_accepts_exactly_the_edits_that_replay():
         assert len(shop.ran) == len({*shop.ran}) or edit in ("move", "rename", "argument"), seed
         if continued == "Succeeded" and edit != "move":  # Equal calls that trade places are no edit.
             assert all(site == result for site, result in shop.got), seed
+        if works and not verdict.warnings and edit == "remove":
+            slept = {(each.delay_ms - HOUR * 1000) // 100 for each in shop.records if each.kind == "sleep"}
+            assert slept <= sites_in(case[1]), seed
         assert {*undoing.undone} <= {*undoing.ran, None}, seed
         seen[edit, works] += 1
         seen["only the undo"] += (continued, undone) == ("Succeeded", "Quarantined")
         seen["after the wait"] += verdict.problem.startswith("when the job continues")
+        seen["equal call follows"] += works and any("has moved" in each for each in verdict.warnings)
         seen["ignored"] += works and bool(verdict.ignored)
     cases = [(edit, works) for edit in EDITS[:-1] for works in (False, True)]
-    assert all(seen[each] for each in [*cases, "only the undo", "after the wait", "ignored"]), seen
+    assert all(
+        seen[each] for each in [*cases, "only the undo", "after the wait", "ignored", "equal call follows"]
+    ), seen

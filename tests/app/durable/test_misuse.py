@@ -2,8 +2,10 @@
 
 import asyncio
 import inspect
+import queue
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import asynccontextmanager, suppress
 from multiprocessing.pool import ThreadPool
@@ -13,6 +15,7 @@ import pytest
 import trio
 
 from quorker import Retry, current_job
+from quorker.durable import branch, threads
 
 
 @pytest.fixture
@@ -61,12 +64,12 @@ async def races_waits(_):
 
 async def waits_for_a_queue(send):
     async def work():
-        await send(await queue.get())  # here
-        queue.task_done()
+        await send(await numbers.get())  # here
+        numbers.task_done()
 
-    (queue := asyncio.Queue()).put_nowait(1)
+    (numbers := asyncio.Queue()).put_nowait(1)
     worker = asyncio.create_task(work())
-    await queue.join()
+    await numbers.join()
     await worker
 
 
@@ -178,8 +181,52 @@ def in_a_thread(work):
     thread.join()
 
 
+def in_a_forgotten_thread(work):
+    threading.Timer(0.02, work).start()
+
+
+def in_a_thread_of_a_thread(work):
+    threading.Thread(target=in_a_forgotten_thread, args=[work]).start()
+
+
+def in_a_forgotten_daemon(work):
+    threading.Thread(target=work, daemon=True).start()
+
+
+def in_a_forgotten_pool(work):
+    pool = ThreadPoolExecutor(1)
+    pool.submit(time.sleep, 0.02)
+    pool.submit(work)
+    pool.shutdown(wait=False)
+
+
+def behind_a_queue(work):
+    results = queue.Queue()
+    threading.Thread(target=lambda: results.put(work())).start()
+    return results.get()
+
+
+@pytest.fixture
+def impatient(monkeypatch):
+    monkeypatch.setattr(branch, "STUCK_SECONDS", 0.01)
+    monkeypatch.setattr(threads, "DAEMON_SECONDS", 60)  # A loaded machine may start a thread late.
+
+
+@pytest.mark.usefixtures("impatient")
 @pytest.mark.parametrize("runs_in", ["thread", "process"])
-@pytest.mark.parametrize("start", [in_a_pool, in_a_pool_of_multiprocessing, in_a_thread])
+@pytest.mark.parametrize(
+    "start",
+    [
+        in_a_pool,
+        in_a_thread,
+        in_a_forgotten_thread,
+        in_a_thread_of_a_thread,
+        in_a_forgotten_daemon,
+        in_a_forgotten_pool,
+        behind_a_queue,
+        in_a_pool_of_multiprocessing,
+    ],
+)
 def test_step_in_a_thread_of_the_body_is_a_misuse(app, store, note, calls, runs_in, start):
     def flow():
         start(lambda: note("a"))  # here
@@ -188,6 +235,46 @@ def test_step_in_a_thread_of_the_body_is_a_misuse(app, store, note, calls, runs_
     app.task(durable=True, runs_in=runs_in)(flow).enqueue()
     store.drain()
     assert (reason(store).startswith(marked_line(flow)), calls) == (True, [])
+
+
+@pytest.mark.parametrize("loop", ["asyncio", "trio"])
+def test_async_body_waits_for_its_forgotten_thread(app, store, note, calls, loop):
+    @app.task(durable=True, runs_in=loop)
+    async def flow():
+        in_a_forgotten_thread(lambda: note("a"))
+
+    flow.enqueue()
+    store.drain()
+    assert ("async def" in reason(store), calls) == (True, [])
+
+
+def test_thread_that_outlives_its_job_is_reported(app, store, note, calls, monkeypatch, caplog):
+    monkeypatch.setattr(threads, "THREAD_SECONDS", 0)
+    has_ended, started = threading.Event(), []
+
+    @app.task(durable=True, runs_in="thread")
+    def flow():
+        started.append(threading.Thread(target=lambda: has_ended.wait(60) and note("a")))
+        started[-1].start()  # here
+
+    (job := flow.enqueue()).result()
+    has_ended.set()
+    for thread in started:
+        thread.join()
+    assert job.log().lines[0].text.startswith(marked_line(flow.function) + "the body has left a thread")
+    assert ("this call is not recorded" in caplog.text, calls) == (True, ["a"])
+
+
+@pytest.mark.usefixtures("impatient")
+def test_body_that_waits_for_the_retry_of_a_step_in_a_thread_continues(app, store, calls):
+    @app.step(retry=Retry(delays=[5]))
+    def flaky():
+        calls.append("try")
+        return 1 // (len(calls) - 1)
+
+    job = app.task(durable=True, name="flow")(lambda: behind_a_queue(flaky.using(key="once"))).enqueue()
+    store.run(6)
+    assert (job.result(), calls) == (1, ["try", "try"])
 
 
 @pytest.mark.parametrize("keeps_context", [False, True])

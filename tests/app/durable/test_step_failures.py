@@ -119,7 +119,14 @@ def test_step_that_hangs_in_a_driver_or_ends_its_process(tmp_path):
             lost_steps.app.tasks[kind].enqueue(str(folder), how)
             for folder, (kind, how) in zip(folders, cases, strict=True)
         ]
+        stuck = [
+            lost_steps.app.tasks[f"stuck-{kind}"].enqueue(str(tmp_path)) for kind in ("process", "thread")
+        ]
         results = lost_steps.app.results(jobs, 120)
+        for job in stuck:  # Their bodies wait for a thread that a misuse has stopped.
+            with pytest.raises(JobFailed, match="begin is called from another thread"):
+                job.result(120)
+        lost_steps.answers.put(None)
         with pytest.raises(JobFailed, match="WorkerProcessDied"):
             lost_steps.crash_in_body.enqueue(str(tmp_path)).result(120)
         abandoned = [each for each in threading.enumerate() if is_in_a_step(each)]

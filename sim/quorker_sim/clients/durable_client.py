@@ -26,6 +26,7 @@ OUTDATED: Final = 2  # the client that runs an older version of the task
 RECORDS_MAX: Final = 10  # of one job
 ENDS_PPM: Final = 200_000  # after each record
 INTERRUPTED_PPM: Final = 90_000
+DELETED_PPM: Final = 60_000
 CANCELLED_PPM: Final = 150_000  # just before a report
 
 
@@ -157,5 +158,7 @@ class DurableClient(SimClient):
         self._stop(grant.token)
         if not self.calm and not isinstance(report, c.EndRun) and self._draw.chance(CANCELLED_PPM):
             self.submit(c.CancelJob(grant.job_id), PATIENCE_MS)
+        elif not self.calm and isinstance(report, c.EndRun) and self._draw.chance(DELETED_PPM):
+            self._send_later(20, c.DeleteJob(grant.job_id))
         if self.worker.on_finished(grant.token):
             self.submit(report, OUTCOME_MS)

@@ -15,7 +15,7 @@ import msgpack  # type: ignore[import-untyped]  # no stubs are published
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.records.jobs import Job, number_of
-from quorker_core.jobs.steps.commands import StepRecord, step_from_wire
+from quorker_core.jobs.steps.commands import KEEPS_CHILDREN, StepRecord, step_from_wire
 from quorker_core.jobs.store import JobStore
 from quorker_core.replay import UNDO
 from quorker_sim.oracles.checks import Violation
@@ -69,7 +69,8 @@ class StepRecords:
         self._first_token = store.first_future_token
         self._ledgers: dict[str, Ledger] = {}
         self._named: list[str] = []  # by the commands of this entry
-        self._tokens = {*store.leases}  # before this entry
+        self._orphans: dict[str, list[str]] = {}  # the children of deleted jobs, until they are checked
+        self._tokens, self._level = {*store.leases}, store.level  # before this entry
 
     def on_entry(self, accepted: Accepted, outcome: ApplyResult) -> None:
         self._named = []
@@ -80,10 +81,12 @@ class StepRecords:
         changed = [job_id for job_id, row in self.store.steps.items() if row is not self._ledger(job_id).seen]
         for job_id in dict.fromkeys([*self._named, *outcome.finished, *changed]):
             self._check(self._ledger(job_id))
+        while self._orphans and not self.store.unresolved:
+            self._check_orphans(*self._orphans.popitem())
         for notice in outcome.notices:
             if isinstance(notice.payload, c.JobGrant) and notice.session in self.store.sessions:
                 self._check_version(notice.payload, self.store.sessions[notice.session].versions)
-        self._tokens = {*self.store.leases}
+        self._tokens, self._level = {*self.store.leases}, self.store.level
 
     def _ledger(self, job_id: str) -> Ledger:
         if job_id not in self._ledgers:
@@ -139,6 +142,7 @@ class StepRecords:
                 self._check_records(ledger)
                 self._check_signals(ledger)
                 self._check_state(ledger, job)
+                self._note_orphans(ledger, job)
             else:
                 ledger.was_restarted |= bool(ledger.restarts)
                 ledger.is_cancelled = False
@@ -241,6 +245,25 @@ class StepRecords:
             ledger.require(not job.failures and not job.lost, RECORDED, "does not get its attempts back")
         if job.state == "Failed" != ledger.state and ledger.records and not ledger.restarts:
             ledger.require(ledger.ended_by == "closed", UNDONE, "fails without a run for its undos")
+
+    def _note_orphans(self, ledger: Ledger, job: Job) -> None:
+        """Note the children that must end because an operator has deleted their parent."""
+        if job.state != "Deleted" or ledger.restarts:
+            self._orphans.pop(job.id, None)
+        elif job.current and job.current.reason == "deleted by hand" and ledger.state not in _FINISHED:
+            children: list[str] = []
+            for record in ledger.records.values():
+                children = [] if record.kind == "commit" else [*children, *record.children]
+            is_certain = not ledger.ended_by and self._level >= 6 and KEEPS_CHILDREN not in ledger.records
+            self._orphans[job.id] = children if is_certain else []
+
+    def _check_orphans(self, job_id: str, children: list[str]) -> None:
+        for child in filter(None, map(self.store.jobs.get, children)):
+            progress = self.store.steps.of(child.id).progress
+            is_spared = progress.committed or child.spec.parent_id == job_id or self._was_moved(child.id)
+            is_ending = child.state in _FINISHED or progress.closing
+            self._ledger(job_id).require(is_ending or is_spared, UNDONE, f"is deleted, but leaves {child.id}")
+            self._ledger(child.id).was_deleted = True  # A restore of the parent brings it back.
 
     def _was_moved(self, job_id: str) -> bool:
         """Return whether an operator or the storage API may have changed how a job has ended."""

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 import trio
@@ -18,7 +19,8 @@ import trio
 from quorker.demo.verdict import Verdict, counted
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
-from quorker_jepsen_like.processes import ProcessCluster, Say, exit_code_of, judged_run, parser_of
+from quorker_jepsen_like.processes import ProcessCluster
+from quorker_jepsen_like.runner import Say, exit_code_of, parser_of, report_plan
 from quorker_transport.client.client import Client, open_client
 
 IDLE_SECONDS: Final = 5.0
@@ -39,30 +41,45 @@ class FleetVerdict(Verdict):
     written: int = counted("log entries beyond the members' own while all were idle", wrong=True)
 
 
-class FleetRun:
+class FleetPlan:
     """Connects the clients, kills the leader and measures the recovery. A client that fails is
     counted, and the other clients continue."""
 
-    def __init__(self, cluster: ProcessCluster, clients: int, say: Say) -> None:
-        self._cluster = cluster
+    def __init__(self, directory: Path, clients: int, say: Say) -> None:
+        self.cluster = ProcessCluster(directory, 3)
         self._wanted = clients
         self._say = say
         self._clients: list[Client] = []
         self._failed = 0
+        self._killed = trio.Event()
+        self._served = trio.Event()
+        self._verdict: FleetVerdict | None = None
 
-    async def run(self) -> FleetVerdict:
+    async def load(self, healed: trio.Event, task_status: trio.TaskStatus[None]) -> None:
         async with trio.open_nursery() as nursery:
             connected = await self._timed(partial(nursery.start, self._live))
             missing, self._failed = self._failed, 0
             self._say(f"{len(self._clients)} clients connected")
             written = await self._idle()
             dialled = sum(client.route.connections for client in self._clients)
-            await self._cluster.kill((await self._clients[0].status()).leader)
-            self._say("leader killed")
+            task_status.started()
+            await self._killed.wait()
             back = await self._timed(self._enqueue)
             dials = sum(client.route.connections for client in self._clients) - dialled
+            self._verdict = FleetVerdict(self._wanted, connected, back, dials, missing, self._failed, written)
+            self._served.set()
             nursery.cancel_scope.cancel()
-        return FleetVerdict(self._wanted, connected, back, dials, missing, self._failed, written)
+
+    async def inject_faults(self) -> None:
+        """Kill the leader. It stays down until every client has enqueued again."""
+        await self.cluster.kill((await self._clients[0].status()).leader)
+        self._say("leader killed")
+        self._killed.set()
+        await self._served.wait()
+
+    async def judge(self) -> FleetVerdict:
+        assert self._verdict is not None
+        return self._verdict
 
     async def _timed(self, act: Callable[[], Awaitable[object]]) -> float:
         began = trio.current_time()
@@ -86,7 +103,7 @@ class FleetRun:
             self._say(f"not connected: {error}")
 
     async def _hold(self, name: str, task_status: trio.TaskStatus[Client]) -> None:
-        addresses = tuple(self._cluster.addresses.values())
+        addresses = tuple(self.cluster.addresses.values())
         async with open_client(addresses, name=name, default_timeout=CONNECT_SECONDS) as client:
             task_status.started(client)
             await trio.sleep_forever()
@@ -116,9 +133,7 @@ class FleetRun:
 
 async def fleet(clients: int, seed: int, say: Say) -> FleetVerdict:
     """Run the whole test in a temporary directory, and return its verdict."""
-    return await judged_run(
-        partial(ProcessCluster, count=3), lambda cluster: FleetRun(cluster, clients, say).run(), seed, say
-    )
+    return await report_plan(lambda directory: FleetPlan(directory, clients, say), seed, say)
 
 
 def main() -> int:

@@ -9,27 +9,24 @@ works. Jobs are large enough that segments fill and snapshots are taken in betwe
 from __future__ import annotations
 
 import time
-from collections import Counter
-from collections.abc import Mapping
-from dataclasses import dataclass, field
-from functools import partial
+from dataclasses import dataclass
+from itertools import count
+from pathlib import Path
 from random import Random
 from typing import Final
 
 import trio
 
-from quorker.admin.search import JobSearch, search_page
 from quorker.application import App
-from quorker.client.operations import ConnectionHost, run_operation
 from quorker.demo.ledger import read_ledger
-from quorker.demo.story import read_jobs as read_records
 from quorker.demo.story import wait_settled
-from quorker.demo.verdict import JobRecord, Kill, Verdict, counted, judge
+from quorker.demo.verdict import Kill, Verdict, counted, judge
 from quorker_core.errors import NotApplied, Unknown
-from quorker_jepsen_like.processes import ProcessCluster, Say, exit_code_of, judged_run, parser_of
+from quorker_jepsen_like.enqueues import CallOutcomes, judge_calls, read_jobs
+from quorker_jepsen_like.processes import ProcessCluster
 from quorker_jepsen_like.recorded_tasks import recorded_app
+from quorker_jepsen_like.runner import Say, exit_code_of, parser_of, report_plan
 from quorker_transport.client.client import open_client
-from quorker_transport.connection import Connection
 
 WORKERS: Final = ("--workers", "4")
 CLIENTS: Final = 3
@@ -41,17 +38,6 @@ JOB_SECONDS: Final = (0.0, 0.002, 0.01, 0.05, 0.2)
 START_SHARE: Final = 0.25  # of the kills hit the member before it listens
 START_SECONDS: Final = (0.2, 1.2)
 WORK_SECONDS: Final = (0.0, 0.6)
-EVERYTHING: Final = 1 << 31
-
-
-@dataclass(slots=True)
-class CallOutcomes:
-    """Records the outcomes of the clients' enqueue calls. Each call has a number, which is also the
-    tag of its job."""
-
-    acknowledged: dict[str, int] = field(default_factory=dict[str, int])
-    unknown: set[int] = field(default_factory=set[int])
-    refused: set[int] = field(default_factory=set[int])
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,44 +53,33 @@ class KillVerdict(Verdict):
     ghosts: int = counted("enqueued by a refused call, or by none", wrong=True)
 
 
-def judge_calls(asked: CallOutcomes, records: Mapping[str, JobRecord]) -> tuple[int, int]:
-    """Count the calls that made several jobs, and the jobs that no call made. `records` has all
-    jobs of the store."""
-    made = Counter(int(tag) for record in records.values() for tag in record["tags"])
-    possible = set(asked.acknowledged.values()) | asked.unknown
-    ghosts = sum(number not in possible for number in made)
-    swapped = sum(
-        list(records[job_id]["tags"]) != [str(number)]
-        for job_id, number in asked.acknowledged.items()
-        if job_id in records
-    )
-    return sum(count > 1 for count in made.values()), ghosts + swapped
+class KillPlan:
+    """Kills the member repeatedly while clients enqueue, and then checks the jobs."""
 
-
-class Callers:
-    """Runs clients that enqueue until they are stopped."""
-
-    def __init__(self, seed: int, address: str) -> None:
-        self.asked = CallOutcomes()
+    def __init__(self, directory: Path, kills: int, seed: int, say: Say) -> None:
+        self.cluster = ProcessCluster(directory, 1, options=WORKERS)
+        self._wanted = kills
+        self._kills: list[Kill] = []
         self._seed = seed
-        self._address = address
-        self._next = 0
-        self._stopping = False
+        self._say = say
+        self._outcomes = CallOutcomes()
+        self._numbers = count(1)
 
-    def stop(self) -> None:
-        """Stop enqueueing, and let the calls in progress finish."""
-        self._stopping = True
+    async def load(self, healed: trio.Event, task_status: trio.TaskStatus[None]) -> None:
+        task_status.started()
+        async with trio.open_nursery() as nursery:
+            for client in range(CLIENTS):
+                nursery.start_soon(self._run_client, client, healed)
 
-    async def run_client(self, client: int) -> None:
+    async def _run_client(self, client: int, healed: trio.Event) -> None:
         app = recorded_app()
-        async with app.connect(self._address), trio.open_nursery() as nursery:
+        async with app.connect(self.cluster.addresses[1]), trio.open_nursery() as nursery:
             for call in range(CALLS_PER_CLIENT):
-                nursery.start_soon(self._enqueue, app, Random(f"{self._seed} lane {client}.{call}"))
+                nursery.start_soon(self._enqueue, app, Random(f"{self._seed} lane {client}.{call}"), healed)
 
-    async def _enqueue(self, app: App, draw: Random) -> None:
-        while not self._stopping:
-            self._next += 1
-            await self._call(app, self._next, draw)
+    async def _enqueue(self, app: App, draw: Random, healed: trio.Event) -> None:
+        while not healed.is_set():
+            await self._call(app, next(self._numbers), draw)
             await trio.sleep(draw.uniform(0, PAUSE_SECONDS_MAX))
 
     async def _call(self, app: App, number: int, draw: Random) -> None:
@@ -113,60 +88,39 @@ class Callers:
         try:
             job = await task.aenqueue(draw.choice(JOB_SECONDS), ballast)
         except Unknown:
-            self.asked.unknown.add(number)
+            self._outcomes.unknown.add(number)
         except NotApplied:
-            self.asked.refused.add(number)
+            self._outcomes.refused.add(number)
         else:
-            self.asked.acknowledged[job.id] = number
+            self._outcomes.acknowledged[job.id] = number
 
-
-class KillRun:
-    """Kills the member repeatedly while clients enqueue, and then checks the jobs."""
-
-    def __init__(self, cluster: ProcessCluster, kills: int, seed: int, say: Say) -> None:
-        self.kills: list[Kill] = []
-        self._cluster = cluster
-        self._wanted = kills
-        self._draw = Random(f"{seed} kills")
-        self._callers = Callers(seed, cluster.addresses[1])
-        self._say = say
-
-    async def run(self) -> KillVerdict:
-        await self._cluster.start(1)
-        async with trio.open_nursery() as nursery:
-            for client in range(CLIENTS):
-                nursery.start_soon(self._callers.run_client, client)
-            while len(self.kills) < self._wanted:
-                await self._kill_once()
-            self._callers.stop()
-        return await self._judge()
-
-    async def _kill_once(self) -> None:
-        """Kill the running member and start it again."""
-        await trio.sleep(self._draw.uniform(*WORK_SECONDS))
-        await self._kill()
-        while self._draw.random() < START_SHARE and len(self.kills) < self._wanted:
-            with trio.move_on_after(self._draw.uniform(*START_SECONDS)):
-                await self._cluster.start(1)
+    async def inject_faults(self) -> None:
+        draw = Random(f"{self._seed} kills")
+        while len(self._kills) < self._wanted:
+            await trio.sleep(draw.uniform(*WORK_SECONDS))
             await self._kill()
-        await self._cluster.start(1)
-        acknowledged = len(self._callers.asked.acknowledged)
-        self._say(f"{len(self.kills)} of {self._wanted} kills, {acknowledged} jobs acknowledged")
+            while draw.random() < START_SHARE and len(self._kills) < self._wanted:
+                with trio.move_on_after(draw.uniform(*START_SECONDS)):
+                    await self.cluster.start(1)
+                await self._kill()
+            await self.cluster.start(1)
+            acknowledged = len(self._outcomes.acknowledged)
+            self._say(f"{len(self._kills)} of {self._wanted} kills, {acknowledged} jobs acknowledged")
 
     async def _kill(self) -> None:
         at = time.time()
-        await self._cluster.kill(*self._cluster.running)
-        self.kills.append(Kill(1, at))
+        await self.cluster.kill(*self.cluster.running)
+        self._kills.append(Kill(1, at))
 
-    async def _judge(self) -> KillVerdict:
-        outcomes = self._callers.asked
-        async with open_client([self._cluster.addresses[1]], name="judge") as connection:
+    async def judge(self) -> KillVerdict:
+        outcomes = self._outcomes
+        async with open_client([self.cluster.addresses[1]], name="judge") as connection:
             await wait_settled(connection)
             records = await read_jobs(connection)
-        jobs = judge(outcomes.acknowledged, records, read_ledger(self._cluster.ledger), self.kills)
+        jobs = judge(outcomes.acknowledged, records, read_ledger(self.cluster.ledger), self._kills)
         doubled, ghosts = judge_calls(outcomes, records)
         return KillVerdict(
-            kills=len(self.kills),
+            kills=len(self._kills),
             acknowledged=jobs.acknowledged,
             unknown=len(outcomes.unknown),
             repeated=jobs.repeated,
@@ -178,19 +132,9 @@ class KillRun:
         )
 
 
-async def read_jobs(connection: Connection) -> dict[str, JobRecord]:
-    """Return everything that the store knows of all its jobs."""
-    rows, _ = await run_operation(search_page(JobSearch(), EVERYTHING), ConnectionHost(connection))
-    records = await read_records(connection, [row.id for row in rows])
-    return {job_id: record for job_id, record in records.items() if record is not None}
-
-
 async def kill_single(kills: int, seed: int, say: Say) -> KillVerdict:
     """Run the whole test in a temporary directory, and return its verdict."""
-    member = partial(ProcessCluster, count=1, options=WORKERS)
-    return await judged_run(
-        member, lambda cluster: KillRun(cluster, kills, seed, say).run(), seed, say, start=False
-    )
+    return await report_plan(lambda directory: KillPlan(directory, kills, seed, say), seed, say)
 
 
 def main() -> int:

@@ -2,30 +2,23 @@
 
 from __future__ import annotations
 
-import argparse
-import secrets
-import tempfile
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
-from functools import partial
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from pathlib import Path
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeVar
 
 import trio
 
 from quorker.demo.ledger import ledger_environment
-from quorker.demo.verdict import Verdict
 from quorker.members.local_members import LocalMembers
-from quorker_core.errors import EXIT_OK, EXIT_REFUSED, QuorkerError
+from quorker_core.errors import QuorkerError
 from quorker_core.raft.messages import NOBODY
 from quorker_jepsen_like.recorded_tasks import RECORDED_APP
 from quorker_jepsen_like.waiting import poll
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Status
 
-V = TypeVar("V", bound="Verdict")
 C = TypeVar("C", bound="ProcessCluster")
-Say: TypeAlias = Callable[[str], None]
 
 STATUS_SECONDS: Final = 1.0
 LEADER_SECONDS: Final = 30.0
@@ -43,6 +36,19 @@ class ProcessCluster(LocalMembers):
 
     def environment(self, node: int) -> Mapping[str, str]:
         return ledger_environment(self.ledger, node)
+
+    def network(self) -> AbstractAsyncContextManager[None]:
+        """Run what lies between the members. Here they reach each other directly."""
+        return nullcontext()
+
+    async def recover(self) -> None:
+        """Resume and restart all members. No fault may be in progress."""
+        self.resume(*(node for node in sorted(self.paused) if node in self.running))
+        self.paused.clear()
+        async with trio.open_nursery() as nursery:
+            for node in self.addresses:
+                if node not in self.running:
+                    nursery.start_soon(self.start, node)
 
     async def restart(self, *nodes: int) -> None:
         """Restart the members one after the other."""
@@ -121,43 +127,10 @@ async def process_cluster(
 @asynccontextmanager
 async def running(cluster: C, *, start: bool = True) -> AsyncGenerator[C]:
     """Start the cluster's members, and stop them when the block ends."""
-    try:
-        if start:
-            await cluster.start_all()
-        yield cluster
-    finally:
-        await cluster.stop_all()
-
-
-# Runs that end with a verdict -------------------------------------------------------------------
-
-
-async def judged_run(
-    make: Callable[[Path], C], run: Callable[[C], Awaitable[V]], seed: int, say: Say, *, start: bool = True
-) -> V:
-    """Call `run` with a new cluster in a temporary directory, and return the verdict.
-
-    Print the seed and the verdict, and also the members' logs if the verdict is bad.
-    """
-    say(f"seed {seed}")
-    with tempfile.TemporaryDirectory(prefix="quorker-run-") as directory:
-        async with running(make(Path(directory)), start=start) as cluster:
-            verdict = await run(cluster)
-            if not verdict.is_good:
-                say(cluster.logs())
-    for line in verdict.lines():
-        say(line)
-    return verdict
-
-
-def exit_code_of(run: Callable[..., Awaitable[Verdict]], *arguments: object) -> int:
-    """Call `run` with these arguments, print its output, and return 0 if its verdict is good."""
-    verdict = trio.run(partial(run, *arguments, partial(print, flush=True)))
-    return EXIT_OK if verdict.is_good else EXIT_REFUSED
-
-
-def parser_of(module: str, text: str | None) -> argparse.ArgumentParser:
-    """Return an argument parser with `--seed`, which is random by default."""
-    parser = argparse.ArgumentParser(prog=f"python -m quorker_jepsen_like.{module}", description=text)
-    parser.add_argument("--seed", type=int, default=secrets.randbelow(2**32))
-    return parser
+    async with cluster.network():
+        try:
+            if start:
+                await cluster.start_all()
+            yield cluster
+        finally:
+            await cluster.stop_all()

@@ -12,7 +12,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from functools import partial
+from pathlib import Path
 from random import Random
 from typing import Any, Final, NamedTuple
 
@@ -23,10 +23,12 @@ from quorker.demo.ledger import read_ledger
 from quorker.demo.story import wait_settled
 from quorker.demo.verdict import Verdict, counted
 from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
-from quorker_jepsen_like.kill_single import read_jobs
-from quorker_jepsen_like.processes import ProcessCluster, Say, exit_code_of, judged_run, parser_of
+from quorker_jepsen_like.enqueues import read_jobs
+from quorker_jepsen_like.processes import ProcessCluster
 from quorker_jepsen_like.recorded_tasks import recorded_app
+from quorker_jepsen_like.runner import Say, exit_code_of, parser_of, report_plan
 from quorker_jepsen_like.waiting import poll
+from quorker_transport.client.client import open_client
 
 EVERY_SECOND: Final = "* * * * * *"
 SECOND_MS: Final = 1000
@@ -89,40 +91,46 @@ def judge_slots(
     )
 
 
-class SlotRun:
-    """Creates recurring jobs, kills leaders, and then checks that each slot made exactly one
-    job."""
+class SlotPlan:
+    """Creates recurring jobs, kills leaders, and then checks that each slot made one job."""
 
-    def __init__(self, cluster: ProcessCluster, seed: int, say: Say) -> None:
-        self.kills = 0
-        self._cluster = cluster
+    def __init__(self, directory: Path, seconds: float, recurring: int, seed: int, say: Say) -> None:
+        self.cluster = ProcessCluster(directory, 3, options=OPTIONS)
+        self._seconds = seconds
+        self._recurring = recurring
         self._draw = Random(f"{seed} recurring kills")
         self._say = say
+        self._kills = 0
+        self._spans: dict[str, Span] = {}
 
-    async def run(self, seconds: float, recurring: int) -> SlotVerdict:
+    async def load(self, healed: trio.Event, task_status: trio.TaskStatus[None]) -> None:
         app = recorded_app()
-        async with app.connect(*self._cluster.addresses.values()) as attached:
-            await _make(app, recurring)
-            await self._kill_leaders(seconds)
+        async with app.connect(*self.cluster.addresses.values()):
+            await _make(app, self._recurring)
+            task_status.started()
+            await healed.wait()
             await _caught_up(app, time.time())
-            spans = await _stop(app)
-            await wait_settled(attached.connection)
-            jobs = await read_jobs(attached.connection)
-        ran = [execution.job_id for execution in read_ledger(self._cluster.ledger)]
-        return judge_slots(spans, jobs, ran, self.kills)
+            self._spans = await _stop(app)
 
-    async def _kill_leaders(self, seconds: float) -> None:
-        """Kill leaders for this many seconds, and at least once."""
-        end = trio.current_time() + seconds
-        while not self.kills or trio.current_time() < end:
-            leader = await self._cluster.wait_leader()
+    async def inject_faults(self) -> None:
+        """Kill leaders until the time is up, and at least once."""
+        end = trio.current_time() + self._seconds
+        while not self._kills or trio.current_time() < end:
+            leader = await self.cluster.wait_leader()
             await trio.sleep(self._draw.uniform(*GAP_SECONDS))
-            await self._cluster.kill(leader)
-            self.kills += 1
+            await self.cluster.kill(leader)
+            self._kills += 1
             self._say(f"leader {leader} killed")
-            await self._cluster.wait_leader(leader)
-            await self._cluster.start(leader)
-        await self._cluster.wait_leader()
+            await self.cluster.wait_leader(leader)
+            await self.cluster.start(leader)
+
+    async def judge(self) -> SlotVerdict:
+        async with open_client([*self.cluster.addresses.values()], name="judge") as connection:
+            await connection.query("clock", {}, consistency="linearizable")
+            await wait_settled(connection)
+            jobs = await read_jobs(connection)
+        ran = [execution.job_id for execution in read_ledger(self.cluster.ledger)]
+        return judge_slots(self._spans, jobs, ran, self._kills)
 
 
 async def _make(app: App, recurring: int) -> None:
@@ -170,10 +178,7 @@ async def _stop(app: App) -> dict[str, Span]:
 
 async def recurring_kills(seconds: float, recurring: int, seed: int, say: Say) -> SlotVerdict:
     """Run the whole test in a temporary directory, and return its verdict."""
-    members = partial(ProcessCluster, count=3, options=OPTIONS)
-    return await judged_run(
-        members, lambda cluster: SlotRun(cluster, seed, say).run(seconds, recurring), seed, say
-    )
+    return await report_plan(lambda directory: SlotPlan(directory, seconds, recurring, seed, say), seed, say)
 
 
 def main() -> int:

@@ -16,7 +16,6 @@ from collections import deque
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, fields
-from functools import partial
 from pathlib import Path
 from random import Random
 from statistics import median
@@ -29,8 +28,9 @@ from quorker.demo.ledger import read_ledger
 from quorker.demo.story import read_jobs, wait_settled
 from quorker.demo.verdict import NO_REASON, DemoResult, JobRecord, counted, is_stuck, judge
 from quorker_core.errors import NotApplied, Unknown
-from quorker_jepsen_like.processes import ProcessCluster, Say, exit_code_of, judged_run, parser_of
+from quorker_jepsen_like.processes import ProcessCluster
 from quorker_jepsen_like.recorded_tasks import recorded_app
+from quorker_jepsen_like.runner import Say, exit_code_of, parser_of, report_plan
 from quorker_jepsen_like.troubled_member import PROGRAM, WallClock
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection
@@ -133,42 +133,39 @@ class SoakCluster(ProcessCluster):
         return [pid for pid in written if parent_of(pid) == self[node].pid]
 
 
-class SoakRun:
+class SoakPlan:
     """Runs steady load under restarts, kills and wrong clocks, and then checks jobs and resource
     use."""
 
-    def __init__(self, cluster: SoakCluster, rate: float, seed: int, say: Say) -> None:
-        self._cluster = cluster
+    def __init__(self, directory: Path, seconds: float, rate: float, seed: int, say: Say) -> None:
+        self.cluster = SoakCluster(directory, 3, options=OPTIONS)
+        self._seconds = seconds
         self._rate = rate
         self._draw = Random(f"{seed} soak")
         self._say = say
         self._acknowledged: list[str] = []
         self._refused = 0
-        self._is_over = False
         self._waiting: deque[tuple[float, str]] = deque()  # when to read the record of the job
         self._enqueued_at: dict[str, float] = {}  # of those that are not read yet
         self._unread: set[str] = set()
         self._records: dict[str, JobRecord | None] = {}
         self._samples: list[Gauges] = []
 
-    async def run(self, seconds: float) -> SoakVerdict:
-        address = self._cluster.addresses[MEASURED]
+    async def load(self, healed: trio.Event, task_status: trio.TaskStatus[None]) -> None:
+        address = self.cluster.addresses[MEASURED]
         async with open_client([address], name="judge") as connection, trio.open_nursery() as nursery:
-            nursery.start_soon(self._measure)
-            nursery.start_soon(self._read_records, connection)
-            async with trio.open_nursery() as load:
-                load.start_soon(self._make_trouble, trio.current_time() + seconds)
-                for _ in range(CALLERS):
-                    load.start_soon(self._enqueue, trio.current_time() + seconds)
-            self._is_over = True
-        async with open_client([address], name="judge") as connection:
+            nursery.start_soon(self._measure, healed)
+            nursery.start_soon(self._read_records, connection, healed)
+            for _ in range(CALLERS):
+                nursery.start_soon(self._enqueue, healed)
+            task_status.started()
+
+    async def judge(self) -> SoakVerdict:
+        async with open_client([self.cluster.addresses[MEASURED]], name="judge") as connection:
             await wait_settled(connection)
             await self._read_ended(connection, READ_AFTER_SECONDS)
-        return self._judge()
-
-    def _judge(self) -> SoakVerdict:
         read = [job_id for job_id in self._acknowledged if job_id not in self._unread]
-        found = judge(read, self._records, read_ledger(self._cluster.ledger), ())
+        found = judge(read, self._records, read_ledger(self.cluster.ledger), ())
         unexplained = sum(count for reason, count in found.repeats.items() if NO_REASON in reason)
         return SoakVerdict(
             **{each.name: getattr(found, each.name) for each in fields(found)},
@@ -180,11 +177,11 @@ class SoakRun:
 
     # ------------------------------------------------------------------ load
 
-    async def _enqueue(self, until: float) -> None:
+    async def _enqueue(self, healed: trio.Event) -> None:
         """Enqueue jobs at a steady rate, through a separate client."""
         app = recorded_app()
-        async with app.connect(*self._cluster.addresses.values()):
-            while trio.current_time() < until:
+        async with app.connect(*self.cluster.addresses.values()):
+            while not healed.is_set():
                 started = trio.current_time()
                 await self._call(app)
                 await trio.sleep_until(started + CALLERS / self._rate)
@@ -202,31 +199,32 @@ class SoakRun:
 
     # ------------------------------------------------------------------ trouble
 
-    async def _make_trouble(self, until: float) -> None:
+    async def inject_faults(self) -> None:
+        until = trio.current_time() + self._seconds
         while trio.current_time() < until:
             began = trio.current_time()
             self._kill_worker_process()
             for node in DEPLOYED:
-                await self._cluster.restart(node)
+                await self.cluster.restart(node)
             await self._set_clock_wrong(until)
             await trio.sleep_until(min(until, began + ROUND_SECONDS))
 
     def _kill_worker_process(self) -> None:
-        if found := self._cluster.worker_processes(MEASURED):
+        if found := self.cluster.worker_processes(MEASURED):
             os.kill(self._draw.choice(found), signal.SIGKILL)
 
     async def _set_clock_wrong(self, until: float) -> None:
-        node, ahead = self._draw.choice([*self._cluster.clocks]), self._draw.choice(AHEAD_SECONDS)
+        node, ahead = self._draw.choice([*self.cluster.clocks]), self._draw.choice(AHEAD_SECONDS)
         self._say(f"the clock of member {node} is {ahead:+,.0f} s wrong for {WRONG_SECONDS:.0f} s")
-        self._cluster.clocks[node].set(ahead)
+        self.cluster.clocks[node].set(ahead)
         await trio.sleep_until(min(until, trio.current_time() + WRONG_SECONDS))
-        self._cluster.clocks[node].set(0)
+        self.cluster.clocks[node].set(0)
 
     # ------------------------------------------------------------------ what is seen
 
-    async def _read_records(self, connection: Connection) -> None:
+    async def _read_records(self, connection: Connection, healed: trio.Event) -> None:
         """Reads each job after its end and before it expires."""
-        while not self._is_over:
+        while not healed.is_set():
             await self._read_ended(connection)
             await trio.sleep(1)
 
@@ -245,11 +243,11 @@ class SoakRun:
             elif record is None:
                 self._say(f"job {job_id} is lost {age:.1f} s after it was enqueued")
 
-    async def _measure(self) -> None:
-        while not self._is_over:
+    async def _measure(self, healed: trio.Event) -> None:
+        while not healed.is_set():
             await trio.sleep(POLL_SECONDS)
-            pid = self._cluster[MEASURED].pid
-            self._samples.append(found := measure(pid, self._cluster.data_path(MEASURED)))
+            pid = self.cluster[MEASURED].pid
+            self._samples.append(found := measure(pid, self.cluster.data_path(MEASURED)))
             shown = ", ".join(f"{name} {value:.0f}" for name, value in found._asdict().items())
             self._say(f"{len(self._acknowledged)} jobs; {shown}")
 
@@ -264,11 +262,7 @@ def summary_of(record: JobRecord | None) -> JobRecord | None:
 
 async def soak(seconds: float, rate: float, seed: int, say: Say) -> SoakVerdict:
     """Run the whole test in a temporary directory, and return its verdict."""
-
-    members = partial(SoakCluster, count=3, options=OPTIONS)
-    return await judged_run(
-        members, lambda cluster: SoakRun(cluster, rate, seed, say).run(seconds), seed, say
-    )
+    return await report_plan(lambda directory: SoakPlan(directory, seconds, rate, seed, say), seed, say)
 
 
 def main() -> int:

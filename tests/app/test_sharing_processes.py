@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from quorker.demo.story import wait_settled
-from quorker_jepsen_like.kill_single import read_jobs
+from quorker_jepsen_like.enqueues import read_jobs
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.client import open_client
 from quorker_transport.directory.disk import read_lock

@@ -14,6 +14,7 @@ import tempfile
 import traceback
 from collections.abc import Sequence
 from dataclasses import asdict
+from functools import cached_property
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -26,8 +27,8 @@ from quorker_jepsen_like.chaos.nemesis import Fault, FaultKind, draw_faults, inj
 from quorker_jepsen_like.chaos.report import Observations, write_report
 from quorker_jepsen_like.real.case import Pace
 from quorker_jepsen_like.real.clients import Workload
-from quorker_jepsen_like.real.nemesis import running_linked
-from quorker_jepsen_like.real.run import judge_cluster
+from quorker_jepsen_like.real.run import RealVerdict, judge_cluster
+from quorker_jepsen_like.runner import run_plan
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
 from quorker_sim.linearizability.histories import write_history
 
@@ -55,33 +56,47 @@ def run_seed(seed: int, faults: Sequence[Fault], directory: Path) -> Observation
 
 
 async def _run(seed: int, faults: Sequence[Fault], directory: Path, seen: Observations) -> None:
-    cluster = ChaosCluster(directory, _replacements(faults), seed)
     try:
         with trio.fail_after(SECONDS_PER_FAULT_MAX * (len(faults) + 1)):
-            async with running_linked(cluster):
-                await _test(cluster, seed, faults, seen)
+            seen.broken = (await run_plan(ChaosPlan(directory, seed, faults, seen))).broken
     finally:
         seen.ended = trio.current_time()
 
 
-async def _test(cluster: ChaosCluster, seed: int, faults: Sequence[Fault], seen: Observations) -> None:
-    await cluster.wait_leader()
-    workload = Workload(Case(jobs=JobsKnobs(clients=CLIENTS, colocated=0)), cluster.links, Pace(1))
-    seen.began, seen.history = trio.current_time(), workload.record.timed
-    async with trio.open_nursery() as background:
-        background.start_soon(_watch_leader, cluster, seen)
-        await workload.run(seen.began, background)
-        async with trio.open_nursery() as calls, trio.open_nursery() as calling:
-            calling.start_soon(_call_forever, workload, Random(seed), calls)
-            for fault in faults:
-                await inject(cluster, fault, seen.faults)
-            await cluster.wait_leader()
-            calling.cancel_scope.cancel()
-        background.cancel_scope.cancel()
-    verdict = await judge_cluster(cluster, workload)
-    seen.details += verdict.lines()
-    await cluster.wait_applied_equally()
-    seen.broken = verdict.broken
+class ChaosPlan:
+    """Injects the faults one after the other while clients make random calls, and fills `seen`."""
+
+    def __init__(self, directory: Path, seed: int, faults: Sequence[Fault], seen: Observations) -> None:
+        self.cluster = ChaosCluster(directory, _replacements(faults), seed)
+        self._seed = seed
+        self._faults = faults
+        self._seen = seen
+
+    @cached_property
+    def _workload(self) -> Workload:
+        return Workload(Case(jobs=JobsKnobs(clients=CLIENTS, colocated=0)), self.cluster.links, Pace(1))
+
+    async def load(self, healed: trio.Event, task_status: trio.TaskStatus[None]) -> None:
+        self._seen.began, self._seen.history = trio.current_time(), self._workload.record.timed
+        async with trio.open_nursery() as background:
+            background.start_soon(_watch_leader, self.cluster, self._seen)
+            await self._workload.run(self._seen.began, background)
+            async with trio.open_nursery() as calls, trio.open_nursery() as calling:
+                calling.start_soon(_call_forever, self._workload, Random(self._seed), calls)
+                task_status.started()
+                await healed.wait()
+                calling.cancel_scope.cancel()
+            background.cancel_scope.cancel()
+
+    async def inject_faults(self) -> None:
+        for fault in self._faults:
+            await inject(self.cluster, fault, self._seen.faults)
+
+    async def judge(self) -> RealVerdict:
+        verdict = await judge_cluster(self.cluster, self._workload)
+        self._seen.details += verdict.lines()
+        await self.cluster.wait_applied_equally()
+        return verdict
 
 
 async def _call_forever(workload: Workload, random: Random, calls: trio.Nursery) -> None:

@@ -25,7 +25,7 @@ from quorker_core.jobs.commands.catalogue import (
     SetRangeInHash,
 )
 from quorker_core.jobs.commands.new_job import NewJob
-from quorker_jepsen_like.kill_single import CallOutcomes
+from quorker_jepsen_like.enqueues import CallOutcomes
 from quorker_jepsen_like.links import Links
 from quorker_jepsen_like.real.case import Pace
 from quorker_jepsen_like.recorded_tasks import recorded_app

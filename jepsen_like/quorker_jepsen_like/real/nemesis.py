@@ -17,7 +17,7 @@ import trio
 
 from quorker.demo.verdict import Kill
 from quorker_jepsen_like.links import Link, Links, Pair
-from quorker_jepsen_like.processes import ProcessCluster
+from quorker_jepsen_like.processes import ProcessCluster, running
 from quorker_jepsen_like.real.case import Pace
 from quorker_sim.cases.case import QUEUES, Case, Fault, FaultKind, Target
 from quorker_sim.faults.network import unseen
@@ -67,16 +67,17 @@ class LinkedCluster(ProcessCluster):
                 await self.start(node)
             del self._starting[node]
 
-    async def recover(self) -> None:
-        """Heals all links, and resumes and restarts all members. All other faults must have
-        ended."""
-        self.links.free()
-        self.resume(*(node for node in sorted(self.paused) if node in self.running))
-        self.paused.clear()
+    @asynccontextmanager
+    async def network(self) -> AsyncGenerator[None]:
         async with trio.open_nursery() as nursery:
-            for node in self.addresses:
-                if node not in self.running:
-                    nursery.start_soon(self.start, node)
+            await self.links.open(nursery)
+            yield
+            nursery.cancel_scope.cancel()
+
+    async def recover(self) -> None:
+        """Also heal all links."""
+        self.links.free()
+        await super().recover()
 
     async def leader(self) -> int | None:
         """Return the member that says it leads in the highest term; None for none."""
@@ -95,20 +96,7 @@ class LinkedCluster(ProcessCluster):
 
 def linked_cluster(directory: Path, count: int) -> AbstractAsyncContextManager[LinkedCluster]:
     """Start members with links between them, and stop both when the block ends."""
-    return running_linked(LinkedCluster(directory, count))
-
-
-@asynccontextmanager
-async def running_linked(cluster: LinkedCluster) -> AsyncGenerator[LinkedCluster]:
-    """Start the links and members of this cluster, and stop both when the block ends."""
-    async with trio.open_nursery() as nursery:
-        await cluster.links.open(nursery)
-        try:
-            await cluster.start_all()
-            yield cluster
-        finally:
-            await cluster.stop_all()
-            nursery.cancel_scope.cancel()
+    return running(LinkedCluster(directory, count))
 
 
 class RealNemesis:

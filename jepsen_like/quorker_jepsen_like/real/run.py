@@ -15,7 +15,7 @@ import sys
 import tempfile
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Final
 
@@ -25,11 +25,11 @@ from quorker.demo.ledger import Execution, read_ledger
 from quorker.demo.story import wait_settled
 from quorker.demo.verdict import JobRecord, Verdict, completions, counted, is_lost, is_stuck
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
-from quorker_jepsen_like.kill_single import judge_calls, read_jobs
-from quorker_jepsen_like.processes import Say
+from quorker_jepsen_like.enqueues import judge_calls, read_jobs
 from quorker_jepsen_like.real.case import CHAOS_SECONDS_MAX, left_out, pace_of, require_possible
 from quorker_jepsen_like.real.clients import DEFINITE_SECONDS, Record, Workload
-from quorker_jepsen_like.real.nemesis import LinkedCluster, RealNemesis, linked_cluster
+from quorker_jepsen_like.real.nemesis import LinkedCluster, RealNemesis
+from quorker_jepsen_like.runner import Say, run_plan
 from quorker_sim.cases.case import Op, OpKind
 from quorker_sim.cases.scenario import Scenario, load, shipped
 from quorker_sim.linearizability import search as linearizability
@@ -55,6 +55,10 @@ class RealVerdict(Verdict):
     calls: int = counted("calls to locks and registers")
     locks: Judgement = counted("locks")
     registers: Judgement = counted("registers")
+
+    @property
+    def is_good(self) -> bool:
+        return not self.broken
 
     @property
     def broken(self) -> list[str]:
@@ -127,44 +131,57 @@ class RealRun:
     verdict: RealVerdict
 
 
+class ScenarioPlan:
+    """Runs the operations and faults of a scenario. Raises `InvalidInput` if it needs the
+    simulator."""
+
+    def __init__(self, directory: Path, scenario: Scenario, seed: int, chaos_seconds_max: float) -> None:
+        require_possible(scenario)
+        self._case = replace(scenario.case, seed=seed)
+        self._pace = pace_of(self._case, chaos_seconds_max)
+        self._began = 0.0
+        self.cluster = LinkedCluster(directory, self._case.voters)
+        self.struck: dict[str, int] = {}
+        self.applied = 0
+
+    @cached_property
+    def _workload(self) -> Workload:
+        """The clients. They are made late, because links have addresses only once they are open."""
+        return Workload(self._case, self.cluster.links, self._pace)
+
+    async def load(self, healed: trio.Event, task_status: trio.TaskStatus[None]) -> None:
+        self._began = trio.current_time()
+        task_status.started()
+        try:
+            async with trio.open_nursery() as clients:
+                await self._workload.run(self._began, clients)
+                await healed.wait()
+                clients.cancel_scope.cancel()
+        finally:
+            write_history(self.cluster.directory / "history.jsonl", self._workload.record.timed, self._began)
+
+    async def inject_faults(self) -> None:
+        nemesis = RealNemesis(self.cluster, self._workload.clients, self._case, self._pace)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(nemesis.run, self._began)
+            await trio.sleep_until(self._began + self._pace.seconds(self._case.chaos_ns))
+            await nemesis.wait_struck()
+            nursery.cancel_scope.cancel()
+        self.struck = dict(nemesis.struck)
+
+    async def judge(self) -> RealVerdict:
+        verdict = await judge_cluster(self.cluster, self._workload)
+        self.applied = await self.cluster.wait_applied_equally()
+        return verdict
+
+
 async def run_real(
     scenario: Scenario, seed: int, directory: Path, chaos_seconds_max: float = CHAOS_SECONDS_MAX
 ) -> RealRun:
-    """Run the whole scenario, in `directory`. Raises `InvalidInput` if it needs the simulator, and
-    `NotReached` when the members do not recover after all faults ended."""
-    require_possible(scenario)
-    case = replace(scenario.case, seed=seed)
-    pace = pace_of(case, chaos_seconds_max)
-    async with linked_cluster(directory, case.voters) as cluster:
-        await cluster.wait_leader()
-        workload = Workload(case, cluster.links, pace)
-        nemesis = RealNemesis(cluster, workload.clients, case, pace)
-        began = trio.current_time()
-        try:
-            async with trio.open_nursery() as clients:
-                await _run_faults(cluster, workload, nemesis, clients, pace.seconds(case.chaos_ns))
-                clients.cancel_scope.cancel()
-        finally:
-            write_history(directory / "history.jsonl", workload.record.timed, began)
-        await cluster.wait_leader()
-        verdict = await judge_cluster(cluster, workload)
-        return RealRun(scenario.name, dict(nemesis.struck), await cluster.wait_applied_equally(), verdict)
-
-
-async def _run_faults(
-    cluster: LinkedCluster, workload: Workload, nemesis: RealNemesis, clients: trio.Nursery, seconds: float
-) -> None:
-    """Runs operations and faults for `seconds`, then heals. Returns when every call has
-    returned."""
-    started = trio.current_time()
-    async with trio.open_nursery() as asking:
-        asking.start_soon(workload.run, started, clients)
-        async with trio.open_nursery() as breaking:
-            breaking.start_soon(nemesis.run, started)
-            await trio.sleep_until(started + seconds)
-            await nemesis.wait_struck()
-            breaking.cancel_scope.cancel()
-        await cluster.recover()
+    """Run the whole scenario in `directory`."""
+    plan = ScenarioPlan(directory, scenario, seed, chaos_seconds_max)
+    verdict = await run_plan(plan)
+    return RealRun(scenario.name, plan.struck, plan.applied, verdict)
 
 
 async def judge_cluster(cluster: LinkedCluster, workload: Workload) -> RealVerdict:

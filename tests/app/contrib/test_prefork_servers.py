@@ -21,7 +21,7 @@ import trio
 
 from quorker.demo.story import wait_settled
 from quorker.members.loopback_addresses import free_addresses
-from quorker_jepsen_like.kill_single import read_jobs
+from quorker_jepsen_like.enqueues import read_jobs
 from quorker_transport.client.client import open_client
 from quorker_transport.directory.disk import read_lock
 

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from quorker_jepsen_like.kill_single import CallOutcomes, judge_calls, kill_single
+from quorker_jepsen_like.enqueues import CallOutcomes, judge_calls
+from quorker_jepsen_like.kill_single import kill_single
 
 KILLS = 8  # `make kill-test` makes 200
 

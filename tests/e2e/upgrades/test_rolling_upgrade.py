@@ -29,7 +29,7 @@ from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
 from quorker_core.member.upgrade import hold
 from quorker_core.wire.recording import read_recording
-from quorker_jepsen_like.kill_single import read_jobs
+from quorker_jepsen_like.enqueues import read_jobs
 from quorker_jepsen_like.processes import ProcessCluster
 from quorker_jepsen_like.recorded_tasks import recorded_app
 from quorker_jepsen_like.waiting import PROCESS_PATIENCE_SECONDS, poll, wait_until

@@ -1,0 +1,98 @@
+"""Runs a plan on real member processes. Every test of faults in this package is such a plan.
+
+A plan says what the clients do, which faults strike meanwhile, and how the outcome is judged. The
+runner does the rest in the same way for all plans: it starts the members, ends the faults, waits
+until the cluster has recovered, and keeps the logs and the data of a run that fails.
+
+| module | load | faults |
+|---|---|---|
+| `real.run` | the operations of a scenario | the faults of that scenario |
+| `chaos.run` | jobs, locks and registers | drawn from a seed, with power cuts and replacements |
+| `kill_single` | large jobs | kills of a single member, also while it starts |
+| `recurring_kills` | schedules that fire every second | kills of the leader |
+| `soak` | a steady rate of jobs | deploys, wrong clocks and killed worker processes |
+| `fleet` | thousands of idle clients | one kill of the leader |
+"""
+
+from __future__ import annotations
+
+import argparse
+import secrets
+import shutil
+import tempfile
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+from typing import Protocol, TypeAlias, TypeVar
+
+import trio
+
+from quorker.demo.verdict import Verdict
+from quorker_core.errors import EXIT_OK, EXIT_REFUSED
+from quorker_jepsen_like.processes import ProcessCluster, running
+
+V = TypeVar("V", bound=Verdict)
+V_co = TypeVar("V_co", bound=Verdict, covariant=True)
+Say: TypeAlias = Callable[[str], None]
+
+
+class Plan(Protocol[V_co]):
+    """Describes one test of real processes."""
+
+    @property
+    def cluster(self) -> ProcessCluster:
+        """The members, which have not started yet."""
+        ...
+
+    async def load(self, healed: trio.Event, task_status: trio.TaskStatus[None]) -> None:
+        """Run the clients, at least until `healed` is set. The faults begin at `started()`."""
+
+    async def inject_faults(self) -> None:
+        """Return after the last fault. Members may still be down, paused or cut off."""
+
+    async def judge(self) -> V_co:
+        """Compare the cluster with what the clients were told."""
+        ...
+
+
+async def run_plan(plan: Plan[V]) -> V:
+    """Return the verdict. Raises `NotReached` if the members do not recover from the faults."""
+    async with running(plan.cluster) as cluster:
+        await cluster.wait_leader()
+        healed = trio.Event()
+        async with trio.open_nursery() as clients:
+            await clients.start(plan.load, healed)
+            await plan.inject_faults()
+            await cluster.recover()
+            await cluster.wait_leader()
+            healed.set()
+        return await plan.judge()
+
+
+async def report_plan(make: Callable[[Path], Plan[V]], seed: int, say: Say) -> V:
+    """Run a plan in a temporary directory, and print its verdict. The directory of a run that fails
+    is kept."""
+    directory = Path(tempfile.mkdtemp(prefix="quorker-run-"))
+    say(f"seed {seed}; if the run fails, its logs and data stay in {directory}")
+    plan = make(directory)
+    verdict = await run_plan(plan)
+    if verdict.is_good:
+        shutil.rmtree(directory)
+    else:
+        say(plan.cluster.logs())
+    for line in verdict.lines():
+        say(line)
+    return verdict
+
+
+def exit_code_of(run: Callable[..., Awaitable[Verdict]], *arguments: object) -> int:
+    """Call `run` with these arguments, print its output, and return 0 if its verdict is good."""
+    verdict = trio.run(partial(run, *arguments, partial(print, flush=True)))
+    return EXIT_OK if verdict.is_good else EXIT_REFUSED
+
+
+def parser_of(module: str, text: str | None) -> argparse.ArgumentParser:
+    """Return an argument parser with `--seed`, which is random by default."""
+    parser = argparse.ArgumentParser(prog=f"python -m quorker_jepsen_like.{module}", description=text)
+    parser.add_argument("--seed", type=int, default=secrets.randbelow(2**32))
+    return parser

@@ -20,11 +20,10 @@ from quorker.context import current_job
 from quorker.durable.alarms import watch_timeouts
 from quorker.durable.branch import Branch
 from quorker.durable.digests import digest_of
-from quorker.durable.frames import stop_tracing
 from quorker.durable.loops import concurrently
 from quorker.durable.run import recorded
 from quorker.durable.scope import DefaultTimeout, Suspended, current_body
-from quorker.durable.step_calls import call_step
+from quorker.durable.step_calls import call_step, is_own
 from quorker.durable.store_calls import RecordingGateway
 from quorker.durable.threads import ThreadWork
 from quorker.errors import BadPayload, BatchNotFound, BatchPending, JobPending, WaitTimeout
@@ -389,10 +388,10 @@ async def run_branch(body: Body, start: Callable[[], Any]) -> Ending:
     branch, ending = body.branch, Ending()
     outer = current_body.set(body)
     try:
-        branch.is_running = True
-        if body.is_async:
-            branch.coroutine = start()
-        ending = Ending(await branch.coroutine if body.is_async else start())
+        with branch.running():
+            if body.is_async:
+                branch.coroutine = start()
+            ending = Ending(await branch.coroutine if body.is_async else start())
         branch.require_complete("returns")
     except Exception as error:  # noqa: BLE001  # raised again when all branches have ended
         ending = Ending(error=recorded(error) if _is_recorded_refusal(error) else error)
@@ -402,12 +401,13 @@ async def run_branch(body: Body, start: Callable[[], Any]) -> Ending:
             if branch.has_stopped_itself()
             else (Suspended,)
         )
-        if BaseExceptionGroup("", [error]).split((*stopping, Exception))[1] is not None:
+        if BaseExceptionGroup("", [error]).split((*stopping, Exception))[1] is None:
+            branch.is_suspended = True
+        elif is_own(error):
+            ending = Ending(error=error)
+        else:
             raise
-        branch.is_suspended = True
     finally:
-        branch.coroutine, branch.is_running = None, False
-        stop_tracing(branch)
         current_body.reset(outer)
     if ending.error is not None and (branch.run.only_replays or RECORDED in vars(ending.error)):
         failure = describe(ending.error)

@@ -6,13 +6,22 @@ import sys
 import threading
 import time
 from collections.abc import Generator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from typing import Any, Final, NoReturn
 
-from quorker.durable.frames import caller, frames_of, line_of, own_frames, raise_until_left
+from quorker.durable.frames import (
+    caller,
+    frames_of,
+    line_of,
+    own_frames,
+    raise_until_left,
+    running_asyncio_task,
+    stop_tracing,
+)
 from quorker.durable.run import BodyRun
 from quorker.durable.scope import Suspended
 from quorker.durable.threads import interrupt_body
+from quorker.runtime.late_imports import in_trio_run, trio
 from quorker_core.jobs.commands.catalogue import Command, StepRecord
 from quorker_core.replay import keyed_place
 
@@ -39,6 +48,20 @@ class Branch:
         self.is_repeating = False  # An earlier run has passed the code after its latest call.
         self._owner = caller(run.code.is_async)
         self._swallowed = self._repeated = 0
+        is_on_trio = run.code.is_async and running_asyncio_task() is None and in_trio_run()
+        self._trio_token = trio.lowlevel.current_trio_token() if is_on_trio else None
+        self._scope = trio.CancelScope() if is_on_trio else None
+
+    @contextmanager
+    def running(self) -> Generator[None]:
+        """Mark the code of the branch as running, so that it can be stopped."""
+        self.is_running = True
+        try:
+            with self._scope or nullcontext():
+                yield
+        finally:
+            self.coroutine, self.is_running = None, False
+            stop_tracing(self)
 
     @property
     def is_called_by_owner(self) -> bool:
@@ -72,8 +95,10 @@ class Branch:
 
     def reach(self, name: str, digest: bytes = b"") -> str:
         """Count a recorded call, and return its place."""
-        self.require_running()
-        if caller(self.run.code.is_async) != self._owner:
+        is_foreign = caller(self.run.code.is_async) != self._owner
+        if not is_foreign or self.run.closing or (self.run.report and not self.run.is_over):
+            self.require_running()
+        if is_foreign:
             self.misuse(
                 f"{name} is called from another thread or async task, so a replay could see the calls in "
                 f"another order: use current_job.gather or agather, give a step a key with "
@@ -199,6 +224,16 @@ class Branch:
             with suppress(RuntimeError):  # The event loop has closed.
                 loop = self._owner.get_loop()
                 loop.call_soon_threadsafe(loop.call_later, STUCK_SECONDS, self._stop_owner)
+        elif self._trio_token is not None:
+            with suppress(trio.RunFinishedError):
+                self._trio_token.run_sync_soon(trio.lowlevel.spawn_system_task, self._stop_owner_on_trio)
+
+    async def _stop_owner_on_trio(self) -> None:
+        while self.is_running:
+            await trio.sleep(STUCK_SECONDS)
+            if not self.run.running_steps and self._scope is not None:
+                self._scope.cancel()
+                return
 
     def _stop_owner_thread(self) -> None:
         run = self.run

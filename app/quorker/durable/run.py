@@ -335,9 +335,12 @@ class BodyRun:
 
     def quarantine(self, reason: str) -> NoReturn:
         reason = printable(reason)[:REASON_CHARS_MAX]
-        if self.has_ended:
+        if self.is_over:
             logger.error(
-                "job %s (%s) has ended without this call: %s", self.grant.job_id, self.grant.task, reason
+                "a run of job %s (%s) has ended without this call: %s",
+                self.grant.job_id,
+                self.grant.task,
+                reason,
             )
         elif self.report is None and self.gateway is not None:
             logger.error("job %s (%s) is quarantined: %s", self.grant.job_id, self.grant.task, reason)

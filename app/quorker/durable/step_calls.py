@@ -169,18 +169,18 @@ async def _outcome(run: BodyRun, call: StepCall, tries: int) -> bytes | Failure:
     except Abandoned:
         run.end("park")
     except BaseException as error:
-        if not _is_own(error):
+        if not is_own(error):
             raise
         return raised_failure(error)
 
 
-def _is_own(error: BaseException) -> bool:
-    """Return whether an exception is the outcome of a step, and not the end of its task or worker.
-    A step also fails by `sys.exit()`, or if it awaits a task that was cancelled."""
+def is_own(error: BaseException) -> bool:
+    """Return whether an exception is the outcome of the user's code, and not the end of its task or
+    worker. Code also fails by `sys.exit()`, or if it awaits a task that was cancelled."""
     if isinstance(error, Exception):
         return True
     if isinstance(error, BaseExceptionGroup):
-        return all(map(_is_own, cast("BaseExceptionGroup[BaseException]", error).exceptions))
+        return all(map(is_own, cast("BaseExceptionGroup[BaseException]", error).exceptions))
     package = type(error).__module__.partition(".")[0]
     if (task := running_asyncio_task()) and isinstance(error, sys.modules["asyncio"].CancelledError):
         return not task.cancelling()

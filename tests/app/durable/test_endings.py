@@ -1,5 +1,6 @@
 """However a saga ends, its children end first and its steps are undone afterwards."""
 
+import sys
 from contextlib import suppress
 
 import pytest
@@ -36,6 +37,7 @@ ENDINGS = {
     "wait times out": ({}, "Failed"),
     "last attempt": ({"retry": Retry(max=1, delays=[1])}, "Failed"),
     "deleted after the last attempt": ({"retry": Retry(max=0, on_exceed="delete")}, "Deleted"),
+    "exit": ({"retry": NO_RETRY}, "Failed"),
     "result is not stored": ({}, "Failed"),
     "deadline": ({"deadline": "30m"}, "Failed"),
     "filter before the run": ({}, "Deleted"),
@@ -62,6 +64,8 @@ def test_children_end_before_the_undos(app, store, note, ship, calls, ending, po
         child = ship.using(delay="2h").enqueue()
         with suppress(JobPending if ending != "wait times out" else ()):
             child.result(timeout="1h")
+        if ending == "exit":
+            sys.exit(1)
         return object() if ending == "result is not stored" else 1 / 0
 
     job = flow.enqueue()

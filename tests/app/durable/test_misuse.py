@@ -92,6 +92,18 @@ async def uses_a_nursery(send):
         nursery.start_soon(send, 1)
 
 
+async def waits_for_an_event(send):
+    async def work():
+        with suppress(BaseException):
+            await send(1)  # here
+            done.set()
+
+    done = trio.Event()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(work)
+        await done.wait()
+
+
 async def moves_on_in_a_step(send):
     with trio.move_on_after(1):
         await send(1, seconds=5)  # here
@@ -111,6 +123,7 @@ async def moves_on_in_a_step(send):
         ("asyncio", repeats_a_key, "its own key"),
         ("asyncio", blocks, "current_job.asleep"),
         ("trio", uses_a_nursery, "agather"),
+        ("trio", waits_for_an_event, "agather"),
         ("trio", moves_on_in_a_step, "timeout="),
     ],
 )
@@ -235,6 +248,17 @@ def test_step_in_a_thread_of_the_body_is_a_misuse(app, store, note, calls, runs_
     app.task(durable=True, runs_in=runs_in)(flow).enqueue()
     store.drain()
     assert (reason(store).startswith(marked_line(flow)), calls) == (True, [])
+
+
+def test_step_in_a_thread_is_a_misuse_after_the_body_has_begun_to_wait(app, store, note):
+    @app.task(durable=True, runs_in="thread")
+    def flow():
+        in_a_forgotten_thread(lambda: note("a"))
+        current_job.receive("never")
+
+    flow.enqueue()
+    store.drain()
+    assert "another thread" in reason(store)
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "trio"])

@@ -17,6 +17,7 @@ PAGES = {
     *(f"recipes/{path.name}" for path in DOCS.glob("recipes/*.md")),
 }  # fmt: skip
 RUN_ELSEWHERE = {
+    "state-machines.md",
     "celery.md", "cli.md", "django.md", "dramatiq.md", "tutorial.md", "frameworks.md", "simulation.md",
 }  # fmt: skip
 

@@ -5,8 +5,8 @@ At the end each member must serve a client, all jobs must end, and all stores mu
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Hashable, Mapping
-from typing import Final, cast
+from collections.abc import Hashable, Mapping
+from typing import Final
 
 from simpy.events import ProcessGenerator
 
@@ -16,30 +16,27 @@ from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, QUARANTINED
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, level_in
-from quorker_core.raft.confchange import ConfigChange
-from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import NodeId
-from quorker_sim.cases.case import ClockKnobs, Fault, FaultKind, JobsKnobs, Op
+from quorker_sim.cases.case import FaultKind, Op
 from quorker_sim.clients.client import SimClient
 from quorker_sim.clients.durable_client import DurableClient
-from quorker_sim.clients.session_client import Dialer
 from quorker_sim.disks.disk import DurableLog, LogDisk
-from quorker_sim.faults.network import End, Strike, missed
+from quorker_sim.faults.network import Strike
 from quorker_sim.oracles.beliefs import Beliefs
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.job_checks import JobOracles, Order
 from quorker_sim.oracles.late_ends import pace_of
 from quorker_sim.oracles.lease_gaps import fastest_ppm
 from quorker_sim.oracles.memory import weigh_at_rest, weigh_client
+from quorker_sim.runs.client_cluster import ClientCluster
 from quorker_sim.runs.member_node import MAINTENANCE_MS
-from quorker_sim.runs.membership import CHANGES, check_addresses, planned
-from quorker_sim.runs.phases import Phases, Recovery
+from quorker_sim.runs.membership import check_addresses
+from quorker_sim.runs.phases import Recovery
 from quorker_sim.runs.replica_node import ReplicaNode
 from quorker_sim.runs.upgrades import Builds, UpgradableNode, has_upgrades, owed_raise
 from quorker_sim.runs.upgrades import strikes as strikes_of_upgrades
-from quorker_sim.stories.story import Kind
 from quorker_sim.world.clock import EPOCH_MS, NodeClock
-from quorker_sim.world.host import Host, leader_of
+from quorker_sim.world.host import leader_of
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.world import World
@@ -48,13 +45,11 @@ POLL_MS = 50
 JUDGED_NS: Final = 8_000 * MS  # how long clocks are right before they are set to the time that jobs wait for
 
 
-class JobsCluster(Phases[ReplicaNode]):
+class JobsCluster(ClientCluster[ReplicaNode, SimClient]):
     """Runs members with a job store and their clients, which are numbered from 1."""
 
-    empty_state = b""
-
     def prepare(self) -> None:
-        self.knobs = self.case.jobs or JobsKnobs()
+        super().prepare()
         pace = pace_of(self.case, MAINTENANCE_MS)
         lost_max = self.knobs.max_lost_deliveries
         self.jobs = JobOracles(self.world.oracles, fastest_ppm(self.case), pace, lost_max)
@@ -71,23 +66,12 @@ class JobsCluster(Phases[ReplicaNode]):
         story = self.world.trace.story
         if story is not None:
             self.jobs.on_event = story.decide
-        self.clients: dict[int, SimClient] = {}
         self._builds = Builds() if has_upgrades(self.case) else None
 
     def node(self, node_id: NodeId, clock: NodeClock, disk: LogDisk) -> ReplicaNode:
         if self._builds is not None:
             return UpgradableNode(self.world, node_id, clock, disk, self.jobs, self._builds)
         return ReplicaNode(self.world, node_id, clock, disk, self.jobs)
-
-    def begin(self) -> None:
-        self._dialer = Dialer(self.world, list(self.nodes.values()))
-        for number in range(1, self.knobs.clients + 1):
-            self._hire(number, self.nodes[number] if number <= self.knobs.colocated else None)
-        for op in self.case.ops:
-            self.schedule(op)
-
-    def schedule(self, op: Op) -> None:
-        self.world.kernel.process(self._perform(op))
 
     def _on_lease_expired(self, session_id: int) -> None:
         """Note an expired lease. That is expected if its process is dead, and means a partition if
@@ -96,103 +80,24 @@ class JobsCluster(Phases[ReplicaNode]):
         if any(holder.alive and not holder.paused for holder in holders):
             self.world.note("lease expired while its holder was alive")
 
-    def _hire(self, number: int, home: ReplicaNode | None) -> SimClient:
-        position = len(self.nodes) + number - 1
-        knobs = self.case.clocks[position] if position < len(self.case.clocks) else ClockKnobs()
-        clock = home.clock if home is not None else NodeClock(knobs.rate_ppm, knobs.wall_offset_ms)
+    def client(self, number: int, clock: NodeClock, home: ReplicaNode | None) -> SimClient:
         client_class = DurableClient if self.knobs.durable_jobs else SimClient
-        client = client_class(number, clock, self._dialer, self.jobs, self.beliefs, home)
-        self.clients[number] = client
-        if home is not None:
-            home.colocated.append(client)
-        client.start()
-        return client
+        return client_class(number, clock, self._dialer, self.jobs, self.beliefs, home)
 
-    def _perform(self, op: Op) -> ProcessGenerator:
-        yield self.world.kernel.until(op.at_ns)
-        if op.kind in CHANGES:
-            self._change(op)
-            return
+    def perform(self, op: Op) -> None:
         client = self.clients.get(op.node)
         if client is not None:
             client.perform(op)
 
-    def _change(self, op: Op) -> None:
-        """Send a membership change to the leader, because other members would drop it."""
-        leader = leader_of(self.nodes)
-        if leader is None:
-            return
-        if self.world.trace.story is not None:
-            text = f"is asked for {CHANGES[op.kind](op)}"
-            self.world.trace.story.enter(f"n{leader.id}", Kind.OPERATION, text)
-
-        def propose(_: Raft) -> None:
-            made = planned(op, leader.view())
-            if made is not None:
-                leader.replica.change_members(made.change, made.group)
-
-        leader.ask(propose)
-
-    # ------------------------------------------------------------------ faults of clients
+    # ------------------------------------------------------------------ faults
 
     def strikes(self) -> Mapping[FaultKind, Strike]:
-        return {
-            FaultKind.CLIENT_CRASH: self._client_crash,
-            FaultKind.CLIENT_PAUSE: self._client_pause,
-            FaultKind.CLIENT_CLOCK_RATE: self._client_clock_rate,
-            FaultKind.CLIENT_WALL_JUMP: self._client_wall_jump,
-            FaultKind.LINE_RESET: self._line_reset,
-            FaultKind.LINE_STALL: self._line_stall,
-            FaultKind.WALL_JUMP: self._wall_jump,
-            **strikes_of_upgrades(),
-        }
-
-    def _wall_jump(self, node: Host, fault: Fault) -> None:
-        self._jump(node.clock, fault.amount)
+        return {**super().strikes(), **strikes_of_upgrades()}
 
     def _jump(self, clock: NodeClock, by_ms: int) -> None:
         if by_ms < 0 and self.jobs.are_running:
             self.world.note("clock set back while jobs run")
-        clock.jump_wall(by_ms)
-
-    def _client(self, fault: Fault) -> SimClient:
-        """Return a client with its own process, if there is one."""
-        clients = list(self.clients.values())
-        return clients[max(fault.node % len(clients), min(self.knobs.colocated, len(clients) - 1))]
-
-    def _client_crash(self, _: Host, fault: Fault) -> End | None:
-        client = self._client(fault)
-        if client.home is not None or not client.alive:
-            return missed
-        client.crash(fault.for_ns)
-        return None
-
-    def _client_pause(self, _: Host, fault: Fault) -> End:
-        client = self._client(fault)
-        if client.home is not None:
-            return missed
-        client.pause()
-        return client.resume
-
-    def _client_clock_rate(self, _: Host, fault: Fault) -> End | None:
-        client = self._client(fault)
-        if client.home is not None:
-            return missed
-        client.clock.set_rate(self.world.kernel.now, fault.amount)
-        return None
-
-    def _client_wall_jump(self, _: Host, fault: Fault) -> End | None:
-        client = self._client(fault)
-        if client.home is not None:
-            return missed
-        self._jump(client.clock, fault.amount)
-        return None
-
-    def _line_reset(self, node: Host, _: Fault) -> None:
-        cast("ReplicaNode", node).break_connections()
-
-    def _line_stall(self, node: Host, _: Fault) -> Callable[[], None]:
-        return cast("ReplicaNode", node).stall_connections()
+        super()._jump(clock, by_ms)
 
     # ------------------------------------------------------------------ the end
 
@@ -201,17 +106,12 @@ class JobsCluster(Phases[ReplicaNode]):
             self._correct_walls()
         else:
             self.set_walls()
-        for each in self.nodes.values():
-            if each.raft is not None:
-                each.lift_limits()
+        self.lift_limits()
         for node_id in core:
             if isinstance(node := self.nodes[node_id], UpgradableNode):
                 node.install(node.newest, crash=True)
         for client in self.clients.values():
-            client.calm = True
-            client.resume()
-            if not client.alive and client.home is None:
-                client.start()
+            self.revive(client)
             if client.alive and client.declares_tasks:  # jobs may wait for a worker with their task
                 client.subscribe()
         return JobsRecovery(self, core)
@@ -246,7 +146,8 @@ class JobsCluster(Phases[ReplicaNode]):
 
     def hire_probe(self, node: ReplicaNode) -> SimClient:
         """Return a client in a member's process, which tests whether the member serves it."""
-        return self._hire(100 + node.id, node)
+        client = self.clients[100 + node.id] = self._hire(100 + node.id, node)
+        return client
 
     def scan(self) -> None:
         """Check the disks: after a power cut, the disks alone must return every acknowledged job
@@ -356,12 +257,7 @@ class JobsRecovery:
         leader = leader_of(self._nodes)
         if leader is None or leader.raft is None:
             return None
-        conf_state = leader.raft.conf_state
-        if conf_state.voters_outgoing and not conf_state.auto_leave:
-            leader.ask(lambda raft: raft.propose_config(ConfigChange(), 0))
-        named = {*conf_state.voters, *conf_state.learners, *conf_state.voters_outgoing}
-        self._stop_removed(leader, named)
-        members = [node for node in self._nodes.values() if node.id in named and node.raft is not None]
+        members = self._cluster.settle_members(leader, self._nodes.values())
         self._why = self._owed(leader, members)
         return None if self._why else leader
 
@@ -373,21 +269,6 @@ class JobsRecovery:
             self._world.note("job quarantined")
         if any(is_expired(job) for job in leader.replica.store.jobs.values()):
             self._world.note("job expired")
-
-    def _stop_removed(self, leader: ReplicaNode, named: Container[NodeId]) -> None:
-        """Stop removed members that still consider themselves voters, because they may unseat every
-        leader (§4.2.3). Real members prevent that with PreVote and CheckQuorum, so this only acts
-        if one of the two is off."""
-        knobs, replica = self._world.case.raft, leader.replica
-        is_final = not replica.is_changing_members and replica.store_index == self._world.oracles.commit_index
-        if is_final and not (knobs.pre_vote and knobs.check_quorum):
-            for node in self._nodes.values():
-                if (
-                    node.id not in named
-                    and node.raft is not None
-                    and node.id in node.raft.configuration.voters
-                ):
-                    node.crash(None)
 
     def _owed(self, leader: ReplicaNode, members: list[ReplicaNode]) -> str:
         """Return the first thing that the cluster still has to do, or ""."""

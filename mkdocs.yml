@@ -93,7 +93,6 @@ nav:
       - recipes/idempotency.md
       - recipes/sentry.md
       - recipes/failure-alerts.md
-      - recipes/large-files.md
   - Operations:
       - topologies.md
       - operations.md
@@ -133,6 +132,7 @@ nav:
       - playground.md
       - simulated-run.md
       - scenarios.md
+      - state-machines.md
       - simulation.md
       - Notebooks:
           - Overview: project/notebooks/README.md

@@ -154,7 +154,8 @@ def test_memory_limit_of_members_follows_the_rule_that_covers_the_measurements()
 
     guide = (ROOT / "docs/operations.md").read_text().replace(",", "")
     assert "twice the store's memory limit plus 512 MiB" in guide
-    rows = re.findall(r"\| (\d+) MiB[ a-z]*\| (\d+) MiB \| (\d+) MiB \|", guide)
+    measurements = (ROOT / "docs/benchmarks.md").read_text().replace(",", "")
+    rows = re.findall(r"\| (\d+) MiB[ a-z]*\| (\d+) MiB \| (\d+) MiB \|", measurements)
     peaks = {int(store): max(map(int, measured)) for store, *measured in rows}
     default_mib = DEFAULT_LIMITS.max_state_bytes >> 20
     assert default_mib in peaks

@@ -218,6 +218,8 @@ def test_session_runs_as_printed(page, tmp_path):
     session = Session(tmp_path)
     prepare(session, page)
     guide = page.read_text()
+    if page.name == "cli.md":  # the configuration file needs the member that this page starts
+        guide += (DOCS / "settings.md").read_text()
     try:
         counted = sum(play(session, language, block) for language, block in BLOCK.findall(guide))
     finally:

@@ -74,3 +74,21 @@ async def test_search_answers_a_question_from_the_pages_for_users(script, tmp_pa
             await page.wait_for("location.hash == '#feed-a-duck' && !document.querySelector('dialog').open")
             assert page.errors == []
         server.shutdown()
+
+
+@pytest.mark.parametrize(
+    ("page", "anchors"),
+    [
+        ("monitoring.md", "export-metrics find-jobs read-the-log"),
+        ("operations.md", "find-the-problem full-disk memory run-it-as-a-service security"),
+        ("operations.md", "the-data-directory upgrade"),
+        ("troubleshooting.md", "a-job-ran-twice a-member-is-down-exits-or-does-not-start"),
+        ("troubleshooting.md", "a-worker-or-command-cannot-connect"),
+    ],
+)
+def test_anchors_that_alerts_and_manifests_name_exist(page, anchors):
+    """Users keep the copies of these files that came with a release."""
+    text = (ROOT / "docs" / page).read_text()
+    headings = re.findall(r"^#+ (.*)", text.lower().replace(",", ""), re.MULTILINE)
+    present = {heading.replace(" ", "-") for heading in headings} | set(re.findall(r'<a id="(.*?)">', text))
+    assert set(anchors.split()) - present == set()

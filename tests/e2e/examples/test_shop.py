@@ -31,6 +31,5 @@ def test_its_types_are_right():
 
 def test_docs_show_its_code():
     page = (ROOT / "docs/frameworks.md").read_text()
-    outbox, tasks = ((SHOP / "shop" / name).read_text() for name in ("outbox.py", "tasks.py"))
-    assert f"```python\n{outbox}```" in page
+    tasks = (SHOP / "shop/tasks.py").read_text()
     assert f"```python\n{tasks[tasks.index('@app.recurring(every=1,') :]}```" in page

@@ -17,23 +17,57 @@ plants known bugs in the core to show that the oracles find them.
 `campaign` runs thousands of seeds and shrinks a failing case to a few faults. `stories` runs a case
 again while it records the cause of each event, to explain or draw a failure.
 
-`real` runs a case on the real members, clients and workers instead.
+`real` runs a case on the real members, clients and workers instead. `custom` runs users' own
+state machines and Apps, with their own workloads, oracles and faults.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from importlib import import_module
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
+    from quorker_sim.custom.checkers import ExactlyOnce, Linearizable
+    from quorker_sim.custom.handles import ClientCall, SimulatedClient, SimulatedCluster
+    from quorker_sim.custom.parts import CustomFault, Oracle, Workload
+    from quorker_sim.custom.simulation import Search, Simulation, SimulationRun
     from quorker_sim.experiments.experiment import Moment, Run, run
+    from quorker_sim.oracles.checks import Violation
+    from quorker_sim.world.randomness import Stream
 
-__all__ = ["Moment", "Run", "run"]
+__all__ = [
+    "ClientCall",
+    "CustomFault",
+    "ExactlyOnce",
+    "Linearizable",
+    "Moment",
+    "Oracle",
+    "Run",
+    "Search",
+    "SimulatedClient",
+    "SimulatedCluster",
+    "Simulation",
+    "SimulationRun",
+    "Stream",
+    "Violation",
+    "Workload",
+    "run",
+]
+
+_MODULES: Final = {
+    "custom.checkers": ("ExactlyOnce", "Linearizable"),
+    "custom.handles": ("ClientCall", "SimulatedClient", "SimulatedCluster"),
+    "custom.parts": ("CustomFault", "Oracle", "Workload"),
+    "custom.simulation": ("Search", "Simulation", "SimulationRun"),
+    "experiments.experiment": ("Moment", "Run", "run"),
+    "oracles.checks": ("Violation",),
+    "world.randomness": ("Stream",),
+}
 
 
-def __getattr__(name: str) -> Any:
-    """Import `run`, `Run` and `Moment` on first use, so that importing one module stays cheap."""
-    if name not in __all__:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from quorker_sim.experiments import experiment
-
-    return getattr(experiment, name)
+def __getattr__(name: str) -> object:
+    """Import the public names on first use, so that importing one module stays cheap."""
+    for module, names in _MODULES.items():
+        if name in names:
+            return getattr(import_module(f"{__name__}.{module}"), name)
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -8,11 +8,12 @@ earlier and milder.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, fields, is_dataclass, replace
 from typing import Any, Final, TypeAlias, TypeVar
 
-from quorker_sim.cases.case import Case, ClockKnobs, Fault, JobsKnobs, Op, Trap
+from quorker_sim.cases.case import Case, ClockKnobs, CustomStep, Fault, JobsKnobs, Op, Trap
 from quorker_sim.cases.limits import OF_MEMBERSHIP, is_meaningful
 from quorker_sim.runs.cluster import Report, run_case
 from quorker_sim.world.kernel import MS
@@ -30,7 +31,7 @@ REFINED: Final = 4  # this share of the runs is kept for refining
 EVENTS_FACTOR: Final = 3  # longer runs fail in another way
 EVENTS_MIN: Final = 2_000
 BUDGET_ORACLE: Final = "event budget"
-LISTS: Final = ("plan", "traps", "ops")
+LISTS: Final = ("plan", "traps", "ops", "custom")
 STRIDE: Final = 2  # bits: durations shrink by a factor of four
 SHIFTS: Final = (16, 8, 4, 2, 1)
 """To shrink a number, it is shifted right by each of these bit counts, the smallest result
@@ -228,6 +229,7 @@ class _Shrinker:
             self.case,
             plan=tuple(fault for fault in self.case.plan if fault.at_ns <= end),
             ops=tuple(op for op in self.case.ops if op.at_ns <= end),
+            custom=tuple(step for step in self.case.custom if step.at_ns <= end),
             chaos_ns=min(self.case.chaos_ns, (end // MS + 1) * MS),
         )
 
@@ -251,7 +253,7 @@ def size_of(case: Case) -> tuple[int, ...]:
     ]
     return (
         len(case.plan) + len(case.traps),
-        len(case.ops),
+        len(case.ops) + len(case.custom),
         case.voters + case.spares,
         jobs.clients + jobs.colocated if jobs is not None else 0,
         len(knobs) + sum(clock != ClockKnobs() for clock in case.clocks),
@@ -397,13 +399,14 @@ def _fewer_clients(case: Case) -> Candidates[Case]:
                 jobs=fewer,
                 clocks=case.clocks[: len(case.nodes) + clients],
                 ops=tuple(_within(case.ops, clients, is_of_member=False, jobs=fewer)),
+                custom=tuple(replace(step, client=min(step.client, clients)) for step in case.custom),
             )
             yield smaller, f"{clients} clients, {colocated} of them in members"
 
 
 def _within(ops: Iterable[Op], count: int, *, is_of_member: bool, jobs: JobsKnobs | None) -> Iterator[Op]:
-    """Yield the operations, giving those of removed members or clients to the last one that is
-    left."""
+    """Yield the operations for only `count` members or clients. An operation of a higher number
+    goes to number `count`."""
     for op in ops:
         asks_member = jobs is None or op.kind in OF_MEMBERSHIP
         yield replace(op, node=min(op.node, count)) if asks_member == is_of_member else op
@@ -411,14 +414,15 @@ def _within(ops: Iterable[Op], count: int, *, is_of_member: bool, jobs: JobsKnob
 
 def _less_chaos(case: Case) -> Candidates[Case]:
     """Yield cases whose chaos phase ends earlier, or in which everything takes half the time."""
-    instants = [*(fault.at_ns for fault in case.plan), *(op.at_ns for op in case.ops)]
-    last_ns = max(instants, default=0) // MS * MS + MS
+    timed: list[Fault | Op | CustomStep] = [*case.plan, *case.ops, *case.custom]
+    last_ns = max((each.at_ns for each in timed), default=0) // MS * MS + MS
     yield replace(case, chaos_ns=last_ns), f"a chaos of {last_ns // MS} ms"
     hastened = replace(
         case,
         chaos_ns=case.chaos_ns // 2,
         plan=tuple(replace(fault, at_ns=fault.at_ns // 2) for fault in case.plan),
         ops=tuple(replace(op, at_ns=op.at_ns // 2) for op in case.ops),
+        custom=tuple(replace(step, at_ns=step.at_ns // 2) for step in case.custom),
     )
     if hastened.chaos_ns >= MS:
         yield hastened, "everything in half the time"
@@ -444,9 +448,9 @@ def _put(case: Case, name: str, place: int, item: object) -> Case:
 
 def describe(case: Case) -> str:
     """Return one line with the case's faults, its traps and the number of its operations."""
-    return ", ".join(
-        [*map(_description, case.plan), *map(_description, case.traps), f"{len(case.ops)} operations"]
-    )
+    steps = [f"{count} of {name}" for name, count in Counter(step.name for step in case.custom).items()]
+    operations = [f"{len(case.ops)} operations"] if case.ops or not steps else []
+    return ", ".join([*map(_description, case.plan), *map(_description, case.traps), *operations, *steps])
 
 
 def _description(what: Fault | Trap) -> str:

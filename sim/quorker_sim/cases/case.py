@@ -274,6 +274,16 @@ class Op:
     action: str = one_of(*ACTIONS)
 
 
+@dataclass(frozen=True, slots=True)
+class CustomStep:
+    """A request of one of the simulation's workloads, or a strike of one of its faults."""
+
+    at_ns: int
+    name: str  # the class of the workload or fault
+    client: int = within(1, 1, 16)  # the client that makes the request
+    draw: int = within(0, 0, DRAW_MAX)  # its random choices are drawn from this number
+
+
 # ---------------------------------------------------------------------- the world
 
 
@@ -430,6 +440,8 @@ class Case:
     restores: bool = False  # with `real`: take backups, and restore one of them after the recovery
     application: bool = False  # with `real`: clients run an App, and their operations are `use` and `close`
     prompt: bool = False  # check that members and clients act as soon as they should, and not without need
+    simulation: str = ""  # your own simulation, as FILE.py or FILE.py:NAME, relative to the scenario file
+    custom: tuple[CustomStep, ...] = ()
 
     @property
     def nodes(self) -> range:

@@ -18,7 +18,7 @@ from quorker_sim.cases.units import WHOLE, Unit
 
 NOTES: Final = (
     'Durations have a unit: "1.2s", "400ms", "250us", "10m". Finer values than a key allows are refused.',
-    "`times` repeats a fault or operation, each `every` after the last.",
+    "`times` repeats a fault, operation or custom step, each `every` after the last.",
 )
 _COMMENT: Final = re.compile(r"^ {4}(\w+)\b[^#\n]*  # (.+)$", re.MULTILINE)
 

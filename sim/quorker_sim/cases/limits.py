@@ -6,13 +6,24 @@ Only cases from people are checked. A test shows that seeds keep these limits, t
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from typing import Any, Final, SupportsIndex
 
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.steps.commands import WriteStep
 from quorker_core.member.snapshot_plan import MARKS_KEPT
 from quorker_sim.cases import real_stack
-from quorker_sim.cases.case import FASTEST_PPM, NODES_MAX, Case, Fault, FaultKind, Op, OpKind, Trap
+from quorker_sim.cases.case import (
+    FASTEST_PPM,
+    NODES_MAX,
+    Case,
+    CustomStep,
+    Fault,
+    FaultKind,
+    Op,
+    OpKind,
+    Trap,
+)
 from quorker_sim.cases.data import slots_of
 from quorker_sim.cases.fault_rules import rule_of, why_idle
 from quorker_sim.cases.units import FRACTION, duration_text
@@ -43,6 +54,14 @@ def check_case(case: Case, where: str) -> None:
         raise InvalidInput(f"{where}.{problem}")
 
 
+def check_fault(fault: Fault, case: Case, where: str) -> None:
+    """Raise `InvalidInput` if the fault cannot strike in this case."""
+    for problem in _of_fault(fault, case):
+        raise InvalidInput(f"{where}: {problem}")
+    for problem in real_stack.problems(replace(case, plan=(fault,))) if case.real else ():
+        raise InvalidInput(f"{where}: {problem.removeprefix('plan[0].')}")
+
+
 def is_meaningful(case: Case) -> bool:
     """Return whether the case breaks no limit."""
     return next(_problems(case), None) is None
@@ -56,6 +75,8 @@ def _problems(case: Case) -> Iterator[str]:
             yield from (f"{section}.{each}" for each in _out_of_range(knobs))
     yield from _of_knobs(case)
     yield from _of_small_limits(case)
+    if case.simulation:
+        yield from _of_simulation(case)
     if case.real:
         yield from real_stack.problems(case)
     elif case.restores:
@@ -67,6 +88,7 @@ def _problems(case: Case) -> Iterator[str]:
         "plan": lambda fault: _of_fault(fault, case),
         "traps": _of_trap,
         "ops": lambda op: _of_op(op, case),
+        "custom": lambda step: _of_custom_step(step, case),
     }
     for name, check in checks.items():
         for number, item in enumerate(getattr(case, name)):
@@ -148,7 +170,7 @@ def _of_trap(trap: Trap) -> Iterator[str]:
         yield "for: must not be negative"
 
 
-def _too_late(item: Fault | Op, latest_ns: int, case: Case, verb: str) -> Iterator[str]:
+def _too_late(item: Fault | Op | CustomStep, latest_ns: int, case: Case, verb: str) -> Iterator[str]:
     if item.at_ns > latest_ns:
         chaos, at = duration_text(case.chaos_ns), duration_text(item.at_ns)
         yield f"at: {at} is after the chaos of {chaos}; {verb} earlier, or make `chaos` longer"
@@ -164,11 +186,32 @@ def _of_op(op: Op, case: Case) -> Iterator[str]:
         yield f"replaces: {op.replaces} must be from 1 to {len(case.nodes)}"
 
 
+def _of_custom_step(step: CustomStep, case: Case) -> Iterator[str]:
+    if not case.simulation:
+        yield f'name: {step.name} belongs to a simulation; add simulation = "FILE.py"'
+    if step.at_ns < 0:
+        yield f"at: {duration_text(step.at_ns)} must not be negative"
+    yield from _too_late(step, case.chaos_ns, case, "begin")
+    yield from _out_of_range(step)
+    if case.jobs is not None and step.client > case.jobs.clients:
+        yield f"client: {step.client} must be one of the clients 1 to {case.jobs.clients}"
+
+
+def _of_simulation(case: Case) -> Iterator[str]:
+    if case.jobs is None:
+        yield "simulation: it needs clients; add [jobs]"
+    for name in ("steady", "dead_in_calm", "restores", "application"):
+        if getattr(case, name):
+            yield f"{name}: a simulation of your own does not have this setting; leave it out"
+
+
 def _op_problems(op: Op, case: Case) -> Iterator[str]:
     """Yield the reasons why no member or client of the case can perform this operation."""
     if op.kind in OF_MEMBERSHIP:
         if op.node not in case.nodes:
             yield f"node: {op.node} must be one of the nodes 1 to {len(case.nodes)}"
+    elif case.simulation:
+        yield f"kind: {op.kind} is no request of your simulation; use [[custom]]"
     elif op.kind is OpKind.USE and not case.application:
         yield "kind: use needs an App; add real = true and application = true"
     elif case.jobs is None:

@@ -7,6 +7,7 @@ A token names its sources, because other code may take another course.
 from __future__ import annotations
 
 import base64
+import shlex
 import zlib
 from dataclasses import replace
 from hashlib import blake2b
@@ -76,7 +77,9 @@ def code_hash() -> str:
 
 def replay_line(case: Case, mutant: str = "") -> str:
     """Return the command that repeats this case, with its planted bug."""
-    return f"quorker sim replay '{token_of(case)}'" + (f" --mutant {mutant}" if mutant else "")
+    options = {"--simulation": case.simulation, "--mutant": mutant}
+    given = "".join(f" {option} {shlex.quote(value)}" for option, value in options.items() if value)
+    return f"quorker sim replay '{token_of(case)}'{given}"
 
 
 def seed_line(seed: int, profile: str) -> str:

@@ -23,13 +23,14 @@ from quorker_sim.campaign.coverage import NOTED
 from quorker_sim.cases.case import Case, at_level, within
 from quorker_sim.cases.data import Table, from_table, slots_of, to_table
 from quorker_sim.cases.limits import check_case
+from quorker_sim.cases.simulation_files import moved
 from quorker_sim.cases.units import BadValue, duration_ns, duration_text, is_list
 from quorker_sim.mutants.catalogue import mutant_named
 from quorker_sim.oracles.names import ORACLES
 from quorker_sim.runs.cluster import Report
 
 SUFFIX: Final = ".toml"
-REPEATED: Final = ("plan", "ops")
+REPEATED: Final = ("plan", "ops", "custom")
 SAYS_NOTHING: Final = frozenset({"name", "description", "seed", "seeds"})
 """Keys that do not change a run. A file with only these is a mistake."""
 REPEATS_MAX: Final = 10_000
@@ -117,7 +118,18 @@ def load(name: str | Path) -> Scenario:
         ) from None
     except OSError as error:
         raise InvalidInput(f"{path}: {error}") from None
-    return parse(text, str(path), path.stem)
+    return _moved(parse(text, str(path), path.stem), path.parent, Path())
+
+
+def save(scenario: Scenario, path: Path) -> None:
+    """Write a scenario file. Raises `OSError`."""
+    path.write_text(dump(_moved(scenario, Path(), path.parent)), encoding="utf-8")
+
+
+def _moved(scenario: Scenario, source: Path, target: Path) -> Scenario:
+    """Return the scenario with the path of its simulation relative to another folder."""
+    case = scenario.case
+    return replace(scenario, case=replace(case, simulation=moved(case.simulation, source, target)))
 
 
 def parse(text: str, where: str = "scenario", name: str = "unnamed") -> Scenario:
@@ -136,6 +148,8 @@ def parse(text: str, where: str = "scenario", name: str = "unnamed") -> Scenario
     given = {key: value for key, value in table.items() if key in of_heading}
     body = {key: value for key, value in table.items() if key in of_case}
     body |= {key: _repeated(body[key], f"{where}.{key}") for key in REPEATED if key in body}
+    if "simulation" in body:
+        body.setdefault("jobs", {})
     heading = from_table(Heading, {"name": name, **given}, where)
     case = from_table(Case, {"seed": heading.seeds.first, **body}, where)
     if case.changes_versions and "supports" not in body.get("jobs", {}):
@@ -143,7 +157,7 @@ def parse(text: str, where: str = "scenario", name: str = "unnamed") -> Scenario
     if "first" in given.get("seeds", {}) and case.seed != heading.seeds.first:
         raise InvalidInput(f"{where}.seeds.first: {heading.seeds.first} differs from `seed`, {case.seed}")
     check_case(case, where)
-    for problem in _problems(heading, where):
+    for problem in _problems(heading, where, has_own_oracles=bool(case.simulation)):
         raise InvalidInput(f"{where}.{problem}")
     if not {*table} - SAYS_NOTHING:
         raise InvalidInput(f"{where}: this scenario tests nothing: add `[[plan]]`, `[[ops]]` or other keys")
@@ -166,7 +180,7 @@ def _shape(item: tuple[str, Any]) -> int:
     return 1 if isinstance(value, dict) else 2 * (isinstance(value, list) and key != "sometimes")
 
 
-def _problems(heading: Heading, where: str) -> Iterator[str]:
+def _problems(heading: Heading, where: str, *, has_own_oracles: bool) -> Iterator[str]:
     expect, count = heading.expect, heading.seeds.count
     fails = expect.outcome is ExpectedOutcome.VIOLATION
     if fails and not expect.oracle:
@@ -175,7 +189,7 @@ def _problems(heading: Heading, where: str) -> Iterator[str]:
         yield 'expect: an oracle goes with outcome = "violation" or a mutant, and a mutant with an oracle'
     if fails and expect.mutant:
         yield 'expect: a mutant goes with outcome = "pass", which is that of runs without it'
-    if expect.oracle and expect.oracle not in ORACLES:
+    if expect.oracle and expect.oracle not in ORACLES and not has_own_oracles:
         yield f"expect.oracle: {expect.oracle!r} is not allowed; one of: {', '.join(ORACLES)}"
     if expect.mutant:
         mutant_named(expect.mutant, f"{where}.expect.mutant")

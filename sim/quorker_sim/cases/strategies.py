@@ -7,7 +7,7 @@ counterexample.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import fields, replace
 from functools import cache
 from typing import Any, Final
@@ -15,11 +15,13 @@ from typing import Any, Final
 from hypothesis import strategies as st
 
 from quorker_core.jobs.levels import LEVELS, NEWEST
+from quorker_sim.cases import real_stack
 from quorker_sim.cases.case import (
     GROUPED_MAX,
     LATENCIES,
     Case,
     ClockKnobs,
+    CustomStep,
     DiskKnobs,
     Fault,
     FaultKind,
@@ -156,6 +158,38 @@ def jobs_cases(chaos_ms: int = 2_048, ops_max: int = 30) -> st.SearchStrategy[Ca
 
 
 @st.composite
+def custom_cases(
+    draw: st.DrawFn, like: Case, counts: Mapping[str, int], kinds: tuple[FaultKind, ...] | None
+) -> Case:
+    """Draw a case with the simulation, the members and the duration of `like`. `counts` limits the
+    steps of each workload and fault. `kinds` are the built-in faults, or None for all."""
+    chaos_ms, jobs = like.chaos_ns // MS, JobsKnobs()
+    if kinds is None:
+        kinds = real_stack.FAULTS if like.real else kinds_of_faults(jobs=True, files=False, spares=0)
+        kinds = tuple(kind for kind in kinds if kind not in (FaultKind.UPGRADE, FaultKind.DOWNGRADE))
+    clients, numbers = st.integers(1, jobs.clients), st.integers(0, (1 << 16) - 1)
+    steps: list[CustomStep] = []
+    for name, most in counts.items():
+        step = st.builds(CustomStep, _instants(chaos_ms), st.just(name), clients, numbers)
+        steps += draw(st.lists(step, max_size=most))
+    lasting = st.builds(replace, faults(kinds, like.voters, chaos_ms), for_ns=_LONG_DURATIONS)
+    case = Case(
+        seed=draw(st.integers(0, SEED_MAX)),
+        voters=like.voters,
+        chaos_ns=like.chaos_ns,
+        calm_ns=like.calm_ns,
+        events_max=like.events_max,
+        disk=DiskKnobs(files=any(rule_of(kind).of == "files" for kind in kinds)),
+        plan=by_time(draw(st.lists(lasting, max_size=FAULTS_MAX))) if kinds else (),
+        jobs=jobs,
+        real=like.real,
+        simulation=like.simulation,
+        custom=by_time(steps),
+    )
+    return without_idle_faults(case)
+
+
+@st.composite
 def _cases(draw: st.DrawFn, chaos_ms: int, ops_max: int, *, has_jobs: bool) -> Case:
     voters, spares = draw(st.sampled_from((3, 1, 2, 5))), draw(st.sampled_from((0, 0, 1, 2)))
     nodes, clients, jobs = voters + spares, 0, None
@@ -221,6 +255,7 @@ def _instants(chaos_ms: int) -> st.SearchStrategy[int]:
 
 
 _DURATIONS: Final = st.integers(0, 9).map(lambda power: MS << power)
+_LONG_DURATIONS: Final = st.integers(4, 11).map(lambda power: MS << power)
 _TRAPS: Final = st.builds(Trap, st.sampled_from(tuple(Point)), st.integers(1, 60), _DURATIONS)
 _TARGETS: Final = st.sampled_from((Target.ANY, Target.LEADER, Target.FOLLOWER))
 

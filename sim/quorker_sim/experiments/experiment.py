@@ -207,7 +207,7 @@ def _stop(_: Call) -> None:
 
 
 def _cluster_at(case: Case, at_ns: int) -> ClusterView:
-    if case.real:
+    if case.real and not case.simulation:
         from quorker_sim.experiments.real_moment import real_view  # the playground has no trio
 
         return real_view(case, at_ns)

@@ -37,16 +37,19 @@ class Outcome(NamedTuple):
 
 
 class CheckedMachine(HostedMachine):
-    """Hosts a machine, and raises a `Violation` when a call breaks a rule."""
+    """Hosts a machine, and raises a `Violation` when a call breaks a rule. `on_apply` receives
+    each packed command with its reply."""
 
-    def __init__(self, machine: type[StateMachine]) -> None:
+    def __init__(self, machine: type[StateMachine], on_apply: Callable[[bytes, Reply], None]) -> None:
         super().__init__(machine, _fail)
+        self._on_apply = on_apply
 
     def apply(self, command: bytes, now_ms: int) -> Reply:
         call = f"{self.name}.apply({_shown(unpack_value(command))})"
         before, after = self._compare(call, lambda hosted: HostedMachine.apply(hosted, command, now_ms))
         if after.reply[0] and not _is_same_state(before, after.saved):
             raise Violation("a refusal changes nothing", f"{call} raised Rejected after it changed the state")
+        self._on_apply(command, after.reply)
         return after.reply
 
     def read(self, query: bytes) -> Reply:

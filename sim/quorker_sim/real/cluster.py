@@ -31,9 +31,9 @@ POLL_SECONDS: Final = 0.07
 class RealCluster:
     """Runs one case on the real stack. Call `run` once; `site` then has the verdict."""
 
-    def __init__(self, case: Case, trace: Trace) -> None:
+    def __init__(self, case: Case, trace: Trace, clock: trio.abc.Clock | None = None) -> None:
         assert case.jobs is not None, "real members have a job store"
-        self.site = Site(case, trace, JumpingClock())
+        self.site = Site(case, trace, clock or JumpingClock())
         self.deployment = Deployment(self.site, case.jobs)
         self._operator = Operator(self.deployment)
         if trace.story is not None:
@@ -81,6 +81,7 @@ class RealCluster:
     async def _phases(self) -> None:
         self.deployment.start_all()
         self._operator.start()
+        await self._prepare()
         async with trio.open_nursery() as operations:
             operations.start_soon(self._ask_all)
             await self._chaos()
@@ -88,6 +89,9 @@ class RealCluster:
         if self.site.case.restores and self._operator.restore(self.site.case.seed):
             self.site.note("final restore")
             await self._recover("the cluster is restored from a backup")
+
+    async def _prepare(self) -> None:
+        """Let a subclass prepare the run before the first operation and fault."""
 
     async def _chaos(self) -> None:
         async with trio.open_nursery() as faults:

@@ -37,6 +37,11 @@ async def run_in_thread(call: Callable[[], T]) -> T:
     return cast("outcome.Outcome[T]", request).unwrap()
 
 
+def is_simulated_thread() -> bool:
+    """Return whether the caller runs in a thread of `run_in_thread`."""
+    return _queues.get(None) is not None and not trio.lowlevel.in_trio_run()
+
+
 def call_in_loop(start: Callable[[], Awaitable[T]]) -> T:
     """Let the loop await something for the calling thread of `run_in_thread`."""
     requests, answers = _queues.get()

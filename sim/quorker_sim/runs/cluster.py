@@ -5,12 +5,14 @@ from __future__ import annotations
 import gc
 from collections.abc import Callable, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
+from quorker_core.errors import InvalidInput
 from quorker_core.jobs.kernel.snapshot import BadSnapshot
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Case, FaultKind
+from quorker_sim.cases.simulation_files import import_variable
 from quorker_sim.clients.workload import Workload
 from quorker_sim.disks.disk import LogDisk
 from quorker_sim.faults.network import Strike
@@ -26,6 +28,8 @@ from quorker_sim.world.trace import Trace, What
 
 if TYPE_CHECKING:
     from collections.abc import Generator
+
+    from quorker_sim.real.cluster import RealCluster
 
 # The core never raises, whatever it is fed: any of these is a bug, of the core or of the simulator.
 BUGS: Final = (
@@ -78,8 +82,17 @@ class Cluster(Phases[SimNode]):
         self.world.oracles.scan_states()
 
 
+@runtime_checkable
+class RunsCases(Protocol):
+    """Describes a user's `Simulation`, which builds its own clusters."""
+
+    def report(self, case: Case, trace: Trace) -> Report: ...
+
+
 def build(case: Case, trace: Trace) -> Cluster | JobsCluster:
     """Return the simulated cluster for a case, without starting it."""
+    if case.simulation:
+        raise InvalidInput(f"{case.simulation} cannot be stopped and inspected: use its story or timeline")
     if case.jobs is None:
         return Cluster(case, trace)
     return JobsCluster(case, trace)
@@ -103,10 +116,23 @@ def run_case(
         story.sink = sink
     trace = Trace() if trace is None else trace
     trace.story = story
+    if case.simulation:
+        simulation = import_variable(case.simulation)
+        if not isinstance(simulation, RunsCases):
+            raise InvalidInput(f"simulation {case.simulation!r} must be a quorker_sim.Simulation")
+        return simulation.report(case, trace)
     if case.real:
-        return _run_real(case, trace)
+        from quorker_sim.real.cluster import RealCluster  # the playground has no trio
+
+        return report_of_real(RealCluster(case, trace))
+    return replace(report_of(build(case, trace)), case=case)
+
+
+def report_of(cluster: Phases[Any]) -> Report:
+    """Run a cluster of the fast simulator through all its phases."""
+    case, trace = cluster.case, cluster.world.trace
+    story = trace.story
     with collection_paused():
-        cluster = build(case, trace)
         violation = None
         try:
             cluster.run()
@@ -130,11 +156,10 @@ def run_case(
     )
 
 
-def _run_real(case: Case, trace: Trace) -> Report:
-    from quorker_sim.real.cluster import RealCluster  # the playground has no trio
-
+def report_of_real(cluster: RealCluster) -> Report:
+    """Run a cluster of the real stack through all its phases."""
+    case, trace = cluster.site.case, cluster.site.trace
     with collection_paused():
-        cluster = RealCluster(case, trace)
         cluster.run()
     site, committed = cluster.site, cluster.deployment.committed
     violation, sometimes = site.violation, dict(sorted(site.sometimes.items()))

@@ -6,15 +6,17 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
+from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.effects import Applied
 from quorker_core.member.machine_store import MachineStore, store_type
-from quorker_core.member.state_machine import READ_QUERY, StateMachine
+from quorker_core.member.state_machine import READ_QUERY, StateMachine, unpack_value
 from quorker_core.raft.messages import NodeId
 from quorker_sim.disks.disk import LogDisk
 from quorker_sim.oracles.machines import CheckedMachine
 from quorker_sim.runs.member_node import MemberNode
+from quorker_sim.stories.words import machine_reply_words, value_words
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.connection import SimConnection, SimQuery
 from quorker_sim.world.world import World
@@ -41,7 +43,7 @@ class MachineNode(MemberNode):
         on_applied: Callable[[NodeId, int, StateMachine], None],
     ) -> None:
         super().__init__(world, node_id, clock, disk)
-        self._store_type = store_type(partial(CheckedMachine, machine))
+        self._store_type = store_type(partial(CheckedMachine, machine, self._narrate_command))
         self._on_applied = on_applied
 
     @property
@@ -56,6 +58,13 @@ class MachineNode(MemberNode):
 
     def make_store(self, chunks: Sequence[bytes]) -> JobStore:
         return self._store_type.restore(chunks) if chunks else self._store_type(level=NEWEST)
+
+    def _narrate_command(self, command: bytes, reply: Reply) -> None:
+        story = self.world.trace.story
+        if story is not None and story.is_first_to_apply(
+            f"n{self.id}.{self.incarnation}", self.store.applied_index
+        ):
+            story.decide(f"applies {value_words(unpack_value(command))} -> {machine_reply_words(reply)}")
 
     def check_applied(self, effect: Applied) -> None:
         if effect.index == self.store.applied_index:  # else the machine is already beyond this entry

@@ -37,6 +37,9 @@ OF_THINGS: Final = frozenset({Kind.VIOLATION, Kind.HOLD, Kind.LET_GO, Kind.DECIS
 """The texts of these kinds of events name the jobs, tokens and entries of a run."""
 ROUTINE: Final = frozenset({Kind.SEND, Kind.DELIVER, Kind.PERSIST, Kind.DURABLE, Kind.TIMER})
 """These kinds of events are shown only if they are direct causes."""
+OUTLINED: Final = (RARE | OF_THINGS) - {Kind.CONFIG, Kind.SNAPSHOT}
+OUTLINE_MAX: Final = 60
+PROBE: Final = re.compile(r"c\d{3}")  # the lane of a client that only tests the recovery
 NAME: Final = re.compile(r"(?<![\w.])(?![nc]\d+\b)(?=\w*\d)\w{2,}")  # 000000000P002, 1048577; no member
 NAMING: Final = 3  # so many of the last direct causes say what the event is about
 COMMON: Final = 40  # a name in more events says nothing
@@ -163,3 +166,20 @@ def explain(story: Story, number: int | None = None, limit: int = EVENTS_MAX) ->
 def _line(event: Event, width: int) -> str:
     why = f"   (after {', '.join(f'#{cause}' for cause in event.causes)})" if event.causes else ""
     return f"#{event.number:<{width}}  {event.at_ns / 1e6:12.6f} ms  {event.lane:<7} {event.text}{why}"
+
+
+def outline(story: Story, limit: int = OUTLINE_MAX) -> Iterator[str]:
+    """Yield the story without its messages: faults, leaders, calls and decisions. Of a long story,
+    it yields `limit` events from the beginning and the end."""
+    events = [event for event in story.events if _is_outlined(event)]
+    lines = [f"{event.at_ns / 1e6:9.1f} ms  {event.lane:<7} {event.text}" for event in events]
+    if len(lines) > limit:
+        lines[limit // 3 : limit // 3 - limit] = [f"{'':14}… {len(lines) - limit} more"]
+    yield from lines
+
+
+def _is_outlined(event: Event) -> bool:
+    if event.kind is Kind.ROLE:
+        return event.details.get("role") == "leader"
+    is_restart = event.at_ns > 0 and not PROBE.fullmatch(event.lane)
+    return event.kind in OUTLINED and (event.kind is not Kind.START or is_restart)

@@ -100,6 +100,7 @@ class Story:
         self._last_decision = NOTHING
         self._undated: list[int] = []  # decisions of the entry that is being applied
         self._decided: dict[int, list[int]] = {}
+        self._first_appliers: dict[int, str] = {}  # by log index
         self._requests: dict[tuple[int, int], int] = {}
         self._down: dict[str, int] = {}  # lane -> the event that ended its process
         self._written: dict[str, int] = {}  # lane -> a durable write that it has not acted on yet
@@ -212,6 +213,10 @@ class Story:
         return lane in self._down
 
     # ------------------------------------------------------------------ the state machine
+
+    def is_first_to_apply(self, process: str, index: int) -> bool:
+        """Return whether no other process has applied the entry at `index` before."""
+        return self._first_appliers.setdefault(index, process) == process
 
     def decide(self, text: str) -> None:
         """Record a decision of the current entry. The first member that applies the entry calls

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -12,6 +13,7 @@ import msgpack  # type: ignore[import-untyped]  # no stubs are published
 from quorker_core.jobs.commands.catalogue import COMMANDS
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import Cancelled, LockGrant, Notice
+from quorker_core.member.state_machine import MachineCommand, unpack_value
 from quorker_core.raft import messages as m
 from quorker_core.raft.effects import Persist
 from quorker_core.wire.records import REFUSALS
@@ -19,6 +21,8 @@ from quorker_core.wire.records import REFUSALS
 _codec: Any = msgpack
 COMMANDS_SHOWN: Final = 4
 ENTRIES_SHOWN: Final = 3
+VALUE_CHARS_MAX: Final = 120
+_ADDRESS: Final = re.compile(r" at 0x[0-9a-f]+")
 _LANE: Final = re.compile(r"\b[nc]\d+\b")
 _COMMANDS: Final[dict[int, str]] = {number: each.__name__ for number, each in COMMANDS.items()}
 
@@ -45,6 +49,12 @@ def lanes_named(text: str) -> list[str]:
 
 def span(first: int, last: int) -> str:
     return str(first) if first == last else f"{first}..{last}"
+
+
+def value_words(value: object) -> str:
+    """Return a user's value as a short text that is the same in every process."""
+    text = _ADDRESS.sub("", repr(value))
+    return text if len(text) <= VALUE_CHARS_MAX else f"{text[: VALUE_CHARS_MAX - 1]}…"
 
 
 def conf_words(conf_state: m.ConfState) -> str:
@@ -147,11 +157,17 @@ def group_words(group: bytes) -> str:
     """Describe a group by its session and commands."""
     try:
         session, _, commands = _codec.unpackb(group, strict_map_key=False)
-        named = [f"{_COMMANDS.get(wire[0], 'command')} {seq}" for seq, wire in commands]
+        named = [_command_words(seq, wire) for seq, wire in commands]
     except (*REFUSALS, IndexError):
         return f"{len(group)} bytes"  # from a hostile client
     whose = f"session {session}" if session else _of_no_session(commands)
     return f"{whose}: {shortened(named)}"
+
+
+def _command_words(seq: int, wire: Sequence[Any]) -> str:
+    if wire[0] == MachineCommand.OP:
+        return f"command {seq} {value_words(unpack_value(wire[1]))}"
+    return f"{_COMMANDS.get(wire[0], 'command')} {seq}"
 
 
 def _of_no_session(commands: Sequence[tuple[int, Any]]) -> str:
@@ -205,6 +221,28 @@ def reply_words(reply: Any) -> str:
     return "done" if not reply[0] else f"refused, {reply[1]}"
 
 
+def machine_reply_words(reply: Any) -> str:
+    """Describe what a user's state machine has answered."""
+    return reply_words(reply) if reply[0] else value_words(unpack_value(reply[1]))
+
+
+def _query_words(query: Any) -> str:
+    packed = getattr(query, "query", None)
+    asked = f"{query.name} {query.about}" if packed is None else value_words(unpack_value(packed))
+    return f"{asked} as read {query.number}{'' if query.linearizable else ', locally'}"
+
+
+def _result_words(reply: Any, otherwise: Callable[[Any], str]) -> str:
+    """Describe a state machine's packed result, or any other reply as `otherwise` does."""
+    match reply:
+        case [0, bytes()]:
+            with suppress(*REFUSALS):
+                return machine_reply_words(reply)
+        case _:
+            pass
+    return otherwise(reply)
+
+
 def notice_words(notice: Notice) -> str:
     """Describe a notice that a member pushes to a client."""
     match notice.payload:
@@ -222,7 +260,12 @@ _ON_A_LINE: Final[Mapping[str, tuple[str, Callable[[tuple[Any, ...]], str]]]] = 
     "on_submit": ("request", lambda given: group_words(given[1])),
     "on_attach": ("attach", lambda given: f"session {given[1]}"),
     "on_opened": ("opened", lambda given: f"session {given[1]}"),
-    "on_reply": ("reply", lambda given: f"{reply_words(given[2])} to {given[1]} of session {given[0]}"),
+    "on_reply": (
+        "reply",
+        lambda given: f"{_result_words(given[2], reply_words)} to {given[1]} of session {given[0]}",
+    ),
+    "on_query": ("query", lambda given: _query_words(given[1])),
+    "on_answer": ("answer", lambda given: f"{_result_words(given[2], value_words)} to read {given[0]}"),
     "on_notice": ("notice", lambda given: notice_words(given[0])),
     "on_refused": ("refused", lambda given: f"{shortened([str(seq) for seq in given[0].seqs])}, try again"),
     "on_route_changed": ("route changed", lambda _: "there is another leader"),

@@ -9,6 +9,7 @@ from cyclopts import App as Program
 from quorker.cli.sim import HELP
 from quorker.cli.sim.check import check
 from quorker.cli.sim.fuzz import fuzz
+from quorker.cli.sim.own_simulation import run_tests
 from quorker.cli.sim.pairs import pairs
 from quorker.cli.sim.run import check_determinism, keys, ls, mutants, run
 from quorker.cli.sim.runs import explain, html, replay, replay_recording, shrink
@@ -22,3 +23,4 @@ VERBS: Final = (
 sim_program = Program(name="sim", help=HELP, result_action="return_value")
 for verb in VERBS:
     sim_program.command(verb)
+sim_program.command(run_tests, name="test")

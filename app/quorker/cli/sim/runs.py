@@ -36,8 +36,9 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import PROFILES, SHORT, expand
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import PREFIX, case_of, replay_line
-from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, dump, load
+from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, load, save
 from quorker_sim.cases.units import duration_text
+from quorker_sim.custom.simulation import simulation_at
 from quorker_sim.mutants.catalogue import mutant_named
 from quorker_sim.mutants.mutant import planted
 from quorker_sim.recordings.story import MemberStory, ending_of, merged, tell
@@ -63,6 +64,7 @@ class WhichRun:
 
     seed: Annotated[int | None, option("Seed of a campaign, or of the scenario.")] = None
     profile: Annotated[str | None, option(f"Profile of the campaign. Default: {SHORT.name}.")] = None
+    simulation: Annotated[str, option("Your own simulation, as FILE.py or FILE.py:NAME.")] = ""
 
     def case(self, source: str | None, mutant: str = "") -> Case:
         """Return the case of `source`, which is a replay token, a scenario, or None for --seed.
@@ -73,11 +75,18 @@ class WhichRun:
         if source is None:
             if seed is None:
                 raise InvalidInput("give a replay token (rs1:...), a scenario, or --seed with --profile")
+            if self.simulation:
+                warn_unused("a simulation draws its own cases", profile=self.profile)
+                return replace(simulation_at(self.simulation).case(seed), simulation=self.simulation)
             return expand(seed, PROFILES[self.profile or SHORT.name])
         if source.startswith(PREFIX):
             warn_unused("a replay token describes the whole run", seed=seed, profile=self.profile)
-            return read_token(source)
-        warn_unused("a scenario has its own workload and faults", profile=self.profile)
+            return read_token(source, self.simulation)
+        warn_unused(
+            "a scenario has its own workload and faults",
+            profile=self.profile,
+            simulation=self.simulation or None,
+        )
         scenario = load(source)
         if scenario.expect.mutant and not mutant:
             print_note(
@@ -87,7 +96,7 @@ class WhichRun:
 
     def name(self, source: str | None) -> str:
         if source is None:
-            return f"seed {self.seed} of {self.profile or SHORT.name}"
+            return f"seed {self.seed} of {self.simulation or self.profile or SHORT.name}"
         return "a replayed run" if source.startswith(PREFIX) else source
 
 
@@ -99,13 +108,17 @@ def warn_unused(reason: str, **options: object) -> None:
             print_note(f"--{name} has no effect, because {reason}")
 
 
-def read_token(token: str) -> Case:
+def read_token(token: str, simulation: str) -> Case:
     """Return the simulator case in a replay token, and warn if another version of the source code
-    made the token. Raises `InvalidInput`."""
+    made the token. A token alone never imports a file. Raises `InvalidInput`."""
     case, warning = case_of(token)
+    if case.simulation and not simulation:
+        raise InvalidInput(f"this token is for the simulation {case.simulation!r}: name it with --simulation")
+    if not case.simulation:
+        warn_unused("this token is not for a simulation of your own", simulation=simulation or None)
     if warning:
         print_note(warning)
-    return case
+    return replace(case, simulation=simulation) if case.simulation else case
 
 
 def story_of(case: Case) -> tuple[Story, Report]:
@@ -339,7 +352,8 @@ def shrink(
     except Interrupted as end:
         found, is_interrupted = end.found, True
     _print_found(found, to, output, mutant, is_interrupted)
-    write_page(to, dump(_scenario(found, to.stem, mutant)))
+    with writing(str(to), "choose another with --to"):
+        save(_scenario(found, to.stem, mutant), to)
     if output == "table":
         print(f"written: {to} (quorker sim run {to}{f' --mutant {mutant}' if mutant else ''})")
     return EXIT_INTERRUPTED if is_interrupted else EXIT_REFUSED
@@ -354,6 +368,8 @@ def _scenario(found: Shrunk, name: str, mutant: str) -> Scenario:
     bug."""
     violation = found.report.violation
     assert violation is not None, "what is shrunk fails"
+    if found.case.simulation and not mutant:  # It must pass once the user has fixed the bug.
+        return Scenario(name, found.case, f"This case broke {violation}")
     outcome = ExpectedOutcome.PASS if mutant else ExpectedOutcome.VIOLATION
     expect = Expect(outcome, violation.oracle, mutant)
     return Scenario(name, found.case, f"Breaks a guarantee: {violation}", expect=expect)

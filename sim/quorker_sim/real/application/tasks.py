@@ -122,7 +122,9 @@ def make_app(ledger: Ledger) -> App:
     return app
 
 
-class _Members:
+class Members:
+    """Opens clients of simulated members, for a gateway."""
+
     def connect(self, *addresses: str, writes: bool = False) -> AbstractAsyncContextManager[Connection]:
         return open_client(addresses, secret=SECRET, observer=not writes)
 
@@ -133,7 +135,7 @@ async def open_program(process: Process, connection: Connection, ledger: Ledger)
     program = Program(make_app(ledger), process, connection, ledger)
     this_program.set(program)
     async with trio.open_nursery() as nursery:
-        program.app.add_gateway(LoopGateway(connection, nursery, _Members(), cluster=program.app.name))
+        program.app.add_gateway(LoopGateway(connection, nursery, Members(), cluster=program.app.name))
         yield program
         nursery.cancel_scope.cancel()
 

@@ -49,7 +49,7 @@ from quorker_transport.member.node import Node
 MOVE_EVERY: Final = 16  # instead of 256, because a run has few jobs
 
 
-def _replacements() -> dict[str, object]:
+def replacements() -> dict[str, object]:
     """Return what the `Machine` of a process cannot replace. Tracebacks and the lines in messages
     have paths, which would make a run differ between machines."""
     return {
@@ -77,7 +77,7 @@ def open_workload(deployment: Deployment, operator: Operator) -> Generator[AppWo
     """Yield the workload of a run, and remove its large values afterwards."""
     files, root = import_module("fsspec").url_to_fs(FOLDER)
     with ExitStack() as undo:
-        for target, replacement in _replacements().items():
+        for target, replacement in replacements().items():
             undo.enter_context(patch(target, replacement))
         undo.callback(lambda: files.exists(root) and files.rm(root, recursive=True))
         yield AppWorkload(deployment, operator)

@@ -1,0 +1,49 @@
+"""Finds a user's `Simulation` by its reference: a Python file, and perhaps a colon and a name."""
+
+from __future__ import annotations
+
+import importlib
+import os
+import sys
+from pathlib import Path
+from typing import Final
+
+from quorker_core.errors import InvalidInput
+
+DEFAULT_NAME: Final = "simulation"
+
+
+def split(reference: str) -> tuple[Path, str]:
+    """Return the file and the name of the variable."""
+    file, colon, name = reference.rpartition(":")
+    return (Path(file), name) if colon and name.isidentifier() else (Path(reference), DEFAULT_NAME)
+
+
+def reference_to(file: Path, name: str, folder: Path = Path()) -> str:
+    """Return the shortest reference that is valid in `folder`."""
+    path = Path(os.path.relpath(file, folder)).as_posix()
+    return path if name == DEFAULT_NAME else f"{path}:{name}"
+
+
+def moved(reference: str, source: Path, target: Path) -> str:
+    """Convert a reference that is valid in the folder `source` for the folder `target`."""
+    file, name = split(reference)
+    return reference and reference_to(source / file, name, target)
+
+
+def import_variable(reference: str) -> object:
+    """Import the file as a script's neighbour would, and return the variable. Raises
+    `InvalidInput`, or the file's own error."""
+    file, name = split(reference)
+    if file.suffix != ".py" or not file.is_file():
+        raise InvalidInput(f"simulation {reference!r}: no such Python file; write FILE.py or FILE.py:NAME")
+    if (folder := str(file.resolve().parent)) not in sys.path:
+        sys.path.insert(0, folder)
+    module = importlib.import_module(file.stem)
+    if Path(module.__file__ or "").resolve() != file.resolve():
+        raise InvalidInput(f"simulation {reference!r}: {module!r} has the same name; rename your file")
+    if not hasattr(module, name):
+        raise InvalidInput(
+            f"{file} has no variable {name!r}: add `{name} = Simulation(...)`, or write {file}:NAME"
+        )
+    return getattr(module, name)

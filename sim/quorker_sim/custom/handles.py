@@ -1,0 +1,214 @@
+"""Defines what users' workloads, oracles and faults see of a run: the cluster, its clients, and the
+history of their calls."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any, Final, Literal, TypeAlias
+
+import simpy
+
+from quorker_core.errors import InvalidInput, NotApplied, Unknown
+from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs
+from quorker_sim.cases.limits import check_fault
+from quorker_sim.stories.story import NOTHING, RUN, Kind, Story
+from quorker_sim.stories.words import value_words
+from quorker_sim.world.kernel import MS, Kernel
+
+TIMEOUT_MS: Final = 1_000
+PATIENT_MS: Final = 20_000  # the timeout in `setup` and `check`, when no fault strikes
+REFUSAL_MS: Final = 20  # so that time passes in a loop that retries while its client is down
+Verb: TypeAlias = Literal["submit", "read", "read locally", "call"]
+Done: TypeAlias = Callable[[Any, Exception | None], None]
+"""Receives the value or the error of a call."""
+
+
+@dataclass(slots=True, eq=False)
+class ClientCall:
+    """Records one call of a client, and its outcome once it has returned."""
+
+    client: int
+    """The number of the client, from 1."""
+    verb: Verb
+    """The method of the client: "submit", "read", "read locally" or "call"."""
+    request: Any
+    """The command, the query, or a tuple of the function and its arguments."""
+    called_ns: int
+    """The true time of the call."""
+    returned_ns: int | None = None
+    """The true time of the answer, or None while the call is open."""
+    value: Any = None
+    """The result, if the call succeeded."""
+    error: Exception | None = None
+    """The error, such as `Rejected`, `NotApplied` or `Unknown`."""
+
+    @property
+    def ok(self) -> bool:
+        """Return whether the call succeeded."""
+        return self.returned_ns is not None and self.error is None
+
+    @property
+    def unknown(self) -> bool:
+        """Return whether the client cannot know if the call took effect."""
+        return self.returned_ns is None or isinstance(self.error, Unknown)
+
+    @property
+    def failed(self) -> bool:
+        """Return whether the call was refused or not applied."""
+        return not (self.ok or self.unknown)
+
+    def __str__(self) -> str:
+        return f"c{self.client} {_request_words(self)} -> {_outcome_words(self)}"
+
+
+def _request_words(call: ClientCall) -> str:
+    if call.verb != "call":
+        return value_words(call.request)
+    function, *arguments = call.request
+    owner = getattr(getattr(function, "__self__", None), "name", None)  # the task of `enqueue`
+    name = getattr(function, "__name__", type(function).__name__)
+    return f"{f'{owner}.' if owner else ''}{name}({', '.join(map(value_words, arguments))})"
+
+
+def _outcome_words(call: ClientCall) -> str:
+    if call.ok:
+        return value_words(call.value)
+    if call.unknown:
+        return "Unknown"
+    return (
+        "NotApplied" if isinstance(call.error, NotApplied) else f"{type(call.error).__name__}: {call.error}"
+    )
+
+
+class SimulatedCluster(ABC):
+    """Gives access to one run. Every workload, oracle and fault has it as `self.cluster`."""
+
+    env: Kernel
+    """The `simpy.Environment` of the run. Its time is in nanoseconds."""
+    clients: list[SimulatedClient]
+    """The clients. Each lives in its own process, or in that of a member."""
+    history: list[ClientCall]
+    """All calls so far, in the order in which they began."""
+
+    def __init__(self, case: Case, env: Kernel, story: Story | None) -> None:
+        self.case, self.env, self.history = case, env, []
+        count = (case.jobs or JobsKnobs()).clients
+        self.clients = [SimulatedClient(self, number) for number in range(1, count + 1)]
+        self.on_returned: Callable[[ClientCall], None] = lambda _: None
+        self.timeout_ms = PATIENT_MS
+        self._story = story
+
+    @property
+    def members(self) -> list[int]:
+        """Return the numbers of the members, from 1."""
+        return [*self.case.nodes]
+
+    @property
+    @abstractmethod
+    def leader(self) -> int | None:
+        """Return the number of the member that leads, or None."""
+
+    @property
+    @abstractmethod
+    def is_calm(self) -> bool:
+        """Return whether all faults have ended."""
+
+    @property
+    @abstractmethod
+    def machine(self) -> Any:
+        """Return the state machine of the member that has applied the most. Do not change it."""
+
+    def sleep(self, ms: float) -> simpy.Timeout:
+        """Return an event that happens after `ms` milliseconds of true time."""
+        return self.env.timeout(round(ms * MS))
+
+    def inject(
+        self, kind: str, member: int = 1, *, ms: float, amount: int = 0, peer: int = 0
+    ) -> simpy.Timeout:
+        """Begin a built-in fault, such as "crash" or "isolate", that lasts for `ms` milliseconds.
+        Return the event of its end. Once all faults have ended, this has no effect."""
+        fault = Fault(0, fault_kind(kind), round(ms * MS), node=member, amount=amount, peer=peer)
+        check_fault(fault, self.case, f"inject({kind!r}, {member!r})")
+        if not self.is_calm:
+            self._strike(replace(fault, at_ns=self.env.now))
+        return self.sleep(ms)
+
+    def log(self, text: str) -> None:
+        """Add a line to the story of the run."""
+        self._tell(RUN, text)
+
+    # ------------------------------------------------------------------ for the simulators
+
+    @abstractmethod
+    def _strike(self, fault: Fault) -> None: ...
+
+    @abstractmethod
+    def _send(self, call: ClientCall, timeout_ms: int, done: Done) -> None:
+        """Start a call, and pass its outcome to `done` exactly once."""
+
+    def start_call(self, client: int, verb: Verb, request: object, timeout_ms: int | None) -> simpy.Event:
+        call, returned = ClientCall(client, verb, request, self.env.now), self.env.event()
+        if timeout_ms is not None and timeout_ms < 1:
+            raise InvalidInput(f"timeout_ms is {timeout_ms}: it must be at least 1")
+        verbs = {"submit": "submits", "read": "reads", "read locally": "reads locally", "call": "calls"}
+        began = self._tell(f"c{client}", f"{verbs[verb]} {_request_words(call)}") if self._story else NOTHING
+        self._send(call, timeout_ms or self.timeout_ms, partial(self._on_done, call, returned, began))
+        self.history.append(call)
+        return returned
+
+    def _on_done(
+        self, call: ClientCall, returned: simpy.Event, began: int, value: object, error: Exception | None
+    ) -> None:
+        def finish(_: object) -> None:
+            call.returned_ns, call.value, call.error = self.env.now, value, error
+            if self._story is not None:
+                self._tell(
+                    f"c{call.client}", f"gets {_outcome_words(call)} for {_request_words(call)}", began
+                )
+            self.on_returned(call)
+            returned.succeed(call)
+
+        self.env.after(REFUSAL_MS * MS if self.env.now == call.called_ns else 0, finish)
+
+    def _tell(self, lane: str, text: str, cause: int = NOTHING) -> int:
+        return NOTHING if self._story is None else self._story.begin(lane, Kind.OPERATION, text, (cause,))
+
+
+class SimulatedClient:
+    """Makes calls to the cluster. Each method returns a simpy event, and yielding that event gives
+    the finished `ClientCall`. Errors of the cluster are not raised, but kept in the call.
+
+    The default timeout is one second, and 20 seconds in `setup` and `check`.
+    """
+
+    id: int
+    """The number of the client, from 1."""
+
+    def __init__(self, cluster: SimulatedCluster, number: int) -> None:
+        self.id = number
+        self._cluster = cluster
+
+    def submit(self, command: object, *, timeout_ms: int | None = None) -> simpy.Event:
+        """Send a command to the state machine. The client retries it safely until the timeout."""
+        return self._cluster.start_call(self.id, "submit", command, timeout_ms)
+
+    def read(self, query: object, *, local: bool = False, timeout_ms: int | None = None) -> simpy.Event:
+        """Send a query to the state machine. A `local` read may return an old state."""
+        return self._cluster.start_call(self.id, "read locally" if local else "read", query, timeout_ms)
+
+    def call(
+        self, function: Callable[..., object], *args: object, timeout_ms: int | None = None
+    ) -> simpy.Event:
+        """Call a sync or asyncio function in the client's process, where the App is connected. The
+        outcome is `Unknown` if the process dies or the time runs out."""
+        return self._cluster.start_call(self.id, "call", (function, *args), timeout_ms)
+
+
+def fault_kind(name: str) -> FaultKind:
+    """Return the built-in fault of this name, or raise `InvalidInput`."""
+    if name not in list(FaultKind):
+        raise InvalidInput(f"{name!r} is not a built-in fault; one of: {', '.join(FaultKind)}")
+    return FaultKind(name)

@@ -1,0 +1,136 @@
+"""Runs a user's parts against a state machine on the fast simulator."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, replace
+from typing import Final
+
+from simpy.events import ProcessGenerator
+
+from quorker_core.errors import InvalidInput
+from quorker_core.member.state_machine import StateMachine
+from quorker_core.raft.messages import NodeId
+from quorker_sim.cases.case import Case, Fault, Op
+from quorker_sim.cases.expansion import JOBS, expand
+from quorker_sim.cases.limits import OF_MEMBERSHIP
+from quorker_sim.custom.director import Director, Part
+from quorker_sim.custom.handles import ClientCall, Done, SimulatedCluster
+from quorker_sim.oracles.checks import Violation
+from quorker_sim.runs.machine_cluster import MachineCluster
+from quorker_sim.runs.machine_node import MachineNode
+from quorker_sim.world.host import leader_of
+from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.trace import Trace
+
+CALM_NS: Final = 15 * SECOND
+PROFILE: Final = replace(
+    JOBS, name="state machine", chaos_ms=(1_500, 3_000), faults_max=12, steady_ppm=0, bursts=False
+)
+
+
+def machine_case(seed: int, members: int) -> Case:
+    """Return the settings and built-in faults that a seed draws for a state machine."""
+    case = expand(seed, replace(PROFILE, sizes=(members,)))
+    changes = tuple(op for op in case.ops if op.kind in OF_MEMBERSHIP)
+    assert case.jobs is not None
+    jobs = replace(case.jobs, colocated=0 if changes else case.jobs.colocated)  # A removed member stops.
+    return replace(
+        case,
+        ops=changes,
+        jobs=jobs,
+        dead_in_calm=0,
+        calm_ns=CALM_NS,
+        prompt=False,
+        events_max=10 * case.events_max,
+    )
+
+
+class MachineRun(MachineCluster):
+    """Adds two phases to a run: the parts' `setup` before the faults, and their `check` after the
+    recovery."""
+
+    def __init__(
+        self, case: Case, trace: Trace, machine: type[StateMachine], parts: Mapping[str, Part]
+    ) -> None:
+        if case.real:
+            raise InvalidInput("real: a state machine runs on the fast simulator; leave `real` out")
+        super().__init__(case, trace, machine)
+        self.director = Director(parts, _Handle(self), trace.story)
+
+    def start(self) -> None:
+        for node in self.nodes.values():
+            node.start()
+        armed = self.world.traps.armed
+        traps = armed.copy()
+        armed.clear()
+        self.begin()
+        self.phase("setup", self.case.calm_ns, _Hooks("setup", self.director.setup))
+        armed.update(traps)
+        self.director.start()
+        self.nemesis.start()
+
+    def live(self) -> None:
+        super().live()
+        self.phase("check", self.case.calm_ns, _Hooks("check", self.director.check))
+
+    def perform(self, op: Op) -> None:
+        """Do nothing, because a case with a simulation has only changes of the members."""
+
+    def on_applied(self, node_id: NodeId, index: int, machine: StateMachine) -> None:
+        self.director.on_applied(machine)
+
+    def settle_members(self, leader: MachineNode, core: Collection[MachineNode]) -> list[MachineNode]:
+        """Also turn off the nodes that are no members, because their clients would wait forever."""
+        members = super().settle_members(leader, core)
+        if not leader.replica.is_changing_members:
+            for node in core:
+                if node not in members:
+                    node.crash(None)
+        return members
+
+    def owed(self) -> str:
+        return self.director.owed() or super().owed()
+
+
+@dataclass(frozen=True, slots=True)
+class _Hooks:
+    """Makes one hook of all parts the goal of a phase."""
+
+    name: str
+    watch: Callable[[], ProcessGenerator]
+
+    def verdict(self) -> Violation:
+        return Violation("liveness", f"a `{self.name}` method does not end")
+
+
+class _Handle(SimulatedCluster):
+    def __init__(self, run: MachineRun) -> None:
+        super().__init__(run.case, run.world.kernel, run.world.trace.story)
+        self._run = run
+
+    @property
+    def leader(self) -> int | None:
+        leader = leader_of(self._run.nodes)
+        return None if leader is None else leader.id
+
+    @property
+    def is_calm(self) -> bool:
+        return self._run.world.calm
+
+    @property
+    def machine(self) -> StateMachine | None:
+        running = [node for node in self._run.nodes.values() if node.raft is not None]
+        return max(running, key=lambda node: node.store.applied_index).machine if running else None
+
+    def _strike(self, fault: Fault) -> None:
+        self._run.nemesis.schedule(fault)
+
+    def _send(self, call: ClientCall, timeout_ms: int, done: Done) -> None:
+        client = self._run.clients[call.client]
+        if call.verb == "call":
+            raise InvalidInput("`call` needs an App: use `submit` and `read` with a state machine")
+        if call.verb == "submit":
+            client.submit(call.request, done, timeout_ms)
+        else:
+            client.read(call.request, done, timeout_ms, linearizable=call.verb == "read")

@@ -22,7 +22,8 @@ from typing import (
     overload,
 )
 
-from quorker.admin.records import JobLog, Progress, instant, job_log, job_progress
+from quorker.admin.blockers import read_blockers
+from quorker.admin.records import Blocker, JobLog, Progress, instant, job_log, job_progress
 from quorker.admin.restoring import restore_job
 from quorker.client.app_audit import audited_by_app
 from quorker.client.bulk_enqueue import require_whole_chain
@@ -148,6 +149,15 @@ class JobHandle(Generic[R_co]):
             self.host, job_result(self.id, timeout_in_seconds(timeout), self.host.read_result)
         )
         return result
+
+    def blockers(self) -> list[Blocker]:
+        """Return why the job is not running: each pause, limit, wait or missing worker that holds
+        it, with the remedy. The list is empty if the job is running or has finished."""
+        return run_sync(self.host, "job.ablockers()", _blockers(self.id))
+
+    async def ablockers(self) -> list[Blocker]:
+        """Like `blockers`, for async code."""
+        return await run_async(self.host, _blockers(self.id))
 
     def progress(self) -> Progress | None:
         """Return the last `current_job.progress(...)` of the job, up to a second late; None if
@@ -340,6 +350,10 @@ def read_job(job_id: str, query: str = "job", **args: Any) -> Operation[dict[str
 
 def no_such_job(job_id: str) -> JobNotFound:
     return JobNotFound(f"no job {job_id} in this cluster: it was never enqueued here, or it has expired")
+
+
+def _blockers(job_id: str) -> Operation[list[Blocker]]:
+    return (yield from read_blockers((yield from read_job(job_id, "job_details"))))
 
 
 def _journal(job_id: str, after: int = 0) -> Operation[dict[str, Any]]:

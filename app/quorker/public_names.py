@@ -1,6 +1,6 @@
 """Lists the names that `from quorker import ...` provides."""
 
-from quorker.admin.records import JobLog, LogLine, Progress
+from quorker.admin.records import Blocker, JobLog, LogLine, Progress
 from quorker.application import App
 from quorker.batches import Batch, BatchCounts, BatchHandle
 from quorker.client.step_records import StepInfo
@@ -64,6 +64,7 @@ __all__ = [
     "BatchHandle",
     "BatchNotFound",
     "BatchPending",
+    "Blocker",
     "BlockingCall",
     "Busy",
     "Call",

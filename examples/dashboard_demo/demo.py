@@ -3,8 +3,8 @@
     python examples/dashboard_demo/demo.py [--listen 127.0.0.1:7790]
 
 Three members run the jobs of an invented shop. Their wall clocks first pass a day within seconds,
-so that there is a history. Then jobs keep coming, one queue is late, and each minute the leader is
-killed.
+so that the charts and the history on disk have jobs. Then jobs keep coming, one queue is late,
+tenants take turns, durable jobs wait for a signal, and each minute the leader is killed.
 """
 
 from __future__ import annotations
@@ -26,15 +26,20 @@ import lively_shop
 import trio
 from lively_shop import (
     CUSTOMERS,
+    MERCHANTS,
     SUPPLIERS,
     app,
+    book_entry,
     enqueue_album,
+    export_sales,
+    fulfil_order,
     import_catalogue,
     next_call,
     notify_supplier,
     send_newsletter,
 )
 
+from quorker.admin import history, reads
 from quorker.cli.dashboard import LISTEN, pages_at
 from quorker.cli.serving import until_stopped
 from quorker.connection_context import OpenConnection
@@ -48,8 +53,9 @@ JOB_SECONDS: Final = 60.0  # on a busy machine
 KILL_SECONDS: Final = 60.0
 DOWN_SECONDS: Final = 10.0
 CATALOGUE_SECONDS: Final = 15.0
+MEMORY_JOBS: Final = 300  # Older finished jobs move to the history on disk.
 LATE_SECONDS: Final = 600  # how old the first jobs of the late queue are
-WORKERS: Final = "payments=2,mail=2,images=2,newsletter=1,catalogue=1,reports=1,default=1"
+WORKERS: Final = "payments=2,mail=2,images=2,newsletter=1,catalogue=1,reports=2,default=1"
 
 say: Final = partial(print, flush=True)
 
@@ -94,12 +100,13 @@ async def live(members: ShopMembers, listen: str) -> None:
     await members.start_all()
     async with app.connect(*addresses) as connection, trio.open_nursery() as nursery:
         say("three members run; a day passes within seconds")
+        await reads.run(connection.connection, history.set_limits("ada", memory_jobs=MEMORY_JOBS))
         await pass_a_day(members.clock, draw)
+        await app.aenqueue_many([fulfil_order.call(order_id) for order_id in (1001, 1002, 1003)])
         await app.aenqueue_many([import_catalogue.call(supplier) for supplier in SUPPLIERS * 8])
         members.clock.set(0)
-        await app.queues.apause("newsletter", reason="waits for the new text", author="ada")
-        await app.aenqueue_many([send_newsletter.call(customer) for customer in CUSTOMERS * 3])
-        await app.aenqueue_many([notify_supplier.call(supplier) for supplier in SUPPLIERS])
+        await enqueue_jobs_that_wait()
+        nursery.start_soon(export_reports)
         nursery.start_soon(sell, draw)
         nursery.start_soon(import_catalogues)
         nursery.start_soon(kill_leaders, members, connection)
@@ -118,6 +125,25 @@ async def pass_a_day(clock: WallClock, draw: Random) -> None:
         for job in await app.aenqueue_many([next_call(draw) for _ in range(jobs)]):
             with suppress(JobFailed):
                 await job.aresult(timeout=JOB_SECONDS)
+
+
+async def enqueue_jobs_that_wait() -> None:
+    """Enqueue jobs that wait for a paused queue, a retry, a failed job and their tenant's limit."""
+    await app.queues.apause("newsletter", reason="waits for the new text", author="ada")
+    await app.aenqueue_many([send_newsletter.call(customer) for customer in CUSTOMERS * 3])
+    await app.aenqueue_many([notify_supplier.call(supplier) for supplier in SUPPLIERS])
+    await app.aenqueue_many([book_entry.call("4711", cents) for cents in (5000, -9000, 1200, 300)])
+    await app.tenants.aset(MERCHANTS[0], concurrency=2, waiting_max=100)
+    await app.tenants.aset(MERCHANTS[1], weight=2)
+    await app.aenqueue_many([export_sales.call(MERCHANTS[0], month % 12 + 1) for month in range(60)])
+
+
+async def export_reports() -> None:
+    """Keep the tenants busy."""
+    for month in cycle(range(1, 13)):
+        with suppress(QuorkerError):  # a leader was killed, or the quota is used up
+            await app.aenqueue_many([export_sales.call(merchant, month) for merchant in MERCHANTS])
+        await trio.sleep(3)
 
 
 async def sell(draw: Random) -> None:

@@ -7,13 +7,14 @@ from typing import Any, Final
 
 import trio
 
-from quorker import App, Retry, current_job
+from quorker import App, Retry, WaitTimeout, current_job
 from quorker.jobs import Callback
 
 TWICE: Final = Retry(max=1, delays=[0.1])
 CUSTOMERS: Final = ("ada@shop.example", "grace@shop.example", "linus@shop.example", "margaret")
 SUPPLIERS: Final = ("north-lights", "lumen", "kettle-house", "two-wheels")
 PHOTOS: Final = ("teapot", "lamp", "bicycle", "chair")
+MERCHANTS: Final = ("acme", "globex", "initech")
 ROWS: Final = 400
 
 app = App("shop")
@@ -68,6 +69,48 @@ async def send_newsletter(customer: str) -> None:
 @app.task(queue="images")
 async def publish_album(name: str) -> str:
     return f"/albums/{name}"
+
+
+@app.task(queue="reports", tenant="{merchant}")
+async def export_sales(merchant: str, month: int) -> str:
+    """Merchants are tenants, so one with many exports does not delay the others."""
+    await trio.sleep(5)
+    return f"{merchant}-{month:02}.csv"
+
+
+@app.task(queue="payments", retry=TWICE, ordered="{account}")
+async def book_entry(account: str, cents: int) -> int:
+    """Fails for a negative amount, which holds the later entries of the account."""
+    if cents < 0:
+        raise ValueError(f"account {account} cannot be overdrawn by {-cents} cents")
+    return cents
+
+
+@app.step
+async def reserve_stock(order_id: int) -> str:
+    await trio.sleep(0.3)
+    return f"shelf {order_id % 20}"
+
+
+@app.step
+async def print_label(order_id: int) -> str:
+    await trio.sleep(0.5)
+    return f"parcel {order_id}"
+
+
+@app.task(durable=True)
+async def fulfil_order(order_id: int) -> str:
+    """Runs steps and a child job, sleeps, and waits for the signal `delivered`."""
+    await reserve_stock(order_id)
+    payment = await charge_card.aenqueue(order_id, 4200)
+    await payment.aresult()
+    parcel = await print_label(order_id)
+    await current_job.asleep(2)
+    try:
+        await current_job.areceive("delivered", timeout="3d")
+    except WaitTimeout:
+        return f"{parcel} is lost"
+    return f"{parcel} has arrived"
 
 
 @app.recurring("*/20 * * * *")

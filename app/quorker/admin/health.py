@@ -52,4 +52,5 @@ async def findings_of(member: Connection, status: Status) -> list[Finding]:
         rows = (await member.query(FINDINGS_QUERY, {})).value
     except (InvalidInput, NotApplied, Rejected):
         return list(status_findings(status))
-    return [Finding(**{field.name: row[field.name] for field in fields(Finding)}) for row in rows]
+    known = {field.name for field in fields(Finding)}
+    return [Finding(**{name: value for name, value in row.items() if name in known}) for row in rows]

@@ -13,6 +13,7 @@ from datetime import UTC, datetime
 from typing import Any, Final, TypeVar
 
 from quorker.admin import kinds
+from quorker.admin.blockers import read_blockers
 from quorker.admin.records import Page, unknown_page
 from quorker.admin.rows import (
     BatchJobRow,
@@ -123,7 +124,7 @@ def _job_entries(query: str, limit: int | None, after: str, **args: Any) -> Oper
 
 
 def _if_supported(query: str, **args: Any) -> Operation[Any]:
-    """Return the reply to a query, or None from a member of 0.1.0, which refuses it."""
+    """Return the reply to a query, or None from an older member, which refuses it."""
     try:
         return (yield QueryRequest(query, args))
     except (InvalidInput, Rejected):
@@ -141,13 +142,18 @@ def find_job(job_id: str, consistency: Consistency = "linearizable") -> Operatio
 
 
 def job(job_id: str, consistency: Consistency = "local") -> Operation[JobDetailRow]:
-    """Return a job with its progress and log. Raises `JobNotFound`, but only once the leader has
-    confirmed that the job is missing."""
+    """Return a job with its progress, log and blockers. Raises `JobNotFound`, but only once the
+    leader has confirmed that the job is missing."""
     found = (yield from find_job(job_id, consistency)) or (yield from find_job(job_id))
     if found is None:
         raise kinds.JOB.not_found([job_id])
     log = (yield from job_log(job_id)).reply
-    return JobDetailRow.of(found.reply, progress=log["progress"], log=log["lines"])
+    blockers = [
+        {name: getattr(each, name) for name in ("code", "subject", "summary", "remedy", "link")}
+        | {"until_wt": round(each.until.timestamp() * 1000) if each.until else 0}
+        for each in (yield from read_blockers(found.reply))
+    ]
+    return JobDetailRow.of(found.reply, progress=log["progress"], log=log["lines"], blockers=blockers)
 
 
 def job_log(job_id: str, after: int = 0) -> Operation[JobLogRow]:
@@ -165,6 +171,15 @@ def with_all_arguments(row: JobRow) -> Operation[JobRow]:
     """Return the row with its complete arguments, unless the job has expired meanwhile."""
     found = None if row.has_all_arguments else (yield QueryRequest("job", {"job_id": row.id}))
     return JobRow.of(row.reply, args=found["args"]) if found else row
+
+
+def results(job_ids: Sequence[str]) -> Operation[list[bytes | None]]:
+    """Return the packed results of the first of these jobs, and of at least one. A job that has no
+    result, or has expired, gets None."""
+    rows = yield from _if_supported("job_results", job_ids=job_ids)
+    if rows is None:
+        rows = [(yield QueryRequest("job", {"job_id": job_ids[0]}))]
+    return [row and row["result"] for row in rows]
 
 
 def enqueued_jobs(queue: str, limit: int | None = None, after: str = "") -> Operation[Page[JobRow]]:
@@ -352,6 +367,12 @@ def limits(limit: int | None = None, after: str = "") -> Operation[Page[LimitRow
         return LimitRow.of(row, next_start_in_ms=max(0, row["next_lt"] - now_lt))
 
     return (yield from by_rank("limits", limit_of, limit, after))
+
+
+def limit(key: str) -> Operation[LimitRow | None]:
+    """Return a limit key, or None if it is not in use."""
+    found = yield from _if_supported("limit", key=key)
+    return None if found is None else LimitRow.of(found, next_start_in_ms=0)
 
 
 def limit_rules(limit: int, after: str = "") -> Operation[dict[str, LimitRuleRow]]:

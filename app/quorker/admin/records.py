@@ -133,6 +133,23 @@ def job_summary(row: Mapping[str, Any]) -> JobSummary:
 
 
 @record
+class Blocker:
+    """Describes one thing that keeps a job from running, such as a paused queue or a full limit.
+
+    `code` is the stable name of its kind, and `subject` is the name or id of the thing. `summary`
+    and `remedy` are sentences for people. `link` is the path of the dashboard page that shows the
+    thing, or "". `until` is when the blocker ends by itself, if that is known.
+    """
+
+    code: str
+    subject: str
+    summary: str
+    remedy: str
+    link: str
+    until: datetime | None
+
+
+@record
 class JobDetails:
     """Everything that is stored about a job. `history` has the newest state first, and `worker` is
     the worker that runs the job, or "".
@@ -144,6 +161,7 @@ class JobDetails:
     `expires` is when the store removes the job, or None for never. `parameters` are set through the
     storage API. `result` consists of primitive values, and is None unless the job has succeeded.
     `timeout` is in seconds. `retry` has names instead of exception types, and no delay function.
+    `blockers` says why the job is not running.
     """
 
     summary: JobSummary
@@ -163,6 +181,7 @@ class JobDetails:
     result: Any
     timeout: float | None
     retry: Retry
+    blockers: tuple[Blocker, ...] = ()
 
 
 def job_details(found: Mapping[str, Any]) -> JobDetails:
@@ -181,6 +200,7 @@ def job_details(found: Mapping[str, Any]) -> JobDetails:
         result=result_value(found["result"]),
         timeout=found["timeout_ms"] / 1000 if found["timeout_ms"] else None,
         retry=_retry(found["retry"], found["headers"]),
+        blockers=tuple([from_reply(Blocker, each) for each in found.get("blockers", ())]),
     )
 
 

@@ -183,6 +183,18 @@ class JobLogRow(Row):
 
 
 @dataclass(frozen=True, kw_only=True)
+class BlockerRow(Row):
+    """A thing that keeps a job from running; see `records.Blocker`."""
+
+    code: str
+    subject: str
+    summary: str
+    remedy: str
+    link: str
+    until_wt: int
+
+
+@dataclass(frozen=True, kw_only=True)
 class JobDetailRow(JobRow):
     """Everything that is stored about a job. `history` has the newest state first."""
 
@@ -200,6 +212,7 @@ class JobDetailRow(JobRow):
     behind: str = ""  # the first job of its ordered key, if that is another job
     progress: ProgressRow | None = None
     log: Sequence[LogLineRow] = ()
+    blockers: Sequence[BlockerRow] = ()
 
     def shown_result(self) -> Any:
         """Return the decoded result, or its bytes if it is unreadable or too deep to print."""
@@ -361,6 +374,11 @@ class LockRow(Row):
     expires_in_ms: int | None
     waiting: int
     waiters: Sequence[int] = ()
+
+    @property
+    def is_internal(self) -> bool:
+        """Whether quorker holds this lock itself, to mark the running version of an app."""
+        return self.resource.startswith("quorker:schedules:")
 
     @property
     def holder(self) -> str:

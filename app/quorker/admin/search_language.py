@@ -26,7 +26,7 @@ from quorker_core.jobs.records.lifecycle import STATES
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Consistency
 
-TERM: Final = re.compile(r'(?:(-?[A-Za-z]+|args[.\[][^\s:"]*):)?("[^"]*"|[^\s"]+)(?=\s|$)')
+TERM: Final = re.compile(r'(?:(-?[A-Za-z]+|args[.\[][^\s:"]*):)?("(?:[^"]|"")*"|[^\s"]+)(?=\s|$)')
 TEXTS: Final = {
     "task": TASK_PATTERN,
     "queue": bounds.QUEUE,
@@ -45,6 +45,7 @@ NEGATED: Final = tuple([f"-{name}" for name in (*TEXTS, "state")])
 LISTS: Final = ("task", "queue")
 """These terms take several values. In a tag or an error, a comma is ordinary text."""
 NAMED: Final = re.compile(rf"(?<!\S)-?(?:{'|'.join(NAMES)}|args[.\[]\S*?):\S")
+_NEEDS_QUOTES: Final = r'[\s"]'
 SEARCH_CHARS_MAX: Final = 1000
 OPERATORS: Final = ("not", "and", "or")
 
@@ -199,7 +200,7 @@ def terms_of(text: str) -> Iterator[tuple[str, str]]:
         found = TERM.match(text, at)
         if found is None:
             raise InvalidInput(f'cannot read {text[at:]!r}: write name:value, or name:"two words"')
-        name, value = found[1], found[2].strip('"')
+        name, value = found[1], found[2].removeprefix('"').removesuffix('"').replace('""', '"')
         if name is None:
             _check_word(found[2], is_last=not text[found.end() :].strip())
             if has_word:
@@ -240,5 +241,6 @@ def search_in_errors(text: str) -> str:
 
 
 def _written(name: str, value: str) -> str:
-    value = value.partition('"')[0]  # no term can have one; the rest is a part of it
-    return f'{name}:"{value}"' if re.search(r"\s", value) else f"{name}:{value}"
+    """Return a term as it is typed. Within double quotes, a double quote is written twice."""
+    quoted = '"' + value.replace('"', '""') + '"'
+    return f"{name}:{quoted if re.search(_NEEDS_QUOTES, value) else value}"

@@ -13,7 +13,7 @@ from quorker.admin.changes import ChangeResult
 from quorker.admin.parsing import suggestion
 from quorker.admin.records import Page, result_value
 from quorker.admin.rows import Row
-from quorker.admin.text import count_text, instant_text
+from quorker.admin.text import count_text, instant_text, value_text
 from quorker.client.gateway import QueryRequest
 from quorker.client.operations import PAGE_ROWS, Operation, read_anywhere
 from quorker.client.step_records import checked_place, failure_of, has_value, new_signal, stored_record
@@ -75,7 +75,7 @@ class StepRow(Row):
     @property
     def outcome_text(self) -> str:
         """Return the error or the value of the call, or "" if it has neither."""
-        return self.error or ("" if self.value is None else repr(self.value))
+        return self.error or ("" if self.value is None else value_text(self.value))
 
 
 @dataclass(frozen=True, kw_only=True)

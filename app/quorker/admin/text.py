@@ -20,6 +20,7 @@ from quorker.admin.rows import (
     Row,
     WorkerRow,
 )
+from quorker.values.printable import with_joiners
 from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
 from quorker_core.jobs.schedules.cron import BadSchedule, explain
 from quorker_transport.clock import wall_ms
@@ -83,6 +84,11 @@ def age_text(since_wt: int | None) -> str:
     return duration_text(max(0, wall_ms() - since_wt)) if since_wt else ""
 
 
+def value_text(value: object) -> str:
+    """Return a user's value as Python would write it."""
+    return with_joiners(repr(value))
+
+
 def shortened(text: str, width: int) -> str:
     return text if len(text) <= width else text[: width - 1] + "…"
 
@@ -100,7 +106,7 @@ def call_text(row: CallRow) -> str:
     args, kwargs = row.shown_arguments()
     if args is None or kwargs is None:
         return f"{row.task}(<{row.args_size} bytes that cannot be shown>)"
-    shown = [repr(value) for value in args] + [f"{name}={value!r}" for name, value in kwargs.items()]
+    shown = [*map(value_text, args)] + [f"{name}={value_text(value)}" for name, value in kwargs.items()]
     return f"{row.task}({', '.join(shown)})"
 
 
@@ -111,7 +117,7 @@ def detail_fields(job: JobDetailRow) -> dict[str, str]:
         "job": job.id,
         "call": call_text(job),
         "state": (job.state or "none") + (reason and f" ({reason})"),
-        "result": "" if job.result is None else repr(job.shown_result()),
+        "result": "" if job.result is None else value_text(job.shown_result()),
         "queue": f"{job.queue}, priority {job.priority}",
         "attempts": f"{job.failures} failed, {job.deliveries} started",
         "retries": retries_text(job.retry),

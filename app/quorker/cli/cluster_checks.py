@@ -183,7 +183,7 @@ def judge_cluster(known: Status, members: Sequence[Probe], *, is_kubernetes: boo
 def _results(check: str, findings: Iterable[Finding]) -> list[CheckResult]:
     """Return the lines for the findings that belong to this check."""
     return [
-        CheckResult(each.severity, check, each.summary, each.remedy, each.code)
+        CheckResult(each.severity, check, each.full_summary, each.remedy, each.code)
         for each in findings
         if CHECK_OF_FINDING.get(each.code, "jobs") == check
     ]

@@ -158,6 +158,11 @@ async def list_jobs(
 
 def print_details(found: JobDetailRow) -> None:
     print_fields(detail_fields(found))
+    if found.blockers:
+        print("why it is not running")
+    for blocker in found.blockers:
+        print_line(f"  {blocker.summary}")
+        print_line(f"    {blocker.remedy}")
     print("history (newest first)")
     for entry in found.history:
         data = filter(None, (_state_detail(name, value) for name, value in entry.data.items()))
@@ -193,7 +198,7 @@ def _line_text(line: LogLineRow) -> str:
 
 @job_program.command
 async def show(*ids: str, client: ClientOptions = ClientOptions()) -> None:
-    """Show everything about jobs: call, history, worker, result or error, and log."""
+    """Show everything about jobs: call, why they wait, history, result or error, and log."""
     await show_each(client, JOBS, ids, partial(reads.job, consistency="linearizable"), print_details)
 
 

@@ -40,6 +40,7 @@ MAJORITY_WAIT_SECONDS: Final = 5.0
 CACHED_MAX: Final = 500
 THREADS_MAX: Final = 2  # each busy thread delays the event loop by the interpreter's switch interval
 TASK_SAMPLE: Final = 200
+LOCKS_EXAMINED: Final = 100
 
 
 class Cache(Generic[K, T]):
@@ -116,6 +117,7 @@ class Sources:
             lambda _: read_findings(connection, clients), FRESH_SECONDS
         )
         self.queues = Cache[None, Page[QueueRow]](lambda _: self.run(reads.queues()), COUNTS_FRESH_SECONDS)
+        self.internal_locks = Cache(self._count_internal_locks, FRESH_SECONDS)
         self.activity = Cache(self._update_activity, FRESH_SECONDS)
         self.counts = Cache(self._count, COUNTS_FRESH_SECONDS)
         self.task_stats = Cache(self._read_task_stats, COUNTS_FRESH_SECONDS)
@@ -171,6 +173,10 @@ class Sources:
         """Count the newest matches of a search with one query. Raises `InvalidInput`."""
         search = await current_search(self.connection, text)
         return await self.run(count_jobs(search, lambda: True, "error", "queue", "task"))
+
+    async def _count_internal_locks(self, _: None) -> int:
+        """Count the internal locks among the oldest ones. Apps take them when they start."""
+        return sum(row.is_internal for row in await self.run(reads.locks(LOCKS_EXAMINED)))
 
     async def _read_task_stats(self, task: str) -> TaskStatsRow:
         return await self.run(reads.task_stats(task, TASK_SAMPLE))

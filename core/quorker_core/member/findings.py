@@ -12,8 +12,8 @@ Findings are observations. They are not replicated and change nothing, so a new 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
 from typing import Final, Literal, TypeAlias
 
 Severity: TypeAlias = Literal["error", "warning"]
@@ -26,6 +26,8 @@ class Finding:
 
     `code` is the stable name of its kind. `subject` is the member id, queue, task, schedule or
     limit that it concerns, or "" for the whole cluster. `summary` and `remedy` are for people.
+    A member names only the first few subjects of a kind. The last finding of that kind counts the
+    others in `unlisted`.
     """
 
     code: str
@@ -33,14 +35,19 @@ class Finding:
     subject: str
     summary: str
     remedy: str
+    unlisted: int = 0
 
     @property
     def key(self) -> tuple[str, str]:
         """Identify the problem, whichever member reports it and however its numbers change."""
         return self.code, self.subject
 
+    @property
+    def full_summary(self) -> str:
+        return self.summary + (f" ({self.unlisted:,} more like this are not listed)" if self.unlisted else "")
+
     def __str__(self) -> str:
-        return f"{self.summary}: {self.remedy} [{self.code}]"
+        return f"{self.full_summary}: {self.remedy} [{self.code}]"
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,6 +171,12 @@ SCHEDULE_BROKEN: Final = FindingKind(
 
 KINDS: Final = {kind.code: kind for kind in list(globals().values()) if isinstance(kind, FindingKind)}
 """Maps each code to its kind of finding, the most urgent first."""
+
+
+def first_findings(findings: Sequence[Finding], count: int, total: int) -> list[Finding]:
+    """Return the first `count` of `total` findings of one kind. The last one counts the others."""
+    listed = [*findings[:count]]
+    return [*listed[:-1], replace(listed[-1], unlisted=total - len(listed))] if listed else []
 
 
 def merge_findings(findings: Iterable[Finding]) -> list[Finding]:

@@ -8,7 +8,6 @@ Queues take turns; see `QueueRotation`.
 from __future__ import annotations
 
 import shlex
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from typing import Final, NamedTuple
@@ -25,7 +24,7 @@ from quorker_core.jobs.records.lifecycle import DELETED, NO_WORKER, QUARANTINED,
 from quorker_core.jobs.records.queues import Queue
 from quorker_core.jobs.store import JobStore
 from quorker_core.member import findings as kinds
-from quorker_core.member.findings import Finding
+from quorker_core.member.findings import Finding, first_findings
 from quorker_core.member.restore import PAUSED_BY
 from quorker_core.member.rule_health import rule_findings
 
@@ -101,11 +100,11 @@ def store_findings(store: JobStore, now_wt: int, rotation: QueueRotation | None 
 
 
 def _first_of_each_kind(findings: Iterator[Finding]) -> Iterator[Finding]:
-    counts = Counter[str]()
+    by_code: dict[str, list[Finding]] = {}
     for finding in findings:
-        counts[finding.code] += 1
-        if counts[finding.code] <= SUBJECTS_MAX:
-            yield finding
+        by_code.setdefault(finding.code, []).append(finding)
+    for alike in by_code.values():
+        yield from first_findings(alike, SUBJECTS_MAX, len(alike) + alike[-1].unlisted)
 
 
 def sample_jobs(store: JobStore, state: str) -> Iterator[tuple[Job, int]]:

@@ -106,7 +106,7 @@ def test_one_term_is_replaced():
     assert with_term(text, "state", "deleted") == 'error:"timed out" state:deleted'
     assert with_term(text, "state", "") == 'error:"timed out"'
     assert value_of(text, "error") == "timed out"
-    assert with_term("", "error", 'Bad"Name') == "error:Bad"
+    assert with_term("", "error", 'Bad"Name') == 'error:"Bad""Name"'
 
 
 @pytest.mark.parametrize(

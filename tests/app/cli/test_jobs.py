@@ -157,6 +157,14 @@ def test_next_page_is_named_on_stderr(quorker: Quorker) -> None:
     assert [row["id"] for row in rest] == [ids[0]]
 
 
+def test_show_says_why_a_job_is_not_running(quorker: Quorker) -> None:
+    (job_id,) = waiting(quorker, "delayed", 1)
+    shown = ok(quorker("job", "show", job_id))
+    assert "why it is not running\n  The job is scheduled for " in shown
+    assert f"    Wait, or start the job now with `quorker job requeue {job_id}`.\n" in shown
+    assert json.loads(ok(quorker("job", "show", job_id, "-o", "json")))["blockers"][0]["code"] == "delay"
+
+
 def test_show_names_unknown_jobs(quorker: Quorker) -> None:
     ids = waiting(quorker, "several", 2)
     ran = quorker("job", "show", ids[0], NOBODY, ids[1], "-o", "json")

@@ -11,6 +11,7 @@ import pytest
 import trio
 
 from quorker import JobFailed, Retry
+from quorker.dashboard.pages import rendering
 
 AXE = Path(sys.prefix) / "node_modules/axe-core/axe.min.js"
 """The checks of https://github.com/dequelabs/axe-core, which `make test` installs."""
@@ -52,6 +53,7 @@ async def fill(shop, export, started):
     with trio.fail_after(60):
         await started.wait()
     await shop.queues.apause("mail", reason=HOSTILE[:200], author="ada")
+    await welcome.using(queue="nobody").aenqueue(0)
     await shop.schedules.aset("nightly", welcome.call(1, name=HOSTILE), cron="0 3 * * *", tz="Europe/Berlin")
     async with shop.batch(HOSTILE[:200], then=welcome.call(3)) as batch:
         first = await receipt.using(batch=batch).aenqueue(1, to=HOSTILE)
@@ -59,6 +61,7 @@ async def fill(shop, export, started):
     return [
         f"jobs/{failed.id}",
         f"jobs/{running.id}",
+        f"jobs/{waiting.id}",
         f"jobs/{waiting.id}/edit",
         "jobs?q=task:none",
         *REFUSED,
@@ -107,7 +110,8 @@ async def faults_of(page):
 @pytest.mark.skipif(not AXE.exists(), reason="needs axe-core, which `make test-slow` installs with npm")
 @pytest.mark.timeout(900)  # about 40 pages, on a machine that also does other things
 @pytest.mark.trio
-async def test_every_page_is_accessible_and_fits_a_phone(shop, open_dashboard, open_chromium):
+async def test_every_page_is_accessible_and_fits_a_phone(shop, open_dashboard, open_chromium, monkeypatch):
+    monkeypatch.setattr(rendering, "LATE_MS", -1)  # A late queue adds a label to the menu.
     paths, faults = [], []
     export = add_export(shop)
     async with open_dashboard() as browser, open_chromium() as page:

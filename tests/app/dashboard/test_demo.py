@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import subprocess
 import sys
@@ -15,17 +16,24 @@ COMMAND = (sys.executable, DEMO, "--listen", "127.0.0.1:0")
 
 
 @pytest.mark.slow
-def test_demo_has_a_day_of_history():
+def test_demo_has_a_day_of_history_tenants_and_durable_jobs():
     with subprocess.Popen(COMMAND, stdout=subprocess.PIPE, text=True) as demo:
         try:
             matches = (re.search(r"the dashboard is at (http://\S+)", line) for line in demo.stdout)
             address = next(found[1] for found in matches if found)
             with urllib.request.urlopen(address, timeout=60) as answer:
                 page = answer.read().decode()
+            tenants, history, durable = (
+                json.load(urllib.request.urlopen(f"{address}/api/v1/{path}", timeout=60))
+                for path in ("tenants", "store/history", "jobs?q=task:fulfil_order")
+            )
         finally:
             demo.terminate()
         assert "the demo stops on SIGTERM" in demo.stdout.read()
     assert demo.returncode == 0
+    assert "acme" in [each["name"] for each in tenants["tenants"]]
+    assert history["jobs"] > 0
+    assert len(durable["jobs"]) == 3
     assert "3 of 3 members up" in page
     hours = re.findall(r"one hour: (\d+) succeeded, \d+ failed</title>", page)
     assert len([hour for hour in hours if int(hour)]) >= 20

@@ -125,8 +125,16 @@ SCHEMAS: Final[Schema] = {
     "Enqueued": _with_warnings(id=TEXT),
     "Job": JOB,
     "JobDetails": {
-        "allOf": [reference("Job"), _object(result={}, history=_list(_object(name=TEXT, at_wt=WHOLE)))]
+        "allOf": [
+            reference("Job"),
+            _object(
+                result={},
+                history=_list(_object(name=TEXT, at_wt=WHOLE)),
+                blockers=_list(reference("Blocker")),
+            ),
+        ]
     },
+    "Blocker": _object(code=TEXT, subject=TEXT, summary=TEXT, remedy=TEXT, link=TEXT, until_wt=WHOLE),
     "Jobs": _page(jobs=_list(reference("Job"))),
     "Result": _object(
         id=TEXT,

@@ -5,10 +5,10 @@ from __future__ import annotations
 import csv
 import io
 import re
-from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from functools import partial
-from typing import Final
+from typing import Final, TypeAlias
 
 import trio
 from starlette.requests import Request
@@ -17,6 +17,7 @@ from starlette.types import Receive, Scope, Send
 
 from quorker.admin import reads
 from quorker.admin.events import JobChanges
+from quorker.admin.records import result_value
 from quorker.admin.rows import JobRow
 from quorker.admin.search import JobSearch, search_page
 from quorker.admin.search_language import current_search, search_of
@@ -35,7 +36,7 @@ ROWS_AT_A_TIME: Final = 100
 CHUNK_BYTES: Final = 256 * 1024  # of arguments
 COLUMNS: Final = (
     *("id", "state", "task", "args", "kwargs", "queue", "priority", "tags"),
-    *("created (UTC)", "changed (UTC)", "failures", "error", "message"),
+    *("created (UTC)", "changed (UTC)", "failures", "error", "message", "tenant", "result"),
 )
 BYTE_ORDER_MARK: Final = "\ufeff"
 """Excel reads a file as UTF-8 only if it begins with this mark."""
@@ -108,18 +109,28 @@ def _event_texts(rows: Sequence[JobRow], wanted: JobSearch) -> list[str]:
 
 async def export_csv(request: SiteRequest) -> Response:
     head = BYTE_ORDER_MARK + _csv_text([COLUMNS])
-    return await _export(request, "text/csv; charset=utf-8", head, lambda rows: _csv_text(map(_cells, rows)))
+    return await _export(request, "text/csv; charset=utf-8", head, _csv_rows)
 
 
 async def export_lines(request: SiteRequest) -> Response:
-    return await _export(
-        request, "application/jsonl", "", lambda rows: "".join(to_json(document(row)) + "\n" for row in rows)
-    )
+    return await _export(request, "application/jsonl", "", _json_lines)
 
 
-async def _export(
-    request: SiteRequest, media: str, head: str, encode: Callable[[Sequence[JobRow]], str]
-) -> Response:
+Encoder: TypeAlias = Callable[[SiteRequest, Sequence[JobRow]], Awaitable[tuple[str, int]]]
+"""Returns the text for the first of some rows, and how many rows that text has."""
+
+
+async def _csv_rows(request: SiteRequest, rows: Sequence[JobRow]) -> tuple[str, int]:
+    results = await request.run(reads.results([row.id for row in rows]))
+    return await request.sources.compute(lambda: _csv_text(map(_cells, rows, results))), len(results)
+
+
+async def _json_lines(request: SiteRequest, rows: Sequence[JobRow]) -> tuple[str, int]:
+    text = await request.sources.compute(lambda: "".join(to_json(document(row)) + "\n" for row in rows))
+    return text, len(rows)
+
+
+async def _export(request: SiteRequest, media: str, head: str, encode: Encoder) -> Response:
     """Send the jobs that match the search as a file. Raises `InvalidInput`."""
     search = await current_search(request.connection, request.parameter("q"))
     # The first page is read before the response begins, because a later error has no status.
@@ -130,13 +141,21 @@ async def _export(
         rows, after = first_page
         while True:
             for group in _groups(rows):
-                whole = [await request.run(reads.with_all_arguments(row)) for row in group]
-                yield await request.sources.compute(partial(encode, whole))
+                async for text in _encoded(request, group, encode):
+                    yield text
             if not after:
                 return
             rows, after = await request.run(search_page(search, ROWS_AT_A_TIME, after))
 
     return _Stream(EXPORTS, chunks(), media, {"Content-Disposition": "attachment"})
+
+
+async def _encoded(request: SiteRequest, rows: Sequence[JobRow], encode: Encoder) -> AsyncGenerator[str]:
+    rows = [await request.run(reads.with_all_arguments(row)) for row in rows]
+    while rows:
+        text, count = await encode(request, rows)
+        rows = rows[count:]
+        yield text
 
 
 def _groups(rows: Sequence[JobRow]) -> list[list[JobRow]]:
@@ -158,13 +177,14 @@ def _csv_text(rows: Iterable[Sequence[object]]) -> str:
     return text.getvalue()
 
 
-def _cells(job: JobRow) -> list[object]:
+def _cells(job: JobRow, result: bytes | None) -> list[object]:
     args, kwargs = job.shown_arguments()
     cells = (
         *(job.id, printable(job.state or ""), job.task, json_text(args), json_text(kwargs)),
         *(job.queue, job.priority, printable(", ".join(job.tags))),
         *(instant_text(job.created_wt), instant_text(job.state_wt), job.failures),
         *map(printable, job.error or ("", "")),
+        *(printable(job.tenant), "" if result is None else json_text(result_value(result))),
     )
     return [_as_text(cell) if isinstance(cell, str) else cell for cell in cells]
 

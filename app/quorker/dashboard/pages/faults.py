@@ -10,7 +10,7 @@ from quorker.dashboard.forms import read_files
 from quorker.dashboard.pages.rendering import page
 from quorker.dashboard.routing import Quota, SiteRequest, route
 from quorker.dashboard.timeline.live_story import NS, live_story
-from quorker.dashboard.timeline.picture import named, picture_of
+from quorker.dashboard.timeline.picture import EVENTS_SHOWN, named, picture_of
 from quorker.dashboard.timeline.recordings import BYTES_MAX, picture_in
 from quorker_transport.clock import wall_ms
 
@@ -25,9 +25,7 @@ async def live(request: SiteRequest) -> Response:
     story = live_story(await request.sources.reports.get(None), now_wt)
     first_ns = story.events[0].at_ns if story.events else now_wt * NS
     picture = picture_of(story, max(first_ns, (now_wt - SPANS_MS[span]) * NS), now_wt * NS)
-    return await page(
-        request, "timeline.html", picture=picture, span=span, spans=SPANS_MS, name="", named=named
-    )
+    return await _page(request, picture=picture, span=span, spans=SPANS_MS, name="")
 
 
 async def recorded(request: SiteRequest) -> Response:
@@ -35,9 +33,11 @@ async def recorded(request: SiteRequest) -> Response:
     with UPLOADS.held_by(request):
         files = await read_files(request, BYTES_MAX)
         picture = await picture_in(files)
-    return await page(
-        request, "timeline.html", picture=picture, span="", spans=(), name=", ".join(files), named=named
-    )
+    return await _page(request, picture=picture, span="", spans=(), name=", ".join(files))
+
+
+async def _page(request: SiteRequest, **context: object) -> Response:
+    return await page(request, "timeline.html", 200, named=named, events_shown=EVENTS_SHOWN, **context)
 
 
 ROUTES: Final = (route("/timeline", get=live, post=recorded),)

@@ -27,6 +27,7 @@ from quorker.dashboard.job_actions import ACTIONS, Action
 from quorker.dashboard.pages.rendering import bare_page, page, redirect
 from quorker.dashboard.routing import SiteRequest, route, status_of
 from quorker.values.payload import PAYLOAD_BYTES_MAX
+from quorker.values.printable import printable
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.records.lifecycle import ENDED, FAILED, QUARANTINED
 
@@ -111,11 +112,9 @@ async def edit(request: SiteRequest) -> Response:
 
 def _visible_json(text: str) -> str:
     """Escape invisible characters as JSON does. The page would otherwise show Python's escapes,
-    such as `\\xa0`, which are not JSON."""
-    text = text.replace("\r\n", "\n")
-    return "".join(
-        [each if each.isprintable() or each in "\n\t" else json.dumps(each)[1:-1] for each in text]
-    )
+    such as `\\x7f`, which are not JSON."""
+    lines = text.replace("\r\n", "\n").expandtabs().split("\n")
+    return "\n".join([printable(line, json.dumps) for line in lines])
 
 
 def _parse(text: str | None, kind: type[Any]) -> Any:

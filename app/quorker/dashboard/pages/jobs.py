@@ -17,7 +17,7 @@ from quorker.admin.search_language import current_search, search_in_errors, valu
 from quorker.dashboard.job_actions import ACTIONS, RESULTS, actions_for
 from quorker.dashboard.pages.attempts import parts_of, steps_of
 from quorker.dashboard.pages.rendering import ROWS, page, redirect
-from quorker.dashboard.pages.steps import TimeAxis
+from quorker.dashboard.pages.steps import TimeAxis, last_try_wt
 from quorker.dashboard.routing import SiteRequest, route
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.bounds import ERROR_TYPE_CHARS_MAX
@@ -27,17 +27,20 @@ from quorker_transport.clock import wall_ms
 JOBS_PER_PAGE: Final = 50
 SEARCH_SECONDS: Final = 0.5
 VALUES_SHOWN: Final = 8
+CONTINUATIONS_MAX: Final = 1000  # A member lists no more.
 
 
 @dataclass(frozen=True, slots=True)
 class Facet:
     """The most frequent values of the search term `name`, each with its number of jobs. `chosen` is
-    the value in the search, or "". If it is not complete, only the newest jobs were counted."""
+    the value in the search, or "". If it is not complete, only the newest jobs were counted.
+    `others` counts the values that are left out."""
 
     name: str
     values: Sequence[tuple[str, int]]
     chosen: str
     is_complete: bool
+    others: int
 
 
 async def search(request: SiteRequest) -> Response:
@@ -88,7 +91,8 @@ async def _is_job_id(request: SiteRequest, text: str) -> bool:
 
 async def _facet(request: SiteRequest, text: str, name: str) -> Facet:
     found = await request.sources.counts.get(with_term(text, name, ""))
-    return Facet(name, found.by[name].most_common(VALUES_SHOWN), value_of(text, name), found.is_complete)
+    shown = found.by[name].most_common(VALUES_SHOWN)
+    return Facet(name, shown, value_of(text, name), found.is_complete, len(found.by[name]) - len(shown))
 
 
 def _only_term(text: str, name: str, value: str) -> str:
@@ -124,11 +128,13 @@ async def show(request: SiteRequest) -> Response:
         actions={name: each for name, each in actions.items() if not useless.get(name)},
         recorded=recorded,
         axis=TimeAxis.of(recorded.steps.items, job.state_wt if job.state in ENDED else wall_ms()),
+        last_try_wt=last_try_wt,
         has_ended=job.state in ENDED,
         is_editable=not recorded.total and not await request.sources.compute(partial(why_not, job)),
         result=RESULTS.get(request.parameter("done"), ""),
         steps=steps_of(job.history, job.deliveries),
         parts_of=parts_of,
+        continuations_max=CONTINUATIONS_MAX,
         alike=alike,
         others=others,
     )
@@ -136,7 +142,7 @@ async def show(request: SiteRequest) -> Response:
 
 def is_searchable(error_type: str) -> bool:
     """Return whether a type of error can be written as a search term."""
-    return 0 < len(error_type) <= ERROR_TYPE_CHARS_MAX and '"' not in error_type
+    return 0 < len(error_type) <= ERROR_TYPE_CHARS_MAX
 
 
 async def _same_failures(request: SiteRequest, job: JobRow) -> tuple[str, int | None]:

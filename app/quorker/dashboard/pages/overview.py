@@ -21,9 +21,10 @@ from quorker.dashboard.pages.pausing import QUEUE_PAUSING
 from quorker.dashboard.pages.rendering import ROWS, one_page, page
 from quorker.dashboard.routing import SiteRequest, route
 from quorker.dashboard.sources import TASK_SAMPLE
+from quorker_core.member.findings import Finding
 
 QUEUES_SHOWN: Final = 10
-FINDINGS_SHOWN: Final = 20
+FINDINGS_SHOWN: Final = 3  # of each kind
 FAILURES_SHOWN: Final = 5
 JOBS_SHOWN: Final = 10
 WORKERS_SHOWN: Final = 20
@@ -44,12 +45,10 @@ class FailureGroup:
 async def overview(request: SiteRequest) -> Response:
     """Show what needs attention, the charts of all jobs, and the most urgent queues."""
     queues = (await _queues_by_lateness(request))[:QUEUES_SHOWN]
-    findings = await request.sources.findings.get(None)
     return await page(
         request,
         "overview.html",
-        findings=findings[:FINDINGS_SHOWN],
-        more_findings=len(findings[FINDINGS_SHOWN:]),
+        findings=_finding_groups(await request.sources.findings.get(None)),
         failures=await _failure_groups(request, "state:failed"),
         charts=await read_charts(request, ALL_JOBS),
         queues=queues,
@@ -117,6 +116,17 @@ async def _task(request: SiteRequest, name: str) -> Response:
     )
 
 
+def _finding_groups(findings: Sequence[Finding]) -> list[tuple[Sequence[Finding], int]]:
+    """Return the first findings of each kind, with the number of the others."""
+    by_code: dict[str, list[Finding]] = {}
+    for finding in findings:
+        by_code.setdefault(finding.code, []).append(finding)
+    return [
+        (alike[:FINDINGS_SHOWN], len(alike[FINDINGS_SHOWN:]) + sum(each.unlisted for each in alike))
+        for alike in by_code.values()
+    ]
+
+
 async def _queues_by_lateness(request: SiteRequest) -> list[QueueRow]:
     """Return the queues with the longest wait first, and the paused queues last."""
     rows = await request.run(reads.queues())
@@ -130,7 +140,8 @@ async def _last_hour(
 
 
 async def _failure_groups(request: SiteRequest, search: str) -> list[FailureGroup]:
-    """Return the largest groups among the failed jobs that match a search."""
+    """Return the largest groups among the failed jobs that match a search. If they leave jobs out,
+    a last group without a task stands for all jobs."""
     counts, groups = request.sources.counts, list[FailureGroup]()
     for task, _ in (await counts.get(search)).by["task"].most_common(FAILURES_SHOWN):
         of_task = with_term(search, "task", task)
@@ -140,7 +151,10 @@ async def _failure_groups(request: SiteRequest, search: str) -> list[FailureGrou
             for error, jobs in found.by["error"].items()
             if is_searchable(error)
         ]
-    return sorted(groups, key=lambda group: -group.jobs)[:FAILURES_SHOWN]
+    groups, found = sorted(groups, key=lambda group: -group.jobs)[:FAILURES_SHOWN], await counts.get(search)
+    if found.total > sum(group.jobs for group in groups):
+        groups.append(FailureGroup("", "", found.total, found.is_complete, search))
+    return groups
 
 
 ROUTES: Final = (

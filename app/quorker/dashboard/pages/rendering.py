@@ -31,7 +31,7 @@ from quorker.dashboard.guard import may_act, may_administer
 from quorker.dashboard.pages.quorum import quorum_of, survives
 from quorker.dashboard.proxies import root_of, route_path
 from quorker.dashboard.routing import SiteRequest
-from quorker.values.printable import printable
+from quorker.values.printable import printable, with_joiners
 from quorker_core.jobs.records.lifecycle import STATES
 from quorker_core.member.store_health import LATE_MS
 from quorker_transport.clock import wall_ms
@@ -68,7 +68,7 @@ def _iso(at_wt: int) -> str:
 
 def _sentence(text: str) -> Markup:
     """Return a message with a capital letter, and with its `commands` marked as code."""
-    parts = printable(text[:1].upper() + text[1:]).split("`")
+    parts = printable(with_joiners(text[:1].upper() + text[1:])).split("`")
     return Markup().join(
         Markup("<code>{}</code>").format(part) if index % 2 else part for index, part in enumerate(parts)
     )
@@ -131,6 +131,7 @@ async def page(request: SiteRequest, template: str, status_code: int = 200, **co
         "counts": await request.run(reads.statistics()),
         "stored": await request.run(reads.state_counts()),
         "sizes": await request.run(reads.store_sizes()),
+        "internal_locks": await request.sources.internal_locks.get(None),
         "late_queues": sum(map(is_late, await request.sources.queues.get(None))),
         "up": quorum_of(status).voters_up,
         "survives": survives(status),

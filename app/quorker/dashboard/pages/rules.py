@@ -12,6 +12,7 @@ from quorker.admin import rules
 from quorker.admin.kinds import Kind
 from quorker.admin.parsing import argument
 from quorker.admin.records import Page
+from quorker.admin.search_language import with_term
 from quorker.dashboard.forms import read_form
 from quorker.dashboard.pages.rendering import ROWS, page, redirect
 from quorker.dashboard.routing import SiteRequest, route
@@ -33,7 +34,7 @@ async def tenants(request: SiteRequest) -> Response:
     else:
         rows = await request.run(rules.tenants(ROWS, request.parameter("start")))
     result = await result_of(request, rules.TENANT)
-    return await page(request, "tenants.html", rows=rows, name=name, result=result)
+    return await page(request, "tenants.html", rows=rows, name=name, result=result, with_term=with_term)
 
 
 async def result_of(request: SiteRequest, kind: Kind) -> str:

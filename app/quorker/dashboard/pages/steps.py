@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import Final
 
 from starlette.responses import Response
@@ -17,27 +18,57 @@ from quorker.dashboard.pages.rendering import page, redirect
 from quorker.dashboard.routing import SiteRequest, route, status_of
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 
-NARROWEST: Final = 0.8  # percent, so that a step of a millisecond is visible beside a wait of days
+NARROWEST: Final = 0.8  # percent, so that a step of a millisecond is visible
+LONGEST_WAIT_MS_MIN: Final = 1000
 
 
 @dataclass(frozen=True, slots=True)
 class TimeAxis:
-    """Maps wall times to percentages of the width of a chart."""
+    """Maps wall times to percentages of the width of a chart.
+
+    A wait of days would squeeze all steps into slivers. The periods in `shortened`, in which no
+    step ran, are therefore drawn as if each had lasted only `longest_wait_ms`.
+    """
 
     start_wt: int
     end_wt: int
+    shortened: Sequence[tuple[int, int]] = ()
+    longest_wait_ms: int = 0
 
     @classmethod
     def of(cls, rows: Sequence[StepRow], now_wt: int) -> TimeAxis:
         """Return the axis that fits these steps. A step that has not ended lasts until `now_wt`."""
-        times = [at for row in rows for at in (row.started_wt, row.ended_wt or now_wt)] or [now_wt]
-        return cls(min(times), max(times))
+        runs = [(last_try_wt(row), row.ended_wt) for row in rows if row.kind == "step" and row.ended_wt]
+        ends = [at for row in rows for at in (row.started_wt, row.ended_wt or now_wt)]
+        times = sorted({*ends, *(start for start, _ in runs)}) or [now_wt]
+        longest_ms = max(LONGEST_WAIT_MS_MIN, sum(end - start for start, end in runs))
+        long_waits = [(start, end) for start, end in pairwise(times) if end - start > longest_ms]
+        return cls(times[0], times[-1], long_waits, longest_ms)
 
     def bar(self, from_wt: int, to_wt: int) -> tuple[float, float]:
         """Return the left edge and the width of a bar. If `to_wt` is 0, it reaches to the end."""
-        scale = (100 - NARROWEST) / max(1, self.end_wt - self.start_wt)
-        width = max(0, (to_wt or self.end_wt) - from_wt) * scale + NARROWEST
-        return round((from_wt - self.start_wt) * scale, 2), round(width, 2)
+        left, right = self._percent(from_wt), self._percent(to_wt or self.end_wt)
+        return round(left, 2), round(max(0, right - left) + NARROWEST, 2)
+
+    def breaks(self, from_wt: int, to_wt: int) -> list[float]:
+        """Return the middle of each shortened period within a bar."""
+        return [
+            round((self._percent(start) + self._percent(end)) / 2, 2)
+            for start, end in self.shortened
+            if from_wt <= start and end <= (to_wt or self.end_wt)
+        ]
+
+    def _percent(self, at_wt: int) -> float:
+        return (100 - NARROWEST) * self._drawn_ms(at_wt) / max(1, self._drawn_ms(self.end_wt))
+
+    def _drawn_ms(self, at_wt: int) -> int:
+        saved_ms = sum(end - start - self.longest_wait_ms for start, end in self.shortened if end <= at_wt)
+        return at_wt - self.start_wt - saved_ms
+
+
+def last_try_wt(row: StepRow) -> int:
+    """Return when the last try of a finished step began."""
+    return max(row.started_wt, row.ended_wt - row.ran_ms) if row.tries > 1 else row.started_wt
 
 
 async def show_signal(

@@ -8,6 +8,7 @@ from starlette.responses import Response
 
 from quorker.admin import reads, rules
 from quorker.admin.member_reports import read_workers
+from quorker.admin.records import Page
 from quorker.dashboard.pages.pausing import WORKER_PAUSING
 from quorker.dashboard.pages.rendering import ROWS, one_page, page
 from quorker.dashboard.pages.rules import result_of
@@ -20,6 +21,7 @@ async def workers(request: SiteRequest) -> Response:
     """Show the workers, the busiest first, and the jobs of the worker that `name` selects."""
     rows = await read_workers(request.connection, await request.sources.reports.get(None))
     chosen = next((row for row in rows if row.name == request.parameter("name")), None)
+    jobs = await request.run(reads.jobs_of_worker(chosen)) if chosen else []
     return await page(
         request,
         "workers.html",
@@ -28,7 +30,8 @@ async def workers(request: SiteRequest) -> Response:
         busy=sum(row.busy or 0 for row in rows),
         slots=sum(row.slots for row in rows),
         chosen=chosen,
-        jobs=(await request.run(reads.jobs_of_worker(chosen)))[:ROWS] if chosen else (),
+        jobs=jobs[:ROWS],
+        running=len(jobs),
         result=WORKER_PAUSING.result(request, chosen.paused) if chosen else "",
     )
 
@@ -45,6 +48,7 @@ async def limits(request: SiteRequest) -> Response:
         held=await request.run(rules.held_keys(ROWS, request.parameter("held"))),
         result=await result_of(request, rules.LIMIT),
         key=key,
+        chosen=await request.run(reads.limit(key)) if key else None,
         jobs_of=await request.run(reads.jobs_of_limit(key, JOBS_SHOWN)) if key else None,
     )
 
@@ -53,7 +57,8 @@ async def locks(request: SiteRequest) -> Response:
     """Show who holds each lock, and who waits for it."""
     rows = await request.run(reads.locks(ROWS, request.parameter("start")))
     processes = await request.run(reads.workers(with_clients=True)) if rows else ()
-    return await page(request, "locks.html", rows=rows, processes={row.session: row for row in processes})
+    own = Page(tuple([row for row in rows if not row.is_internal]), rows.after)
+    return await page(request, "locks.html", rows=own, processes={row.session: row for row in processes})
 
 
 ROUTES: Final = (

@@ -56,7 +56,7 @@ async function values({ name, part, before, after }) {
   const more = found.is_complete ? "" : "+"; // only the newest jobs were counted
   return found.counts.slice(0, VALUES).map(({ value, jobs }) => {
     const shown = name === "state" ? value.toLowerCase() : value;
-    const written = /\s/.test(shown) ? `"${shown}"` : shown;
+    const written = /[\s"]/.test(shown) ? `"${shown.replaceAll('"', '""')}"` : shown;
     return { text: `${name}:${written} `, shown, about: jobs.toLocaleString("en") + more };
   });
 }

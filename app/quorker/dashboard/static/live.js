@@ -33,7 +33,7 @@ export function localise(root) {
 /** Adds a zone to a search that has a date or a time of day. The zone is part of the search, so
  * exports, bulk actions and links that are passed on all mean the same jobs. */
 export function withZone(search, name = zone) {
-  const terms = search.replace(/(error|tag|tenant|args\S*):"[^"]*"/g, "");
+  const terms = search.replace(/(error|tag|tenant|args\S*):(?:"[^"]*")+/g, "");
   const needsZone = /(^|\s)(after|before|since|changed):"?\d+[-:]/.test(terms) && !/(^|\s)tz:/.test(terms);
   return needsZone && zone !== "UTC" ? `${search.trim()} tz:${name}` : search;
 }

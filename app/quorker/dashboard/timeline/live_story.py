@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from quorker.admin.member_reports import MemberEvent, Report
 from quorker.admin.text import duration_text
-from quorker_sim.stories.story import NEMESIS, Event, Kind, Story
+from quorker_sim.stories.story import NEMESIS, RUN, Event, Kind, Story
 
 NS: Final = 1_000_000
 
@@ -31,6 +31,7 @@ def live_story(reports: Mapping[int, Report], now_wt: int) -> Story:
     ]
     entries += _absences(reports, now_wt)
     entries += _forgotten_leaders(reports)
+    entries.append(_Entry(now_wt, RUN, Kind.NOTE, "now", {}))  # Bars end with the last event.
     story = Story()
     for number, each in enumerate(sorted(entries, key=lambda each: each.at_wt), start=1):
         event = Event(number, each.at_wt * NS, each.lane, each.kind, each.text, (), dict(each.details))

@@ -26,6 +26,7 @@ from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.steps.lifecycle import has_version
 from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.tenants.limiters import KeyRefusal
+from quorker_core.jobs.tenants.rule_table import GROUP_END
 from quorker_core.jobs.workers.routing import ISOLATED
 
 BlockerCode: TypeAlias = Literal[
@@ -49,9 +50,10 @@ class BlockerFacts(NamedTuple):
     """Describes one thing that keeps a job from running.
 
     `subject` is the name or id of that thing: a queue, worker, task, tenant, limit key, job, batch,
-    signal or step. `state` is the state of a job or batch, and `detail` is the reason of a pause or
-    the condition of a continuation. `number` is how many jobs use up a `limit`, or how many things
-    the job waits for. `until_wt` is when the blocker ends by itself, or 0.
+    signal or step. `state` is the state of a job or batch, and `detail` is the reason of a pause,
+    the condition of a continuation, the ordered key, or the rule that pauses a limit key. `number`
+    is how many jobs use up a `limit`, or how many things the job waits for. `until_wt` is when the
+    blocker ends by itself, or 0.
     """
 
     code: BlockerCode
@@ -124,8 +126,15 @@ def _limit_key(tables: Tables, entry: QueueEntry) -> Iterator[BlockerFacts]:
         if code:
             limit = limiter.rule.concurrency or waiting.limit
             until_wt = wall_time_at(tables, limiter.due_lt) if code == "rate" else 0
-            yield BlockerFacts(code, entry.key, number=limiter.holders, limit=limit, until_wt=until_wt)
+            paused = _paused_rule(tables, entry.key) if code == "limit_paused" else ""
+            yield BlockerFacts(code, entry.key, "", paused, limiter.holders, limit, until_wt)
             return
+
+
+def _paused_rule(tables: Tables, key: str) -> str:
+    """Return the name under which a paused key must be resumed: that of its group, or its own."""
+    group = key.partition(GROUP_END)[0]
+    return group if tables.run_rules.effective("limit", group).paused else key
 
 
 def _workers_of(tables: Tables, queue_name: str) -> list[Session]:

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import json
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
+from quorker.admin.member_reports import Report
+from quorker.dashboard.timeline.live_story import NS, live_story
 from quorker.dashboard.timeline.picture import BARS_MAX, LANES_MAX, picture_of
 from quorker_jepsen_like.waiting import poll
 from quorker_sim.stories.diagram import page_of, read_story
@@ -29,6 +32,21 @@ def small_story():
         story.now = lambda at_ms=at_ms: at_ms * 1_000_000
         story.begin(lane, kind, text, **details)
     return story
+
+
+def test_roles_are_drawn_until_now_even_if_nothing_has_happened_lately():
+    elected = {
+        "kind": "role",
+        "at_wt": 1000,
+        "lasted_ms": 0,
+        "text": "leader",
+        "term": 2,
+        "why": "",
+        "node": 1,
+    }
+    story = live_story({1: Report(SimpleNamespace(node_id=1), events=[elected])}, now_wt=9000)
+    (lane,) = picture_of(story, 5000 * NS, 9000 * NS).lanes
+    assert [(bar.kind, bar.start, bar.width) for bar in lane.bars] == [("leader", 0, 100)]
 
 
 async def upload(browser, **files):

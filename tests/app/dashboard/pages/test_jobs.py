@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import csv
 from contextlib import suppress
 
 import pytest
@@ -180,3 +181,37 @@ async def test_long_search_says_how_far_back_it_looked(shop, open_dashboard, see
         assert "No match yet. Searched back to 2" in shown.text
         (older,) = [attrs["href"] for _, attrs in shown.tags if "data-older" in attrs]
         assert "receipt(7)" in see((await browser.get(older)).text).text
+
+
+@pytest.mark.trio
+async def test_page_api_and_python_say_why_a_job_is_not_running(shop, open_embedded, see):
+    async with open_embedded(root="/ops") as (browser, _):
+        await shop.queues.apause("mail", reason="<new> text")
+        job = await shop.tasks["receipt"].aenqueue(1)
+        shown = see((await browser.get(f"/jobs/{job.id}")).text)
+        in_api = (await browser.get(f"/api/v1/jobs/{job.id}")).json()["blockers"]
+        in_python = (await shop.monitoring.ajob(job.id)).blockers
+        from_handle = await job.ablockers()
+    assert tuple(from_handle) == in_python
+    assert "Why it is not running Queue mail is paused: <new> text." in shown.text
+    assert "Run quorker queue resume mail." in shown.text
+    assert shown.links().count("/ops/queues?name=mail") == 3
+    assert [each["code"] for each in in_api] == ["queue_paused", "no_worker"]
+    assert [each["summary"] for each in in_api] == [each.summary for each in in_python]
+
+
+@pytest.mark.trio
+async def test_odd_tenant_has_a_link_to_its_jobs_and_is_exported_with_the_result(shop, open_embedded, see):
+    tenant, name = 'O\'Brien "Sons", Inc', "\u0645\u06cc\u200c\u0631\u0648\u0645"
+    async with open_embedded(workers=1) as (browser, _):
+        await shop.tenants.aset(tenant, weight=2)
+        await (await shop.tasks["welcome"].using(tenant=tenant).aenqueue(1, name)).aresult(60)
+        await shop.tasks["welcome"].aenqueue(2)
+        (link,) = [each for each in see((await browser.get("/tenants")).text).links() if "q=tenant" in each]
+        listed = see((await browser.get(link)).text).text
+        exported = (await browser.get(link.replace("/jobs", "/api/v1/jobs.csv"))).text
+    assert f"welcome(1, '{name}')" in listed
+    assert "welcome(2)" not in listed
+    assert [(row["tenant"], row["result"]) for row in csv.DictReader(exported.splitlines())] == [
+        (tenant, f'"{name}"')
+    ]

@@ -110,3 +110,13 @@ async def test_lost_members_are_reported_and_old_answers_say_so(tmp_path, open_d
             await wait_for_finding("no_leader", is_stale=True)
             for path in ("/", "/jobs", "/queues", "/tasks", "/retries", "/recurring", "/cluster"):
                 assert "This answer may be out of date" in (await browser.get(path)).text, path
+
+
+@pytest.mark.trio
+async def test_overview_counts_the_findings_that_it_leaves_out(shop, open_embedded, see):
+    async with open_embedded() as (browser, _):
+        for number in range(15):
+            await shop.limits.aset(f"key-{number}", paused=True)
+        text = see((await browser.get("/")).text).text
+    assert text.count("is paused, so its jobs do not start") == 3
+    assert "and 12 more like this" in text

@@ -62,6 +62,14 @@ def test_bars_are_visible_and_stay_on_the_axis():
     assert TimeAxis.of([], 5).bar(5, 5) == (0, 0.8)
 
 
+def test_long_wait_does_not_squeeze_the_steps_before_it():
+    step = SimpleNamespace(kind="step", tries=1, started_wt=1000, ended_wt=3000)
+    wait = SimpleNamespace(kind="receive", tries=0, started_wt=3000, ended_wt=0)
+    axis = TimeAxis.of([step, wait], now_wt=10**9)
+    assert [axis.bar(1000, 3000), axis.bar(3000, 0)] == [(0, 50.4), (49.6, 50.4)]
+    assert [axis.breaks(1000, 3000), axis.breaks(3000, 0)] == [[], [74.4]]
+
+
 @pytest.mark.trio
 async def test_failed_step_shows_its_error_and_runs_again(shop, open_embedded, see, press):
     errors, started = [OSError(HOSTILE)], trio.Event()

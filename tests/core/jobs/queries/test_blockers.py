@@ -44,7 +44,7 @@ def test_job_has_all_its_blockers_at_once(lone):
     assert blockers(lone, second) == [
         BlockerFacts("queue_paused", "default", detail="deployment"),
         BlockerFacts("ordered", first, "Enqueued", "key"),
-        BlockerFacts("limit_paused", "key"),
+        BlockerFacts("limit_paused", "key", detail="key"),
         BlockerFacts("no_worker", "default"),
     ]
 
@@ -119,7 +119,7 @@ class Scene:
             (
                 c.StartRules(),
                 c.StartRules("line", ordered=pick(("hold", "continue"))),
-                c.StartRules("pool", pick((1, 2))),
+                c.StartRules(pick(("pool/a", "pool/b")), pick((1, 2))),
                 c.StartRules("paced", rate=1, rate_ms=500),
             )
         )
@@ -171,7 +171,7 @@ class Scene:
             case "queue_paused":
                 assert lone.do(c.SetQueuePaused(name, False, "", ""))
             case "limit_paused":
-                assert lone.do(c.SetRule("limit", name, paused=False))
+                assert lone.do(c.SetRule("limit", blocker.detail, paused=False))
             case "workers_paused":
                 assert lone.do(c.SetServerPaused(name, False, "", ""))
             case "no_worker" | "unknown_task" | "old_version" | "workers_busy":

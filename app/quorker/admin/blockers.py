@@ -1,0 +1,194 @@
+"""Puts the answer to "why is this job not running?" into words, with a remedy and a link.
+
+The store finds the facts, with the rules of dispatch: see `quorker_core.jobs.queries.blockers`.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+from urllib.parse import quote
+
+from quorker.admin.records import Blocker, instant
+from quorker.client.gateway import QueryRequest
+from quorker.client.operations import Operation
+from quorker_core.errors import InvalidInput, Rejected
+from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
+from quorker_core.jobs.queries.blockers import BlockerFacts
+from quorker_core.jobs.records.lifecycle import AWAITING, FAILURES, QUARANTINED, WAITING
+
+_QUEUE: Final = "/queues?name={subject}"
+_LIMIT: Final = "/limits?name={subject}"
+_JOB: Final = "/jobs/{subject}"
+_RUN_NOW: Final = "Wait, or start the job now with `quorker job requeue {job}`."
+_RESOLVE_JOB: Final = (
+    "Fix the cause and run `quorker job requeue {subject}`, or run `quorker job delete {subject}`."
+)
+
+_TEXTS: Final[Mapping[str, tuple[str, str, str]]] = {
+    "delay": ("The job is scheduled for {until}.", _RUN_NOW, ""),
+    "retry": ("Attempt {number} has failed, and the next attempt is due at {until}.", _RUN_NOW, "/retries"),
+    "debounce": ("The job is debounced until {until}. Another call can postpone it again.", _RUN_NOW, ""),
+    "postponed": (
+        "No worker could start the job, so it is offered again at {until}.",
+        "If this repeats, read the log of the workers.",
+        "/workers",
+    ),
+    "isolated": (
+        "The job may have killed a worker, so it waits for a worker that runs no other such job.",
+        "Wait, or start another worker.",
+        "/workers",
+    ),
+    "parent": ("The job waits for {awaited} of job {subject}, which is {state}.", "Wait for that job.", _JOB),
+    "batch": (
+        "The job waits for {awaited} of batch {subject}, which has {number:,} of {limit:,} jobs left.",
+        "Wait for the jobs that `quorker batch jobs {subject}` lists.",
+        "/batches/{subject}",
+    ),
+    "sleep": ("The job sleeps at {subject} until {until}{others}.", "Wait, or cancel the job.", ""),
+    "signal": (
+        "The job waits for the signal {subject}{timeout}{others}.",
+        "Send it with `quorker job signal {job} {subject}`.",
+        "",
+    ),
+    "child": ("The job waits for {child}, which is {state}{others}.", "Find out what that waits for.", _JOB),
+    "step_retry": (
+        "The step {subject} has failed, and its next try is due at {until}{others}.",
+        "Read its error with `quorker job steps {job}`.",
+        "",
+    ),
+    "queue_paused": ("Queue {subject} is paused{reason}.", "Run `quorker queue resume {subject}`.", _QUEUE),
+    "tenant": (
+        "Tenant {subject} is at its concurrency limit, with {number:,} of {limit:,} jobs running.",
+        "Wait, or raise the limit with `quorker tenant set {subject} --concurrency {higher}`.",
+        "/tenants?name={subject}",
+    ),
+    "ordered": (
+        "Job {subject} comes first under the ordered key {detail}, and is {state}.",
+        "Wait for that job.",
+        _JOB,
+    ),
+    "limit_paused": ("The limit {subject} is paused.", "Run `quorker limit resume {paused}`.", _LIMIT),
+    "concurrency": (
+        "The concurrency limit or mutex {subject} is full, with {number:,} of {limit:,} jobs running.",
+        "Wait, or if more jobs may safely run at once, run `quorker limit set {subject} --concurrency {higher}`.",
+        _LIMIT,
+    ),
+    "rate": (
+        "The rate limit {subject} allows its next start at {until}.",
+        "Wait, or raise the rate with `quorker limit set {subject} --rate RATE`.",
+        _LIMIT,
+    ),
+    "no_worker": (
+        "No worker takes jobs from queue {subject}.",
+        "Start one with `quorker worker APP --queues {subject}`.",
+        _QUEUE,
+    ),
+    "unknown_task": (
+        "No worker of queue {subject} has the task {task}.",
+        "Deploy the task to these workers, and check that their app imports its module.",
+        _QUEUE,
+    ),
+    "old_version": (
+        "No worker of queue {subject} has version {limit} or later of the durable task {task}.",
+        "Deploy that version to these workers.",
+        _QUEUE,
+    ),
+    "workers_paused": (
+        "All workers that could run the job are paused, such as {subject}{reason}.",
+        "Run `quorker workers resume {subject}`.",
+        "/workers?name={subject}",
+    ),
+    "workers_offline": (
+        "The workers that could run the job have lost their connection.",
+        "Check that they are running and can reach a member.",
+        _QUEUE,
+    ),
+    "workers_busy": (
+        "All workers of queue {subject} are busy. Jobs that wait in this queue: {number:,}.",
+        "Wait, start more workers, or look for jobs that hang with `quorker job ls --state processing`.",
+        _QUEUE,
+    ),
+    "quarantined": ("The job is quarantined.", "Fix the cause and run `quorker job requeue {job}`.", ""),
+    "storage_api": (
+        "The job waits for a program that uses the storage API.",
+        "Check that this program is running.",
+        "/workers",
+    ),
+    "unknown": (
+        "The connected member cannot say what holds the job, because it runs another version of quorker.",
+        "Check the job's queue, limit and tenant, and upgrade members and clients to the same version.",
+        "/queues?name={queue}",
+    ),
+}
+"""Maps the code of a blocker to the templates of its summary, its remedy and its link."""
+
+_AFTER_FAILURE: Final = {
+    "ordered": _RESOLVE_JOB,
+    "parent": _RESOLVE_JOB,
+    "child": _RESOLVE_JOB,
+    "batch": "Requeue the failed jobs that `quorker batch jobs {subject}` lists, or cancel this job.",
+}
+"""These remedies apply if the awaited job or batch has failed, because waiting would not help."""
+
+_AWAITED: Final = {"success": "the success", "failure": "the failure", "deleted": "the deletion"}
+
+
+def read_blockers(job: Mapping[str, Any]) -> Operation[list[Blocker]]:
+    """Return what keeps a job from running. `job` is a reply to the query `job_details`."""
+    if job["state"] not in (*WAITING, QUARANTINED, None):
+        return []
+    try:
+        rows = yield QueryRequest("job_blockers", {"job_id": job["id"]})
+    except (InvalidInput, Rejected):  # Members before 0.4.0 do not know the query.
+        return [_in_words(job, each) for each in _seen_in_details(job)] or [_unknown(job)]
+    facts = [BlockerFacts._make(row[name] for name in BlockerFacts._fields) for row in rows or ()]
+    return [_in_words(job, each) if each.code in _TEXTS else _unknown(job) for each in facts]
+
+
+def _seen_in_details(job: Mapping[str, Any]) -> Iterator[BlockerFacts]:
+    """Yield the blockers that the details of a job state outright."""
+    parent = job["parent"]
+    if job["state"] == QUARANTINED:
+        yield BlockerFacts("quarantined")
+    if job["due_wt"]:
+        yield BlockerFacts(
+            "retry" if job["failures"] else "delay", number=job["failures"], until_wt=job["due_wt"]
+        )
+    if job["state"] == AWAITING and parent and BATCH_REFERENCE not in parent["id"]:
+        yield BlockerFacts("parent", parent["id"], parent["state"] or "", job["data"].get("on", ""))
+    if job.get("behind"):
+        yield BlockerFacts("ordered", job["behind"], "unfinished or failed", job["limit_key"])
+
+
+def _unknown(job: Mapping[str, Any]) -> Blocker:
+    summary, remedy, link = _TEXTS["unknown"]
+    return Blocker("unknown", "", summary, remedy, link.format(queue=quote(job["queue"], safe="")), None)
+
+
+def _in_words(job: Mapping[str, Any], facts: BlockerFacts) -> Blocker:
+    summary, remedy, link = _TEXTS[facts.code]
+    subject, until = facts.subject.removeprefix(BATCH_REFERENCE), instant(facts.until_wt)
+    is_batch = facts.code == "batch" or (facts.code == "child" and subject != facts.subject)
+    if facts.state in FAILURES:
+        remedy = _AFTER_FAILURE["batch" if is_batch else facts.code]
+    until_text = f"{until:%Y-%m-%d %H:%M:%S} UTC" if until else ""
+    summary = summary.format_map(
+        facts._asdict()
+        | {
+            "task": job["task"],
+            "state": facts.state or "no longer stored",
+            "child": f"{'batch' if is_batch else 'job'} {subject}",
+            "awaited": _AWAITED.get(facts.detail, "the end"),
+            "reason": facts.detail and f": {facts.detail}",
+            "until": until_text,
+            "timeout": until_text and f" until {until_text}",
+            "others": f", and has {facts.number - 1:,} more such waits" if facts.number > 1 else "",
+        }
+    )
+    remedy = remedy.format(
+        job=job["id"], subject=shlex.quote(subject), paused=shlex.quote(facts.detail), higher=facts.limit + 1
+    )
+    link = ("/batches/{subject}" if is_batch else link).format(subject=quote(subject, safe=""))
+    return Blocker(facts.code, subject, summary, remedy, link, until)

@@ -1,0 +1,69 @@
+"""Every front end says why a job is not running, also with members of another version."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from typing import get_args
+
+import pytest
+
+from quorker.admin import blockers, reads
+from quorker.admin.reads import run
+from quorker.cli.program import program
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.queries.blockers import BlockerCode, BlockerFacts
+from quorker_core.jobs.queries.catalogue import QUERIES
+
+JOB = {"id": "J1", "task": "send", "queue": "mail"}
+
+
+async def blockers_of(connection, job_id):
+    return (await run(connection, reads.job(job_id))).blockers
+
+
+@pytest.mark.parametrize("code", get_args(BlockerCode))
+def test_every_blocker_has_a_summary_and_a_remedy_whose_commands_exist(code):
+    blocker = blockers._in_words(JOB, BlockerFacts(code, "it's {odd}", "Enqueued", "why", 2, 2, 1000))
+    assert blocker.summary.endswith(".")
+    assert blocker.remedy.endswith(".")
+    assert " " not in blocker.link
+    for command in re.findall("`quorker (.*?)`", blocker.remedy):
+        found, _, _ = program.parse_commands(shlex.split(command))
+        assert len(found) == (1 if command.startswith("worker ") else 2)
+
+
+def test_remedy_for_a_failed_job_is_not_to_wait():
+    blocker = blockers._in_words(JOB, BlockerFacts("ordered", "J0", "Failed", "account/7"))
+    assert blocker.summary == "Job J0 comes first under the ordered key account/7, and is Failed."
+    assert "`quorker job requeue J0`" in blocker.remedy
+    assert blocker.link == "/jobs/J0"
+
+
+@pytest.mark.trio
+async def test_paused_group_is_the_limit_to_resume(memory):
+    connection = memory.connect()
+    await connection.submit(c.SetRule("limit", "export", paused=True))
+    (job_id,) = await connection.submit(c.EnqueueJobs((c.NewJob("t", start=c.StartRules("export/7", 1)),)))
+    paused, no_worker = await blockers_of(connection, job_id)
+    assert (paused.remedy, paused.link) == ("Run `quorker limit resume export`.", "/limits?name=export%2F7")
+    assert no_worker.code == "no_worker"
+
+
+@pytest.mark.trio
+async def test_member_without_the_query_still_gives_what_the_details_say(memory, monkeypatch):
+    monkeypatch.delitem(QUERIES, "job_blockers")
+    connection, ordered = memory.connect(), c.NewJob("t", start=c.StartRules("key", ordered="hold"))
+    jobs = (ordered, ordered, c.NewJob("t", delay_ms=5000), c.NewJob("t", parent_id="#0"))
+    ids = await connection.submit(c.EnqueueJobs(jobs))
+    found = [[each.code for each in await blockers_of(connection, job_id)] for job_id in ids]
+    assert found == [["unknown"], ["ordered"], ["delay"], ["parent"]]
+
+
+@pytest.mark.trio
+async def test_blocker_of_a_newer_member_is_unknown(memory, monkeypatch):
+    newer = [{**BlockerFacts("delay")._asdict(), "code": "moon_phase", "phase": 3}]
+    monkeypatch.setitem(QUERIES, "job_blockers", QUERIES["job_blockers"]._replace(answer=lambda *_: newer))
+    connection = memory.connect()
+    (job_id,) = await connection.submit(c.EnqueueJobs((c.NewJob("t"),)))
+    assert [each.code for each in await blockers_of(connection, job_id)] == ["unknown"]

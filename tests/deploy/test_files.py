@@ -152,7 +152,7 @@ def test_memory_limit_of_members_follows_the_rule_that_covers_the_measurements()
     def needed_mib(store_mib):
         return 2 * store_mib + 512
 
-    guide = (ROOT / "docs/operations.md").read_text().replace(",", "")
+    guide = " ".join((ROOT / "docs/operations.md").read_text().replace(",", "").split())
     assert "twice the store's memory limit plus 512 MiB" in guide
     measurements = (ROOT / "docs/benchmarks.md").read_text().replace(",", "")
     rows = re.findall(r"\| (\d+) MiB[ a-z]*\| (\d+) MiB \| (\d+) MiB \|", measurements)

@@ -47,11 +47,13 @@ function notesOf(member) {
 
 export class ClusterDrawing {
   /** Build the parts that stay for a whole session, so that they keep the keyboard's focus. */
-  constructor(root, view, onMember, onLink) {
+  constructor(root, view, onMember, onLink, onMessage) {
     this.places = places(view.members.length);
     this.links = view.links.map(({ ends }, position) => asButton(this.link(ends), () => onLink(position)));
     this.members = view.members.map(({ id }) => asButton(this.member(id), () => onMember(id)));
     this.messages = svg("g", { class: "messages" });
+    // A moving message is redrawn between press and release, so it would never get a click.
+    this.messages.onpointerdown = ({ target }) => onMessage(Number(target.parentNode.dataset.number));
     root.replaceChildren(...this.links, this.messages, ...this.members);
   }
 
@@ -81,10 +83,10 @@ export class ClusterDrawing {
     );
   }
 
-  show(view, selected) {
+  show(view, selected, chosen) {
     view.members.forEach((member, position) => this.showMember(this.members[position], member, selected));
     view.links.forEach((link, position) => this.showLink(this.links[position], link));
-    redraw(this.messages, view.messages, (messages) => messages.map((message) => this.message(message)));
+    redraw(this.messages, [view.messages, chosen], () => view.messages.map((each) => this.message(each, each.number === chosen)));
   }
 
   showMember(node, member, selected) {
@@ -107,7 +109,7 @@ export class ClusterDrawing {
   }
 
   /** A lost message fades on its way to the middle of the link. */
-  message({ from, to, kind, progress, is_lost, is_refusal, text }) {
+  message({ number, from, to, kind, progress, is_lost, is_refusal, text }, isChosen) {
     const [start, goal] = [this.places[from - 1], this.places[to - 1]];
     const length = Math.hypot(goal.x - start.x, goal.y - start.y) || 1;
     const [dx, dy] = [(goal.x - start.x) / length, (goal.y - start.y) / length];
@@ -117,7 +119,8 @@ export class ClusterDrawing {
     const shape = kind.startsWith("entries")
       ? svg("rect", { x: -6, y: -6, width: 12, height: 12, rx: 2 })
       : svg("circle", { r: kind.startsWith("heartbeat") ? 4 : 6.5 });
-    const looks = { class: is_refusal ? "refusal" : kind, transform, opacity: is_lost ? 1 - progress ** 3 : 1 };
-    return svg("g", looks, svg("title", {}, text), shape);
+    const classes = `${is_refusal ? "refusal" : kind} ${isChosen ? "chosen" : ""}`;
+    const looks = { class: classes, "data-number": number, transform, opacity: is_lost ? 0.5 * (1 - progress ** 3) : 1 };
+    return svg("g", looks, svg("title", {}, text), svg("circle", { class: "target", r: 11 }), shape);
   }
 }

@@ -1,7 +1,7 @@
 // Connects the page to `Page` of quorker_sim.experiments.playground.page, which runs in Pyodide.
 // Python decides everything. This file keeps the real time, and passes on clicks and keys.
 import { ClusterDrawing } from "./cluster.js";
-import { byId, html, setText } from "./dom.js";
+import { byId, html, redraw, setText } from "./dom.js";
 import { showIntro } from "./intro.js";
 import { showTables, timeText } from "./tables.js";
 
@@ -15,6 +15,7 @@ let view;
 let drawing;
 let previews = []; // earlier views, which show at once while the visitor drags the timeline
 let selected = 1;
+let chosen; // the number of a message
 let isPlaying = false;
 
 async function loadPage() {
@@ -47,7 +48,7 @@ function ask(...request) {
 }
 
 function beginSession() {
-  drawing = new ClusterDrawing(byId("cluster"), view, select, toggleLink);
+  drawing = new ClusterDrawing(byId("cluster"), view, select, toggleLink, choose);
   previews = [];
   selected = 1;
   isPlaying = !view.lesson && !view.now_ms && !matchMedia("(prefers-reduced-motion: reduce)").matches;
@@ -66,10 +67,24 @@ function verbOf(button, { members }) {
   return button.dataset.verbs.split(" ").find((verb) => members[selected - 1].can.includes(verb));
 }
 
+/** List the messages in flight while time stands still, and return the number of the one to mark. */
+function showMessages({ messages, is_over, lesson }, isStill) {
+  const listed = isStill ? messages.filter((each) => !each.is_lost) : [];
+  const empty = isStill ? "None is in flight. Step to the next one." : "Pause, or click a message.";
+  const options = listed.map(({ number, from, to, text }) => [number, `${from} → ${to}: ${text}`]);
+  redraw(byId("message"), options.length ? options : [["", empty]], (rows) => rows.map(([value, text]) => html("option", { value }, text)));
+  const number = (listed.find((each) => each.number === chosen) ?? listed[0])?.number;
+  byId("message").value = number ?? "";
+  byId("drop").setAttribute("aria-disabled", !listed.length || is_over);
+  return lesson && number !== chosen ? undefined : number;
+}
+
 function show(shown) {
   showIntro(shown, followingLesson());
   showTables(shown);
-  drawing.show(shown, selected);
+  const isStopped = shown.is_over || shown.is_waiting;
+  drawing.show(shown, selected, showMessages(shown, isStopped || !isPlaying));
+  setText(byId("state"), shown.members[selected - 1].state);
   setText(byId("headline"), shown.violation ? "" : shown.headline);
   setText(byId("verdict"), verdictOf(shown));
   byId("verdict").className = shown.violation ? "bad" : "";
@@ -80,7 +95,6 @@ function show(shown) {
     setText(button, verb && verb === button.dataset.verbs.split(" ")[1] ? button.dataset.undo : button.dataset.label);
     button.setAttribute("aria-disabled", !verb);
   }
-  const isStopped = shown.is_over || shown.is_waiting;
   setText(byId("play"), isPlaying && !isStopped ? "Pause" : "Play");
   for (const id of ["play", "step"]) byId(id).setAttribute("aria-disabled", isStopped);
   byId("back").setAttribute("aria-disabled", !shown.now_ms);
@@ -94,6 +108,11 @@ function show(shown) {
 function select(id) {
   if (id <= view.members.length) selected = id;
   show(view);
+}
+
+function choose(number) {
+  chosen = number;
+  setPlaying(false);
 }
 
 function toggleLink(position) {
@@ -120,6 +139,8 @@ function frame(nowMs) {
 }
 
 for (const button of actionButtons) button.onclick = () => ask("act", verbOf(button, view) ?? "", selected);
+byId("message").onchange = ({ target }) => choose(Number(target.value));
+byId("drop").onclick = () => byId("message").value && ask("drop", Number(byId("message").value));
 byId("play").onclick = () => setPlaying(!isPlaying);
 byId("step").onclick = () => pauseAnd("step");
 byId("back").onclick = () => pauseAnd("seek", view.now_ms - Math.ceil(view.election_ms / 3));
@@ -130,7 +151,7 @@ byId("timeline").oninput = ({ target }) => {
   if (preview) show({ ...preview });
 };
 
-const KEYS = { p: "#play", ".": "#step", ",": "#back", e: "[data-verbs=enqueue]", h: "[data-verbs=heal-all]" };
+const KEYS = { p: "#play", ".": "#step", ",": "#back", d: "#drop", e: "[data-verbs=enqueue]", h: "[data-verbs=heal-all]" };
 document.onkeydown = (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("dialog, select")) return;
   if (/^[1-9]$/.test(event.key)) select(Number(event.key));

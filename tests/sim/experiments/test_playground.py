@@ -140,6 +140,27 @@ def test_step_stops_at_the_next_event_with_its_messages_in_flight():
     assert [(each["from"], each["kind"]) for each in view["messages"]] == 2 * [(asking["id"], "vote")]
 
 
+def test_dropped_message_never_arrives_and_the_others_do():
+    page = Page()
+    first, second = ask(page, "step")["messages"]
+    view = ask(page, "drop", first["number"])
+    assert {each["to"]: each["is_lost"] for each in view["messages"]} == {
+        first["to"]: True,
+        second["to"]: False,
+    }
+    assert picture(ask(page, "drop", 10**6)) == picture(view)
+
+    view = ask(page, "play", 500)
+    states = {member["id"]: member["state"] for member in view["members"]}
+    replies = [each["from"] for each in view["messages"] if each["kind"] == "vote reply"]
+    assert replies == [second["to"]]
+    assert states[first["to"]].startswith("Has not voted")
+    assert not [each for each in told(page.playground) if "scenario" in each]
+    assert picture(ask(Page(), "open_link", page.link())) == picture(view)
+    exported = run(parse(page.export()["text"]).case).check()
+    assert course(exported.story, view["now_ms"]) == course(page.playground.story, view["now_ms"])
+
+
 def test_logs_are_aligned_by_index():
     playground = Playground()
     playground.advance(9_000)

@@ -94,6 +94,10 @@ async def test_free_play_with_mouse_and_keyboard_is_shared_and_exported(address,
         await load(page, address)
         await page.press(".")
         assert await page.run("document.querySelectorAll('.messages .vote').length") == 2
+        await click(page, ".messages g:last-child")
+        await page.press("d")
+        assert "You drop a message" in await text(page, "#events")
+        assert await page.run("message.options.length") == 1
         await page.press("p")
         await page.wait_for("logs.querySelectorAll('.committed').length > 20")
         await page.press("p", "3", "e")
@@ -128,5 +132,5 @@ async def test_free_play_with_mouse_and_keyboard_is_shared_and_exported(address,
         await page.wait_for("error.textContent.startsWith('This link is damaged')")
         assert page.errors == []
     case = parse(exported).case
-    assert [fault.kind for fault in case.plan] == [*4 * ["link"], "crash"]
+    assert [fault.kind for fault in case.plan] == [*5 * ["link"], "crash"]
     run(case).check()

@@ -19,6 +19,7 @@ from quorker_sim.world.kernel import MS
 
 K = FaultKind
 NEVER_NS: Final = 24 * HOUR_NS
+DROP_NS: Final = 2 * MS  # "drop" cuts one direction of a link for this long
 SENTENCES: Final = {
     "enqueue": "You enqueue a job through member {member}.",
     "kill": "You kill member {member}. Only its disk is left.",
@@ -34,6 +35,7 @@ SENTENCES: Final = {
     "campaign": "You make the election timer of member {member} run out.",
     "cut": "You cut the link between members {member} and {peer}.",
     "heal": "You heal the link between members {member} and {peer}.",
+    "drop": "You drop a message from member {member} to member {peer}.",
     "power-cut": "You cut the power of all members.",
     "heal-all": "You heal everything that you broke.",
 }
@@ -82,6 +84,7 @@ class Controls:
             "reconnect": self._end(*links),
             "cut": self._begin(*link),
             "heal": self._end(*link),
+            "drop": [lambda: self._drop(member, peer)] if link else [],
             "stall": self._begin(stall),
             "unstall": self._end(stall),
             "clock-ahead": self._once(K.WALL_JUMP, member, HOUR_MS) if has_jobs else [],
@@ -123,6 +126,11 @@ class Controls:
         self.case = replace(
             self.case, plan=tuple(ended if each is fault else each for each in self.case.plan)
         )
+
+    def _drop(self, member: int, peer: int) -> None:
+        at_ns = self._instant()
+        self.instants.insert(-1, at_ns + DROP_NS)  # the end of the fault is not news either
+        self._strike(Fault(at_ns, K.LINK, DROP_NS, node=member, peer=peer))
 
     def _strike(self, fault: Fault) -> None:
         self.case = replace(self.case, plan=(*self.case.plan, fault))

@@ -114,8 +114,17 @@ class Page:
     def act(self, verb: str, member: int = 0, peer: int = 0) -> None:
         if self.playground.can(verb, member, peer):
             self.playground.act(verb, member, peer)
-            self.is_guided = False
-            self._reached_ms = self._reached_ms if self._scenario else 0
+            self._take_over()
+
+    def drop(self, number: int) -> None:
+        if self.playground.can_drop(number):
+            self.playground.drop(number)
+            self._take_over()
+
+    def _take_over(self) -> None:
+        """Leave the lesson and forget the future, because the visitor has acted."""
+        self.is_guided = False
+        self._reached_ms = self._reached_ms if self._scenario else 0
 
     # ------------------------------------------------------------------ results
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from functools import lru_cache
 from itertools import combinations
@@ -95,10 +96,21 @@ def _member(host: Host, view: NodeView, now_ns: int) -> Data:
         "id": host.id,
         "role": "frozen" if view.is_paused else view.role,
         "term": view.term,
+        "state": _state(host, view),
         "timer": timer,
         "is_stalled": host.disk.stalled,
         "clock_error_ms": host.clock.wall_ms(now_ns) - EPOCH_MS - now_ns // MS,
     }
+
+
+def _state(host: Host, view: NodeView) -> str:
+    """Return Raft's variables of a member in words."""
+    vote = f"Voted for member {view.voted_for}" if view.voted_for else "Has not voted"
+    state = f"{vote} in term {view.term}. Committed up to index {view.commit_index}."
+    if host.raft is None or host.raft.leader != host.id or not host.raft.peers:
+        return state
+    matches = (f"member {peer} up to {host.raft.progress[peer].match_index}" for peer in host.raft.peers)
+    return f"{state} Has replicated to {', '.join(matches)}."
 
 
 def _running(host: Host, narration: Narration) -> list[str]:
@@ -141,16 +153,23 @@ def _contents(entry: Entry, narration: Narration) -> tuple[str, str]:
     return "", f"has the commands {names}" if names else "has a command"
 
 
+def ends_of(message: Event) -> tuple[int, int]:
+    """Return the members that send and receive a message."""
+    return int(message.lane[1:]), int(str(message.details["to"])[1:])
+
+
 def _message(event: Event, now_ns: int, latency_ns: int) -> Data:
     """Describe a message in flight. A slow message waits just before its goal."""
+    sender, receiver = ends_of(event)
     return {
-        "from": int(event.lane[1:]),
-        "to": int(str(event.details["to"])[1:]),
+        "number": event.number,
+        "from": sender,
+        "to": receiver,
         "kind": MESSAGES.get(str(event.details["message"]), "command"),
         "is_refusal": " not vote" in event.text or "no match" in event.text,
         "is_lost": "lost" in event.details,
         "progress": min(1.0, (now_ns - event.at_ns) / max(1, latency_ns)),
-        "text": event.text.partition(" ")[2].partition(" ")[2],
+        "text": re.sub(r"^\S+ \S+ |session \d+: ", "", event.text),
     }
 
 

@@ -17,7 +17,7 @@ from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.scenario import Scenario, dump
 from quorker_sim.experiments.playground.controls import SENTENCES, Controls
 from quorker_sim.experiments.playground.narration import Narration
-from quorker_sim.experiments.playground.picture import picture_of
+from quorker_sim.experiments.playground.picture import ends_of, picture_of
 from quorker_sim.mutants.catalogue import mutant_named
 from quorker_sim.mutants.mutant import planted
 from quorker_sim.oracles.checks import Violation
@@ -165,6 +165,23 @@ class Playground:
 
     def enqueue(self, member: int) -> None:
         self.act("enqueue", member)
+
+    def drop(self, number: int) -> None:
+        """Lose the message in flight whose event has this number.
+
+        The network decides the fate of a message when it is sent. So the session runs again, with
+        the link cut around that instant. Other messages of that instant on the link are lost too.
+        """
+        sent = self.narration.in_flight[number]
+        drop = Action(max(0, sent.at_ns // MS - 1), "drop", *ends_of(sent))
+        now_ms = self.now_ms
+        self.actions = sorted([*self.actions[: self._performed], drop], key=lambda action: action.at_ms)
+        self._start()
+        self.advance(now_ms)
+
+    def can_drop(self, number: int) -> bool:
+        sent = self.narration.in_flight.get(number)
+        return sent is not None and "lost" not in sent.details and self.can("drop", *ends_of(sent))
 
     def _perform_due(self) -> None:
         while self._performed < len(self.actions) and self.actions[self._performed].at_ms <= self.now_ms:

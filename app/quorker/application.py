@@ -22,11 +22,11 @@ from typing import (
 )
 
 from quorker.batches import Batch, BatchHandle, Callbacks
+from quorker.body_scope import current_body, origin_of_thread, thread_origin
 from quorker.client.bulk_enqueue import enqueue_calls
 from quorker.client.gateway import Gateway, LoopGateway, inherited_gateways
 from quorker.client.lock_requests import LockRequest
 from quorker.client.operations import Operation, run_async, run_sync
-from quorker.client.results import JobError, ids_of, read_results
 from quorker.connection_context import (
     ConnectionContext,
     Lifespan,
@@ -34,7 +34,6 @@ from quorker.connection_context import (
     open_client_connection,
     open_member,
 )
-from quorker.durable.scope import current_body, origin_of_thread, thread_origin
 from quorker.errors import NotConnected
 from quorker.filters import BUILT_IN, Filter, FilterChain, delays_of, require_filter
 from quorker.hooks import WorkerHooks
@@ -57,6 +56,7 @@ from quorker.options import (
 )
 from quorker.queues import Queues, Workers
 from quorker.recurring import Declaration, TimingOptions, declaration, read_timing
+from quorker.results import JobError, ids_of, read_results
 from quorker.rules import Limits, Tenants
 from quorker.runtime.app_origin import all_apps, note_registration
 from quorker.runtime.django_support import connect_from_settings, is_django_project, registered_django_task

@@ -10,8 +10,8 @@ from datetime import datetime
 from itertools import count
 from typing import Any, Final, Self, TypeAlias, TypeVar, cast
 
-from quorker.admin.records import instant
-from quorker.client.app_audit import audited_by_app
+from quorker.body_scope import current_body
+from quorker.client.audit import audited_by_app
 from quorker.client.bulk_enqueue import fits_one_command
 from quorker.client.gateway import QueryRequest, Submit, refuse_blocking
 from quorker.client.large_batches import GATE_TASK, EnqueuedIds, submit_batch, submit_large_batch
@@ -25,12 +25,12 @@ from quorker.client.operations import (
     run_sync,
     through_filters,
 )
-from quorker.client.results import likely_last, read_results
-from quorker.durable.scope import current_body
 from quorker.errors import BatchNotFound, BatchPending, JobNotFound, JobPending
 from quorker.filters import FilterChain
 from quorker.jobs import WAIT_SECONDS, Callback, JobHandle, ReadResult, call_of, jobs_of, wait_finished
 from quorker.options import After
+from quorker.records import instant
+from quorker.results import likely_last, read_results
 from quorker.values.checks import Duration, JobState, checked_states, timeout_in_seconds
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.frozen import record

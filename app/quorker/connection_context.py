@@ -17,7 +17,7 @@ from dataclasses import dataclass, field, replace
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
 
-from quorker.client.declared_schedules import declaring
+from quorker.admin.declared_schedules import declaring
 from quorker.client.gateway import (
     LoopGateway,
     OpensClients,
@@ -30,9 +30,9 @@ from quorker.options import WorkerSettings
 from quorker.runtime.importing import OpenedDuringImport, locate_function
 from quorker.runtime.late_imports import platform, trio
 from quorker.runtime.loop_choice import enter_internal_loop
-from quorker.runtime.task_logging import enable_own_loggers
 from quorker.runtime.unsupported import refuse_green_threads, refuse_system
 from quorker.tasks import AppHost
+from quorker.telemetry.task_logging import enable_own_loggers
 from quorker.values.failure import error_line, sole_member, type_names
 from quorker_core.errors import ConfigurationError
 from quorker_transport.connection import Connection, Status
@@ -78,8 +78,8 @@ class OpenConnection:
     def report_to(self, monitor: Monitor, plan: WorkerSettings) -> None:
         """Let `monitor` serve the metrics of this connection's worker, if there is one."""
         self.monitor = monitor
-        if self._worker is not None:
-            monitor.watch_worker(self._worker, plan.slots)
+        if (worker := self._worker) is not None:
+            monitor.watch_worker(worker.counts, plan.slots, lambda: len(worker.running))
 
     @property
     def running_tasks(self) -> list[str]:

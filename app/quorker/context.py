@@ -17,7 +17,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, overload
 
-from quorker.durable.scope import DurableCalls, current_step
+from quorker.body_scope import DurableCalls, current_step
 from quorker.errors import NotInJob
 from quorker.retry import own_headers
 from quorker.runtime.late_imports import trio

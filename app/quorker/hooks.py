@@ -15,7 +15,7 @@ from quorker.runtime.app_origin import TracedApp
 from quorker.runtime.django_connections import with_own_connections
 from quorker.runtime.late_imports import trio
 from quorker.runtime.loop_choice import Loop, LoopChoice
-from quorker.runtime.task_logging import app_may_configure_logging
+from quorker.telemetry.task_logging import app_may_configure_logging
 from quorker_core.errors import ConfigurationError
 
 logger = logging.getLogger("quorker.worker")

@@ -22,10 +22,9 @@ from typing import (
     overload,
 )
 
-from quorker.admin.blockers import read_blockers
-from quorker.admin.records import Blocker, JobLog, Progress, instant, job_log, job_progress
-from quorker.admin.restoring import restore_job
-from quorker.client.app_audit import audited_by_app
+from quorker.body_scope import DefaultTimeout, current_body
+from quorker.client.audit import audited_by_app
+from quorker.client.blockers import read_blockers
 from quorker.client.bulk_enqueue import require_whole_chain
 from quorker.client.gateway import Gateway, QueryRequest, Submit, WaitFinished, refuse_blocking
 from quorker.client.large_values import load, load_patiently
@@ -39,6 +38,7 @@ from quorker.client.operations import (
     run_operation_sync,
     run_sync,
 )
+from quorker.client.restoring import restore_job
 from quorker.client.step_records import (
     StepInfo,
     checked_place,
@@ -48,9 +48,9 @@ from quorker.client.step_records import (
     step_info,
 )
 from quorker.context import GATE_PREFIX, current_job
-from quorker.durable.scope import DefaultTimeout, current_body
 from quorker.errors import BadPayload, JobCancelled, JobFailed, JobNotFound, JobPending
 from quorker.options import After
+from quorker.records import Blocker, JobLog, Progress, instant, job_log, job_progress
 from quorker.retry import Retry
 from quorker.runtime.app_origin import require_same_cluster
 from quorker.runtime.hints import no_attribute

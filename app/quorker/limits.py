@@ -11,6 +11,7 @@ from string import Formatter
 from typing import Any, Final, Literal, TypeAlias
 
 from quorker.values.checks import SPELLINGS_MS, UNIT_PATTERN, Duration, checked_option, milliseconds
+from quorker.values.hints import positional
 from quorker.values.key_order import in_fixed_order
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
@@ -378,9 +379,3 @@ def template_of(text: str, signature: inspect.Signature) -> str | None:
 def literal_key(text: str) -> str:
     """Return the format string whose result is this text, for a key that is data."""
     return text.replace("{", "{{").replace("}", "}}")
-
-
-def positional(signature: inspect.Signature) -> list[inspect.Parameter]:
-    """Return the parameters that accept positional arguments, without `*args`."""
-    kinds = inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD
-    return [each for each in signature.parameters.values() if each.kind in kinds]

@@ -13,7 +13,14 @@ from typing import Any, Final, Literal, TypedDict, TypeVar, Unpack
 
 from quorker.admin import audit, reads
 from quorker.admin.audit import AuditEntry
-from quorker.admin.records import (
+from quorker.admin.rows import Row, worker_info
+from quorker.admin.search import JobSearch, condition, search_page
+from quorker.admin.search_language import search_of, terms_of, value_of
+from quorker.batches import BatchInfo, batch_info
+from quorker.client.gateway import StatusRequest
+from quorker.client.operations import Operation, run_async, run_sync
+from quorker.options import known_options
+from quorker.records import (
     AwaitingJob,
     FetchedJob,
     JobDetails,
@@ -32,18 +39,10 @@ from quorker.admin.records import (
     lock_info,
     queue_info,
     task_stats,
-    worker_info,
 )
-from quorker.admin.rows import Row
-from quorker.admin.search import JobSearch, condition, search_page
-from quorker.admin.search_language import search_of, terms_of, value_of
-from quorker.batches import BatchInfo, batch_info
-from quorker.client.gateway import StatusRequest
-from quorker.client.operations import Operation, run_async, run_sync
-from quorker.limits import positional
-from quorker.options import known_options
 from quorker.tasks import AppHost
 from quorker.values.checks import Duration, JobState, checked_option, checked_states, instant_ms, milliseconds
+from quorker.values.hints import positional
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.queries.search import SAMPLE_MAX

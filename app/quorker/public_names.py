@@ -1,6 +1,5 @@
 """Lists the names that `from quorker import ...` provides."""
 
-from quorker.admin.records import Blocker, JobLog, LogLine, Progress
 from quorker.application import App
 from quorker.batches import Batch, BatchCounts, BatchHandle
 from quorker.client.step_records import StepInfo
@@ -44,6 +43,7 @@ from quorker.jobs import Call, JobHandle
 from quorker.limits import Debounce, Limit, Ordered, Rate
 from quorker.locks import HeldLock
 from quorker.queues import Queues, Servers, Workers
+from quorker.records import Blocker, JobLog, LogLine, Progress
 from quorker.recurring import RecurringJob
 from quorker.retry import NO_RETRY, Retry
 from quorker.schedules import Schedules

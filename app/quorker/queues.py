@@ -7,8 +7,9 @@ import builtins
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Literal, TypeAlias
 
-from quorker.admin.records import QueueInfo, WorkerInfo, queue_info, worker_info
+from quorker.admin.rows import worker_info
 from quorker.client.operations import Host, Operation, run_async, run_sync
+from quorker.records import QueueInfo, WorkerInfo, queue_info
 from quorker.runtime.late_imports import LateModule
 from quorker.values.checks import Duration, author_or_default
 from quorker_core.jobs.records.lifecycle import ENQUEUED

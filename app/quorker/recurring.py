@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from typing import Any, Final, NamedTuple, TypedDict
 
-from quorker.admin.records import from_reply, instant
 from quorker.options import Misfire
+from quorker.records import from_reply, instant
 from quorker.retry import MANAGED
 from quorker.runtime.late_imports import cron_rules
 from quorker.values.checks import Duration, checked_option, instant_ms, milliseconds

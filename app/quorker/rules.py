@@ -7,10 +7,10 @@ import builtins
 from datetime import datetime
 from typing import TYPE_CHECKING, TypedDict, TypeVar, Unpack
 
-from quorker.admin.records import Page, from_reply
 from quorker.client.operations import Host, Operation, run_async, run_sync
 from quorker.limits import Rate
 from quorker.options import known_options
+from quorker.records import Page, from_reply
 from quorker.runtime.late_imports import LateModule
 from quorker.values.checks import author_or_default
 from quorker_core.frozen import record

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, Final, TypeAlias, Unpack
 
-from quorker.client.app_audit import audited_by_app
+from quorker.client.audit import audited_by_app
 from quorker.client.gateway import QueryRequest, Submit
 from quorker.client.operations import (
     PAGE_ROWS,

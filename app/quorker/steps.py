@@ -8,8 +8,7 @@ from contextlib import contextmanager
 from functools import partial, update_wrapper
 from typing import Any, Final, Generic, ParamSpec, TypedDict, TypeVar, Unpack, overload
 
-from quorker.durable.frames import line_of
-from quorker.durable.scope import RunningBody, calling_body, run_now
+from quorker.body_scope import RunningBody, calling_body, line_of, run_now
 from quorker.options import known_options, read_options
 from quorker.retry import Retry
 from quorker.values.checks import Duration, checked_option

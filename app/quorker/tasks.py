@@ -22,11 +22,11 @@ from typing import (
 )
 
 from quorker.client.gateway import Gateway, Submit
-from quorker.client.job_maker import JobMaker
 from quorker.client.large_values import with_large_arguments
 from quorker.client.operations import Host, Operation, make_jobs, run_async, run_sync, why_not_made
 from quorker.filters import Filter, RetryDelays
 from quorker.hooks import RunOnAsyncio, with_job_hooks
+from quorker.job_maker import JobMaker
 from quorker.jobs import Call, JobHandle
 from quorker.options import JobSettings, RunsIn, known_options, read_options
 from quorker.recurring import Declaration

@@ -14,7 +14,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from quorker import App, BlockingCall, OpenConnection, RecurringNotFound, current_job
-from quorker.client.declared_schedules import declaring
+from quorker.admin.declared_schedules import declaring
 from quorker.client.operations import PAGE_ROWS
 from quorker_core.errors import ConfigurationError, InvalidInput, NotApplied, Rejected
 from quorker_core.jobs.commands.catalogue import Command, NewJob

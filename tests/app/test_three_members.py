@@ -45,11 +45,11 @@ from quorker import (
     Retry,
     current_job,
 )
-from quorker.admin.records import StateEntry
 from quorker.cli import main
 from quorker.connection_context import ConnectionContext
 from quorker.contrib.flask import init_flask
 from quorker.members.loopback_addresses import free_addresses
+from quorker.records import StateEntry
 from quorker_core.errors import EXIT_OK, EXIT_USAGE
 from quorker_core.jobs.commands.catalogue import Command, CompleteJobs, EnqueueJobs
 from quorker_jepsen_like.waiting import poll, until

@@ -13,9 +13,9 @@ import pytest
 
 import quorker
 from quorker import App, monitoring, options, steps, task_options
+from quorker.body_scope import DurableCalls
 from quorker.cli import celery_words
 from quorker.cli.program import program
-from quorker.durable.scope import DurableCalls
 from quorker.testing import AppUnderTest, survives
 
 pytestmark = pytest.mark.slow

@@ -20,17 +20,18 @@ from urllib.parse import urlencode
 
 import trio
 
-from quorker.admin import audit, kinds
+from quorker.admin import kinds
 from quorker.admin.changes import DELETE, RESTORE, ChangeResult, JobVerb, States
 from quorker.admin.ordered_changes import find_keys, keys_of, rounds
 from quorker.admin.reads import run
-from quorker.admin.restoring import restore_jobs
 from quorker.admin.rows import JobRow
 from quorker.admin.search import JobSearch, search_page, time_limit
 from quorker.admin.search_language import Moment, search_of
 from quorker.admin.text import count_text
+from quorker.client import audit
 from quorker.client.gateway import Submit, SubmitEach
 from quorker.client.operations import PAGE_ROWS, Operation
+from quorker.client.restoring import restore_jobs
 from quorker.errors import JobNotFound
 from quorker.values.checks import Duration, checked_states, milliseconds
 from quorker_core.errors import InvalidInput, OperationError, QuorkerError, Rejected, Unknown

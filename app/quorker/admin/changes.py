@@ -13,15 +13,15 @@ from urllib.parse import urlencode
 
 from quorker import batches, jobs
 from quorker.admin import kinds, reads
-from quorker.admin.audit import audited
 from quorker.admin.kinds import Kind
-from quorker.admin.restoring import restore_job
 from quorker.admin.rows import BatchRow
-from quorker.admin.text import count_text, shortened
+from quorker.admin.text import count_text
+from quorker.client.audit import audited
 from quorker.client.gateway import Submit
 from quorker.client.operations import Operation
+from quorker.client.restoring import restore_job
 from quorker.errors import JobNotFound
-from quorker.values.checks import checked_option
+from quorker.values.checks import checked_option, shortened
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.capacity import LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.jobs.commands import bounds

@@ -22,10 +22,11 @@ from typing import Any, Final
 
 from quorker.client.gateway import QueryRequest, Submit
 from quorker.client.operations import Operation
-from quorker.limits import ArgumentKey, Debounce, Limit, Ordered, Rate, positional
+from quorker.limits import ArgumentKey, Debounce, Limit, Ordered, Rate
 from quorker.options import JobSettings
 from quorker.tasks import RegisteredTask
 from quorker.values.checks import in_seconds
+from quorker.values.hints import positional
 from quorker_core.errors import InvalidInput, OutOfSpace, Rejected
 from quorker_core.jobs.commands.catalogue import SetRangeInHash
 from quorker_core.jobs.commands.new_job import RetentionByEnd, RetryPolicy

@@ -9,14 +9,15 @@ from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
-from quorker.admin import audit, reads
+from quorker.admin import reads
 from quorker.admin.declared_tasks import DeclaredTask, find_task
 from quorker.admin.parsing import suggestion
+from quorker.client import audit
 from quorker.client.gateway import QueryRequest, Submit
-from quorker.client.job_maker import JobMaker
 from quorker.client.operations import Operation
 from quorker.client.unique_jobs import submit_unique
 from quorker.errors import Busy, NotApplied, Unknown
+from quorker.job_maker import JobMaker
 from quorker.limits import TENANT_NAME, Debounce, Ordered, literal_key
 from quorker.options import JobSettings, read_options
 from quorker.retry import Retry

@@ -8,13 +8,12 @@ from typing import Final
 
 from quorker.admin import kinds, reads
 from quorker.admin.changes import check_limits, submit_audited
-from quorker.admin.records import Page
 from quorker.admin.rows import Row
 from quorker.admin.rules import settings_text
-from quorker.admin.text import shortened
 from quorker.client.gateway import QueryRequest
 from quorker.client.operations import Operation
-from quorker.values.checks import checked_option
+from quorker.records import Page
+from quorker.values.checks import checked_option, shortened
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.history.queries import STATUS_QUERY
 from quorker_core.jobs.commands import bounds

@@ -8,9 +8,9 @@ from typing import Final, Protocol, runtime_checkable
 
 import trio
 
-from quorker.admin import audit
 from quorker.admin.reads import run
 from quorker.admin.rows import Row
+from quorker.client import audit
 from quorker.client.gateway import OpensClients
 from quorker_core.errors import QuorkerError, Rejected, Unknown
 from quorker_core.member.changes import Action, MemberChange

@@ -13,8 +13,6 @@ from datetime import UTC, datetime
 from typing import Any, Final, TypeVar
 
 from quorker.admin import kinds
-from quorker.admin.blockers import read_blockers
-from quorker.admin.records import Page, unknown_page
 from quorker.admin.rows import (
     BatchJobRow,
     BatchRow,
@@ -33,9 +31,11 @@ from quorker.admin.rows import (
     WorkerRow,
 )
 from quorker.admin.text import duration_text
+from quorker.client.blockers import read_blockers
 from quorker.client.gateway import QueryRequest
 from quorker.client.operations import PAGE_ROWS, ConnectionHost, Operation, all_rows, run_operation
 from quorker.jobs import read_job
+from quorker.records import Page, unknown_page
 from quorker.schedules import find_recurring, list_recurring
 from quorker.values.checks import checked_option
 from quorker_core.errors import InvalidInput, Rejected

@@ -13,7 +13,7 @@ from datetime import datetime, tzinfo
 from functools import cache
 from typing import Any, Literal, Self, cast, get_args, get_type_hints
 
-from quorker.admin.records import result_value
+from quorker.records import WorkerInfo, from_reply, instant, result_value
 from quorker.recurring import coming_slots, managing_app, zone_of
 from quorker.values.hidden import hidden_in, shown_values
 from quorker.values.payload import DEPTH_MAX, measure_depth
@@ -461,3 +461,17 @@ class StoreLimitsRow(Row):
     max_lost_deliveries: int
     least_retention_ms: int = 0
     untaken_ms: int = 0
+
+
+def worker_info(row: WorkerRow) -> WorkerInfo:
+    pause = row.pause
+    return from_reply(
+        WorkerInfo,
+        row.reply,
+        running=row.busy,
+        heard_seconds_ago=row.heard_ms_ago / 1000,
+        paused=row.paused,
+        paused_since=instant(pause.since_wt) if pause else None,
+        reason=pause.reason if pause else "",
+        author=pause.author if pause else "",
+    )

@@ -11,14 +11,14 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, TypeVar
 
 from quorker.admin import reads
-from quorker.admin.audit import audited
 from quorker.admin.changes import page_of
 from quorker.admin.kinds import Kind
-from quorker.admin.records import Page
 from quorker.admin.rows import Row
+from quorker.client.audit import audited
 from quorker.client.gateway import QueryRequest, Submit
 from quorker.client.operations import Operation
 from quorker.limits import TENANT_NAME, read_rate
+from quorker.records import Page
 from quorker.values.checks import UNIT_MS, checked_option, milliseconds
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds

@@ -16,10 +16,10 @@ import trio
 
 from quorker.admin import reads
 from quorker.admin.declared_tasks import parameter_names
-from quorker.admin.records import unknown_page
 from quorker.admin.rows import JobRow
 from quorker.client.gateway import QueryRequest
 from quorker.client.operations import Operation
+from quorker.records import unknown_page
 from quorker.values.payload import DEPTH_MAX, encode_result
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds

@@ -8,15 +8,16 @@ from dataclasses import dataclass
 from typing import Any
 
 from quorker import jobs
-from quorker.admin import audit, kinds, reads
+from quorker.admin import kinds, reads
 from quorker.admin.changes import ChangeResult
 from quorker.admin.parsing import suggestion
-from quorker.admin.records import Page, result_value
 from quorker.admin.rows import Row
 from quorker.admin.text import count_text, instant_text, value_text
+from quorker.client import audit
 from quorker.client.gateway import QueryRequest
 from quorker.client.operations import PAGE_ROWS, Operation, read_anywhere
 from quorker.client.step_records import checked_place, failure_of, has_value, new_signal, stored_record
+from quorker.records import Page, result_value
 from quorker.values.failure import error_line
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import RequeueJob

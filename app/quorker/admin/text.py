@@ -9,7 +9,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import fields, is_dataclass
 from typing import Any, Final, cast
 
-from quorker.admin.records import instant
 from quorker.admin.rows import (
     CallRow,
     JobDetailRow,
@@ -20,6 +19,8 @@ from quorker.admin.rows import (
     Row,
     WorkerRow,
 )
+from quorker.records import instant
+from quorker.values.checks import shortened
 from quorker.values.printable import with_joiners
 from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
 from quorker_core.jobs.schedules.cron import BadSchedule, explain
@@ -87,10 +88,6 @@ def age_text(since_wt: int | None) -> str:
 def value_text(value: object) -> str:
     """Return a user's value as Python would write it."""
     return with_joiners(repr(value))
-
-
-def shortened(text: str, width: int) -> str:
-    return text if len(text) <= width else text[: width - 1] + "…"
 
 
 # Jobs -------------------------------------------------------------------------------------------

@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final
 import trio
 from cyclopts import Parameter
 
-from quorker.admin import audit, reads
+from quorker.admin import reads
 from quorker.admin.declared_tasks import DeclaredTask, find_task
 from quorker.admin.enqueueing import JobRequest, is_known, missing_options, new_job
 from quorker.admin.parsing import suggestion
@@ -21,6 +21,7 @@ from quorker.cli.output import print_note, print_result
 from quorker.cli.resources import read_back
 from quorker.cli.task_arguments import read_call
 from quorker.cli.values import AS_DURATION, DurationOption, instant, option, waiting_time
+from quorker.client import audit
 from quorker.client.operations import ConnectionHost, submit_jobs
 from quorker.jobs import JobHandle, is_served
 from quorker.tasks import RegisteredTask

@@ -192,7 +192,7 @@ def completion(shell: Literal["bash", "zsh", "fish"]) -> None:
 def run(arguments: Sequence[str]) -> int:
     """Run one command line and return its exit code. Raises only for bugs."""
     if arguments and arguments[0] not in (*program.help_flags, *program.version_flags):
-        from quorker.runtime.task_logging import FORMAT
+        from quorker.telemetry.task_logging import FORMAT
 
         logging.basicConfig(format=FORMAT, level=logging.WARNING)
     stdout: Any = sys.stdout

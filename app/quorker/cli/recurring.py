@@ -13,8 +13,8 @@ from cyclopts import Parameter
 
 from quorker.admin import changes, kinds, reads
 from quorker.admin.counts import count_jobs
+from quorker.admin.declared_schedules import vanished
 from quorker.admin.reads import run
-from quorker.admin.records import Page
 from quorker.admin.rows import RecurringRow
 from quorker.admin.search import JobSearch
 from quorker.admin.text import (
@@ -42,9 +42,9 @@ from quorker.cli.resources import (
     show_each,
 )
 from quorker.cli.values import option
-from quorker.client.declared_schedules import vanished
 from quorker.client.operations import Operation
 from quorker.errors import RecurringNotFound
+from quorker.records import Page
 from quorker.recurring import read_timing
 from quorker.values.checks import checked_option
 from quorker_core.errors import InvalidInput, QuorkerError

@@ -19,12 +19,12 @@ from quorker.admin.bulk import Change, change_all
 from quorker.admin.changes import ChangeResult
 from quorker.admin.kinds import Kind
 from quorker.admin.reads import run
-from quorker.admin.records import Page
 from quorker.admin.text import count_text
 from quorker.cli.options import ChangeOptions, ClientOptions, PageOptions
 from quorker.cli.output import Columns, Format, ProgressNotes, print_json, print_note, print_rows, print_table
 from quorker.cli.values import option
 from quorker.client.operations import Operation
+from quorker.records import Page
 from quorker.values.checks import reason_and_author
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_transport.connection import Connection

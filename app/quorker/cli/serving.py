@@ -22,7 +22,7 @@ from quorker.cli.program import failure_code
 from quorker.connection_context import OpenConnection
 from quorker.options import QueueChoice, WorkerSettings, WorkerSlots
 from quorker.runtime.loop_choice import enter_internal_loop
-from quorker.runtime.task_logging import app_may_configure_logging
+from quorker.telemetry.task_logging import app_may_configure_logging
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, NotApplied
 from quorker_transport.client.client import Client
 

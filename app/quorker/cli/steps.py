@@ -9,11 +9,12 @@ from quorker.admin import steps
 from quorker.admin.parsing import argument
 from quorker.admin.reads import run
 from quorker.admin.steps import StepRow
-from quorker.admin.text import count_text, duration_text, instant_text, shortened
+from quorker.admin.text import count_text, duration_text, instant_text
 from quorker.cli.options import ChangeOptions, ClientOptions, PageOptions
 from quorker.cli.output import Columns, print_note, print_result, print_rows
 from quorker.cli.resources import read
 from quorker.cli.values import option
+from quorker.values.checks import shortened
 from quorker_core.errors import InvalidInput
 
 STEP_COLUMNS: Final[Columns[StepRow]] = {

@@ -18,9 +18,8 @@ from typing import Annotated, Any, Final, Literal, get_args, get_origin, get_typ
 
 from quorker.admin.parsing import argument, exact_json
 from quorker.cli.output import print_note
-from quorker.limits import positional
 from quorker.values.conversion import is_convertible
-from quorker.values.hints import UNIONS, is_object, item_types
+from quorker.values.hints import UNIONS, is_object, item_types, positional
 from quorker_core.errors import InvalidInput, abridged
 
 _CONSTANTS: Final = {"True": True, "False": False, "None": None}

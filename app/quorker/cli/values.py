@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypeAlias, get
 
 from cyclopts import Parameter, Token
 
-from quorker.runtime.task_logging import LogFormat
+from quorker.telemetry.task_logging import LogFormat
 from quorker.values.checks import parse_duration
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.records.lifecycle import STATES

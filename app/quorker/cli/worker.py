@@ -48,7 +48,7 @@ from quorker.connection_context import OpenConnection, open_client_connection
 from quorker.options import ProcessLimits, read_worker_settings
 from quorker.runtime.closed_output import ignore_closed_output
 from quorker.runtime.environment import tls_paths
-from quorker.runtime.task_logging import log_tasks
+from quorker.telemetry.task_logging import log_tasks
 from quorker_core.errors import InvalidInput
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import accumulate
 from typing import Final
 
+from quorker.body_scope import current_body
 from quorker.client.operations import Operation, make_jobs, submit_jobs, through_filters
-from quorker.durable.scope import current_body
 from quorker.errors import PartlyEnqueued
 from quorker.filters import FilterChain
 from quorker_core.errors import InvalidInput, QuorkerError, Unknown

@@ -15,9 +15,9 @@ from copy import copy
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar
 
+from quorker.body_scope import current_body
 from quorker.client.lending import lend_place
 from quorker.client.lock_requests import Held, Hold, LockRequest, hold_lock, take_lock, why_lost
-from quorker.durable.scope import current_body
 from quorker.errors import BlockingCall, JobPending, NotConnected
 from quorker.runtime.app_origin import AppIdentity
 from quorker.runtime.late_imports import in_trio_run, trio

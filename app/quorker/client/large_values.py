@@ -25,9 +25,9 @@ from functools import partial
 from typing import Any, Final, TypeAlias, TypeVar
 from urllib.parse import quote
 
+from quorker.body_scope import current_body
 from quorker.client import file_threads
 from quorker.client.gateway import QueryRequest, Submit
-from quorker.durable.scope import current_body
 from quorker.errors import BadPayload
 from quorker.runtime.importing import Postponed
 from quorker.values import folders

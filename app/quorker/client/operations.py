@@ -12,11 +12,11 @@ from operator import attrgetter
 from types import CoroutineType
 from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
+from quorker.body_scope import current_body, run_now
 from quorker.client.gateway import Gateway, QueryRequest, Request, Submit, perform, refuse_blocking, wait_for
 from quorker.client.large_values import store_arguments
 from quorker.client.lock_requests import Held, why_lost
 from quorker.client.unique_jobs import submit_unique
-from quorker.durable.scope import current_body, run_now
 from quorker.errors import JobNotFound
 from quorker.filters import (
     NO_FILTERS,

@@ -5,11 +5,11 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from quorker.admin.records import instant
 from quorker.client.gateway import QueryRequest
 from quorker.client.large_values import load
 from quorker.client.operations import Operation
 from quorker.errors import BadPayload
+from quorker.records import instant
 from quorker.values.checks import checked_option
 from quorker.values.failure import Failure
 from quorker.values.payload import PAYLOAD_BYTES_MAX, decode_result, encode_result

@@ -14,8 +14,8 @@ import trio
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
-from quorker.admin import audit
 from quorker.admin.backups import back_up
+from quorker.client import audit
 from quorker.dashboard.forms import read_node
 from quorker.dashboard.routing import Quota, SiteRequest
 from quorker_core.errors import InvalidInput, NotApplied, Rejected

@@ -19,12 +19,12 @@ from quorker.admin.activity import Activity, Window
 from quorker.admin.counts import JobCounts, count_jobs
 from quorker.admin.health import ANSWER_SECONDS, read_findings
 from quorker.admin.member_reports import Report, read_reports
-from quorker.admin.records import Page
 from quorker.admin.rows import QueueRow, TaskStatsRow
 from quorker.admin.search_language import current_moment, current_search
 from quorker.client.gateway import OpensClients, QueryRequest, Request, Submit
 from quorker.client.operations import ConnectionHost, Operation, run_operation, run_operation_sync
 from quorker.dashboard.pages.quorum import quorum_of
+from quorker.records import Page
 from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, EnqueueUnique
 from quorker_core.member.findings import NO_LEADER, Finding

@@ -13,9 +13,9 @@ A misuse, such as a step in `asyncio.gather`, is no exception that a body could 
 report of the run, and from then on nothing that the body returns or raises counts.
 
 All of this is written once, as coroutines. For a sync body they never suspend, because their
-requests block instead, so `scope.run_now` can run them without an event loop.
+requests block instead, so `run_now` can run them without an event loop. It is in
+`quorker.body_scope`, which also tells the lower floors whether they are called from a body.
 
-    scope       tells code whether it runs in a body, and adds the methods of `current_job`
     runner      runs a body to its end, and says what the worker must report
     body        implements waits, branches and the other calls of a body
     step_calls  runs steps, with their retries

@@ -12,8 +12,8 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, Final, NamedTuple, NoReturn
 
+from quorker.body_scope import DefaultTimeout, Suspended, current_body
 from quorker.client.gateway import QueryRequest
-from quorker.client.job_maker import ArgumentEncoder
 from quorker.client.operations import Operation
 from quorker.client.step_records import published_name
 from quorker.context import current_job
@@ -22,11 +22,11 @@ from quorker.durable.branch import Branch
 from quorker.durable.digests import digest_of
 from quorker.durable.loops import concurrently
 from quorker.durable.run import recorded
-from quorker.durable.scope import DefaultTimeout, Suspended, current_body
 from quorker.durable.step_calls import call_step, is_own
 from quorker.durable.store_calls import RecordingGateway
 from quorker.durable.threads import ThreadWork
 from quorker.errors import BadPayload, BatchNotFound, BatchPending, JobPending, WaitTimeout
+from quorker.job_maker import ArgumentEncoder
 from quorker.jobs import JobHandle, ReadResult, error_of, no_such_job
 from quorker.steps import Step
 from quorker.tasks import AppHost

@@ -9,17 +9,16 @@ from collections.abc import Generator
 from contextlib import contextmanager, nullcontext, suppress
 from typing import Any, Final, NoReturn
 
+from quorker.body_scope import Suspended, line_of
 from quorker.durable.frames import (
     caller,
     frames_of,
-    line_of,
     own_frames,
     raise_until_left,
     running_asyncio_task,
     stop_tracing,
 )
 from quorker.durable.run import BodyRun
-from quorker.durable.scope import Suspended
 from quorker.durable.threads import interrupt_body
 from quorker.runtime.late_imports import in_trio_run, trio
 from quorker_core.jobs.commands.catalogue import Command, StepRecord

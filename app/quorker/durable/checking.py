@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple, cast
 
 import trio
 
+from quorker.body_scope import Suspended, run_now
 from quorker.client.gateway import Gateway, QueryRequest
 from quorker.client.operations import PAGE_ROWS, Operation
 from quorker.client.step_records import read_steps
@@ -19,7 +20,6 @@ from quorker.durable.closing import calls_to_undo
 from quorker.durable.guessing import GuessingRun
 from quorker.durable.run import BodyRun
 from quorker.durable.runner import code_of, replay
-from quorker.durable.scope import Suspended, run_now
 from quorker.errors import BadPayload
 from quorker.jobs import Parent
 from quorker.tasks import AppHost, RegisteredTask

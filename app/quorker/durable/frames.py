@@ -110,10 +110,6 @@ def _inside_branch(innermost: FrameType | None, outermost: FrameType | None) -> 
     return [*filter(is_users, frames)]
 
 
-def line_of(frame: FrameType) -> str:
-    return f"{frame.f_code.co_filename}:{frame.f_lineno}"
-
-
 def raise_until_left(frames: list[FrameType], error: type[BaseException], user: object) -> None:
     """Raise `error` again whenever one of these frames of this thread has caught the exception that
     the caller is about to raise. Call `stop_tracing` with the same `user` afterwards.

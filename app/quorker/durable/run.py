@@ -11,6 +11,7 @@ from functools import partial
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar, cast
 
+from quorker.body_scope import StepObserver, Suspended, current_body
 from quorker.client.gateway import Gateway, QueryRequest, Submit, async_library, wait_for
 from quorker.client.large_values import load, store
 from quorker.client.operations import Operation, run_operation, run_operation_sync
@@ -18,7 +19,6 @@ from quorker.client.step_records import read_steps, stored_record
 from quorker.context import current_job
 from quorker.durable.key_order import KeyOrder
 from quorker.durable.loops import in_thread, start_in_background, yield_to_loop
-from quorker.durable.scope import StepObserver, Suspended, current_body
 from quorker.durable.threads import ThreadWork, wait_for_threads
 from quorker.options import DurableOptions
 from quorker.steps import Step

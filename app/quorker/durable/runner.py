@@ -9,6 +9,7 @@ from copy import deepcopy
 from functools import partial
 from typing import Any
 
+from quorker.body_scope import Suspended, process_body, run_now
 from quorker.client.gateway import Gateway
 from quorker.durable.alarms import watch_deadline
 from quorker.durable.body import Body, Ending, run_branch
@@ -19,7 +20,6 @@ from quorker.durable.frames import running_asyncio_task
 from quorker.durable.loops import yield_to_loop
 from quorker.durable.output import muted_replay
 from quorker.durable.run import BodyCode, BodyRun
-from quorker.durable.scope import Suspended, process_body, run_now
 from quorker.durable.threads import allow_interrupts, follow_threads
 from quorker.errors import BadPayload
 from quorker.hooks import with_job_hooks

@@ -13,13 +13,7 @@ from copy import deepcopy
 from functools import partial
 from typing import Any, cast
 
-from quorker.client.step_records import failure_of
-from quorker.durable.branch import Branch
-from quorker.durable.digests import SCALARS, call_digest
-from quorker.durable.frames import running_asyncio_task
-from quorker.durable.key_order import KeyOrder
-from quorker.durable.run import CROWDED_VALUE_BYTES, BodyRun, StepCall, recorded
-from quorker.durable.scope import (
+from quorker.body_scope import (
     Abandoned,
     RunningStep,
     StepTry,
@@ -28,6 +22,12 @@ from quorker.durable.scope import (
     process_body,
     step_observers,
 )
+from quorker.client.step_records import failure_of
+from quorker.durable.branch import Branch
+from quorker.durable.digests import SCALARS, call_digest
+from quorker.durable.frames import running_asyncio_task
+from quorker.durable.key_order import KeyOrder
+from quorker.durable.run import CROWDED_VALUE_BYTES, BodyRun, StepCall, recorded
 from quorker.durable.timeouts import await_within, call_interrupted, call_measured
 from quorker.errors import BadPayload, ResultNotStored, StepFailed
 from quorker.retry import may_retry, wants_failure

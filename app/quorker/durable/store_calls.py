@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, NoReturn
 
+from quorker.body_scope import current_body, run_now
 from quorker.client.gateway import Request, Submit
 from quorker.client.large_values import store_arguments
 from quorker.client.lock_requests import Held
@@ -15,7 +16,6 @@ from quorker.client.operations import Operation
 from quorker.durable.branch import Branch
 from quorker.durable.digests import call_digest, digest_of
 from quorker.durable.run import recorded
-from quorker.durable.scope import current_body, run_now
 from quorker.errors import BadPayload
 from quorker.tasks import AppHost
 from quorker.values.payload import decode_call, decode_result

@@ -22,8 +22,7 @@ from functools import cache
 from types import FrameType, MethodType
 from typing import Any, Final, NamedTuple, TypeVar
 
-from quorker.durable.frames import is_users, runs_users_code
-from quorker.durable.scope import (
+from quorker.body_scope import (
     RunningBody,
     Suspended,
     ThreadOrigin,
@@ -31,6 +30,7 @@ from quorker.durable.scope import (
     origin_of_thread,
     thread_origin,
 )
+from quorker.durable.frames import is_users, runs_users_code
 
 T = TypeVar("T")
 THREAD_SECONDS: Final = 10.0

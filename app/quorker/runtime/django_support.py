@@ -11,10 +11,7 @@ import sys
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final
-
-if TYPE_CHECKING:
-    from quorker.tasks import RegisteredTask
+from typing import Any, Final
 
 logger = logging.getLogger("quorker.worker")
 
@@ -42,12 +39,11 @@ def is_django_task(target: object) -> bool:
     return isinstance(target, tuple(sys.modules[name].Task for name in _TASK_MODULES if name in sys.modules))
 
 
-def registered_django_task(app: object, target: object) -> RegisteredTask | None:
+def registered_django_task(app: object, target: object) -> Any:
     """Return the App's task that runs `target`, or None if `target` is not a Django task."""
     if not is_django_task(target):
         return None
-    task: RegisteredTask = import_module(_BACKEND_MODULE).register_with(app, target)
-    return task
+    return import_module(_BACKEND_MODULE).register_with(app, target)
 
 
 # ---------------------------------------- database connections of jobs in the worker itself

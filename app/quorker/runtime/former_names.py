@@ -15,6 +15,7 @@ from types import CodeType, ModuleType
 from typing import Any, Final, cast
 
 MODULES: Final = {
+    "quorker.admin.records": "quorker.records",
     "quorker.app": "quorker",
     "quorker.app.app": "quorker.application",
     "quorker.app.context": "quorker",
@@ -28,6 +29,7 @@ MODULES: Final = {
     "quorker.core": "quorker_core",
     "quorker.core.members": "quorker_core.member.changes",
     "quorker.core.wire.disk": "quorker_core.disk",
+    "quorker.durable.scope": "quorker.body_scope",
     "quorker.environment": "quorker.runtime.environment",
     "quorker.failure": "quorker.values.failure",
     "quorker.gateway": "quorker.client.gateway",
@@ -35,7 +37,7 @@ MODULES: Final = {
     "quorker.jepsen_like": "quorker_jepsen_like",
     "quorker.job_changes": "quorker.admin.events",
     "quorker.job_counts": "quorker.admin.counts",
-    "quorker.job_facts": "quorker.admin.records",
+    "quorker.job_facts": "quorker.records",
     "quorker.job_search": "quorker.admin.search",
     "quorker.late_imports": "quorker.runtime.late_imports",
     "quorker.location": "quorker.runtime.importing",
@@ -45,7 +47,7 @@ MODULES: Final = {
     "quorker.printable": "quorker.values.printable",
     "quorker.pytest_plugin": "pytest_quorker",
     "quorker.sim": "quorker_sim",
-    "quorker.task_logging": "quorker.runtime.task_logging",
+    "quorker.task_logging": "quorker.telemetry.task_logging",
     "quorker.transport": "quorker_transport",
     "quorker.transport.storage": "quorker_transport.hangfire_api",
     "quorker.typed_values": "quorker.values.typed_values",

@@ -3,11 +3,14 @@ change."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
+from dataclasses import dataclass, field
 from typing import Final
 
 from quorker.telemetry.metrics import Metric, Sample
-from quorker.worker.worker import WorkerCounts
+from quorker.values.failure import Failure
+from quorker_core.counts import SLOW, Histograms, Labels
 from quorker_transport.client.coalescing import SendCounts
 
 _COMMON: Final = ("messaging_system", "messaging_operation_name")
@@ -27,6 +30,28 @@ CONSUMED: Final = Metric(
     "messaging_client_consumed_messages_total", "counter", "Attempts that it finished.", _ATTEMPT
 )
 PROCESS: Final = Metric("messaging_process_duration_seconds", "histogram", "Running one attempt.", _ATTEMPT)
+
+
+@dataclass(slots=True)
+class WorkerCounts:
+    """The metrics of one worker. `seconds` has the durations of attempts that did not fail, by
+    queue. `failed_seconds` has those of failed attempts, by error type and queue."""
+
+    started: int = 0
+    succeeded: int = 0
+    failed: int = 0
+    given_back: int = 0
+    deleted: int = 0
+    seconds: Histograms = field(default_factory=lambda: Histograms(SLOW))
+    processes_ended: Counter[str] = field(default_factory=Counter[str])
+    failed_seconds: dict[str, Histograms] = field(default_factory=dict[str, Histograms])
+    _error_types: Labels = field(default_factory=Labels)
+
+    def add_attempt(self, queue: str, seconds: float, failure: Failure | None) -> None:
+        by_queue = self.seconds
+        if failure is not None:
+            by_queue = self.failed_seconds.setdefault(self._error_types[failure.kind], Histograms(SLOW))
+        by_queue[queue].add(seconds)
 
 
 def sent_samples(counts: SendCounts) -> Iterator[Sample]:

@@ -15,11 +15,11 @@ import trio
 from quorker.telemetry.health import why_client_not_ready, why_member_not_ready
 from quorker.telemetry.http_server import Page, Pages, serve_http
 from quorker.telemetry.member_metrics import member_samples
+from quorker.telemetry.messaging import WorkerCounts
 from quorker.telemetry.metrics import LOOP_DELAY, Registry, Sample
 from quorker.telemetry.pacing import run_in_turns
 from quorker.telemetry.prometheus import CONTENT_TYPE, exposition
 from quorker.telemetry.worker_metrics import client_samples, worker_samples
-from quorker.worker.worker import Worker
 from quorker_core.counts import FAST, Histogram
 from quorker_core.errors import ConfigurationError
 from quorker_core.member.findings import Finding
@@ -106,8 +106,8 @@ class Monitor:
         self._errors = list
         self.registry.sources["connection"] = partial(client_samples, client)
 
-    def watch_worker(self, worker: Worker, slots: int) -> None:
-        self.registry.sources["worker"] = partial(worker_samples, worker, slots)
+    def watch_worker(self, counts: WorkerCounts, slots: int, busy: Callable[[], int]) -> None:
+        self.registry.sources["worker"] = lambda: worker_samples(counts, slots, busy())
 
     def _livez(self) -> Page:
         return Page("ok\n")

@@ -15,14 +15,14 @@ from contextlib import suppress
 from functools import partial
 from itertools import accumulate
 from time import monotonic
-from typing import Final, TypeAlias
+from typing import Final, Protocol, TypeAlias
 
 import trio
 from opentelemetry.metrics import CallbackOptions, Meter, MeterProvider, Observation, get_meter
 
-from quorker.connection_context import OpenConnection
 from quorker.telemetry import messaging, metrics
 from quorker.telemetry.metrics import Metric, Registry, Sample
+from quorker.telemetry.monitor import Monitor
 from quorker.telemetry.pacing import Work, run_in_turns
 from quorker_core.counts import Histogram
 from quorker_core.errors import ConfigurationError
@@ -40,7 +40,16 @@ EVERY_METRIC: Final = [
 ]
 
 
-def export_metrics(connection: OpenConnection, provider: MeterProvider | None = None) -> None:
+class MonitoredConnection(Protocol):
+    """Describes the `OpenConnection` that `app.node` and `app.connect` yield."""
+
+    @property
+    def monitor(self) -> Monitor | None: ...
+    @property
+    def token(self) -> trio.lowlevel.TrioToken: ...
+
+
+def export_metrics(connection: MonitoredConnection, provider: MeterProvider | None = None) -> None:
     """Export the metrics of /metrics to OpenTelemetry for as long as this member or client is open.
     The connection must have been opened with `http=`.
 

@@ -12,8 +12,8 @@ from opentelemetry import context, trace
 from opentelemetry.trace import Link, NonRecordingSpan, Span, SpanContext, SpanKind, StatusCode
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
+from quorker.body_scope import StepTry, step_observers
 from quorker.context import current_job
-from quorker.durable.scope import StepTry, step_observers
 from quorker.filters import Enqueued, Enqueuing, Filter, Performed, Performing
 from quorker.values.failure import qualified_name
 from quorker_core.errors import InvalidInput

@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from quorker.telemetry import metrics as m
-from quorker.telemetry.messaging import consumed_samples, sent_samples
+from quorker.telemetry.messaging import WorkerCounts, consumed_samples, sent_samples
 from quorker.telemetry.metrics import Sample
-from quorker.worker.worker import Worker
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import VERSION
 
@@ -22,9 +21,9 @@ def client_samples(client: Client) -> Iterator[Sample]:
     yield from sent_samples(client.driver.sent)
 
 
-def worker_samples(worker: Worker, slots: int) -> Iterator[Sample | None]:
+def worker_samples(counts: WorkerCounts, slots: int, busy: int) -> Iterator[Sample | None]:
     yield Sample(m.SLOTS, slots)
-    yield Sample(m.BUSY_SLOTS, len(worker.running))
+    yield Sample(m.BUSY_SLOTS, busy)
     for reason in PROCESS_ENDS:
-        yield Sample(m.PROCESSES_ENDED, worker.counts.processes_ended[reason], (reason,))
-    yield from consumed_samples(worker.counts)
+        yield Sample(m.PROCESSES_ENDED, counts.processes_ended[reason], (reason,))
+    yield from consumed_samples(counts)

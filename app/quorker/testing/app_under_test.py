@@ -9,9 +9,9 @@ from typing import Any, Final, Self, TypedDict, Unpack
 import trio
 from trio.testing import MockClock
 
-from quorker.admin.records import from_reply
 from quorker.client.gateway import async_library, refuse_blocking
 from quorker.options import known_options
+from quorker.records import from_reply
 from quorker.retry import own_headers
 from quorker.tasks import AppHost, result_limit
 from quorker.testing.draining import Draining, DrainPlan

@@ -162,3 +162,7 @@ def author_or_default(author: str | None) -> str:
     except (OSError, KeyError):  # a user without a name, as in some containers
         user = "somebody"
     return f"{user}@{platform.node()}"[: bounds.NAME_CHARS_MAX]
+
+
+def shortened(text: str, width: int) -> str:
+    return text if len(text) <= width else text[: width - 1] + "…"

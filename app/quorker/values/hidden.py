@@ -16,7 +16,7 @@ import inspect
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from quorker.limits import positional
+from quorker.values.hints import positional
 from quorker.values.payload import call_values
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER

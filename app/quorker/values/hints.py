@@ -184,3 +184,9 @@ def _hints_of(kind: Any) -> dict[str, Any]:
         return get_type_hints(kind, include_extras=not hasattr(kind, "__required_keys__"))
     except (NameError, TypeError):  # msgspec reports it when it converts to this class.
         return {}
+
+
+def positional(signature: inspect.Signature) -> list[inspect.Parameter]:
+    """Return the parameters that accept positional arguments, without `*args`."""
+    kinds = inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD
+    return [each for each in signature.parameters.values() if each.kind in kinds]

@@ -16,10 +16,9 @@ from types import NoneType
 from typing import Any, Final, NamedTuple, TypeAlias, get_type_hints
 
 from quorker.errors import BadPayload, ResultNotStored
-from quorker.limits import positional
 from quorker.values.conversion import rivals, to_data, to_type, warn_once
 from quorker.values.failure import qualified_name
-from quorker.values.hints import UNIONS, is_object, leaves, split, type_name, with_tuples
+from quorker.values.hints import UNIONS, is_object, leaves, positional, split, type_name, with_tuples
 from quorker.values.marking import marked_data, marked_for_any_type
 from quorker.values.marks import Marked
 from quorker.values.payload import PAYLOAD_BYTES_MAX, PRIMITIVE_TYPES, encode_result, measure_depth

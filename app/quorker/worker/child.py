@@ -35,9 +35,9 @@ from quorker.runtime.closed_output import ignore_closed_output
 from quorker.runtime.exiting import exit_despite_threads
 from quorker.runtime.importing import MAIN, MAIN_IN_CHILD, ModuleLocation, import_located, whereabouts
 from quorker.runtime.late_imports import import_the_rest
-from quorker.runtime.task_logging import LogFormat, app_may_configure_logging, log_tasks
 from quorker.tasks import RegisteredTask
 from quorker.telemetry import sentry
+from quorker.telemetry.task_logging import LogFormat, app_may_configure_logging, log_tasks
 from quorker.values.failure import (
     describe,
     error_line,

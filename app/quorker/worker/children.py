@@ -22,10 +22,10 @@ from typing import Any, Final, TypeAlias, cast
 import trio
 from trio.lowlevel import FdStream
 
+from quorker.body_scope import StepTry
 from quorker.context import Notes
-from quorker.durable.scope import StepTry
 from quorker.runtime.importing import Postponed
-from quorker.runtime.task_logging import task_log_options
+from quorker.telemetry.task_logging import task_log_options
 from quorker.values.failure import Failure, failure_from_wire, timed_out
 from quorker.worker.backlog import Run
 from quorker.worker.child_protocol import DISMISS_SECONDS, ChildCall, FrameReader, pack_frame

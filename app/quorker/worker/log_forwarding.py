@@ -15,7 +15,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from quorker.runtime.task_logging import DefaultHandler, about_current_job, all_loggers, only_collects
+from quorker.telemetry.task_logging import DefaultHandler, about_current_job, all_loggers, only_collects
 
 
 class LoggerSetup(NamedTuple):

@@ -27,8 +27,8 @@ from quorker.filters import (
     call_hooks,
     log_error,
 )
-from quorker.runtime.task_logging import log_failure
 from quorker.telemetry import sentry
+from quorker.telemetry.task_logging import log_failure
 from quorker.values.failure import RECORDED, Failure, describe, qualified_name
 from quorker.worker.children import Done
 from quorker.worker.reloaders import WorkerGateway

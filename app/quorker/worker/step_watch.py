@@ -17,9 +17,9 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import trio
 
+from quorker.body_scope import Abandoned, StepTry, step_observers
 from quorker.context import StopState
 from quorker.durable.runner import RunEnded
-from quorker.durable.scope import Abandoned, StepTry, step_observers
 from quorker.values.failure import Failure, describe, exception_of
 from quorker_core.jobs.commands.catalogue import Command
 

@@ -9,11 +9,9 @@ import difflib
 import logging
 import re
 import threading
-from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Mapping, Sequence
 from contextlib import asynccontextmanager, closing
 from contextvars import copy_context
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
@@ -27,6 +25,7 @@ from quorker.options import WorkerSettings
 from quorker.runtime.importing import ModuleLocation, Postponed
 from quorker.tasks import AppHost, RegisteredTask, result_limit
 from quorker.telemetry import sentry
+from quorker.telemetry.messaging import WorkerCounts
 from quorker.values.failure import Failure, raised_failure, timed_out
 from quorker.values.printable import printable
 from quorker.worker.app_loading import describe_app
@@ -54,7 +53,6 @@ from quorker.worker.pool import Preload, open_child_pool
 from quorker.worker.reloaders import WorkerGateway, is_served_elsewhere, only_restarts_the_app
 from quorker.worker.task_lookup import locate_task
 from quorker.worker.watchdog import LeaseOver
-from quorker_core.counts import SLOW, Histograms, Labels
 from quorker_core.errors import OperationError, QuorkerError, abridged
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand
@@ -156,28 +154,6 @@ def _task_names(tasks: Mapping[str, RegisteredTask]) -> tuple[str, ...]:
     except BadCommand as error:
         logger.info("other processes cannot see the tasks of this worker: %s", error)
         return ()
-
-
-@dataclass(slots=True)
-class WorkerCounts:
-    """The metrics of one worker. `seconds` has the durations of attempts that did not fail, by
-    queue. `failed_seconds` has those of failed attempts, by error type and queue."""
-
-    started: int = 0
-    succeeded: int = 0
-    failed: int = 0
-    given_back: int = 0
-    deleted: int = 0
-    seconds: Histograms = field(default_factory=lambda: Histograms(SLOW))
-    processes_ended: Counter[str] = field(default_factory=Counter[str])
-    failed_seconds: dict[str, Histograms] = field(default_factory=dict[str, Histograms])
-    _error_types: Labels = field(default_factory=Labels)
-
-    def add_attempt(self, queue: str, seconds: float, failure: Failure | None) -> None:
-        by_queue = self.seconds
-        if failure is not None:
-            by_queue = self.failed_seconds.setdefault(self._error_types[failure.kind], Histograms(SLOW))
-        by_queue[queue].add(seconds)
 
 
 class Worker:

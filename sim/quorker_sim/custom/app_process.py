@@ -22,7 +22,7 @@ from unittest.mock import patch
 import trio
 
 from quorker import App
-from quorker.client.declared_schedules import declaring
+from quorker.admin.declared_schedules import declaring
 from quorker.client.gateway import Gateway, LoopGateway, async_library, wait_for
 from quorker.options import WorkerSettings
 from quorker.tasks import RegisteredTask, Task, result_limit

@@ -96,7 +96,7 @@ HISTORY_ON_DISK: Final = (
 )
 OF_THE_APP: Final = (
     bug("app-child-forgets-its-tenant", "A job that another job enqueues does not inherit its tenant.",
-        instead("quorker.client.job_maker", "in_job", always(answer=False)), oracles=("tasks get what was sent",), case=of_workflows),
+        instead("quorker.job_maker", "in_job", always(answer=False)), oracles=("tasks get what was sent",), case=of_workflows),
     bug("app-retries-once-more", "A job gets one more attempt than its `Retry` allows.",
         around("quorker.retry.Retry", "policy", _one_more_attempt), oracles=("jobs end as declared",), case=of_product),
     bug("app-result-loses-its-type", "A result is returned as plain data instead of its annotated type.",

@@ -11,6 +11,7 @@ from quorker.admin.bulk import change_jobs, change_matches, waiting_search
 from quorker.admin.changes import CANCEL, DELETE
 from quorker.admin.reads import run
 from quorker.admin.search_language import read_search
+from quorker.client.audit import write
 from quorker_core.errors import OutOfSpace, QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import AppendAudit, DeleteJob, EnqueueJobs, InsertToList, NewJob
 from quorker_core.jobs.operators.audit import AUDIT_KEY
@@ -101,7 +102,7 @@ async def test_interrupted_purge_leaves_an_entry(connection, monkeypatch):
 
 
 async def test_long_and_foreign_entries_can_be_read(connection):
-    await run(connection, audit.write("😀" * 999, "😀" * 999, "/jobs?q=" + "x" * 590))
+    await run(connection, write("😀" * 999, "😀" * 999, "/jobs?q=" + "x" * 590))
     for text in ("not JSON", "[1]", '[1, "a", "b", "//elsewhere.example"]'):
         await connection.submit(InsertToList(AUDIT_KEY, text))
     found = await run(connection, audit.entries())
@@ -140,9 +141,9 @@ async def test_handles_and_schedules_record_routine_changes(app, serve):
 
 
 async def test_pages_merge_both_kinds_of_entries_by_time(connection, monkeypatch):
-    monkeypatch.setattr(audit, "wall_ms", iter(range(1, 99)).__next__)
+    monkeypatch.setattr("quorker.client.audit.wall_ms", iter(range(1, 99)).__next__)
     for what in "aBCdefGHI":
-        await run(connection, audit.write("ann", what, routine=what.islower()))
+        await run(connection, write("ann", what, routine=what.islower()))
     pages = [await run(connection, audit.entries(2))]
     while pages[-1].after:
         pages.append(await run(connection, audit.entries(2, pages[-1].after)))

@@ -8,9 +8,10 @@ from typing import get_args
 
 import pytest
 
-from quorker.admin import blockers, reads
+from quorker.admin import reads
 from quorker.admin.reads import run
 from quorker.cli.program import program
+from quorker.client import blockers
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.queries.blockers import BlockerCode, BlockerFacts
 from quorker_core.jobs.queries.catalogue import QUERIES

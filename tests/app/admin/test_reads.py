@@ -8,6 +8,7 @@ import pytest
 
 from quorker.admin import audit, reads
 from quorker.admin.reads import run
+from quorker.client.audit import write
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.catalogue import AcquireLock, AnnounceServer, EnqueueJobs, NewJob
 
@@ -23,7 +24,7 @@ async def test_pages_hold_every_row_once(memory, read_page):
             AnnounceServer(name, 1, (name,)),
         ):
             await connection.submit(command)
-        await run(connection, audit.write("ann", name))
+        await run(connection, write("ann", name))
     first = await run(connection, read_page(2))
     second = await run(connection, read_page(2, first.after))
     assert (len(first), len(second), second.after) == (2, 2, "")

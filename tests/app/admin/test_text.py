@@ -9,9 +9,9 @@ import pytest
 
 from quorker.admin import reads
 from quorker.admin.reads import run
-from quorker.admin.records import job_details
 from quorker.admin.text import json_text
 from quorker.cli.jobs import JOBS, print_details
+from quorker.records import job_details
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import CompleteJob, EnqueueJobs, FetchJobs, NewJob, RequeueJob
 from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER

@@ -10,7 +10,7 @@ import pytest
 
 from quorker import NO_RETRY, App
 from quorker.members.local_members import LocalMembers
-from quorker.runtime.task_logging import JsonFormatter
+from quorker.telemetry.task_logging import JsonFormatter
 from quorker_jepsen_like.waiting import PROCESS_PATIENCE_SECONDS, poll
 
 TRACE = "4bf92f3577b34da6a3ce929d0e0e4736"

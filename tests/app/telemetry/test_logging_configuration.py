@@ -10,13 +10,13 @@ import pytest
 
 from quorker import NO_RETRY, App
 from quorker.members.local_members import LocalMembers
-from quorker.runtime.task_logging import JsonFormatter
+from quorker.telemetry.task_logging import JsonFormatter
 from quorker_jepsen_like.waiting import PROCESS_PATIENCE_SECONDS, poll
 
 COMMAND = """
 import logging, logging.config, sys
 from quorker import JobLogHandler
-from quorker.runtime.task_logging import FORMAT, app_may_configure_logging, log_tasks
+from quorker.telemetry.task_logging import FORMAT, app_may_configure_logging, log_tasks
 logging.basicConfig(format=FORMAT, level=logging.WARNING)
 own = logging.getLogger("quorker.worker")
 log_tasks(int(sys.argv[2]), sys.argv[3])

@@ -17,8 +17,9 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from quorker.context import Notes
-from quorker.runtime import importing, task_logging
+from quorker.runtime import importing
 from quorker.runtime.importing import MAIN_IN_CHILD, CodeChanged
+from quorker.telemetry import task_logging
 from quorker.values.failure import Failure
 from quorker.values.payload import decode_result, encode_call
 from quorker.worker.child_protocol import ChildCall

@@ -11,11 +11,11 @@ import trio
 from quorker import NO_RETRY, App, JobFailed
 from quorker.admin.bulk import change_matches, deleted_search
 from quorker.admin.changes import DELETE, RESTORE
-from quorker.admin.restoring import restore_jobs
 from quorker.cli import main
 from quorker.client.gateway import QueryRequest, Submit, perform
 from quorker.client.large_values import store
 from quorker.client.operations import run_operation
+from quorker.client.restoring import restore_jobs
 from quorker.values.references import reference_in
 from quorker.worker.large_values import sweep
 from quorker_core.errors import NotApplied, Rejected

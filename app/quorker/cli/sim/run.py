@@ -8,7 +8,6 @@ from dataclasses import asdict, replace
 from functools import partial
 from typing import Annotated, Final
 
-from quorker.admin.text import shortened
 from quorker.cli.output import Format, print_json, print_note, print_result, print_table
 from quorker.cli.sim.runs import (
     Bug,
@@ -26,6 +25,7 @@ from quorker.cli.sim.runs import (
     warn_unused,
 )
 from quorker.cli.values import option
+from quorker.values.checks import shortened
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.determinism import check, everywhere
 from quorker_sim.cases.case import Case, FaultKind, OpKind, Point

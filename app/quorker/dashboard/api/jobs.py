@@ -24,7 +24,6 @@ from quorker.admin.enqueueing import (
     prepare_jobs,
     submit_prepared,
 )
-from quorker.admin.records import unknown_page
 from quorker.admin.search import JobSearch, search_page, time_limit
 from quorker.admin.search_language import current_moment, current_search, read_moment, read_search
 from quorker.client.operations import ConnectionHost
@@ -44,6 +43,7 @@ from quorker.dashboard.proxies import root_of
 from quorker.dashboard.routing import Quota, SiteRequest
 from quorker.errors import BadPayload, JobCancelled, JobFailed, JobPending
 from quorker.jobs import JobHandle
+from quorker.records import unknown_page
 from quorker.values.checks import parse_duration
 from quorker.values.payload import DEPTH_MAX, measure_depth
 from quorker_core.errors import InvalidInput, Rejected

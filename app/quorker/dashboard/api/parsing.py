@@ -7,10 +7,10 @@ from functools import partial
 from typing import Any, Final, cast
 
 from quorker.admin.parsing import exact_json, suggestion
-from quorker.admin.text import shortened
 from quorker.dashboard.api.schemas import LIMIT_MAX, Schema
 from quorker.dashboard.forms import read_body, whole_number
 from quorker.dashboard.routing import SiteRequest
+from quorker.values.checks import shortened
 from quorker.values.payload import PAYLOAD_BYTES_MAX
 from quorker_core.errors import InvalidInput
 

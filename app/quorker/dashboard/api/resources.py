@@ -11,7 +11,6 @@ from quorker.admin import audit, backups, changes, history, reads, rules
 from quorker.admin.kinds import Kind
 from quorker.admin.member_reports import read_workers
 from quorker.admin.members import change_member, leaders_view, member_rows
-from quorker.admin.records import Page
 from quorker.admin.text import queue_shares
 from quorker.dashboard.api.parsing import read_limit, read_numbers, read_object
 from quorker.dashboard.api.responses import document
@@ -20,6 +19,7 @@ from quorker.dashboard.forms import read_node
 from quorker.dashboard.pages.quorum import survives
 from quorker.dashboard.pages.timetable import schedule_words
 from quorker.dashboard.routing import SiteRequest
+from quorker.records import Page
 from quorker_core.member.changes import Action, MemberChange
 
 T = TypeVar("T")

@@ -7,9 +7,9 @@ from typing import Any
 
 from starlette.responses import Response
 
-from quorker.admin.records import instant
 from quorker.admin.rows import Row
 from quorker.admin.text import jsonable
+from quorker.records import instant
 
 
 def document(row: Row) -> dict[str, Any]:

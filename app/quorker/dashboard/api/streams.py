@@ -17,7 +17,6 @@ from starlette.types import Receive, Scope, Send
 
 from quorker.admin import reads
 from quorker.admin.events import JobChanges
-from quorker.admin.records import result_value
 from quorker.admin.rows import JobRow
 from quorker.admin.search import JobSearch, search_page
 from quorker.admin.search_language import current_search, search_of
@@ -25,6 +24,7 @@ from quorker.admin.text import instant_text, json_text
 from quorker.dashboard.api.responses import document, to_json
 from quorker.dashboard.routing import Quota, SiteRequest
 from quorker.dashboard.sources import Sources
+from quorker.records import result_value
 from quorker.values.printable import printable
 from quorker_core.errors import QuorkerError
 

@@ -14,10 +14,11 @@ from starlette.responses import Response
 
 from quorker.admin import changes, reads
 from quorker.admin.rows import BatchJobRow, BatchRow
-from quorker.admin.text import count_text, row_call, shortened
+from quorker.admin.text import count_text, row_call
 from quorker.dashboard.forms import whole_number
 from quorker.dashboard.pages.rendering import page, redirect
 from quorker.dashboard.routing import SiteRequest, route
+from quorker.values.checks import shortened
 
 BATCHES_SHOWN: Final = 50
 JOBS_SHOWN: Final = 100

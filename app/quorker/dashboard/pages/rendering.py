@@ -12,7 +12,6 @@ from markupsafe import Markup, escape
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from quorker.admin import reads
-from quorker.admin.records import Page, instant
 from quorker.admin.rows import QueueRow
 from quorker.admin.text import (
     age_text,
@@ -25,12 +24,13 @@ from quorker.admin.text import (
     lock_end,
     queue_shares,
     row_call,
-    shortened,
 )
 from quorker.dashboard.guard import may_act, may_administer
 from quorker.dashboard.pages.quorum import quorum_of, survives
 from quorker.dashboard.proxies import root_of, route_path
 from quorker.dashboard.routing import SiteRequest
+from quorker.records import Page, instant
+from quorker.values.checks import shortened
 from quorker.values.printable import printable, with_joiners
 from quorker_core.jobs.records.lifecycle import STATES
 from quorker_core.member.store_health import LATE_MS

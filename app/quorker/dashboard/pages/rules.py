@@ -11,11 +11,11 @@ from starlette.responses import Response
 from quorker.admin import rules
 from quorker.admin.kinds import Kind
 from quorker.admin.parsing import argument
-from quorker.admin.records import Page
 from quorker.admin.search_language import with_term
 from quorker.dashboard.forms import read_form
 from quorker.dashboard.pages.rendering import ROWS, page, redirect
 from quorker.dashboard.routing import SiteRequest, route
+from quorker.records import Page
 from quorker_core.errors import InvalidInput
 
 LABELS: Final = {

@@ -9,11 +9,11 @@ from typing import Final, Literal
 from starlette.responses import Response
 
 from quorker.admin import changes, reads
-from quorker.admin.text import exact_duration_text, shortened
+from quorker.admin.text import exact_duration_text
 from quorker.dashboard.forms import read_form, whole_number
 from quorker.dashboard.pages.rendering import page, redirect
 from quorker.dashboard.routing import SiteRequest, route
-from quorker.values.checks import milliseconds
+from quorker.values.checks import milliseconds, shortened
 from quorker_core.errors import InvalidInput
 
 MIB: Final = 2**20

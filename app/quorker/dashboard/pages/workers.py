@@ -8,11 +8,11 @@ from starlette.responses import Response
 
 from quorker.admin import reads, rules
 from quorker.admin.member_reports import read_workers
-from quorker.admin.records import Page
 from quorker.dashboard.pages.pausing import WORKER_PAUSING
 from quorker.dashboard.pages.rendering import ROWS, one_page, page
 from quorker.dashboard.pages.rules import result_of
 from quorker.dashboard.routing import SiteRequest, route
+from quorker.records import Page
 
 JOBS_SHOWN: Final = 50
 

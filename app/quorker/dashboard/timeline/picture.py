@@ -10,7 +10,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from quorker.admin.text import duration_text, shortened
+from quorker.admin.text import duration_text
+from quorker.values.checks import shortened
 from quorker_sim.stories.explain import RARE, chosen
 from quorker_sim.stories.spans import Span, spans_of
 from quorker_sim.stories.story import NEMESIS, RUN, Event, Kind, Story

@@ -10,7 +10,7 @@ from typing import Any, Final
 import trio
 
 from quorker import App, Applied, Enqueuing, Filter, Performing, QuorkerError, current_job
-from quorker.client.declared_schedules import declaring
+from quorker.admin.declared_schedules import declaring
 from quorker.client.gateway import LoopGateway
 from quorker.options import WorkerSettings
 from quorker.tasks import result_limit

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime, tzinfo
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from quorker.errors import BadPayload
 from quorker.retry import RETRY_NOT_ON, RETRY_ON, Retry
@@ -12,9 +12,6 @@ from quorker.values.payload import DEPTH_MAX, call_values, decode_result, measur
 from quorker.values.references import reference_in
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
-
-if TYPE_CHECKING:
-    from quorker.admin.rows import WorkerRow
 
 T = TypeVar("T")
 U = TypeVar("U")
@@ -408,20 +405,6 @@ class WorkerInfo:
     reason: str = ""
     author: str = ""
     tasks: tuple[str, ...] = ()
-
-
-def worker_info(row: WorkerRow) -> WorkerInfo:
-    pause = row.pause
-    return from_reply(
-        WorkerInfo,
-        row.reply,
-        running=row.busy,
-        heard_seconds_ago=row.heard_ms_ago / 1000,
-        paused=row.paused,
-        paused_since=instant(pause.since_wt) if pause else None,
-        reason=pause.reason if pause else "",
-        author=pause.author if pause else "",
-    )
 
 
 @record

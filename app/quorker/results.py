@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
+from quorker.body_scope import current_body
 from quorker.client.gateway import QueryRequest
 from quorker.client.large_values import load
 from quorker.client.operations import Operation
-from quorker.durable.scope import current_body
 from quorker.errors import JobCancelled, JobFailed, JobNotFound, JobPending
 from quorker.jobs import JobHandle, ReadResult, error_of, known_text, no_such_job, read_job, wait_finished
 from quorker.values.checks import checked_option

@@ -10,9 +10,9 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 from urllib.parse import quote
 
-from quorker.admin.records import Blocker, instant
 from quorker.client.gateway import QueryRequest
 from quorker.client.operations import Operation
+from quorker.records import Blocker, instant
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.queries.blockers import BlockerFacts

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from datetime import datetime
+from types import FrameType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol, TypeAlias, TypeVar, overload
 
 from quorker.errors import NotInJob
@@ -117,7 +118,7 @@ current_step: Final[ContextVar[RunningStep | None]] = ContextVar("quorker_step",
 process_body: Final[list[RunningBody]] = []
 """A worker process keeps its body here while no step runs, for threads that have no context."""
 thread_origin: Final[ContextVar[ThreadOrigin | None]] = ContextVar("quorker_thread_origin", default=None)
-"""This is set in the threads of a body; see `threads`."""
+"""This is set in the threads of a body; see `durable.threads`."""
 
 
 def origin_of_thread() -> ThreadOrigin | None:
@@ -136,6 +137,10 @@ def calling_body() -> RunningBody | None:
         origin.body.on_late_call()
         return None
     return origin.body
+
+
+def line_of(frame: FrameType) -> str:
+    return f"{frame.f_code.co_filename}:{frame.f_lineno}"
 
 
 def run_now(call: Coroutine[Any, Any, T]) -> T:

@@ -11,7 +11,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from quorker import App
-from quorker.client.declared_schedules import CHECK_SECONDS, VERSIONS_KEPT, declaring
+from quorker.admin.declared_schedules import CHECK_SECONDS, VERSIONS_KEPT, declaring
 from quorker_core.jobs.commands.catalogue import (
     NewJob,
     ReleaseLock,

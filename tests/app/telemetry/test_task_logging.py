@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from quorker import NO_RETRY, App, Retry
-from quorker.runtime.task_logging import JobFormatter
+from quorker.telemetry.task_logging import JobFormatter
 from quorker.testing import AppUnderTest
 
 

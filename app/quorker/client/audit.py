@@ -1,0 +1,82 @@
+"""Writes the audit trail, which `quorker.admin.audit` reads.
+
+An entry is written after its change, so a change that was refused leaves none. The entry is less
+important than the change: if the cluster cannot store it, the change still succeeds, and the entry
+goes to the log of the process that made the change.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from quorker.body_scope import current_body
+from quorker.client.gateway import Submit
+from quorker.client.operations import Operation
+from quorker.values.checks import author_or_default, shortened
+from quorker_core.errors import QuorkerError, Rejected, Unknown
+from quorker_core.jobs.commands.catalogue import AppendAudit, ExpireList, InsertToList, Transaction, TrimList
+from quorker_transport.clock import wall_ms
+
+logger = logging.getLogger("quorker.audit")
+T = TypeVar("T")
+
+CHARS_MAX: Final = 300
+WRITE_SECONDS: Final = 5.0
+
+
+def write(actor: str, what: str, path: str = "", *, routine: bool = False) -> Operation[None]:
+    """Add an entry to the trail, or log a warning if the cluster does not store it."""
+    user, what = shortened(actor, CHARS_MAX), shortened(what, CHARS_MAX)
+    text = json.dumps((wall_ms(), user, what, path if len(path) <= 2 * CHARS_MAX else ""))
+    try:
+        yield from _append(text, routine)
+    except QuorkerError as error:
+        logger.warning("the audit trail may lack the change %r by %r: %s", what, user, error)
+
+
+def _append(text: str, routine: bool) -> Operation[None]:
+    try:
+        yield Submit(AppendAudit(text, routine), WRITE_SECONDS)  # a full disk or store accepts it
+    except Rejected:  # the cluster is below level 5
+        from quorker_core.jobs.operators import audit  # The rules of the store are slow to import.
+
+        key = audit.ROUTINE_AUDIT_KEY if routine else audit.AUDIT_KEY
+        calls = (
+            InsertToList(key, text),
+            TrimList(key, 0, audit.AUDIT_ENTRIES_MAX - 1),
+            ExpireList(key, audit.AUDIT_KEPT_MS),
+        )
+        yield Submit(Transaction((), calls), WRITE_SECONDS)
+
+
+def audited(
+    change: Operation[T],
+    actor: str,
+    what: str,
+    path: str = "",
+    is_change: Callable[[T], bool] = lambda _: True,
+    *,
+    routine: bool = False,
+) -> Operation[T]:
+    """Run a change and record it, unless `is_change` says that its result means "nothing
+    changed"."""
+    try:
+        result = yield from change
+    except Unknown:
+        yield from write(actor, f"{what} (outcome unknown)", path, routine=routine)
+        raise
+    if is_change(result):
+        yield from write(actor, what, path, routine=routine)
+    return result
+
+
+def audited_by_app(change: Operation[T], what: str, path: str = "") -> Operation[T]:
+    """Run a change that the code of an app requests, and record it as routine if its result is
+    true. An error reaches the caller at once, and leaves no entry."""
+    result = yield from change
+    if result and current_body.get() is None:  # A durable job has a step record of the change.
+        yield from write(author_or_default(None), what, path, routine=True)
+    return result

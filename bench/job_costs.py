@@ -216,7 +216,7 @@ def controlled_by(clock: MockClock) -> Generator[None]:
         )
         # `float()` is 0.0 and, unlike a Python function, adds no calls to the counts.
         patches.enter_context(patch("time.monotonic", float))
-        patches.enter_context(patch("quorker.worker.worker.LINGER_SECONDS", 0))  # it would never pass
+        patches.enter_context(patch("quorker.worker.reports.LINGER_SECONDS", 0))  # it would never pass
         for name, module in list(sys.modules.items()):
             if name.startswith("quorker") and "perf_counter" in vars(module):
                 patches.enter_context(patch.object(module, "perf_counter", float))

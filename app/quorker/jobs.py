@@ -70,7 +70,6 @@ from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import (
     CancelJob,
     DeleteJob,
-    EnqueueJobs,
     JobGrant,
     NewJob,
     RequeueJob,
@@ -328,9 +327,7 @@ class JobHandle(Generic[R_co]):
         return audited_by_app(change, f"{verb}: job {self.id}", f"/jobs/{self.id}")
 
     def _following(self, call: Callback[Any], on: After) -> Operation[list[str]]:
-        return make_jobs(
-            EnqueueJobs((call_of(call, self.host).following(self.id, on),)), self.host.filters_for
-        )
+        return make_jobs((call_of(call, self.host).following(self.id, on),), self.host.filters_for)
 
 
 # ---------------------------------------- requests to the store
@@ -635,7 +632,7 @@ class Call(Generic[R_co]):
         jobs = jobs_of([self], host).jobs
         require_whole_chain(jobs)
         existed: list[bool | None] = []
-        ids = yield from make_jobs(EnqueueJobs(jobs), host.filters_for, self.enqueue_seconds, existed)
+        ids = yield from make_jobs(jobs, host.filters_for, self.enqueue_seconds, existed)
         return JobHandle(ids[-1], host, existed[-1])
 
     if not TYPE_CHECKING:  # type checkers refuse the operator only if they do not see this

@@ -21,9 +21,9 @@ from typing import (
     overload,
 )
 
-from quorker.client.gateway import Gateway, Submit
+from quorker.client.gateway import Gateway
 from quorker.client.large_values import with_large_arguments
-from quorker.client.operations import Host, Operation, make_jobs, run_async, run_sync, why_not_made
+from quorker.client.operations import Host, Operation, make_jobs, run_operation, run_sync
 from quorker.filters import Filter, RetryDelays
 from quorker.hooks import RunOnAsyncio, with_job_hooks
 from quorker.job_maker import JobMaker
@@ -36,9 +36,8 @@ from quorker.runtime.hints import no_attribute
 from quorker.runtime.loop_choice import Loop
 from quorker.task_options import UsingOptions
 from quorker.values.folders import LARGE_BYTES_MAX
-from quorker.values.references import LargeValue
-from quorker_core.errors import ConfigurationError, InvalidInput, Rejected
-from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
+from quorker_core.errors import ConfigurationError, InvalidInput
+from quorker_core.jobs.commands.catalogue import NewJob
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -165,33 +164,18 @@ class Task(Generic[P, R]):
         if batch is not None and batch.is_open:
             collected: JobHandle[R] = batch.collect(job)
             return collected
-        if (
-            job.unique_key
-            or job.parent_id
-            or type(job.args) is LargeValue
-            or self.host.filters_for(self.name).is_for_clients
-        ):
-            return await run_async(self.host, self._enqueuing(job))
-        command = EnqueueJobs((job,)) if batch is None else self._command(job)
-        try:  # the most frequent call: an operation would take three more steps of the event loop
-            ids = await self.host.gateway().request(Submit(command, self.options.enqueue_seconds))
-        except Rejected as refused:
-            raise why_not_made(refused) from None
-        return JobHandle(ids[0], self.host, False)
+        return await run_operation(self._enqueuing(job), self.host.gateway())
 
     def _enqueuing(self, job: NewJob) -> Operation[JobHandle[R]]:
         existed: list[bool | None] = []
-        timeout = self.options.enqueue_seconds
-        ids = yield from make_jobs(self._command(job), self.host.filters_for, timeout, existed)
+        if (batch := self.options.batch) is not None:
+            job = job._replace(batch_id=batch.id)
+        ids = yield from make_jobs((job,), self.host.filters_for, self.options.enqueue_seconds, existed)
         return JobHandle(ids[0], self.host, existed[0])
 
     def job_function(self) -> Callable[..., Any]:
         """Return what a job calls: the function, inside the `around_job` hooks of the app."""
-        return with_job_hooks(self.host, self.function, is_async=self.runs_in in ON_LOOPS)
-
-    def _command(self, job: NewJob) -> EnqueueJobs:
-        batch = self.options.batch
-        return EnqueueJobs((job if batch is None else job._replace(batch_id=batch.id),))
+        return with_job_hooks(self.host, self.function, is_async=self._runs_in in (None, *ON_LOOPS))
 
     def call(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
         """Return a call that is not enqueued yet, for a chain, a batch or `app.enqueue_many`.

@@ -113,7 +113,7 @@ async def test_workers_that_declare_no_tasks_postpone_a_job_for_a_day(
     serve: Serve, memory: MemoryStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(worker_server, "_task_names", lambda _: ())
-    monkeypatch.setattr(worker_server, "POSTPONEMENTS_MAX", 4)
+    monkeypatch.setattr("quorker.worker.attempts.POSTPONEMENTS_MAX", 4)
     release = Release()
     async with serve(release.old) as attached:
         new = NewJob("added", b"\x92\x90\x80", retry=NO_RETRY.policy())

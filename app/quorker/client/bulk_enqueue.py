@@ -87,7 +87,7 @@ def enqueue_calls(
         return []
     existed: list[bool | None] = []
     if fits_one_command(EnqueueJobs(jobs)):
-        ids = yield from make_jobs(EnqueueJobs(jobs), filters_for, existed=existed)
+        ids = yield from make_jobs(jobs, filters_for, existed=existed)
         return [(ids[position], existed[position]) for position in positions]
     ends = [last + 1 for last in accumulate(positions, max)]
     for start, end in zip([0, *ends], ends, strict=False):

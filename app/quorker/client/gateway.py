@@ -156,7 +156,9 @@ async def perform(connection: Connection, request: LoopRequest) -> Any:
             return (await connection.query(name, args, consistency=consistency)).value
         case WaitFinished(job_id, timeout):
             try:
-                return await _wait_finished(connection, request)
+                if not request.slot_of or timeout <= KEEP_SLOT_SECONDS:
+                    return await connection.wait_finished(job_id, timeout)
+                return await _wait_in_job(connection, request)
             except trio.TooSlowError:
                 raise JobPending(f"job {job_id} did not finish within {timeout:g} s") from None
         case StatusRequest():
@@ -188,8 +190,9 @@ async def _submit_each(connection: Connection, commands: Sequence[Command]) -> l
     return values
 
 
-async def _wait_finished(connection: Connection, request: WaitFinished) -> None:
-    if not request.slot_of or request.lease is None or request.timeout <= KEEP_SLOT_SECONDS:
+async def _wait_in_job(connection: Connection, request: WaitFinished) -> None:
+    """Wait for a job in another job, which lends its slot and its place under a limit meanwhile."""
+    if request.lease is None:
         return await _wait_lending_slot(connection, request)
     failure = None
     async with trio.open_nursery() as nursery:
@@ -205,14 +208,10 @@ async def _wait_finished(connection: Connection, request: WaitFinished) -> None:
 
 
 async def _wait_lending_slot(connection: Connection, request: WaitFinished) -> None:
-    timeout = request.timeout
-    if request.slot_of and timeout > KEEP_SLOT_SECONDS:
-        with suppress(trio.TooSlowError):
-            return await connection.wait_finished(request.job_id, KEEP_SLOT_SECONDS)
-        timeout -= KEEP_SLOT_SECONDS
-        with connection.lend_slot(request.slot_of):
-            return await connection.wait_finished(request.job_id, timeout)
-    return await connection.wait_finished(request.job_id, timeout)
+    with suppress(trio.TooSlowError):
+        return await connection.wait_finished(request.job_id, KEEP_SLOT_SECONDS)
+    with connection.lend_slot(request.slot_of):
+        return await connection.wait_finished(request.job_id, request.timeout - KEEP_SLOT_SECONDS)
 
 
 class InheritedGateways(Protocol):

@@ -41,6 +41,7 @@ Operation: TypeAlias = Generator[OperationRequest, Any, T]
 
 PAGE_ROWS: Final = 500
 _args_of: Final = attrgetter("args")
+_key_of: Final = attrgetter("unique_key")
 
 
 class Host(Protocol):
@@ -126,14 +127,17 @@ def _answer_blocking(request: OperationRequest, gateway: Gateway) -> Any:
 
 
 def make_jobs(
-    command: EnqueueJobs,
+    jobs: tuple[NewJob, ...],
     filters_for: Callable[[str], FilterChain],
     timeout: float | None = None,
     existed: list[bool | None] | None = None,
 ) -> Operation[list[str]]:
     """Enqueue jobs through the filters of their tasks, and return their ids in order. `timeout` is
     in seconds. If `existed` is given, the `JobHandle.existed` of each job is appended to it."""
-    return through_filters(command.jobs, filters_for, partial(submit_jobs, timeout=timeout, existed=existed))
+    for job in jobs:
+        if filters_for(job.task).is_for_clients:
+            return through_filters(jobs, filters_for, partial(submit_jobs, timeout=timeout, existed=existed))
+    return submit_jobs(jobs, timeout, existed)
 
 
 def submit_jobs(
@@ -145,7 +149,7 @@ def submit_jobs(
         jobs = yield from store_arguments(jobs, timeout)
     answers: list[bool | None] = [False] * len(jobs)
     try:
-        if any(job.unique_key for job in jobs):
+        if any(map(_key_of, jobs)):
             ids, answers = yield from submit_unique(jobs, timeout)
         else:
             ids = list((yield Submit(EnqueueJobs(jobs), timeout)))

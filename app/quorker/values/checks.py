@@ -73,11 +73,17 @@ def in_seconds(value: Duration, what: str) -> float:
     return float(seconds)
 
 
+_SECONDS_MAX: Final = bounds.DURATION_MAX / 1000
+
+
 def timeout_in_seconds(timeout: Duration) -> float:
     """Return how long a call waits for jobs. Every number is allowed here: `math.inf` waits as long
     as possible, and a deadline that has passed does not wait."""
-    if isinstance(timeout, int | float) and not math.isnan(timeout):
-        return min(max(timeout, 0.0), bounds.DURATION_MAX / 1000)
+    if isinstance(timeout, int | float):
+        if 0 <= timeout <= _SECONDS_MAX:
+            return timeout
+        if not math.isnan(timeout):
+            return min(max(timeout, 0.0), _SECONDS_MAX)
     return in_seconds(timeout, "timeout")
 
 

@@ -9,10 +9,11 @@ Every job takes the same path:
 1. Grants arrive in lists and enter the backlog (`backlog.py`).
 2. A runner takes the next job (`worker.py`). Runners are trio tasks that are reused. Jobs that
    never wait share one runner, and more runners wake when a job is about to wait.
-3. The executor calls the task (`attempts.py`): on the trio loop, on an asyncio loop (`loops.py`),
-   in a thread, or in a worker process (`pool.py`).
-4. Filters may change the outcome, and the runner reports it (`outcomes.py`). The connection sends
-   all successes of one turn of the loop as one command.
+3. The runner makes an attempt (`attempts.py`). The executor (`executor.py`) calls the task on the
+   trio loop, on an asyncio loop (`loops.py`), in a thread, or in a worker process (`pool.py`).
+   Filters may change the outcome.
+4. The runner reports the outcome (`reports.py`). The connection sends all successes of one turn of
+   the loop as one command.
 
 The store frees a slot only when the report is committed, which takes longer than a short job. A
 busy worker therefore prefetches short jobs, and starts the next one without waiting for the commit.

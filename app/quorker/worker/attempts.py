@@ -1,51 +1,218 @@
-"""Runs one attempt of a job: the function of its task, and the hooks of filters around it."""
+"""The steps of an attempt: call the task, decide its outcome, and store a large result.
+
+`Worker._run` lists them in order. `reports` has the last step.
+"""
 
 from __future__ import annotations
 
+import difflib
+import logging
 import math
+import re
 import signal
-import sys
-from collections.abc import Callable
-from functools import partial
-from typing import Any, Final, Protocol, cast
+from collections.abc import Mapping
+from typing import Final, TypeAlias, cast
 
 import trio
 
-from quorker.client.gateway import Gateway, wait_for
-from quorker.client.large_values import ArgumentsUnavailable, reading_arguments
-from quorker.context import JobContext, Notes, StopState, enter_job, timeout_seconds
-from quorker.durable.runner import body_function, code_of, durable_function
+from quorker.context import JobContext, enter_job, timeout_seconds
+from quorker.durable.runner import RunEnded
+from quorker.errors import ResultNotStored
 from quorker.filters import (
+    HOOK_ERRORS,
     CallHooks,
     Delete,
+    Election,
+    Fail,
     FilterChain,
+    GiveBack,
     Hook,
+    Outcome,
     Performed,
     Performing,
+    Succeed,
     call_hook,
     call_hooks,
+    log_error,
 )
-from quorker.hooks import RunOnAsyncio
-from quorker.runtime.django_connections import has_database_in_memory, with_own_connections
-from quorker.runtime.django_support import close_django_connections, django_request_scope
-from quorker.tasks import RegisteredTask
-from quorker.values.failure import Failure, qualified_name
-from quorker.values.payload import NO_RESULT, decode_call
+from quorker.runtime.importing import Postponed
+from quorker.tasks import AppHost, RegisteredTask, result_limit
+from quorker.values.failure import RECORDED, Failure, qualified_name, raised_failure, timed_out
+from quorker.values.printable import printable
 from quorker.values.references import MARK
-from quorker.values.typed_values import packed_result, typed_arguments
 from quorker.worker.backlog import GrantedJob, Run
-from quorker.worker.child_protocol import IS_SHUTTING_DOWN, ChildCall
-from quorker.worker.children import AnswerRequest, Done
-from quorker.worker.loops import AsyncioLoop, watch_steps
-from quorker.worker.pool import ChildPool
-from quorker.worker.step_watch import Lost, StepNote, StepWatch, noting, run_watched
-from quorker.worker.task_lookup import locate_task
-from quorker_core.jobs.commands.catalogue import (
-    JobGrant,
-)
+from quorker.worker.children import Done
+from quorker.worker.executor import RunsAttempts, load_arguments
+from quorker.worker.large_values import store_result
+from quorker.worker.loops import ReusedScope
+from quorker.worker.reloaders import WorkerGateway
+from quorker.worker.reports import POSTPONE_MS
+from quorker.worker.watchdog import LeaseOver
+from quorker_core.errors import abridged
+from quorker_core.jobs.commands.catalogue import JobGrant
+from quorker_transport.machine import this_machine
+
+logger = logging.getLogger("quorker.worker")
 
 AFTER_SECONDS: Final = 1.0
-_NO_RESULT: Final = Done(NO_RESULT)
+POSTPONE_MS_MAX: Final = 30_000
+POSTPONEMENTS_MAX: Final = 24 * 3600 * 1000 // POSTPONE_MS_MAX
+"""A job whose task this worker lacks is postponed this often, which takes a day. If all workers
+announce their tasks, the store handles such jobs instead."""
+_DEATH_BY_STOP_SIGNAL: Final = re.compile(r"(died with <Signals\.|was killed by )SIG(TERM|HUP|INT)\b")
+"""Matches the messages of `subprocess.CalledProcessError` and of `WorkerProcessDied`."""
+Ended: TypeAlias = Done | Failure | Delete | GiveBack
+"""How the call of a task has ended. Filters may delete a job first, and unknown tasks wait."""
+
+
+class Attempts:
+    """Makes the attempts of one worker. `is_alone` says that no other worker may know a task."""
+
+    def __init__(
+        self, gateway: WorkerGateway, app: AppHost, executor: RunsAttempts, *, is_alone: bool
+    ) -> None:
+        self._gateway = gateway
+        self._app = app
+        self._executor = executor
+        self._is_alone = is_alone
+
+    async def call_task(
+        self,
+        job: GrantedJob,
+        task: RegisteredTask | None,
+        chain: FilterChain,
+        scope: ReusedScope,
+        run: Run | None,
+    ) -> Ended:
+        """Run the task within its timeout. A stopped job ends as a failure too, see `decide`.
+
+        The pool applies the timeout of a sync task itself, after the process has imported the task.
+        """
+        if task is None:
+            return self._without_task(job.grant)
+        timeout = timeout_seconds(job.grant) if job.grant.timeout_ms and task.runs_in != "process" else None
+        filtered = FilteredAttempt(chain, job.grant, job.context()) if chain.around_attempts else None
+        ended: Done | Failure | Delete | None = None
+        try:
+            with scope as job.scope:
+                if job.stop_reason:
+                    scope.cancel()
+                elif timeout is not None:
+                    scope.cancel_after(timeout)
+                ended = None if filtered is None else await filtered.begin()
+                ended = ended or await self._executor.run(task, job, run)
+        except RunEnded as suspended:
+            ended = Done(b"", suspended.report)
+        except BaseException as error:  # noqa: BLE001  # what is not the task's is raised again
+            job.scope = None  # From here on, stopping this job must not cancel the runner's next one.
+            if filtered is not None and part_for_worker(error) is not None:
+                await filtered.follow_at_shutdown("the worker is shutting down")
+            ended = self._failure(job, error)
+        job.scope = None
+        returned_early = job.knows_time_is_up and isinstance(ended, Done)  # before trio noticed
+        if ended is None or returned_early:
+            ended = _timed_out(task, timeout)
+        if filtered is not None:
+            await filtered.follow(ended, job.stop_reason)
+        return ended
+
+    def _failure(self, job: GrantedJob, error: BaseException) -> Failure | None:
+        """Return the failure of the job, or None if it must return to its queue. Raises the part of
+        the error that ends the worker."""
+        if isinstance(error, Postponed):
+            job.postpone_ms = _postpone_ms(job.grant)
+        if isinstance(error, LeaseOver | Postponed):
+            stop_running(job, str(error))
+            return None
+        if (ends_worker := part_for_worker(error)) is not None:
+            raise ends_worker from None
+        return raised_failure(error)
+
+    def _without_task(self, grant: JobGrant) -> GiveBack | Failure:
+        if self._is_alone or grant.deliveries >= POSTPONEMENTS_MAX:
+            return _unknown_task(grant.task, self._app.tasks)
+        logger.info("job %s waits for a worker with its task %s", grant.job_id, grant.task)
+        return GiveBack(_postpone_ms(grant))
+
+    async def decide(self, job: GrantedJob, chain: FilterChain, ended: Ended) -> Outcome:
+        """Return what the store should do with the job, as its filters elect."""
+        if type(ended) is Done and chain.elects_failures_only:
+            return Succeed(ended.result)
+        if isinstance(ended, GiveBack):
+            return ended
+        if (
+            job.is_shutting_down
+            and isinstance(ended, Failure)
+            and _DEATH_BY_STOP_SIGNAL.search(ended.message)
+        ):
+            stop_running(job, "the signal that stops the worker has ended one of its processes")
+        if job.stop_reason and not isinstance(ended, Done):
+            return GiveBack(job.postpone_ms)  # The store refuses it if another worker has the job.
+        return await _elect(chain, job.grant, job.context(), ended, result_limit(self._app))
+
+    async def store_large_result(self, job: GrantedJob, outcome: Outcome) -> Outcome:
+        """Return the outcome to report, after moving a large result to a file."""
+        url = self._app.large_values
+        if not url or not isinstance(outcome, Succeed) or len(outcome.packed) <= self._app.payload_bytes_max:
+            return outcome
+        return await store_result(
+            self._gateway, url, job, outcome.packed, this_machine().job_clock.monotonic()
+        )
+
+
+def stop_running(job: GrantedJob, reason: str) -> None:
+    """Stop a job that has started, and log why."""
+    job.stop(reason or "no longer ours")
+    logger.warning("stopping job %s (%s): %s", job.grant.job_id, job.grant.task, printable(abridged(reason)))
+
+
+def _timed_out(task: RegisteredTask, timeout: float | None) -> Failure:
+    left = " (a thread cannot be killed: its result will be dropped)" if task.runs_in == "thread" else ""
+    return timed_out(task.name, timeout, left)
+
+
+def _unknown_task(name: str, tasks: Mapping[str, RegisteredTask]) -> Failure:
+    close = difflib.get_close_matches(name, tasks, n=3)
+    known = (
+        f"close to it: {', '.join(close)}"
+        if close
+        else f"registered here: {', '.join(sorted(tasks)) or 'none'}"
+    )
+    message = f"no task {name!r} is registered on this worker ({known}): check that its module is imported and up to date"
+    return Failure(("TaskNotRegistered",), message, "")
+
+
+def _postpone_ms(grant: JobGrant) -> int:
+    """Return the delay of a postponed job. It doubles each time, so that the job does not
+    circulate."""
+    return min(POSTPONE_MS << min(grant.deliveries - 1, 10), POSTPONE_MS_MAX)
+
+
+def _fail(failure: Failure) -> Fail:
+    """Return the outcome for a failure. A job is not retried only because its result was not
+    stored, nor after an error that its step records would repeat."""
+    return Fail(
+        failure, may_retry={qualified_name(ResultNotStored), RECORDED}.isdisjoint(failure.error_types)
+    )
+
+
+async def _elect(
+    chain: FilterChain, grant: JobGrant, job: JobContext, ended: Done | Failure | Delete, bytes_max: int
+) -> Outcome:
+    """Return the outcome of the attempt, as the filters decide. A hook that raises does not
+    count."""
+    if isinstance(ended, Done):
+        election = Election(grant, job, Succeed(ended.result), bytes_max)
+    else:
+        election = Election(grant, job, _fail(ended) if isinstance(ended, Failure) else ended, bytes_max)
+    for hook in chain.electing:
+        before = election.outcome
+        try:
+            await call_hook(hook, election)
+        except HOOK_ERRORS:
+            log_error(hook)
+            election.outcome = before
+    return election.outcome
 
 
 class FilteredAttempt:
@@ -64,7 +231,7 @@ class FilteredAttempt:
         enter_job(self._job)
         self._began = trio.current_time()
         args = self._grant.args
-        performing = Performing(self._job, await _load(self._grant) if args[:1] == MARK else args)
+        performing = Performing(self._job, await load_arguments(self._grant) if args[:1] == MARK else args)
         for before, after in self._chain.around_attempts:
             if before is not None:
                 await call_hook(before, performing)
@@ -129,150 +296,3 @@ def _is_ctrl_c(error: KeyboardInterrupt) -> bool:
     while step is not None:
         raised_in, step = step.tb_frame.f_code, step.tb_next
     return raised_in is not None and raised_in is getattr(signal.getsignal(signal.SIGINT), "__code__", None)
-
-
-class RunsAttempts(Protocol):
-    """Calls the functions of tasks."""
-
-    @property
-    def run_on_asyncio(self) -> RunOnAsyncio | None:
-        """Return the function that runs the asyncio hooks of filters, or None to run them on
-        trio."""
-
-    async def run(self, task: RegisteredTask, job: GrantedJob, run: Run | None, /) -> Done | Failure:
-        """Run one attempt. If `run` is given, the executor may add prefetched jobs to it, which
-        then follow in the same worker process."""
-        ...
-
-
-class Executor:
-    """Runs attempts. Raises the errors of functions, unless they ran in a worker process."""
-
-    def __init__(
-        self,
-        pool: ChildPool,
-        asyncio_loop: AsyncioLoop,
-        answer_request: AnswerRequest,
-        result_bytes_max: int,
-        large_values: str = "",
-        gateway: Gateway | None = None,
-    ) -> None:
-        self._gateway = gateway
-        self._pool = pool
-        self._asyncio_loop = asyncio_loop
-        self.run_on_asyncio = asyncio_loop.run
-        self._answer_request = answer_request
-        self._result_bytes_max = result_bytes_max
-        self._large_values = large_values
-        # Slots limit the threads of tasks. Hanging ones would use up trio's 40, which the worker
-        # needs.
-        self._threads = trio.CapacityLimiter(math.inf)
-
-    async def run(self, task: RegisteredTask, job: GrantedJob, run: Run | None) -> Done | Failure:
-        """Run one attempt. It sets `current_job`, so call it with the job's own context."""
-        runs_in = task.runs_in
-        if runs_in == "process":
-            if task.options.version:
-                ended: Done | Failure = await run_watched(partial(self._body_in_process, task, job, run), job)
-            else:
-                call, answer = self._child_call(task, job.grant), partial(self._answer_child, job)
-                ended = await self._pool.run(call, answer, partial(_add_notes, job), run)
-            if isinstance(ended, Failure) and ended.kind == qualified_name(ArgumentsUnavailable):
-                raise ArgumentsUnavailable(ended.message)
-            return ended
-        enter_job(job.context)
-        packed = await _load(job.grant) if job.grant.args[:1] == MARK else job.grant.args
-        args, kwargs = typed_arguments(task.function, *decode_call(packed))
-        function = (
-            durable_function(task, job.grant, self._gateway) if task.options.version else task.job_function()
-        )
-        if runs_in == "trio" and "django.db" in sys.modules and not has_database_in_memory():
-            result = await with_own_connections(task.name, partial(function, *args, **kwargs))
-        elif runs_in == "trio":
-            result = await function(*args, **kwargs)
-        elif runs_in == "asyncio":
-            result = await self._run_on_asyncio(task, partial(function, *args, **kwargs))
-        elif task.options.version:
-            result = await run_watched(partial(self._body_in_thread, task, job.grant, packed), job)
-        else:
-            result = await self._run_in_thread(partial(function, *args, **kwargs))
-        return (
-            _NO_RESULT
-            if result is None
-            else Done(packed_result(task.function, result, self._result_bytes_max))
-        )
-
-    async def _body_in_process(
-        self, task: RegisteredTask, job: GrantedJob, run: Run | None, watch: StepWatch, lost: Lost
-    ) -> Done | Failure:
-        def on_notes(notes: Notes | StepNote) -> None:
-            watch.note_of_process(notes) if isinstance(notes, StepNote) else _add_notes(job, notes)
-
-        call = self._child_call(task, job.grant)._replace(
-            durable=task.options.durable, lost=[(*key, tuple(failure)) for key, failure in lost.items()]
-        )
-        return await self._pool.run(call, partial(self._answer_child, job), on_notes, None if lost else run)
-
-    async def _body_in_thread(
-        self, task: RegisteredTask, grant: JobGrant, packed: bytes, watch: StepWatch, lost: Lost
-    ) -> Any:
-        code = code_of(task)._replace(lost=lost, observer=noting(watch.note_of_thread), abandon=watch.abandon)
-        function = body_function(task.host, code, grant, self._gateway or task.host.gateway())
-        args, kwargs = typed_arguments(task.function, *decode_call(packed))  # A run may change them.
-        return await self._run_in_thread(partial(function, *args, **kwargs))
-
-    async def _answer_child(self, stopping: StopState, request: Any) -> Any:
-        """Answer a request of a worker process. The worker itself answers whether it is shutting
-        down, and passes other requests on."""
-        if request == IS_SHUTTING_DOWN:
-            return ["value", stopping.is_shutting_down]
-        return await self._answer_request(request)
-
-    async def _run_on_asyncio(self, task: RegisteredTask, start: Callable[[], Any]) -> Any:
-        async def attempt() -> Any:
-            call = _call(start)
-            async with django_request_scope():
-                return await (watch_steps(task.name, call) if self._asyncio_loop.is_borrowed else call)
-
-        if "django.db" in sys.modules:
-            return await self._asyncio_loop.run(partial(with_own_connections, task.name, attempt))
-        return await self._asyncio_loop.run(attempt)
-
-    async def _run_in_thread(self, call: Callable[[], Any]) -> Any:
-        """Call a sync task in a thread. A thread cannot be killed: if the job is stopped, the
-        thread can read `current_job.is_cancelled`, and its result is dropped."""
-
-        def attempt() -> Any:
-            try:
-                return call()
-            finally:
-                close_django_connections()
-
-        return await trio.to_thread.run_sync(attempt, abandon_on_cancel=True, limiter=self._threads)
-
-    def _child_call(self, task: RegisteredTask, grant: JobGrant) -> ChildCall:
-        module, qualname = locate_task(task.function, task.name)
-        return ChildCall(
-            module_name=module.name,
-            module_file=module.file,
-            qualname=qualname,
-            result_bytes_max=self._result_bytes_max,
-            timeout=timeout_seconds(grant),
-            grant=grant,
-            large_values=self._large_values,
-            step_bytes_max=task.host.payload_bytes_max if task.options.version else 0,
-        )
-
-
-async def _load(grant: JobGrant) -> bytes:
-    with reading_arguments(grant.args, grant.timeout_ms) as reading:
-        return reading.result() if reading.done() else await wait_for(reading)
-
-
-def _add_notes(job: GrantedJob, notes: Notes | StepNote) -> None:
-    if isinstance(notes, Notes):
-        job.context().journal.add(notes)
-
-
-async def _call(start: Callable[[], Any]) -> Any:
-    return await start()

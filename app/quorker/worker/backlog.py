@@ -155,6 +155,10 @@ class RecentJobs:
     """Derives from the jobs that have just ended what the worker should prefetch."""
 
     def __init__(self) -> None:
+        self.forget()
+
+    def forget(self) -> None:
+        """Begin to measure anew."""
         self._worked = 0.0  # This clock advances only while the worker has jobs.
         self._latest_end = -math.inf
         self._short_ends: deque[float] = deque(maxlen=PREFETCH_MAX)  # on that clock

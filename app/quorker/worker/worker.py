@@ -5,9 +5,7 @@ The store and the session decide about leases, retries and the next job.
 
 from __future__ import annotations
 
-import difflib
 import logging
-import re
 import threading
 from collections.abc import AsyncGenerator, Awaitable, Mapping, Sequence
 from contextlib import asynccontextmanager, closing
@@ -17,29 +15,23 @@ from typing import Final
 
 import trio
 
-from quorker.context import JobContext, JobLogs, job_context, timeout_seconds
-from quorker.durable.runner import RunEnded
+from quorker.context import JobContext, JobLogs, job_context
 from quorker.filters import Delete, Fail, FilterChain, GiveBack, Outcome, Succeed
 from quorker.jobs import Parent
 from quorker.options import WorkerSettings
-from quorker.runtime.importing import ModuleLocation, Postponed
+from quorker.runtime.importing import ModuleLocation
 from quorker.tasks import AppHost, RegisteredTask, result_limit
 from quorker.telemetry import sentry
 from quorker.telemetry.messaging import WorkerCounts
-from quorker.values.failure import Failure, raised_failure, timed_out
 from quorker.values.printable import printable
 from quorker.worker.app_loading import describe_app
 from quorker.worker.asyncio_filters import with_asyncio_hooks
-from quorker.worker.attempts import (
-    Executor,
-    FilteredAttempt,
-    RunsAttempts,
-    part_for_worker,
-)
+from quorker.worker.attempts import Attempts, stop_running
 from quorker.worker.backlog import Backlog, GrantedJob, RecentJobs, Run
 from quorker.worker.children import Done
+from quorker.worker.executor import Executor, RunsAttempts
 from quorker.worker.hook_tasks import open_hook_tasks
-from quorker.worker.large_values import store_result, sweep_regularly
+from quorker.worker.large_values import sweep_regularly
 from quorker.worker.loops import (
     CLEAN_UP_SECONDS,
     ReusedScope,
@@ -48,15 +40,14 @@ from quorker.worker.loops import (
     watch_steps,
 )
 from quorker.worker.other_apps import RequestRouter
-from quorker.worker.outcomes import ReportReply, call_applied_hooks, command_of, elect, undo_before_deletion
 from quorker.worker.pool import Preload, open_child_pool
 from quorker.worker.reloaders import WorkerGateway, is_served_elsewhere, only_restarts_the_app
+from quorker.worker.reports import Reports
 from quorker.worker.task_lookup import locate_task
-from quorker.worker.watchdog import LeaseOver
-from quorker_core.errors import OperationError, QuorkerError, abridged
+from quorker_core.errors import OperationError, abridged
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand
-from quorker_core.jobs.commands.catalogue import Command, JobGrant
+from quorker_core.jobs.commands.catalogue import JobGrant
 from quorker_transport.connection import LENT_MAX, WorkerHandle
 from quorker_transport.machine import this_machine
 
@@ -66,16 +57,6 @@ REPORT_SECONDS: Final = 5.0
 TEAR_DOWN_SECONDS: Final = 1.0
 TURN_SECONDS: Final = 0.002
 """Jobs that never wait run for this long in a row. Then the other tasks of the event loop run."""
-LINGER_SECONDS: Final = 0.01
-"""The report of a success may wait this long to share a log entry with other reports, because an
-entry costs the members as much as dozens of jobs."""
-POSTPONE_MS: Final = 1_000
-POSTPONE_MS_MAX: Final = 30_000
-POSTPONEMENTS_MAX: Final = 24 * 3600 * 1000 // POSTPONE_MS_MAX
-"""A job whose task this worker lacks is postponed this often, which takes a day. If all workers
-announce their tasks, the store handles such jobs instead."""
-_DEATH_BY_STOP_SIGNAL: Final = re.compile(r"(died with <Signals\.|was killed by )SIG(TERM|HUP|INT)\b")
-"""Matches the messages of `subprocess.CalledProcessError` and of `WorkerProcessDied`."""
 
 
 @asynccontextmanager
@@ -161,6 +142,7 @@ class Worker:
 
     _handle: WorkerHandle
     _nursery: trio.Nursery
+    _reports: Reports
 
     def __init__(
         self,
@@ -177,7 +159,7 @@ class Worker:
         self._tasks = app.tasks
         self._executor = executor
         self._job_logs = job_logs
-        self._is_alone = settings.is_alone
+        self._attempts = Attempts(gateway, app, executor, is_alone=settings.is_alone)
         self._variables = copy_context()  # Each job gets a copy of these context variables.
         self._jobs: dict[int, GrantedJob] = {}  # all that have not ended, by token
         self._backlog = Backlog(settings.slots)
@@ -187,7 +169,6 @@ class Worker:
         self._turn_ends = 0.0  # It is 0 after a runner has let other tasks run.
         self._watches_held = False
         self._uses_sentry = False
-        self._successes: list[tuple[JobGrant, bytes]] = []  # that are not sent yet
         self._interrupted: list[JobGrant] = []
         self._became_idle = trio.lowlevel.ParkingLot()
         self._shutdown = threading.Event()  # Jobs in threads read it.
@@ -202,6 +183,9 @@ class Worker:
     def start(self, handle: WorkerHandle, nursery: trio.Nursery) -> None:
         """Run the jobs that arrive at the handle, in tasks of this nursery."""
         self._handle, self._nursery = handle, nursery
+        self._reports = Reports(
+            self._gateway, handle, nursery, self._job_logs, self._recent, self._has_more_work
+        )
         nursery.start_soon(self._receive)
 
     def start_sweeping(self) -> None:
@@ -214,13 +198,11 @@ class Worker:
         job = self._jobs.get(token)
         if job is None:
             return
-        job.stop(reason or "no longer ours")
         if job in self._backlog.held:
+            job.stop(reason or "no longer ours")
             self._release_held()
         else:
-            logger.warning(
-                "stopping job %s (%s): %s", job.grant.job_id, job.grant.task, printable(abridged(reason))
-            )
+            stop_running(job, reason)
 
     async def shut_down(self, grace: float, report_within: float) -> None:
         """Take no more jobs. Running jobs get `grace` seconds to finish, then they are stopped and
@@ -231,7 +213,7 @@ class Worker:
         """
         self._shutdown.set()
         self._backlog.slots = 0
-        self._send_successes()
+        self._reports.send_successes()
         with trio.move_on_after(report_within):
             await _stop_quietly(self._handle)
         self._release_held()
@@ -307,7 +289,7 @@ class Worker:
 
     def _release_if_overdue(self, now: float) -> None:
         if now >= self._backlog.release_at:
-            self._recent = RecentJobs()
+            self._recent.forget()
             self._release_held()
 
     def _release_held(self) -> None:
@@ -317,7 +299,10 @@ class Worker:
             grant = self._backlog.held.pop().grant
             self._forget(grant)
             self._handle.release_nowait(grant)
-        self._send_successes()
+        self._reports.send_successes()
+
+    def _has_more_work(self) -> bool:
+        return len(self._jobs) > self._backlog.busy
 
     def _forget(self, grant: JobGrant) -> None:
         del self._jobs[grant.token]
@@ -376,27 +361,19 @@ class Worker:
         scope: ReusedScope,
         run: Run | None,
     ) -> None:
-        """Make the attempt, decide its outcome, count it and report it."""
-        grant = job.grant
+        """Take a job through the steps of one attempt."""
+        grant, attempts = job.grant, self._attempts
         self.counts.started += 1
         job.began = began = self._clock.monotonic()
         try:
-            ended = None if task is None else await self._attempt(job, task, chain, scope, run)
-            if task is not None and task.options.version and isinstance(ended, Done) and ended.report:
-                self._suspend(grant, ended.report)
+            ended = await attempts.call_task(job, task, chain, scope, run)
+            if type(ended) is Done and ended.report is not None:
+                self._reports.suspend(grant, ended.report)
                 return
-            if isinstance(ended, Done) and chain.elects_failures_only:
-                outcome: Outcome = Succeed(ended.result)
-            else:
-                outcome = await self._decide(job, chain, ended)
-            if self._app.large_values and isinstance(outcome, Succeed):
-                outcome = await self._within_limit(job, outcome)
+            outcome = await attempts.decide(job, chain, ended)
+            outcome = await attempts.store_large_result(job, outcome)
             self._count(job, outcome, began)
-            self._job_logs.close(grant)
-            if isinstance(outcome, Succeed) and not chain.applied:
-                self._complete(grant, bytes(outcome.packed))
-            else:
-                await self._report(job, outcome, chain)
+            await self._reports.send(job, outcome, chain)
         except BaseException:
             job.stop("the worker is shutting down")  # The task may still run in a thread that reads it.
             self._job_logs.close(grant)
@@ -404,13 +381,6 @@ class Worker:
             raise
         finally:
             self._forget(grant)
-
-    async def _within_limit(self, job: GrantedJob, outcome: Succeed) -> Outcome:
-        """Return the outcome to report, after moving a large result to a file."""
-        if len(outcome.packed) <= self._app.payload_bytes_max:
-            return outcome
-        url, now = self._app.large_values, self._clock.monotonic()
-        return await store_result(self._gateway, url, job, outcome.packed, now)
 
     def _make_context(self, job: GrantedJob) -> JobContext:
         """Return the context of a job. The job's threads call this too, even after its end."""
@@ -426,70 +396,6 @@ class Worker:
         if run is None or not chain.has_async_worker_hooks:
             return chain
         return with_asyncio_hooks(chain, self._app.loop_of, run)
-
-    async def _attempt(
-        self, job: GrantedJob, task: RegisteredTask, chain: FilterChain, scope: ReusedScope, run: Run | None
-    ) -> Done | Failure | Delete:
-        """Run the task within its timeout. A stopped job ends as a failure too, see `_decide`.
-
-        The pool applies the timeout of a sync task itself, after the process has imported the task.
-        """
-        timeout = timeout_seconds(job.grant) if job.grant.timeout_ms and task.runs_in != "process" else None
-        filtered = FilteredAttempt(chain, job.grant, job.context()) if chain.around_attempts else None
-        ended: Done | Failure | Delete | None = None
-        try:
-            with scope as job.scope:
-                if job.stop_reason:
-                    scope.cancel()
-                elif timeout is not None:
-                    scope.cancel_after(timeout)
-                ended = None if filtered is None else await filtered.begin()
-                ended = ended or await self._executor.run(task, job, run)
-        except RunEnded as suspended:
-            ended = Done(b"", suspended.report)
-        except BaseException as error:  # noqa: BLE001  # what is not the task's is raised again
-            job.scope = None  # From here on, stopping this job must not cancel the runner's next one.
-            if filtered is not None and part_for_worker(error) is not None:
-                await filtered.follow_at_shutdown("the worker is shutting down")
-            ended = self._failure(job, error)
-        job.scope = None
-        returned_early = job.knows_time_is_up and isinstance(ended, Done)  # before trio noticed
-        if ended is None or returned_early:
-            ended = _timed_out(task, timeout)
-        if filtered is not None:
-            await filtered.follow(ended, job.stop_reason)
-        return ended
-
-    def _failure(self, job: GrantedJob, error: BaseException) -> Failure | None:
-        """Return the failure of the job, or None if it must return to its queue. Raises the part of
-        the error that ends the worker."""
-        if isinstance(error, Postponed):
-            job.postpone_ms = _postpone_ms(job.grant)
-        if isinstance(error, LeaseOver | Postponed):
-            self.on_cancel(job.grant.token, str(error))
-            return None
-        if (ends_worker := part_for_worker(error)) is not None:
-            raise ends_worker from None
-        return raised_failure(error)
-
-    async def _decide(
-        self, job: GrantedJob, chain: FilterChain, ended: Done | Failure | Delete | None
-    ) -> Outcome:
-        """Return what the store should do with the job. `ended` is None if its task is unknown."""
-        grant = job.grant
-        if ended is None and not self._is_alone and grant.deliveries < POSTPONEMENTS_MAX:
-            logger.info("job %s waits for a worker with its task %s", grant.job_id, grant.task)
-            return GiveBack(_postpone_ms(grant))
-        ended = ended or _unknown_task(grant.task, self._tasks)
-        if (
-            job.is_shutting_down
-            and isinstance(ended, Failure)
-            and _DEATH_BY_STOP_SIGNAL.search(ended.message)
-        ):
-            self.on_cancel(grant.token, "the signal that stops the worker has ended one of its processes")
-        if job.stop_reason and not isinstance(ended, Done):
-            return GiveBack(job.postpone_ms)  # The store refuses it if another worker has the job.
-        return await elect(chain, grant, job.context(), ended, result_limit(self._app))
 
     def _count(self, job: GrantedJob, outcome: Outcome, began: float) -> None:
         """Add the attempt to the metrics, and send a failure to Sentry."""
@@ -513,57 +419,6 @@ class Worker:
         if not isinstance(outcome, GiveBack):
             self._recent.add(grant.task, job.arrived, began, now)
 
-    # ------------------------------------------------------------------ reporting
-
-    def _complete(self, grant: JobGrant, result: bytes) -> None:
-        """Report a success: at once, or within `LINGER_SECONDS` if prefetched jobs are waiting."""
-        self._successes.append((grant, result))
-        has_more_work = grant.is_prefetched and len(self._jobs) > self._backlog.busy
-        if not has_more_work or self._shutdown.is_set():
-            self._send_successes()
-        elif len(self._successes) == 1:
-            self._nursery.start_soon(self._send_successes_later)
-
-    def _suspend(self, grant: JobGrant, report: Command) -> None:
-        """Report the run of a durable job that has neither succeeded nor failed."""
-        self._job_logs.close(grant)
-        self._handle.report_nowait(grant, report, partial(self._on_suspended, grant))
-
-    def _on_suspended(self, grant: JobGrant, _: object, error: QuorkerError | None) -> None:
-        """Return the job to its queue if the report was refused, or it would keep its slot."""
-        if error is not None:
-            logger.info("the store refused to suspend job %s (%s): %s", grant.job_id, grant.task, error)
-            release = command_of(GiveBack(POSTPONE_MS), grant)
-            self._gateway.connection.submit_nowait(release, lambda _value, _error: None)
-
-    async def _send_successes_later(self) -> None:
-        await trio.sleep(LINGER_SECONDS)
-        self._send_successes()
-
-    def _send_successes(self) -> None:
-        successes, self._successes = self._successes, []
-        for grant, result in successes:
-            self._handle.complete_nowait(grant, result, self._on_refused)
-        if successes:
-            self._handle.prefetch_soon(self._recent.prefetch_request)
-
-    async def _report(self, job: GrantedJob, outcome: Outcome, chain: FilterChain) -> None:
-        """Send the outcome as a command of its own. Wait for the reply if a filter needs it."""
-        reply = ReportReply(self._gateway, job.grant, outcome, trio.Event() if chain.applied else None)
-        if isinstance(outcome, Delete) and job.grant.steps is not None:
-            command = await undo_before_deletion(self._gateway, job.grant, outcome)
-        else:
-            command = command_of(outcome, job.grant)
-        self._handle.report_nowait(job.grant, command, reply.set)
-        self._handle.prefetch_soon(self._recent.prefetch_request)
-        if reply.arrived is not None:
-            await reply.arrived.wait()
-            await call_applied_hooks(chain, job.context(), outcome, reply.value, reply.error)
-            self._job_logs.forget(job.grant)  # A context that is made this late opens it again.
-
-    def _on_refused(self, grant: JobGrant, result: bytes, error: QuorkerError) -> None:
-        ReportReply(self._gateway, grant, Succeed(result), None).set(None, error)
-
 
 async def _in_sentry_scope(grant: JobGrant, work: Awaitable[None]) -> None:
     with sentry.job_scope(grant):
@@ -575,25 +430,3 @@ async def _stop_quietly(handle: WorkerHandle) -> None:
         await handle.stop()
     except OperationError as error:
         logger.warning("the store may still send jobs to this worker: %s", error)
-
-
-def _timed_out(task: RegisteredTask, timeout: float | None) -> Failure:
-    left = " (a thread cannot be killed: its result will be dropped)" if task.runs_in == "thread" else ""
-    return timed_out(task.name, timeout, left)
-
-
-def _unknown_task(name: str, tasks: Mapping[str, RegisteredTask]) -> Failure:
-    close = difflib.get_close_matches(name, tasks, n=3)
-    known = (
-        f"close to it: {', '.join(close)}"
-        if close
-        else f"registered here: {', '.join(sorted(tasks)) or 'none'}"
-    )
-    message = f"no task {name!r} is registered on this worker ({known}): check that its module is imported and up to date"
-    return Failure(("TaskNotRegistered",), message, "")
-
-
-def _postpone_ms(grant: JobGrant) -> int:
-    """Return the delay of a postponed job. It doubles each time, so that the job does not
-    circulate."""
-    return min(POSTPONE_MS << min(grant.deliveries - 1, 10), POSTPONE_MS_MAX)

@@ -103,7 +103,7 @@ OF_THE_APP: Final = (
         instead("quorker.application.App", "read_result", lambda _app, _task, value: value),
         oracles=("readers get what was stored", "tasks get what was sent", RECORDED), case=of_product),
     bug("worker-ignores-timeouts", "A worker lets a task run beyond its timeout.",
-        instead("quorker.worker.worker", "timeout_seconds", always(None)), oracles=("workers keep their bounds",), case=of_product),
+        instead("quorker.worker.attempts", "timeout_seconds", always(None)), oracles=("workers keep their bounds",), case=of_product),
     bug("body-skips-its-undos", "A closing run ends without calling the undos.",
         before("quorker.durable.runner", "close", _forget_undos), oracles=(UNDONE,), case=of_workflows),
     bug("body-undoes-before-its-children-end", "A closing run does not deal with the children of its job.",

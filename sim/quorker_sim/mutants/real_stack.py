@@ -58,8 +58,8 @@ def _succeed_in_silence(_: Any, __: Any) -> Any:
     return resolve_name("quorker.worker.children.Done")(b"")
 
 
-def _keep_last_success(worker: Any) -> None:
-    del worker._successes[:-1]
+def _keep_last_success(reports: Any) -> None:
+    del reports._successes[:-1]
 
 
 # fmt: off
@@ -83,9 +83,9 @@ REAL_STACK: Final = (
     bug("real-worker-subscribes-once", "A worker does not subscribe again in its next session.",
         around(SESSION, "on_lost", _lose_without_subscribing), oracles=("liveness",), case=real),
     bug("real-worker-completes-stopped-jobs", "A job that was stopped or timed out is reported as a success.",
-        instead("quorker.worker.worker", "_timed_out", _succeed_in_silence), oracles=("reports are true",), case=real),
+        instead("quorker.worker.attempts", "_timed_out", _succeed_in_silence), oracles=("reports are true",), case=real),
     bug("real-worker-loses-prefetched-results", "Of the successes that wait to share a report, only the last is sent.",
-        before(WORKER, "_send_successes", _keep_last_success), oracles=("liveness",), budget=60, case=real),
+        before("quorker.worker.reports.Reports", "send_successes", _keep_last_success), oracles=("liveness",), budget=60, case=real),
     bug("real-backup-is-stale", "A backup copies whatever the connected member has applied.",
         around(CLIENT, "copy_store", lambda copy, client: copy(client, consistency="local")),
         oracles=(LOST,), budget=60, case=real),

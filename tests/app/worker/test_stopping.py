@@ -84,7 +84,7 @@ async def test_thread_that_stops_at_its_timeout_has_not_succeeded(
     app: App, serve: Serve, stubborn: Stubborn, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also if it returns before the event loop notices the timeout."""
-    monkeypatch.setattr("quorker.worker.worker.timeout_seconds", lambda grant: PATIENCE_SECONDS)
+    monkeypatch.setattr("quorker.worker.attempts.timeout_seconds", lambda grant: PATIENCE_SECONDS)
     async with serve(app):
         job = await start(app, stubborn, timeout=0.05, retry=NO_RETRY)
         with pytest.raises(JobFailed, match="a thread cannot be killed"):

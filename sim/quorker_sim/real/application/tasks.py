@@ -14,7 +14,7 @@ from quorker.admin.declared_schedules import declaring
 from quorker.client.gateway import LoopGateway
 from quorker.options import WorkerSettings
 from quorker.tasks import result_limit
-from quorker.worker.attempts import Executor
+from quorker.worker.executor import Executor
 from quorker.worker.worker import serve_jobs
 from quorker_core.jobs.records.lifecycle import SUCCEEDED
 from quorker_sim.cases.case import QUEUES

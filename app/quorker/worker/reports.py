@@ -1,8 +1,10 @@
-"""Decides the outcome of an attempt with the filters, and reports it to the store."""
+"""Reports the outcomes of attempts to the store, and handles its replies."""
 
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 import trio
@@ -10,27 +12,23 @@ import trio
 from quorker.client.gateway import Submit
 from quorker.client.operations import run_operation
 from quorker.client.step_records import read_steps
-from quorker.context import JobContext
+from quorker.context import JobContext, JobLogs
 from quorker.errors import ResultNotStored
 from quorker.filters import (
-    HOOK_ERRORS,
     Applied,
     CallHooks,
     Delete,
-    Election,
     Fail,
     FilterChain,
     GiveBack,
     Outcome,
     Succeed,
-    call_hook,
     call_hooks,
-    log_error,
 )
 from quorker.telemetry import sentry
 from quorker.telemetry.task_logging import log_failure
-from quorker.values.failure import RECORDED, Failure, describe, qualified_name
-from quorker.worker.children import Done
+from quorker.values.failure import Failure, describe
+from quorker.worker.backlog import GrantedJob, RecentJobs
 from quorker.worker.reloaders import WorkerGateway
 from quorker.worker.step_watch import PROCESS_DIED
 from quorker_core.errors import QuorkerError, Rejected
@@ -53,38 +51,90 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.records.lifecycle import DELETED, ENQUEUED, FAILED, SCHEDULED, SUCCEEDED, UNFINISHED
 from quorker_transport.client.session_driver import LEVEL_HINT, needs_higher_level
+from quorker_transport.connection import WorkerHandle
 
 logger = logging.getLogger("quorker.worker")
 
 _STATES: Final[dict[type, str]] = {Succeed: SUCCEEDED, Delete: DELETED, GiveBack: ENQUEUED}
 REASON_CHARS_MAX: Final = 1000
+POSTPONE_MS: Final = 1_000
+LINGER_SECONDS: Final = 0.01
+"""The report of a success may wait this long to share a log entry with other reports, because an
+entry costs the members as much as dozens of jobs."""
 
 
-def fail(failure: Failure) -> Fail:
-    """Return the outcome for a failure. A job is not retried only because its result was not
-    stored, nor after an error that its step records would repeat."""
-    return Fail(
-        failure, may_retry={qualified_name(ResultNotStored), RECORDED}.isdisjoint(failure.error_types)
-    )
+class Reports:
+    """Sends the reports of one worker. Successes share a command."""
 
+    def __init__(
+        self,
+        gateway: WorkerGateway,
+        handle: WorkerHandle,
+        nursery: trio.Nursery,
+        job_logs: JobLogs,
+        recent: RecentJobs,
+        has_more_work: Callable[[], bool],
+    ) -> None:
+        self._gateway = gateway
+        self._handle = handle
+        self._nursery = nursery
+        self._job_logs = job_logs
+        self._has_more_work = has_more_work
+        self._recent = recent
+        self._successes: list[tuple[JobGrant, bytes]] = []  # that are not sent yet
 
-async def elect(
-    chain: FilterChain, grant: JobGrant, job: JobContext, ended: Done | Failure | Delete, bytes_max: int
-) -> Outcome:
-    """Return the outcome of the attempt, as the filters decide. A hook that raises does not
-    count."""
-    if isinstance(ended, Done):
-        election = Election(grant, job, Succeed(ended.result), bytes_max)
-    else:
-        election = Election(grant, job, fail(ended) if isinstance(ended, Failure) else ended, bytes_max)
-    for hook in chain.electing:
-        before = election.outcome
-        try:
-            await call_hook(hook, election)
-        except HOOK_ERRORS:
-            log_error(hook)
-            election.outcome = before
-    return election.outcome
+    async def send(self, job: GrantedJob, outcome: Outcome, chain: FilterChain) -> None:
+        """Report an outcome. A success waits up to `LINGER_SECONDS` if prefetched jobs follow."""
+        self._job_logs.close(job.grant)
+        if type(outcome) is not Succeed or chain.applied:
+            await self._send_alone(job, outcome, chain)
+            return
+        is_first = not self._successes
+        self._successes.append((job.grant, bytes(outcome.packed)))
+        if not job.grant.is_prefetched or not self._has_more_work() or job.is_shutting_down:
+            self.send_successes()
+        elif is_first:
+            self._nursery.start_soon(self._send_successes_later)
+
+    def suspend(self, grant: JobGrant, report: Command) -> None:
+        """Report the run of a durable job that has neither succeeded nor failed."""
+        self._job_logs.close(grant)
+        self._handle.report_nowait(grant, report, partial(self._on_suspended, grant))
+
+    def _on_suspended(self, grant: JobGrant, _: object, error: QuorkerError | None) -> None:
+        """Return the job to its queue if the report was refused, or it would keep its slot."""
+        if error is not None:
+            logger.info("the store refused to suspend job %s (%s): %s", grant.job_id, grant.task, error)
+            release = command_of(GiveBack(POSTPONE_MS), grant)
+            self._gateway.connection.submit_nowait(release, lambda _value, _error: None)
+
+    async def _send_successes_later(self) -> None:
+        await trio.sleep(LINGER_SECONDS)
+        self.send_successes()
+
+    def send_successes(self) -> None:
+        successes, self._successes = self._successes, []
+        for grant, result in successes:
+            self._handle.complete_nowait(grant, result, self._on_refused)
+        if successes:
+            self._handle.prefetch_soon(self._recent.prefetch_request)
+
+    def _on_refused(self, grant: JobGrant, result: bytes, error: QuorkerError) -> None:
+        ReportReply(self._gateway, grant, Succeed(result), None).set(None, error)
+
+    async def _send_alone(self, job: GrantedJob, outcome: Outcome, chain: FilterChain) -> None:
+        """Send the outcome as a command of its own. Wait for the reply if a filter needs it."""
+        reply = ReportReply(self._gateway, job.grant, outcome, trio.Event() if chain.applied else None)
+        if isinstance(outcome, Delete) and job.grant.steps is not None:
+            command = await undo_before_deletion(self._gateway, job.grant, outcome)
+        else:
+            command = command_of(outcome, job.grant)
+        self._handle.report_nowait(job.grant, command, reply.set)
+        self._handle.prefetch_soon(self._recent.prefetch_request)
+        if reply.arrived is not None:
+            await reply.arrived.wait()
+            await call_applied_hooks(chain, job.context(), outcome, reply.value, reply.error)
+            self._job_logs.forget(job.grant)  # A context that is made this late opens it again.
 
 
 async def call_applied_hooks(

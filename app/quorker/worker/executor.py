@@ -1,0 +1,183 @@
+"""Calls the function of a task: on an event loop, in a thread or in a worker process."""
+
+from __future__ import annotations
+
+import math
+import sys
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, Protocol
+
+import trio
+
+from quorker.client.gateway import Gateway, wait_for
+from quorker.client.large_values import ArgumentsUnavailable, reading_arguments
+from quorker.context import Notes, StopState, enter_job, timeout_seconds
+from quorker.durable.runner import body_function, code_of, durable_function
+from quorker.hooks import RunOnAsyncio
+from quorker.runtime.django_connections import has_database_in_memory, with_own_connections
+from quorker.runtime.django_support import close_django_connections, django_request_scope
+from quorker.tasks import RegisteredTask
+from quorker.values.failure import Failure, qualified_name
+from quorker.values.payload import NO_RESULT, decode_call
+from quorker.values.references import MARK
+from quorker.values.typed_values import packed_result, typed_arguments
+from quorker.worker.backlog import GrantedJob, Run
+from quorker.worker.child_protocol import IS_SHUTTING_DOWN, ChildCall
+from quorker.worker.children import AnswerRequest, Done
+from quorker.worker.loops import AsyncioLoop, watch_steps
+from quorker.worker.pool import ChildPool
+from quorker.worker.step_watch import Lost, StepNote, StepWatch, noting, run_watched
+from quorker.worker.task_lookup import locate_task
+from quorker_core.jobs.commands.catalogue import (
+    JobGrant,
+)
+
+_NO_RESULT: Final = Done(NO_RESULT)
+
+
+class RunsAttempts(Protocol):
+    """Calls the functions of tasks."""
+
+    @property
+    def run_on_asyncio(self) -> RunOnAsyncio | None:
+        """Return the function that runs the asyncio hooks of filters, or None to run them on
+        trio."""
+
+    async def run(self, task: RegisteredTask, job: GrantedJob, run: Run | None, /) -> Done | Failure:
+        """Run one attempt. If `run` is given, the executor may add prefetched jobs to it, which
+        then follow in the same worker process."""
+        ...
+
+
+class Executor:
+    """Runs attempts. Raises the errors of functions, unless they ran in a worker process."""
+
+    def __init__(
+        self,
+        pool: ChildPool,
+        asyncio_loop: AsyncioLoop,
+        answer_request: AnswerRequest,
+        result_bytes_max: int,
+        large_values: str = "",
+        gateway: Gateway | None = None,
+    ) -> None:
+        self._gateway = gateway
+        self._pool = pool
+        self._asyncio_loop = asyncio_loop
+        self.run_on_asyncio = asyncio_loop.run
+        self._answer_request = answer_request
+        self._result_bytes_max = result_bytes_max
+        self._large_values = large_values
+        # Slots limit the threads of tasks. Hanging ones would use up trio's 40, which the worker
+        # needs.
+        self._threads = trio.CapacityLimiter(math.inf)
+
+    async def run(self, task: RegisteredTask, job: GrantedJob, run: Run | None) -> Done | Failure:
+        """Run one attempt. It sets `current_job`, so call it with the job's own context."""
+        runs_in = task.runs_in
+        if runs_in == "process":
+            if task.options.version:
+                ended: Done | Failure = await run_watched(partial(self._body_in_process, task, job, run), job)
+            else:
+                call, answer = self._child_call(task, job.grant), partial(self._answer_child, job)
+                ended = await self._pool.run(call, answer, partial(_add_notes, job), run)
+            if isinstance(ended, Failure) and ended.kind == qualified_name(ArgumentsUnavailable):
+                raise ArgumentsUnavailable(ended.message)
+            return ended
+        enter_job(job.context)
+        packed = await load_arguments(job.grant) if job.grant.args[:1] == MARK else job.grant.args
+        args, kwargs = typed_arguments(task.function, *decode_call(packed))
+        function = (
+            durable_function(task, job.grant, self._gateway) if task.options.version else task.job_function()
+        )
+        if runs_in == "trio" and "django.db" in sys.modules and not has_database_in_memory():
+            result = await with_own_connections(task.name, partial(function, *args, **kwargs))
+        elif runs_in == "trio":
+            result = await function(*args, **kwargs)
+        elif runs_in == "asyncio":
+            result = await self._run_on_asyncio(task, partial(function, *args, **kwargs))
+        elif task.options.version:
+            result = await run_watched(partial(self._body_in_thread, task, job.grant, packed), job)
+        else:
+            result = await self._run_in_thread(partial(function, *args, **kwargs))
+        return (
+            _NO_RESULT
+            if result is None
+            else Done(packed_result(task.function, result, self._result_bytes_max))
+        )
+
+    async def _body_in_process(
+        self, task: RegisteredTask, job: GrantedJob, run: Run | None, watch: StepWatch, lost: Lost
+    ) -> Done | Failure:
+        def on_notes(notes: Notes | StepNote) -> None:
+            watch.note_of_process(notes) if isinstance(notes, StepNote) else _add_notes(job, notes)
+
+        call = self._child_call(task, job.grant)._replace(
+            durable=task.options.durable, lost=[(*key, tuple(failure)) for key, failure in lost.items()]
+        )
+        return await self._pool.run(call, partial(self._answer_child, job), on_notes, None if lost else run)
+
+    async def _body_in_thread(
+        self, task: RegisteredTask, grant: JobGrant, packed: bytes, watch: StepWatch, lost: Lost
+    ) -> Any:
+        code = code_of(task)._replace(lost=lost, observer=noting(watch.note_of_thread), abandon=watch.abandon)
+        function = body_function(task.host, code, grant, self._gateway or task.host.gateway())
+        args, kwargs = typed_arguments(task.function, *decode_call(packed))  # A run may change them.
+        return await self._run_in_thread(partial(function, *args, **kwargs))
+
+    async def _answer_child(self, stopping: StopState, request: Any) -> Any:
+        """Answer a request of a worker process. The worker itself answers whether it is shutting
+        down, and passes other requests on."""
+        if request == IS_SHUTTING_DOWN:
+            return ["value", stopping.is_shutting_down]
+        return await self._answer_request(request)
+
+    async def _run_on_asyncio(self, task: RegisteredTask, start: Callable[[], Any]) -> Any:
+        async def attempt() -> Any:
+            call = _call(start)
+            async with django_request_scope():
+                return await (watch_steps(task.name, call) if self._asyncio_loop.is_borrowed else call)
+
+        if "django.db" in sys.modules:
+            return await self._asyncio_loop.run(partial(with_own_connections, task.name, attempt))
+        return await self._asyncio_loop.run(attempt)
+
+    async def _run_in_thread(self, call: Callable[[], Any]) -> Any:
+        """Call a sync task in a thread. A thread cannot be killed: if the job is stopped, the
+        thread can read `current_job.is_cancelled`, and its result is dropped."""
+
+        def attempt() -> Any:
+            try:
+                return call()
+            finally:
+                close_django_connections()
+
+        return await trio.to_thread.run_sync(attempt, abandon_on_cancel=True, limiter=self._threads)
+
+    def _child_call(self, task: RegisteredTask, grant: JobGrant) -> ChildCall:
+        module, qualname = locate_task(task.function, task.name)
+        return ChildCall(
+            module_name=module.name,
+            module_file=module.file,
+            qualname=qualname,
+            result_bytes_max=self._result_bytes_max,
+            timeout=timeout_seconds(grant),
+            grant=grant,
+            large_values=self._large_values,
+            step_bytes_max=task.host.payload_bytes_max if task.options.version else 0,
+        )
+
+
+async def load_arguments(grant: JobGrant) -> bytes:
+    with reading_arguments(grant.args, grant.timeout_ms) as reading:
+        return reading.result() if reading.done() else await wait_for(reading)
+
+
+def _add_notes(job: GrantedJob, notes: Notes | StepNote) -> None:
+    if isinstance(notes, Notes):
+        job.context().journal.add(notes)
+
+
+async def _call(start: Callable[[], Any]) -> Any:
+    return await start()

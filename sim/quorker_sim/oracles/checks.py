@@ -161,6 +161,8 @@ class Oracles:
         if index <= FIRST or index < raft.log.first_index:
             return
         wanted, found = self.committed[index - FIRST - 1].term, raft.log.term_at(index)
+        if found is None:
+            raise Violation("leader completeness", f"n{node_id} lacks the committed entry at index {index}")
         if found != wanted:
             raise Violation("leader completeness", f"n{node_id} has term {found} at {index}, not {wanted}")
 

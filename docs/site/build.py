@@ -31,6 +31,7 @@ SEARCH_LIBRARIES = {
 }
 PLAYGROUND = run_path(str(DOCS / "make_playground.py"))
 NO_PLAYGROUND = "**This site was built without the npm package Pyodide, which the playground needs.**"
+NOT_SEARCHED = {"project/CHANGELOG.md", "simulation.md"}  # old versions, and the inside of the simulator
 FRAME = re.compile(r"<!-- frame: (\S+) -->")
 ZENSICAL = [sys.executable, "-m", "zensical"]
 BUILD = [*ZENSICAL, "build", "--clean", "--strict"]
@@ -38,7 +39,7 @@ BUILD = [*ZENSICAL, "build", "--clean", "--strict"]
 
 def page_for_theme(name: str, markdown: str, navigation: list[str]) -> str:
     """Add frames, scripts and front matter. Only the pages of the navigation can be searched."""
-    settings = [] if name in navigation and "CHANGELOG" not in name else ["search: {exclude: true}"]
+    settings = [] if name in navigation and name not in NOT_SEARCHED else ["search: {exclude: true}"]
     if MERMAID.exists() and "```mermaid" in markdown:
         markdown += f'\n\n<script src="{"../" * name.count("/")}site/mermaid.js"></script>\n'
     if name == "playground.md" and not PLAYGROUND["PYODIDE"].exists():

@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
 
 import celery._state  # type: ignore[import-untyped]
 import kombu.exceptions
@@ -58,6 +58,24 @@ class Consumer(NamedTuple):
     callback: Callable[[Any], object]
 
 
+class QueueLengths:
+    """Stands in for the Redis client of a channel. Applications such as pretalx read the length of
+    a queue with `channel.client.llen(queue)`, and do not start without it."""
+
+    def __init__(self, length_of: Callable[[str], int]) -> None:
+        self._length_of = length_of
+
+    def llen(self, name: str) -> int:
+        """Return the number of messages that are ready in a queue."""
+        return self._length_of(name)
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise AttributeError(
+            f"the broker is quorker, whose channel.client has llen() but not the Redis command {name!r}: "
+            "open a connection to a Redis server for it"
+        )
+
+
 def _as_kombu(request: Callable[..., Any], *args: object) -> Any:
     """Call a function, and convert errors of the cluster to kombu's `OperationalError`."""
     try:
@@ -92,6 +110,10 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
     def cluster(self) -> ClusterClient:
         client: ClusterClient = self.connection.cluster
         return client
+
+    @property
+    def client(self) -> QueueLengths:
+        return QueueLengths(self._size)
 
     def _stored(self, queue: str) -> str:
         """Return the name that a queue of kombu has in the store."""

@@ -42,6 +42,16 @@ def test_most_urgent_message_comes_first_and_none_before_its_eta(channel):
     assert channel.basic_get("order") is None
 
 
+def test_queue_length_is_read_as_on_redis(channel):
+    assert channel.client.llen("Counted Mail") == 0
+    for number in range(3):
+        send(channel, "Counted Mail", number)
+    channel.basic_get("Counted Mail")
+    assert channel.client.llen("Counted Mail") == 2
+    with pytest.raises(AttributeError, match=r"has llen\(\) but not the Redis command 'lrange'"):
+        channel.client.lrange("Counted Mail", 0, -1)
+
+
 def test_returned_message_is_marked_as_redelivered(channel):
     send(channel, "Returned.Mail", b"\xff\0", content_type="application/data", content_encoding="binary")
     first = channel.basic_get("Returned.Mail")

@@ -11,7 +11,7 @@ INTERNAL = {
     "HeldLock": "end see_lost",
     "OpenConnection": "running_tasks clients report_to token",
     "Performed": "packed",
-    "QuorkerBackend": "validate_task app check_call check app_task new_connection open_connection",
+    "QuorkerBackend": "validate_task app capture check app_task new_connection open_connection",
     "Retry": "policy headers function",
     "Task": "job_function new_job enqueue_job with_options options require_own_delays",
     "WorkerHooks": "during_worker",

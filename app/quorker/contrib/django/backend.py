@@ -7,8 +7,10 @@ belongs to the whole process, so it is kept in this module and not in the backen
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Mapping, Sequence
-from functools import cached_property
+import logging
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from copy import deepcopy
+from functools import cache, cached_property, partial
 from typing import Any, Final, ParamSpec, TypeVar, cast
 
 from django.core.checks import CheckMessage, Error
@@ -29,6 +31,7 @@ from quorker.contrib.django.tasks_api import (
     task_backends,
     task_enqueued,
 )
+from quorker.contrib.django.transactions import after_open_transactions, databases_in_transaction
 from quorker.contrib.per_process_connection import PerProcessConnection
 from quorker.options import read_options
 from quorker.retry import NO_RETRY, Retry
@@ -37,10 +40,12 @@ from quorker.tasks import RegisteredTask
 from quorker.tasks import Task as AppTask
 from quorker_core.errors import ConfigurationError, InvalidInput
 
+logger = logging.getLogger("quorker.django")
+
 P = ParamSpec("P")
 R = TypeVar("R")
 
-OPTIONS: Final = ("app", "open", "retry", "timeout")
+OPTIONS: Final = ("app", "open", "retry", "timeout", "enqueue_on_commit")
 
 _connections: Final[dict[App, PerProcessConnection]] = {}
 
@@ -56,6 +61,9 @@ class QuorkerBackend(BaseTaskBackend):
 
     `retry` and `timeout` are the defaults for Django's tasks, which `task_options` overrides.
     Without `retry`, tasks are not retried, as with Django's own backends.
+
+    With `enqueue_on_commit`, `enqueue` inside a transaction stores the job after the commit. This
+    is for packages such as Wagtail, whose calls you cannot change.
     """
 
     supports_defer = True
@@ -135,10 +143,14 @@ class QuorkerBackend(BaseTaskBackend):
         retry = self.options.get("retry", NO_RETRY)
         return {"retry": Retry() if retry is None else retry, "timeout": self.options.get("timeout")}
 
-    def check_call(self, task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
-        """Raise the error that `enqueue` would raise for these arguments."""
+    def capture(
+        self, task: Task[P, R], args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> tuple[TaskResult[P, R], Callable[[], object]]:
+        """Return a result without an id, and a function that enqueues the call with the current
+        arguments and sets the id. Raises at once what `enqueue` would raise for the arguments."""
         self.app_task(task).new_job(*args, **kwargs)
-        new_result(task, "", args, kwargs)
+        result = self._prepare(task, args, kwargs)
+        return result, partial(self._store, result, deepcopy(args), deepcopy(kwargs))
 
     def enqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
         """Enqueue a job. Raises what `Task.enqueue` of quorker raises.
@@ -148,9 +160,18 @@ class QuorkerBackend(BaseTaskBackend):
             args: The positional arguments of the job.
             kwargs: The keyword arguments of the job.
         """
-        result = self._prepare(task, args, kwargs)
+        waits, is_in_transaction = self.options.get("enqueue_on_commit"), bool(databases_in_transaction())
+        if is_in_transaction and waits:
+            result, store = self.capture(task, args, kwargs)
+            after_open_transactions(store)
+            return result
+        if is_in_transaction and waits is None:
+            _warn_of_transaction(task.module_path, self.alias)
+        return self._store(self._prepare(task, args, kwargs), args, kwargs)
+
+    def _store(self, result: TaskResult[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
         self.open_connection()
-        return self._enqueued(result, self.app_task(task).enqueue(*args, **kwargs).id)
+        return self._enqueued(result, self.app_task(result.task).enqueue(*args, **kwargs).id)
 
     async def aenqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
         """Enqueue a job from async code, like `enqueue`."""
@@ -185,6 +206,17 @@ class QuorkerBackend(BaseTaskBackend):
         return result_of(await run_async(self.app, read_details(result_id)), self.alias)
 
 
+@cache  # once for each task
+def _warn_of_transaction(path: str, alias: str) -> None:
+    logger.warning(
+        "%s was enqueued inside a database transaction, so its job can start before the data is committed. "
+        "In the OPTIONS of the task backend %r, set 'enqueue_on_commit' to True to wait for the commit, "
+        "or to False to keep enqueuing at once",
+        path,
+        alias,
+    )
+
+
 def _mistake_in(options: Mapping[str, Any]) -> str:
     if unknown := sorted(set(options) - set(OPTIONS)):
         return f"{unknown[0]!r} is not known; there are {', '.join(OPTIONS)}"
@@ -194,6 +226,8 @@ def _mistake_in(options: Mapping[str, Any]) -> str:
         return f"'app' is {options['app']!r}, but must be a string such as 'shop.jobs:app'"
     if options.get("open") is not None and not callable(options["open"]):
         return f"'open' is {options['open']!r}, but must be a function such as lambda app: app.connect(...)"
+    if not isinstance(options.get("enqueue_on_commit", False), bool):
+        return f"'enqueue_on_commit' is {options['enqueue_on_commit']!r}, but must be True or False"
     return ""
 
 

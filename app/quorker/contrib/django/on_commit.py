@@ -7,12 +7,13 @@ from copy import deepcopy
 from functools import partial
 from typing import Any, ParamSpec, cast, overload
 
-from django.db import DEFAULT_DB_ALIAS, connections, transaction
+from django.db import connections, transaction
 
 from quorker.client.gateway import refuse_blocking
-from quorker.contrib.commits import AfterCommits, capture
+from quorker.contrib.commits import capture
 from quorker.contrib.django.backend import QuorkerBackend
 from quorker.contrib.django.tasks_api import AnyTask, Task
+from quorker.contrib.django.transactions import after_open_transactions
 from quorker.jobs import Call
 from quorker.tasks import RegisteredTask
 from quorker.tasks import Task as AppTask
@@ -36,11 +37,7 @@ def enqueue_on_commit(
     The job gets the values that the arguments have now. Raises `BadPayload` for wrong arguments at
     once.
     """
-    enqueue = _capture(task, args, kwargs)
-    aliases = _databases_in_transaction() or [DEFAULT_DB_ALIAS]
-    committed = AfterCommits(len(aliases), enqueue)
-    for alias in aliases:
-        transaction.on_commit(committed.count_one, using=alias)
+    after_open_transactions(_capture(task, args, kwargs))
 
 
 @overload
@@ -73,19 +70,5 @@ def _capture(
     if isinstance(task, AppTask | Call):
         return capture(task, args, kwargs)
     if isinstance(backend := task.get_backend(), QuorkerBackend):
-        backend.check_call(task, args, kwargs)
+        return backend.capture(task, args, kwargs)[1]
     return partial(task.enqueue, *deepcopy(args), **deepcopy(kwargs))
-
-
-def _databases_in_transaction() -> list[str]:
-    """Return the aliases of the databases that are inside `atomic` in this thread.
-
-    Django's `TestCase` wraps each test in a transaction of every database. These transactions do
-    not count, or a test would have to run the commit callbacks of databases that it never uses.
-    """
-    opened: Sequence[Any] = connections.all(initialized_only=True)
-    return [
-        connection.alias
-        for connection in opened
-        if any(not getattr(block, "_from_testcase", False) for block in connection.atomic_blocks)
-    ]

@@ -374,6 +374,67 @@ def test_wrong_uses_of_on_commit_are_explained(quorker):
         asyncio.run(in_async_view())
 
 
+@pytest.fixture
+def waits_for_commits():
+    with backend_with(app="store.jobs:app", enqueue_on_commit=True):
+        yield
+
+
+@task
+def index(rows):
+    return rows
+
+
+def test_option_makes_a_plain_enqueue_wait_for_all_commits(quorker, waits_for_commits):
+    """Packages such as Wagtail enqueue from `post_save`, inside the transaction of their view."""
+    rows = [1]
+    with transaction.atomic("orders"):
+        with transaction.atomic():
+            result = index.enqueue(rows)
+            rows.append(2)
+        assert (result.id, quorker.jobs()) == ("", [])
+    quorker.drain()
+    result.refresh()
+    assert result.return_value == [1]
+
+
+def test_option_drops_the_jobs_of_a_rollback_and_refuses_bad_calls_early(quorker, waits_for_commits):
+    with transaction.atomic():
+        with suppress(KeyError), transaction.atomic():
+            index.enqueue(1)
+            raise KeyError
+        with pytest.raises(BadPayload):
+            index.enqueue(object())
+        index.enqueue(2)
+    assert index.enqueue(3).id
+    assert arguments(quorker) == [2, 3]
+
+
+def test_named_database_outranks_the_option(quorker, waits_for_commits):
+    with transaction.atomic():
+        with transaction.atomic("orders"):
+            enqueue_on_commit_of("orders", index, 1)
+        assert arguments(quorker) == [1]
+
+
+@pytest.mark.parametrize(("options", "warnings"), [({"enqueue_on_commit": False}, 0), ({}, 1)])
+def test_enqueue_in_a_transaction_warns_once_unless_the_option_is_set(quorker, caplog, options, warnings):
+    with backend_with(app="store.jobs:app", **options):
+        index.enqueue(0)
+        assert not caplog.records
+        with transaction.atomic():
+            assert index.enqueue(1).id != index.enqueue(2).id
+    assert caplog.text.count("index was enqueued inside a database transaction") == warnings
+
+
+def test_option_for_commits_is_a_boolean():
+    refusal = pytest.raises(
+        InvalidTaskBackend, match="'enqueue_on_commit' is 'no', but must be True or False"
+    )
+    with backend_with(app="store.jobs:app", enqueue_on_commit="no"), refusal:
+        task_backends["default"]
+
+
 class TestInsideDjangosTestCase(TestCase):
     databases = frozenset(connections)
 

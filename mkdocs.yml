@@ -93,6 +93,7 @@ nav:
       - recipes/idempotency.md
       - recipes/sentry.md
       - recipes/failure-alerts.md
+      - recipes/sharding.md
   - Operations:
       - topologies.md
       - operations.md

@@ -10,7 +10,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from copy import deepcopy
-from functools import cache, cached_property, partial
+from functools import cache, cached_property
 from typing import Any, Final, ParamSpec, TypeVar, cast
 
 from django.core.checks import CheckMessage, Error
@@ -150,7 +150,8 @@ class QuorkerBackend(BaseTaskBackend):
         arguments and sets the id. Raises at once what `enqueue` would raise for the arguments."""
         self.app_task(task).new_job(*args, **kwargs)
         result = self._prepare(task, args, kwargs)
-        return result, partial(self._store, result, deepcopy(args), deepcopy(kwargs))
+        args, kwargs = deepcopy(args), deepcopy(kwargs)
+        return result, lambda: self._store(result, args, kwargs)
 
     def enqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
         """Enqueue a job. Raises what `Task.enqueue` of quorker raises.

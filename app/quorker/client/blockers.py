@@ -15,7 +15,7 @@ from quorker.client.operations import Operation
 from quorker.records import Blocker, instant
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
-from quorker_core.jobs.queries.blockers import BlockerFacts
+from quorker_core.jobs.queries.rows import BlockerRow
 from quorker_core.jobs.records.lifecycle import AWAITING, FAILURES, QUARANTINED, WAITING
 
 _QUEUE: Final = "/queues?name={subject}"
@@ -143,23 +143,27 @@ def read_blockers(job: Mapping[str, Any]) -> Operation[list[Blocker]]:
         rows = yield QueryRequest("job_blockers", {"job_id": job["id"]})
     except (InvalidInput, Rejected):  # Members before 0.4.0 do not know the query.
         return [_in_words(job, each) for each in _seen_in_details(job)] or [_unknown(job)]
-    facts = [BlockerFacts._make(row[name] for name in BlockerFacts._fields) for row in rows or ()]
+    facts = map(BlockerRow.of, rows or ())
     return [_in_words(job, each) if each.code in _TEXTS else _unknown(job) for each in facts]
 
 
-def _seen_in_details(job: Mapping[str, Any]) -> Iterator[BlockerFacts]:
+def _seen_in_details(job: Mapping[str, Any]) -> Iterator[BlockerRow]:
     """Yield the blockers that the details of a job state outright."""
     parent = job["parent"]
     if job["state"] == QUARANTINED:
-        yield BlockerFacts("quarantined")
+        yield BlockerRow(code="quarantined")
     if job["due_wt"]:
-        yield BlockerFacts(
-            "retry" if job["failures"] else "delay", number=job["failures"], until_wt=job["due_wt"]
+        yield BlockerRow(
+            code="retry" if job["failures"] else "delay", number=job["failures"], until_wt=job["due_wt"]
         )
     if job["state"] == AWAITING and parent and BATCH_REFERENCE not in parent["id"]:
-        yield BlockerFacts("parent", parent["id"], parent["state"] or "", job["data"].get("on", ""))
+        yield BlockerRow(
+            code="parent", subject=parent["id"], state=parent["state"] or "", detail=job["data"].get("on", "")
+        )
     if job.get("behind"):
-        yield BlockerFacts("ordered", job["behind"], "unfinished or failed", job["limit_key"])
+        yield BlockerRow(
+            code="ordered", subject=job["behind"], state="unfinished or failed", detail=job["limit_key"]
+        )
 
 
 def _unknown(job: Mapping[str, Any]) -> Blocker:
@@ -167,7 +171,7 @@ def _unknown(job: Mapping[str, Any]) -> Blocker:
     return Blocker("unknown", "", summary, remedy, link.format(queue=quote(job["queue"], safe="")), None)
 
 
-def _in_words(job: Mapping[str, Any], facts: BlockerFacts) -> Blocker:
+def _in_words(job: Mapping[str, Any], facts: BlockerRow) -> Blocker:
     summary, remedy, link = _TEXTS[facts.code]
     subject, until = facts.subject.removeprefix(BATCH_REFERENCE), instant(facts.until_wt)
     is_batch = facts.code == "batch" or (facts.code == "child" and subject != facts.subject)
@@ -175,8 +179,11 @@ def _in_words(job: Mapping[str, Any], facts: BlockerFacts) -> Blocker:
         remedy = _AFTER_FAILURE["batch" if is_batch else facts.code]
     until_text = f"{until:%Y-%m-%d %H:%M:%S} UTC" if until else ""
     summary = summary.format_map(
-        facts._asdict()
-        | {
+        {
+            "subject": facts.subject,
+            "detail": facts.detail,
+            "number": facts.number,
+            "limit": facts.limit,
             "task": job["task"],
             "state": facts.state or "no longer stored",
             "child": f"{'batch' if is_batch else 'job'} {subject}",

@@ -18,8 +18,9 @@ from quorker_core.history.database import Group, Hit, Scan
 from quorker_core.jobs.commands.bounds import INT64_MAX
 from quorker_core.jobs.history.moving import decode_record, load_record
 from quorker_core.jobs.queries import catalogue, search
-from quorker_core.jobs.queries.form import EXAMINED_BYTES_MAX, Fields, checked_arguments, page_end
+from quorker_core.jobs.queries.form import EXAMINED_BYTES_MAX, checked_arguments, page_end
 from quorker_core.jobs.queries.jobs import RESULTS_BYTES_MAX, summary
+from quorker_core.jobs.queries.rows import Fields, JobPage, TaskRow
 from quorker_core.jobs.queries.search import CHANGED, CREATED
 from quorker_core.jobs.records.finished import Record, batch_label, tag_label
 from quorker_core.jobs.records.jobs import Job
@@ -135,7 +136,7 @@ def _tasks(tables: Tables, name: str, args: Fields) -> Read:
     def read(archive: Archive) -> Any:
         for group in _groups(archive):
             counts[group.task] += group.jobs
-        return [{"task": task, "jobs": jobs} for task, jobs in sorted(counts.items())[args["start"] : stop]]
+        return [TaskRow(task=task, jobs=jobs) for task, jobs in sorted(counts.items())[args["start"] : stop]]
 
     return read
 
@@ -181,11 +182,11 @@ def _page(tables: Tables, name: str, args: Fields) -> Read | None:
         ]
         known = {at: jobs[ids[at]] for at in positions if at in ids}
         on_disk = archive.database.count(label) if label else sum(group.jobs for group in groups)
-        return {
-            "rows": [*map(summary, _jobs_at(archive, positions, known, hits, by))],
-            "total": len(timeline) + on_disk,
-            "next": positions[-1] if positions and len(positions) == scan.limit - start else None,
-        }
+        return JobPage(
+            rows=[*map(summary, _jobs_at(archive, positions, known, hits, by))],
+            total=len(timeline) + on_disk,
+            next=positions[-1] if positions and len(positions) == scan.limit - start else None,
+        )
 
     return read
 

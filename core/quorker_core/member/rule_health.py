@@ -3,23 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 
-from quorker_core.jobs.queries.form import Fields
+from quorker_core.jobs.queries.rows import Fields
 from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tenants import queries
 from quorker_core.member import findings as kinds
 from quorker_core.member.findings import Finding, first_findings
 
 
 def rule_findings(store: JobStore, count: int) -> Iterator[Finding]:
     """Yield at most `count` findings of each kind."""
-    for finding_of, query, args in (
-        (_tenant_over_quota, "tenants", {"at_quota": True}),
-        (_key_held, "held_keys", {}),
-        (_limit_paused, "rules", {"kind": "limit", "paused": True}),
+    for finding_of, page in (
+        (_tenant_over_quota, queries.tenants(store, count=count, at_quota=True)),
+        (_key_held, queries.held_keys(store, count=count)),
+        (_limit_paused, queries.rules(store, "limit", count=count, paused=True)),
     ):
-        page: Any = store.query(query, {**args, "count": count})
-        yield from first_findings([*map(finding_of, page["rows"])], count, page["total"])
+        yield from first_findings([*map(finding_of, page.rows)], count, page.total)
 
 
 def _tenant_over_quota(row: Fields) -> Finding:

@@ -45,7 +45,7 @@ def having(record: object, names: str, **more: Any) -> Having | None:
 def difference(actual: Any, expected: Any) -> str:
     """Return where an answer first differs from the expected one, or an empty string."""
     parts: list[tuple[str | int, Any, Any]]
-    if expected.__class__ is Having and actual.__class__ is dict:
+    if expected.__class__ is Having and issubclass(actual.__class__, dict):
         parts = [(name, actual.get(name, MISSING), value) for name, value in expected.items()]
     elif {actual.__class__, expected.__class__} <= {list, tuple} and len(actual) == len(expected):
         parts = [(position, actual[position], value) for position, value in enumerate(expected)]

@@ -13,8 +13,8 @@ from quorker.admin.reads import run
 from quorker.cli.program import program
 from quorker.client import blockers
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.queries.blockers import BlockerCode, BlockerFacts
 from quorker_core.jobs.queries.catalogue import QUERIES
+from quorker_core.jobs.queries.rows import BlockerCode, BlockerRow
 
 JOB = {"id": "J1", "task": "send", "queue": "mail"}
 
@@ -25,7 +25,12 @@ async def blockers_of(connection, job_id):
 
 @pytest.mark.parametrize("code", get_args(BlockerCode))
 def test_every_blocker_has_a_summary_and_a_remedy_whose_commands_exist(code):
-    blocker = blockers._in_words(JOB, BlockerFacts(code, "it's {odd}", "Enqueued", "why", 2, 2, 1000))
+    blocker = blockers._in_words(
+        JOB,
+        BlockerRow(
+            code=code, subject="it's {odd}", state="Enqueued", detail="why", number=2, limit=2, until_wt=1000
+        ),
+    )
     assert blocker.summary.endswith(".")
     assert blocker.remedy.endswith(".")
     assert " " not in blocker.link
@@ -35,7 +40,9 @@ def test_every_blocker_has_a_summary_and_a_remedy_whose_commands_exist(code):
 
 
 def test_remedy_for_a_failed_job_is_not_to_wait():
-    blocker = blockers._in_words(JOB, BlockerFacts("ordered", "J0", "Failed", "account/7"))
+    blocker = blockers._in_words(
+        JOB, BlockerRow(code="ordered", subject="J0", state="Failed", detail="account/7")
+    )
     assert blocker.summary == "Job J0 comes first under the ordered key account/7, and is Failed."
     assert "`quorker job requeue J0`" in blocker.remedy
     assert blocker.link == "/jobs/J0"
@@ -63,7 +70,7 @@ async def test_member_without_the_query_still_gives_what_the_details_say(memory,
 
 @pytest.mark.trio
 async def test_blocker_of_a_newer_member_is_unknown(memory, monkeypatch):
-    newer = [{**BlockerFacts("delay")._asdict(), "code": "moon_phase", "phase": 3}]
+    newer = [{"code": "moon_phase", "phase": 3}]
     monkeypatch.setitem(QUERIES, "job_blockers", QUERIES["job_blockers"]._replace(answer=lambda *_: newer))
     connection = memory.connect()
     (job_id,) = await connection.submit(c.EnqueueJobs((c.NewJob("t"),)))

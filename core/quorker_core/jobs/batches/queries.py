@@ -2,64 +2,75 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from itertools import islice
 from typing import Annotated, Final, TypeAlias
 
 from quorker_core.jobs.batches.table import JobBatch
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.queries.form import Fields, Page, fields_of, query
+from quorker_core.jobs.queries.form import Page, query
 from quorker_core.jobs.queries.jobs import page_by_creation, summary
+from quorker_core.jobs.queries.rows import BatchJobRow, BatchPage, BatchPart, BatchRow, CallbackRow, JobPage
 from quorker_core.jobs.records.ordered import Timeline
 from quorker_core.jobs.tables import Tables
 
 AnyBatchId: TypeAlias = Annotated[str, bounds.text("batch id", 1, 64)]
 
 
-def batch(tables: Tables, batch_id: AnyBatchId) -> Fields | None:
-    """Return the progress of a batch, or None if it is unknown. An evicted callback has the state
-    None."""
+def batch(tables: Tables, batch_id: AnyBatchId) -> BatchRow | None:
+    """Return the progress of a batch, or None if it is unknown."""
     found = tables.batches.get(batch_id)
     if found is None:
         return None
-    return _batch_fields(found) | {
-        "expires_in_ms": found.expires_lt - tables.lt if found.expires_lt else None,
-        "callbacks": [_callback_fields(tables, job_id) for job_id in found.callbacks],
-    }
+    return BatchRow(
+        **_batch_fields(found),
+        expires_in_ms=found.expires_lt - tables.lt if found.expires_lt else None,
+        callbacks=[_callback_fields(tables, job_id) for job_id in found.callbacks],
+    )
 
 
-def _batch_fields(of: JobBatch) -> Fields:
-    return fields_of(
-        of, "id", "name", "state", "created_wt", "completed_wt",
-        "total", "pending", "succeeded", "failed", "deleted", "quarantined",
-    )  # fmt: skip
+def _batch_fields(of: JobBatch) -> BatchRow:
+    return BatchRow(
+        id=of.id,
+        name=of.name,
+        state=of.state,
+        created_wt=of.created_wt,
+        completed_wt=of.completed_wt,
+        total=of.total,
+        pending=of.pending,
+        succeeded=of.succeeded,
+        failed=of.failed,
+        deleted=of.deleted,
+        quarantined=of.quarantined,
+    )
 
 
-def _callback_fields(tables: Tables, job_id: str) -> Fields:
+def _callback_fields(tables: Tables, job_id: str) -> CallbackRow:
     job = tables.jobs.get(job_id)
     if job is None:
-        return {"id": job_id, "task": "", "on": "", "state": None}
-    return {"id": job_id, "task": job.spec.task, "on": job.spec.on, "state": job.state}
+        return CallbackRow(id=job_id, task="", on="", state=None)
+    return CallbackRow(id=job_id, task=job.spec.task, on=job.spec.on, state=job.state)
 
 
-def batches(tables: Tables, page: Page) -> Fields:
-    """Return a page {rows, next, total} of batches, in order of creation."""
+def batches(tables: Tables, page: Page) -> BatchPage:
+    """Return a page of batches, in order of creation."""
     found = [tables.batches[batch_id] for batch_id in page.ids_in(tables.batches.by_creation)]
     is_full = found and len(found) == page.rows
-    return {
-        "rows": [_batch_fields(each) for each in found],
-        "next": found[-1].created if is_full else None,
-        "total": len(tables.batches.by_creation),
-    }
+    return BatchPage(
+        rows=[_batch_fields(each) for each in found],
+        next=found[-1].created if is_full else None,
+        total=len(tables.batches.by_creation),
+    )
 
 
-def jobs_by_batch(tables: Tables, batch_id: AnyBatchId, page: Page) -> Fields:
+def jobs_by_batch(tables: Tables, batch_id: AnyBatchId, page: Page) -> JobPage:
     """Return a page of the batch's jobs that are still stored, in order of creation."""
     return page_by_creation(tables, tables.index.batches.get(batch_id), page)
 
 
 def batch_graph(
     tables: Tables, batch_id: AnyBatchId, count: Annotated[int, bounds.whole("count", 1, 1000)] = 100
-) -> list[Fields]:
+) -> list[BatchJobRow]:
     """Return the first `count` members in order of creation, then at most as many jobs that wait
     for one of them, then the callbacks: each with its `parent_id` and its `part` in the graph."""
     members = Page(count=count, newest_first=False).ids_in(tables.index.batches.get(batch_id) or Timeline())
@@ -67,10 +78,11 @@ def batch_graph(
     children = (child for member in members for child in tables.index.children.get(member, ()))
     others = islice((child for child in children if child not in known), count)
     found = tables.batches.get(batch_id)
-    parts = (("member", members), ("continuation", others), ("callback", found.callbacks if found else ()))
+    callbacks = found.callbacks if found else ()
+    parts: dict[BatchPart, Iterable[str]] = {"member": members, "continuation": others, "callback": callbacks}
     return [
-        summary(job) | {"parent_id": job.spec.parent_id, "part": part}
-        for part, ids in parts
+        BatchJobRow(**summary(job), parent_id=job.spec.parent_id, part=part)
+        for part, ids in parts.items()
         for job in map(tables.jobs.get, ids)
         if job is not None
     ]

@@ -8,8 +8,9 @@ from typing import Annotated, Final
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import StateName, Token
 from quorker_core.jobs.commands.new_job import PLACEHOLDER_TASK
-from quorker_core.jobs.queries.form import EXAMINED_BYTES_MAX, Count, Fields, Start, page_end, query
+from quorker_core.jobs.queries.form import EXAMINED_BYTES_MAX, Count, Start, page_end, query
 from quorker_core.jobs.queries.jobs import summary
+from quorker_core.jobs.queries.rows import ActivityPage, JobRow
 from quorker_core.jobs.tables import Tables
 
 EXAMINED_MAX: Final = 2_000
@@ -22,17 +23,11 @@ def activity(
     since_wt: Annotated[int, bounds.whole("since_wt", 0, bounds.INSTANT_MAX)] = 0,
     above: Token = 0,
     below: Token = bounds.INT64_MAX,
-) -> Fields:
+) -> ActivityPage:
     """Count the jobs that entered `state` at `since_wt` or later, newest first.
 
     The store numbers every change of state. Only changes between `above` and `below` (both
-    exclusive) are counted, up to `EXAMINED_MAX` jobs or `EXAMINED_BYTES_MAX` bytes. The result has
-    these fields:
-
-    * `counts` lists (start of the interval, task, queue, jobs) for intervals of `step_ms`.
-    * `newest` is the highest number below `below`, or 0 if there is none.
-    * `next` is the `below` with which the count continues, or None if the count is complete.
-    * `reached_wt` is the time of the newest change that is still to be counted, or 0.
+    exclusive) are counted, up to `EXAMINED_MAX` jobs or `EXAMINED_BYTES_MAX` bytes.
     """
     timeline = tables.index.states.get(state)
     counts = Counter[tuple[int, str, str]]()
@@ -51,10 +46,10 @@ def activity(
         if job.spec.task != PLACEHOLDER_TASK:
             counts[at_wt - at_wt % step_ms, job.spec.task, job.spec.queue] += 1
     rows = [(*key, jobs) for key, jobs in counts.items()]
-    return {"counts": rows, "newest": newest, "next": following, "reached_wt": reached_wt}
+    return ActivityPage(counts=rows, newest=newest, next=following, reached_wt=reached_wt)
 
 
-def retry_jobs(tables: Tables, start: Start = 0, count: Count = 20) -> list[Fields]:
+def retry_jobs(tables: Tables, start: Start = 0, count: Count = 20) -> list[JobRow]:
     """Return the scheduled jobs that have failed before, the soonest first."""
     rows = tables.index.retries.page(start, page_end(start, count))
     return [summary(tables.jobs[job_id]) for _, _, job_id in rows]

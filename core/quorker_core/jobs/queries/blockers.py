@@ -11,7 +11,7 @@ The answer has only facts. Clients put them into words, with a remedy.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Final, Literal, NamedTuple, TypeAlias
+from typing import Final
 
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.debounce.merging import DEBOUNCED
@@ -19,23 +19,15 @@ from quorker_core.jobs.kernel.dispatch import is_takeable
 from quorker_core.jobs.kernel.queue_table import QueueEntry
 from quorker_core.jobs.queries.form import AnyJobId, query
 from quorker_core.jobs.queries.jobs import wall_time_at
+from quorker_core.jobs.queries.rows import BlockerCode, BlockerRow
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import AWAITING, FINISHED, NO_WORKER, POSTPONED, QUARANTINED
 from quorker_core.jobs.records.queues import Queue
 from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.steps.lifecycle import has_version
 from quorker_core.jobs.tables import Tables
-from quorker_core.jobs.tenants.limiters import KeyRefusal
 from quorker_core.jobs.tenants.rule_table import GROUP_END
 from quorker_core.jobs.workers.routing import ISOLATED
-
-BlockerCode: TypeAlias = Literal[
-    "delay", "retry", "debounce", "postponed", "isolated",
-    "parent", "batch", "sleep", "signal", "child", "step_retry",
-    "queue_paused", "tenant", "ordered", KeyRefusal,
-    "no_worker", "unknown_task", "old_version", "workers_paused", "workers_offline", "workers_busy",
-    "quarantined", "storage_api",
-]  # fmt: skip
 
 _DELAYS: Final[Mapping[str, BlockerCode]] = {
     DEBOUNCED: "debounce",
@@ -46,37 +38,18 @@ _DELAYS: Final[Mapping[str, BlockerCode]] = {
 """Maps the reason of a scheduled job to its blocker."""
 
 
-class BlockerFacts(NamedTuple):
-    """Describes one thing that keeps a job from running.
-
-    `subject` is the name or id of that thing: a queue, worker, task, tenant, limit key, job, batch,
-    signal or step. `state` is the state of a job or batch, and `detail` is the reason of a pause,
-    the condition of a continuation, the ordered key, or the rule that pauses a limit key. `number`
-    is how many jobs use up a `limit`, or how many things the job waits for. `until_wt` is when the
-    blocker ends by itself, or 0.
-    """
-
-    code: BlockerCode
-    subject: str = ""
-    state: str = ""
-    detail: str = ""
-    number: int = 0
-    limit: int = 0
-    until_wt: int = 0
-
-
-def job_blockers(tables: Tables, job_id: AnyJobId) -> list[dict[str, str | int]] | None:
-    """Return the `BlockerFacts` of a job, or None if the job is missing. A job that is running, has
+def job_blockers(tables: Tables, job_id: AnyJobId) -> list[BlockerRow] | None:
+    """Return the blockers of a job, or None if the job is missing. A job that is running, has
     finished or is about to be granted has none."""
     job = tables.jobs.get(job_id)
-    return None if job is None else [each._asdict() for each in blockers_of(tables, job)]
+    return None if job is None else _blockers_of(tables, job)
 
 
-def blockers_of(tables: Tables, job: Job) -> list[BlockerFacts]:
+def _blockers_of(tables: Tables, job: Job) -> list[BlockerRow]:
     if job.token or job.id in tables.index.fetched or job.state in FINISHED:
         return []
     if job.state == QUARANTINED:
-        return [BlockerFacts("quarantined")]
+        return [BlockerRow(code="quarantined")]
     if is_takeable(job) and (entries := tables.queues.entries_of(job)):
         return _of_queued_job(tables, job, entries[0])
     if job.due_wt:
@@ -85,19 +58,21 @@ def blockers_of(tables: Tables, job: Job) -> list[BlockerFacts]:
         return [*_open_waits(tables, job)]
     if job.state == AWAITING and job.spec.parent_id:
         return [_parent(tables, job)]
-    return [BlockerFacts("storage_api")]
+    return [BlockerRow(code="storage_api")]
 
 
 # Jobs in a queue --------------------------------------------------------------------------------
 
 
-def _of_queued_job(tables: Tables, job: Job, entry: QueueEntry) -> list[BlockerFacts]:
+def _of_queued_job(tables: Tables, job: Job, entry: QueueEntry) -> list[BlockerRow]:
     queue = tables.queues[entry.queue]
-    found = [BlockerFacts("queue_paused", queue.name, detail=queue.reason)] if queue.paused else []
+    found = [BlockerRow(code="queue_paused", subject=queue.name, detail=queue.reason)] if queue.paused else []
     tenant = tables.queues.tenants.by_name.get(entry.tenant)
     if tenant is not None and tenant.is_blocked:
         found.append(
-            BlockerFacts("tenant", tenant.name, number=tenant.running, limit=tenant.rule.concurrency)
+            BlockerRow(
+                code="tenant", subject=tenant.name, number=tenant.running, limit=tenant.rule.concurrency
+            )
         )
     found += _earlier_job(tables, job)
     found += _limit_key(tables, entry) if entry.key else ()
@@ -106,13 +81,13 @@ def _of_queued_job(tables: Tables, job: Job, entry: QueueEntry) -> list[BlockerF
     return found or [*_busy_workers(queue, workers)]
 
 
-def _earlier_job(tables: Tables, job: Job) -> Iterator[BlockerFacts]:
+def _earlier_job(tables: Tables, job: Job) -> Iterator[BlockerRow]:
     if first := tables.ordered_keys.first_ahead_of(job):
         key = job.spec.start.key if job.spec.start else ""
-        yield BlockerFacts("ordered", first, tables.jobs[first].state, key)
+        yield BlockerRow(code="ordered", subject=first, state=tables.jobs[first].state, detail=key)
 
 
-def _limit_key(tables: Tables, entry: QueueEntry) -> Iterator[BlockerFacts]:
+def _limit_key(tables: Tables, entry: QueueEntry) -> Iterator[BlockerRow]:
     """Yield why the limit key allows no start. Jobs of one key can carry different limits, so a job
     may also wait for the limit of the job that is next."""
     limiter = tables.queues.limiters.by_key[entry.key]
@@ -127,7 +102,14 @@ def _limit_key(tables: Tables, entry: QueueEntry) -> Iterator[BlockerFacts]:
             limit = limiter.rule.concurrency or waiting.limit
             until_wt = wall_time_at(tables, limiter.due_lt) if code == "rate" else 0
             paused = _paused_rule(tables, entry.key) if code == "limit_paused" else ""
-            yield BlockerFacts(code, entry.key, "", paused, limiter.holders, limit, until_wt)
+            yield BlockerRow(
+                code=code,
+                subject=entry.key,
+                detail=paused,
+                number=limiter.holders,
+                limit=limit,
+                until_wt=until_wt,
+            )
             return
 
 
@@ -143,77 +125,85 @@ def _workers_of(tables: Tables, queue_name: str) -> list[Session]:
 
 def _missing_worker(
     tables: Tables, job: Job, queue_name: str, workers: list[Session]
-) -> Iterator[BlockerFacts]:
+) -> Iterator[BlockerRow]:
     """Yield the first requirement that none of the queue's workers meets."""
     with_task = [each for each in workers if each.may_have(job.spec.task)]
     able = [each for each in with_task if has_version(tables, each, job)]
     paused = [each.name for each in able if each.name in tables.paused_workers]
     if not workers:
         is_polled = any(queue_name in each.queues for each in tables.collections.servers)
-        yield BlockerFacts("storage_api" if is_polled else "no_worker", queue_name)
+        yield BlockerRow(code="storage_api" if is_polled else "no_worker", subject=queue_name)
     elif not with_task:
-        yield BlockerFacts("unknown_task", queue_name, number=len(workers))
+        yield BlockerRow(code="unknown_task", subject=queue_name, number=len(workers))
     elif not able:
-        yield BlockerFacts("old_version", queue_name, limit=tables.steps.of(job.id).progress.version_needed)
+        yield BlockerRow(
+            code="old_version", subject=queue_name, limit=tables.steps.of(job.id).progress.version_needed
+        )
     elif len(paused) == len(able):
         reason = tables.paused_workers[paused[0]].reason
-        yield BlockerFacts("workers_paused", paused[0], detail=reason, number=len(paused))
+        yield BlockerRow(code="workers_paused", subject=paused[0], detail=reason, number=len(paused))
     elif not any(each.slots for each in able):
-        yield BlockerFacts("workers_offline", queue_name, number=len(able) - len(paused))
+        yield BlockerRow(code="workers_offline", subject=queue_name, number=len(able) - len(paused))
 
 
-def _busy_workers(queue: Queue, workers: list[Session]) -> Iterator[BlockerFacts]:
+def _busy_workers(queue: Queue, workers: list[Session]) -> Iterator[BlockerRow]:
     if not queue.ready:
         active = sum(each.slots > 0 for each in workers)
-        yield BlockerFacts("workers_busy", queue.name, number=queue.length, limit=active)
+        yield BlockerRow(code="workers_busy", subject=queue.name, number=queue.length, limit=active)
 
 
 # Jobs that wait for a time, a job or a signal ---------------------------------------------------
 
 
-def _of_scheduled_job(tables: Tables, job: Job) -> list[BlockerFacts]:
+def _of_scheduled_job(tables: Tables, job: Job) -> list[BlockerRow]:
     """Return the job's delay, unless the store has only postponed it for want of a worker."""
     reason, queue_name = job.current.reason if job.current else "", job.spec.queue
     missing = [*_missing_worker(tables, job, queue_name, _workers_of(tables, queue_name))]
     if missing and reason == NO_WORKER:
         return [*missing, *_earlier_job(tables, job)]
     code = _DELAYS.get(reason, "retry" if job.failures else "delay")
-    delay = BlockerFacts(code, number=job.failures, until_wt=job.due_wt)
+    delay = BlockerRow(code=code, number=job.failures, until_wt=job.due_wt)
     return [delay, *missing, *_earlier_job(tables, job)]
 
 
-def _parent(tables: Tables, job: Job) -> BlockerFacts:
+def _parent(tables: Tables, job: Job) -> BlockerRow:
     parent_id = job.spec.parent_id
     state = tables.state_of_parent(parent_id) or ""
     if not parent_id.startswith(BATCH_REFERENCE):
-        return BlockerFacts("parent", parent_id, state, job.spec.on)
+        return BlockerRow(code="parent", subject=parent_id, state=state, detail=job.spec.on)
     batch_id = parent_id.removeprefix(BATCH_REFERENCE)
     batch = tables.batches.get(batch_id)
     pending, total = (batch.pending, batch.total) if batch else (0, 0)
-    return BlockerFacts("batch", batch_id, state, job.spec.on, pending, total)
+    return BlockerRow(
+        code="batch", subject=batch_id, state=state, detail=job.spec.on, number=pending, limit=total
+    )
 
 
-def _open_waits(tables: Tables, job: Job) -> Iterator[BlockerFacts]:
+def _open_waits(tables: Tables, job: Job) -> Iterator[BlockerRow]:
     """Yield the first wait of each kind, with the number of such waits."""
-    by_code: dict[BlockerCode, list[BlockerFacts]] = {}
+    by_code: dict[BlockerCode, list[BlockerRow]] = {}
     for wait in _waits(tables, job):
         by_code.setdefault(wait.code, []).append(wait)
     for waits in by_code.values():
         first = min(waits, key=lambda each: (not each.until_wt, each.until_wt))
-        yield first._replace(number=sum(each.number for each in waits))
+        yield BlockerRow.of(first, number=sum(each.number for each in waits))
 
 
-def _waits(tables: Tables, job: Job) -> Iterator[BlockerFacts]:
+def _waits(tables: Tables, job: Job) -> Iterator[BlockerRow]:
     durable = tables.steps[job.id]
     for wait in filter(durable.is_open, durable.records.values()):
         if wait.kind in ("sleep", "step"):
             code: BlockerCode = "sleep" if wait.kind == "sleep" else "step_retry"
-            yield BlockerFacts(code, wait.place, number=1, until_wt=wait.due_wt)
+            yield BlockerRow(code=code, subject=wait.place, number=1, until_wt=wait.due_wt)
         if wait.signals:
-            yield BlockerFacts("signal", wait.signals[0], number=len(wait.signals), until_wt=wait.due_wt)
+            yield BlockerRow(
+                code="signal", subject=wait.signals[0], number=len(wait.signals), until_wt=wait.due_wt
+            )
         if wait.jobs:
             state = tables.state_of_parent(wait.jobs[0]) or ""
-            yield BlockerFacts("child", wait.jobs[0], state, number=len(wait.jobs), until_wt=wait.due_wt)
+            yield BlockerRow(
+                code="child", subject=wait.jobs[0], state=state, number=len(wait.jobs), until_wt=wait.due_wt
+            )
 
 
 QUERIES: Final = {"job_blockers": query(job_blockers)}

@@ -1,7 +1,8 @@
 """Defines how a query is declared: a function of the tables and of arguments whose types name their
 bounds.
 
-Queries change nothing. They return what msgpack can pack, or raise `QueryError`.
+Queries change nothing. They return what msgpack can pack, usually the classes of `rows`, or raise
+`QueryError`.
 """
 
 from __future__ import annotations
@@ -20,8 +21,6 @@ from quorker_core.jobs.tables import Tables
 
 PAGE_ROWS_MAX: Final = 10_000
 EXAMINED_BYTES_MAX: Final = 16 << 20  # of the jobs that one call of a scanning query decodes
-
-Fields: TypeAlias = dict[str, Any]
 
 
 class QueryError(InvalidInput):
@@ -136,7 +135,3 @@ def _checked(name: str, argument: Argument, given: Mapping[Any, Any]) -> Any:
 def page_end(start: int, count: int) -> int:
     """Return where a page ends (exclusive)."""
     return start + min(count, PAGE_ROWS_MAX)
-
-
-def fields_of(record: object, *names: str) -> Fields:
-    return {name: getattr(record, name) for name in names}

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from functools import partial
 from itertools import islice
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final
 
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import Key, Name, QueueNames, StateName, TaskName
@@ -16,7 +16,22 @@ from quorker_core.jobs.commands.job_log import EMPTY
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
 from quorker_core.jobs.commands.wire_form import Wire, to_wire
 from quorker_core.jobs.kernel.queue_table import QueueEntry
-from quorker_core.jobs.queries.form import AnyJobId, AnyQueue, Count, Fields, Page, Start, page_end, query
+from quorker_core.jobs.queries.form import AnyJobId, AnyQueue, Count, Page, Start, page_end, query
+from quorker_core.jobs.queries.rows import (
+    JobDetailRow,
+    JobEntry,
+    JobLogRow,
+    JobPage,
+    JobRow,
+    LeaseRow,
+    LogLineRow,
+    ParentRow,
+    ProgressRow,
+    ResultRow,
+    RetryRow,
+    StateRow,
+    StoredJobRow,
+)
 from quorker_core.jobs.records.jobs import Job, StateRecord
 from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, FAILED, SUCCEEDED
 from quorker_core.jobs.records.ordered import Timeline, merged_page
@@ -28,32 +43,28 @@ ARGS_SHOWN_BYTES: Final = 1024
 RESULTS_BYTES_MAX: Final = 2 * 1024 * 1024
 SCHEDULE_SET: Final = "schedule"
 
-Entry: TypeAlias = tuple[str, Fields | None]
-"""An entry of a job list is (job id, summary), or (job id, None) if the job no longer exists."""
-
 
 # One job
 
 
-def job(tables: Tables, job_id: AnyJobId) -> Fields | None:
-    """Return the fields of a job that Hangfire's storage API reads, and its result, or None if the
-    job is missing. The field `state` is None until the job has a state."""
+def job(tables: Tables, job_id: AnyJobId) -> StoredJobRow | None:
+    """Return a job for Hangfire's storage API, or None if the job is missing."""
     found = tables.jobs.get(job_id)
     if found is None:
         return None
-    return {
-        "id": found.id,
-        "task": found.spec.task,
-        "args": found.spec.args,
-        "queue": found.spec.queue,
-        "state": found.current.name if found.current else None,
-        "created_wt": found.created_wt,
-        "parameters": dict(found.parameters),
-        "result": found.result,
-    }
+    return StoredJobRow(
+        id=found.id,
+        task=found.spec.task,
+        args=found.spec.args,
+        queue=found.spec.queue,
+        state=found.current.name if found.current else None,
+        created_wt=found.created_wt,
+        parameters=dict(found.parameters),
+        result=found.result,
+    )
 
 
-def state(tables: Tables, job_id: AnyJobId) -> Fields | None:
+def state(tables: Tables, job_id: AnyJobId) -> StateRow | None:
     """Return the current state; None when the job is missing or has none."""
     found = tables.jobs.get(job_id)
     return None if found is None or found.current is None else _state_fields(found.current)
@@ -64,12 +75,12 @@ def job_results(
     job_ids: Annotated[
         tuple[str, ...], bounds.many("job ids", bounds.JOB_ID, 1, bounds.JOBS_PER_COMMAND_MAX)
     ],
-) -> list[Fields | None]:
+) -> list[ResultRow | None]:
     """Return the state and the result or error of each job, and None for a missing job.
 
     The list ends early when its jobs are large. The client then asks for the rest.
     """
-    rows: list[Fields | None] = []
+    rows: list[ResultRow | None] = []
     size = 0
     for found in map(tables.jobs.get, job_ids):
         rows.append(None if found is None else _result_fields(found))
@@ -79,11 +90,11 @@ def job_results(
     return rows
 
 
-def _result_fields(of: Job) -> Fields:
-    fields: Fields = {"id": of.id, "task": of.spec.task, "state": of.state, "result": of.result}
-    if of.current is not None and of.state != SUCCEEDED:
-        fields |= {"reason": of.current.reason, "data": dict(of.current.data)}
-    return fields
+def _result_fields(of: Job) -> ResultRow:
+    row = ResultRow(id=of.id, task=of.spec.task, state=of.state, result=of.result)
+    if of.current is None or of.state == SUCCEEDED:
+        return row
+    return ResultRow(**row, reason=of.current.reason, data=dict(of.current.data))
 
 
 def job_parameter(tables: Tables, job_id: AnyJobId, name: Name) -> str | None:
@@ -98,39 +109,33 @@ def job_parameters(tables: Tables, job_id: AnyJobId) -> dict[str, str | None] | 
     return dict(found.parameters) if found else None
 
 
-def job_details(tables: Tables, job_id: AnyJobId) -> Fields | None:
-    """Return everything about a job, with its history newest first, or None if the job is missing.
-
-    If the job never expires, `expires_in_ms` is None and `expires_wt` is 0. `leases` counts its
-    leases, and `lease` describes the lease of the worker that runs it, or is None.
-    `waits_for_limit` says whether its limit key keeps it from starting. `start_by_wt` is when the
-    job is deleted unless it has started, or 0 for never.
-    """
+def job_details(tables: Tables, job_id: AnyJobId) -> JobDetailRow | None:
+    """Return everything about a job, or None if the job is missing."""
     found = tables.jobs.get(job_id)
     if found is None:
         return None
     lease = tables.leases.get(found.token)
-    return summary(found) | {
-        "args": found.spec.args,
-        "timeout_ms": found.spec.timeout_ms,
-        "headers": dict(found.spec.headers),
-        "unique_key": found.spec.unique_key,
-        "retry": found.spec.retry and found.spec.retry._asdict(),
-        "parameters": dict(found.parameters),
-        "history": [_state_fields(record) for record in reversed(found.history)],
-        "result": found.result,
-        "expires_in_ms": found.expires_lt - tables.lt if found.expires_lt else None,
-        "expires_wt": wall_time_at(tables, found.expires_lt),
-        "leases": tables.index.fetched.get(job_id, 0) + bool(found.token),
-        "lease": _lease_fields(tables, lease) if lease else None,
-        "queues": sorted({entry.queue for entry in tables.queues.entries_of(found)}),
-        "parent": _parent_fields(tables, found),
-        "behind": tables.ordered_keys.first_ahead_of(found),
-        "waits_for_limit": _waits_for_limit(tables, found),
-        "start_by_wt": tables.start_by.get(job_id, 0),
-        "continuations": list(islice(tables.index.children.get(job_id, ()), 1000)),
-        "batch": found.spec.batch_id or None,
-    }
+    return JobDetailRow(
+        **summary(found) | {"args": found.spec.args},
+        timeout_ms=found.spec.timeout_ms,
+        headers=dict(found.spec.headers),
+        unique_key=found.spec.unique_key,
+        retry=found.spec.retry and RetryRow(**found.spec.retry._asdict()),
+        parameters=dict(found.parameters),
+        history=[_state_fields(record) for record in reversed(found.history)],
+        result=found.result,
+        expires_in_ms=found.expires_lt - tables.lt if found.expires_lt else None,
+        expires_wt=wall_time_at(tables, found.expires_lt),
+        leases=tables.index.fetched.get(job_id, 0) + bool(found.token),
+        lease=_lease_fields(tables, lease) if lease else None,
+        queues=sorted({entry.queue for entry in tables.queues.entries_of(found)}),
+        parent=_parent_fields(tables, found),
+        behind=tables.ordered_keys.first_ahead_of(found),
+        waits_for_limit=_waits_for_limit(tables, found),
+        start_by_wt=tables.start_by.get(job_id, 0),
+        continuations=list(islice(tables.index.children.get(job_id, ()), 1000)),
+        batch=found.spec.batch_id or None,
+    )
 
 
 def new_job(tables: Tables, job_id: AnyJobId) -> Wire | None:
@@ -146,24 +151,20 @@ def wall_time_at(tables: Tables, lt: int) -> int:
 
 def job_journal(
     tables: Tables, job_id: AnyJobId, after: Annotated[int, bounds.whole("after", 0, bounds.INT64_MAX)] = 0
-) -> Fields | None:
-    """Return the log of a job as {progress, lines, dropped, state}, or None if the job is missing.
-
-    Lines are numbered from 1, and only lines above `after` are returned. `dropped` counts the lines
-    above `after` that are no longer stored.
-    """
+) -> JobLogRow | None:
+    """Return the log of a job from the line above `after`, or None if the job is missing."""
     found = tables.jobs.get(job_id)
     if found is None:
         return None
     job_log = tables.job_logs.get(job_id, EMPTY)
     skipped = max(0, after - job_log.dropped)
     lines = enumerate(job_log.lines[skipped:], job_log.dropped + skipped + 1)
-    return {
-        "state": found.state,
-        "progress": None if job_log.progress is None else job_log.progress._asdict(),
-        "lines": [{"number": number, **line._asdict()} for number, line in lines],
-        "dropped": max(0, job_log.dropped - after),
-    }
+    return JobLogRow(
+        state=found.state,
+        progress=None if job_log.progress is None else ProgressRow(**job_log.progress._asdict()),
+        lines=[LogLineRow(number=number, **line._asdict()) for number, line in lines],
+        dropped=max(0, job_log.dropped - after),
+    )
 
 
 def _waits_for_limit(tables: Tables, of: Job) -> bool:
@@ -180,21 +181,21 @@ def _is_held_up(tables: Tables, entry: QueueEntry) -> bool:
     return limited is not None and (limited.offer is None or limited.entries[entry.position].is_behind)
 
 
-def _state_fields(record: StateRecord) -> Fields:
-    return {**record._asdict(), "data": dict(record.data)}
+def _state_fields(record: StateRecord) -> StateRow:
+    return StateRow.of(record._asdict(), data=dict(record.data))
 
 
-def _lease_fields(tables: Tables, lease: Lease) -> Fields:
+def _lease_fields(tables: Tables, lease: Lease) -> LeaseRow:
     session = tables.sessions.get(lease.session)
-    return {
-        "token": lease.token,
-        "job_id": lease.job_id,
-        "queue": lease.queue,
-        "session": lease.session,
-        "worker": session.name if session else "",
-        "kind": lease.kind.name.lower(),
-        "since_wt": lease.since_wt,
-    }
+    return LeaseRow(
+        token=lease.token,
+        job_id=lease.job_id,
+        queue=lease.queue,
+        session=lease.session,
+        worker=session.name if session else "",
+        kind=lease.kind.name.lower(),
+        since_wt=lease.since_wt,
+    )
 
 
 def last_error(job: Job) -> tuple[str, str] | None:
@@ -209,85 +210,83 @@ def last_error(job: Job) -> tuple[str, str] | None:
     return str(kind), str(message)
 
 
-def summary(of: Job) -> Fields:
-    """Return the fields of a job that lists show. See also `last_error` and `HIDDEN_HEADER`."""
+def summary(of: Job) -> JobRow:
+    """Return the fields of a job that lists show."""
     current = of.current
-    return {
-        "id": of.id,
-        "task": of.spec.task,
-        "args": of.spec.args[:ARGS_SHOWN_BYTES],
-        "args_size": len(of.spec.args),
-        "queue": of.spec.queue,
-        "priority": of.spec.priority,
-        "created_wt": of.created_wt,
-        "state": current.name if current else None,
-        "reason": current.reason if current else "",
-        "state_wt": current.at_wt if current else 0,
-        "data": dict(current.data) if current else {},
-        "failures": of.failures,
-        "deliveries": of.deliveries,
-        "due_wt": of.due_wt,
-        "tags": of.spec.tags,
-        "tenant": of.spec.start.tenant if of.spec.start else "",
-        "limit_key": of.spec.start.key if of.spec.start else "",
-        "ordered": of.spec.start.ordered if of.spec.start else "",
-        "error": last_error(of),
-        "hidden": dict(of.spec.headers).get(HIDDEN_HEADER, ""),
-    }
+    return JobRow(
+        id=of.id,
+        task=of.spec.task,
+        args=of.spec.args[:ARGS_SHOWN_BYTES],
+        args_size=len(of.spec.args),
+        queue=of.spec.queue,
+        priority=of.spec.priority,
+        created_wt=of.created_wt,
+        state=current.name if current else None,
+        reason=current.reason if current else "",
+        state_wt=current.at_wt if current else 0,
+        data=dict(current.data) if current else {},
+        failures=of.failures,
+        deliveries=of.deliveries,
+        due_wt=of.due_wt,
+        tags=of.spec.tags,
+        tenant=of.spec.start.tenant if of.spec.start else "",
+        limit_key=of.spec.start.key if of.spec.start else "",
+        ordered=of.spec.start.ordered if of.spec.start else "",
+        error=last_error(of),
+        hidden=dict(of.spec.headers).get(HIDDEN_HEADER, ""),
+    )
 
 
-def _parent_fields(tables: Tables, of: Job) -> Fields | None:
+def _parent_fields(tables: Tables, of: Job) -> ParentRow | None:
     """Return the parent with its state *now*; None when the job is no continuation."""
     named = dict(of.current.data) if of.current and of.current.name == AWAITING else {}
     parent_id = of.spec.parent_id or named.get("parent_id") or named.get("ParentId")
     if type(parent_id) is not str or of.is_parked:
         return None
-    return {"id": parent_id, "state": tables.state_of_parent(parent_id)}
+    return ParentRow(id=parent_id, state=tables.state_of_parent(parent_id))
 
 
 # Pages
 
 
-def jobs_by_state(tables: Tables, state: StateName, page: Page) -> Fields:
-    """Return a page {rows, next, total} of jobs, in the order in which they entered the state."""
+def jobs_by_state(tables: Tables, state: StateName, page: Page) -> JobPage:
+    """Return a page of jobs, in the order in which they entered the state."""
     found = _page(tables, tables.index.states.get(state), page, by_state=True)
     if state == AWAITING:
-        for row in found["rows"]:
-            row["parent"] = _parent_fields(tables, tables.jobs[row["id"]])
+        for row in found.rows:
+            row["parent"] = _parent_fields(tables, tables.jobs[row.id])
     return found
 
 
-def jobs_by_task(tables: Tables, task: TaskName, page: Page) -> Fields:
+def jobs_by_task(tables: Tables, task: TaskName, page: Page) -> JobPage:
     """Return a page of the jobs of a task, in order of creation."""
     return page_by_creation(tables, tables.index.tasks.get(task), page)
 
 
-def jobs_by_tag(tables: Tables, tag: Annotated[str, bounds.text("tag", 1, 64)], page: Page) -> Fields:
+def jobs_by_tag(tables: Tables, tag: Annotated[str, bounds.text("tag", 1, 64)], page: Page) -> JobPage:
     """Return a page of the jobs with a tag, in order of creation."""
     return page_by_creation(tables, tables.index.tags.get(tag), page)
 
 
-def page_by_creation(tables: Tables, timeline: Timeline | None, page: Page) -> Fields:
+def page_by_creation(tables: Tables, timeline: Timeline | None, page: Page) -> JobPage:
     return _page(tables, timeline, page, by_state=False)
 
 
-def _page(tables: Tables, timeline: Timeline | None, page: Page, by_state: bool) -> Fields:
-    """Return a page of jobs. Its `next` is the cursor of the following page, or None if it is not
-    full."""
+def _page(tables: Tables, timeline: Timeline | None, page: Page, by_state: bool) -> JobPage:
     if timeline is None:
-        return {"rows": [], "total": 0, "next": None}
+        return JobPage(rows=[], total=0, next=None)
     jobs = [tables.jobs[job_id] for job_id in page.ids_in(timeline)]
     cursor = None
     if jobs and len(jobs) == page.rows:
         cursor = jobs[-1].order if by_state else jobs[-1].created
-    return {"rows": [summary(job) for job in jobs], "total": len(timeline), "next": cursor}
+    return JobPage(rows=[summary(job) for job in jobs], total=len(timeline), next=cursor)
 
 
 def state_count(tables: Tables, state: StateName) -> int:
     return tables.index.count(state)
 
 
-def scheduled_jobs(tables: Tables, start: Start = 0, count: Count = 20) -> list[Entry]:
+def scheduled_jobs(tables: Tables, start: Start = 0, count: Count = 20) -> list[JobEntry]:
     """Return a page of scheduled jobs, soonest first. It includes the jobs that storage API clients
     have added to the set `schedule`, as `id` or `queue:id`."""
     sources = partial(_scheduled_natively, tables), partial(_scheduled_in_set, tables)
@@ -312,14 +311,14 @@ def _scheduled_in_set(tables: Tables, start: int, stop: int) -> list[tuple[int, 
     ]
 
 
-def _due_entry(tables: Tables, due_wt: int, job_id: str) -> Entry:
+def _due_entry(tables: Tables, due_wt: int, job_id: str) -> JobEntry:
     found = tables.jobs.get(job_id)
-    return job_id, None if found is None else summary(found) | {"due_wt": due_wt}
+    return job_id, None if found is None else JobRow.of(summary(found), due_wt=due_wt)
 
 
-def enqueued_jobs(tables: Tables, queue: AnyQueue, start: Start = 0, count: Count = 20) -> list[Entry]:
+def enqueued_jobs(tables: Tables, queue: AnyQueue, start: Start = 0, count: Count = 20) -> list[JobEntry]:
     """Return a page of a queue's entries, in the order in which they would start without limits
-    and turns. The field `in_state` says whether the job is still Enqueued."""
+    and turns."""
     found = tables.queues.get(queue)
     if found is None:
         return []
@@ -327,9 +326,9 @@ def enqueued_jobs(tables: Tables, queue: AnyQueue, start: Start = 0, count: Coun
     return [_queue_entry(tables, job_id) for _, job_id in page]
 
 
-def _queue_entry(tables: Tables, job_id: str) -> Entry:
+def _queue_entry(tables: Tables, job_id: str) -> JobEntry:
     found = tables.jobs.get(job_id)
-    return job_id, None if found is None else summary(found) | {"in_state": found.state == ENQUEUED}
+    return job_id, None if found is None else JobRow(**summary(found), in_state=found.state == ENQUEUED)
 
 
 def _limited(queue: Queue, start: int, stop: int) -> list[tuple[tuple[int, int], str]]:
@@ -351,7 +350,7 @@ def _in_levels(queue: Queue, start: int, stop: int) -> list[tuple[tuple[int, int
     return found
 
 
-def fetched_jobs(tables: Tables, queue: AnyQueue, start: Start = 0, count: Count = 20) -> list[Entry]:
+def fetched_jobs(tables: Tables, queue: AnyQueue, start: Start = 0, count: Count = 20) -> list[JobEntry]:
     """Return a page of a queue's leased jobs as (job id, summary). A summary includes the
     `lease`."""
     found = tables.queues.get(queue)
@@ -361,11 +360,11 @@ def fetched_jobs(tables: Tables, queue: AnyQueue, start: Start = 0, count: Count
     return [fetched_entry(tables, tables.leases[token]) for token in tokens]
 
 
-def fetched_entry(tables: Tables, lease: Lease) -> Entry:
+def fetched_entry(tables: Tables, lease: Lease) -> JobEntry:
     found = tables.jobs.get(lease.job_id)
     if found is None:
         return lease.job_id, None
-    return lease.job_id, summary(found) | {"lease": _lease_fields(tables, lease)}
+    return lease.job_id, JobRow(**summary(found), lease=_lease_fields(tables, lease))
 
 
 def queue_counts(tables: Tables, queue: AnyQueue) -> tuple[int, int]:

@@ -18,8 +18,17 @@ from quorker_core.jobs.capacity import (
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import Key, TaskName, Token
 from quorker_core.jobs.locks.table import Lock
-from quorker_core.jobs.queries.form import AnyQueue, Count, Fields, Start, fields_of, page_end, query
+from quorker_core.jobs.queries.form import AnyQueue, Count, Start, page_end, query
 from quorker_core.jobs.queries.jobs import enqueued_jobs, scheduled_count, wall_time_at
+from quorker_core.jobs.queries.rows import (
+    AnnouncementRow,
+    LimitRow,
+    LockRow,
+    PauseRow,
+    QueueRow,
+    SessionRow,
+    TicketRow,
+)
 from quorker_core.jobs.records.jobs import could_start_wt
 from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, FAILED, FAILURES, PROCESSING, QUARANTINED
 from quorker_core.jobs.records.ordered import OrderedRows
@@ -37,7 +46,7 @@ LAST_INSTANT_MS: Final = 253_402_300_799_999  # the end of the year 9999, where 
 LANES_EXAMINED_MAX: Final = 32
 
 
-def statistics(tables: Tables) -> Fields:
+def statistics(tables: Tables) -> dict[str, int]:
     """Return the store's counts. `succeeded` and `deleted` are all-time totals, and the other
     fields count what is stored.
 
@@ -104,22 +113,24 @@ def queues(
     start: Start = 0,
     count: Count = 20,
     first: Annotated[int, bounds.whole("first", 0, 100)] = 5,
-) -> list[Fields]:
-    """Return a page of queues sorted by name, each with up to `first` entries from its head.
-    `waiting_since_wt` is when the longest-waiting job became ready, or 0 if no job can start."""
-    return [
-        _queue_fields(tables, tables.queues[name]) | {"first": enqueued_jobs(tables, name, 0, first)}
-        for (name,) in tables.queues.names.page(start, page_end(start, count))
-    ]
+) -> list[QueueRow]:
+    """Return a page of queues sorted by name, each with up to `first` entries from its head."""
+    names = tables.queues.names.page(start, page_end(start, count))
+    return [_queue_fields(tables, tables.queues[name], first) for (name,) in names]
 
 
-def _queue_fields(tables: Tables, queue: Queue) -> Fields:
-    return {
-        "waiting_since_wt": waiting_since_wt(tables, queue),
-        **fields_of(queue, "name", "length"),
-        "fetched": len(queue.fetched),
-        **fields_of(queue, "paused", "paused_wt", "reason", "author"),
-    }
+def _queue_fields(tables: Tables, queue: Queue, first: int) -> QueueRow:
+    return QueueRow(
+        waiting_since_wt=waiting_since_wt(tables, queue),
+        name=queue.name,
+        length=queue.length,
+        fetched=len(queue.fetched),
+        paused=queue.paused,
+        paused_wt=queue.paused_wt,
+        reason=queue.reason,
+        author=queue.author,
+        first=enqueued_jobs(tables, queue.name, 0, first),
+    )
 
 
 def waiting_since_wt(tables: Tables, queue: Queue) -> int:
@@ -156,19 +167,19 @@ def _oldest_candidates(rows: OrderedRows[Any]) -> Iterator[Any]:
         first = next(rows.since((first[0] + 1,)), None)
 
 
-def servers(tables: Tables, start: Start = 0, count: Count = bounds.INT64_MAX) -> list[Fields]:
+def servers(tables: Tables, start: Start = 0, count: Count = bounds.INT64_MAX) -> list[AnnouncementRow]:
     """Return the workers that have announced themselves through the storage API, in order of id.
     Released clients give no `count`, and expect all of them."""
-    return [row._asdict() for row in tables.collections.servers.page(start, start + count)]
+    return [AnnouncementRow(**row._asdict()) for row in tables.collections.servers.page(start, start + count)]
 
 
-def sessions(tables: Tables, start: Start = 0, count: Count = 20) -> list[Fields]:
+def sessions(tables: Tables, start: Start = 0, count: Count = 20) -> list[SessionRow]:
     """Return client sessions, the oldest first."""
     page = islice(tables.sessions.values(), start, page_end(start, count))
     return [_session_fields(tables, session) for session in page]
 
 
-def session(tables: Tables, session: Token) -> Fields | None:
+def session(tables: Tables, session: Token) -> SessionRow | None:
     found = tables.sessions.get(session)
     return _session_fields(tables, found) if found else None
 
@@ -179,107 +190,100 @@ def has_task(tables: Tables, task: TaskName, queue: AnyQueue) -> bool:
     return any(task in each.tasks for each in takers)
 
 
-def _session_fields(tables: Tables, of: Session) -> Fields:
-    return {
-        "id": of.id,
-        "name": of.name,
-        "ttl_ms": of.ttl_ms,
-        "expires_in_ms": of.expires_lt - tables.lt,
-        "opened_wt": of.opened_wt,
-        "queues": of.queues,
-        "slots": of.asked,
-        "pause": _pause_fields(tables, of.name),
-        "weights": dict(of.shares.weights) if of.shares else {},
-        "slots_by_queue": dict(of.shares.slots) if of.shares else {},
-        "tasks": of.tasks,
-        "busy": of.busy,
-        "leases": len(of.leases),
-        "locks": len(of.locks),
-        "waits": len(of.waits),
-    }
+def _session_fields(tables: Tables, of: Session) -> SessionRow:
+    return SessionRow(
+        id=of.id,
+        name=of.name,
+        ttl_ms=of.ttl_ms,
+        expires_in_ms=of.expires_lt - tables.lt,
+        opened_wt=of.opened_wt,
+        queues=of.queues,
+        slots=of.asked,
+        pause=_pause_fields(tables, of.name),
+        weights=dict(of.shares.weights) if of.shares else {},
+        slots_by_queue=dict(of.shares.slots) if of.shares else {},
+        tasks=of.tasks,
+        busy=of.busy,
+        leases=len(of.leases),
+        locks=len(of.locks),
+        waits=len(of.waits),
+    )
 
 
-def _pause_fields(tables: Tables, name: str) -> Fields | None:
+def _pause_fields(tables: Tables, name: str) -> PauseRow | None:
     """Return who paused a worker, why and when, or None if it is not paused."""
     pause = tables.paused_workers.get(name)
-    return None if pause is None else pause._asdict()
+    return None if pause is None else PauseRow(**pause._asdict())
 
 
-def locks(tables: Tables, start: Start = 0, count: Count = 20) -> list[Fields]:
-    """Return a page of the held locks. For a lock that ends with its session, `expires_in_ms` is
-    None and `expires_wt` is 0."""
+def locks(tables: Tables, start: Start = 0, count: Count = 20) -> list[LockRow]:
+    """Return a page of the held locks."""
     page = islice(tables.locks.values(), start, page_end(start, count))
     return [_lock_fields(tables, lock) for lock in page]
 
 
-def lock(tables: Tables, resource: Key) -> Fields | None:
+def lock(tables: Tables, resource: Key) -> LockRow | None:
     """Return who holds a lock; None when it is free."""
     found = tables.locks.get(resource)
     return _lock_fields(tables, found) if found else None
 
 
-def lock_ticket(tables: Tables, resource: Key, ticket: Token) -> Fields:
-    """Return the `token` that a ticket was granted (or 0), and whether the ticket is still
-    `waiting`."""
+def lock_ticket(tables: Tables, resource: Key, ticket: Token) -> TicketRow:
+    """Return what has become of a request for a lock."""
     found = tables.locks.get(resource)
     if found is None:
-        return {"token": 0, "waiting": False}
-    return {"token": found.token if found.ticket == ticket else 0, "waiting": ticket in found.waiters}
+        return TicketRow(token=0, waiting=False)
+    return TicketRow(token=found.token if found.ticket == ticket else 0, waiting=ticket in found.waiters)
 
 
-def _lock_fields(tables: Tables, of: Lock) -> Fields:
+def _lock_fields(tables: Tables, of: Lock) -> LockRow:
     holder = tables.sessions.get(of.session)
-    return {
-        "resource": of.resource,
-        "token": of.token,
-        "owner": of.owner,
-        "session": of.session,
-        "worker": holder.name if holder else "",
-        "granted_wt": of.granted_wt,
-        "expires_in_ms": of.expires_lt - tables.lt if of.expires_lt else None,
-        "expires_wt": wall_time_at(tables, of.expires_lt),
-        "waiting": len(of.waiters),
-        "waiters": [waiter.session for waiter in islice(of.waiters.values(), WAITERS_SHOWN)],
-    }
+    return LockRow(
+        resource=of.resource,
+        token=of.token,
+        owner=of.owner,
+        session=of.session,
+        worker=holder.name if holder else "",
+        granted_wt=of.granted_wt,
+        expires_in_ms=of.expires_lt - tables.lt if of.expires_lt else None,
+        expires_wt=wall_time_at(tables, of.expires_lt),
+        waiting=len(of.waiters),
+        waiters=[waiter.session for waiter in islice(of.waiters.values(), WAITERS_SHOWN)],
+    )
 
 
-def limits(tables: Tables, start: Start = 0, count: Count = 20) -> list[Fields]:
-    """Return a page of limit keys, sorted by name.
-
-    `holders` counts a key's running jobs, and `waiting` its enqueued jobs. `next_lt` and `next_wt`
-    are the log time and wall time of the next start that the rate allows, or 0 if it allows a start
-    now.
-    """
+def limits(tables: Tables, start: Start = 0, count: Count = 20) -> list[LimitRow]:
+    """Return a page of limit keys, sorted by name."""
     page = tables.queues.limiters.page(start, page_end(start, count))
     return [_limit_fields(tables, each) for each in page]
 
 
-def limit(tables: Tables, key: Key) -> Fields | None:
+def limit(tables: Tables, key: Key) -> LimitRow | None:
     """Return one limit key; None when it is not in use."""
     found = tables.queues.limiters.by_key.get(key)
     return _limit_fields(tables, found) if found else None
 
 
-def _limit_fields(tables: Tables, of: Limiter) -> Fields:
+def _limit_fields(tables: Tables, of: Limiter) -> LimitRow:
     first = tables.ordered_keys.first(of.key)
     next_lt = of.due_lt if of.closed else 0
-    return {
-        "key": of.key,
-        "holders": of.holders,
-        "paused": tables.run_rules.effective("limit", of.key).paused,
-        "held_by": first if first and tables.jobs.state_of(first) in FAILURES else "",
-        "waiting": of.waiting,
-        "next_lt": next_lt,
-        "next_wt": wall_time_at(tables, next_lt),
-    }
+    return LimitRow(
+        key=of.key,
+        holders=of.holders,
+        paused=tables.run_rules.effective("limit", of.key).paused,
+        held_by=first if first and tables.jobs.state_of(first) in FAILURES else "",
+        waiting=of.waiting,
+        next_lt=next_lt,
+        next_wt=wall_time_at(tables, next_lt),
+    )
 
 
-def clock(tables: Tables) -> Fields:
+def clock(tables: Tables) -> dict[str, int]:
     """Return log time and wall time of the last applied entry, in ms, and the restore epoch."""
     return {"lt": tables.lt, "wt": tables.wt, "epoch": tables.epoch}
 
 
-def store_limits(tables: Tables) -> Fields:
+def store_limits(tables: Tables) -> dict[str, int]:
     """Return the current limits by their names in `Limits`, and the minimum retention if one is
     set. Limits that only a later level has are left out."""
     least_ms = least_retention_ms(tables)
@@ -287,10 +291,11 @@ def store_limits(tables: Tables) -> Fields:
     return known | ({LEAST_RETENTION: least_ms} if least_ms else {})
 
 
-def health(tables: Tables) -> Fields:
+def health(tables: Tables) -> dict[str, int]:
     """Return the sizes of the tables with their limits, and the store's position in the log."""
     return {
-        **fields_of(tables, "applied_index", "lt", "wt", "epoch"),
+        "applied_index": tables.applied_index,
+        **clock(tables),
         **_size(tables, "jobs"),
         "state_bytes": tables.state_bytes,
         "state_bytes_max": tables.limits.max_state_bytes,
@@ -306,7 +311,7 @@ def health(tables: Tables) -> Fields:
     }
 
 
-def _size(tables: Tables, name: str) -> Fields:
+def _size(tables: Tables, name: str) -> dict[str, int]:
     return {name: len(getattr(tables, name)), f"{name}_max": getattr(tables.limits, f"max_{name}")}
 
 

@@ -16,8 +16,9 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias
 
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import MaybeInstant, StateNames, refuse
-from quorker_core.jobs.queries.form import EXAMINED_BYTES_MAX, Count, Fields, Start, page_end, query
+from quorker_core.jobs.queries.form import EXAMINED_BYTES_MAX, Count, Start, page_end, query
 from quorker_core.jobs.queries.jobs import last_error, summary
+from quorker_core.jobs.queries.rows import JobRow, SearchPage, TaskRow, TaskStatsRow
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import STATES, SUCCEEDED
 from quorker_core.jobs.records.ordered import Timeline
@@ -129,22 +130,18 @@ def search_jobs(
     count_by: Annotated[
         tuple[str, ...], bounds.many("count_by", bounds.word("count_by", CountedBy), 0, len(COUNTED_BY))
     ] = (),
-) -> Fields:
-    """Return matching jobs, newest first, as {rows, next, examined, by, reached_wt, counts}.
-
-    Each row is a job's summary. `by` says whether jobs are sorted by when they were "created" or
-    last "changed" their state, and `reached_wt` is that time for the last examined job. To
-    continue, pass `next` as `after`. `next` is None at the end.
+) -> SearchPage:
+    """Return matching jobs, newest first. To continue, pass the page's `next` as `after`.
 
     With `count_by`, there are no rows. Instead, `counts` has the most frequent values of each named
-    property among the matches that this call found, with the number of jobs for each value.
+    property among the matches that this call found.
     """
     wanted = Wanted(
         states, task, queue, tag, created_from, created_until, changed_from, changed_until, error, args_hold
     )
     by, timelines = _leading(tables, wanted, after[0] if after else None)
     number = after[1] if after else bounds.INT64_MAX
-    rows: list[Fields] = []
+    rows: list[JobRow] = []
     counted: list[Job] = []
     examined, is_past, job = 0, False, None
     bytes_left = EXAMINED_BYTES_MAX
@@ -167,14 +164,14 @@ def search_jobs(
                 break
     counters = {name: Counter(chain.from_iterable(map(COUNTED_BY[name], counted))) for name in count_by}
     is_done = is_past or (examined < examine and len(rows) < count and bytes_left > 0)
-    return {
-        "rows": rows,
-        "next": None if is_done else (by, number),
-        "examined": examined,
-        "by": by,
-        "reached_wt": _changed_wt(job, by) if job else 0,
-        "counts": {name: dict(each.most_common(VALUES_MAX)) for name, each in counters.items()},
-    }
+    return SearchPage(
+        rows=rows,
+        next=None if is_done else (by, number),
+        examined=examined,
+        by=by,
+        reached_wt=_changed_wt(job, by) if job else 0,
+        counts={name: dict(each.most_common(VALUES_MAX)) for name, each in counters.items()},
+    )
 
 
 def _changed_wt(job: Job, by: str) -> int:
@@ -240,23 +237,19 @@ def _newest_first(timelines: list[Timeline], below: int) -> Iterator[tuple[int, 
 # Tasks
 
 
-def tasks(tables: Tables, start: Start = 0, count: Count = 20) -> list[Fields]:
+def tasks(tables: Tables, start: Start = 0, count: Count = 20) -> list[TaskRow]:
     """Return a page of task names in sorted order, each with its number of stored jobs."""
     names = tables.index.task_names.page(start, page_end(start, count))
-    return [{"task": name, "jobs": tables.index.tasks[name].size} for (name,) in names]
+    return [TaskRow(task=name, jobs=tables.index.tasks[name].size) for (name,) in names]
 
 
 def task_figures(
     tables: Tables,
     task: Annotated[str, bounds.text("task", 1, bounds.TASK_CHARS_MAX)],
     sample: Annotated[int, bounds.whole("sample", 1, SAMPLE_MAX)] = SAMPLE_MAX,
-) -> Fields:
-    """Return {task, total, sampled, states, latency_ms, duration_ms} over the newest `sample` jobs
-    of a task, or over fewer jobs if they are large.
-
-    `latency_ms` (could start to started) and `duration_ms` (started to succeeded) are nearest-rank
-    percentiles (p50, p90, p95, p99, max) over succeeded jobs; None when there are none.
-    """
+) -> TaskStatsRow:
+    """Return statistics of the newest `sample` jobs of a task, or of fewer if they are large. The
+    percentiles are computed with the nearest-rank method."""
     timeline = tables.index.tasks.get(task)
     ids = timeline.page(0, sample, newest_first=True) if timeline else []
     jobs, bytes_left = list[Job](), EXAMINED_BYTES_MAX
@@ -269,14 +262,14 @@ def task_figures(
     for job in jobs:
         states[job.state] = states.get(job.state, 0) + 1
     done = [dict(job.current.data) for job in jobs if job.current and job.current.name == SUCCEEDED]
-    return {
-        "task": task,
-        "total": timeline.size if timeline else 0,
-        "sampled": len(jobs),
-        "states": {name: number for name, number in states.items() if name and number},
-        "latency_ms": _percentiles(data.get("latency_ms") for data in done),
-        "duration_ms": _percentiles(data.get("duration_ms") for data in done),
-    }
+    return TaskStatsRow(
+        task=task,
+        total=timeline.size if timeline else 0,
+        sampled=len(jobs),
+        states={name: number for name, number in states.items() if name and number},
+        latency_ms=_percentiles(data.get("latency_ms") for data in done),
+        duration_ms=_percentiles(data.get("duration_ms") for data in done),
+    )
 
 
 def _percentiles(values: Iterable[object]) -> dict[str, int] | None:

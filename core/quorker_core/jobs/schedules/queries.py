@@ -1,8 +1,5 @@
 """Answers reads of recurring jobs, singly or in pages by id. Pages have only the beginning of long
-arguments.
-
-`next_wt` is None while a recurring job is paused, has an error, has ended or is not planned yet.
-"""
+arguments."""
 
 from __future__ import annotations
 
@@ -10,8 +7,9 @@ from itertools import islice
 from typing import Annotated, Final
 
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.queries.form import PAGE_ROWS_MAX, Fields, fields_of, query
+from quorker_core.jobs.queries.form import PAGE_ROWS_MAX, query
 from quorker_core.jobs.queries.jobs import ARGS_SHOWN_BYTES
+from quorker_core.jobs.queries.rows import RecurringRow
 from quorker_core.jobs.schedules.table import Recurring
 from quorker_core.jobs.tables import Tables
 
@@ -20,40 +18,55 @@ def recurring_list(
     tables: Tables,
     after: Annotated[str, bounds.text("after", 0, 200)] = "",
     limit: Annotated[int, bounds.whole("limit", 1, PAGE_ROWS_MAX)] = 100,
-) -> list[Fields]:
+) -> list[RecurringRow]:
     """Return the recurring jobs whose id is above `after`, in order of id."""
     rows = islice(tables.recurring.ids.since((after,)), limit + 1)
     ids = [recurring_id for (recurring_id,) in rows if recurring_id != after]
     entries = [tables.recurring[recurring_id] for recurring_id in ids[:limit]]
-    return [_fields(entry) | {"args": entry.job.args[:ARGS_SHOWN_BYTES]} for entry in entries]
+    return [RecurringRow.of(_fields(entry), args=entry.job.args[:ARGS_SHOWN_BYTES]) for entry in entries]
 
 
 def recurring_get(
     tables: Tables,
     id: Annotated[str, bounds.text("recurring id", 1, 200)],  # noqa: A002  the argument's name
-) -> Fields | None:
+) -> RecurringRow | None:
     found = tables.recurring.get(id)
     return _fields(found) if found else None
 
 
-def _fields(entry: Recurring) -> Fields:
-    return {
-        **fields_of(entry, "id", "cron", "zone", "every_ms", "misfire", "grace_ms"),
-        **fields_of(entry.job, "task", "args"),
-        "args_size": len(entry.job.args),
-        **fields_of(entry.job, "queue", "priority", "unique_key", "tags"),
-        "headers": dict(entry.job.headers),
-        **fields_of(entry, "revision", "created_wt", "anchor_wt"),
-        "start_wt": entry.start_wt or None,
-        "end_wt": entry.end_wt or None,
-        "ended": entry.has_ended(),
-        "next_wt": None if entry.has_ended() else entry.next_wt or None,
-        "last_slot_wt": entry.last_slot_wt or None,
-        "last_fired_wt": entry.last_fired_wt or None,
-        **fields_of(entry, "last_job_id", "fired", "paused"),
-        "paused_wt": entry.paused_wt or None,
-        **fields_of(entry, "reason", "author", "error"),
-    }
+def _fields(entry: Recurring) -> RecurringRow:
+    return RecurringRow(
+        id=entry.id,
+        cron=entry.cron,
+        zone=entry.zone,
+        every_ms=entry.every_ms,
+        misfire=entry.misfire,
+        grace_ms=entry.grace_ms,
+        task=entry.job.task,
+        args=entry.job.args,
+        args_size=len(entry.job.args),
+        queue=entry.job.queue,
+        priority=entry.job.priority,
+        unique_key=entry.job.unique_key,
+        tags=entry.job.tags,
+        headers=dict(entry.job.headers),
+        revision=entry.revision,
+        created_wt=entry.created_wt,
+        anchor_wt=entry.anchor_wt,
+        start_wt=entry.start_wt or None,
+        end_wt=entry.end_wt or None,
+        ended=entry.has_ended(),
+        next_wt=None if entry.has_ended() else entry.next_wt or None,
+        last_slot_wt=entry.last_slot_wt or None,
+        last_fired_wt=entry.last_fired_wt or None,
+        last_job_id=entry.last_job_id,
+        fired=entry.fired,
+        paused=entry.paused,
+        paused_wt=entry.paused_wt or None,
+        reason=entry.reason,
+        author=entry.author,
+        error=entry.error,
+    )
 
 
 QUERIES: Final = {"recurring:list": query(recurring_list), "recurring:get": query(recurring_get)}

@@ -10,12 +10,11 @@ from quorker_core.jobs.queries.form import (
     PAGE_ROWS_MAX,
     AnyJobId,
     Count,
-    Fields,
     Start,
-    fields_of,
     page_end,
     query,
 )
+from quorker_core.jobs.queries.rows import CountedPage, StepPage
 from quorker_core.jobs.steps.commands import StepRecord
 from quorker_core.jobs.steps.table import Signal
 from quorker_core.jobs.tables import Tables
@@ -36,34 +35,35 @@ def _page(rows: Iterable[RowT], start: int, count: int) -> Iterator[RowT]:
 
 def job_steps(
     tables: Tables, job_id: AnyJobId, start: Start = 0, count: Count = PAGE_ROWS_MAX
-) -> Fields | None:
-    """Return a page of a job's records, oldest first, with what else a replay needs. Returns None
-    if there is no such job."""
+) -> StepPage | None:
+    """Return a page of a job's records, oldest first, or None if there is no such job."""
     job, durable = tables.jobs.get(job_id), tables.steps.of(job_id)
     if job is None:
         return None
     records = [*_page(durable.records.values(), start, count)]
-    return {
-        "rows": [*map(tuple, records)],
-        "abandoned": [
-            each.place for each in records if each.state == "waiting" and not durable.is_open(each)
-        ],
-        "total": len(durable.records),
-        "bytes": durable.size,
-        "unread": len(durable.mailbox),
-        **fields_of(job.spec, "task", "args"),
-        **fields_of(durable.progress, "version", "generation", "closing", "committed"),
-    }
+    return StepPage(
+        rows=[*map(tuple, records)],
+        abandoned=[each.place for each in records if each.state == "waiting" and not durable.is_open(each)],
+        total=len(durable.records),
+        bytes=durable.size,
+        unread=len(durable.mailbox),
+        task=job.spec.task,
+        args=job.spec.args,
+        version=durable.progress.version,
+        generation=durable.progress.generation,
+        closing=durable.progress.closing,
+        committed=durable.progress.committed,
+    )
 
 
 def job_signals(
     tables: Tables, job_id: AnyJobId, start: Start = 0, count: Count = PAGE_ROWS_MAX
-) -> Fields | None:
+) -> CountedPage | None:
     """Return a page of a job's unread signals, oldest first, or None if there is no such job."""
     if job_id not in tables.jobs:
         return None
     mailbox = tables.steps.of(job_id).mailbox
-    return {"rows": [each._asdict() for each in _page(mailbox, start, count)], "total": len(mailbox)}
+    return CountedPage(rows=[each._asdict() for each in _page(mailbox, start, count)], total=len(mailbox))
 
 
 QUERIES: Final = {each.__name__: query(each) for each in (job_steps, job_signals)}

@@ -11,8 +11,18 @@ from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import Flag, Key, Name, Token
 from quorker_core.jobs.commands.new_job import StartRules
 from quorker_core.jobs.levels import LEVELS
-from quorker_core.jobs.queries.form import AnyJobId, Count, Fields, Start, fields_of, page_end, query
+from quorker_core.jobs.queries.form import AnyJobId, Count, Start, page_end, query
 from quorker_core.jobs.queries.jobs import fetched_entry, summary
+from quorker_core.jobs.queries.rows import (
+    BorrowerRow,
+    CountedPage,
+    HeldKeyRow,
+    LimitJobsRow,
+    LimitRuleRow,
+    RuleRow,
+    RuleUseRow,
+    TenantRow,
+)
 from quorker_core.jobs.records.jobs import could_start_wt
 from quorker_core.jobs.records.sessions import LeaseKind
 from quorker_core.jobs.tables import Tables
@@ -23,88 +33,90 @@ from quorker_core.jobs.tenants.limiters import Limiter, LimitQueue
 from quorker_core.jobs.tenants.rule_table import GROUP_END
 
 
-def tenants(tables: Tables, start: Start = 0, count: Count = 20, at_quota: Flag = False) -> Fields:
-    """Return a page {rows, total} of the tenants with unfinished jobs or a rule, by name."""
+def tenants(tables: Tables, start: Start = 0, count: Count = 20, at_quota: Flag = False) -> CountedPage:
+    """Return a page of the tenants with unfinished jobs or a rule, by name."""
     names = tables.queues.tenants.at_quota if at_quota else tables.queues.tenants.names
     page = names.page(start, page_end(start, count))
-    return {"rows": [tenant(tables, name) for (name,) in page], "total": len(names)}
+    return CountedPage(rows=[tenant(tables, name) for (name,) in page], total=len(names))
 
 
-def tenant(tables: Tables, name: Name) -> Fields:
-    """Return the counts and the effective settings of a tenant, and its own `rule` or None.
-    `waiting_since_wt` is when its oldest Enqueued job became ready, or 0."""
+def tenant(tables: Tables, name: Name) -> TenantRow:
+    """Return the counts and the settings of a tenant, even of one that the store does not know."""
     rule, own = tables.run_rules.effective("tenant", name), tables.run_rules.get(("tenant", name))
     found = tables.queues.tenants.by_name.get(name) or Tenant(name, rule)
     oldest = found.enqueued.first()
-    return {
-        **fields_of(found, "name", "waiting", "unfinished", "running"),
-        **fields_of(rule, "concurrency", "waiting_max"),
-        "weight": rule.weight or 1,
-        "waiting_since_wt": could_start_wt(tables.jobs[oldest[1]]) if oldest else 0,
-        "rule": own._asdict() if own else None,
-    }
+    return TenantRow(
+        name=found.name,
+        waiting=found.waiting,
+        unfinished=found.unfinished,
+        running=found.running,
+        concurrency=rule.concurrency,
+        waiting_max=rule.waiting_max,
+        weight=rule.weight or 1,
+        waiting_since_wt=could_start_wt(tables.jobs[oldest[1]]) if oldest else 0,
+        rule=RuleRow(**own._asdict()) if own else None,
+    )
 
 
 def rules(
     tables: Tables, kind: RuleKind, start: Start = 0, count: Count = 20, paused: Flag = False
-) -> Fields:
-    """Return a page {rows, total} of the rules of one kind, or only of the paused ones, by name."""
+) -> CountedPage:
+    """Return a page of the rules of one kind, or only of the paused ones, by name."""
     if paused and kind == "tenant":
-        return {"rows": [], "total": 0}
+        return CountedPage(rows=[], total=0)
     names = tables.run_rules.paused if paused else tables.run_rules.names[kind]
     page = names.page(start, page_end(start, count))
-    rows = [{"name": name, **tables.run_rules[kind, name]._asdict()} for (name,) in page]
-    return {"rows": rows, "total": len(names)}
+    rows = [RuleRow(name=name, **tables.run_rules[kind, name]._asdict()) for (name,) in page]
+    return CountedPage(rows=rows, total=len(names))
 
 
-def rule(tables: Tables, kind: RuleKind, name: Key) -> Fields:
-    """Return {rule, is_used}: the settings under this name or None, and whether jobs use it."""
+def rule(tables: Tables, kind: RuleKind, name: Key) -> RuleUseRow:
+    """Return the settings under this name, and whether jobs use it."""
     own, queues = tables.run_rules.get((kind, name)), tables.queues
     if kind == "tenant":
         is_used = name in queues.tenants.by_name and queues.tenants.by_name[name].unfinished > 0
     else:
         (following,) = next(queues.limiters.sorted_keys.since((name + GROUP_END,)), ("",))
         is_used = name in queues.limiters.by_key or following.partition(GROUP_END)[0] == name
-    return {"rule": own._asdict() if own else None, "is_used": is_used}
+    return RuleUseRow(rule=RuleRow(**own._asdict()) if own else None, is_used=is_used)
 
 
-def held_keys(tables: Tables, start: Start = 0, count: Count = 20) -> Fields:
-    """Return a page {rows, total} of the ordered keys that a failed job holds, by key."""
+def held_keys(tables: Tables, start: Start = 0, count: Count = 20) -> CountedPage:
+    """Return a page of the ordered keys that a failed job holds, by key."""
     held = tables.ordered_keys.held
     page = held.page(start, page_end(start, count))
-    return {"rows": [_held_key(tables, key, job_id) for key, job_id in page], "total": len(held)}
+    return CountedPage(rows=[_held_key(tables, key, job_id) for key, job_id in page], total=len(held))
 
 
-def _held_key(tables: Tables, key: str, job_id: str) -> Fields:
+def _held_key(tables: Tables, key: str, job_id: str) -> HeldKeyRow:
     failure, waiting = tables.jobs[job_id].current, len(tables.ordered_keys[key]) - 1
     assert failure is not None
-    return {
-        "key": key,
-        "job_id": job_id,
-        "state": failure.name,
-        "since_wt": failure.at_wt,
-        "waiting": waiting,
-    }
+    return HeldKeyRow(
+        key=key,
+        job_id=job_id,
+        state=failure.name,
+        since_wt=failure.at_wt,
+        waiting=waiting,
+    )
 
 
-def limit_rules(tables: Tables, start: Start = 0, count: Count = 20) -> list[Fields]:
-    """Return {key, paused, limit, rate, rate_ms} for a page of limit keys, sorted by key.
+def limit_rules(tables: Tables, start: Start = 0, count: Count = 20) -> list[LimitRuleRow]:
+    """Return what each of a page of limit keys allows, sorted by key.
 
     The numbers come from the key's rule, its next waiting job, or a running job. 0 means no limit.
     The numbers are also 0 if the key has no jobs and is only kept to enforce its rate.
     """
     page = tables.queues.limiters.page(start, page_end(start, count))
     running = {lease.limit_key: lease.job_id for lease in tables.leases.values()}
-    return [
-        {"key": each.key, "paused": each.rule.paused}
-        | fields_of(_rules(tables, each, running.get(each.key)), "limit", "rate", "rate_ms")
-        for each in page
-    ]
+    return [_limit_rule(tables, each, running.get(each.key)) for each in page]
 
 
-def _rules(tables: Tables, of: Limiter, running: str | None) -> StartRules:
+def _limit_rule(tables: Tables, of: Limiter, running: str | None) -> LimitRuleRow:
     job = tables.jobs.get(next(_waiting(of), running) or "")
-    return of.rule.applied_to((job and job.spec.start) or StartRules())
+    rules = of.rule.applied_to((job and job.spec.start) or StartRules())
+    return LimitRuleRow(
+        key=of.key, paused=of.rule.paused, limit=rules.limit, rate=rules.rate, rate_ms=rules.rate_ms
+    )
 
 
 def _waiting(of: Limiter) -> Iterator[str]:
@@ -118,28 +130,28 @@ def _in_limit_queue(limited: LimitQueue) -> Iterator[tuple[int, int, str]]:
 
 def limit_jobs(
     tables: Tables, key: Key, count: Annotated[int, bounds.whole("count", 1, 1000)] = 100
-) -> Fields:
-    """Return {running, waiting} with the first `count` running and waiting jobs of a limit key.
-    Each running job includes its `lease`."""
+) -> LimitJobsRow:
+    """Return the first `count` running and waiting jobs of a limit key."""
     leases = (lease for lease in tables.leases.values() if lease.limit_key == key)
     running = [fetched_entry(tables, lease)[1] for lease in islice(leases, count)]
     of = tables.queues.limiters.by_key.get(key)
     waiting = [tables.jobs.get(job_id) for job_id in islice(_waiting(of), count)] if of else []
-    return {
-        "running": [row for row in running if row is not None],
-        "waiting": [summary(job) for job in waiting if job is not None],
-    }
+    return LimitJobsRow(
+        running=[row for row in running if row is not None],
+        waiting=[summary(job) for job in waiting if job is not None],
+    )
 
 
-def borrower(tables: Tables, job_id: AnyJobId, token: Token, awaited_id: AnyJobId) -> Fields:
-    """Return {can_lend, job_id} for a running job that waits for another job. `job_id` is the job
-    to name in `LendPlace` now, or None. If `can_lend` is false, there will be no such job."""
+def borrower(tables: Tables, job_id: AnyJobId, token: Token, awaited_id: AnyJobId) -> BorrowerRow:
+    """Return which job could start in the place of a running job that waits for another job."""
     lease = tables.leases.get(token)
     can_lend = LendPlace.OP in LEVELS[tables.level].commands
     if lease is None or lease.job_id != job_id:  # This member may not have applied the grant yet.
-        return {"can_lend": can_lend and not tables.has_come_to(token), "job_id": None}
+        return BorrowerRow(can_lend=can_lend and not tables.has_come_to(token), job_id=None)
     can_lend = can_lend and bool(lease.tenant or lease.limit_key) and lease.kind is not LeaseKind.FETCHED
-    return {"can_lend": can_lend, "job_id": find_borrower(tables, lease, awaited_id) if can_lend else None}
+    return BorrowerRow(
+        can_lend=can_lend, job_id=find_borrower(tables, lease, awaited_id) if can_lend else None
+    )
 
 
 QUERIES: Final = {

@@ -5,14 +5,15 @@ from random import Random
 import pytest
 
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.queries.blockers import BlockerFacts
+from quorker_core.jobs.queries.rows import BlockerRow
 from tests.support.lone_store import FIRST_WT, LoneStore
 
 DAY_MS = 24 * 3600 * 1000
 
 
 def blockers(lone, job_id):
-    return [BlockerFacts(**each) for each in lone.store.query("job_blockers", {"job_id": job_id})]
+    rows = lone.store.query("job_blockers", {"job_id": job_id})
+    return [BlockerRow(**{name: value for name, value in row.items() if value}) for row in rows]
 
 
 def codes(lone, job_id):
@@ -42,10 +43,10 @@ def test_job_has_all_its_blockers_at_once(lone):
     lone.do(c.SetRule("limit", "key", paused=True))
     first, second = lone.enqueue(*[limited(key="key", ordered="hold")] * 2)
     assert blockers(lone, second) == [
-        BlockerFacts("queue_paused", "default", detail="deployment"),
-        BlockerFacts("ordered", first, "Enqueued", "key"),
-        BlockerFacts("limit_paused", "key", detail="key"),
-        BlockerFacts("no_worker", "default"),
+        BlockerRow(code="queue_paused", subject="default", detail="deployment"),
+        BlockerRow(code="ordered", subject=first, state="Enqueued", detail="key"),
+        BlockerRow(code="limit_paused", subject="key", detail="key"),
+        BlockerRow(code="no_worker", subject="default"),
     ]
 
 
@@ -54,13 +55,15 @@ def test_job_waits_for_the_stricter_limit_of_the_job_before_it(lone):
     *_, job_id = lone.enqueue(
         limited(key="key", limit=1), limited(key="key", limit=1), limited(key="key", limit=9)
     )
-    assert blockers(lone, job_id) == [BlockerFacts("concurrency", "key", number=1, limit=1)]
+    assert blockers(lone, job_id) == [BlockerRow(code="concurrency", subject="key", number=1, limit=1)]
 
 
 def test_rate_says_when_it_allows_the_next_start(lone):
     lone.worker(slots=5)
     _, job_id = lone.enqueue(*[limited(key="key", rate=1, rate_ms=5000)] * 2)
-    assert blockers(lone, job_id) == [BlockerFacts("rate", "key", number=1, until_wt=FIRST_WT + 5000)]
+    assert blockers(lone, job_id) == [
+        BlockerRow(code="rate", subject="key", number=1, until_wt=FIRST_WT + 5000)
+    ]
 
 
 def test_disconnected_worker_is_not_reported_as_busy(lone):
@@ -71,7 +74,9 @@ def test_disconnected_worker_is_not_reported_as_busy(lone):
 def test_callback_counts_the_unfinished_jobs_of_its_batch(lone):
     lone.do(c.EnqueueBatch("batch", (c.NewJob("task"),) * 3, (c.NewJob("report"),)))
     (batch,) = lone.store.batches.values()
-    assert blockers(lone, *batch.callbacks) == [BlockerFacts("batch", batch.id, "Pending", "success", 3, 3)]
+    assert blockers(lone, *batch.callbacks) == [
+        BlockerRow(code="batch", subject=batch.id, state="Pending", detail="success", number=3, limit=3)
+    ]
 
 
 def test_many_waits_of_a_durable_job_are_one_blocker_that_names_the_earliest(lone):
@@ -81,7 +86,9 @@ def test_many_waits_of_a_durable_job_are_one_blocker_that_names_the_earliest(lon
     for place, delay_ms in zip(places, (900, 300, 600), strict=True):
         lone.do(c.WriteStep(*held, c.StepRecord(place, "sleep", delay_ms=delay_ms)))
     lone.do(c.EndRun(*held, "park", tuple(places)))
-    assert blockers(lone, job_id) == [BlockerFacts("sleep", "sleep#2", number=3, until_wt=FIRST_WT + 300)]
+    assert blockers(lone, job_id) == [
+        BlockerRow(code="sleep", subject="sleep#2", number=3, until_wt=FIRST_WT + 300)
+    ]
 
 
 def test_job_of_the_storage_api_waits_for_its_program(lone):

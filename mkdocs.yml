@@ -47,7 +47,7 @@ plugins:
   - mkdocstrings:
       handlers:
         python:
-          paths: [app, core, transport]
+          paths: [app, core, sim, transport]
           options:
             extensions: [docs/site/public_api.py]
             preload_modules: [quorker_core]
@@ -126,14 +126,17 @@ nav:
           - reference/filters.md
           - reference/monitoring.md
           - reference/testing.md
+          - reference/simulation.md
           - reference/frameworks.md
           - reference/errors.md
           - reference/types.md
   - Simulator:
+      - Tutorial: simulation-tutorial.md
+      - state-machines.md
+      - your-own-simulation.md
       - playground.md
       - simulated-run.md
       - scenarios.md
-      - state-machines.md
       - simulation.md
       - Notebooks:
           - Overview: project/notebooks/README.md

@@ -147,7 +147,7 @@ def test_reference_describes_every_name_and_long_parameter_list():
 
     extensions = griffe.load_extensions(str(ROOT / "docs/site/public_api.py"))
     loader = griffe.GriffeLoader(extensions=extensions, docstring_parser="google")
-    for package in ("quorker_core", "quorker_transport", "quorker"):
+    for package in ("quorker_core", "quorker_transport", "quorker", "quorker_sim"):
         loader.load(package)
     entries = [loader.modules_collection[name] for name in reference_entries() - reference_entries("types")]
     assert [entry.path for entry in entries if not entry.docstring] == []

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, fields, is_dataclass, replace
 from typing import Any, Final, TypeAlias, TypeVar
 
-from quorker_sim.cases.case import Case, ClockKnobs, CustomStep, Fault, JobsKnobs, Op, Trap
+from quorker_sim.cases.case import Case, ClockKnobs, CustomStep, Fault, JobsKnobs, NetworkKnobs, Op, Trap
 from quorker_sim.cases.limits import OF_MEMBERSHIP, is_meaningful
 from quorker_sim.runs.cluster import Report, run_case
 from quorker_sim.world.kernel import MS
@@ -449,8 +449,16 @@ def _put(case: Case, name: str, place: int, item: object) -> Case:
 def describe(case: Case) -> str:
     """Return one line with the case's faults, its traps and the number of its operations."""
     steps = [f"{count} of {name}" for name, count in Counter(step.name for step in case.custom).items()]
+    network = _troubles(case.network) if case.simulation else []
     operations = [f"{len(case.ops)} operations"] if case.ops or not steps else []
-    return ", ".join([*map(_description, case.plan), *map(_description, case.traps), *operations, *steps])
+    return ", ".join(
+        [*map(_description, case.plan), *map(_description, case.traps), *network, *operations, *steps]
+    )
+
+
+def _troubles(network: NetworkKnobs) -> list[str]:
+    shares = {"lost": network.loss_ppm, "duplicated": network.duplicate_ppm, "late": network.late_ppm}
+    return [f"{ppm / 10_000:g}% {what} messages" for what, ppm in shares.items() if ppm]
 
 
 def _description(what: Fault | Trap) -> str:

@@ -28,9 +28,9 @@ from quorker.options import WorkerSettings
 from quorker.tasks import RegisteredTask, Task, result_limit
 from quorker.testing.stepped_loop import SteppedAsyncioLoop, SteppedLoop, open_stepped_loop
 from quorker.values.failure import Failure
-from quorker.worker.attempts import Executor
 from quorker.worker.backlog import GrantedJob, Run
 from quorker.worker.children import Done as Returned
+from quorker.worker.executor import Executor
 from quorker.worker.worker import serve_jobs
 from quorker_core.errors import InvalidInput, QuorkerError, Unknown
 from quorker_sim.custom.handles import Done

@@ -21,6 +21,7 @@ from quorker_sim.world.kernel import MS, Kernel
 TIMEOUT_MS: Final = 1_000
 PATIENT_MS: Final = 20_000  # the timeout in `setup` and `check`, when no fault strikes
 REFUSAL_MS: Final = 20  # so that time passes in a loop that retries while its client is down
+VERBS: Final = {"submit": "submits", "read": "reads", "read locally": "reads locally", "call": "calls"}
 Verb: TypeAlias = Literal["submit", "read", "read locally", "call"]
 Done: TypeAlias = Callable[[Any, Exception | None], None]
 """Receives the value or the error of a call."""
@@ -128,8 +129,16 @@ class SimulatedCluster(ABC):
     def inject(
         self, kind: str, member: int = 1, *, ms: float, amount: int = 0, peer: int = 0
     ) -> simpy.Timeout:
-        """Begin a built-in fault, such as "crash" or "isolate", that lasts for `ms` milliseconds.
-        Return the event of its end. Once all faults have ended, this has no effect."""
+        """Begin a built-in fault, and return the event of its end. Once all faults have ended, this
+        has no effect.
+
+        Args:
+            kind: The fault, such as "crash" or "isolate". `quorker sim keys` lists them.
+            member: The number of the member that it strikes.
+            ms: Its duration in milliseconds.
+            amount: Its size, if this kind has one, such as the milliseconds of a "wall-jump".
+            peer: The other member of a "link" or a "slow-pair".
+        """
         fault = Fault(0, fault_kind(kind), round(ms * MS), node=member, amount=amount, peer=peer)
         check_fault(fault, self.case, f"inject({kind!r}, {member!r})")
         if not self.is_calm:
@@ -138,7 +147,8 @@ class SimulatedCluster(ABC):
 
     def log(self, text: str) -> None:
         """Add a line to the story of the run."""
-        self._tell(RUN, text)
+        if self._story is not None:
+            self._story.begin(RUN, Kind.OPERATION, text)
 
     # ------------------------------------------------------------------ for the simulators
 
@@ -150,11 +160,11 @@ class SimulatedCluster(ABC):
         """Start a call, and pass its outcome to `done` exactly once."""
 
     def start_call(self, client: int, verb: Verb, request: object, timeout_ms: int | None) -> simpy.Event:
+        """Start a call for `SimulatedClient`, and return the event of its return."""
         call, returned = ClientCall(client, verb, request, self.env.now), self.env.event()
         if timeout_ms is not None and timeout_ms < 1:
             raise InvalidInput(f"timeout_ms is {timeout_ms}: it must be at least 1")
-        verbs = {"submit": "submits", "read": "reads", "read locally": "reads locally", "call": "calls"}
-        began = self._tell(f"c{client}", f"{verbs[verb]} {_request_words(call)}") if self._story else NOTHING
+        began = self._tell(call, NOTHING)
         self._send(call, timeout_ms or self.timeout_ms, partial(self._on_done, call, returned, began))
         self.history.append(call)
         return returned
@@ -164,17 +174,19 @@ class SimulatedCluster(ABC):
     ) -> None:
         def finish(_: object) -> None:
             call.returned_ns, call.value, call.error = self.env.now, value, error
-            if self._story is not None:
-                self._tell(
-                    f"c{call.client}", f"gets {_outcome_words(call)} for {_request_words(call)}", began
-                )
+            self._tell(call, began)
             self.on_returned(call)
             returned.succeed(call)
 
         self.env.after(REFUSAL_MS * MS if self.env.now == call.called_ns else 0, finish)
 
-    def _tell(self, lane: str, text: str, cause: int = NOTHING) -> int:
-        return NOTHING if self._story is None else self._story.begin(lane, Kind.OPERATION, text, (cause,))
+    def _tell(self, call: ClientCall, began: int) -> int:
+        """Add the start or the return of a call to the story, and return the event's number."""
+        if self._story is None:
+            return NOTHING
+        request = _request_words(call)
+        text = f"gets {_outcome_words(call)} for {request}" if began else f"{VERBS[call.verb]} {request}"
+        return self._story.begin(f"c{call.client}", Kind.OPERATION, text, (began,), call=call.verb)
 
 
 class SimulatedClient:
@@ -196,7 +208,13 @@ class SimulatedClient:
         return self._cluster.start_call(self.id, "submit", command, timeout_ms)
 
     def read(self, query: object, *, local: bool = False, timeout_ms: int | None = None) -> simpy.Event:
-        """Send a query to the state machine. A `local` read may return an old state."""
+        """Send a query to the state machine.
+
+        Args:
+            query: The argument of the machine's `read`.
+            local: Whether the member answers without the leader, from a state that may be old.
+            timeout_ms: How long the client waits for the answer.
+        """
         return self._cluster.start_call(self.id, "read locally" if local else "read", query, timeout_ms)
 
     def call(

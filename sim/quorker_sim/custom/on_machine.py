@@ -37,6 +37,7 @@ def machine_case(seed: int, members: int) -> Case:
     jobs = replace(case.jobs, colocated=0 if changes else case.jobs.colocated)  # A removed member stops.
     return replace(
         case,
+        raft=replace(case.raft, pre_vote=True, check_quorum=True),  # as on real members
         ops=changes,
         jobs=jobs,
         dead_in_calm=0,

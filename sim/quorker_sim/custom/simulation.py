@@ -14,7 +14,17 @@ from quorker_core.errors import InvalidInput
 from quorker_core.member.machine_store import check_machine
 from quorker_core.member.state_machine import StateMachine
 from quorker_sim.campaign.shrink import describe, shrink
-from quorker_sim.cases.case import DRAW_MAX, NODES_MAX, Case, CustomStep, NetworkKnobs, by_time
+from quorker_sim.cases.case import (
+    DRAW_MAX,
+    NODES_MAX,
+    Case,
+    CustomStep,
+    Fault,
+    FaultKind,
+    NetworkKnobs,
+    Target,
+    by_time,
+)
 from quorker_sim.cases.expansion_faults import draw_fault
 from quorker_sim.cases.fault_rules import rule_of, without_idle_faults
 from quorker_sim.cases.limits import check_case, check_fault, checked_seed
@@ -40,8 +50,10 @@ if TYPE_CHECKING:
     from quorker import App
 
 SEEDS: Final = 100
-SHRINK_RUNS: Final = 250
+SHRINK_RUNS: Final = 150
 FAULTS_MAX: Final = 8
+K = FaultKind
+AIMED: Final = (K.CRASH, K.ISOLATE, K.DEAF, K.PAUSE, K.POWER_CUT, K.LINE_STALL, K.CLIENT_CRASH)
 UNNAMED: Final = "unnamed"  # the reference of a simulation that is no variable of a file
 
 
@@ -86,7 +98,7 @@ class Simulation:
 
             case = app_case(seed, self._members)
         case = replace(case, custom=by_time(self._draw_steps(case)), simulation=self._reference())
-        return case if self._faults is None else self._with_chosen_faults(case)
+        return self._with_aimed_faults(case if self._faults is None else self._with_chosen_faults(case))
 
     def cases(self) -> SearchStrategy[Case]:
         """Return a Hypothesis strategy for cases, which shrinks to few faults and requests."""
@@ -117,7 +129,6 @@ class Simulation:
         count = draw.between(1, FAULTS_MAX) if kinds else 0
         case = replace(
             case,
-            plan=by_time(draw_fault(draw, case, kinds) for _ in range(count)),
             traps=(),
             ops=(),
             spares=0,
@@ -127,10 +138,21 @@ class Simulation:
                 case.disk, files=case.disk.files or any(rule_of(each).of == "files" for each in kinds)
             ),
         )
-        case = without_idle_faults(case)
+        plan = by_time(draw_fault(draw, case, kinds) for _ in range(count))
+        case = without_idle_faults(replace(case, plan=plan))
         for fault in case.plan:
             check_fault(fault, case, "faults")
         return case
+
+    def _with_aimed_faults(self, case: Case) -> Case:
+        """Add up to two faults that strike while a request is under way. Random moments seldom
+        do."""
+        draw, plan = Stream(case.seed, "aimed faults"), [*case.plan]
+        kinds = [kind for kind in AIMED if self._faults is None or kind in self._faults]
+        for step in draw.sample(case.custom, draw.below(3)) if kinds else ():
+            at_ns = min(case.chaos_ns, step.at_ns + draw.below(4 * case.network.median_ns))
+            plan.append(Fault(at_ns, draw.choice(kinds), draw.between(100, 1_500) * MS, Target.LEADER))
+        return without_idle_faults(replace(case, plan=by_time(plan)))
 
     def _reference(self) -> str:
         """Return how the command line finds this simulation."""
@@ -265,7 +287,8 @@ class SimulationRun:
         case = self.case
 
         def run_alike(candidate: Case) -> Report:
-            if candidate.voters != case.voters:  # The story should show the user's own cluster.
+            """Keep the number of members, and the heartbeats, because faster ones add noise."""
+            if (candidate.voters, candidate.raft.heartbeat_ms) != (case.voters, case.raft.heartbeat_ms):
                 return Report(candidate, "", None, 0, 0, 0)
             return self._simulation.report(candidate, Trace())
 

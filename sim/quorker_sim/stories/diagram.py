@@ -12,9 +12,10 @@ from collections.abc import Mapping, Sequence
 from importlib.resources import files
 from typing import Any, Final
 
-from quorker_sim.stories.explain import previous_events
+from quorker_sim.stories.explain import OF_THINGS, OUTLINE_MAX, PROBE, outlined, previous_events
 from quorker_sim.stories.spans import spans_of
 from quorker_sim.stories.story import LOG, NEMESIS, RUN, Event, Kind, Story
+from quorker_sim.stories.subjects import subjects_of
 
 ASSETS: Final = "space_time"
 SCRIPTS: Final = ("story.js", "view.js", "looks.js", "draw.js", "panel.js", "page.js")
@@ -53,6 +54,9 @@ def content_of(story: Story) -> dict[str, Any]:
         "kinds": kinds,
         "messages": messages,
         "events": _columns(story, lanes, kinds, messages, begin_ns),
+        "outline": _outline(story),
+        "subject": _about_violation(story),
+        "probes": [position for position, lane in enumerate(lanes) if PROBE.fullmatch(lane)],
         "spans": [
             [
                 span.kind,
@@ -66,6 +70,25 @@ def content_of(story: Story) -> dict[str, Any]:
             for span in spans_of(story)
         ],
     }
+
+
+def _outline(story: Story) -> list[int]:
+    """Return the events with which the page opens. If there are many calls and decisions, only
+    those about the violation are among them."""
+    events = outlined(story)
+    if len(events) > OUTLINE_MAX:
+        about = set(_about_violation(story))
+        events = [
+            each for each in events if each.kind not in OF_THINGS - {Kind.VIOLATION} or each.number in about
+        ]
+    return [event.number for event in events]
+
+
+def _about_violation(story: Story) -> list[int]:
+    """Return the events that name the same job, lock or value as the violation."""
+    violations = [event for event in story.events if event.kind is Kind.VIOLATION]
+    subjects = subjects_of(violations[-1].text) if violations else None
+    return [event.number for event in story.events if subjects and subjects.search(event.text)]
 
 
 def _columns(

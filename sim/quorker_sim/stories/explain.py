@@ -171,11 +171,19 @@ def _line(event: Event, width: int) -> str:
 def outline(story: Story, limit: int = OUTLINE_MAX) -> Iterator[str]:
     """Yield the story without its messages: faults, leaders, calls and decisions. Of a long story,
     it yields `limit` events from the beginning and the end."""
-    events = [event for event in story.events if _is_outlined(event)]
+    events = outlined(story)
     lines = [f"{event.at_ns / 1e6:9.1f} ms  {event.lane:<7} {event.text}" for event in events]
     if len(lines) > limit:
         lines[limit // 3 : limit // 3 - limit] = [f"{'':14}… {len(lines) - limit} more"]
     yield from lines
+
+
+def outlined(story: Story) -> list[Event]:
+    """Return the events that tell the course of the run without its messages."""
+    events = [event for event in story.events if _is_outlined(event)]
+    while events and events[-1].kind is Kind.CRASH:  # the power cut that ends every run
+        events.pop()
+    return events
 
 
 def _is_outlined(event: Event) -> bool:

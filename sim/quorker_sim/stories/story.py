@@ -265,8 +265,8 @@ class Story:
         return self.begin(lane, Kind.VIOLATION, f"breaks {oracle}: {detail}", last, oracle=oracle)
 
     def last_of(self, lane: str) -> int:
-        """Return the last event of a lane."""
-        for event in reversed(self.events):
-            if event.lane == lane:
-                return event.number
-        return NOTHING
+        """Return the last event of a lane. For a client of a user's workload, that is its last call
+        or answer, because its later events only keep its session alive."""
+        events = [event for event in self.events if event.lane == lane]
+        calls = [event for event in events if "call" in event.details]
+        return (calls or events)[-1].number if events else NOTHING

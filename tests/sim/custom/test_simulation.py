@@ -22,6 +22,7 @@ from quorker_sim import (
     Workload,
 )
 from quorker_sim.cases.case import Case, CustomStep, JobsKnobs
+from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.replay import token_of
 from quorker_sim.cases.scenario import parse
 from quorker_sim.stories.diagram import read_story
@@ -78,6 +79,14 @@ def test_stale_read_is_found_shrunk_and_told():
         Violation, match=r"(?s)Linearizable: .*no order explains.*reads locally 'color'.*Again: "
     ):
         smallest.check()
+
+
+@pytest.mark.parametrize("members", [1, 2, 3, 5])
+@pytest.mark.parametrize("faults", [None, ["crash", "split", "file-rot", "link"]], ids=["all", "chosen"])
+def test_seeds_draw_valid_cases(members, faults):
+    simulation = Simulation(KeyValue, Puts, CrashLeader, members=members, faults=faults)
+    for seed in range(40):
+        check_case(simulation.case(seed), f"seed {seed}")
 
 
 def test_model_finds_a_wrong_result():

@@ -241,7 +241,7 @@ def shown_in_node(page: str, address: str = "") -> dict[str, Any]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("address", ["", "#order,dark"])
+@pytest.mark.parametrize("address", ["#all", "#all,order,dark"])
 def test_script_runs_over_a_whole_story(jobs: Story, address: str) -> None:
     found = shown_in_node(page_of(jobs, "one run"), address)
     assert (found["ready"], found["seen"]) == ("yes", len(jobs.events))
@@ -255,6 +255,14 @@ def test_script_paints_every_event(jobs: Story, begin: float) -> None:
     found = shown_in_node(page_of(jobs, "one run"), f"#order,from={begin},to={begin + 0.004}")
     assert found["seen"] > 40
     assert found["missing"] == []
+
+
+@pytest.mark.slow
+def test_long_story_opens_as_a_summary_with_its_faults_and_leaders(jobs: Story) -> None:
+    found = shown_in_node(page_of(jobs, "one run"))
+    assert found["shown"]["in-view"].startswith("a summary of")
+    assert "becomes leader" in found["shown"]["details"]
+    assert all(event.text in found["shown"]["details"] for event in jobs.events if event.kind is Kind.FAULT)
 
 
 def test_script_begins_with_the_violation_and_its_causes(broken: Story) -> None:
@@ -283,7 +291,7 @@ def shown(page: str, directory: Path, address: str = "") -> tuple[str, str]:
 
 @pytest.mark.slow
 def test_page_runs_without_errors(jobs: Story, tmp_path: Path) -> None:
-    document, said = shown(page_of(jobs, "one run"), tmp_path)
+    document, said = shown(page_of(jobs, "one run"), tmp_path, "#all")
     assert said == ""
     assert 'data-ready="yes"' in document
     assert f"in view: {len(jobs.events):,} of {len(jobs.events):,} events" in document

@@ -317,7 +317,7 @@ def _subtitle(report: Report, mutant: str) -> str:
     parts = [
         f"{case.voters} members" + (f" and {case.spares} spares" if case.spares else ""),
         f"{case.jobs.clients} clients" if case.jobs else "bare Raft",
-        f"{len(case.plan)} faults",
+        f"{len(case.plan) + len(case.traps)} faults",
         duration_text(report.true_ns // 1_000_000 * 1_000_000),
         f"breaks {report.violation}" if report.violation else "keeps every guarantee",
         replay_line(case, mutant),

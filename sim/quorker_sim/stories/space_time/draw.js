@@ -5,6 +5,9 @@ const DENSE = 1500;
 const VERY_DENSE = 6000;
 const FONT = "11px system-ui, -apple-system, 'Segoe UI', sans-serif";
 
+const LABELLED = ["operation", "decision"];
+const LABEL_FONT = "11px system-ui, sans-serif";
+
 function prepare(canvas, width, height) {
   const ratio = window.devicePixelRatio || 1;
   canvas.width = Math.round(width * ratio);
@@ -33,10 +36,13 @@ function fillRect(brush, alpha, left, top, width, height) {
 
 function drawLanes(brush, scene) {
   const { view } = scene;
+  const [first, last] = eventsInView(view);
+  scene.isSummary = !scene.showsAll && last - first > CROWDED_EVENTS;
   drawLaneGround(brush, scene);
   drawSpans(brush, scene);
   drawArrows(brush, scene);
   drawEvents(brush, scene);
+  drawLabels(brush, scene);
   drawMarks(brush, scene);
   brush.fillStyle = cssColour("--ground");
   brush.fillRect(0, 0, GUTTER - 6, view.height);
@@ -93,8 +99,8 @@ function drawSpans(brush, scene) {
 }
 
 function drawSpan(brush, scene, span, lane, paint, rows) {
-  const { view, looks, story } = scene;
-  if (looks.hiddenEvents.has(looks.eventClass[story.events.kind[span.event]]) && span.kind !== "life") return;
+  const { view } = scene;
+  if (!isShown(scene, span.event) && span.kind !== "life") return;
   const left = xOf(view, view.ordered ? span.event : span.from);
   const right = Math.max(left + 1.5, xOf(view, placeOfTime(view, span.to)));
   const row = rowOf(rows, span, left, right);
@@ -217,11 +223,22 @@ function isLit(scene, event) {
   return !scene.focus || scene.focus.past[event] || scene.focus.future[event];
 }
 
+function isShown({ story, looks, isSummary }, event) {
+  const place = looks.eventClass[story.events.kind[event]];
+  if (looks.hiddenEvents.has(place)) return false;
+  return !isSummary || story.outlined.has(event) || SUMMARY_EVENTS.includes(EVENT_CLASSES[place].id);
+}
+
+function isInSummary({ story, looks }, arrow) {
+  return story.subject.has(arrow.sent) || SUMMARY_MESSAGES.includes(MESSAGE_CLASSES[looks.messageClass[arrow.message]]?.id);
+}
+
 function arrowsInView(scene) {
   const { view, story, looks } = scene;
   return story.arrows.filter((arrow) => {
     if (!view.lanes[arrow.from] || !view.lanes[arrow.to]) return false;
     if (looks.hiddenMessages.has(looks.messageClass[arrow.message])) return false;
+    if (scene.isSummary && !isInSummary(scene, arrow)) return false;
     const start = placeOfEvent(view, arrow.sent);
     const end = arrow.arrival < 0 ? start : placeOfEvent(view, arrow.arrival);
     return end >= view.from && start <= view.to;
@@ -291,11 +308,10 @@ function yOfEvent(view, looks, story, event) {
 function drawEvents(brush, scene) {
   const { view, story, looks } = scene;
   const [first, last] = eventsInView(view);
-  const crowd = last - first;
+  const crowd = scene.isSummary ? 0 : last - first;
   for (let event = first; event < last; event++) {
-    const place = looks.eventClass[story.events.kind[event]];
-    if (looks.hiddenEvents.has(place)) continue;
-    const sort = EVENT_CLASSES[place];
+    if (!isShown(scene, event)) continue;
+    const sort = EVENT_CLASSES[looks.eventClass[story.events.kind[event]]];
     if (crowd > VERY_DENSE && (sort.id === "message" || sort.id === "timer")) continue; // their arrows are there
     const y = yOfEvent(view, looks, story, event);
     if (Number.isNaN(y)) continue;
@@ -343,6 +359,23 @@ function polygon(brush, x, y, size, points) {
 }
 
 // ---------------------------------------------------------------- what is pointed at
+
+// Calls and decisions get their text, above or below their lane, where there is room.
+function drawLabels(brush, scene) {
+  const { view, story, looks } = scene, taken = {};
+  brush.font = LABEL_FONT;
+  brush.fillStyle = cssColour("--ink");
+  for (const event of story.outline) {
+    const lane = view.lanes[story.events.lane[event]], x = xOfEvent(view, event), text = story.events.text[event];
+    if (!lane || lane.kind === "member" || x < GUTTER || x > view.width || !isShown(scene, event)) continue;
+    if (!LABELLED.includes(story.kinds[story.events.kind[event]])) continue;
+    const width = brush.measureText(text).width, left = Math.min(x - 4, view.width - width - 4);
+    const rows = taken[lane.place] ||= [0, 0], row = rows.findIndex((right) => right < left);
+    if (row < 0) continue;
+    rows[row] = left + width + 8;
+    brush.fillText(text, left, yOfEvent(view, looks, story, event) + (row ? 13 : -10));
+  }
+}
 
 function drawMarks(brush, scene) {
   const { story } = scene;

@@ -32,6 +32,11 @@ const EVENT_CLASSES = [
   { id: "note", label: "note, phase", kinds: ["note", "phase"], light: "#8c959f", dark: "#8b949e", shape: "dot" },
 ];
 
+// A crowded view is a summary: it has only these classes, the outline, and the messages about the violation.
+const CROWDED_EVENTS = 600;
+const SUMMARY_MESSAGES = ["vote", "snapshot"];
+const SUMMARY_EVENTS = ["role", "failed", "life", "fault", "config", "violation"];
+
 const ROLE_WEIGHT = { leader: 5, candidate: 2.4, "pre-candidate": 2.4, follower: 1.3 };
 
 function makeLooks(story) {

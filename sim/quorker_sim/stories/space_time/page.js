@@ -12,6 +12,7 @@ const story = readStory(JSON.parse($("story").textContent));
 const scene = {
   story, view: makeView(story), looks: makeLooks(story), colours: {}, selected: -1, focus: null,
   hovered: null, hoveredEvent: -1, matches: [], match: -1, inView: { events: 0, arrows: 0 },
+  showsAll: false, isSummary: false,
 };
 const { view, looks } = scene;
 let waiting = false;
@@ -32,7 +33,7 @@ function paint() {
   drawLanes(prepare($("lanes"), view.width, view.height), scene);
   drawAxis(prepare($("axis"), stage.width, 30), scene);
   drawOverview(prepare($("overview"), stage.width, 46), scene, view.width, 46);
-  $("in-view").textContent = `in view: ${scene.inView.events.toLocaleString("en")} of ${story.count.toLocaleString("en")} events, ${scene.inView.arrows.toLocaleString("en")} messages`;
+  $("in-view").textContent = scene.isSummary ? `a summary of ${scene.inView.events.toLocaleString("en")} events: zoom in to see every message` : `in view: ${scene.inView.events.toLocaleString("en")} of ${story.count.toLocaleString("en")} events, ${scene.inView.arrows.toLocaleString("en")} messages`;
   document.body.dataset.painted = String(Number(document.body.dataset.painted || 0) + 1);
 }
 
@@ -43,6 +44,11 @@ const act = {
     if (move && event >= 0) reveal(event);
     showDetails(scene, act);
     repaint();
+  },
+  // Show the events around one of the outline, with all their messages.
+  visit(event) {
+    centreOn(view, event, view.ordered ? 150 : Math.max(2e6, neighbourhood(event, 120)));
+    act.select(event, true);
   },
   filtered() {
     showLegend(scene, act);
@@ -79,7 +85,7 @@ function nearestEvent(x, y) {
   let best = -1, least = 9;
   for (let event = first; event < last; event++) {
     const dx = xOfEvent(view, event) - x;
-    if (dx < -9 || dx > 9 || looks.hiddenEvents.has(looks.eventClass[story.events.kind[event]])) continue;
+    if (dx < -9 || dx > 9 || !isShown(scene, event)) continue;
     const distance = Math.hypot(dx, yOfEvent(view, looks, story, event) - y);
     if (distance < least) { least = distance; best = event; }
   }
@@ -207,6 +213,12 @@ function changeScale() {
   repaint();
 }
 
+function changeDetail() {
+  scene.showsAll = !scene.showsAll;
+  $("detail").textContent = scene.showsAll ? "summary" : "all messages";
+  repaint();
+}
+
 function setTheme(dark) {
   looks.dark = dark;
   document.documentElement.classList.toggle("dark", dark);
@@ -217,7 +229,7 @@ function setTheme(dark) {
 const KEYS = {
   ArrowLeft: () => pan(view, -120), ArrowRight: () => pan(view, 120),
   "+": () => zoom(view, 0.6, view.width / 2), "=": () => zoom(view, 0.6, view.width / 2), "-": () => zoom(view, 1.6, view.width / 2),
-  f: () => fit(view), v: showViolation, t: changeScale, n: () => nextMatch(1), p: () => nextMatch(-1),
+  f: () => fit(view), v: showViolation, a: changeDetail, t: changeScale, n: () => nextMatch(1), p: () => nextMatch(-1),
   "/": () => $("search").focus(), Escape: () => act.select(-1, false),
 };
 
@@ -228,6 +240,7 @@ function listenToControls() {
     if (key.key === "Escape") { $("search").value = ""; searchFor(""); $("search").blur(); }
   });
   $("fit").addEventListener("click", () => { fit(view); repaint(); });
+  $("detail").addEventListener("click", changeDetail);
   $("scale").addEventListener("click", changeScale);
   $("theme").addEventListener("click", () => setTheme(!looks.dark));
   $("violation").addEventListener("click", showViolation);
@@ -241,10 +254,11 @@ function listenToControls() {
   });
 }
 
-// An address like page.html#v,order,dark,event=12,from=0.2,to=0.4 opens the page as somebody else saw it.
+// An address like page.html#v,all,order,dark,event=12,from=0.2,to=0.4 opens the page as somebody else saw it.
 function obeyAddress() {
   const options = Object.fromEntries(location.hash.slice(1).split(",").filter(Boolean).map((option) => option.split("=")));
   if ("dark" in options || "light" in options) setTheme("dark" in options);
+  if ("all" in options) changeDetail();
   if ("order" in options) changeScale();
   if (options.from || options.to) {
     view.from = Number(options.from || 0) * extentOf(view);
@@ -263,7 +277,8 @@ listenToOverview();
 listenToControls();
 setTheme(window.matchMedia("(prefers-color-scheme: dark)").matches);
 showDetails(scene, act);
-if (story.violation >= 0) showViolation();
+// A violation that a check of the whole run has found is far from its causes, so it opens with the summary.
+if (story.violation >= 0 && !["run", "nemesis"].includes(story.lanes[story.events.lane[story.violation]])) showViolation();
 obeyAddress();
 paint();
 document.body.dataset.ready = "yes";

@@ -26,7 +26,7 @@ function showDetails(scene, act) {
     panel.append(
       element("h2", {}, "Story"),
       element("div", { className: "note" }, `${story.count.toLocaleString("en")} events, ${story.arrows.length.toLocaleString("en")} messages, ${timeText(story.endNs)}. Click an event or a message for its causes and effects.`));
-    if (story.violation >= 0) panel.append(element("h2", {}, "Violation"), stepsOf(scene, [story.violation], act));
+    if (story.outline.length) panel.append(element("h2", {}, "What happened"), outlineOf(scene, act));
     return;
   }
   const event = scene.selected, said = describe(scene, event), details = scene.story.events.details[event];
@@ -38,6 +38,17 @@ function showDetails(scene, act) {
   panel.append(element("div", { className: "note" }, `causal past ${(sizeOf(scene.focus.past) - 1).toLocaleString("en")} · future ${(sizeOf(scene.focus.future) - 1).toLocaleString("en")} of ${scene.story.count.toLocaleString("en")} events`));
   addSteps(panel, scene, "Causes", scene.story.events.causes[event].map((cause) => cause - 1), act);
   addSteps(panel, scene, "Effects", scene.story.effects[event], act);
+}
+
+function outlineOf(scene, act) {
+  const { story } = scene, list = element("ul", { className: "steps" });
+  for (const event of story.outline) {
+    const when = element("b", {}, `${Math.round(story.events.at[event] / 1e6).toLocaleString("en")} ms `);
+    const row = element("li", { className: event === story.violation ? "broken" : "" }, when, describe(scene, event).text);
+    row.addEventListener("click", () => act.visit(event));
+    list.append(row);
+  }
+  return list;
 }
 
 function addSteps(panel, scene, title, events, act) {

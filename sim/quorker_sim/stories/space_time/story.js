@@ -7,6 +7,10 @@ function readStory(content) {
     lanes: content.lanes, kinds: content.kinds, messages: content.messages, events: events,
     count: events.at.length, kindOf: {}, spans: content.spans.map(spanOf),
   };
+  story.outline = content.outline.map((number) => number - 1);
+  story.outlined = new Set(story.outline);
+  story.subject = new Set(content.subject.map((number) => number - 1));
+  story.probes = content.probes;
   content.kinds.forEach((kind, place) => { story.kindOf[kind] = place; });
   story.faultRows = mostAtOnce(story.spans.filter((span) => span.kind === "fault"));
   story.effects = effectsOf(events);

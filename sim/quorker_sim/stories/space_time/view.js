@@ -3,14 +3,14 @@
 
 const GUTTER = 92;
 const RIGHT = 14;
-const LANE_HEIGHTS = { nemesis: 28, client: 40, member: 84, disk: 24, other: 24 };
+const LANE_HEIGHTS = { nemesis: 28, client: 40, member: 84, disk: 24, log: 44, other: 24 };
 const CLIENT_CROWDED = 28;
 const FAULT_ROW = 12;
 const FAULT_ROWS_MAX = 8;
 
 // `ordered`: each event takes the same room; else each nanosecond does.
 function makeView(story) {
-  return { story, ordered: false, from: 0, to: 1, width: 800, height: 400, lanes: [], hiddenLanes: new Set() };
+  return { story, ordered: false, from: 0, to: 1, width: 800, height: 400, lanes: [], hiddenLanes: new Set(story.probes) };
 }
 
 function extentOf(view) {
@@ -105,7 +105,7 @@ function toggleScale(view) {
 }
 
 function laneKind(lane) {
-  if (lane === "nemesis") return "nemesis";
+  if (lane === "nemesis" || lane === "log") return lane;
   if (/^n\d+$/.test(lane)) return "member";
   if (/^d\d+$/.test(lane)) return "disk";
   return /^c\d+$/.test(lane) ? "client" : "other";

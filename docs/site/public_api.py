@@ -13,6 +13,9 @@ INTERNAL = {
     "Performed": "packed",
     "QuorkerBackend": "validate_task app capture check app_task new_connection open_connection",
     "Retry": "policy headers function",
+    "Search": "add require_success",
+    "SimulatedCluster": "start_call on_returned timeout_ms",
+    "Simulation": "report",
     "Task": "job_function new_job enqueue_job with_options options require_own_delays",
     "WorkerHooks": "during_worker",
 }

@@ -121,7 +121,7 @@ class DurableClient(SimClient):
             return write(StepRecord(due.place, tries=due.tries + 1))
         new = partial(StepRecord, f"{UNDO if grant.steps.closing else ''}call#{grant.token}.{len(records)}")
         if not draw.below(4):
-            kind = draw.choice((c.EnqueueJobs, c.EnqueueJobs, *ENCLOSABLE.values()))
+            kind = draw.choice([*ENCLOSABLE.values()]) if draw.below(4) else c.EnqueueJobs
             if command := requests.drawn_command(kind, draw, requests.some_job(draw), []):
                 return write(new("command"), command)
         delay_ms, signals = draw.log_uniform(1, 200), (draw.choice(SIGNALS),)

@@ -86,8 +86,11 @@ class Strike:
             kill()
 
     async def wipe(self) -> None:
-        """Replace the target's disk. The member finds out by itself that it must rejoin."""
+        """Replace the target's disk. The member finds out by itself that it must rejoin. Just after a
+        restore, the founder has the only copy of the data, and keeps its disk."""
         deployment, computer = self._deployment, self._process.computer
+        if deployment.log.store.epoch and not deployment.log.is_at_all(self._members):
+            return
         deployment.retire(computer.name)
         deployment.wipe(computer, computer.supports)
         computer.first_members = {int(name[1:]): address_of(int(name[1:])) for name in self._members}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias
 
 from quorker_core.jobs.commands.outcome import ApplyResult
@@ -44,6 +44,10 @@ class CommittedLog:
     @property
     def commit_index(self) -> int:
         return self._first + len(self.entries)
+
+    def is_at_all(self, members: Iterable[str]) -> bool:
+        """Return whether each of these members has committed an entry of this log."""
+        return all(self._seen.get(int(name[1:]), 0) > self._first for name in members)
 
     def observe(self, replica: Replica) -> None:
         """Look at a member before it sends or writes, and so before it can discard entries."""

@@ -1,4 +1,4 @@
-"""Replaces the code of the core's functions by code that calls a probe. No file changes.
+"""Replaces the code of functions by code that calls a probe. No file changes.
 
 The function objects stay the same, so handler tables and imported names also get the new code.
 """
@@ -51,7 +51,15 @@ def probe_call(method: str, *arguments: ast.expr | str | bool) -> ast.Call:
 
 
 def compile_functions(trees: Mapping[str, ast.Module], probe: object) -> dict[Place, CodeType]:
-    """Compile the changed syntax trees of these files, and return the code of their functions."""
+    """Compile the changed syntax trees of these files of the core, and return the code of their
+    functions."""
+    for file in trees:
+        import_module(f"quorker_core/{file}".removesuffix(".py").removesuffix("/__init__").replace("/", "."))
+    return compile_files({CORE / file: tree for file, tree in trees.items()}, probe)
+
+
+def compile_files(trees: Mapping[Path, ast.Module], probe: object) -> dict[Place, CodeType]:
+    """Return the code of the functions in the changed syntax trees of these files."""
     found: dict[Place, CodeType] = {}
 
     def link(value: object) -> object:
@@ -62,10 +70,8 @@ def compile_functions(trees: Mapping[str, ast.Module], probe: object) -> dict[Pl
             found[_place(code)] = code
         return code
 
-    for file, tree in trees.items():
-        module = f"quorker_core/{file}".removesuffix(".py").removesuffix("/__init__")
-        import_module(module.replace("/", "."))
-        link(compile(ast.fix_missing_locations(tree), CORE / file, "exec", dont_inherit=True))
+    for path, tree in trees.items():
+        link(compile(ast.fix_missing_locations(tree), path, "exec", dont_inherit=True))
     return found
 
 

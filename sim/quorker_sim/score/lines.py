@@ -2,7 +2,7 @@
 
 Every statement in the body of a function counts, also in code that the simulator cannot run.
 Imports, definitions and the `...` of protocols do not count, and neither does what runs while a
-module is imported.
+module is imported. Each statement gets a probe, which is several times cheaper than tracing.
 """
 
 from __future__ import annotations
@@ -11,18 +11,19 @@ import ast
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
+from functools import cache
 from importlib import import_module
-from importlib.util import find_spec
 from pathlib import Path
+from types import CodeType
 from typing import Final, TypeAlias
 
-from quorker_core.errors import ConfigurationError
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.runs.cluster import run_case
+from quorker_sim.score.instrument import PLACEHOLDER, Place, compile_files, installed
 from quorker_sim.score.measure import RAFT_RUNS
 
-Lines: TypeAlias = dict[str, set[int]]
-"""Maps the paths of files to line numbers."""
+Lines: TypeAlias = set[tuple[Path, int]]
+"""Holds statements by their file and their first line."""
 GOALS: Final = {"quorker_core": 90, "quorker.durable": 85, "quorker_transport": 75}
 """The percentage of each package that runs must execute."""
 
@@ -48,16 +49,18 @@ def _directory(package: str) -> Path:
     return Path(import_module(package).__path__[0])
 
 
-def _statements(node: ast.AST, *, in_function: bool = False) -> Iterator[range]:
-    """Yield the lines of each statement in a function, without those of nested statements."""
+def _files(package: str) -> list[Path]:
+    return sorted(_directory(package).rglob("*.py"))
+
+
+def _blocks(node: ast.AST, *, in_function: bool = False) -> Iterator[list[ast.stmt]]:
+    """Yield each list of statements that is inside a function."""
+    in_function = in_function or isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
     for child in ast.iter_child_nodes(node):
-        is_function = isinstance(child, ast.FunctionDef | ast.AsyncFunctionDef)
-        if in_function and isinstance(child, ast.stmt) and _does_something(child):
-            nested = [
-                each.lineno for each in ast.walk(child) if isinstance(each, ast.stmt) and each is not child
-            ]
-            yield range(child.lineno, max(child.lineno + 1, min(nested, default=(child.end_lineno or 0) + 1)))
-        yield from _statements(child, in_function=in_function or is_function)
+        if not isinstance(child, ast.expr):
+            yield from _blocks(child, in_function=in_function)
+    for name in ("body", "orelse", "finalbody") if in_function else ():
+        yield getattr(node, name, [])
 
 
 def _does_something(statement: ast.stmt) -> bool:
@@ -66,37 +69,53 @@ def _does_something(statement: ast.stmt) -> bool:
     return not (is_text or is_annotation or isinstance(statement, ast.Nonlocal | ast.Global))
 
 
+class _Hits(bytearray):
+    """Has a byte for each statement. As a constant of code, it must be hashable."""
+
+    __hash__ = object.__hash__  # type: ignore[assignment]
+
+
+@cache
+def _with_probes() -> tuple[list[tuple[Path, int]], _Hits, dict[Place, CodeType]]:
+    """Return all statements, their hits, and the code of the functions that records the hits."""
+    statements, trees = list[tuple[Path, int]](), dict[Path, ast.Module]()
+
+    def with_probe(path: Path, statement: ast.stmt) -> Iterator[ast.stmt]:
+        if _does_something(statement):
+            hit = ast.Subscript(ast.Constant(PLACEHOLDER), ast.Constant(len(statements)), ast.Store())
+            statements.append((path, statement.lineno))
+            yield ast.copy_location(ast.Assign([hit], ast.Constant(1)), statement)
+        yield statement
+
+    for package, path in ((package, path) for package in GOALS for path in _files(package)):
+        parts = path.relative_to(_directory(package)).with_suffix("").parts
+        import_module(".".join((package, *parts)).removesuffix(".__init__"))
+        trees[path] = ast.parse(path.read_text(encoding="utf-8"))
+        for block in [*_blocks(trees[path])]:
+            block[:] = [each for statement in block for each in with_probe(path, statement)]
+    hits = _Hits(len(statements))
+    return statements, hits, compile_files(trees, hits)
+
+
 def executed_lines(profile: str, seeds: int) -> Lines:
-    """Run the first seeds of a profile, and return the lines of the packages that they execute."""
-    if find_spec("coverage") is None:
-        raise ConfigurationError("measuring lines needs the package coverage: pip install coverage")
-    for package in GOALS:
-        for path in _directory(package).rglob("[!_]*.py"):
-            import_module(".".join((package, *path.relative_to(_directory(package)).with_suffix("").parts)))
-    patterns = [f"{_directory(package)}/*" for package in GOALS]
-    tracer = import_module("coverage").Coverage(data_file=None, config_file=False, include=patterns)
-    tracer.start()
-    try:
+    """Run the first seeds of a profile, and return the statements that they execute."""
+    statements, hits, codes = _with_probes()
+    hits[:] = bytes(len(hits))
+    with installed(codes):
         for seed in range(seeds if PROFILES[profile].jobs else RAFT_RUNS * seeds):
             run_case(expand(seed, PROFILES[profile]))
-    finally:
-        tracer.stop()
-    data = tracer.get_data()
-    return {path: {*data.lines(path)} for path in data.measured_files()}
+    return {statement for statement, hit in zip(statements, hits, strict=True) if hit}
 
 
 def shares_of(executed: Sequence[Lines]) -> list[Share]:
     """Return the share of each package that these runs have executed together."""
-    shares: list[Share] = []
+    shares, ran = list[Share](), set[tuple[Path, int]]().union(*executed)
     for package in GOALS:
-        count, missed = 0, dict[str, list[int]]()
-        for path in sorted(_directory(package).rglob("*.py")):
-            ran = set[int]().union(*(lines.get(str(path.resolve()), ()) for lines in executed))
-            statements = [*_statements(ast.parse(path.read_text(encoding="utf-8")))]
-            count += len(statements)
-            if lines := sorted(each.start for each in statements if ran.isdisjoint(each)):
-                missed[path.relative_to(_directory(package)).as_posix()] = lines
-        shares.append(Share(package, count, missed))
+        directory, missed = _directory(package), dict[str, list[int]]()
+        statements = sorted(each for each in _with_probes()[0] if each[0].is_relative_to(directory))
+        for path, line in (each for each in statements if each not in ran):
+            missed.setdefault(path.relative_to(directory).as_posix(), []).append(line)
+        shares.append(Share(package, len(statements), missed))
     return shares
 
 

@@ -173,7 +173,7 @@ async def forgets_to_await(_: str) -> None:
 
 async def cancels_a_wait(_: str) -> None:
     with trio.move_on_after(0.05):
-        await current_job.asleep(3_600)
+        await current_job.asleep(365 * 86_400)  # longer than any error of a wall clock
 
 
 # ---------------------------------------------------------------------- harmful deploys

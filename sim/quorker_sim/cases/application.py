@@ -47,9 +47,9 @@ EVENTS_MAX: Final = 60_000
 
 def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> Case:
     """Return a case with the seed, the size and the duration of `case`. Each seed leaves some of
-    the `actions` out, and one in six has no faults, which allows stricter checks."""
+    the `actions` out, and one in four has no faults, which allows stricter checks."""
     draw, case = Stream(case.seed, "application"), drawn_for_commands(case, 2, 0)
-    is_quiet, changes_members = not draw.below(6), not draw.below(3)
+    is_quiet, changes_members = not draw.below(4), not draw.below(3)
     jobs = JobsKnobs(
         clients=2,
         colocated=0 if changes_members else draw.below(2),
@@ -61,9 +61,7 @@ def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> 
     case = replace(case, jobs=jobs, machine=machine, events_max=EVENTS_MAX, application=True)
     ops = [*_uses(draw, case, actions, ops_max)]
     if is_quiet:
-        ops = [op for op in ops if op.action not in ("restore", "hand-over")]
-        machine = replace(machine, snapshot_failure_ppm=0)
-        return replace(case, plan=(), ops=by_time(ops), machine=machine)
+        return _without_faults(draw, case, ops, changes_members=changes_members)
     plan = [draw_fault(draw, case, KINDS) for _ in range(draw.between(1, faults_max))]
     if jobs.supports < NEWEST:
         plan += [
@@ -73,9 +71,29 @@ def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> 
     if case.voters >= 3 and not changes_members and not draw.below(3):
         plan.append(draw_fault(draw, case, (F.WIPE,)))
     if changes_members:
-        case = replace(case, spares=2, clocks=(*case.clocks, *case.clocks[:2]))
+        case = _with_spares(case)
         ops += _changes_of_members(draw, case)
     return without_idle_faults(replace(case, plan=by_time(plan), ops=by_time(ops)))
+
+
+def _with_spares(case: Case) -> Case:
+    return replace(case, spares=2, clocks=(*case.clocks, *case.clocks[:2]))
+
+
+def _without_faults(draw: Stream, case: Case, ops: list[Op], *, changes_members: bool) -> Case:
+    """Return the case with fast networks and disks, on which delays have tight bounds."""
+    ops = [op for op in ops if op.action not in ("restore", "hand-over")]
+    if changes_members:
+        case = _with_spares(case)
+        ops += _changes_of_members(draw, case)
+    return replace(
+        case,
+        plan=(),
+        ops=by_time(ops),
+        machine=replace(case.machine, snapshot_failure_ppm=0),
+        network=replace(case.network, latency="normal", median_ns=min(case.network.median_ns, MS)),
+        disk=replace(case.disk, latency="normal", median_ns=min(case.disk.median_ns, MS)),
+    )
 
 
 def _moment(draw: Stream, case: Case) -> int:
@@ -84,6 +102,7 @@ def _moment(draw: Stream, case: Case) -> int:
 
 def _uses(draw: Stream, case: Case, actions: Sequence[str], count: int) -> Iterator[Op]:
     left_out = draw.sample(ACTIONS[2:], draw.below(8))
+    left_out += draw.below(2) * ["damage-history"]  # Damage excuses gaps, and so hides other causes.
     kinds = [action for action in actions if action not in left_out]
     for _ in range(count):
         yield Op(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -11,33 +12,72 @@ import trio
 from quorker.admin.backups import back_up
 from quorker_core.disk.identity import Identity
 from quorker_core.disk.storage import StorageSettings
+from quorker_core.errors import QuorkerError
 from quorker_core.history.archive import Archive
 from quorker_core.history.backups import parts_of
+from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.store import JobStore
 from quorker_core.member import restore
 from quorker_core.member.backup import Backup as Source
+from quorker_core.member.backup import open_backup, read_backup
+from quorker_core.member.changes import table_in
 from quorker_core.wire.handshake import cluster_id_of
-from quorker_sim.real.copies import open_bytes
+from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.deployment import DATA_DIR, Deployment, address_of
 from quorker_sim.real.devices import Process
-from quorker_sim.real.workload import Backup
+from quorker_sim.real.workload import Backup, Contents
+from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import Client
 from quorker_transport.history.backup import new_database
 from quorker_transport.history.sqlite import FILE
 from quorker_transport.machine import running_on
 from quorker_transport.member.backup import write_first_state
 
+LOST: Final = "acknowledged is not lost [J1]"
 WRITE_SECONDS: Final = 0.03  # for each part of a backup, so that the cluster changes meanwhile
 
 
-def _restore_history(source: Source, path: Path) -> set[str]:
-    """Write the history of a backup to a file, and return the ids of its jobs."""
+def open_bytes(content: bytes) -> Source:
+    return open_backup(lambda size, offset: content[offset : offset + size], "backup")
+
+
+def restore_history(source: Source, path: Path) -> Contents:
+    """Write the history of a backup to a file, and return what the backup has."""
     if not source.store.history.last:
-        return set()
+        return Contents(source.store, [], 0)
     path.parent.mkdir(exist_ok=True)
     with new_database(path) as database:
         source.restore_history(archive := Archive(database))
-        return {record.job_id for part in parts_of(archive) for record in part.records}
+        records = [record for part in parts_of(archive) for record in part.records if record.job_id]
+        return Contents(source.store, records, source.count_missing(archive.covered))
+
+
+def _check_damage_is_noticed(content: bytes, draw: Stream) -> None:
+    at = draw.choice((draw.below(len(content)), len(content) - draw.between(1, 40)))
+    damaged = content[:at] + draw.choice((b"", bytes([content[at] ^ 4]) + content[at + 1 :]))
+    with suppress(QuorkerError):
+        read_backup(lambda size, offset: damaged[offset : offset + size], "backup")
+        raise Violation(LOST, f"a backup of {len(content)} bytes is accepted with damage at {at}")
+
+
+def _check_founder(backup: JobStore, founder: JobStore, *, is_paused: bool) -> None:
+    """Check that a restore ends all sessions, pauses what it should, and keeps everything else."""
+    lost = [job.id for job in backup.jobs.values() if job.id not in founder.jobs and not job.expires_lt]
+    kept = [
+        (store.run_rules, [*store.recurring], store.history.rules, store.level) for store in (backup, founder)
+    ]
+    waiting = [job.spec for job in founder.jobs.values() if job.state not in ENDED]
+    queues = {spec.queue for spec in (*waiting, *(each.job for each in founder.recurring.values()))}
+    running = [name for name in queues if name not in founder.queues or not founder.queues[name].paused]
+    running += [each.id for each in founder.recurring.values() if not each.paused]
+    for problem, found in (
+        ("lacks", lost or (kept[0] != kept[1] and kept[0])),
+        ("has the sessions or leases", [*founder.sessions, *founder.leases]),
+        ("has the former members", table_in(founder).places),
+        ("does not pause", is_paused and sorted(running)),
+    ):
+        if found:
+            raise Violation(LOST, f"a restored store {problem} {found}")
 
 
 async def take_backup(deployment: Deployment, client: Client) -> Backup:
@@ -49,10 +89,14 @@ async def take_backup(deployment: Deployment, client: Client) -> Backup:
         await trio.sleep(WRITE_SECONDS)
 
     saved = await back_up(client, receive, lambda _: None, stale=False)
-    source = open_bytes(bytes(content))
-    on_disk = _restore_history(source, deployment.site.scratch / "backup")
-    backup = Backup(bytes(content), source.store.applied_index, acknowledged)
-    deployment.workload.on_backup(backup, source.store, None if saved.missing else on_disk)
+    contents = restore_history(open_bytes(bytes(content)), deployment.site.scratch / "backup")
+    backup = Backup(bytes(content), contents.store.applied_index, acknowledged)
+    if saved.log_index != backup.index or (contents.missing and not saved.missing):
+        raise Violation(
+            LOST, f"{saved} describes a backup as of {backup.index} that lacks {contents.missing}"
+        )
+    deployment.workload.on_backup(backup, contents)
+    _check_damage_is_noticed(backup.content, Stream(len(content), "damage"))
     return backup
 
 
@@ -70,11 +114,12 @@ def restore_cluster(
         computer = deployment.computers[f"n{node}"]
         deployment.wipe(computer, max(computer.supports, store.level))
         if node == min(addresses):
-            if site.case.application and site.case.seed % 5 == 0:
+            if is_paused := site.case.application and site.case.seed % 3 == 0:
                 restore.pause_all(store)
             source.begin_anew(position_of(store))
+            _check_founder(open_bytes(backup.content).store, store, is_paused=is_paused)
             deployment.begin_log(JobStore.restore(store.snapshot().chunks()), members)
-            _restore_history(source, site.scratch / computer.name / FILE)
+            restore_history(source, site.scratch / computer.name / FILE)
         else:
             store = restore.placeholder_for(store)
         identity = Identity(cluster_id_of(origin.cluster), node, restore_epoch=store.epoch)

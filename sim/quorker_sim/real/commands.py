@@ -16,7 +16,7 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.checks import Checks
 from quorker_sim.real.client import RealClient
 from quorker_sim.real.devices import Process, Site
-from quorker_sim.real.workload import Backup
+from quorker_sim.real.workload import Backup, Contents
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
 
@@ -49,8 +49,8 @@ class CommandWorkload:
     def acknowledged(self) -> list[str]:
         return self._checks.lasting_jobs()
 
-    def on_backup(self, backup: Backup, store: JobStore, on_disk: set[str] | None) -> None:
-        self._checks.check_holds("a backup", store, backup.acknowledged)
+    def on_backup(self, backup: Backup, contents: Contents) -> None:
+        self._checks.check_holds("a backup", contents.store, backup.acknowledged)
 
     def on_restored(self, backup: Backup) -> None:
         self._restored, self._checks.is_restored = backup, True

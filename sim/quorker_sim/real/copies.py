@@ -7,38 +7,55 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final
 
 from quorker.admin.backups import back_up
 from quorker_core.errors import InvalidInput
 from quorker_core.history.archive import Archive
-from quorker_core.member.backup import Backup, BackupEncoder, open_backup
+from quorker_core.member.backup import Backup, BackupEncoder
+from quorker_core.member.log_time import batch_in
 from quorker_core.member.restore import first_position
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.real import workload
+from quorker_sim.real.backups import LOST, open_bytes, restore_history
 from quorker_sim.real.deployment import Deployment
+from quorker_sim.real.workload import Contents
 from quorker_transport.client.client import Client
 from quorker_transport.history.sqlite import FILE
 from quorker_transport.machine import REAL, running_on
 from quorker_transport.member.backup import new_file, open_stopped_member, write_directory
 
-LOST: Final = "acknowledged is not lost [J1]"
+
+def _check_contents(deployment: Deployment, source: Backup) -> Contents:
+    """Judge a copy like any backup, unless it has entries that are not committed."""
+    contents = restore_history(source, deployment.site.scratch / "backup")
+    if deployment.log.has_state(source.store):
+        deployment.workload.on_backup(workload.Backup(b"", source.store.applied_index, []), contents)
+    return contents
 
 
-def open_bytes(content: bytes) -> Backup:
-    return open_backup(lambda size, offset: content[offset : offset + size], "backup")
+def _committed_at(deployment: Deployment, name: str) -> int:
+    """Return the index of the last committed batch that the member has, even if it cannot know."""
+    node = deployment.nodes.get(name)
+    log = node.replica.raft.log if node else None
+    held = (each for each in reversed(deployment.log.entries) if log and log.term_at(each.index) == each.term)
+    return next((each.index for each in held if batch_in(each)), 0)
 
 
-async def check_stale_backup(client: Client) -> None:
-    """Check that a backup without a majority has all that its member has applied."""
+async def check_stale_backup(deployment: Deployment, name: str, client: Client) -> None:
+    """Check that a backup without a majority has all that its member has in its log."""
     content, before = bytearray(), await client.status()
+    process = deployment.processes[name]
+    least = max(
+        before.applied_index, _committed_at(deployment, name) if before.node_id == int(name[1:]) else 0
+    )
 
     async def receive(data: bytes) -> None:
         content.extend(data)
 
     await back_up(client, receive, lambda _: None, stale=True)
-    index = open_bytes(bytes(content)).store.applied_index
-    if index < before.applied_index:
-        raise Violation(LOST, f"a stale backup ends at {index}, but its member was at {before.applied_index}")
+    index = _check_contents(deployment, open_bytes(bytes(content))).store.applied_index
+    if index < least and not process.is_dead:
+        raise Violation(LOST, f"a stale backup ends at {index}, but its member had the entry {least}")
 
 
 def check_copied_files(deployment: Deployment, name: str) -> None:
@@ -62,6 +79,8 @@ def check_copied_files(deployment: Deployment, name: str) -> None:
             if node.replica.store.jobs:
                 raise
             return
+        with open_stopped_member(stopped, "default") as source:
+            _check_contents(deployment, source)
         with open_stopped_member(restored, "default") as source:
             if missing := jobs.difference(source.store.jobs, _jobs_on_disk(source)):
                 raise Violation(LOST, f"the restored files of {name} lack {sorted(missing)}")

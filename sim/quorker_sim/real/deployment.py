@@ -11,11 +11,13 @@ from typing import Final
 import trio
 
 from quorker_core.errors import MemberRemoved
+from quorker_core.history.ranges import without
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.changes import table_in
 from quorker_core.raft.messages import CONFIG_KINDS, Entry
 from quorker_sim.cases.case import ClockKnobs, JobsKnobs
+from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.devices import SECRET, Computer, Process, Site
 from quorker_sim.real.log import CommittedLog
 from quorker_sim.real.workload import Workload
@@ -70,6 +72,7 @@ class Deployment:
                 node: address_of(node) for node in case.nodes[: case.voters]
             }
         self.processes: dict[str, Process] = {}
+        self._stores: dict[str, JobStore] = {}
         self._nodes: dict[Process, Node] = {}
         self.begin_log(JobStore(), nodes[: case.voters])
 
@@ -136,7 +139,7 @@ class Deployment:
         """Give a retired computer an empty disk and a version, so that it can be used again."""
         computer.image, computer.small_files, computer.supports = None, {}, supports
         computer.first_members, computer.join, computer.is_retired = {}, (), False
-        computer.rejoins_if_empty = False
+        computer.rejoins_if_empty, computer.lost_records = False, ()
         shutil.rmtree(self.site.scratch / computer.name / Path(FILE).parent, ignore_errors=True)
 
     def join(self, node: int) -> None:
@@ -202,7 +205,20 @@ class Deployment:
     def _observe(self, process: Process, node: Node) -> None:
         process.at_end.append(partial(setattr, node, "faulted", "killed"))  # or it would try to hand over
         if not process.is_dead:
-            process.on_io = partial(self.log.observe, node.replica)
+            process.on_io = partial(self._on_io, process, node, self.log)
+            self._check_history_was_synced(process, node)
+
+    def _on_io(self, process: Process, node: Node, log: CommittedLog) -> None:
+        if self._stores.get(process.name) is not (store := node.replica.store):  # from a snapshot
+            self._stores[process.name], process.history.made_after = store, store.history.last
+        log.observe(node.replica)
+
+    def _check_history_was_synced(self, process: Process, node: Node) -> None:
+        """Check that a member which starts can make the records again that its crash has lost."""
+        lost, gaps = process.computer.lost_records, node.job_history.gaps
+        if (for_good := without(lost, without(lost, gaps))) and not self.site.sometimes["history harmed"]:
+            problem = f"a crash alone has cost {process.name} the records {for_good}"
+            self.site.fail(Violation("finished jobs are kept [D6]", problem))
 
     async def _tell_roles(self, process: Process, node: Node) -> None:
         while True:

@@ -20,6 +20,7 @@ import trio
 from quorker_core.disk.filesystem import DiskFull
 from quorker_core.disk.snapshot_files import SNAPSHOT_DIRECTORY
 from quorker_core.errors import StorageFailed
+from quorker_core.history.ranges import Ranges
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.wire.instance import INSTANCE_BYTES
 from quorker_sim.cases.case import Case, DiskKnobs, NetworkKnobs
@@ -43,6 +44,7 @@ PARTIAL_WRITES: Final = 0.05  # the share of writes of which the kernel takes on
 LATE_DISK_CALLS: Final = 0.3  # the share of calls that the event loop does not wait for
 WRITES_OF_SNAPSHOT: Final = 3  # a header, one chunk and a footer
 STALL_POLL_SECONDS: Final = 0.02
+SLOW_READ_SECONDS: Final = 0.4
 IN_MEMORY: Final = "/dev/shm"  # SQLite does not wait for a disk there
 
 
@@ -59,6 +61,7 @@ class Site:
         self.listeners: dict[int, Port] = {}
         self.cuts = Counter[Link]()  # how many faults hold the bytes of each direction
         self.delays: dict[Link, tuple[float, float]] = {}  # seconds for each packet and each byte
+        self.slow_readers = Counter[str]()  # the computers whose threads deliver their results late
         self.frozen: set[Process] = set()
         self.sometimes = Counter[str]()
         self.violation: Violation | None = None
@@ -124,6 +127,7 @@ class Computer:
     join: tuple[str, ...] = ()
     is_retired: bool = False
     rejoins_if_empty: bool = False
+    lost_records: Ranges = ()  # which the last process had made, and which its crash took from the history
 
 
 class Directory(ForgetfulFileSystem):
@@ -155,7 +159,7 @@ class Process:
         self.is_dead = self.has_disk_error = False
         self.stopping = trio.Event()
         self.restart_seconds: float | None = None  # after its end, unless a fault restarts it
-        self.resumed_at = -math.inf
+        self.resumed_at, self.stopped_at = -math.inf, math.inf
         self.at_end: list[Callable[[], None]] = []
         self.sockets: list[Socket] = []
         self.files = Directory(computer.image)
@@ -206,7 +210,7 @@ class Process:
 
     def stop(self, restart_seconds: float) -> None:
         """Ask the process to shut down, as SIGTERM does."""
-        self.restart_seconds = restart_seconds
+        self.restart_seconds, self.stopped_at = restart_seconds, min(self.stopped_at, self.site.seconds())
         self.stopping.set()
 
     def freeze(self) -> None:
@@ -229,7 +233,7 @@ class Process:
         self.is_dead = True
         self.site.tell(self.name, Kind.CRASH, text)
         self.computer.image = self.draw.choice([*self.files.crash_images(1, self.draw.getrandbits(32))])
-        self.history.cut_power(keeps_unsynced=self.draw.random() < 1 / 2)
+        self.computer.lost_records = self.history.cut_power(keeps_unsynced=self.draw.random() < 1 / 2)
         for socket in [*self.sockets]:
             socket.close()
         self.resume()
@@ -309,7 +313,10 @@ class Process:
         await trio.lowlevel.checkpoint_if_cancelled()
         with trio.CancelScope(shield=True):
             await self._wait_for_disk()
-        return call()
+        result = call()
+        if self.site.slow_readers[self.name]:
+            await trio.sleep(SLOW_READ_SECONDS)
+        return result
 
     def _call_in_thread(self, call: Callable[[], T]) -> Callable[[], T]:
         self._is_in_thread = True

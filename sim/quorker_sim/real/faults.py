@@ -86,8 +86,8 @@ class Strike:
             kill()
 
     async def wipe(self) -> None:
-        """Replace the target's disk. The member finds out by itself that it must rejoin. Just after a
-        restore, the founder has the only copy of the data, and keeps its disk."""
+        """Replace the target's disk. The member finds out by itself that it must rejoin. Just after
+        a restore, the founder has the only copy of the data, and keeps its disk."""
         deployment, computer = self._deployment, self._process.computer
         if deployment.log.store.epoch and not deployment.log.is_at_all(self._members):
             return

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Generator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
+import trio
+
 from quorker_core.history.database import HistoryUnavailable
-from quorker_core.history.ranges import Ranges
+from quorker_core.history.ranges import Ranges, without
 from quorker_core.jobs.records.finished import Record
 from quorker_transport.history.sqlite import FILE, SqliteDatabase
 
@@ -24,6 +26,7 @@ class HistoryDisk(SqliteDatabase):
         super().__init__(directory / FILE)
         directory.mkdir(exist_ok=True)
         self.is_full = False
+        self.made_after = 0  # Records up to this number may be copies from other members.
         self._directory = directory
         self._has_power = True
 
@@ -42,17 +45,32 @@ class HistoryDisk(SqliteDatabase):
             raise HistoryUnavailable("database or disk is full")
         super().write(records, removed, covered)
 
-    def cut_power(self, *, keeps_unsynced: bool) -> None:
+    async def fill_for(self, seconds: float) -> None:
+        self.is_full = True
+        await trio.sleep(seconds)
+        self.is_full = False
+
+    def cut_power(self, *, keeps_unsynced: bool) -> Ranges:
         """Leave the files as a crash would. SQLite syncs its write-ahead log only at a checkpoint,
-        so all transactions since then may be lost."""
-        self._has_power = False
+        so all transactions since then may be lost. Return which of the member's own records are."""
         if self._connection is None:
-            return
+            self._has_power = False
+            return ()
+        before = self._readable()
         kept = [self._path, Path(f"{self._path}-wal")] if keeps_unsynced else [self._path]
         contents = {path: path.read_bytes() for path in kept if path.exists()}
         self.close()
         for path, content in contents.items():
             path.write_bytes(content)
+        self._has_power = False
+        with closing(SqliteDatabase(self._path, read_only=True)) as left, suppress(HistoryUnavailable):
+            return () if keeps_unsynced else without(before, [(1, self.made_after + 1), *left.covered()])
+        return ()
+
+    def _readable(self) -> Ranges:
+        with suppress(HistoryUnavailable):
+            return self.covered()
+        return ()
 
     def damage_record(self, choice: int) -> None:
         """Make one record differ from its checksum."""

@@ -12,6 +12,7 @@ from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import Entry
 from quorker_sim.oracles.checks import FIRST, Violation
 from quorker_sim.oracles.general.checks import GeneralChecks
+from quorker_sim.oracles.store_invariants import require_invariants
 from quorker_sim.real.devices import Site
 from quorker_sim.stories.story import Kind
 from quorker_sim.stories.words import entry_words
@@ -38,6 +39,7 @@ class CommittedLog:
         self._site = site
         self._on_entry = on_entry
         self._seen: dict[int, int] = {}  # the commit index of each member
+        self._checked: dict[int, int] = {}  # the applied index of each member, with `thorough`
         self._leaders: dict[int, int] = {}  # by term
         self._chains: dict[int, bytes] = {}  # by index
 
@@ -48,6 +50,13 @@ class CommittedLog:
     def is_at_all(self, members: Iterable[str]) -> bool:
         """Return whether each of these members has committed an entry of this log."""
         return all(self._seen.get(int(name[1:]), 0) > self._first for name in members)
+
+    def has_led(self, node: int) -> bool:
+        return node in self._leaders.values()
+
+    def has_state(self, store: JobStore) -> bool:
+        """Return whether a store has applied a beginning of this log, and nothing else."""
+        return self._chains.get(store.applied_index) == store.chain
 
     def observe(self, replica: Replica) -> None:
         """Look at a member before it sends or writes, and so before it can discard entries."""
@@ -64,6 +73,9 @@ class CommittedLog:
             raise Violation(
                 "replicas are equal [C5]", f"the store of n{node} differs at {store.applied_index}"
             )
+        if self._site.case.thorough and self._checked.get(node) != store.applied_index:
+            self._checked[node] = store.applied_index
+            require_invariants(f"n{node}", store)
         first = max(self._seen.get(node, self._first) + 1, raft.log.first_index)
         self._seen[node] = raft.commit_index
         for entry in raft.log.entries(first, raft.commit_index + 1) if first <= raft.commit_index else ():
@@ -83,4 +95,6 @@ class CommittedLog:
             outcome = self.general.apply(entry.index, batch)
             if outcome.faults:
                 raise Violation("entries make sense", f"index {entry.index}: {outcome.faults}")
+        if outcome is not None:
+            self._chains.setdefault(entry.index, self.store.chain)
         self._on_entry(node, entry, outcome)

@@ -22,16 +22,23 @@ from quorker_sim.real.backups import restore_cluster, take_backup
 from quorker_sim.real.copies import check_copied_files, check_stale_backup
 from quorker_sim.real.deployment import Deployment, address_of
 from quorker_sim.real.devices import SECRET, Computer, Process
+from quorker_sim.real.member_changes import (
+    AS_ASKED,
+    check_refusal,
+    impossible_changes,
+    is_made,
+    voters_asked_for,
+)
 from quorker_sim.real.workload import Backup
 from quorker_sim.stories.story import Kind
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import Client, open_client
 
-AS_ASKED: Final = "members change as asked"
 PATIENCE_SECONDS: Final = 0.6
 BACKUP_SECONDS: Final = 0.6  # between two backups
 POLL_SECONDS: Final = 0.1
+LATE_SECONDS: Final = 0.5  # until a new member starts, or a removed one must have stopped
 TEMPORARY: Final = ("change_under_way", "cannot_hand_over", "history_not_copied")
 
 
@@ -80,7 +87,7 @@ class Operator:
     def missing(self) -> str:
         """Finish the upgrade and turn removed members off. Return what is left to do, or ""."""
         deployment, leader = self._deployment, self._deployment.leader
-        for node in table_in(deployment.log.store).removed:
+        for node in () if self._undone else table_in(deployment.log.store).removed:
             deployment.retire(f"n{node}")
         if self._undone or self._owes_backup:
             return "a backup or a change of the members does not end"
@@ -91,6 +98,10 @@ class Operator:
             and [f"n{node}" for node in sorted(leader.membership.members)] != deployment.members
         ):
             return f"the leader has the members {leader.membership.members}, and the log {deployment.members}"
+        if leader is not None and sorted(leader.replica.raft.conf_state.voters) != voters_asked_for(
+            deployment
+        ):
+            return f"the leader has {leader.replica.raft.conf_state}, but the log {table_in(deployment.log.store)}"
         level = (
             deployment.knobs.upgrades_to if self._site.case.changes_versions else deployment.knobs.supports
         )
@@ -109,18 +120,55 @@ class Operator:
         return op.kind in OF_MEMBERSHIP
 
     async def _change_members(self, op: Op) -> None:
+        draw = Stream(self._site.case.seed, "member change", op.at_ns)
         if op.kind is OpKind.REMOVE:
-            await self._change(MemberChange(Action.REMOVE, op.node))
+            await self._remove(op.node)
         elif op.kind is OpKind.ADD_VOTER and f"n{op.node}" in self._deployment.members:
             await self._change(MemberChange(Action.PROMOTE, op.node))
         else:
-            self._deployment.join(op.node)
-            await self._change(
-                MemberChange(Action.ADD, op.node, address_of(op.node), op.kind is OpKind.ADD_LEARNER)
-            )
+            await self._add(op.node, stays_learner=op.kind is OpKind.ADD_LEARNER, is_late=not draw.below(3))
         if op.kind is OpKind.SWAP and f"n{op.node}" in self._deployment.members:
             await self._wait_for_votes()
-            await self._change(MemberChange(Action.REMOVE, op.replaces))
+            await self._remove(op.replaces)
+        if not draw.below(3):
+            await self._move(int(draw.choice(self._deployment.members)[1:]))
+        await self._ask_the_impossible(draw)
+
+    async def _add(self, node: int, *, stays_learner: bool, is_late: bool) -> None:
+        """Add a member. If it starts late, it must get no vote until then."""
+        deployment = self._deployment
+        is_late = is_late and f"n{node}" not in deployment.processes
+        if not is_late:
+            deployment.join(node)
+        await self._change(MemberChange(Action.ADD, node, address_of(node), stays_learner))
+        if is_late:
+            await trio.sleep(LATE_SECONDS)
+            if any(node in each.replica.raft.conf_state.voters for each in deployment.nodes.values()):
+                raise Violation(AS_ASKED, f"n{node} has a vote before it has started")
+            deployment.join(node)
+
+    async def _remove(self, node: int) -> None:
+        """Remove a member. Without faults, it must then stop by itself."""
+        was_voter = node in voters_asked_for(self._deployment)
+        await self._change(change := MemberChange(Action.REMOVE, node))
+        if was_voter and not self._site.case.plan and is_made(self._deployment, change):
+            await trio.sleep(2 * LATE_SECONDS)
+            if f"n{node}" in self._deployment.nodes and not self._site.case.machine.snapshot_failure_ppm:
+                raise Violation(AS_ASKED, f"n{node} was removed, and keeps running")
+
+    async def _move(self, node: int) -> None:
+        """Give a member another address. Simulated connections depend only on the port."""
+        voters = voters_asked_for(self._deployment)
+        await self._change(MemberChange(Action.UPDATE, node, f"127.0.0.2:{node}"))
+        if voters != voters_asked_for(self._deployment):
+            raise Violation(AS_ASKED, f"a new address of n{node} changes the voters {voters}")
+
+    async def _ask_the_impossible(self, draw: Stream) -> None:
+        for change in draw.sample([*impossible_changes(self._deployment)], 3):
+            with suppress(OperationError):
+                async with self.connect(writes=True) as client:
+                    await client.change_member(change)
+                raise Violation(AS_ASKED, f"{change} is accepted by the members {self._deployment.members}")
 
     async def _wait_for_votes(self) -> None:
         while (leader := self._deployment.leader) is None or leader.membership.awaiting_vote:  # noqa: ASYNC110
@@ -129,9 +177,12 @@ class Operator:
     async def hand_over(self, choice: int) -> None:
         """Make one of the members the leader."""
         members = self._deployment.members
+        change = MemberChange(Action.LEAD, int(members[choice % len(members)][1:]))
         with suppress(OperationError):
             async with self.connect(writes=True) as client:
-                await client.change_member(MemberChange(Action.LEAD, int(members[choice % len(members)][1:])))
+                await client.change_member(change)
+            self._check_made(change)
+        await self._ask_the_impossible(Stream(choice, "impossible"))
 
     async def _change(self, change: MemberChange) -> None:
         """Repeat a change until it is made or refused for good."""
@@ -142,6 +193,8 @@ class Operator:
                     await client.change_member(change)
             except OperationError as error:
                 self._tell(f"is told: {error}")
+                if isinstance(error, Rejected):
+                    check_refusal(self._deployment, change, error.reason)
                 if isinstance(error, Rejected) and (self._site.is_calm or error.reason not in TEMPORARY):
                     return
                 await trio.sleep(POLL_SECONDS)
@@ -150,12 +203,8 @@ class Operator:
                 return
 
     def _check_made(self, change: MemberChange) -> None:
-        table, node = table_in(self._deployment.log.store), change.node_id
-        if change.action is Action.REMOVE:
-            is_made = node in table.removed and node not in table.places
-        else:
-            is_made = node in table.places and table.places[node].votes != change.stays_learner
-        if not is_made:
+        if not is_made(self._deployment, change):
+            table = table_in(self._deployment.log.store)
             raise Violation(AS_ASKED, f"{change} was acknowledged, but the log has {table}")
 
     # ------------------------------------------------------------------ backups
@@ -182,7 +231,7 @@ class Operator:
             return
         with suppress(OperationError):
             async with self.connect(name) as client:
-                await check_stale_backup(client)
+                await check_stale_backup(self._deployment, name, client)
 
     def _next_position(self, store: JobStore) -> Position:
         """Choose where a restored cluster begins: by a clock that is right, or by an `--epoch`."""

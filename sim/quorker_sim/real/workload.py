@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.messages import Entry
 from quorker_sim.cases.case import Op
@@ -23,6 +24,14 @@ class Backup:
     acknowledged: list[str]
 
 
+class Contents(NamedTuple):
+    """Holds what a backup has. Its history reports that it lacks `missing` records."""
+
+    store: JobStore
+    records: list[Record]
+    missing: int
+
+
 class Workload(Protocol):
     """Performs the operations of a case in client processes, and judges what happens."""
 
@@ -37,8 +46,7 @@ class Workload(Protocol):
         """Return the jobs that a backup which begins now must have."""
         ...
 
-    def on_backup(self, backup: Backup, store: JobStore, on_disk: set[str] | None) -> None:
-        """Check a backup. `on_disk` has the jobs of its history, or is None if that has gaps."""
+    def on_backup(self, backup: Backup, contents: Contents) -> None: ...
 
     def on_restored(self, backup: Backup) -> None: ...
 

@@ -87,7 +87,7 @@ def _with_probes() -> tuple[list[tuple[Path, int]], _Hits, dict[Place, CodeType]
             yield ast.copy_location(ast.Assign([hit], ast.Constant(1)), statement)
         yield statement
 
-    for package, path in ((package, path) for package in GOALS for path in _files(package)):
+    for package, path in [(each, path) for each in GOALS for path in _files(each)]:
         parts = path.relative_to(_directory(package)).with_suffix("").parts
         import_module(".".join((package, *parts)).removesuffix(".__init__"))
         trees[path] = ast.parse(path.read_text(encoding="utf-8"))

@@ -93,7 +93,10 @@ class OnDisk:
         if _depends_on_memory(expected) or any(record.expires_lt <= lt for record in store.disk.values()):
             return False
         outcome = store.apply(index, data)
-        if not store.is_comparable:
+        is_full = any(
+            reply[:2] == (1, c.NOT_RECALLED) and "has room" in str(reply[2]) for *_, reply in outcome.replies
+        )
+        if not store.is_comparable or is_full:
             return False
         if any(record.replaces for record in outcome.records):
             self._note("job recalled from the history")

@@ -195,8 +195,20 @@ class StepRecords:
             ledger.require(is_due, WOKEN, f"ends {new.place} early")
         if (new.kind, new.state) == ("receive", "done"):
             ledger.received.append((new.signals[0], new.value))
+        if (new.kind, new.state) == ("any", "done"):
+            self._check_ready(ledger, new)
         if new.kind in ("job", "all", "cancel") and new.state in _DECIDED:
             self._check_awaited(ledger, new, (old or new).jobs)
+
+    def _check_ready(self, ledger: Ledger, record: StepRecord) -> None:
+        """Check that a wait for any of several things names one that has happened."""
+        at = _codec.unpackb(record.value)
+        name = (*record.jobs, *record.signals)[at]
+        if at < len(record.jobs):
+            is_ready = self.store.jobs.state_of(name) in (None, *_FINISHED) or self._was_moved(name)
+        else:
+            is_ready = any(each == name for each, _ in ledger.sent)
+        ledger.require(is_ready, WOKEN, f"is told at {record.place} that {name} is ready")
 
     def _check_awaited(self, ledger: Ledger, record: StepRecord, job_ids: tuple[str, ...]) -> None:
         """Check that a wait for jobs has ended with them, and tells how they ended."""

@@ -30,6 +30,8 @@ from quorker_sim.real.application.calls import (
     Call,
     timing_of,
 )  # fmt: skip
+from quorker_sim.real.application.connections import recall_slowly
+from quorker_sim.real.application.ledger import UNLIMITED_BYTES
 from quorker_sim.real.application.program import Program, Work
 from quorker_sim.real.application.storage_api import use_storage_api
 from quorker_sim.real.application.timeline import ENDED, HEADER, KEPT, Timeline, require
@@ -40,6 +42,11 @@ ACTOR: Final = "simulation"
 TENANTS: Final = (*KEYS, "acme", "*")
 LIMITS: Final = ("pool/a", "line/a", "line/b", "plain")
 STORE_LIMITS: Final = {"max_jobs": 1_000_000, "piece": 500}
+
+
+async def _ignoring_errors(work: Work) -> None:
+    with suppress(QuorkerError):
+        await work()
 
 
 class Actions:
@@ -96,13 +103,18 @@ class Actions:
         await self._enqueue(Call(self._name, "plain"))
 
     async def burst(self) -> None:
-        """Enqueue so many short jobs that workers prefetch, with a long one among them."""
-        calls = [self._call(("plain",), without=OPTIONS) for _ in range(self._draw.between(20, 40))]
-        slow = self._draw.choice(calls[16:]) if self._draw.below(2) else None
+        """Enqueue so many short jobs that workers prefetch. Long jobs among them may fill all
+        slots, and some jobs are deleted while a worker may hold them."""
+        draw = self._draw
+        calls = [self._call(("plain",), without=OPTIONS) for _ in range(draw.between(24, 48))]
+        slow = calls[draw.between(20, len(calls)) :][: draw.choice((0, 1, 4, 4))]
         short = partial(replace, failures=0, is_large=False, waits_for_child=False)
-        await self._enqueue(
-            *(short(call, work_ms=400 if call is slow else self._draw.below(3)) for call in calls)
+        jobs = await self._enqueue(
+            *(short(call, work_ms=500 if call in slow else draw.below(3)) for call in calls)
         )
+        for job in jobs[-3:] if draw.below(2) else ():
+            await self._pause(60)
+            await self._change(job, "delete")
 
     async def revise(self) -> None:
         """Make several calls with one key, each after the answer to the one before."""
@@ -210,6 +222,20 @@ class Actions:
                 await self._change(self._app.job(job_id), "requeue")
             await self._pause(30)
 
+    async def race_recalls(self) -> None:
+        """Requeue a job on disk twice, so that its first run ends before the slower recall does."""
+        for job_id in self._draw.sample(self._program.timeline.calls_on_disk(), 1):
+            self._intents.moved.add(job_id)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(
+                    _ignoring_errors, partial(recall_slowly, self._program, job_id, self._draw)
+                )
+                await trio.sleep(0.1)
+                await _ignoring_errors(partial(self._change, self._app.job(job_id), "requeue"))
+                await _ignoring_errors(
+                    partial(self._enqueue, *(Call(f"{self._name}-{at}", "plain") for at in range(8)))
+                )
+
     async def _change(self, job: JobHandle[Any], verb: str) -> None:
         self._program.tell(f"is asked to {verb} {job.id}")
         (self._intents.moved if verb in ("requeue", "rewind", "delay") else set[str]()).add(job.id)
@@ -274,10 +300,9 @@ class Actions:
                 await trio.sleep(draw.between(100, 800) / 1000)
                 await run(connection, changes.set_store_limits(ACTOR, STORE_LIMITS))
             case 2:
-                self._ledger.may_trim = True
                 await run(connection, history.set_limits(ACTOR, max_bytes=draw.choice((0, 8_000))))
                 await trio.sleep(draw.between(100, 800) / 1000)
-                await run(connection, history.set_limits(ACTOR, max_bytes=1 << 30))
+                await run(connection, history.set_limits(ACTOR, max_bytes=UNLIMITED_BYTES))
             case _:
                 await run(connection, history.set_limits(ACTOR, memory_jobs=draw.choice((0, 2, 10))))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager
 from typing import Any, Final
@@ -10,11 +11,13 @@ import trio
 
 from quorker import current_job
 from quorker_sim.real.application.calls import Call, Parcel
+from quorker_sim.real.application.ledger import HELD_SECONDS
 from quorker_sim.real.application.program import Program, this_program
 from quorker_sim.real.application.timeline import AS_SENT, HEADER, IN_BOUNDS, Timeline, require
 from quorker_sim.real.application.workflows import Workflow
 from quorker_sim.real.worker import NOTICE_SECONDS
 
+GRACE_SECONDS: Final = 0.1  # for running jobs, when the worker shuts down
 STOP_SECONDS: Final = 0.3  # until a worker must have stopped a deleted job, if nothing fails
 
 
@@ -38,6 +41,7 @@ class Attempt:
             self.record(lambda timeline: fact(timeline.workflows[self.job_id]))
 
     def returns(self, result: Any) -> None:
+        self.program.ledger.returned_at[self.token] = trio.current_time()
         self.record(lambda timeline: timeline.on_returned(self.job_id, self.token, result))
 
     def check_arguments(self, key: str, parcel: Parcel) -> None:
@@ -79,6 +83,24 @@ class Attempt:
                 late <= STOP_SECONDS, IN_BOUNDS, f"{self.job_id} runs {late:.3f} s after it was taken away"
             )
 
+    def check_start(self) -> None:
+        """Check that a worker starts no job which it has long had, or has long lost."""
+        ledger = self.program.ledger
+        if ledger.intents.is_quiet and ledger.intents.is_fast:
+            late = self.began_seconds - ledger.changed_at[self.job_id]
+            most = HELD_SECONDS if self.program.timeline.holds(self.job_id, self.token) else HELD_SECONDS / 4
+            require(late <= most, IN_BOUNDS, f"{self.job_id} starts {late:.3f} s after its last change")
+
+    def check_cancellation(self) -> None:
+        """Check that the worker has a reason to stop this task."""
+        program, now = self.program, trio.current_time()
+        has_timed_out = now - self._began >= self.call.options.get("timeout", math.inf) - NOTICE_SECONDS
+        is_grace_over = now - program.process.stopped_at >= GRACE_SECONDS - 0.001
+        has_reason = has_timed_out or is_grace_over or not program.timeline.holds(self.job_id, self.token)
+        require(
+            has_reason or not program.ledger.intents.is_quiet, IN_BOUNDS, f"{self.job_id} is stopped early"
+        )
+
     async def work(self, ms: int) -> None:
         if ms:
             await trio.sleep(ms / 1000)
@@ -98,11 +120,16 @@ async def attempt_of(name: str, key: str, parcel: Parcel) -> AsyncGenerator[Atte
         with program.process.judging():
             attempt.check_arguments(key, parcel)
             attempt.check_slots()
+            attempt.check_start()
             attempt.check_still_allowed()
         attempt.record(lambda timeline: timeline.on_started(attempt.job_id, attempt.token, name))
         yield attempt
     except Planned:
         attempt.record(lambda timeline: timeline.on_raised(attempt.job_id))
+        raise
+    except trio.Cancelled:
+        with program.process.judging():
+            attempt.check_cancellation()
         raise
     finally:
         del program.running[attempt.token]

@@ -63,7 +63,7 @@ def finding(program: Program, job_id: str) -> Generator[None]:
     try:
         yield
     except JobNotFound:
-        may_be_gone = era != ledger.era or ledger.may_have_gaps or ledger.may_trim or not is_known
+        may_be_gone = era != ledger.era or ledger.may_have_gaps or not is_known
         require(may_be_gone or not program.timeline.must_exist(job_id), KEPT, f"{job_id} is not found")
 
 
@@ -97,7 +97,7 @@ async def search_while_running(program: Program, draw: Stream) -> None:
     await program.connection.query("clock", {}, consistency="linearizable")
     began = ledger.site.seconds() - 0.1
     found = await _search(program, search, draw.choice((3, 20)))
-    if ledger.intents.is_quiet and not ledger.may_have_gaps and not ledger.may_trim:
+    if ledger.intents.is_quiet and not ledger.may_have_gaps:
         unchanged = [job for job in program.timeline.jobs.values() if ledger.changed_at[job.id] < began]
         _check_found(program, search, found, unchanged)
 

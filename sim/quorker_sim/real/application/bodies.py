@@ -27,7 +27,7 @@ from quorker import (
     WaitTimeout,
     current_job,
 )  # fmt: skip
-from quorker_core.jobs.records.lifecycle import PROCESSING
+from quorker_core.jobs.records.lifecycle import DELETED, FAILED, PROCESSING
 from quorker_sim.real.application.attempts import Attempt, Planned, attempt_of
 from quorker_sim.real.application.calls import SHARED, Call, Parcel, parcel_of
 from quorker_sim.real.application.timeline import require
@@ -194,12 +194,16 @@ class Body:
         detail = draw.choice(
             (None, self._call.key, {"sizes": {3, 1}, "parcel": parcel_of(path, is_large=False)})
         )
+        is_slow, is_quiet = work_ms > 1000 * STEP_SECONDS, self._ledger.intents.is_quiet
         is_changed = not key and self._has_changed_code()
         try:
             result = await (step.using(key=key) if key else step)(
                 path, failures, work_ms, "new" if is_changed else detail
             )
         except StepFailed:
+            with self._attempt.program.process.judging():
+                may_fail = failures > STEP_RETRY.max or (step is look_up and (is_slow or not is_quiet))
+                require(may_fail, RECORDED, f"{self._attempt.job_id} fails at {path} without a reason")
             self._follow(lambda flow: flow.on_outcome(path, STEP_FAILED))
             if key or draw.below(2):
                 return STEP_FAILED
@@ -208,6 +212,7 @@ class Body:
         with self._attempt.program.process.judging():
             require(not is_changed, MATCHED, f"{self._attempt.job_id} passes {path} with other arguments")
             require(result.content.split()[0] == path.encode(), RECORDED, f"{path} returns {result}")
+            require(not (step is look_up and is_slow and is_quiet), RECORDED, f"{path} outlasts its timeout")
         return str(result.content.decode())
 
     def _has_changed_code(self) -> bool:
@@ -316,7 +321,7 @@ class Body:
         try:
             return self._checked(job.id, await (job.aresult() if draw.below(3) else job.aresult(0.1)))
         except (JobFailed, JobCancelled, JobPending, JobNotFound) as error:
-            return type(error).__name__
+            return self._checked(job.id, error)
 
     async def late_child(self, path: str, _: Stream) -> str:
         """Enqueue a job that is often unfinished when this one ends."""
@@ -341,15 +346,31 @@ class Body:
 
     def _checked(self, job_id: str, result: Any) -> str:
         """Return the result of a child as text, after checking that the child has returned it."""
-        if isinstance(result, Exception):
-            return type(result).__name__
         timeline = self._attempt.program.timeline
+        if isinstance(result, Exception):
+            self._check_error(job_id, result)
+            return type(result).__name__
         returned: Mapping[tuple[str, int], Any] = timeline.results
         if timeline.holds(self._attempt.job_id, self._attempt.token):
             with self._attempt.program.process.judging():
                 is_returned = any(each == job_id and value == result for (each, _), value in returned.items())
                 require(is_returned, RECORDED, f"{self._attempt.job_id} gets {result} from {job_id}")
         return str(result.price)
+
+    def _check_error(self, job_id: str, error: Exception) -> None:
+        timeline = self._attempt.program.timeline
+        state = DELETED if isinstance(error, JobCancelled) else FAILED if isinstance(error, JobFailed) else ""
+        if (
+            state
+            and timeline.holds(self._attempt.job_id, self._attempt.token)
+            and job_id not in timeline.revived
+        ):
+            child = timeline.jobs[job_id]
+            with self._attempt.program.process.judging():
+                is_true = any(each.name == state for each in child.history)
+                require(
+                    is_true, RECORDED, f"{self._attempt.job_id} gets {error!r}, but {job_id} is {child.state}"
+                )
 
     # ------------------------------------------------------------------ the course of the job
 

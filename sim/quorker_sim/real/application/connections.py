@@ -1,4 +1,4 @@
-"""Uses connections beside that of the App: for broadcasts, and with wrong settings."""
+"""Uses further connections: for broadcasts, through a slow member, and with wrong settings."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from typing import Final
 import trio
 
 from quorker_core.errors import QuorkerError
+from quorker_core.jobs.commands.catalogue import RequeueJob
+from quorker_core.jobs.records.lifecycle import DELETED, SUCCEEDED
 from quorker_sim.real.application.program import Program
 from quorker_sim.real.application.timeline import AS_SENT, RIGHT, require
 from quorker_sim.real.deployment import address_of
@@ -41,6 +43,20 @@ async def broadcast(program: Program, name: str, draw: Stream) -> None:
     wanted = (f"{name}/wanted", b"wanted")
     require({*heard} <= {wanted}, AS_SENT, f"the listener of {name} hears {heard}")
     require(heard or not program.ledger.intents.is_quiet, AS_SENT, f"the listener of {name} hears nothing")
+
+
+async def recall_slowly(program: Program, job_id: str, draw: Stream) -> None:
+    """Requeue a job through a member that is slow to read its history. Meanwhile, others may
+    requeue the job, and it may return to the disk."""
+    site, node = program.process.site, draw.between(1, program.process.site.case.voters)
+    async with open_client(
+        [address_of(node)], secret=SECRET, name="slow", default_timeout=4 * PATIENCE_SECONDS
+    ) as client:
+        site.slow_readers[f"n{node}"] += 1
+        try:
+            await client.submit(RequeueJob(job_id, (SUCCEEDED, DELETED)))
+        finally:
+            site.slow_readers[f"n{node}"] -= 1
 
 
 async def misconnect(program: Program, name: str, draw: Stream) -> None:

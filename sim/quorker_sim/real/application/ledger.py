@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.history.moving import decode_record
@@ -12,9 +12,21 @@ from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables import INDEX_MAX
 from quorker_sim.real.application.calls import Features
-from quorker_sim.real.application.timeline import Applied, Intents, Timeline, name_of
+from quorker_sim.real.application.timeline import (
+    AS_DECLARED,
+    IN_BOUNDS,
+    Applied,
+    Intents,
+    Timeline,
+    name_of,
+    require,
+)
 from quorker_sim.real.devices import Site
 
+FAST_NS: Final = 1_000_000
+HELD_SECONDS: Final = 0.3  # twice as long as a worker holds a prefetched job
+STEP_TRIES: Final = 2
+UNLIMITED_BYTES: Final = 1 << 30  # of the history
 Fact: TypeAlias = Callable[[Timeline], object]
 Facts: TypeAlias = list[tuple[int, Fact]]
 """Lists facts with the log index that was committed when they happened."""
@@ -39,13 +51,17 @@ class Ledger:
             is_quiet=not case.plan and not case.spares and not case.machine.snapshot_failure_ppm
         )
         self.intents.is_quiet &= all(op.action not in ("restore", "hand-over") for op in case.ops)
+        self.intents.is_fast = all(
+            each.median_ns <= FAST_NS and each.latency != "heavy" for each in (case.network, case.disk)
+        )
         self.timeline = Timeline(self.intents)
         self.era = 0
         self.level = 0
         self.executions = Counter[str]()  # of steps and undos, by their ids
         self.changed_at: dict[str, float] = {}  # the true time at which a job last changed
-        self.may_have_gaps = bool(case.spares)  # that no member can fill
-        self.may_trim = False  # A size limit may have removed jobs from the history.
+        self.returned_at: dict[int, float] = {}  # the true time at which a task returned, by token
+        self.may_have_gaps = bool(case.spares and case.plan)  # that no member can fill
+        self._is_limited = False  # A size limit may remove jobs from the history.
         self._facts: Facts = []
         self._order = self._lt = self._wt = 0
 
@@ -70,10 +86,43 @@ class Ledger:
         elapsed_ms = max(0, store.lt - self._lt, store.wt - self._wt) if self._wt else 0
         self._order, self._lt, self._wt, self.level = store.order, store.lt, store.wt, store.level
         applied = Applied(position_of(store), elapsed_ms, changed, outcome.records, outcome.evicted)
+        for job in changed:
+            self._check_delay(job)
+            self._check_tries(store, job)
         self.record(lambda timeline: timeline.on_applied(applied))
+        was_limited, self._is_limited = self._is_limited, store.history.max_bytes < UNLIMITED_BYTES
+        if was_limited or self._is_limited:
+            self.record(lambda timeline: timeline.excuse([*timeline.on_disk]))
         if not store.history.max_bytes and (purged := [*self.timeline.on_disk.values()]):
             self.record(lambda timeline: timeline.purged.update(each.number for each in purged))
         self.changed_at |= dict.fromkeys((job.id for job in changed), self.site.seconds())
+
+    def _check_delay(self, job: Job) -> None:
+        """Check that a worker has neither sat on a job nor on its result."""
+        old, intents = self.timeline.jobs.get(job.id), self.intents
+        if (
+            old is None
+            or not old.token
+            or old.token == job.token
+            or not (intents.is_quiet and intents.is_fast)
+        ):
+            return
+        now = self.site.seconds()
+        if not self.timeline.has_started(old.token):
+            held = now - self.changed_at[job.id]
+            require(held <= HELD_SECONDS, IN_BOUNDS, f"{job.id} is held for {held:.3f} s without a start")
+        late = now - self.returned_at.get(old.token, now)
+        require(late <= HELD_SECONDS, IN_BOUNDS, f"{job.id} is reported {late:.3f} s after its end")
+
+    def _check_tries(self, store: JobStore, job: Job) -> None:
+        for record in store.steps.of(job.id).records.values():
+            if record.place.rpartition("/")[2].startswith(("reserve", "look_up")):
+                is_right = (
+                    record.tries == STEP_TRIES if record.state == "failed" else record.tries <= STEP_TRIES
+                )
+                require(
+                    is_right, AS_DECLARED, f"{job.id} has {record.place} {record.state} in try {record.tries}"
+                )
 
     def facts_until(self, index: int) -> Facts:
         return [each for each in self._facts if each[0] <= index]

@@ -18,7 +18,7 @@ from quorker.worker.executor import Executor
 from quorker.worker.worker import serve_jobs
 from quorker_core.jobs.records.lifecycle import SUCCEEDED
 from quorker_sim.cases.case import QUEUES
-from quorker_sim.real.application.attempts import Attempt, Planned, attempt_of
+from quorker_sim.real.application.attempts import GRACE_SECONDS, Attempt, Planned, attempt_of
 from quorker_sim.real.application.bodies import NOT_FOR_CHILDREN, workflow
 from quorker_sim.real.application.calls import (
     DURABLE_TASKS,
@@ -37,7 +37,6 @@ from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection
 
 FOLDER: Final = "memory://quorker-simulation"
-GRACE_SECONDS: Final = 0.1  # for running jobs, when the worker shuts down
 CHILD_SECONDS: Final = 1.3  # long enough for the worker to lend its slot
 DECLARED: Final = Call("schedule in code", "plain")
 

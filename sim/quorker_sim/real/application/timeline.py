@@ -18,6 +18,7 @@ from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, PROCESSING, QUARANTINED, SUCCEEDED
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.application.calls import SHARED, Call
+from quorker_sim.real.application.options import difference
 from quorker_sim.real.application.workflows import UNDONE, Workflow
 
 HEADER: Final = "call"
@@ -54,6 +55,7 @@ class Intents:
     brief: set[str] = field(default_factory=set[str])  # with a short retention
     may_quarantine: set[str] = field(default_factory=set[str])
     is_quiet: bool = False  # nothing fails in this run
+    is_fast: bool = False  # Networks and disks are so fast that a quiet run can judge delays.
 
 
 class Applied(NamedTuple):
@@ -70,7 +72,7 @@ class Timeline:
     """Holds the newest known version of each job, in memory or not, and checks each change."""
 
     def __init__(self, intents: Intents) -> None:
-        self.index = self.clock_ms = 0
+        self.index = self.clock_ms = self.last_record = 0
         self.jobs: dict[str, Job] = {}
         self.on_disk: dict[str, Record] = {}
         self.excused: set[str] = set()  # jobs that a limit has removed, or that are in a known gap
@@ -181,6 +183,7 @@ class Timeline:
         before = {job.id: self.jobs.get(job.id) for job in applied.changed}
         for job in applied.changed:
             self._update(before[job.id], job)
+        self.last_record = applied.records[-1].number if applied.records else self.last_record
         replaced = {record.replaces for record in applied.records} - {0}
         before_on_disk = [*self.on_disk.values()] if replaced else []
         self.on_disk |= {record.job_id: record for record in applied.records if record.job_id}
@@ -214,6 +217,8 @@ class Timeline:
 
     def _check_change(self, old: Job | None, job: Job, call: Call) -> None:
         require(call.name not in self._refused, "honest refusal [C3]", f"{call.name} became {job.id}")
+        if old is None and not call.name.startswith("schedule"):
+            self._check_options(job, call)
         if old is None and len(self._ids[call.name]) > 1:
             self._check_repetition(call)
         if job.state == PROCESSING and (old is None or old.token != job.token):
@@ -227,7 +232,12 @@ class Timeline:
                 AS_DECLARED,
                 f"{job.id} has {job.failures} failures, but raised {raised}",
             )
-        require(job.failures <= call.retry.max + 1, AS_DECLARED, f"{job.id} is tried too often")
+        is_final = call.retry.not_on and "timeout" not in call.options and not call.is_durable
+        require(
+            job.failures <= (1 if is_final else call.retry.max + 1),
+            AS_DECLARED,
+            f"{job.id} is tried too often",
+        )
         require(
             not (job.lost and self._intents.is_quiet),
             AS_DECLARED,
@@ -235,6 +245,17 @@ class Timeline:
         )
         if job.state in ENDED and (old is None or old.state != job.state):
             self._check_end(job, call)
+
+    def _check_options(self, job: Job, call: Call) -> None:
+        """Check a new job. Its entry may already have merged a later call into it."""
+        if problem := difference(call, job.spec):
+            merged = self._intents.calls.values() if "debounce" in call.options else ()
+            alike = (each for each in merged if (each.task, each.key) == (call.task, call.key))
+            is_merged = any(not difference(each, job.spec) for each in alike)
+            require(is_merged, AS_SENT, f"{job.id} of {call.name} has the {problem}")
+
+    def has_started(self, token: int) -> bool:
+        return token in self._tokens
 
     def _check_repetition(self, call: Call) -> None:
         """Check that a call which has several jobs may have been made several times."""

@@ -15,6 +15,7 @@ import trio
 
 from quorker import InvalidInput, QuorkerError
 from quorker.admin import changes, history
+from quorker.admin.backups import resume_restored
 from quorker.admin.reads import run
 from quorker.client.gateway import LoopGateway, LoopRequest
 from quorker.client.operations import run_async
@@ -27,21 +28,21 @@ from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, FAILED, QUARA
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.messages import Entry
 from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
-from quorker_sim.real.application import audit
+from quorker_sim.real.application import audit, histories
 from quorker_sim.real.application.actions import ACTOR, STORE_LIMITS, Actions
 from quorker_sim.real.application.bodies import APPROVAL
 from quorker_sim.real.application.connections import broadcast, misconnect
-from quorker_sim.real.application.ledger import Facts, Ledger, position_of
+from quorker_sim.real.application.ledger import UNLIMITED_BYTES, Facts, Ledger, position_of
 from quorker_sim.real.application.program import Program, Work
 from quorker_sim.real.application.recipes import BODIES, RecipeJobs, add_recipes
 from quorker_sim.real.application.tasks import FOLDER, open_program, working
-from quorker_sim.real.application.timeline import ENDED, KEPT, LOST, Timeline, require
+from quorker_sim.real.application.timeline import ENDED, KEPT, LOST, Timeline, name_of, require
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Process
 from quorker_sim.real.operator import Operator
 from quorker_sim.real.threads import call_in_loop, run_in_thread
 from quorker_sim.real.worker import RESTART_SECONDS
-from quorker_sim.real.workload import Backup
+from quorker_sim.real.workload import Backup, Contents
 from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
@@ -126,7 +127,7 @@ class AppWorkload:
         self._probed: set[_Served] = set()
         self._draw = Stream(self._site.case.seed, "audit")
         self._recipes = RecipeJobs()
-        self._count = 0
+        self._count = self._token_max = 0
         self._is_helping = False
 
     async def serve(self, number: int, process: Process, cluster: Client | Node) -> None:
@@ -150,7 +151,9 @@ class AppWorkload:
 
     def perform(self, op: Op) -> None:
         self._site.note(f"action {op.action if op.kind is OpKind.USE else op.kind}")
-        if op.action in ("recall", "back-up"):  # Jobs should also return to memory during a backup.
+        if op.action == "recall" and op.draw % 2 and len(self._deployment.members) > 1:
+            self._act(op.node, "race-recalls", op.draw)
+        elif op.action in ("recall", "back-up"):  # Jobs should also return to memory during a backup.
             for number in self._clients:
                 self._act(number, "recall", op.draw)
         if op.kind is OpKind.CLOSE:
@@ -197,39 +200,53 @@ class AppWorkload:
     def _damage_history(self, draw: Stream) -> None:
         self._ledger.may_have_gaps = True
         disk = self._deployment.processes[draw.choice(self._deployment.members)].history
-        if draw.below(3):
-            disk.damage_record(draw.below(1 << 16))
-        else:
-            disk.damage_file()
+        match draw.below(5):
+            case 0 | 1:
+                self._site.nursery.start_soon(disk.fill_for, draw.between(300, 900) / 1000)
+            case 2 | 3:
+                self._site.note("history harmed")
+                disk.damage_record(draw.below(1 << 16))
+            case _:
+                self._site.note("history harmed")
+                disk.damage_file()
 
     # ------------------------------------------------------------------ the log and backups
 
     def on_entry(self, node: int, entry: Entry, outcome: ApplyResult | None) -> None:
         if outcome is not None:
+            self._token_max = max([self._token_max, *self._deployment.log.store.leases])
             self._ledger.on_applied(self._deployment.log.store, outcome)
 
     def acknowledged(self) -> list[str]:
         return [job_id for job_id, _ in self._ledger.timeline.acknowledged.values()]
 
-    def on_backup(self, backup: Backup, store: JobStore, on_disk: set[str] | None) -> None:
-        ledger = self._ledger
+    def on_backup(self, backup: Backup, contents: Contents) -> None:
+        """Check that a backup has each job once, as it was at the backup's index."""
+        ledger, store, name = self._ledger, contents.store, f"the backup as of {backup.index}"
         facts = ledger.facts_until(position_of(store))
         timeline = ledger.timeline_of(facts)
         for job_id in backup.acknowledged:
-            require(job_id in timeline.jobs, LOST, f"the backup as of {backup.index} is older than {job_id}")
-        lacking = [
-            job_id for job_id in timeline.jobs if job_id not in store.jobs and job_id not in (on_disk or ())
-        ]
-        if on_disk is None or ledger.may_trim:  # The operator was warned of gaps, or has set a limit.
-            facts.append((position_of(store), lambda timeline: timeline.excuse(lacking)))
-        else:
-            lost = [*filter(timeline.must_exist, lacking)]
-            require(not lost, LOST, f"the backup as of {backup.index} lacks {lost}")
+            require(job_id in timeline.jobs, LOST, f"{name} is older than {job_id}")
+        for job in filter(name_of, store.jobs.values()):
+            known = timeline.jobs.get(job.id)
+            require(known and known.history == job.history, LOST, f"{name} has {job}, not {known}")
+        outdated = [each.job_id for each in contents.records if timeline.on_disk.get(each.job_id) != each]
+        require(contents.missing or not outdated, LOST, f"{name} has outdated records of {outdated}")
+        on_disk = {record.job_id for record in contents.records}
+        lacking = [job_id for job_id in timeline.jobs if job_id not in store.jobs and job_id not in on_disk]
+        lost = [*filter(timeline.must_exist, lacking)]
+        reported = (
+            0 if ledger.intents.is_quiet and not ledger.may_have_gaps and backup.content else contents.missing
+        )
+        require(len(lost) <= reported, LOST, f"{name} lacks {lost}")
+        facts.append(
+            (position_of(store), lambda timeline: timeline.excuse(lacking if contents.missing else ()))
+        )
         self._backups[backup] = ledger.era, facts, store
 
     def on_restored(self, backup: Backup) -> None:
         _, facts, store = self._backups[backup]
-        newest = max([0, *map(number_of, self._ledger.changed_at)])
+        newest = max([self._token_max, *map(number_of, self._ledger.changed_at)])
         restored = self._deployment.log.store
         require(
             restored.first_future_token > newest, "tokens grow [C6]", "a restored cluster would reuse job ids"
@@ -299,6 +316,8 @@ class AppWorkload:
             for each in store.recurring.values()
             if each.id in app.declared and not each.paused
         )
+        if any(queue.paused for queue in store.queues.values()):
+            yield partial(run, program.connection, resume_restored(ACTOR))
         yield from (
             partial(app.queues.aresume, queue.name) for queue in store.queues.values() if queue.paused
         )
@@ -307,8 +326,8 @@ class AppWorkload:
         yield from (partial(app.tenants.areset, row["name"]) for row in _rows(store, "rules", kind="tenant"))
         if store.limits.max_jobs < STORE_LIMITS["max_jobs"]:
             yield partial(run, program.connection, changes.set_store_limits(ACTOR, STORE_LIMITS))
-        if store.history.max_bytes < 1 << 30:
-            yield partial(run, program.connection, history.set_limits(ACTOR, max_bytes=1 << 30))
+        if store.history.max_bytes < UNLIMITED_BYTES:
+            yield partial(run, program.connection, history.set_limits(ACTOR, max_bytes=UNLIMITED_BYTES))
         for row in _rows(store, "held_keys"):
             if row["state"] == FAILED:
                 yield partial(self._delete, program, row["job_id"])
@@ -369,6 +388,23 @@ class AppWorkload:
                     await audit.check_results(program, self._draw)
                     await self._recipes.check_ends(program)
                     await audit.check_drained(program)
+        await self._audit_histories(reader)
+
+    async def _audit_histories(self, reader: str) -> None:
+        """Look into the databases. The last audit of a run also limits their size."""
+        ledger, site, running = self._ledger, self._site, self._deployment.nodes
+        nodes = [running[name] for name in self._deployment.members if name in running]
+        nodes = [each for each in nodes if each.replica.store.history.last == ledger.timeline.last_record]
+        if not ledger.timeline.on_disk or not nodes or any(self._gaps()):
+            return
+        for node in nodes:
+            histories.check_history(node, ledger.timeline, self._draw)
+        if not site.case.restores or site.sometimes["final restore"]:
+            async with (
+                self._operator.connect(reader, writes=True) as client,
+                open_program(self._operator.process, client, ledger) as program,
+            ):
+                await histories.check_size_limit(program, nodes, self._draw)
 
     async def _uncover_damage(self) -> None:
         """Read each history, because damage is noticed only then, and wait for its repair."""
@@ -387,14 +423,10 @@ class AppWorkload:
                     await client.query("history_copy", {"ranges": [(start, stop)]})
 
     def _excuse_gaps(self) -> None:
-        """Excuse the jobs that a reported gap or a size limit has removed at all members."""
+        """Excuse the jobs that a reported gap has removed at all members."""
         ledger, gaps = self._ledger, self._gaps()[0]
         require(ledger.may_have_gaps or not gaps, KEPT, f"crashes alone have caused the gaps {gaps}")
-        lost = [
-            job_id
-            for job_id, each in ledger.timeline.on_disk.items()
-            if ledger.may_trim or contains(gaps, each.number)
-        ]
+        lost = [job_id for job_id, each in ledger.timeline.on_disk.items() if contains(gaps, each.number)]
         ledger.record(lambda timeline: timeline.excuse(lost))
 
     async def _sweep(self, program: Program) -> None:

@@ -1,0 +1,150 @@
+"""Checks the history of a member that is at rest, by looking into its database.
+
+The database must have exactly the records of the log that are kept. Queries over memory and disk
+must answer as those of a store that has all these jobs in memory. A size limit must remove the
+oldest records, and no more than it needs to.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from quorker.admin import history
+from quorker.admin.reads import run
+from quorker_core.history import reads
+from quorker_core.history.archive import Archive
+from quorker_core.history.database import Scan, size_of
+from quorker_core.jobs.history.moving import load_record
+from quorker_core.jobs.records.finished import Record
+from quorker_core.jobs.records.lifecycle import DELETED, FAILED, SUCCEEDED
+from quorker_core.jobs.store import JobStore
+from quorker_sim.oracles.general.on_disk import SAME_ANSWERS
+from quorker_sim.real.application.calls import PLAIN_TASKS, TAGS
+from quorker_sim.real.application.program import Program
+from quorker_sim.real.application.timeline import KEPT, Timeline, require
+from quorker_sim.world.randomness import Stream
+from quorker_transport.member.node import Node
+
+TRIM_SECONDS: Final = 0.7  # until a member has enforced a limit
+QUERIES_MAX: Final = 30
+Ask = Callable[[str, dict[str, Any]], Any]
+
+
+def _records(node: Node) -> list[Record]:
+    database = node.job_history.archive.database
+    return [*database.read([hit.number for hit in database.scan(Scan("number", 1 << 20))])]
+
+
+def check_history(node: Node, timeline: Timeline, draw: Stream) -> None:
+    """Check a member that has no gap and has applied every move."""
+    store, archive = node.replica.store, node.job_history.archive
+    archive.perform(lambda _: None, store.history.last, store.history.unwanted)
+    stored = {each.number: each for each in _records(node) if each.job_id}
+    for number, record in stored.items():
+        is_current = timeline.on_disk.get(record.job_id) == record and number not in timeline.purged
+        require(is_current, KEPT, f"n{node.node_id} has the outdated record {number} of {record.job_id}")
+    for job_id, record in timeline.on_disk.items():
+        may_be_gone = job_id in timeline.excused or record.expires_lt <= store.lt
+        require(may_be_gone or record.number in stored, KEPT, f"n{node.node_id} lacks the record of {job_id}")
+    if stored and all(each.expires_lt > store.lt for each in stored.values()):
+        _compare_answers(store, archive, [*stored.values()], draw)
+
+
+def _compare_answers(store: JobStore, archive: Archive, records: Sequence[Record], draw: Stream) -> None:
+    whole = JobStore.restore(store.snapshot().chunks())
+    for record in records:
+        load_record(whole, record.data)
+
+    def from_both(name: str, args: dict[str, Any]) -> Any:
+        read = reads.plan(store, name, args)
+        return read(archive) if read else store.query(name, args)
+
+    def from_memory(name: str, args: dict[str, Any]) -> Any:
+        return whole.query(name, args)
+
+    for name, args in draw.sample([*_queries(whole, records, draw)], QUERIES_MAX):
+        ask = partial(_all_pages if name == "search_jobs" else _one_page, name=name, args=args)
+        answer, expected = ask(from_both), ask(from_memory)
+        require(
+            answer == expected, SAME_ANSWERS, f"{name} {args} gets {answer!r:.600}, not {expected!r:.600}"
+        )
+
+
+def _one_page(ask: Ask, name: str, args: dict[str, Any]) -> Any:
+    return ask(name, args)
+
+
+def _all_pages(ask: Ask, name: str, args: dict[str, Any]) -> list[Any]:
+    rows, after = list[Any](), None
+    while True:
+        page = ask(name, {**args, "after": after})
+        rows += page["rows"]
+        if (after := page["next"]) is None:
+            return sorted(rows, key=lambda row: row["id"])
+
+
+def _queries(
+    whole: JobStore, records: Sequence[Record], draw: Stream
+) -> Iterator[tuple[str, dict[str, Any]]]:
+    some = [draw.choice(records) for _ in range(3)]
+    batch_id = draw.choice([*whole.batches] or ["none"])
+    lists = {"state": some[0].state, "task": some[1].task, "tag": draw.choice(TAGS), "batch_id": batch_id}
+    for field, value in lists.items():
+        for page in ({}, {"start": draw.below(9)}, {"after": draw.choice(records).created}):
+            order = {"count": draw.between(1, 9), "newest_first": bool(draw.below(2))}
+            yield f"jobs_by_{field.removesuffix('_id')}", {field: value, **page, **order}
+    for name, record in zip(("job_journal", "job_steps", "job_signals"), some, strict=True):
+        yield name, {"job_id": record.job_id}
+    yield "job_results", {"job_ids": [*(each.job_id for each in some), "unknown", *[*whole.jobs][:2]]}
+    yield "batch", {"batch_id": batch_id}
+    yield "task_figures", {"task": draw.choice(PLAIN_TASKS)}
+    yield from (("state_count", {"state": some[0].state}), ("state_counts", {}), ("tasks", {}))
+    criteria = {
+        "states": draw.sample((SUCCEEDED, DELETED, FAILED), 2),
+        "task": draw.choice((some[0].task, "*n*")),
+        "queue": some[1].queue,
+        "tag": draw.choice(TAGS),
+        "created_until": some[2].created_wt,
+        "changed_until": some[1].created_wt + 100,
+    }
+    for _ in range(6):
+        args = {name: criteria[name] for name in draw.sample([*criteria], draw.below(3))}
+        yield "search_jobs", {**args, "count": draw.between(4, 20), "examine": draw.choice((15, 1000))}
+
+
+async def check_size_limit(program: Program, nodes: Sequence[Node], draw: Stream) -> None:
+    """Limit the history, or one queue or task of it, to about half its size."""
+    before = {node: _records(node) for node in nodes}
+    lt = max(node.replica.store.lt for node in nodes) + 10_000
+    jobs = [each for each in before[nodes[0]] if each.job_id]
+    if not jobs or any(each.expires_lt < lt for each in jobs):
+        return
+    scope = draw.choice(("", "queue", "task"))
+    name = getattr(draw.choice(jobs), scope) if scope else ""
+
+    def is_limited(record: Record) -> bool:
+        return not scope or getattr(record, scope) == name
+
+    most, last = 1 + sum(map(size_of, filter(is_limited, jobs))) // 2, program.timeline.last_record
+    await run(
+        program.connection,
+        history.set_retention("audit", scope, name, max_bytes=most)
+        if scope
+        else history.set_limits("audit", max_bytes=most),
+    )
+    await trio.sleep(TRIM_SECONDS)
+    for node, records in before.items() if last == program.timeline.last_record else ():
+        limited = sorted(filter(is_limited, records), key=lambda each: each.changed if scope else each.number)
+        while sum(map(size_of, limited)) > most:
+            records.remove(limited.pop(0))
+        left, expected = ([each.number for each in part] for part in (_records(node), records))
+        require(
+            left == expected,
+            KEPT,
+            f"a limit of {most} {scope} leaves {left} at n{node.node_id}, not {expected}",
+        )
+        require(not node.job_history.gaps, KEPT, f"a size limit makes a gap at n{node.node_id}")

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -13,7 +14,7 @@ from quorker.admin.backups import back_up
 from quorker_core.disk.identity import Identity
 from quorker_core.disk.storage import StorageSettings
 from quorker_core.errors import QuorkerError
-from quorker_core.history.archive import Archive
+from quorker_core.history.archive import Archive, Copy
 from quorker_core.history.backups import parts_of
 from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.store import JobStore
@@ -28,7 +29,7 @@ from quorker_sim.real.devices import Process
 from quorker_sim.real.workload import Backup, Contents
 from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import Client
-from quorker_transport.history.backup import new_database
+from quorker_transport.history.backup import new_database, read_history_file
 from quorker_transport.history.sqlite import FILE
 from quorker_transport.machine import running_on
 from quorker_transport.member.backup import write_first_state
@@ -39,6 +40,17 @@ WRITE_SECONDS: Final = 0.03  # for each part of a backup, so that the cluster ch
 
 def open_bytes(content: bytes) -> Source:
     return open_backup(lambda size, offset: content[offset : offset + size], "backup")
+
+
+def _open(backup: Backup) -> Source:
+    source = open_bytes(backup.content)
+    if backup.history_file is not None:
+        source.saved = read_history_file(backup.history_file, source, _refuse_warning)
+    return source
+
+
+def _refuse_warning(text: str) -> None:
+    raise Violation(LOST, f"the restore of a matching history warns: {text}")
 
 
 def restore_history(source: Source, path: Path) -> Contents:
@@ -80,6 +92,11 @@ def _check_founder(backup: JobStore, founder: JobStore, *, is_paused: bool) -> N
             raise Violation(LOST, f"a restored store {problem} {found}")
 
 
+async def _store(archive: Archive, part: Copy) -> None:
+    archive.store(part)
+    await trio.sleep(WRITE_SECONDS)
+
+
 async def take_backup(deployment: Deployment, client: Client) -> Backup:
     """Return a backup that the workload has checked."""
     content, acknowledged = bytearray(), deployment.workload.acknowledged()
@@ -88,10 +105,17 @@ async def take_backup(deployment: Deployment, client: Client) -> Backup:
         content.extend(data)
         await trio.sleep(WRITE_SECONDS)
 
-    saved = await back_up(client, receive, lambda _: None, stale=False)
-    contents = restore_history(open_bytes(bytes(content)), deployment.site.scratch / "backup")
-    backup = Backup(bytes(content), contents.store.applied_index, acknowledged)
-    if saved.log_index != backup.index or (contents.missing and not saved.missing):
+    site = deployment.site
+    is_apart = site.case.application and site.now_ns() % 3 == 0
+    file = site.scratch / f"history-{site.now_ns()}" if is_apart else None
+    with new_database(file) if file else nullcontext() as database:
+        where = True if database is None else partial(_store, Archive(database))
+        saved = await back_up(client, receive, lambda _: None, stale=False, history=where)
+        if database is not None:
+            database.set_origin(saved.origin)
+    backup = Backup(bytes(content), saved.log_index, acknowledged, file)
+    contents = restore_history(_open(backup), site.scratch / "backup")
+    if contents.store.applied_index != backup.index or (contents.missing and not saved.missing):
         raise Violation(
             LOST, f"{saved} describes a backup as of {backup.index} that lacks {contents.missing}"
         )
@@ -109,7 +133,7 @@ def restore_cluster(
     for node in site.case.nodes:
         deployment.retire(f"n{node}")
     for node in addresses:
-        source = open_bytes(backup.content)
+        source = _open(backup)
         origin, store = source.origin, source.store
         computer = deployment.computers[f"n{node}"]
         deployment.wipe(computer, max(computer.supports, store.level))

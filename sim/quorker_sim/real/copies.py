@@ -9,6 +9,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from quorker.admin.backups import back_up
+from quorker_core.disk.storage_open import describe_storage
 from quorker_core.errors import InvalidInput
 from quorker_core.history.archive import Archive
 from quorker_core.member.backup import Backup, BackupEncoder
@@ -18,6 +19,7 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.real import workload
 from quorker_sim.real.backups import LOST, open_bytes, restore_history
 from quorker_sim.real.deployment import Deployment
+from quorker_sim.real.devices import Directory
 from quorker_sim.real.workload import Contents
 from quorker_transport.client.client import Client
 from quorker_transport.history.sqlite import FILE
@@ -73,6 +75,8 @@ def check_copied_files(deployment: Deployment, name: str) -> None:
             )
         if (history := (deployment.site.scratch / name / FILE).parent).exists():
             shutil.copytree(history, (stopped / FILE).parent)
+        if not [*describe_storage(Directory(process.files.image()), entries=True)]:
+            raise Violation(LOST, f"`quorker wal` shows nothing of the files of {name}")
         try:
             jobs = _back_up_and_restore(stopped, restored, node.replica.store.applied_index)
         except InvalidInput:

@@ -7,6 +7,7 @@ from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Final
+from warnings import warn
 
 import trio
 
@@ -51,6 +52,10 @@ class Deployment:
 
     def __init__(self, site: Site, knobs: JobsKnobs) -> None:
         case = site.case
+        if case.prompt:
+            warn(
+                "prompt: the checks of promptness cannot watch real processes, and are skipped", stacklevel=2
+            )
         self.site, self.knobs = site, knobs
         self.members: list[str] = []
         self.recordings: list[Path] = []

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from quorker_core.jobs.commands.outcome import ApplyResult
@@ -22,6 +23,7 @@ class Backup:
     content: bytes
     index: int
     acknowledged: list[str]
+    history_file: Path | None = None  # if the history is not part of `content`
 
 
 class Contents(NamedTuple):

@@ -97,6 +97,15 @@ def test_operator_upgrades_and_replaces_members_while_snapshots_fail_and_a_disk_
     assert {"member added", "member removed", "snapshot failed"} <= {*report.sometimes}
 
 
+@pytest.mark.slow
+def test_real_stack_honours_thorough_and_says_that_it_skips_prompt(monkeypatch):
+    checked = []
+    monkeypatch.setattr("quorker_sim.real.log.require_invariants", lambda name, _: checked.append(name))
+    with pytest.warns(UserWarning, match="prompt: .* are skipped"):
+        assert run_case(using("enqueue", thorough=True, prompt=True)).violation is None
+    assert set(checked) == {"n1"}
+
+
 def first_violation(bug, case, seeds=30):
     """Return the oracle that first rejects a seed of the case with this bug."""
     with planted(MUTANTS[bug]):

@@ -20,6 +20,7 @@ from quorker_core.jobs.records.lifecycle import DELETED, FAILED, QUARANTINED, SU
 from quorker_sim.cases.case import QUEUES
 from quorker_sim.real.application import audit
 from quorker_sim.real.application.bodies import APPROVAL, SIGNALS
+from quorker_sim.real.application.calendars import check_calendar
 from quorker_sim.real.application.calls import (
     DURABLE_TASKS,
     KEYS,
@@ -203,6 +204,7 @@ class Actions:
         for act in draw.sample((schedules.apause, schedules.aresume, schedules.atrigger, schedules.anext), 3):
             await self._pause(500)
             await act(name)
+        await check_calendar(self._program, f"{name}-rare", draw)
 
     # ------------------------------------------------------------------ changing
 
@@ -298,6 +300,7 @@ class Actions:
                 limits = {"max_jobs": draw.between(15, 40), "piece": draw.choice((2, 500))}
                 await run(connection, changes.set_store_limits(ACTOR, limits))
                 await trio.sleep(draw.between(100, 800) / 1000)
+                await read_findings(connection)
                 await run(connection, changes.set_store_limits(ACTOR, STORE_LIMITS))
             case 2:
                 await run(connection, history.set_limits(ACTOR, max_bytes=draw.choice((0, 8_000))))
@@ -330,6 +333,9 @@ class Actions:
             partial(monitoring.atask, "plain"), partial(read_log, connection, 0, 10),
             partial(read_findings, connection, gateway.clients), partial(run, connection, history.status()),
         ]  # fmt: skip
-        for read in self._draw.sample(reads, 8):
+        waiting = [job.id for job in self._program.timeline.jobs.values() if job.state not in ENDED]
+        for job_id in self._draw.sample(waiting, 8):
+            await connection.query("job_blockers", {"job_id": job_id})
+        for read in self._draw.sample(reads, 12):
             await read()
         await read_workers(connection, await read_reports(connection, gateway.clients))

@@ -103,14 +103,15 @@ def _queries(
     yield "batch", {"batch_id": batch_id}
     yield "task_figures", {"task": draw.choice(PLAIN_TASKS)}
     yield from (("state_count", {"state": some[0].state}), ("state_counts", {}), ("tasks", {}))
-    criteria = {
+    criteria: dict[str, object] = {
         "states": draw.sample((SUCCEEDED, DELETED, FAILED), 2),
         "task": draw.choice((some[0].task, "*n*")),
         "queue": some[1].queue,
         "tag": draw.choice(TAGS),
         "created_until": some[2].created_wt,
-        "changed_until": some[1].created_wt + 100,
     }
+    if all(job.current and job.created_wt <= job.current.at_wt for job in whole.jobs.values()):
+        criteria["changed_until"] = some[1].created_wt + 100  # The disk assumes that no clock went back.
     for _ in range(6):
         args = {name: criteria[name] for name in draw.sample([*criteria], draw.below(3))}
         yield "search_jobs", {**args, "count": draw.between(4, 20), "examine": draw.choice((15, 1000))}

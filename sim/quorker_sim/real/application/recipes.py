@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from inspect import iscoroutinefunction
+from threading import Thread
 from typing import Any, Final, NamedTuple, cast
 
 import trio
@@ -48,6 +49,9 @@ def _double(number: int, _detail: Any = None) -> int:
 
 def _divide(number: int) -> float:
     return 1 / number
+
+
+def _no_parameters() -> None: ...
 
 
 def _repeat(text: str) -> str:
@@ -116,6 +120,14 @@ def catches_everything(_: str) -> bool:
             return True
 
 
+def uses_a_thread(_: str) -> int:
+    results: list[int] = []
+    thread = Thread(target=lambda: results.append(_double(2)))
+    thread.start()
+    thread.join()
+    return double(results[0])
+
+
 async def race(_: str) -> int:
     """Run steps with keys in the body's own tasks, and cancel those that are left."""
     results: list[int] = []
@@ -151,6 +163,8 @@ _WRONG_CALLS: Final[tuple[Callable[[JobHandle[Any]], object], ...]] = (
     lambda _: current_job.sleep(),
     lambda _: current_job.receive("paid", 60),
     lambda _: current_job.wait_any(),
+    lambda _: Step(_double, name="twice", undo=Step(_no_parameters))(1),
+    lambda _: this_program.get().app.queues.pause("other"),
 )
 
 
@@ -227,6 +241,7 @@ CORRECT: Final = (
     Recipe(sync_failure, FAILED),
     Recipe(large_values, SUCCEEDED, 2 * PAYLOAD_BYTES_MAX),
     Recipe(catches_everything, SUCCEEDED, result=True),
+    Recipe(uses_a_thread, SUCCEEDED, 8),
     Recipe(race, SUCCEEDED, 6),
 )
 MISTAKES: Final = (
@@ -255,13 +270,13 @@ class RecipeJobs:
 
     async def enqueue(self, program: Program, draw: Stream) -> None:
         """Enqueue some recipes, and check the code against their jobs while these wait."""
-        for recipe in (REMINDER, draw.choice(CORRECT), *draw.sample(MISTAKES, 2)):
+        for recipe in (REMINDER, *draw.sample(CORRECT, 2), *draw.sample(MISTAKES, 4)):
             era, task = program.ledger.era, program.app.tasks[recipe.body.__name__]
             job = await task.aenqueue(NO_CALL, *recipe.arguments)
             if era == program.ledger.era:
                 self.jobs[job.id] = recipe
         await trio.sleep(WAIT_SECONDS / 2)
-        await _check_code(program, draw.choice(CHANGED_REMINDERS))
+        await _check_code(program)
 
     async def check_ends(self, program: Program) -> None:
         for job_id, recipe in self.jobs.items():
@@ -276,13 +291,14 @@ class RecipeJobs:
                 )
 
 
-async def _check_code(program: Program, harmful: Callable[..., Any]) -> None:
-    """Check that `quorker job check` accepts the running code, and refuses a harmful change."""
-    changed = add_recipes(App("default"), {"sync_reminder": harmful})
+async def _check_code(program: Program) -> None:
+    """Check that `quorker job check` accepts the running code, and refuses harmful changes."""
     for job in unpack_jobs(pack_jobs(await run_async(program.app, read_unfinished(program.app)))):
         if job.grant.task == "sync_reminder":
             problem = (await run_in_thread(partial(check_job, program.app, job))).problem
             require(not problem, MATCHED, f"unchanged code cannot continue {job.grant.job_id}: {problem}")
         if job.grant.task == "sync_reminder" and [each.state for each in job.records][2:] == ["waiting"]:
-            problem = (await run_in_thread(partial(check_job, changed, job))).problem
-            require(problem, MATCHED, f"changed code is accepted for {job.grant.job_id}")
+            for harmful in CHANGED_REMINDERS:
+                changed = add_recipes(App("default"), {"sync_reminder": harmful})
+                problem = (await run_in_thread(partial(check_job, changed, job))).problem
+                require(problem, MATCHED, f"{harmful.__name__} is accepted for {job.grant.job_id}")

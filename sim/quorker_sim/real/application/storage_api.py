@@ -59,11 +59,11 @@ _READS: Final[tuple[Callable[[StorageConnection, str], Awaitable[object]], ...]]
 async def _collections(storage: StorageConnection, key: str, draw: Stream) -> list[Any]:
     await storage.set_range_in_hash(key, {"x": "first"})
     async with storage.create_write_transaction() as write:
-        for _ in range(12):
+        for _ in range(24):
             draw.choice(_WRITES)(write, key, draw.choice(("x", "yy")))
         await write.commit()
     ttls = (storage.get_set_ttl, storage.get_list_ttl, storage.get_hash_ttl)
-    return [await read(storage, key) for read in draw.sample(_READS, 6)] + [await draw.choice(ttls)(key) > 0]
+    return [await read(storage, key) for read in draw.sample(_READS, 10)] + [await draw.choice(ttls)(key) > 0]
 
 
 async def _job(storage: StorageConnection, queue: str, draw: Stream) -> list[Any]:
@@ -125,7 +125,8 @@ async def _server(storage: StorageConnection, name: str, _: Stream) -> list[Any]
 
 async def _answers(connection: Connection, name: str, draw: Stream) -> list[Any]:
     storage = StorageConnection(connection)
-    return await draw.choice((_collections, _collections, _job, _job, _locks, _server))(storage, name, draw)
+    parts = draw.sample((_collections, _job, _locks, _server), 3)
+    return [await part(storage, name, draw) for part in parts]
 
 
 async def use_storage_api(program: Program, name: str, number: int) -> None:

@@ -221,7 +221,7 @@ class Deployment:
     def _check_history_was_synced(self, process: Process, node: Node) -> None:
         """Check that a member which starts can make the records again that its crash has lost."""
         lost, gaps = process.computer.lost_records, node.job_history.gaps
-        if (for_good := without(lost, without(lost, gaps))) and not self.site.sometimes["history harmed"]:
+        if for_good := without(lost, without(lost, gaps)):
             problem = f"a crash alone has cost {process.name} the records {for_good}"
             self.site.fail(Violation("finished jobs are kept [D6]", problem))
 

@@ -19,6 +19,12 @@ from quorker_core.jobs.records.finished import Record
 from quorker_transport.history.sqlite import FILE, SqliteDatabase
 
 
+def _covered_by(database: SqliteDatabase) -> Ranges:
+    with suppress(HistoryUnavailable):
+        return database.covered()
+    return ()
+
+
 class HistoryDisk(SqliteDatabase):
     """Holds the history for one life of a process. While `is_full`, new records are refused."""
 
@@ -29,6 +35,7 @@ class HistoryDisk(SqliteDatabase):
         self.made_after = 0  # Records up to this number may be copies from other members.
         self._directory = directory
         self._has_power = True
+        self._was_damaged = False
 
     @contextmanager
     def _connected(self) -> Generator[sqlite3.Connection]:
@@ -56,24 +63,20 @@ class HistoryDisk(SqliteDatabase):
         if self._connection is None:
             self._has_power = False
             return ()
-        before = self._readable()
+        before = _covered_by(self)
         kept = [self._path, Path(f"{self._path}-wal")] if keeps_unsynced else [self._path]
         contents = {path: path.read_bytes() for path in kept if path.exists()}
         self.close()
         for path, content in contents.items():
             path.write_bytes(content)
         self._has_power = False
-        with closing(SqliteDatabase(self._path, read_only=True)) as left, suppress(HistoryUnavailable):
-            return () if keeps_unsynced else without(before, [(1, self.made_after + 1), *left.covered()])
-        return ()
-
-    def _readable(self) -> Ranges:
-        with suppress(HistoryUnavailable):
-            return self.covered()
-        return ()
+        with closing(SqliteDatabase(self._path, read_only=True)) as left:
+            lost = without(before, [(1, self.made_after + 1), *_covered_by(left)])
+        return () if keeps_unsynced or self._was_damaged else lost
 
     def damage_record(self, choice: int) -> None:
         """Make one record differ from its checksum."""
+        self._was_damaged = True
         with suppress(HistoryUnavailable):
             if numbers := self._rows("SELECT number FROM records WHERE job_id != '' ORDER BY number"):
                 self._rows(
@@ -82,6 +85,7 @@ class HistoryDisk(SqliteDatabase):
 
     def damage_file(self) -> None:
         """Overwrite the file, so that SQLite does not recognize it."""
+        self._was_damaged = True
         if self._has_power and self._path.exists():
             self.close()
             self._path.write_bytes(4096 * b"?")

@@ -140,6 +140,16 @@ def test_run_with_a_planted_bug_is_rejected(bug, actions, oracle):
 
 
 @pytest.mark.slow
+def test_history_that_a_snapshot_does_not_sync_is_rejected():
+    plan = (
+        Fault(1_700 * MS, FaultKind.SNAPSHOT, MS, node=1),
+        Fault(1_900 * MS, FaultKind.CRASH, 50 * MS, node=1),
+    )
+    case = using("burst", "read", every_ms=900, plan=plan)
+    assert first_violation("history-is-not-synced", case) == "finished jobs are kept [D6]"
+
+
+@pytest.mark.slow
 def test_change_of_members_that_is_only_acknowledged_is_rejected():
     case = using("read", voters=3, spares=1, ops=[Op(1_100 * MS, OpKind.ADD_MEMBER, 4)])
     assert first_violation("follower-drops-a-change-of-members", case) == "members change as asked"

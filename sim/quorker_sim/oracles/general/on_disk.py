@@ -93,9 +93,7 @@ class OnDisk:
         if _depends_on_memory(expected) or any(record.expires_lt <= lt for record in store.disk.values()):
             return False
         outcome = store.apply(index, data)
-        is_full = any(
-            reply[:2] == (1, c.NOT_RECALLED) and "has room" in str(reply[2]) for *_, reply in outcome.replies
-        )
+        is_full = any("when it has room" in str(reply) for *_, reply in outcome.replies if reply[0])
         if not store.is_comparable or is_full:
             return False
         if any(record.replaces for record in outcome.records):

@@ -204,10 +204,8 @@ class AppWorkload:
             case 0 | 1:
                 self._site.nursery.start_soon(disk.fill_for, draw.between(300, 900) / 1000)
             case 2 | 3:
-                self._site.note("history harmed")
                 disk.damage_record(draw.below(1 << 16))
             case _:
-                self._site.note("history harmed")
                 disk.damage_file()
 
     # ------------------------------------------------------------------ the log and backups

@@ -63,6 +63,9 @@ def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> 
     if is_quiet:
         return _without_faults(draw, case, ops, changes_members=changes_members)
     plan = [draw_fault(draw, case, KINDS) for _ in range(draw.between(1, faults_max))]
+    if draw.below(2):  # By then, members have snapshots and histories.
+        late = draw_fault(draw, case, (F.CRASH, F.POWER_CUT))
+        plan.append(replace(late, at_ns=draw.between(2 * case.chaos_ns // 3, case.chaos_ns - 1)))
     if jobs.supports < NEWEST:
         plan += [
             Fault(_moment(draw, case) // 2, F.UPGRADE, MS, node=node, amount=draw.below(2))

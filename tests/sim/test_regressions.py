@@ -16,6 +16,8 @@ from quorker_core.raft import election
 from quorker_sim.cases.case import Case, DiskKnobs, Fault, FaultKind, Op, OpKind, Target, at_level
 from quorker_sim.cases.expansion import JOBS, LONG_JOBS, expand_plain
 from quorker_sim.cases.scenario import load
+from quorker_sim.members.host import Host
+from quorker_sim.members.member_node import MemberNode
 from quorker_sim.mutants.cases import forwarded_reads
 from quorker_sim.mutants.mutant import always, around, before, bug, instead, planted
 from quorker_sim.oracles.checks import Oracles
@@ -23,8 +25,6 @@ from quorker_sim.oracles.job_checks import JobOracles
 from quorker_sim.oracles.owed_jobs import OwedJobs
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.jobs_cluster import JobsRecovery
-from quorker_sim.runs.member_node import MemberNode
-from quorker_sim.world.host import Host
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import MILLION
 

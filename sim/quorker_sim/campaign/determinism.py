@@ -21,7 +21,7 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import expand
 from quorker_sim.cases.replay import case_of, token_of
 from quorker_sim.runs.cluster import run_case
-from quorker_sim.world.trace import CHECKPOINT_EVENTS, Trace, What
+from quorker_sim.stories.trace import CHECKPOINT_EVENTS, Trace, What
 
 HASH_SEEDS: Final = ("0", "1", "4711")
 VERSIONS: Final = ("3.11", "3.12", "3.13", "3.14")

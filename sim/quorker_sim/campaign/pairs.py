@@ -20,7 +20,7 @@ from quorker_sim.oracles.job_checks import JobOracles
 from quorker_sim.runs.cluster import Report, build, run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.runs.phases import Phases
-from quorker_sim.world.trace import Trace
+from quorker_sim.stories.trace import Trace
 
 IN_ONE_JOB: Final = "in one job"
 SNAPSHOT: Final = "across a snapshot"  # A member has loaded a snapshot that holds the job.

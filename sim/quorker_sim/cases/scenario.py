@@ -19,14 +19,14 @@ import tomli_w
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.tables import FIRST_LEVEL
 from quorker_core.text_files import decode_text
-from quorker_sim.campaign.coverage import NOTED
 from quorker_sim.cases.case import Case, at_level, within
+from quorker_sim.cases.coverage import NOTED
 from quorker_sim.cases.data import Table, from_table, slots_of, to_table
 from quorker_sim.cases.limits import check_case
+from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.simulation_files import moved
 from quorker_sim.cases.units import BadValue, duration_ns, duration_text, is_list
 from quorker_sim.mutants.catalogue import mutant_named
-from quorker_sim.oracles.names import ORACLES
 from quorker_sim.runs.cluster import Report
 
 SUFFIX: Final = ".toml"

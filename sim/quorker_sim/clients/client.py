@@ -26,14 +26,14 @@ from quorker_sim.clients.ordering import PLAIN, POISON, OrderingClient
 from quorker_sim.clients.requests import OUTCOME_MS, Resolve, StoreRequests, handler_of
 from quorker_sim.clients.session_client import Dialer, SessionClient
 from quorker_sim.clients.storage_api_requests import StorageApiRequests
+from quorker_sim.members.member_node import MemberNode
 from quorker_sim.oracles.beliefs import Beliefs
 from quorker_sim.oracles.job_checks import JobOracles, Order
-from quorker_sim.runs.member_node import MemberNode
 from quorker_sim.stories.story import Kind
+from quorker_sim.stories.trace import What
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, Call
 from quorker_sim.world.randomness import key, mix
-from quorker_sim.world.trace import What
 
 IDLE_MS: Final = 100
 SHUTDOWN_NS: Final = 500 * MS

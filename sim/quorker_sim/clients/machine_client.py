@@ -17,8 +17,8 @@ from quorker_core.member.state_machine import (
     unpack_value,
 )
 from quorker_sim.clients.session_client import Dialer, SessionClient
-from quorker_sim.runs.machine_node import MachineQuery
-from quorker_sim.runs.member_node import MemberNode
+from quorker_sim.members.machine_node import MachineQuery
+from quorker_sim.members.member_node import MemberNode
 from quorker_sim.world.clock import NodeClock
 
 Done: TypeAlias = Callable[[Any, QuorkerError | None], None]

@@ -15,8 +15,8 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.catalogue import Command
 from quorker_sim.cases.case import QUEUES, Case, Op, OpKind
 from quorker_sim.cases.numbered_ops import op_from_number
+from quorker_sim.network.connection import SimConnection, SimQuery
 from quorker_sim.oracles.job_checks import JobOracles, Order
-from quorker_sim.world.connection import SimConnection, SimQuery
 from quorker_sim.world.randomness import Stream
 
 PATIENCE_MS: Final = 600

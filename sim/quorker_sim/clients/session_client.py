@@ -15,15 +15,15 @@ from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.session import ClientSession, SessionConfig, SessionState
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import JobsKnobs
+from quorker_sim.members.member_node import MemberNode
+from quorker_sim.members.world import World
+from quorker_sim.network.connection import SimConnection
+from quorker_sim.network.recording import inbox_for
 from quorker_sim.oracles.prompt.sessions import WatchedSession
-from quorker_sim.runs.member_node import MemberNode
-from quorker_sim.stories.recording import inbox_for
 from quorker_sim.stories.story import Kind
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.connection import SimConnection
 from quorker_sim.world.kernel import MS, Call
 from quorker_sim.world.randomness import Stream, key
-from quorker_sim.world.world import World
 
 TICK_MS_MIN: Final = 5
 TICK_MS_MAX: Final = 250

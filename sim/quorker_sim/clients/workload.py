@@ -12,13 +12,13 @@ from simpy.events import ProcessGenerator
 
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Op, OpKind
-from quorker_sim.runs.membership import CHANGES
-from quorker_sim.runs.node import SimNode
+from quorker_sim.members.host import leader_of
+from quorker_sim.members.membership import CHANGES
+from quorker_sim.members.node import SimNode
+from quorker_sim.members.world import World
 from quorker_sim.stories.story import Kind
-from quorker_sim.world.host import leader_of
+from quorker_sim.stories.trace import What
 from quorker_sim.world.randomness import Stream
-from quorker_sim.world.trace import What
-from quorker_sim.world.world import World
 
 MARK: Final = b"op"  # configuration entries begin otherwise
 SIZES: Final = (8, 8, 20, 100, 400)  # bytes of a payload

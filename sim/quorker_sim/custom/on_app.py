@@ -38,9 +38,9 @@ from quorker_sim.real.devices import Process
 from quorker_sim.real.faults import Strike
 from quorker_sim.real.workload import Backup
 from quorker_sim.stories.story import NOTHING
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import SECOND, Kernel
 from quorker_sim.world.randomness import Stream
-from quorker_sim.world.trace import Trace
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
 

@@ -16,12 +16,12 @@ from quorker_sim.cases.expansion import JOBS, expand
 from quorker_sim.cases.limits import OF_MEMBERSHIP
 from quorker_sim.custom.director import Director, Part
 from quorker_sim.custom.handles import ClientCall, Done, SimulatedCluster
+from quorker_sim.members.host import leader_of
+from quorker_sim.members.machine_node import MachineNode
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.machine_cluster import MachineCluster
-from quorker_sim.runs.machine_node import MachineNode
-from quorker_sim.world.host import leader_of
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import SECOND
-from quorker_sim.world.trace import Trace
 
 CALM_NS: Final = 15 * SECOND
 PROFILE: Final = replace(

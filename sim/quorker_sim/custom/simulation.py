@@ -40,9 +40,9 @@ from quorker_sim.runs.cluster import Report, report_of, report_of_real
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.explain import EVENTS_MAX, explain, outline
 from quorker_sim.stories.story import RUN, Kind, Story
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
-from quorker_sim.world.trace import Trace
 
 if TYPE_CHECKING:
     from hypothesis.strategies import SearchStrategy

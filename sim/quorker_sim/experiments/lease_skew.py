@@ -29,16 +29,16 @@ from quorker_sim.cases.case import (
     RaftKnobs,
     Target,
 )
+from quorker_sim.members.replica_node import ReplicaNode
+from quorker_sim.members.world import World
 from quorker_sim.mutants.mutant import around
+from quorker_sim.network.connection import SimConnection
 from quorker_sim.oracles.beliefs import Beliefs, Believer
 from quorker_sim.runs.cluster import collection_paused
 from quorker_sim.runs.jobs_cluster import JobsCluster
-from quorker_sim.runs.replica_node import ReplicaNode
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.clock import EPOCH_MS
-from quorker_sim.world.connection import SimConnection
 from quorker_sim.world.kernel import MS, SECOND
-from quorker_sim.world.trace import Trace
-from quorker_sim.world.world import World
 
 LEASE_MS: Final = 1_000
 CUTS: Final = 4

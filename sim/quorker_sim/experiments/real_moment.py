@@ -19,8 +19,8 @@ from quorker_sim.disks.crash_states import ForgetfulFileSystem, Image
 from quorker_sim.disks.disk import DurableLog
 from quorker_sim.experiments.views import ClusterView, NodeView, view_of_core, view_of_disk
 from quorker_sim.real.cluster import RealCluster
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import SECOND
-from quorker_sim.world.trace import Trace
 
 
 def real_view(case: Case, at_ns: int) -> ClusterView:

@@ -8,8 +8,8 @@ from typing import Any, Final
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import Entry
 from quorker_sim.disks.disk import DurableLog
-from quorker_sim.runs.replica_node import ReplicaNode
-from quorker_sim.world.host import Host
+from quorker_sim.members.host import Host
+from quorker_sim.members.replica_node import ReplicaNode
 
 DOWN: Final = "down"
 

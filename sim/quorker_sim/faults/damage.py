@@ -20,11 +20,11 @@ from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem
 from quorker_sim.disks.disk import DurableLog
 from quorker_sim.disks.file_disk import Backup, FileDisk
 from quorker_sim.faults.network import End, Faults, missed
+from quorker_sim.members.host import Host
+from quorker_sim.members.world import World
 from quorker_sim.oracles.checks import FIRST, Violation, majorities_of
 from quorker_sim.stories.story import Kind
-from quorker_sim.world.host import Host
 from quorker_sim.world.randomness import mix
-from quorker_sim.world.world import World
 
 UNNOTICED: Final = 1  # the `amount` of an unnoticed roll-back
 LOG: Final = "wal/"

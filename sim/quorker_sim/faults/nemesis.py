@@ -12,13 +12,13 @@ from quorker_core.raft.roles import Leader
 from quorker_sim.cases.case import Fault, FaultKind, Target
 from quorker_sim.faults.damage import FileFaults, LogDamage
 from quorker_sim.faults.network import End, Faults, NetworkFaults, Strike, missed
+from quorker_sim.members.host import Host, leader_of
+from quorker_sim.members.world import World
 from quorker_sim.stories.story import NEMESIS, NOTHING, Kind
+from quorker_sim.stories.trace import What
 from quorker_sim.world.clock import STOPPED_PPM
-from quorker_sim.world.host import Host, leader_of
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
-from quorker_sim.world.trace import What
-from quorker_sim.world.world import World
 
 K = FaultKind
 OF_NO_MEMBER: Final = frozenset(

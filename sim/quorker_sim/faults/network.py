@@ -10,11 +10,11 @@ from simpy.events import ProcessGenerator
 
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Fault, FaultKind, Target
-from quorker_sim.world.host import Host, leader_of
+from quorker_sim.members.host import Host, leader_of
+from quorker_sim.members.world import World
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.naming import FILTERED
 from quorker_sim.world.randomness import Stream
-from quorker_sim.world.world import World
 
 Pairs: TypeAlias = list[tuple[NodeId, NodeId]]
 End: TypeAlias = Callable[[], None]

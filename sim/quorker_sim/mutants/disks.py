@@ -23,11 +23,11 @@ from quorker_core.raft import persistence
 from quorker_core.raft.messages import NOBODY, DataLoss, HardState
 from quorker_core.raft.persistence import PersistenceLane
 from quorker_sim.disks.disk import DurableLog, LogDisk
+from quorker_sim.members.host import Host
+from quorker_sim.members.node import SimNode
 from quorker_sim.mutants import cases, staged
 from quorker_sim.mutants.mutant import after, always, around, before, bug, instead, keeping
 from quorker_sim.oracles import checks
-from quorker_sim.runs.node import SimNode
-from quorker_sim.world.host import Host
 from quorker_sim.world.kernel import Call
 
 # ---------------------------------------------------------------------- the disk as Raft sees it

@@ -31,13 +31,13 @@ from quorker_core.wire.raft_codec import RaftEncoder
 from quorker_core.worker import Worker
 from quorker_sim.clients.client import SimClient
 from quorker_sim.clients.session_client import SessionClient
+from quorker_sim.members.member_node import MemberNode
 from quorker_sim.mutants import cases
 from quorker_sim.mutants.mutant import after, always, around, before, bug, instead, keeping
 from quorker_sim.mutants.raft import OFFERED_BEHIND_A_SNAPSHOT
-from quorker_sim.runs.member_node import MemberNode
+from quorker_sim.network.connection import SimConnection
+from quorker_sim.network.links import Connection, Network
 from quorker_sim.world.clock import EPOCH_MS
-from quorker_sim.world.connection import SimConnection
-from quorker_sim.world.network import Connection, Network
 
 _codec: Any = msgpack
 MODEL: Final = ("witness [C1]",)

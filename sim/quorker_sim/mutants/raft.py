@@ -37,11 +37,11 @@ from quorker_core.raft.progress import Progress
 from quorker_core.raft.quorum import UNBOUNDED, VoteResult
 from quorker_core.raft.roles import Candidate, Follower, Leader
 from quorker_core.raft.state import RaftState
+from quorker_sim.members import membership as simulated
+from quorker_sim.members.host import Host
 from quorker_sim.mutants import cases, staged
 from quorker_sim.mutants.mutant import after, always, around, before, bug, instead, keeping
 from quorker_sim.oracles import checks
-from quorker_sim.runs import membership as simulated
-from quorker_sim.world.host import Host
 
 # ---------------------------------------------------------------------- elections
 

@@ -11,7 +11,7 @@ from typing import Protocol
 
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.stories.story import Kind
-from quorker_sim.world.trace import Trace
+from quorker_sim.stories.trace import Trace
 
 
 class Believer(Protocol):

@@ -11,8 +11,8 @@ from typing import Final
 
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_sim.cases.case import Case
+from quorker_sim.members.host import ignore
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.world.host import ignore
 from quorker_sim.world.kernel import MS
 
 PPM: Final = 1_000_000

@@ -1,7 +1,7 @@
 """Simulates one process of a protocol, and the machine that it runs on: crashes, files, timers,
 messages.
 
-Twin of `quorker_sim.world.host`, which runs members of quorker. `quorker_sim.faults` strikes both.
+Twin of `quorker_sim.members.host`, which runs members of quorker. The same faults strike both.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from quorker_sim.cases.case import Point
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.disks.disk import LogDisk
 from quorker_sim.disks.file_disk import Trouble
-from quorker_sim.stories.recording import inbox_for
+from quorker_sim.members.world import World
+from quorker_sim.network.links import KIND_SHIFT
+from quorker_sim.network.recording import inbox_for
 from quorker_sim.stories.story import NEMESIS, NOTHING, Kind
 from quorker_sim.stories.words import Foreign
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, Call
 from quorker_sim.world.naming import BETWEEN_MEMBERS
-from quorker_sim.world.network import KIND_SHIFT
 from quorker_sim.world.randomness import Stream
-from quorker_sim.world.world import World
 
 CLIENT: Final = 0
 RESTART_NS: Final = 20 * MS  # after an error of the disk has ended a process

@@ -21,15 +21,15 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, Fault, FaultKind, Op
 from quorker_sim.disks.disk import LogDisk
 from quorker_sim.faults.network import End, Strike, missed
+from quorker_sim.members.world import World
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.protocol.host import CLIENT, Host, Machine, send
 from quorker_sim.runs.phases import HEALTHY_NETWORK, Phases, Recovery
 from quorker_sim.stories.story import Kind
+from quorker_sim.stories.trace import Trace, What
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, Call
 from quorker_sim.world.randomness import Stream
-from quorker_sim.world.trace import Trace, What
-from quorker_sim.world.world import World
 
 POLL_NS: Final = 10 * MS
 SIMULATOR: Final = Path(__file__).parents[1]

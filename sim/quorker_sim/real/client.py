@@ -17,12 +17,12 @@ from quorker_sim.clients.job_requests import JobRequests
 from quorker_sim.clients.ordering import OrderingClient
 from quorker_sim.clients.requests import Resolve, StoreRequests, handler_of
 from quorker_sim.clients.storage_api_requests import StorageApiRequests
+from quorker_sim.network.connection import SimConnection, SimQuery
 from quorker_sim.oracles.job_checks import Order
 from quorker_sim.real.checks import Checks
 from quorker_sim.real.devices import Process
 from quorker_sim.real.worker import RESTART_SECONDS, Holder
 from quorker_sim.stories.story import Kind
-from quorker_sim.world.connection import SimConnection, SimQuery
 from quorker_transport.client.client import Client
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Consistency

@@ -22,8 +22,8 @@ from quorker_sim.real.loop import JumpingClock, run_loop
 from quorker_sim.real.operator import Operator
 from quorker_sim.recordings.replay import replay
 from quorker_sim.stories.story import RUN, Kind
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import SECOND
-from quorker_sim.world.trace import Trace
 
 POLL_SECONDS: Final = 0.07
 

@@ -28,10 +28,10 @@ from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem, Image
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.history_disk import HistoryDisk
 from quorker_sim.stories.story import NOTHING, Kind
+from quorker_sim.stories.trace import Trace, What
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import LATENCIES, MILLION, key, latency_ns
-from quorker_sim.world.trace import Trace, What
 from quorker_transport.machine import Machine, running_on
 from quorker_transport.network.stream import ConnectionLost
 

@@ -14,12 +14,12 @@ from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import ClockKnobs, Fault, FaultKind, JobsKnobs, Op
 from quorker_sim.clients.session_client import Dialer, SessionClient
 from quorker_sim.faults.network import End, Strike, missed
-from quorker_sim.runs.member_node import MemberNode
-from quorker_sim.runs.membership import CHANGES, planned
+from quorker_sim.members.host import Host, leader_of
+from quorker_sim.members.member_node import MemberNode
+from quorker_sim.members.membership import CHANGES, planned
 from quorker_sim.runs.phases import Phases
 from quorker_sim.stories.story import Kind
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.host import Host, leader_of
 
 NodeT = TypeVar("NodeT", bound=MemberNode)
 ClientT = TypeVar("ClientT", bound=SessionClient)

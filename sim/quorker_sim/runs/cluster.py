@@ -16,15 +16,15 @@ from quorker_sim.cases.simulation_files import import_variable
 from quorker_sim.clients.workload import Workload
 from quorker_sim.disks.disk import LogDisk
 from quorker_sim.faults.network import Strike
+from quorker_sim.members.node import SimNode
 from quorker_sim.oracles.checks import FIRST, Violation
 from quorker_sim.runs.jobs_cluster import JobsCluster
-from quorker_sim.runs.node import SimNode
 from quorker_sim.runs.phases import Phases, Recovery
 from quorker_sim.runs.recovery import RaftRecovery
 from quorker_sim.stories.story import Story
+from quorker_sim.stories.trace import Trace, What
 from quorker_sim.stories.words import lanes_named
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.trace import Trace, What
 
 if TYPE_CHECKING:
     from collections.abc import Generator

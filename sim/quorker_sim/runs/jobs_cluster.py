@@ -22,6 +22,11 @@ from quorker_sim.clients.client import SimClient
 from quorker_sim.clients.durable_client import DurableClient
 from quorker_sim.disks.disk import DurableLog, LogDisk
 from quorker_sim.faults.network import Strike
+from quorker_sim.members.host import leader_of
+from quorker_sim.members.member_node import MAINTENANCE_MS
+from quorker_sim.members.membership import check_addresses
+from quorker_sim.members.replica_node import ReplicaNode
+from quorker_sim.members.world import World
 from quorker_sim.oracles.beliefs import Beliefs
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.job_checks import JobOracles, Order
@@ -29,17 +34,12 @@ from quorker_sim.oracles.late_ends import pace_of
 from quorker_sim.oracles.lease_gaps import fastest_ppm
 from quorker_sim.oracles.memory import weigh_at_rest, weigh_client
 from quorker_sim.runs.client_cluster import ClientCluster
-from quorker_sim.runs.member_node import MAINTENANCE_MS
-from quorker_sim.runs.membership import check_addresses
 from quorker_sim.runs.phases import Recovery
-from quorker_sim.runs.replica_node import ReplicaNode
 from quorker_sim.runs.upgrades import Builds, UpgradableNode, has_upgrades, owed_raise
 from quorker_sim.runs.upgrades import strikes as strikes_of_upgrades
 from quorker_sim.world.clock import EPOCH_MS, NodeClock
-from quorker_sim.world.host import leader_of
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
-from quorker_sim.world.world import World
 
 POLL_MS = 50
 JUDGED_NS: Final = 8_000 * MS  # how long clocks are right before they are set to the time that jobs wait for

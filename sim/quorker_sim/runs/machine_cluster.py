@@ -17,16 +17,16 @@ from quorker_core.session import SessionState
 from quorker_sim.cases.case import Case, Op
 from quorker_sim.clients.machine_client import MachineClient
 from quorker_sim.disks.disk import LogDisk
+from quorker_sim.members.host import leader_of
+from quorker_sim.members.machine_node import MachineNode
+from quorker_sim.members.membership import check_addresses
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.machines import check_equal
 from quorker_sim.runs.client_cluster import ClientCluster
-from quorker_sim.runs.machine_node import MachineNode
-from quorker_sim.runs.membership import check_addresses
 from quorker_sim.runs.phases import Recovery
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.host import leader_of
 from quorker_sim.world.kernel import MS
-from quorker_sim.world.trace import Trace
 
 POLL_NS: Final = 50 * MS
 FIRST_PROBE: Final = 100  # the numbers of the clients that test the members

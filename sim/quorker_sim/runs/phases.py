@@ -16,21 +16,21 @@ from simpy.events import ProcessGenerator
 
 from quorker_core.raft.messages import ConfState, HardState, NodeId, SnapshotMeta
 from quorker_sim.cases.case import Case, ClockKnobs, DiskKnobs, FaultKind, NetworkKnobs
+from quorker_sim.cases.sizes import resized
 from quorker_sim.disks.disk import DurableLog, LogDisk
 from quorker_sim.disks.file_disk import FileDisk
 from quorker_sim.faults.nemesis import Nemesis
 from quorker_sim.faults.network import Strike
+from quorker_sim.members.host import HostT
+from quorker_sim.members.world import Traps, World
+from quorker_sim.network.recording import kernel_for, network_for
 from quorker_sim.oracles.checks import FIRST, Oracles, Violation
-from quorker_sim.oracles.steady import Steadiness, obstacle
-from quorker_sim.stories.recording import kernel_for, network_for
+from quorker_sim.runs.steady import Steadiness, obstacle
 from quorker_sim.stories.story import NEMESIS, RUN, Kind
+from quorker_sim.stories.trace import Trace, What
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.host import HostT
 from quorker_sim.world.kernel import US, Call
 from quorker_sim.world.randomness import Stream
-from quorker_sim.world.sizes import resized
-from quorker_sim.world.trace import Trace, What
-from quorker_sim.world.world import Traps, World
 
 DELIVERED: Final = int(What.DELIVERED)
 OF_CONNECTIONS: Final = (FaultKind.CONNECTION_RESET, FaultKind.UPGRADE, FaultKind.DOWNGRADE)

@@ -15,12 +15,12 @@ from simpy.events import ProcessGenerator
 from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.messages import NodeId
 from quorker_sim.clients.workload import Workload
+from quorker_sim.members.host import leader_of
+from quorker_sim.members.node import SimNode
+from quorker_sim.members.world import World
 from quorker_sim.oracles.bookkeeping import check_pipelining
 from quorker_sim.oracles.checks import FIRST, Violation
-from quorker_sim.runs.node import SimNode
-from quorker_sim.world.host import leader_of
 from quorker_sim.world.kernel import MS
-from quorker_sim.world.world import World
 
 
 @dataclass(slots=True)

@@ -28,14 +28,14 @@ from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import Case, Fault, FaultKind
 from quorker_sim.disks.disk import LogDisk
 from quorker_sim.faults.network import End, Strike, missed
+from quorker_sim.members.host import Host
+from quorker_sim.members.replica_node import ReplicaNode
+from quorker_sim.members.world import World
 from quorker_sim.oracles.job_checks import JobOracles
 from quorker_sim.oracles.levels import Levels
-from quorker_sim.runs.replica_node import ReplicaNode
 from quorker_sim.stories.words import Forwarded
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.host import Host
 from quorker_sim.world.kernel import MS, Call
-from quorker_sim.world.world import World
 
 RAISE_AFTER_MS: Final = 100
 HANDSHAKE_NS: Final = 10 * MS  # between two checks of which connections stand

@@ -1,2 +1,2 @@
-"""Holds what all members of a run share: time, clocks, network, connections, machines and random
-draws."""
+"""Provides what everything else in a run builds on: the simpy environment, clocks, random draws and
+the violation."""

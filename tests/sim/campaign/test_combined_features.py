@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorker_core.jobs.commands.new_job import NewJob, StartRules
-from quorker_sim.campaign.coverage import SITUATIONS
+from quorker_sim.cases.coverage import SITUATIONS
 from quorker_sim.model.state import ModelJob
 from quorker_sim.oracles.job_checks import MEETINGS, meetings_of
 

@@ -9,12 +9,12 @@ import pytest
 
 from quorker_sim.campaign.determinism import ChildFailed, Interpreter, check, everywhere, interpreters
 from quorker_sim.cases.expansion import CHURN, JOBS, LONG, expand
-from quorker_sim.world.trace import CHECKPOINT_EVENTS
+from quorker_sim.stories.trace import CHECKPOINT_EVENTS
 
 CASES: Final = {"short": expand(11), "churn": expand(12, CHURN), "jobs": expand(13, JOBS)}
 ONE: Final = {"seed 11": expand(11)}
 PLANTED: Final = """
-from quorker_sim.world import network
+from quorker_sim.network import links as network
 network.mix = lambda word, mix=network.mix: mix(word ^ hash("salt"))
 """
 ALSO_SUPPORTED: Final = [python for python in interpreters() if python != sys.executable]
@@ -67,7 +67,7 @@ JobStore._apply_entry = apply_entry
 @pytest.mark.slow
 def test_late_difference_is_found_after_equal_checkpoints() -> None:
     late = """
-from quorker_sim.world.network import Network
+from quorker_sim.network.links import Network
 def schedule(self, link, delay, payload, rank, schedule=Network._schedule):
     schedule(self, link, delay + (self.sent == 1_500), payload, rank)
 Network._schedule = schedule

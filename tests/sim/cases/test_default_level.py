@@ -17,7 +17,7 @@ from quorker_sim.cases.scenario import Scenario, dump, load, parse, shipped
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import planted
 from quorker_sim.runs.jobs_cluster import JobsCluster
-from quorker_sim.world.trace import Trace
+from quorker_sim.stories.trace import Trace
 from tests.support.lone_store import LoneStore
 from tests.support.store_traffic import StoreTraffic
 

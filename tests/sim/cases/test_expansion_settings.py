@@ -12,10 +12,10 @@ from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind, RaftKnobs, SizeK
 from quorker_sim.cases.expansion import JOBS, expand
 from quorker_sim.cases.expansion_settings import SMALL
 from quorker_sim.cases.limits import check_case
+from quorker_sim.cases.sizes import CONSTANTS, resized
 from quorker_sim.runs.cluster import build
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS
-from quorker_sim.world.sizes import CONSTANTS, resized
-from quorker_sim.world.trace import Trace
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.start import replica_config
 

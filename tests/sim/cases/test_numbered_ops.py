@@ -14,9 +14,9 @@ from quorker_sim.cases.scenario import parse
 from quorker_sim.clients.ordering import POISON
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.naming import FILTERED, NAMES, kind_of
-from quorker_sim.world.trace import Trace
 
 
 def asked(kind: OpKind, monkeypatch: pytest.MonkeyPatch, **options: Any) -> tuple[Any, int]:

@@ -13,6 +13,7 @@ from quorker_sim.cases.case import Case, FaultKind, JobsKnobs, OpKind
 from quorker_sim.cases.data import slots_of
 from quorker_sim.cases.expansion import PROFILES, Profile, expand
 from quorker_sim.cases.keys import sections
+from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.scenario import (
     Expect,
     ExpectedOutcome,
@@ -26,7 +27,6 @@ from quorker_sim.cases.scenario import (
     unreached,
 )
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.oracles.names import ORACLES
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS, SECOND
 

@@ -5,7 +5,7 @@ import pytest
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_core.jobs.queries.catalogue import QUERIES
 from quorker_core.jobs.store import JobStore
-from quorker_sim.campaign.coverage import AIMED_AT
+from quorker_sim.cases.coverage import AIMED_AT
 from quorker_sim.cases.expansion import AIMED, expand
 from quorker_sim.clients.client import SimClient
 from quorker_sim.runs.cluster import run_case

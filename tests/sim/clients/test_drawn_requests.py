@@ -13,8 +13,8 @@ from quorker_sim.clients.declarations import build, job_options, options_in, opt
 from quorker_sim.clients.drawn_requests import DRAWN, DrawnRequests, Swarm, is_well_formed
 from quorker_sim.clients.drawn_values import Values
 from quorker_sim.runs.cluster import build as build_cluster
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.randomness import Stream
-from quorker_sim.world.trace import Trace
 
 DURABLE = Case(voters=1, jobs=JobsKnobs(durable_jobs=4))
 

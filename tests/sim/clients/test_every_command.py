@@ -17,7 +17,7 @@ from quorker_sim.model.strange import MALFORMED
 from quorker_sim.mutants.steps import durable
 from quorker_sim.real.cluster import RealCluster
 from quorker_sim.runs.jobs_cluster import JobsCluster
-from quorker_sim.world.trace import Trace
+from quorker_sim.stories.trace import Trace
 from tests.sim.real.test_application import using
 
 BY_LEADERS: Final[dict[type[Any], str]] = {

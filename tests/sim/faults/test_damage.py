@@ -21,8 +21,8 @@ from quorker_sim.cases.replay import seed_line
 from quorker_sim.disks.disk import DurableLog
 from quorker_sim.faults.damage import UNNOTICED
 from quorker_sim.runs.cluster import Cluster, run_case
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS
-from quorker_sim.world.trace import Trace
 
 BASE = SnapshotMeta(1, 1, ConfState((1, 2, 3)))
 

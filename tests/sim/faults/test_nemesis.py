@@ -17,9 +17,9 @@ from quorker_sim.cases.expansion_faults import OF_CLIENTS, OF_HOSTS
 from quorker_sim.cases.fault_rules import rule_of
 from quorker_sim.runs.cluster import Cluster, run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.kernel import MS
-from quorker_sim.world.trace import Trace
 
 OF_WALL_CLOCKS = {kind for kind in FaultKind if rule_of(kind).of == "wall clocks"}
 

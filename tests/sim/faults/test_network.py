@@ -10,13 +10,13 @@ from quorker_sim.cases.case import Case, Fault, FaultKind, Target
 from quorker_sim.cases.expansion import SHORT, expand
 from quorker_sim.cases.expansion_faults import OF_NETWORKS
 from quorker_sim.faults.network import unseen
+from quorker_sim.members.host import leader_of
+from quorker_sim.members.node import SimNode
+from quorker_sim.network.links import Link
 from quorker_sim.runs.cluster import Cluster
-from quorker_sim.runs.node import SimNode
-from quorker_sim.world.host import leader_of
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.naming import FILTERED
-from quorker_sim.world.network import Link
-from quorker_sim.world.trace import Trace
 
 
 class Struck:

@@ -10,7 +10,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import Cancelled, Notice
 from quorker_sim.cases.expansion import LONG_JOBS, expand_plain
 from quorker_sim.runs.jobs_cluster import JobsCluster
-from quorker_sim.world.trace import Trace
+from quorker_sim.stories.trace import Trace
 from tests.support.store_and_model import Pair, grants, pair, rejects, says, says_nothing
 
 __all__ = ["pair"]  # the fixture

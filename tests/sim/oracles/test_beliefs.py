@@ -7,12 +7,12 @@ from dataclasses import dataclass
 import pytest
 
 from quorker_sim.cases.case import Case, NetworkKnobs
+from quorker_sim.members.world import Traps, World
+from quorker_sim.network.links import Network
 from quorker_sim.oracles.beliefs import Beliefs
 from quorker_sim.oracles.checks import Oracles, Violation
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import Call, Kernel
-from quorker_sim.world.network import Network
-from quorker_sim.world.trace import Trace
-from quorker_sim.world.world import Traps, World
 
 
 @dataclass

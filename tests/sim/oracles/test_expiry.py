@@ -8,8 +8,8 @@ from quorker_sim.cases.case import Case, JobsKnobs
 from quorker_sim.oracles import expiry
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.jobs_cluster import JobsCluster
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS
-from quorker_sim.world.trace import Trace
 
 
 def finished_run():

@@ -19,8 +19,8 @@ from quorker_sim.disks.file_disk import FileDisk
 from quorker_sim.oracles.checks import Oracles, Violation
 from quorker_sim.runs.cluster import Cluster, run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, Kernel
-from quorker_sim.world.trace import Trace
 
 CASE = Case(seed=1, chaos_ns=200 * MS)
 BASE = SnapshotMeta(1, 1, ConfState((1, 2, 3)))

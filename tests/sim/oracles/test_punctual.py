@@ -12,9 +12,9 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.punctual import LAG_MS, Punctual
 from quorker_sim.oracles.schedules import Schedules
 from quorker_sim.runs.jobs_cluster import JobsCluster
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.kernel import MS
-from quorker_sim.world.trace import Trace
 from tests.support.lone_store import FIRST_WT, LoneStore
 
 PLANNED = 5_000

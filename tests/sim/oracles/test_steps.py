@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.campaign.coverage import WITH_STEPS
 from quorker_sim.cases.case import Case, JobsKnobs, at_level
+from quorker_sim.cases.coverage import WITH_STEPS
 from quorker_sim.cases.limits import check_case
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.hunt import hunt

@@ -16,8 +16,8 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.levels import Levels
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, SECOND
-from quorker_sim.world.trace import Trace
 
 OLD, NEW = FIRST_LEVEL, NEWEST
 CASE = Case(

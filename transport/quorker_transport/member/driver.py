@@ -24,7 +24,7 @@ waits (decision 13). `pump_now` and `pump_for_caller` pump in the calling task, 
 the driver's task.
 
 `run_timer` supplies the time, seals an idle log, allocates the next segment and checks the free
-space. The simulator's twin of this module is `quorker_sim.world.host`.
+space. The simulator's twin of this module is `quorker_sim.members.host`.
 """
 
 from __future__ import annotations

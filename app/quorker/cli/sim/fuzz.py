@@ -17,7 +17,6 @@ from quorker.cli.output import print_fields, print_json, print_note
 from quorker.cli.sim.runs import Output, writing
 from quorker.cli.values import DurationOption, option
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
-from quorker_sim.campaign.coverage import never_seen
 from quorker_sim.campaign.fuzz import (
     Campaign,
     Plan,
@@ -27,6 +26,7 @@ from quorker_sim.campaign.fuzz import (
     try_folder,
     write_failure,
 )
+from quorker_sim.cases.coverage import never_seen
 from quorker_sim.cases.expansion import PROFILES, SHORT, expand
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import replay_line, seed_line

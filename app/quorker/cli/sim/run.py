@@ -32,6 +32,7 @@ from quorker_sim.cases.case import Case, FaultKind, OpKind, Point
 from quorker_sim.cases.expansion import PROFILES
 from quorker_sim.cases.keys import NOTES, sections
 from quorker_sim.cases.limits import check_case, checked_seed
+from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.real_stack import converted, unused_settings
 from quorker_sim.cases.scenario import Expect, Scenario, judge, load, shipped, unreached
 from quorker_sim.mutants import matrix
@@ -39,7 +40,6 @@ from quorker_sim.mutants.catalogue import MUTANTS, fast, mutant_named
 from quorker_sim.mutants.hunt import overlooked, replay, run_with
 from quorker_sim.mutants.matrix import Row
 from quorker_sim.mutants.mutant import Mutant
-from quorker_sim.oracles.names import ORACLES
 
 DESCRIPTION_WIDTH: Final = 90
 SEEDS: Final = 3  # of each profile in `check-determinism`

@@ -12,7 +12,7 @@ from typing import Any
 from quorker_sim.experiments.playground.jobs import JobRow
 from quorker_sim.experiments.playground.session import Playground
 from quorker_sim.experiments.views import NodeView, view_of
-from quorker_sim.world.host import leader_of
+from quorker_sim.members.host import leader_of
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,9 +6,9 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple
 
 from quorker_core.raft.messages import Entry
+from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.experiments.playground.jobs import JobBoard
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.oracles.names import ORACLES
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.runs.phases import Phases
 from quorker_sim.stories.story import Event, Kind, Story

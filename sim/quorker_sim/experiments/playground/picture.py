@@ -14,13 +14,13 @@ from quorker_sim.experiments.playground.controls import SENTENCES
 from quorker_sim.experiments.playground.jobs import JobRow, commands_in
 from quorker_sim.experiments.playground.narration import Narration
 from quorker_sim.experiments.views import DOWN, NodeView, view_of
+from quorker_sim.members.host import Host, leader_of
+from quorker_sim.members.replica_node import ReplicaNode
 from quorker_sim.oracles.checks import has_quorum
 from quorker_sim.runs.phases import Phases
-from quorker_sim.runs.replica_node import ReplicaNode
 from quorker_sim.stories.story import Event
 from quorker_sim.stories.words import shortened
 from quorker_sim.world.clock import EPOCH_MS
-from quorker_sim.world.host import Host, leader_of
 from quorker_sim.world.kernel import MS
 
 Data: TypeAlias = dict[str, Any]

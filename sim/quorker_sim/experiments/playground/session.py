@@ -15,6 +15,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, DiskKnobs, JobsKnobs, NetworkKnobs, RaftKnobs, by_time
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.scenario import Scenario, dump
+from quorker_sim.cases.sizes import resized
 from quorker_sim.experiments.playground.controls import SENTENCES, Controls
 from quorker_sim.experiments.playground.narration import Narration
 from quorker_sim.experiments.playground.picture import ends_of, picture_of
@@ -23,9 +24,8 @@ from quorker_sim.mutants.mutant import planted
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.cluster import BUGS, build
 from quorker_sim.stories.story import Story
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, SECOND
-from quorker_sim.world.sizes import resized
-from quorker_sim.world.trace import Trace
 
 SESSION_MS: Final = 300_000
 EVENTS_MAX: Final = 200_000

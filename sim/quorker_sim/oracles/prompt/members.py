@@ -29,8 +29,8 @@ from quorker_core.raft.effects import LeaderChanged, Persist
 from quorker_core.raft.messages import NOBODY, NORMAL, NodeId
 from quorker_core.wire.records import session_of
 from quorker_core.wire.requests import ProposeRefused
+from quorker_sim.network.connection import SimConnection
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.world.connection import SimConnection
 
 ANSWERS: Final = "members answer at once"
 NOTABLE: Final = frozenset({Persist, Forward, Refused, LeaderChanged})

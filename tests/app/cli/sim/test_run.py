@@ -14,9 +14,9 @@ from quorker.cli.sim.program import VERBS
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.case import Case
+from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.replay import replay_line
 from quorker_sim.mutants.catalogue import MUTANTS
-from quorker_sim.oracles.names import ORACLES
 
 pytestmark = pytest.mark.slow
 

@@ -28,22 +28,22 @@ from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import AFTER_APPLY, BEFORE_APPLY, JobsKnobs, MachineKnobs, Point
 from quorker_sim.disks.disk import LogDisk
+from quorker_sim.members.host import Host, ignore
+from quorker_sim.members.membership import address_of
+from quorker_sim.members.world import World
+from quorker_sim.network.connection import SimConnection, SimQuery
+from quorker_sim.network.links import KIND_SHIFT
 from quorker_sim.oracles.bounds import LogBounds
 from quorker_sim.oracles.checks import FIRST, Violation
 from quorker_sim.oracles.memory import LogShare, weigh
 from quorker_sim.oracles.prompt.members import WatchedMember
-from quorker_sim.runs.membership import address_of
 from quorker_sim.stories.story import Kind
+from quorker_sim.stories.trace import What
 from quorker_sim.stories.words import Forwarded
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.connection import SimConnection, SimQuery
-from quorker_sim.world.host import Host, ignore
 from quorker_sim.world.kernel import MS, Call
 from quorker_sim.world.naming import BETWEEN_MEMBERS
-from quorker_sim.world.network import KIND_SHIFT
 from quorker_sim.world.randomness import Stream, key
-from quorker_sim.world.trace import What
-from quorker_sim.world.world import World
 
 NEVER: Final = 1 << 40
 WEIGH_EVERY: Final = 16  # times that a member is quiet again

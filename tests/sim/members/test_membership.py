@@ -11,10 +11,10 @@ from quorker_core.jobs.commands.catalogue import SetRangeInHash
 from quorker_core.member.log_time import batch_in
 from quorker_core.raft.messages import Entry, EntryKind
 from quorker_sim.cases.expansion import JOBS_CHURN, expand
+from quorker_sim.members.membership import check_addresses
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.jobs_cluster import JobsCluster
-from quorker_sim.runs.membership import check_addresses
-from quorker_sim.world.trace import Trace
+from quorker_sim.stories.trace import Trace
 from tests.core.member.conftest import Cluster, config_of, start_of
 
 RUNS_MAX = 10

@@ -13,9 +13,9 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from quorker_sim.cases.case import NetworkKnobs
+from quorker_sim.network.wire import Wire, size_of
 from quorker_sim.world.kernel import SECOND, Call, Kernel
 from quorker_sim.world.randomness import LATENCIES, MILLION, key, latency_ns, mix
-from quorker_sim.world.wire import Wire, size_of
 
 KIND_SHIFT: Final = 50  # a message's name begins with its kind
 BURST_BYTES: Final = 16 << 10  # what a narrow link takes at once after a pause

@@ -9,8 +9,8 @@ from typing import Final
 
 import pytest
 
+from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.mutants.catalogue import MUTANTS
-from quorker_sim.oracles.names import ORACLES
 
 ROOT: Final = Path(__file__).parents[3]
 TABLE: Final = tomllib.loads((ROOT / "tests/oracles.toml").read_text())

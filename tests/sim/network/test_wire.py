@@ -18,12 +18,12 @@ from quorker_core.raft.messages import (
 from quorker_core.wire.frames import FrameReader
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import Case, Fault, FaultKind, NetworkKnobs, Op, OpKind
+from quorker_sim.network.links import Network
+from quorker_sim.network.wire import LIMITS, Forwarded, Wire, pieces, size_of
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.cluster import Cluster, run_case
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, Call, Kernel
-from quorker_sim.world.network import Network
-from quorker_sim.world.trace import Trace
-from quorker_sim.world.wire import LIMITS, Forwarded, Wire, pieces, size_of
 
 ENTRIES = tuple(Entry(3, index, b"x" * index) for index in range(7, 40))
 SAID: tuple[tuple[Any, Any], ...] = (

@@ -15,14 +15,14 @@ from quorker_core.raft.effects import Accepted, Apply, Dropped, InstallState, Le
 from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_sim.cases.case import AFTER_APPLY, BEFORE_APPLY, Point
 from quorker_sim.disks.disk import LogDisk
+from quorker_sim.members.host import Host, ignore
+from quorker_sim.members.world import World
 from quorker_sim.oracles.checks import next_state
 from quorker_sim.oracles.prompt.raft import WatchedRaft
 from quorker_sim.stories.story import Kind
+from quorker_sim.stories.trace import What
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.host import Host, ignore
 from quorker_sim.world.kernel import Call
-from quorker_sim.world.trace import What
-from quorker_sim.world.world import World
 
 APPLIED: Final = int(What.APPLIED)
 FEW_BYTES: Final = 200  # an append of so many carries one or two entries

@@ -10,11 +10,11 @@ from quorker_core.member.member import Member
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, RaftKnobs, Target, at_level
 from quorker_sim.cases.limits import check_case
+from quorker_sim.members.host import leader_of
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
-from quorker_sim.world.host import leader_of
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, SECOND
-from quorker_sim.world.trace import Trace
 
 CASE = Case(
     seed=1,

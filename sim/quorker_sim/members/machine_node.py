@@ -14,12 +14,12 @@ from quorker_core.member.machine_store import MachineStore, store_type
 from quorker_core.member.state_machine import READ_QUERY, StateMachine, unpack_value
 from quorker_core.raft.messages import NodeId
 from quorker_sim.disks.disk import LogDisk
+from quorker_sim.members.member_node import MemberNode
+from quorker_sim.members.world import World
+from quorker_sim.network.connection import SimConnection, SimQuery
 from quorker_sim.oracles.machines import CheckedMachine
-from quorker_sim.runs.member_node import MemberNode
 from quorker_sim.stories.words import machine_reply_words, value_words
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.connection import SimConnection, SimQuery
-from quorker_sim.world.world import World
 
 
 @dataclass(frozen=True, slots=True)

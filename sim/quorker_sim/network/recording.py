@@ -13,10 +13,10 @@ from simpy.core import SimTime
 from simpy.events import NORMAL, EventPriority
 
 from quorker_sim.cases.case import NetworkKnobs
+from quorker_sim.network.links import Network
 from quorker_sim.stories.story import NOTHING, Kind, Story
 from quorker_sim.stories.words import answered, asks, line_words, message_details, message_words
 from quorker_sim.world.kernel import Call, Kernel
-from quorker_sim.world.network import Network
 
 
 class RecordingKernel(Kernel):

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from quorker_sim.cases.case import NetworkKnobs
+from quorker_sim.network.links import BURST_BYTES, KIND_SHIFT, Network
 from quorker_sim.world.kernel import MS, SECOND, Call, Kernel
-from quorker_sim.world.network import BURST_BYTES, KIND_SHIFT, Network
 from quorker_sim.world.randomness import LATENCIES, MILLION, latency_ns
 
 

@@ -13,8 +13,8 @@ from quorker_core.raft.config import DurableState, RaftConfig
 from quorker_core.raft.core import Raft
 from quorker_core.raft.effects import Role
 from quorker_core.raft.messages import ConfState, HardState, SnapshotMeta
-from quorker_sim.campaign.coverage import IN_BURSTS, NOTED, SITUATIONS, never_seen, wanted_of
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, NetworkKnobs, Op, OpKind, Target
+from quorker_sim.cases.coverage import IN_BURSTS, NOTED, SITUATIONS, never_seen, wanted_of
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.disks.file_disk import MachineDied, Trouble

@@ -13,10 +13,10 @@ from typing import Any, Protocol, TypeAlias
 
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.wire.requests import ProposeRefused
-from quorker_sim.stories.recording import across
+from quorker_sim.members.world import World
+from quorker_sim.network.recording import across
 from quorker_sim.world.kernel import Call
 from quorker_sim.world.randomness import LATENCIES, key, latency_ns, mix
-from quorker_sim.world.world import World
 
 Act: TypeAlias = Callable[..., None]
 

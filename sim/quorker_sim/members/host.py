@@ -19,16 +19,16 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import DataLoss, InstallSnapshot, NodeId, SnapshotMeta, VoteResponse
 from quorker_sim.cases.case import DURABLE, PERSIST_ISSUED, RELEASED, Point, RaftKnobs
 from quorker_sim.disks.disk import LogDisk
+from quorker_sim.members.world import World
+from quorker_sim.network.recording import inbox_for
 from quorker_sim.oracles.bookkeeping import check_windows
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.stories.recording import inbox_for
 from quorker_sim.stories.story import NEMESIS, Kind
+from quorker_sim.stories.trace import What
 from quorker_sim.stories.words import conf_words, persist_words
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, Call
 from quorker_sim.world.naming import name_of
-from quorker_sim.world.trace import What
-from quorker_sim.world.world import World
 
 FLUSHED: Final = int(What.DURABLE)
 ROLE_CODES: Final = {role: code for code, role in enumerate(e.Role)}

@@ -7,12 +7,12 @@ from dataclasses import dataclass, field
 
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Case, Point, Trap
+from quorker_sim.network.links import Network
 from quorker_sim.oracles.checks import Oracles
 from quorker_sim.oracles.elections import Elections
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import Kernel
 from quorker_sim.world.naming import kind_of
-from quorker_sim.world.network import Network
-from quorker_sim.world.trace import Trace
 
 
 @dataclass(slots=True)

@@ -18,13 +18,13 @@ from simpy.events import ProcessGenerator
 
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Case, FaultKind, NetworkKnobs
+from quorker_sim.members.host import Host, leader_of
+from quorker_sim.members.membership import CHANGES
+from quorker_sim.members.world import World
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.runs.membership import CHANGES
 from quorker_sim.stories.story import NEMESIS, Kind
-from quorker_sim.world.host import Host, leader_of
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
-from quorker_sim.world.world import World
 
 AWAY: Final = 4  # upper election timeouts
 SETTLES: Final = 3

@@ -1,0 +1,1 @@
+"""Simulates the members of a cluster: the machine, and the Raft core with what it replicates."""

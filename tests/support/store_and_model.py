@@ -9,10 +9,10 @@ import pytest
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_entry, encode_entry, encode_group
+from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables import FIRST_LEVEL
 from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.store_invariants import check_store

@@ -221,7 +221,7 @@ def _new_record(call: StepCall, state: StepState, value: bytes, tries: int, bega
 
 def _retry_delay_ms(call: StepCall, tries: int, failure: Failure) -> int | None:
     """Return the time until the next try, or None if there is none."""
-    from quorker_core.jobs.kernel.leases import retry_delay_ms
+    from quorker_core.jobs.records.retries import retry_delay_ms
 
     retry = call.step.retry
     if failure.kind == qualified_name(ResultNotStored) or not may_retry(retry.headers(), failure.error_types):

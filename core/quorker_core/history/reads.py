@@ -54,8 +54,8 @@ def newest_record(archive: Archive, job_id: str, lt: int) -> Record | None:
 
 
 def _empty_like(tables: Tables) -> Tables:
-    empty = Tables(tables.limits, tables.epoch)
-    empty.lt, empty.wt, empty.level = tables.lt, tables.wt, tables.level
+    empty = Tables(tables.at_level, tables.epoch)
+    empty.lt, empty.wt = tables.lt, tables.wt
     return empty
 
 

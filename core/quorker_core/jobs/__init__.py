@@ -6,25 +6,19 @@ Nothing in this package reads a clock, draws a random number or does I/O. Each e
 times from the leader. Log time (`lt`) never goes back, and measures leases and retention. Wall time
 (`wt`) is what schedules and people use.
 
-`JobStore.apply` handles an entry in four steps:
+Read `kernel/` first. It is a complete queue of leased jobs, and knows none of the features. It
+builds on `commands/`, the format of the log, and on `records/`, the format of the state.
 
-* It decodes each command (`commands/`). A command that its session has sent before gets the stored
-  reply, so a retry never takes effect twice.
+Each feature has one folder with its commands, tables, handlers and queries: `tenants`, `debounce`,
+`steps`, `history`, `batches`, `schedules`, `storage_api`, `locks`, `options`, `workers` and
+`operators`. A feature calls the kernel and other features directly. The kernel reaches features
+only through these files, each of which lists them in a fixed order:
 
-* A rule (`rules/`) refuses the command before changing anything, or applies all of it to the tables
-  (`tables/`). Every change of a job's state goes through `rules/transitions.py`.
-
-* After the last command, continuations of ended jobs are released, and waiting jobs are granted to
-  sessions with free slots. Each grant has a token, which fences the worker's reports.
-
-* The replies, the grants and the sizes of the tables are hashed into `chain`. Members compare these
-  digests to detect divergence.
-
-Time alone changes nothing. The leader asks `JobStore.due` what has expired or become due, and
-proposes commands for it (`maintenance.py`). Each such command handles a bounded number of records.
-
-Queries (`queries/`) read indexes and change no replicated state. A snapshot (`snapshot.py`) copies
-the tables quickly, and encodes the copy while the store continues.
+* `store.py` fills in the kernel's hooks, such as "may this job start?".
+* `tables.py` adds the tables, in the order of a snapshot.
+* `maintenance.py` collects what is due. Time alone changes nothing: the leader asks `JobStore.due`
+  what has expired, and proposes commands for it.
+* `levels.py` lists the handlers, and `queries/catalogue.py` the queries, which change nothing.
 
 During an upgrade, members of different versions apply the same log. Any change to a reply, a
 counted size or a snapshot row therefore needs a new level (`levels.py`).

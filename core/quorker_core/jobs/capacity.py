@@ -1,8 +1,8 @@
-"""Checks the store's capacity for new jobs, batches and queues, and evicts records to free it.
+"""Checks the store's capacity for new jobs, and evicts records to free it.
 
 From level 4 on, a full store evicts ended jobs before it refuses a new one: first the one whose
 retention would end first. Each job stays for the least retention, unless it was deleted, and as
-long as a continuation or a callback may read it (`JobIndex.read_later`). Names of unused queues do
+long as a continuation or a callback may read it (`Listings.read_later`). Names of unused queues do
 not count.
 
 From level 5 on, failed jobs are evicted last, and only while they fill more than half of the store
@@ -18,10 +18,9 @@ from heapq import merge
 from itertools import islice
 from typing import Final, NamedTuple
 
-from quorker_core.jobs.batches.table import JobBatch
+from quorker_core.jobs.batches.members import forget_member
 from quorker_core.jobs.commands.outcome import Reply, rejected
 from quorker_core.jobs.history.moving import record_evicted
-from quorker_core.jobs.kernel.transitions import forget_member
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, ENDED, FAILED
 from quorker_core.jobs.records.retention import Expiry
@@ -158,7 +157,7 @@ def _results(
 def _removable(tables: Tables, rows: Iterable[Expiry], needed: Collection[str]) -> Iterator[Job]:
     """Yield the jobs of these rows that have ended long enough ago, and that nothing needs."""
     for _, _, job_id in rows:
-        if job_id in tables.index.children or job_id in tables.unresolved or job_id in needed:
+        if job_id in tables.continuations.children or job_id in tables.unresolved or job_id in needed:
             continue
         job = tables.jobs[job_id]
         state = job.state
@@ -208,15 +207,15 @@ def least_retention_ms(tables: Tables) -> int:
     return int(setting) if setting and DIGITS.fullmatch(setting) else 0
 
 
-def note_age(tables: Tables, lt: int) -> None:
-    """Note the running number before log time moves to `lt`. The first item of `ages` is one
+def note_age(tables: Tables, lt: int, former_lt: int) -> None:
+    """Note the running number at the start of an entry. The first item of `ages` is one
     minimum retention old, so jobs that ended up to its number may be evicted."""
     least_ms, ages = least_retention_ms(tables), tables.ages
     if not least_ms:
         ages.clear()
         return
     if not ages or lt - ages[-1][0] > least_ms // AGES:
-        ages.append((tables.lt, tables.order))
+        ages.append((former_lt, tables.order))
     while len(ages) > 1 and ages[1][0] + least_ms <= lt:
         del ages[0]
 
@@ -237,56 +236,3 @@ def evict(tables: Tables, job: Job) -> int:
     if job.spec.batch_id:
         forget_member(tables, job.spec.batch_id, job.state)
     return entries
-
-
-# --- batches and queues ---
-
-
-def check_batch_capacity(tables: Tables, needed: Iterable[str]) -> Reply | None:
-    """Return a refusal if there are too many batches and none can be evicted."""
-    count, limit = len(tables.batches), tables.limits.max_batches
-    if count < limit or _ended_batch(tables, needed):
-        return None
-    return rejected("store_full", f"there are {count} batches of {limit}")
-
-
-def evict_for_batch(tables: Tables, needed: Iterable[str]) -> None:
-    batch = _ended_batch(tables, needed) if len(tables.batches) >= tables.limits.max_batches else None
-    if batch is not None:
-        tables.batches.remove(batch)
-
-
-def _ended_batch(tables: Tables, needed: Iterable[str]) -> JobBatch | None:
-    if not tables.at_level.makes_room:
-        return None
-    batches = (tables.batches[batch_id] for _, batch_id in islice(tables.batches.expiry, PASSED_OVER_MAX))
-    is_needed = {*needed, *tables.index.read_later, *tables.unresolved}
-    return next((batch for batch in batches if batch.reference not in is_needed), None)
-
-
-def check_queue_capacity(tables: Tables, names: dict[str, None]) -> Reply | None:
-    """Return a refusal if creating these queues would exceed the limit."""
-    limit, count = tables.limits.max_queues, len(tables.queues)
-    fresh = sum(name not in tables.queues for name in names)
-    if not fresh or count + fresh <= limit:
-        return None
-    if tables.at_level.makes_room and count + fresh - len(unused_queues(tables, names)) <= limit:
-        return None
-    return rejected("store_full", f"there are {count} queues of {limit}")
-
-
-def unused_queues(tables: Tables, needed: Collection[str] = ()) -> list[str]:
-    """Return queues without entries, leases, ready sessions and pause."""
-    return [
-        name
-        for name, queue in tables.queues.items()
-        if not (queue.length or queue.fetched or queue.ready or queue.paused) and name not in needed
-    ]
-
-
-def drop_unused_queues(tables: Tables) -> int:
-    """Remove the unused queues, and return how many there were."""
-    names = unused_queues(tables)
-    for name in names:
-        del tables.queues[name]
-    return len(names)

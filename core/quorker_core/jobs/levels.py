@@ -1,8 +1,8 @@
-"""Defines the levels of the job store's rules. Members agree on the level through the log.
+"""Defines the levels of the job store. Members agree on the level through the log.
 
-A released level never changes, so a changed rule needs a new one: `LEVEL_7 = replace(LEVEL_6,
+A released level never changes, so changed behaviour needs a new one: `LEVEL_7 = replace(LEVEL_6,
 ...)`. Commands, fields and handlers name their first level where they are defined. Every other
-difference is a field of `Level`, which rules test instead of the level's number.
+difference is a field of `Level`, which handlers test instead of the level's number.
 docs/contributing.md has the steps.
 """
 
@@ -10,32 +10,43 @@ from __future__ import annotations
 
 from dataclasses import replace
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
+import msgpack  # type: ignore[import-untyped]  # no stubs are published
+
+from quorker_core.errors import CorruptionError
 from quorker_core.jobs import maintenance
+from quorker_core.jobs.batches import handlers as batches
+from quorker_core.jobs.capacity import begin_ages
 from quorker_core.jobs.commands import catalogue as commands
-from quorker_core.jobs.history import moving as history
-from quorker_core.jobs.history import recall
-from quorker_core.jobs.kernel import enqueue, leases, sessions
+from quorker_core.jobs.commands.bounds import FIRST_LEVEL
+from quorker_core.jobs.history import moving, recall
+from quorker_core.jobs.kernel import enqueue, expiry, leases, sessions
 from quorker_core.jobs.kernel.handlers import handlers_at
+from quorker_core.jobs.kernel.snapshot import read_head
 from quorker_core.jobs.locks import handlers as locks
 from quorker_core.jobs.operators import audit, control, restore
+from quorker_core.jobs.options import enqueue as enqueue_options
+from quorker_core.jobs.options import job_logs
+from quorker_core.jobs.records.jobs import Job, StateRecord
 from quorker_core.jobs.records.level import Level
 from quorker_core.jobs.records.table import MEASURED_WEIGHTS
-from quorker_core.jobs.schedules import handlers as recurring
+from quorker_core.jobs.schedules import handlers as schedules
+from quorker_core.jobs.schedules.clocks import derive_fired_slots
 from quorker_core.jobs.steps import handlers as steps
 from quorker_core.jobs.storage_api import handlers as storage_api
-from quorker_core.jobs.tables import FIRST_LEVEL
-from quorker_core.jobs.tenants import handlers as run_rules
+from quorker_core.jobs.tables import Tables
+from quorker_core.jobs.tenants import handlers as tenants
 from quorker_core.jobs.tenants import lending
 from quorker_core.jobs.workers import prefetch
 
+_codec: Any = msgpack
+
 HANDLER_MODULES: Final = (
-    audit, control, enqueue, history, leases, lending, locks, maintenance, prefetch, recall, recurring,
-    restore, run_rules, sessions, steps, storage_api,
+    enqueue, expiry, leases, sessions, maintenance, audit, batches, control, enqueue_options, job_logs,
+    lending, locks, moving, prefetch, recall, restore, schedules, steps, storage_api, tenants,
 )  # fmt: skip
 """Importing these modules registers the handlers of all commands."""
-
 
 LEVEL_3: Final = Level(
     FIRST_LEVEL,
@@ -109,5 +120,47 @@ LEVEL_6: Final = replace(
     separates_debounces=True,
 )
 
-LEVELS: Final = {rules.level: rules for rules in (LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6)}
+LEVELS: Final = {each.level: each for each in (LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6)}
 NEWEST: Final = max(LEVELS)
+
+
+def level_of(begin: bytes) -> int:
+    """Return the level of a snapshot from its first bytes, or 0 if the bytes are not recognized."""
+    unpacker = _codec.Unpacker(use_list=False)
+    unpacker.feed(begin)
+    try:
+        return read_head(unpacker.unpack(), LEVELS)[0]
+    except (ValueError, CorruptionError, _codec.UnpackException):
+        return 0
+
+
+def carry_over(tables: Tables, former: Level) -> None:
+    """Adapt the state that an earlier level has left to the store's new level."""
+    level = tables.at_level
+    tables.limits = level.add_limits(tables.limits)
+    if level.follows_clock and not former.follows_clock:
+        _derive_delays(tables)
+        derive_fired_slots(tables)
+    if level.makes_room and not former.makes_room:
+        begin_ages(tables)
+    if level.has_exact_quotas:
+        tables.queues.tenants.miscounts.clear()
+
+
+def _derive_delays(tables: Tables) -> None:
+    """Derive the log times at which delays end. The wall time of level 3 may be years ahead."""
+    ahead = tables.lt - tables.wt
+    for due_wt, order, job_id in tables.index.schedule:
+        job = tables.jobs[job_id]
+        if due_wt != job.spec.at_wt and job.current is not None:
+            due_lt = max(1, due_wt + ahead)
+            tables.jobs[job_id] = _with_due_lt(job, job.current, due_lt)
+            tables.index.delays.add((due_lt, order, job_id))
+            tables.jobs.pack_if_due()
+
+
+def _with_due_lt(job: Job, old: StateRecord, due_lt: int) -> Job:
+    """Return the job with a due log time in its current state. Its size does not change."""
+    new = old._replace(data=(*old.data, ("due_lt", due_lt)))
+    states = tuple([new if record is old else record for record in job.states])
+    return job._replace(current=new, states=states)

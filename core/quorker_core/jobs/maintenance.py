@@ -1,4 +1,4 @@
-"""Handles the passing of time: due jobs, expired records and overdue leases.
+"""Collects what is due in the kernel and in each feature, and applies it in a fixed order.
 
 Everything is checked again when it is applied, as members never act on their own clocks. An idle
 store has nothing due, so an idle cluster writes nothing.
@@ -7,11 +7,11 @@ store has nothing due, so an idle cluster writes nothing.
 from __future__ import annotations
 
 from dataclasses import replace
-from itertools import islice, takewhile
 from operator import itemgetter
 from typing import Final
 
-from quorker_core.jobs.capacity import drop_unused_queues, evict
+from quorker_core.jobs.batches.handlers import evict_batches
+from quorker_core.jobs.capacity import evict
 from quorker_core.jobs.commands.catalogue import (
     AdvanceRecurring,
     ClaimDigest,
@@ -24,21 +24,19 @@ from quorker_core.jobs.commands.catalogue import (
     encode,
 )
 from quorker_core.jobs.commands.outcome import OK, DigestClaim, Reply, done, rejected
-from quorker_core.jobs.kernel.clocks import CLOCK_ERROR_MS, next_delay, set_back_ms
-from quorker_core.jobs.kernel.dispatch import expire_late
-from quorker_core.jobs.kernel.enqueue import delete_waiting, resolve
+from quorker_core.jobs.kernel.clocks import CLOCK_ERROR_MS, set_back_ms
+from quorker_core.jobs.kernel.expiry import enqueue_due, expired_jobs, time_out_overdue
 from quorker_core.jobs.kernel.handlers import handles
-from quorker_core.jobs.kernel.leases import lose, time_out
-from quorker_core.jobs.kernel.transitions import enter
 from quorker_core.jobs.locks.handlers import expire_locks
-from quorker_core.jobs.records.lifecycle import ENQUEUED
+from quorker_core.jobs.options.continuations import delete_waiting, resolve
+from quorker_core.jobs.options.deadlines import expire_late
 from quorker_core.jobs.records.limits import Limits
 from quorker_core.jobs.schedules.plan import due_steps, next_slot_due
 from quorker_core.jobs.steps.waits import end_due_waits
+from quorker_core.jobs.storage_api.fetching import reclaim_fetched
 from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.tenants.handlers import sweep
 
-KEPT_BATCH_MS: Final = 24 * 3600 * 1000
 _INSTANT: Final = itemgetter(0)
 
 
@@ -51,7 +49,7 @@ def expire_records(tables: Tables, command: ExpireRecords) -> Reply:
     locks = expire_locks(tables, limit)
     batches = evict_batches(tables, limit)
     if tables.at_level.makes_room:
-        drop_unused_queues(tables)
+        tables.queues.drop_unused()
     return done(evicted + orphans + others + locks + batches)
 
 
@@ -63,29 +61,8 @@ def maintain(tables: Tables, command: Maintain) -> tuple[int, int, int, int, int
     tables.unique_keys.expire_due(tables.lt, limit)
     collections = tables.collections.expire_due(tables.lt, limit)
     locks = expire_locks(tables, limit)
-    reclaimed = _reclaim_fetched(tables, command.invisibility_ms, limit) + _time_out(tables, limit)
-    return evicted, orphans, reclaimed, locks, collections, drop_unused_queues(tables)
-
-
-def _reclaim_fetched(tables: Tables, invisibility_ms: int, limit: int) -> int:
-    """Reclaim leases that were not renewed in time, newest first, so that the oldest job ends up at
-    the head of its queue."""
-    stale: list[int] = []
-    for token in tables.leases.fetched:
-        if tables.leases[token].since_lt + invisibility_ms > tables.lt or len(stale) >= limit:
-            break
-        stale.append(token)
-    for token in reversed(stale):
-        if token in tables.leases:  # a quarantine may have taken it along
-            lose(tables, tables.leases[token], "its fetch was not renewed")
-    return len(stale)
-
-
-def _time_out(tables: Tables, limit: int) -> int:
-    due = [token for deadline_lt, token in tables.leases.deadlines.page(0, limit) if deadline_lt <= tables.lt]
-    for token in due:
-        time_out(tables, token)
-    return len(due)
+    reclaimed = reclaim_fetched(tables, command.invisibility_ms, limit) + time_out_overdue(tables, limit)
+    return evicted, orphans, reclaimed, locks, collections, tables.queues.drop_unused()
 
 
 def due_commands(
@@ -185,43 +162,22 @@ def evict_jobs(tables: Tables, limit: int) -> tuple[int, int]:
     Continuations that still wait for an evicted job are deleted first, and count as well.
     """
     evicted = orphans = spent = 0
-    children = tables.index.children
-    expired = takewhile(lambda expiry: expiry[0] <= tables.lt, tables.index.expiring())
-    for expires_lt, _, job_id in [*islice(expired, limit)]:
+    children = tables.continuations.children
+    for expires_lt, _, job_id in expired_jobs(tables, limit):
         if spent >= limit or job_id in tables.unresolved:
             break  # continuations of an end that is not yet handled are released first
         job = tables.jobs[job_id]
         if job.expires_lt != expires_lt:
-            continue  # it was a continuation of one before it
+            continue  # It waited for an earlier job of this list, and was deleted just now.
         if job_id in children:
             spent += delete_waiting(tables, job_id, limit - spent)
             if job_id in children:
-                break  # the next batch continues with them
+                break  # the next command continues with them
             job = tables.jobs[job_id]
         spent += 1
         orphans += evict(tables, job)
         evicted += 1
     return evicted, orphans
-
-
-def evict_batches(tables: Tables, limit: int) -> int:
-    """Evict up to `limit` expired batches, after deleting what still waits for them. Returns how
-    many."""
-    evicted = spent = 0
-    for expires_lt, batch_id in tables.batches.expiry.page(0, limit):
-        batch = tables.batches[batch_id]
-        reference = batch.reference
-        if expires_lt > tables.lt or spent >= limit or reference in tables.unresolved:
-            break
-        if reference in tables.steps.kept:  # A durable job can still read it.
-            tables.batches.change(batch, batch._replace(expires_lt=tables.lt + KEPT_BATCH_MS))
-            continue
-        spent += 1 + delete_waiting(tables, reference, limit - spent)
-        if reference in tables.index.children:
-            break  # the next batch continues with them
-        tables.batches.remove(batch)
-        evicted += 1
-    return evicted
 
 
 def next_start(tables: Tables) -> int | None:
@@ -238,17 +194,8 @@ def release_due(tables: Tables, command: ReleaseDue) -> Reply:
     limit = tables.limits.piece
     sweep(tables)
     expired = expire_late(tables, limit)
-    rows = tables.index.schedule.page(0, limit)
-    due = {job_id: None for due_wt, _, job_id in rows if due_wt <= tables.wt}
-    for due_lt, _, job_id in tables.index.delays.page(0, limit - len(due)):
-        if due_lt + CLOCK_ERROR_MS <= tables.lt:
-            due[job_id] = None
-    for job_id in due:
-        job = tables.jobs[job_id]
-        reason = f"retry {job.failures}" if job.failures else "due"
-        job = enter(tables, job, ENQUEUED, reason)
-        tables.append_to_queue(job.spec.queue, job.spec.priority, job_id)
-    return done(expired + len(due) + end_due_waits(tables, limit) + resolve(tables, limit))
+    due = enqueue_due(tables, limit)
+    return done(expired + due + end_due_waits(tables, limit) + resolve(tables, limit))
 
 
 @handles(ClaimDigest)
@@ -258,3 +205,11 @@ def claim_digest(tables: Tables, command: ClaimDigest) -> Reply:
         return rejected("bad_command", "only members make claims about digests")
     tables.outcome.claims.append(DigestClaim(command.index, command.node, command.digest))
     return OK
+
+
+def next_delay(tables: Tables) -> int | None:
+    """Return the earliest log time at which a delay has passed, whatever the wall clock says."""
+    first, wait = tables.index.delays.head, tables.steps.by_lt.head
+    if wait and (not first or wait[0] < first[0]):
+        return wait[0] + CLOCK_ERROR_MS
+    return first[0] + CLOCK_ERROR_MS if first else None

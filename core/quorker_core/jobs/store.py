@@ -1,85 +1,44 @@
-"""Applies log entries: turns their bytes into replies and notices, in the same way on every member.
+"""Joins the kernel and the features into the job store.
 
-`apply` is total: meaningless bytes have no effect, a bad command is refused, and neither affects
-other commands. A command is refused before it changes anything, or carried out as a whole.
-`levels` says which function carries out which command.
+`JobStore` fills in the kernel's hooks (`kernel/hooks.py`). Each hook calls the features in a fixed
+order, which is part of the replicated behaviour: changing the order needs a new level.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from hashlib import blake2b
-from operator import itemgetter
-from typing import Any, Final
-from zlib import crc32
+from collections.abc import Iterable, Sequence
+from typing import Any
 
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
-
-from quorker_core.jobs import maintenance
-from quorker_core.jobs.capacity import begin_ages, drop_unused_queues, note_age
-from quorker_core.jobs.commands.batch import (
-    BadEntry,
-    CommandBatch,
-    decode_command,
-    decode_entry,
-    decode_group,
-    decode_numbered,
-)
-from quorker_core.jobs.commands.bounds import BadCommand
-from quorker_core.jobs.commands.catalogue import Command, RecallJobs, Wire
-from quorker_core.jobs.commands.outcome import ApplyResult, Deferred, Reply, rejected
+from quorker_core.jobs import capacity, maintenance
+from quorker_core.jobs.batches.members import recount
+from quorker_core.jobs.commands.bounds import FIRST_LEVEL, UNTIL_START, Headers
+from quorker_core.jobs.commands.declaration import Command
+from quorker_core.jobs.commands.new_job import TENANT_HEADER, NewJob
+from quorker_core.jobs.commands.outcome import ApplyResult, Reply, Value
+from quorker_core.jobs.commands.wire_form import Wire
+from quorker_core.jobs.history import recall
+from quorker_core.jobs.history.commands import RecallJobs
 from quorker_core.jobs.history.moving import MOVE_EVERY, move_surplus
-from quorker_core.jobs.history.recall import CHECKED_FIRST, CHECKED_IF_REFUSED, jobs_on_disk
-from quorker_core.jobs.kernel.clocks import carry_over, replan, set_back_ms
-from quorker_core.jobs.kernel.dispatch import open_due, settle
-from quorker_core.jobs.kernel.enqueue import resolve
-from quorker_core.jobs.kernel.sessions import end_session, resume
+from quorker_core.jobs.kernel.clocks import set_back_ms
+from quorker_core.jobs.kernel.queue_table import Queue
 from quorker_core.jobs.kernel.snapshot import SnapshotView, load, take
-from quorker_core.jobs.kernel.transitions import count_ended
-from quorker_core.jobs.levels import LEVELS
+from quorker_core.jobs.kernel.state import EPOCH_MAX, INDEX_MAX
+from quorker_core.jobs.levels import LEVELS, carry_over
+from quorker_core.jobs.locks.handlers import release_locks
+from quorker_core.jobs.operators.statistics import count_ended
+from quorker_core.jobs.options import continuations, deadlines, enqueue, unique_keys
 from quorker_core.jobs.queries import catalogue as queries
-from quorker_core.jobs.records.limits import DEFAULT_LIMITS, Limits
-from quorker_core.jobs.records.sessions import Session
-from quorker_core.jobs.tables import EPOCH_MAX, FIRST_LEVEL, INDEX_MAX, ORDINALS_FOR_COMMANDS, Tables
+from quorker_core.jobs.records.jobs import Job, StateData
+from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED, FAILED, SCHEDULED
+from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.sessions import Lease, LeaseKind, Session
+from quorker_core.jobs.schedules.clocks import replan
+from quorker_core.jobs.steps import lifecycle as steps
+from quorker_core.jobs.storage_api import fetching
+from quorker_core.jobs.tables import Tables
+from quorker_core.jobs.tenants.handlers import check_limits, count_start
+from quorker_core.jobs.workers import routing
 from quorker_core.jobs.workers.prefetch import serve_prefetches
-
-_codec: Any = msgpack
-_packer: Any = _codec.Packer(unicode_errors="surrogatepass")
-_reply_of: Callable[[tuple[int, int, Reply]], Reply] = itemgetter(2)
-CHAIN_BYTES: Final = 16
-
-
-def link(tables: Tables, data: bytes) -> bytes:
-    """Return the chain after this entry: a hash of its bytes, its outcome, and the sizes of the
-    tables.
-
-    It omits the texts of faults, which are for people and may differ between versions of Python.
-    """
-    outcome = tables.outcome
-    packed: bytes = _packer.pack(
-        (
-            tables.chain,
-            tables.applied_index,
-            crc32(data),
-            tables.lt,
-            tables.wt,
-            tables.order,
-            tables.state_bytes,
-            len(tables.jobs),
-            len(tables.leases),
-            len(tables.locks),
-            len(tables.sessions),
-            list(map(_reply_of, outcome.replies)),
-            [(to, payload[:2]) for to, _, payload in outcome.notices] if outcome.notices else [],
-            ",".join(outcome.finished),
-            len(outcome.faults),
-        )
-    )
-    return blake2b(packed, digest_size=CHAIN_BYTES).digest()
-
-
-WINDOW: Final = 4096  # from the oldest unacknowledged one; their replies are kept
-DEFERRED: Final = rejected("deferred")  # stands for no reply, and is neither stored nor sent
 
 
 class JobStore(Tables):
@@ -91,200 +50,142 @@ class JobStore(Tables):
 
     def __init__(self, limits: Limits | None = None, epoch: int = 0, level: int = FIRST_LEVEL) -> None:
         assert 0 <= epoch <= EPOCH_MAX
-        super().__init__(LEVELS[level].add_limits(DEFAULT_LIMITS), epoch)
+        super().__init__(LEVELS[level], epoch)
         self.wanted = limits
         self.obey(level)
-        self._missing = frozenset[str]()  # the jobs that were not found for the resumed command
         self._next_due: tuple[object, tuple[int | None, int | None]] = None, (None, None)
 
-    def obey(self, level: int) -> None:
-        """Switch to the rules of a level."""
-        self.level = level
-        self.at_level = LEVELS[level]
-        self.jobs.row_names = self.at_level.rows
-        for table in self.all_tables:
-            table.weights = self.at_level.weights
-        if self.at_level.makes_room and not self.index.keeps_parents:
-            self.index.keep_parents()
+    # --- hooks: a log entry ---
 
-    # --- writing ---
+    def before_commands(self, lt: int, former_lt: int, back_ms: int) -> None:
+        if self.at_level.makes_room:
+            capacity.note_age(self, lt, former_lt)
+        if back_ms:
+            replan(self, back_ms)
+        if self.queues.limiters.due.head:
+            self.queues.open_due(self.lt, self.limits.piece)
 
-    def apply(self, index: int, data: bytes) -> ApplyResult:
-        """Apply the log entry at `index`, which must be above all before it. Never fails for any
-        `data`."""
-        assert self.applied_index < index <= INDEX_MAX
-        self.jobs.pack_if_due()
-        outcome = ApplyResult()
-        self.begin(index, outcome)
-        self.applied_index = index
-        try:
-            entry = decode_entry(data) if data else None
-        except BadEntry as error:
-            outcome.faults.append(f"entry {index}: {error}")
-        else:
-            self._apply_entry(entry)
-        self.chain = link(self, data)
-        return outcome
+    def handle(self, command: Command, wire: Value) -> Reply:
+        if self.history.last or type(command) is RecallJobs:
+            return recall.apply_or_defer(self, command, wire)
+        return self.at_level.handlers[command.OP](self, command)
 
-    def raise_level(self, index: int, level: int) -> None:
-        """Apply the entry at `index`, which switches to the rules of `level`. The level never
-        falls."""
-        assert self.applied_index < index <= INDEX_MAX
-        self.begin(index, ApplyResult())
-        self.applied_index = index
-        followed, has_evicted = self.at_level.follows_clock, self.at_level.makes_room
-        self.obey(max(self.level, level))
-        self.limits = self.at_level.add_limits(self.limits)
-        if self.at_level.follows_clock and not followed:
-            carry_over(self)
-        if self.at_level.makes_room and not has_evicted:
-            begin_ages(self)
-        if self.at_level.has_exact_quotas:
-            self.queues.tenants.miscounts.clear()
-        self.chain = link(self, bytes([level]))
-
-    def _apply_entry(self, entry: CommandBatch | None) -> None:
-        order = self.order
-        if entry is not None:
-            lt, wt, groups = entry
-            back_ms = set_back_ms(self, lt, wt)
-            if self.at_level.makes_room:
-                note_age(self, lt)
-            self.lt = max(self.lt, lt)
-            self.wt = self.at_level.wall_time(self.wt, wt)
-            if back_ms:
-                replan(self, back_ms)
-            if self.queues.limiters.due.head:
-                open_due(self)
-            for group in groups:
-                self._apply_group(group)
-        try:
-            self._finish_entry()
-            if self.order // MOVE_EVERY != order // MOVE_EVERY and self.at_level.has_history:
-                move_surplus(self, MOVE_EVERY + self.order - order)
-        except Exception as error:  # noqa: BLE001  any bug at all
-            self.prefetches.clear()  # No snapshot has them, so they must not reach the next entry.
-            self._report_bug("what follows from it", error)
-
-    def _finish_entry(self) -> None:
-        """Resolve continuations, dispatch jobs and update the statistics after an entry's last
-        command."""
+    def before_dispatch(self) -> None:
         if self.unresolved:
-            resolve(self, self.limits.piece)
-        if self.queues.to_dispatch:
-            settle(self)
+            continuations.resolve(self, self.limits.piece)
+
+    def after_dispatch(self, former_order: int) -> None:
         if self.prefetches:
             serve_prefetches(self)
         if self.ended_counts or self.left_counts:
             count_ended(self)
         if len(self.queues) > self.limits.max_queues and self.at_level.makes_room:
-            drop_unused_queues(self)
+            self.queues.drop_unused()
+        if self.order // MOVE_EVERY != former_order // MOVE_EVERY and self.at_level.has_history:
+            move_surplus(self, MOVE_EVERY + self.order - former_order)
 
-    def _apply_group(self, data: bytes) -> None:
-        try:
-            session_id, acked_below, commands = decode_group(data)
-            numbered = decode_numbered(commands)
-        except BadEntry as error:
-            self.outcome.faults.append(f"group in entry {self.applied_index}: {error}")
-            return
-        if session_id:
-            self._apply_session_commands(session_id, acked_below, numbered)
-            return
-        self.session = None
-        replies = self.outcome.replies
-        for seq, wire in numbered:
-            replies.append((0, seq, self._perform(seq, wire)))
+    # --- hooks: enqueue ---
 
-    def _apply_session_commands(self, session_id: int, acked_below: int, numbered: list[Any]) -> None:
-        """Renew a session and apply its commands. A repeated sequence number only gets its stored
-        reply."""
-        session = self.sessions.get(session_id)
-        if session is not None:
-            session.expires_lt = max(session.expires_lt, self.lt + session.ttl_ms)
-            if acked_below > session.acked_below:
-                _forget_replies(session, acked_below)
-            if session.suspended:
-                resume(self, session)
-        replies = self.outcome.replies
-        for seq, wire in numbered:
-            if (reply := self._answer(session_id, seq, wire)) is not DEFERRED:
-                replies.append((session_id, seq, reply))
+    def admit(self, specs: tuple[NewJob, ...]) -> Reply | None:
+        return enqueue.admit(self, specs)
 
-    def _answer(self, session_id: int, seq: int, wire: Any) -> Reply:
-        session = self.sessions.get(session_id)
-        if session is None:
-            return rejected("session_expired", "")
-        reply, acked_below = session.replies.get(seq), session.acked_below
-        if reply is not None:
-            return reply
-        if seq < acked_below:
-            return rejected("stale_sequence", f"replies below {acked_below} were acknowledged")
-        if seq >= acked_below + WINDOW:
-            end_session(self, session, "broke the rules: a sequence is beyond its window", lost=True)
-            return rejected("session_expired", f"sequence {seq} is beyond the window of {WINDOW}")
-        self.session = session
-        if (reply := self._perform(seq, wire)) is not DEFERRED:
-            session.replies[seq] = reply
-        return reply
-
-    def _perform(self, seq: int, wire: Any) -> Reply:
-        try:
-            command = self.at_level.decode(wire, self.at_level.commands)
-        except BadCommand as error:
-            return rejected("bad_command", error.reason)
-        if command.MAKES_TOKENS and self.tokens_used > ORDINALS_FOR_COMMANDS:
-            return rejected("entry_full", "too much was granted in one log entry: try again")
-        self.sequence = seq
-        try:
-            if self.history.last and type(command) in CHECKED_FIRST and self._defer(command, wire):
-                return DEFERRED
-            reply = self.at_level.handlers[command.OP](self, command)
-            if reply[0] and type(command) in CHECKED_IF_REFUSED and self._defer(command, wire):
-                return DEFERRED
-            if type(command) is RecallJobs and self.session is None:
-                self._resume(command, reply)
-        except Exception as error:  # noqa: BLE001  any bug at all
-            self._report_bug(type(command).__name__, error)
-            return rejected("internal_error", type(error).__name__)
-        return reply
-
-    def _defer(self, command: Command, wire: Any) -> bool:
-        """Defer a session's command if it needs jobs from the history, and return whether it
-        does. `rules/recall.py` explains what happens next."""
-        if self.session is None or not self.history.may_have_jobs:
+    def divert_creation(self, specs: Sequence[NewJob], ids: list[str]) -> bool:
+        spec = specs[0]
+        if not (spec.unique_key or spec.parent_id or spec.batch_id or spec.start):
             return False
-        job_ids = jobs_on_disk(self, command)
-        if self._missing.issuperset(job_ids):
-            return False
-        self.outcome.deferred.append(Deferred(self.session.id, self.sequence, wire, job_ids))
+        enqueue.create_with_options(self, specs, ids)
         return True
 
-    def _resume(self, recall: RecallJobs, reply: Reply) -> None:
-        """Apply the deferred command of a recall, or refuse it if the recall was refused. Nothing
-        happens if the command has been answered meanwhile, or if its client has given up."""
-        session, seq = self.sessions.get(recall.session), recall.sequence
-        if session is None or seq in session.replies or not 0 <= seq - session.acked_below < WINDOW:
-            return
-        if not reply[0]:
-            self.session, self._missing = session, frozenset(recall.missing)
-            reply = self._perform(seq, decode_command(recall.command)) if recall.command else DEFERRED
-            self.session, self._missing = None, frozenset[str]()
-        if reply is not DEFERRED:
-            session.replies[seq] = reply
-            self.outcome.replies.append((session.id, seq, reply))
+    # --- hooks: dispatch ---
 
-    def _report_bug(self, what: str, error: Exception) -> None:
-        """Record an exception as a fault, so that a bug does not stop all members at the same entry
-        forever.
+    def may_start(self, job: Job, queue: Queue) -> bool:
+        return not deadlines.expire_if_late(self, job) and check_limits(self, job, queue.name)
 
-        A bug has the same effect on each member, so they stay equal. Running out of memory or stack
-        depends on the machine, so these errors stop this member instead.
-        """
-        if isinstance(error, MemoryError | RecursionError):
-            raise error
-        self.outcome.faults.append(
-            f"bug in entry {self.applied_index}: {what}: {type(error).__name__}: {error}"[:500]
-        )
+    def route(self, job: Job, queue: Queue, first_in_line: Session) -> Session | None:
+        is_usual = not job.lost and job.id not in self.steps and first_in_line.may_have(job.spec.task)
+        return first_in_line if is_usual else routing.choose_session(self, job, queue, first_in_line)
+
+    def on_start(self, job: Job, lease: Lease) -> tuple[Job, Lease]:
+        if (session := self.sessions[lease.session]).versions:
+            job = steps.begin_run(self, session, job)
+        if job.spec.start:
+            lease = count_start(self, job, lease._replace(start_by_wt=self.start_by.get(job.id, 0)))
+        if job.spec.unique_ms == UNTIL_START:
+            lease = lease._replace(had_key=unique_keys.release_key(self, job))
+        return job, lease
+
+    def grant_headers(self, job: Job) -> Headers:
+        tenant = job.spec.start.tenant if job.spec.start else ""
+        headers: Headers = ((TENANT_HEADER, tenant),) if tenant else ()
+        return (*headers, steps.steps_grant(self, job).header) if self.steps.has_started(job.id) else headers
+
+    # --- hooks: the end of a lease ---
+
+    def divert_end(self, job: Job, failure: StateData = (), *, will_retry: bool = False) -> str:
+        if will_retry and not steps.is_cancelled_run(self, job):
+            return ""
+        return steps.divert_end(self, job, failure)
+
+    def divert_return(self, lease: Lease, reason: str, *, lost: bool) -> bool:
+        if lease.kind is not LeaseKind.FETCHED:
+            return False
+        fetching.take_back(self, lease, reason, lost=lost)
+        return True
+
+    def undo_start(self, job: Job, lease: Lease) -> None:
+        if self.steps.has_started(job.id):
+            return  # It may have run steps, so it must not expire.
+        self.start_by.put(job.id, lease.start_by_wt)
+        if lease.had_key:
+            unique_keys.retake_key(self, job)
+
+    def on_session_end(self, session: Session) -> None:
+        release_locks(self, session)
+
+    # --- hooks: a change of state ---
+
+    def keep_ms(self, spec: NewJob, state: str, own_ms: int, default_ms: int) -> int | None:
+        if state == FAILED and spec.start and spec.start.ordered == "hold":
+            return None
+        if own_ms:
+            return own_ms
+        if self.history.rules and state != FAILED:
+            default_ms = self.history.keep_ms(spec.task, spec.queue) or default_ms
+        if spec.unique_key and self.at_level.keeps_unique_jobs:
+            return max(default_ms, spec.unique_ms)  # An enqueue returns it while it holds its key.
+        return default_ms
+
+    def on_state_change(self, job: Job, before: str, after: str) -> None:
+        if job.id in self.start_by and after not in (ENQUEUED, SCHEDULED):
+            self.start_by.put(job.id, 0)
+        if job.id in self.steps:
+            self.steps.follow_state(job.id, after)
+        if job.spec.unique_key:
+            unique_keys.follow_state(self, job, before, after)
+        if before in ENDED:
+            self.unresolved.pop(job.id, None)
+        if after in ENDED:
+            self.follow_end(job.id)
+        if job.spec.batch_id:
+            recount(self, job.spec.batch_id, before, after)
+
+    # --- levels ---
+
+    def obey(self, level: int) -> None:
+        """Behave as a level says from now on."""
+        self.use_level(LEVELS[level])
+        if self.at_level.makes_room:
+            self.continuations.keep_parents()
+
+    def raise_level(self, index: int, level: int) -> None:
+        """Apply the entry at `index`, which switches to `level`. The level never falls."""
+        assert self.applied_index < index <= INDEX_MAX
+        self.begin(index, ApplyResult())
+        self.applied_index = index
+        former = self.at_level
+        self.obey(max(self.level, level))
+        carry_over(self, former)
+        self.chain = self.link(bytes([level]))
 
     # --- time ---
 
@@ -344,19 +245,9 @@ class JobStore(Tables):
         keep increasing.
         """
         store = cls(limits)
-        load(store, chunks)
+        load(store, chunks, LEVELS)
         store.obey(store.level)
         if epoch is not None:
             assert store.epoch < epoch <= EPOCH_MAX
             store.epoch = epoch
         return store
-
-
-def _forget_replies(session: Session, acked_below: int) -> None:
-    """Drop the stored replies that the client has acknowledged."""
-    if acked_below - session.acked_below > 1 + len(session.replies) // 2:
-        session.replies = {seq: reply for seq, reply in session.replies.items() if seq >= acked_below}
-    else:
-        for seq in range(session.acked_below, acked_below):
-            session.replies.pop(seq, None)
-    session.acked_below = acked_below

@@ -1,178 +1,123 @@
-"""Holds all tables of the store, with the context of the log entry that is being applied."""
+"""Adds the tables of the features to those of the kernel, and connects the tables that follow
+jobs and leases."""
 
 from __future__ import annotations
 
-from operator import attrgetter
-from typing import Final, TypeVar
+from collections.abc import Iterator
+from typing import Final, cast
 
 from quorker_core.jobs.batches.table import Batches
-from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.basic import PrefetchJobs
-from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
+from quorker_core.jobs.commands.new_job import BATCH_REFERENCE, NewJob
 from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.debounce.table import DebouncedJobs
 from quorker_core.jobs.history.table import HistoryState
 from quorker_core.jobs.kernel.job_table import Jobs
-from quorker_core.jobs.kernel.queue_table import QueueEntry, Queues
-from quorker_core.jobs.kernel.session_table import Leases, PausedWorkers, Sessions
+from quorker_core.jobs.kernel.queue_table import Queue, Queues
+from quorker_core.jobs.kernel.session_table import PausedWorkers, Sessions
+from quorker_core.jobs.kernel.store import KernelStore
+from quorker_core.jobs.listings import Listings
 from quorker_core.jobs.locks.table import Locks
-from quorker_core.jobs.options.tables import JobLogs, StartDeadlines, UniqueKeys, UnresolvedParents
-from quorker_core.jobs.records.jobs import Job, job_ids_of
-from quorker_core.jobs.records.level import Level
-from quorker_core.jobs.records.limits import Limits
-from quorker_core.jobs.records.sessions import Session
-from quorker_core.jobs.records.table import Table
+from quorker_core.jobs.options.tables import (
+    Continuations,
+    JobLogs,
+    StartDeadlines,
+    UniqueKeys,
+    UnresolvedParents,
+)
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.sessions import Lease, LeaseKind
 from quorker_core.jobs.schedules.table import RecurringJobs
 from quorker_core.jobs.steps.table import Steps
-from quorker_core.jobs.storage_api.table import Collections
+from quorker_core.jobs.storage_api.table import Collections, RenewedLeases
 from quorker_core.jobs.tenants.ordered_keys import OrderedKeys
+from quorker_core.jobs.tenants.queues import FairQueues
 from quorker_core.jobs.tenants.rule_table import RunRules
 from quorker_core.jobs.tenants.turn_rows import TurnRows
 
-# A token has 8 bits of epoch, 39 bits of log index, and 16 bits that count within the entry.
-EPOCH_MAX: Final = 255
-INDEX_MAX: Final = 2**39 - 1
-ORDINALS_MAX: Final = 2**16 - 1
-ORDINALS_FOR_COMMANDS: Final = 60_000  # the rest is for grants
-FIRST_LEVEL: Final = bounds.FIRST_LEVEL
-
-TableT = TypeVar("TableT", bound=Table)
-_COUNTED_BYTES: Final = attrgetter("_bytes")
+_FETCHED: Final = LeaseKind.FETCHED  # reading a member of an enum is slow
+_NO_JOBS: Final = frozenset[str]()
 
 
-class Tables:
-    """Holds the state that rules change and queries read. `JobStore` is its only subclass."""
+class FollowedJobs(Jobs):
+    """Tells the indexes of features about each change of a job."""
 
-    at_level: Level
+    index: Listings  # pyright: ignore[reportIncompatibleVariableOverride]  # never replaced
 
-    def __init__(self, limits: Limits, epoch: int) -> None:
-        self.limits = limits
-        self.epoch = epoch
-        self.level = FIRST_LEVEL
-        self.applied_index = 0
-        self.chain = b""  # the digest of all applied entries
-        self.lt = self.wt = 0
-        self.order = 0  # the running number, which orders changes, queue entries and turns
-        self.ages: list[tuple[int, int]] = []  # (lt, order); see `note_age`
+    def __init__(self, queues: FairQueues) -> None:
+        super().__init__(cast(Queues[Queue], queues), Listings)
+        self._fair_queues = queues
+        self.continuations = Continuations(self.index)
+        self.debounced = DebouncedJobs()
 
-        # Snapshots have the tables in this order, so a table may refer to those before it.
-        self.all_tables: list[Table] = []
-        self.run_rules = self._declare(RunRules())
-        self.ordered_keys = self._declare(OrderedKeys())
-        self.queues = self._declare(Queues(self.run_rules, self.ordered_keys))
-        self.jobs = self._declare(Jobs(self.queues))
-        self.paused_workers = self._declare(PausedWorkers())
-        self.sessions = self._declare(Sessions(self.queues, self.paused_workers))
-        self.leases = self._declare(Leases(self.queues, self.jobs, self.sessions))
-        self._declare(TurnRows(self.queues, self.run_rules))
-        self.locks = self._declare(Locks(self.sessions))
-        self.unique_keys = self._declare(UniqueKeys())
-        self.collections = self._declare(Collections())
-        self.batches = self._declare(Batches(self.jobs))
-        self.job_logs = self._declare(JobLogs(self.jobs))
-        self.steps = self._declare(Steps(self.jobs))
-        self.start_by = self._declare(StartDeadlines(self.jobs))
-        self.unresolved = self._declare(UnresolvedParents())
-        self.recurring = self._declare(RecurringJobs())
-        self.history = self._declare(HistoryState())
-        self.index = self.jobs.index
+    def follow(self, spec: NewJob, old: Job | None, new: Job | None) -> None:
+        if spec.parent_id:
+            self.continuations.follow(spec.parent_id, old, new)
+        if spec.start is not None and (spec.start.tenant or spec.start.ordered):
+            self._fair_queues.follow_job(spec.start, old, new)
+        if spec.start is not None and spec.start.debounce:
+            self.debounced.follow(old, new)
 
-        # Every log entry needs the size and the next expiry, so tables without their own method for
-        # these are not called.
-        self.expiring_tables = self.tables_with("next_expiry")
-        self._computing_size = self.tables_with("size")
-        self._counting_size = [table for table in self.all_tables if type(table).size is Table.size]
+    def problems(self) -> Iterator[str]:
+        yield from super().problems()
+        yield from self._fair_queues.tenants.miscounted(self.values())
 
-        # These belong to the entry that is being applied.
-        self.outcome = ApplyResult()
-        self.session: Session | None = None  # that sent the command
-        self.sequence = 0
-        self.ended_counts: dict[str, int] = {}  # changes of the statistics, by state
-        self.left_counts: dict[str, int] = {}
-        self.failed_attempts: list[tuple[Job, str]] = []  # with the type of the error
-        self.running_a_suspect: set[int] = set()  # the sessions that dispatch has found to run one
-        self.made_in: list[str] = []  # the queue of each new job
-        self.prefetches: dict[int, PrefetchJobs] = {}  # by session
-        self._token = 0
-        self._token_end = 0
 
-    def _declare(self, table: TableT) -> TableT:
-        self.all_tables.append(table)
-        return table
+class FollowedLeases(RenewedLeases):
+    """Tells features about each lease that begins or ends."""
 
-    def tables_with(self, method: str) -> list[Table]:
-        """Return the tables that override a method of `Table`."""
-        default = getattr(Table, method)
-        return [table for table in self.all_tables if getattr(type(table), method) is not default]
+    def __init__(self, queues: FairQueues, jobs: FollowedJobs, sessions: Sessions) -> None:
+        super().__init__(cast(Queues[Queue], queues), jobs, sessions)
+        self._fair_queues, self._listings = queues, jobs.index
 
-    @property
-    def state_bytes(self) -> int:
-        """Return the estimated memory in use, which is the same on every member."""
-        total: int = sum(map(_COUNTED_BYTES, self._counting_size))
-        for table in self._computing_size:
-            total += table.size()
-        return total
+    def follow(self, lease: Lease, change: int) -> None:
+        if lease.kind is _FETCHED:
+            self.follow_fetched(lease, change, self._listings)
+        if lease.tenant or lease.limit_key:
+            self._fair_queues.follow_lease(lease, change)
 
-    # --- one apply ---
+
+class Tables(KernelStore):
+    """Holds all state that the handlers of features change and that queries read."""
+
+    # These are subclasses of the kernel's tables, and the kernel never replaces a table.
+    queues: FairQueues  # type: ignore[assignment]
+    jobs: FollowedJobs  # pyright: ignore[reportIncompatibleVariableOverride]
+    leases: FollowedLeases  # pyright: ignore[reportIncompatibleVariableOverride]
+    index: Listings  # pyright: ignore[reportIncompatibleVariableOverride]
+
+    def create_tables(self) -> None:
+        add = self.add_table
+        self.run_rules = add(RunRules())
+        self.ordered_keys = add(OrderedKeys())
+        self.queues = add(FairQueues(self.run_rules, self.ordered_keys))
+        self.jobs = add(FollowedJobs(self.queues))
+        self.continuations = add(self.jobs.continuations)
+        self.debounced = add(self.jobs.debounced)
+        self.paused_workers = add(PausedWorkers())
+        self.sessions = add(Sessions(cast(Queues[Queue], self.queues), self.paused_workers))
+        self.leases = add(FollowedLeases(self.queues, self.jobs, self.sessions))
+        add(TurnRows(self.queues, self.run_rules))
+        self.locks = add(Locks(self.sessions))
+        self.unique_keys = add(UniqueKeys())
+        self.collections = add(Collections())
+        self.batches = add(Batches(self.jobs))
+        self.job_logs = add(JobLogs(self.jobs))
+        self.steps = self.watched = add(Steps(self.jobs, self.jobs.index))
+        self.start_by = add(StartDeadlines(self.jobs))
+        self.unresolved = add(UnresolvedParents())
+        self.recurring = add(RecurringJobs())
+        self.history = add(HistoryState())
 
     def begin(self, index: int, outcome: ApplyResult) -> None:
-        """Begin the log entry at `index`, to which the following tokens belong."""
-        self.outcome = outcome
+        super().begin(index, outcome)
         self.queues.taken_in_turn = outcome.taken_in_turn
-        self.failed_attempts = []
-        self.made_in = []
-        self._token = self.epoch << 55 | index << 16
-        self._token_end = self._token | ORDINALS_MAX
+        self.prefetches: dict[int, PrefetchJobs] = {}  # by session
+        self.running_a_suspect: set[int] = set()  # the sessions that dispatch has found to run one
+        self.not_on_disk = _NO_JOBS  # the jobs that a recall did not find
 
-    @property
-    def tokens_left(self) -> int:
-        return self._token_end - self._token
-
-    @property
-    def tokens_used(self) -> int:
-        """Return the number of tokens that this entry has made."""
-        return self._token & ORDINALS_MAX
-
-    def next_token(self) -> int:
-        """Return a token that is larger than all before it, or 0 if this entry can make no more."""
-        if self._token == self._token_end:
-            return 0
-        self._token += 1
-        return self._token
-
-    def next_tokens(self, count: int) -> range:
-        """Return `count` new tokens. The caller knows that this entry has enough left."""
-        self._token += count
-        return range(self._token - count + 1, self._token + 1)
-
-    def has_come_to(self, token: int) -> bool:
-        """Return whether the log entry that made this token, or would have, has been applied."""
-        return token < self.first_future_token
-
-    @property
-    def first_future_token(self) -> int:
-        return self.epoch << 55 | (self.applied_index + 1) << 16
-
-    def next_order(self) -> int:
-        self.order += 1
-        return self.order
-
-    def next_orders(self, count: int, step: int) -> range:
-        """Take `count` running numbers that are `step` apart, and the numbers between them."""
-        orders = range(self.order + 1, self.order + 1 + count * step, step)
-        self.order = orders[-1]
-        return orders
-
-    def new_job_ids(self, count: int) -> list[str]:
-        """Return unused ids. Callers of the storage API choose ids, which may look like ours."""
-        ids: list[str] = []
-        while len(ids) < count:
-            ids += self.jobs.unused(job_ids_of(self.next_tokens(count - len(ids))))
-        return ids
-
-    def new_job_id(self) -> str:
-        return self.new_job_ids(1)[0]
-
-    # --- changes and reads that span tables ---
+    def sizes(self) -> tuple[int, ...]:
+        return self.state_bytes, len(self.jobs), len(self.leases), len(self.locks), len(self.sessions)
 
     def remove_job(self, job: Job) -> int:
         """Remove a job with all that belongs to it, and return how many queue entries it had."""
@@ -188,13 +133,6 @@ class Tables:
         if job.id in self.start_by:
             self.start_by.put(job.id, 0)
 
-    def append_to_queue(self, name: str, priority: int, job_id: str) -> None:
-        self.queues.add(QueueEntry(name, priority, self.next_order()), job_id, self.jobs.get(job_id))
-
-    def return_to_queue(self, name: str, priority: int, job_id: str) -> None:
-        """Put a job id into a queue, ahead of the other jobs with its priority."""
-        self.queues.add(QueueEntry(name, priority, -self.next_order()), job_id, self.jobs.get(job_id))
-
     def state_of_parent(self, parent_id: str) -> str | None:
         """Return the state of the job or batch that a continuation waits for; None if it does not
         exist."""
@@ -202,3 +140,8 @@ class Tables:
             batch = self.batches.get(parent_id[len(BATCH_REFERENCE) :])
             return None if batch is None else batch.state
         return self.jobs.state_of(parent_id)
+
+    def follow_end(self, reference: str) -> None:
+        """Note that a job or batch has ended, if a continuation or a durable job waits for it."""
+        if reference in self.continuations.children or reference in self.steps.kept:
+            self.unresolved[reference] = None

@@ -69,4 +69,4 @@ class SpaceReclaimer:
 def _may_expire(store: JobStore, job_id: str) -> bool:
     """Return whether the retention of a deleted job can be cut short. A job with waiting
     continuations is kept, because removing it would delete them."""
-    return job_id not in store.index.children and store.jobs[job_id].expires_lt > store.lt
+    return job_id not in store.continuations.children and store.jobs[job_id].expires_lt > store.lt

@@ -70,4 +70,4 @@ def _end_of(job: Job) -> str:
     """Return the state in which the job ended, even if the same entry has restarted it."""
     if job.state in ENDED:
         return job.state
-    return next((each.name for each in reversed(job.history) if each.name in ENDED), job.state)
+    return next((each.name for each in reversed(job.states) if each.name in ENDED), job.state)

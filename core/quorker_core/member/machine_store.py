@@ -16,12 +16,12 @@ from inspect import isabstract, isclass, iscoroutinefunction
 from typing import Any, ClassVar, Final
 
 from quorker_core.errors import ConfigurationError, InvalidInput, Rejected
+from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.commands.catalogue import CloseSession, KeepAlive, ReplaceSessions, SetRangeInHash
 from quorker_core.jobs.commands.outcome import Reply, done, rejected
 from quorker_core.jobs.records.limits import Limits
 from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables import FIRST_LEVEL
 from quorker_core.member.state_machine import (
     FAILED,
     READ_QUERY,
@@ -131,9 +131,9 @@ class MachineStore(JobStore):
 
     def __init__(self, limits: Limits | None = None, epoch: int = 0, level: int = FIRST_LEVEL) -> None:
         super().__init__(limits, epoch, level)
-        self.hosted = self._declare(type(self).host())
+        self.hosted = self.add_table(type(self).host())
 
-    def _perform(self, seq: int, wire: Any) -> Reply:
+    def perform(self, seq: int, wire: Any) -> Reply:
         match wire:
             case [MachineCommand.OP, bytes(command)]:
                 return self.hosted.apply(command, self.lt)
@@ -144,7 +144,7 @@ class MachineStore(JobStore):
                     "check the address",
                 )
             case _:
-                return super()._perform(seq, wire)
+                return super().perform(seq, wire)
 
     def query(self, name: str, args: dict[str, Any]) -> object:
         """Answer `READ_QUERY` with a reply. The queries of the job store remain, because `quorker

@@ -12,11 +12,11 @@ from typing import Any, Final
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
+from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.commands.catalogue import ClaimDigest, encode
 from quorker_core.jobs.commands.outcome import DigestClaim
 from quorker_core.jobs.commands.urgency import fits_full_disk, is_urgent
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables import FIRST_LEVEL
 from quorker_core.member.config import ReplicaConfig
 from quorker_core.member.disk_trouble import SpaceReclaimer
 from quorker_core.member.divergence import DivergenceDetector

@@ -29,12 +29,12 @@ from quorker_core.jobs.capacity import ADDRESSES_KEY, MEMBERS_KEY
 from quorker_core.jobs.commands.catalogue import PauseRecurring, SetQueuePaused
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.kernel.sessions import end_session
+from quorker_core.jobs.kernel.state import EPOCH_MAX, INDEX_MAX
 from quorker_core.jobs.operators.control import set_queue_paused
 from quorker_core.jobs.records.lifecycle import AWAITING, SCHEDULED
 from quorker_core.jobs.restore_keys import LARGE_VALUES_KEY, RESTORE_KEY
 from quorker_core.jobs.schedules.handlers import pause_recurring
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables import EPOCH_MAX, INDEX_MAX
 from quorker_core.raft.messages import ConfState, NodeId
 
 PAUSED_BY: Final = "quorker restore"  # the author of the pauses that `pause_all` makes

@@ -16,13 +16,12 @@ from quorker_core.jobs.capacity import (
     FAILED_EVICTED_RECENTLY,
     check_capacity,
     least_retention_ms,
-    unused_queues,
 )
 from quorker_core.jobs.queries.monitoring import LANES_EXAMINED_MAX, waiting_since_wt
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, NO_WORKER, QUARANTINED, SCHEDULED, SUCCEEDED
-from quorker_core.jobs.records.queues import Queue
 from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tenants.limiters import FairQueue
 from quorker_core.member import findings as kinds
 from quorker_core.member.findings import Finding, first_findings
 from quorker_core.member.restore import PAUSED_BY
@@ -70,7 +69,7 @@ class QueueRotation:
         self.reported: list[str] = []
         self._last = ""
 
-    def take(self, store: JobStore) -> list[Queue]:
+    def take(self, store: JobStore) -> list[FairQueue]:
         """Return the reported queues and the next `QUEUES_CHECKED_MAX` queues in order of name, or
         fewer if they have many tenants or priorities."""
         names, turn, lines = store.queues.names, list[str](), 0
@@ -185,7 +184,7 @@ def _other_usage(store: JobStore) -> Iterator[Usage]:
     if store.at_level.makes_room:
         batches -= len(store.batches.expiry)
         if queues > NEARLY_FULL * limits.max_queues:
-            queues -= len(unused_queues(store))
+            queues -= len(store.queues.unused())
     for name, used, limit in (
         ("sessions", len(store.sessions), limits.max_sessions),
         ("queues", queues, limits.max_queues),
@@ -199,7 +198,7 @@ def _other_usage(store: JobStore) -> Iterator[Usage]:
 # Jobs that do not start -------------------------------------------------------------------------
 
 
-def _queues(store: JobStore, queues: Sequence[Queue], now_wt: int) -> Iterator[Finding]:
+def _queues(store: JobStore, queues: Sequence[FairQueue], now_wt: int) -> Iterator[Finding]:
     """Check these queues, the longest first. Each gets at most one finding, for its cause."""
     workers = [session for session in store.sessions.values() if session.asked]
     active = [worker for worker in workers if worker.name not in store.paused_workers]
@@ -222,7 +221,7 @@ def _queues(store: JobStore, queues: Sequence[Queue], now_wt: int) -> Iterator[F
             yield kinds.QUEUE_LATE.found(summary, name)
 
 
-def _backlog(queue: Queue) -> str:
+def _backlog(queue: FairQueue) -> str:
     return f"queue {queue.name!r} has {_counted(queue.length, 'waiting job')}"
 
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Final
 
 from quorker_core.jobs.capacity import LEVEL_KEY
+from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.commands.catalogue import SetRangeInHash
-from quorker_core.jobs.tables import FIRST_LEVEL
 from quorker_core.member.reads import NEVER
 from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import NodeId

@@ -11,8 +11,8 @@ from dataclasses import KW_ONLY, dataclass, field, replace
 from enum import StrEnum
 from typing import Any, Final
 
+from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import NEWEST
-from quorker_core.jobs.tables import FIRST_LEVEL
 from quorker_sim.world.kernel import MS, SECOND, US
 from quorker_sim.world.randomness import MILLION
 

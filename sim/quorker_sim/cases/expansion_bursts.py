@@ -9,8 +9,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
+from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import NEWEST
-from quorker_core.jobs.tables import FIRST_LEVEL
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Target, at_level, by_time
 from quorker_sim.cases.expansion_faults import with_plan
 from quorker_sim.cases.limits import OF_MEMBERSHIP

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
+from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import NEWEST
-from quorker_core.jobs.tables import FIRST_LEVEL
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Target, at_level, by_time
 from quorker_sim.cases.fault_rules import rule_of
 from quorker_sim.world.kernel import MS

@@ -17,7 +17,7 @@ from typing import Any, Final, cast
 import tomli_w
 
 from quorker_core.errors import InvalidInput
-from quorker_core.jobs.tables import FIRST_LEVEL
+from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.text_files import decode_text
 from quorker_sim.cases.case import Case, at_level, within
 from quorker_sim.cases.coverage import NOTED

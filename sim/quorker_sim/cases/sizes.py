@@ -17,9 +17,8 @@ from typing import Final
 
 from quorker_core import session
 from quorker_core.disk import snapshot_files
-from quorker_core.jobs import store
 from quorker_core.jobs.kernel import job_table as jobs
-from quorker_core.jobs.kernel import snapshot
+from quorker_core.jobs.kernel import snapshot, store
 from quorker_core.jobs.records import job_map, ordered, retention, table
 from quorker_core.jobs.schedules import plan as recurring_plan
 from quorker_core.jobs.storage_api import table as collections

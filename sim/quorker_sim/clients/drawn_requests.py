@@ -51,7 +51,7 @@ NOT_DRAWN: Final[dict[str, tuple[type[c.Command], ...]]] = {
 }  # fmt: skip
 """Lists the commands that `command` does not draw, by the reason. It draws all others."""
 DRAWN: Final = tuple(
-    kind for kind in c.COMMANDS.values() if not any(kind in group for group in NOT_DRAWN.values())
+    kind for _, kind in sorted(c.COMMANDS.items()) if not any(kind in group for group in NOT_DRAWN.values())
 )
 NEEDS: Final = {
     "on": "parent_id",

@@ -263,7 +263,7 @@ class ReferenceModel(ModelCommands):
             self._agree(f"{name} of {job_id}", getattr(kept, name), getattr(job, name))
         self._agree(f"arguments of {job_id}", kept.spec.args, job.spec.args)
         self._agree(f"parameters of {job_id}", dict(kept.parameters), job.parameters)
-        history = [(record.name, record.log_index) for record in kept.history]
+        history = [(record.name, record.log_index) for record in kept.states]
         self._agree(f"history of {job_id}", history, job.history)
         self._agree(f"end of {job_id}", kept.expires_lt, job.expires)
         actual: Any = store.query("job_journal", {"job_id": job_id})

@@ -21,7 +21,7 @@ BUSY_CLIENTS: Final = (
         around(Numbered, "before", lambda before, timeline, number: before(timeline, number + 1)),
         oracles=("queries match the records",), budget=6, case=aimed),
     bug("bulk-jobs-share-their-arguments", "Plain jobs of one command all get the arguments of the first.",
-        around(enqueue, "_create", lambda create, tables, specs, made:
-            create(tables, specs if specs[0].retry else specs[:1] * len(specs), made)),
+        around(enqueue, "place", lambda place, tables, ids, specs:
+            place(tables, ids, specs if specs[0].retry else specs[:1] * len(specs))),
         oracles=MODEL, budget=6, case=aimed),
 )  # fmt: skip

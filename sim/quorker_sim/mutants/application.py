@@ -10,7 +10,6 @@ from typing import Any, Final
 from quorker_core.history.archive import Archive, Copy
 from quorker_core.history.backups import HistoryCopy
 from quorker_core.history.ranges import Ranges
-from quorker_core.jobs import store
 from quorker_core.jobs.history import recall
 from quorker_core.jobs.records.finished import Record
 from quorker_sim.cases.case import Case
@@ -92,7 +91,7 @@ HISTORY_ON_DISK: Final = (
     bug("history-recalls-an-outdated-record", "A late recall brings back an earlier run of a job.",
         instead(recall, "_may_be_replaced", always(answer=False)), oracles=(KEPT,), budget=120, case=of_history),
     bug("commands-ignore-the-history", "A requeue does not look for its job on disk.",
-        instead(store, "CHECKED_FIRST", ()), oracles=(KEPT,), case=of_history),
+        instead(recall, "CHECKED_FIRST", ()), oracles=(KEPT,), case=of_history),
 )
 OF_THE_APP: Final = (
     bug("app-child-forgets-its-tenant", "A job that another job enqueues does not inherit its tenant.",

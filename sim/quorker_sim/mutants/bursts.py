@@ -8,10 +8,11 @@ from dataclasses import replace
 from typing import Any, Final
 
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.kernel import enqueue, leases, snapshot
+from quorker_core.jobs.kernel import leases, snapshot
 from quorker_core.jobs.locks import handlers as locks
 from quorker_core.jobs.locks.table import Lock
-from quorker_core.jobs.storage_api import handlers as storage_api
+from quorker_core.jobs.options import enqueue as enqueue_options
+from quorker_core.jobs.storage_api import fetching
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables import Tables
 from quorker_core.member.reads import Waits
@@ -72,7 +73,7 @@ BURSTS: Final = (
     bug("one-lock-too-many", "A store takes one lock more than its limit allows.",
         around(COMMAND_HANDLERS, c.AcquireLock.OP, _one_lock_more), oracles=MODEL, budget=80, case=bursting),
     bug("new-jobs-always-fit", "A full store accepts new jobs.",
-        around(enqueue, "evict_for", lambda evict, tables, jobs, needed: evict(tables, jobs, needed) or True),
+        around(enqueue_options, "evict_for", lambda evict, tables, jobs, needed: evict(tables, jobs, needed) or True),
         oracles=MODEL, budget=150, case=bursting),
     bug("queues-are-counted-in-a-byte", "A store that is restored from a snapshot has at most 256 queues.",
         around(JobStore, "restore", _restore_256_queues), oracles=(*DIFFERENT, "store invariant"), budget=250, case=bursting),
@@ -80,7 +81,7 @@ BURSTS: Final = (
         around(snapshot, "_verified", lambda verify, chunks: verify(_overlapping(chunks))),
         oracles=("exception",), case=bursting),
     bug("granted-jobs-are-acknowledged", "Calls for fetched jobs accept the token of a granted one.",
-        instead(storage_api, "_fetched", lambda tables, token: tables.leases.get(token)),
+        instead(fetching, "_fetched", lambda tables, token: tables.leases.get(token)),
         oracles=("entries make sense", *MODEL), case=bursting),
     bug("fetched-jobs-are-reported", "Reports for granted jobs accept the token of a fetched one.",
         instead(leases, "held_by", _held_by_any_call), oracles=FENCED, case=bursting),

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from quorker_core.jobs import store
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.debounce import merging as debounce
 from quorker_core.jobs.history import recall
-from quorker_core.jobs.kernel import dispatch
+from quorker_core.jobs.levels import LEVEL_5
 from quorker_core.jobs.operators import control
 from quorker_core.jobs.options.tables import UniqueKeys
 from quorker_core.jobs.records.jobs import Job
@@ -39,10 +38,10 @@ def _lower_deliveries_on_a_copy(begin_run: Any, tables: Tables, session: Session
 
 COMBINATIONS: Final = (
     bug("woken-jobs-leave-the-quota-twice", "Each wake-up of a durable job lowers its tenant's count of waiting jobs.",
-        around(dispatch, "begin_run", _lower_deliveries_on_a_copy),
+        around(step_lifecycle, "begin_run", _lower_deliveries_on_a_copy),
         oracles=("store invariant", "entries make sense"), budget=12, case=features, known="quorker 0.3.0"),
     bug("wake-ups-widen-the-quota", "A running store has a wider quota than one that is loaded from its snapshot.",
-        keeping(step_lifecycle, "note_wake_up", "has_exact_quotas", always(answer=False)),
+        keeping(step_lifecycle, "note_wake_up", "at_level", always(LEVEL_5)),
         oracles=(CONTINUES, "replicas are equal [C5]"), budget=100, case=features, known="quorker 0.3.0"),
     bug("debounced-calls-overtake", "A debounced call merges into a job that is ahead of earlier calls of its key.",
         instead(debounce, "would_overtake", always(answer=False)),
@@ -55,7 +54,7 @@ COMBINATIONS: Final = (
         instead(control, "replace_call", lambda tables, job, call: job),
         oracles=(ACCOUNTED, *MODEL), budget=12, case=features),
     bug("requeues-skip-the-history", "A requeue does not look for its job on disk.",
-        instead(store, "CHECKED_FIRST", recall.CHECKED_FIRST - {c.RequeueJob}),
+        instead(recall, "CHECKED_FIRST", recall.CHECKED_FIRST - {c.RequeueJob}),
         oracles=(SAME_ANSWERS,), budget=12, case=features),
     bug("signal-keys-never-expire", "The unique key of a signal stays forever.",
         around(UniqueKeys, "add", lambda add, keys, key, job_id, expires_lt:

@@ -10,29 +10,36 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 from quorker_core.jobs import capacity, maintenance
-from quorker_core.jobs import store as job_store
+from quorker_core.jobs import store as joined
+from quorker_core.jobs.batches import handlers as batches
+from quorker_core.jobs.batches import members
 from quorker_core.jobs.batches.table import MEMBER_COUNTS, JobBatch
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.new_job import StartRules
 from quorker_core.jobs.commands.outcome import Reply, done
 from quorker_core.jobs.kernel import dispatch, enqueue, leases, sessions, transitions
-from quorker_core.jobs.kernel import job_index as index
-from quorker_core.jobs.kernel.enqueue import make_available
+from quorker_core.jobs.kernel import store as job_store
 from quorker_core.jobs.kernel.queue_table import Queues
 from quorker_core.jobs.kernel.session_table import Leases
+from quorker_core.jobs.kernel.state import Kernel
+from quorker_core.jobs.kernel.store import KernelStore
 from quorker_core.jobs.operators import control
+from quorker_core.jobs.options import deadlines, unique_keys
+from quorker_core.jobs.options import enqueue as enqueue_options
+from quorker_core.jobs.options import tables as option_tables
+from quorker_core.jobs.options.continuations import make_available
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.level import Level
-from quorker_core.jobs.records.lifecycle import ENQUEUED, STATES, TAKEABLE
-from quorker_core.jobs.records.queues import Queue
+from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED, STATES, TAKEABLE
 from quorker_core.jobs.records.sessions import Lease, LeaseKind, Session
 from quorker_core.jobs.schedules import handlers as recurring
 from quorker_core.jobs.schedules import plan as recurring_plan
 from quorker_core.jobs.schedules.table import Recurring
+from quorker_core.jobs.storage_api import fetching
 from quorker_core.jobs.storage_api import handlers as storage_api
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables import Tables
-from quorker_core.jobs.tenants.limiters import Limiter, Limiters
+from quorker_core.jobs.tenants.limiters import FairQueue, Limiter, Limiters
 from quorker_sim.mutants import cases
 from quorker_sim.mutants.mutant import (
     COMMAND_HANDLERS,
@@ -76,7 +83,7 @@ def _restored(rows: Callable[[JobStore], Iterable[Any]], forget: Callable[[Any],
 # ---------------------------------------------------------------------- jobs, queues and snapshots
 
 
-def _take_and_leave(tables: Tables, queue: Queue) -> Job | None:
+def _take_and_leave(tables: Tables, queue: FairQueue) -> Job | None:
     while queue.has_next:
         job = tables.jobs.get(tables.queues.pop_next(queue))
         if job is not None and job.state in TAKEABLE:
@@ -86,7 +93,7 @@ def _take_and_leave(tables: Tables, queue: Queue) -> Job | None:
     return None
 
 
-def _take_deleted(tables: Tables, queue: Queue) -> Job | None:
+def _take_deleted(tables: Tables, queue: FairQueue) -> Job | None:
     while queue.has_next:
         job = tables.jobs.get(tables.queues.pop_next(queue))
         if job is not None and not job.token:
@@ -184,9 +191,10 @@ STORE: Final = (
         _leased_as(_time_out_early),
         oracles=("no overlap [T3]", *MODEL), budget=100, case=cases.busy),
     bug("unique-keys-are-not-looked-up", "A unique key is not looked up: each request makes a new job.",
-        instead(enqueue, "_holder", always(None)), oracles=("one job per key",), budget=100, case=cases.busy),
+        instead(enqueue_options, "holder_for", always(None)), oracles=("one job per key",), budget=100, case=cases.busy),
     bug("started-jobs-keep-their-key", "A unique key of waiting jobs is kept while its job runs.",
-        instead(dispatch, "release_key", always(None)),
+        around(unique_keys, "release_key", lambda release, tables, job:
+            job.state in ENDED and release(tables, job)),
         oracles=("one job per key", *MODEL), budget=100, case=cases.busy,
         known="sidekiq-unique-jobs: locks that are left behind"),
     bug("deleted-jobs-run", "A deleted job stays in its queue, and runs anyway.",
@@ -207,14 +215,14 @@ STORE: Final = (
         around(COMMAND_HANDLERS, c.CompleteJob.OP, _complete_or_release),
         oracles=("completed once [J7]",), case=cases.busy),
     bug("replies-are-sorted", "The replies of an entry are sorted by session, not by command.",
-        around(JobStore, "apply", _sort_replies), oracles=("answers in order",), case=cases.busy),
+        around(KernelStore, "apply", _sort_replies), oracles=("answers in order",), case=cases.busy),
     bug("waiting-jobs-make-room", "A full store evicts jobs that have not ended.",
         instead(capacity, "_candidates", lambda tables, most, _, __: [each for each in tables.jobs.values() if not each.token][:most]),
         oracles=EVICTION, case=cases.crowded, known="Redis as a broker: eviction under maxmemory"),
     bug("the-least-retention-is-ignored", "A full store evicts jobs that have just ended.",
         instead(capacity, "_is_old", always(True)), oracles=EVICTION, case=cases.crowded),
     bug("results-that-are-needed-make-room", "A full store evicts a job whose result its continuation may read.",
-        instead(index, "_reads_parent", always(False)), oracles=(*EVICTION, *MODEL), case=cases.crowded),
+        instead(option_tables, "_reads_parent", always(False)), oracles=(*EVICTION, *MODEL), case=cases.crowded),
     bug("first-entries-are-not-found", "The queue entry that a job got when it was created cannot be removed.",
         instead(Queues, "entries_of", lambda queues, job: queues.tracked.get(job.id, ())),
         oracles=("entries make sense", *UNFINISHED, *MODEL), budget=40, case=cases.editing),
@@ -236,9 +244,11 @@ def _fetch_missing(tables: Tables, command: c.FetchNext) -> Any:
     return None
 
 
-def _return_ended(tables: Tables, lease: Lease, job: Job) -> None:
-    tables.jobs.change(job, job._replace(expires_lt=0))
-    tables.return_to_queue(lease.queue, job.spec.priority, job.id)
+def _return_ended(take_back: Any, tables: Tables, lease: Lease, reason: str, *, lost: bool = False) -> None:
+    take_back(tables, lease, reason, lost=lost)
+    if not lost and (job := tables.jobs.get(lease.job_id)) and job.state in ENDED:
+        tables.jobs.change(job, job._replace(expires_lt=0))
+        tables.return_to_queue(lease.queue, job.spec.priority, job.id)
 
 
 def _keep_places(create: Any, tables: Tables, command: c.CreateJob) -> Any:
@@ -258,7 +268,7 @@ def _give_away_lock(tables: Tables, command: c.TryLock | c.Unlock) -> None:
 
 CONTRACT: Final = (
     bug("ended-jobs-are-requeued", "A fetched job that has ended returns to its queue, and never expires.",
-        instead(leases, "_return_fetched", _return_ended),
+        around(fetching, "take_back", _return_ended),
         oracles=(*MODEL, "completed once [J7]"), budget=200, case=cases.by_contract,
         known="Hangfire storages that requeue by queue row alone"),
     bug("renewals-are-forgotten", "A fetched job times out as if it had never been renewed.",
@@ -377,7 +387,7 @@ TOO_SHORT: Final = ("not before its time [T2]", "no overlap [T3]")
 
 SESSIONS: Final = (
     bug("repeats-apply-again", "A command that comes again is applied again.",
-        before(JobStore, "_answer", lambda store, session_id, seq, _:
+        before(KernelStore, "_answer", lambda store, session_id, seq, _:
             session_id in store.sessions and store.sessions[session_id].replies.pop(seq, None)),
         oracles=APPLIED_ONCE, case=cases.busy, known="summitdb 5, ra 145; counters that drift in Hangfire"),
     bug("replies-are-not-in-snapshots", "Snapshots hold no replies, so a repeated command applies again.",
@@ -388,23 +398,23 @@ SESSIONS: Final = (
         oracles=(*APPLIED_ONCE, "honest refusal [C3]", *MODEL), budget=100, case=cases.busy,
         known="etcd before its leases were idempotent"),
     bug("sessions-live-half-their-time", "Sessions live half of the time that was promised.",
-        after(JobStore, "_apply_session_commands", lambda store, session_id, _, __: _set_expiry(store, session_id, 2)),
+        after(KernelStore, "_apply_session_commands", lambda store, session_id, _, __: _set_expiry(store, session_id, 2)),
         oracles=TOO_SHORT, case=cases.cut_off),
     bug("expiry-is-not-checked-again", "A session that was renewed after its end was proposed ends anyway.",
         instead(COMMAND_HANDLERS, c.ExpireSessions.OP, _expire_unchecked),
         oracles=TOO_SHORT, budget=60, case=cases.unanswered,
         known="Hangfire.Raft: a reclaim that is decided before and not checked again"),
     bug("repeats-do-not-renew", "Only commands that are new renew their session.",
-        around(JobStore, "_apply_session_commands", _renew_if_new), oracles=TOO_SHORT, budget=150, case=cases.cut_off),
+        around(KernelStore, "_apply_session_commands", _renew_if_new), oracles=TOO_SHORT, budget=150, case=cases.cut_off),
     bug("anybody-releases-locks", "Any session can release a lock.",
         around(COMMAND_HANDLERS, c.ReleaseLock.OP, _release_for_anybody),
         oracles=("one holder [J10]", "no overlap [T3]", *MODEL), budget=320, case=cases.cut_off,
         known="Hangfire.Raft: locks without a fence"),
     bug("the-dead-wait-for-locks", "A session that ends leaves its place in the line for a lock.",
-        before(sessions, "release_locks", lambda tables, session: session.waits.clear()),
+        before(JobStore, "on_session_end", lambda tables, session: session.waits.clear()),
         oracles=("entries make sense", "store invariant"), budget=150, case=cases.contending),
     bug("locks-outlive-their-session", "A session that ends keeps its locks for ever.",
-        before(sessions, "release_locks", lambda tables, session: session.locks.clear()),
+        before(JobStore, "on_session_end", lambda tables, session: session.locks.clear()),
         oracles=("store invariant", *MODEL), budget=40, case=cases.cut_off),
     bug("the-dead-are-given-jobs", "A session that ends is still given jobs.",
         instead(sessions, "withdraw_slots", lambda tables, session: setattr(session, "turn", 0)),
@@ -412,10 +422,10 @@ SESSIONS: Final = (
     bug("sessions-open-twice", "A request that opens a session opens another one each time it comes.",
         before(COMMAND_HANDLERS, c.OpenSession.OP, _forget_nonce), oracles=APPLIED_ONCE, case=cases.busy),
     bug("what-is-unknown-here-has-ended", "A lagging member takes an unknown session for an ended one.",
-        instead(Tables, "has_come_to", always(True)),
+        instead(Kernel, "has_come_to", always(True)),
         oracles=("told ends are true",), budget=80, case=cases.busy),
     bug("renewals-may-shorten", "A renewal sets the end of a session, instead of only moving it away.",
-        before(JobStore, "_apply_session_commands", lambda store, session_id, _, __: _set_expiry(store, session_id, 1)),
+        before(KernelStore, "_apply_session_commands", lambda store, session_id, _, __: _set_expiry(store, session_id, 1)),
         case=cases.busy, known="Hangfire.Raft: a delayed renewal shortens a lease",
         equivalent="Log time never goes back and a session's time to live never changes, so the later of two renewals is "
         "always the longer one."),
@@ -427,7 +437,7 @@ SESSIONS: Final = (
 def _release_before_last(tables: Tables, batch_id: str, _: str, __: str) -> None:
     batch = tables.batches.get(batch_id)
     if batch is not None and batch.pending == 1 and batch.succeeded:
-        for job_id in list(tables.index.children.get(batch.reference, ())):
+        for job_id in list(tables.continuations.children.get(batch.reference, ())):
             make_available(tables, tables.jobs[job_id], "all but one have ended")
 
 
@@ -444,14 +454,14 @@ def _release_again(tables: Tables, batch_id: str, _: str, after: str) -> None:
 def _make_first(make: Any, tables: Tables, command: c.EnqueueBatch) -> Any:
     reply = make(tables, command)
     if reply[0] and reply[1] == "key_held":
-        enqueue.make_jobs(tables, tuple([job for job in command.jobs if not job.unique_key][:1]))
+        enqueue_options.make_jobs(tables, tuple([job for job in command.jobs if not job.unique_key][:1]))
     return reply
 
 
 def _uncount(tables: Tables, batch_id: str, state: str) -> None:
     batch, kind = tables.batches.get(batch_id), MEMBER_COUNTS.get(state, "pending")
     if batch is not None:
-        transitions.settle_batch(tables, batch, batch._replace(**{kind: getattr(batch, kind) - 1}))
+        members.settle_batch(tables, batch, batch._replace(**{kind: getattr(batch, kind) - 1}))
 
 
 def _forget_failed(tables: Tables, old: JobBatch, new: JobBatch) -> None:
@@ -464,12 +474,12 @@ CHORDS: Final = "celery 5612, 1881, 2324, 1662: chords that fire early or never"
 
 BATCHES: Final = (
     bug("callbacks-come-early", "The callbacks start when all members but one have ended.",
-        after(transitions, "recount", _release_before_last), oracles=(LAST, *MODEL), case=cases.in_batches),
+        after(joined, "recount", _release_before_last), oracles=(LAST, *MODEL), case=cases.in_batches),
     bug("callbacks-never-come", "A batch whose last member fails leaves its callbacks waiting.",
-        after(transitions, "settle_batch", _forget_failed),
+        after(members, "settle_batch", _forget_failed),
         oracles=("callbacks come [J20]", *MODEL, "store invariant"), case=cases.in_batches),
     bug("callbacks-come-again", "A batch that ends again after a retry starts its callbacks again.",
-        after(transitions, "recount", _release_again),
+        after(joined, "recount", _release_again),
         oracles=(LAST, *MODEL), budget=60, case=cases.in_batches),
     bug("refused-batches-are-half-made", "A refused batch leaves the members that were made before.",
         around(COMMAND_HANDLERS, c.EnqueueBatch.OP, _make_first),
@@ -478,7 +488,7 @@ BATCHES: Final = (
         instead(capacity, "forget_member", _uncount),
         oracles=(LAST, *MODEL, "store invariant"), budget=200, case=cases.in_batches),
     bug("members-are-stood-for-by-others", "A member may share a key with a job outside of its batch.",
-        instead(enqueue, "check_batch_keys", always(None)),
+        instead(batches, "check_batch_keys", always(None)),
         oracles=(*MODEL, "one job per key"), budget=60, case=cases.in_batches),
 )  # fmt: skip
 
@@ -529,8 +539,7 @@ STARTS: Final = (
         _restored(lambda store: store.queues.limiters.by_key.values(), lambda each: setattr(each, "closed", False)),
         oracles=(*DIFFERENT, "store invariant", *RATE, *MODEL), case=cases.limited),
     bug("late-jobs-start", "Only maintenance checks whether a job is too late.",
-        around(dispatch, "may_start", lambda may_start, tables, queue, job, rules:
-            job.id in tables.start_by or may_start(tables, queue, job, rules)),
+        instead(deadlines, "expire_if_late", always(False)),
         oracles=LATE, case=cases.limited,
         known="Celery: expires is checked by the worker, after the job was taken"),
     bug("late-jobs-are-not-ended", "Late jobs that no worker takes wait for ever.",
@@ -540,7 +549,7 @@ STARTS: Final = (
         oracles=(*MODEL, "store invariant"), case=cases.limited,
         known="Hangfire LatencyTimeout: each state election counts from the creation"),
     bug("put-off-is-a-start", "A job that its worker put off loses its key and its deadline.",
-        instead(leases, "undo_start", always(None)), oracles=(*LATE, *MODEL), budget=100, case=cases.limited),
+        instead(JobStore, "undo_start", always(None)), oracles=(*LATE, *MODEL), budget=100, case=cases.limited),
 )  # fmt: skip
 
 # ---------------------------------------------------------------------- job logs and paused workers

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import Reply
+from quorker_core.jobs.kernel.store import KernelStore
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import LogClock
 from quorker_core.raft import quorum
@@ -58,7 +59,7 @@ SAFEGUARDS: Final = (
         instead(Oracles, "_is_on_majorities", always(True)),
         oracles=(*FORGOTTEN, "liveness"), budget=30, known="Raft 5.3"),
     bug("expired-workers-complete-jobs", "A completion is accepted with the token of an expired session.",
-        around(JobStore, "_answer", _accept_from_ended_session),
+        around(KernelStore, "_answer", _accept_from_ended_session),
         oracles=("witness [C1]",), budget=10, case=_frozen_past_its_lease),
     bug("leases-follow-the-wall-clock", "Leases are measured with the wall clock, while no oracle times the log.",
         instead(LogClock, "stamp", stamp_with_wall_time),

@@ -10,6 +10,7 @@ from typing import Any, Final
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.kernel import leases
 from quorker_core.jobs.steps import handlers as steps
+from quorker_core.jobs.steps import lifecycle
 from quorker_core.jobs.steps import waits as step_waits
 from quorker_core.jobs.steps.table import Steps
 from quorker_core.jobs.tables import Tables
@@ -51,7 +52,7 @@ def _only_if_recorded(calls_to_undo: Any, run: Any) -> list[Any]:
 
 def _divert_only(*, failures: bool) -> Any:
     def divert(original: Any, tables: Tables, job: Any, failure: Any = ()) -> Any:
-        return original(tables, job, failure) if bool(failure) == failures else None
+        return original(tables, job, failure) if bool(failure) == failures else ""
 
     return divert
 
@@ -73,9 +74,9 @@ DURABLE_JOBS: Final = (
         around(Steps, "add_signal", lambda add, table, job_id, signal: add(table, job_id, signal, as_oldest=True)),
         oracles=(RECEIVED,), case=durable),
     bug("completion-ignores-the-cancel", "A job that was cancelled during its last run succeeds.",
-        around(leases, "divert_end", _divert_only(failures=True)), oracles=(CANCELLED,), budget=30, case=durable),
+        around(lifecycle, "divert_end", _divert_only(failures=True)), oracles=(CANCELLED,), budget=30, case=durable),
     bug("failure-skips-the-undos", "A job that fails for good ends without a closing run.",
-        around(leases, "divert_end", _divert_only(failures=False)), oracles=(UNDONE,), case=durable),
+        around(lifecycle, "divert_end", _divert_only(failures=False)), oracles=(UNDONE,), case=durable),
     bug("delete-leaves-the-children", "The children of a deleted durable job continue.",
         instead("quorker_core.jobs.operators.control", "has_cancelled_children", always(answer=False)),
         oracles=(UNDONE,), budget=100, case=durable),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorker_core.jobs.debounce import merging as debounce
-from quorker_core.jobs.kernel import enqueue
+from quorker_core.jobs.options import enqueue
 from quorker_core.jobs.tenants import ordered_keys, turns
 from quorker_core.jobs.tenants.counts import Tenant
 from quorker_core.jobs.tenants.limiters import Limiters

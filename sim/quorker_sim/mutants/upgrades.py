@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any, Final
 
+from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables import FIRST_LEVEL
 from quorker_core.member.absences import Absences
 from quorker_core.member.effects import LevelNeeded
 from quorker_core.member.replica import Replica

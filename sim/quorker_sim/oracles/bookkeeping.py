@@ -31,11 +31,11 @@ def check_size(job: Job, weights: Weights) -> None:
         spec.start and spec.start.tenant,
     ]
     texts += [text for pair in (*spec.headers, *job.parameters) for text in pair]
-    for record in job.history:
+    for record in job.states:
         texts += [record.reason, *(value for _, value in record.data)]
     size = (
         weights.job
-        + weights.state * len(job.history)
+        + weights.state * len(job.states)
         + weights.header * len(spec.headers)
         + weights.tag * len(spec.tags)
         + weights.parameter * len(job.parameters)

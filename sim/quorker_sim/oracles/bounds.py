@@ -97,11 +97,11 @@ class ByteLimitedStore(JobStore):
         super().__init__()
         self.history.assume_empty()  # like the stores of simulated members
 
-    def _perform(self, seq: int, wire: Any) -> Reply:
+    def perform(self, seq: int, wire: Any) -> Reply:
         size, count, limits = self.state_bytes, len(self.jobs), self.limits
         ended = {job.id for job in self.jobs.values() if job.state in ENDED}
         evicted_before = len(self.outcome.evicted)
-        reply = super()._perform(seq, wire)
+        reply = super().perform(seq, wire)
         evicted = self.outcome.evicted[evicted_before:]
         percent = limits.reserve_percent if wire[0] == EnqueueFollowUps.OP else 100
         is_full = 100 * size >= percent * limits.max_state_bytes

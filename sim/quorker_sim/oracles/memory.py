@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Any, Final
 
-from quorker_core.jobs import store
+from quorker_core.jobs.kernel import store
 from quorker_core.member import divergence
 from quorker_core.member.replica import Replica
 from quorker_core.member.snapshot_plan import SNAPSHOTS_HELD_BACK

@@ -63,7 +63,7 @@ def _changed_wt(job: Job) -> int:
 
 
 def _error(job: Job) -> tuple[Any, Any] | None:
-    failures = [dict(each.data) for each in job.history if each.name == "Failed"]
+    failures = [dict(each.data) for each in job.states if each.name == "Failed"]
     return (failures[-1].get("error_type", ""), failures[-1].get("message", "")) if failures else None
 
 
@@ -169,7 +169,7 @@ class Survey:
         line, parent = list(store.ordered_keys.get(rules.key, ())), job.spec.parent_id
         details = _summary(
             job,
-            history=[having(each, "name reason at_wt") for each in reversed(job.history)],
+            history=[having(each, "name reason at_wt") for each in reversed(job.states)],
             lease=self._lease(job.token),
             leases=sum(each.job_id == job.id for each in store.leases.values()),
             parent=Having(id=parent) if parent and not job.is_parked else None,

@@ -7,31 +7,30 @@ each other.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from functools import lru_cache
-from typing import Any, Final, cast
+from collections.abc import Callable, Iterator
+from functools import cache, lru_cache
+from typing import Any, Final
 
-from quorker_core.jobs.kernel.job_index import JobIndex
-from quorker_core.jobs.kernel.queue_table import QueueEntry
+from quorker_core.jobs.kernel.queue_table import PriorityLevel
+from quorker_core.jobs.listings import Listings
 from quorker_core.jobs.locks.table import Lock
-from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.jobs import Job, QueueEntry
 from quorker_core.jobs.records.lifecycle import ENDED, is_hopeless, is_met
 from quorker_core.jobs.records.ordered import OrderedRows, Timeline, Timers
-from quorker_core.jobs.records.queues import PriorityLevel, Queue
 from quorker_core.jobs.records.retention import Retention
 from quorker_core.jobs.records.sessions import Session, Shares
 from quorker_core.jobs.records.table import Table
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.tenants.counts import Tenant, Tenants
-from quorker_core.jobs.tenants.limiters import Limiter, Limiters, LimitQueue
+from quorker_core.jobs.tenants.limiters import FairQueue, Limiter, Limiters, LimitQueue
 from quorker_core.jobs.tenants.turns import Lane, Turns
 from quorker_sim.oracles.checks import Violation
 
 WALL_FOLLOWS: Final = 4  # the first level at which the wall time of a store may go back
 INDEXES: Final = (
-    "states", "tasks", "tags", "batches", "schedule", "delays", "retries", "retention", "children", "fetched",
-    "read_later", "failed_retention", "failed_by_queue", "deleted_children",
+    "states", "tasks", "tags", "batches", "schedule", "delays", "retries", "retention", "fetched",
+    "read_later", "failed_retention", "failed_by_queue",
 )  # fmt: skip
 OF_ONE_APPLY: Final = frozenset(
     {
@@ -40,6 +39,8 @@ OF_ONE_APPLY: Final = frozenset(
         "made_in",
         "taken_in_turn",
         "running_a_suspect",
+        "prefetches",
+        "not_on_disk",
         "session",
         "sequence",
         "ended_counts",
@@ -54,6 +55,7 @@ NOT_COMPARED: Final = frozenset(
         "replies",  # the digest covers them
         "all_tables",  # each is also an attribute
         "expiring_tables",
+        "watched",  # the table of steps
         "_computing_size",
         "_counting_size",
         "wanted",  # a setting
@@ -145,8 +147,13 @@ def _of_table(table: Any) -> dict[str, Any]:
 
 
 def _of_object(record: Any) -> dict[str, Any]:
-    names = cast("Iterable[str]", getattr(record, "__slots__", ()) or vars(record))
+    names = _slots_of(record.__class__) or vars(record)
     return {name: _contents(getattr(record, name)) for name in names if name not in NOT_COMPARED}
+
+
+@cache
+def _slots_of(kind: type[object]) -> list[str]:
+    return [name for each in kind.__mro__ for name in vars(each).get("__slots__", ())]
 
 
 def _with_head(rows: Any) -> list[Any]:
@@ -161,8 +168,8 @@ FORMS: Final[dict[type[Any], Callable[[Any], Any]]] = {
     Timeline: list,
     Retention: _with_head,
     PriorityLevel: lambda level: [*level.front.items(), *level.back],
-    JobIndex: lambda index: {name: _contents(getattr(index, name)) for name in INDEXES},
-    **dict.fromkeys((Limiters, Limiter, LimitQueue, Queue, Session, Shares, Lock), _of_object),
+    Listings: lambda index: {name: _contents(getattr(index, name)) for name in INDEXES},
+    **dict.fromkeys((Limiters, Limiter, LimitQueue, FairQueue, Session, Shares, Lock), _of_object),
     **dict.fromkeys((Tenants, Tenant, Turns, Lane), _of_object),
 }
 
@@ -185,8 +192,8 @@ def _jobs(store: Tables) -> Iterator[str]:
         state = job.state
         if job.token and job.token not in store.leases:
             yield f"{job.id} has token {job.token}, is {state}, and the lease is not there"
-        entries = [1, *[record.log_index for record in job.history], store.applied_index]
-        if not store.epoch and job.history and entries != sorted(entries):  # a restore begins a new log
+        entries = [1, *[record.log_index for record in job.states], store.applied_index]
+        if not store.epoch and job.states and entries != sorted(entries):  # a restore begins a new log
             yield f"{job.id} came to its states at the entries {entries[1:-1]} of {store.applied_index}"
         parent_id = job.spec.parent_id
         parent_state = store.state_of_parent(parent_id) if parent_id else None
@@ -197,7 +204,7 @@ def _jobs(store: Tables) -> Iterator[str]:
 def _overdue(store: Tables, job: Job, parent_state: str) -> bool:
     """Return whether an ended parent has decided this continuation, and nothing will release it."""
     parent_id, on = job.spec.parent_id, job.spec.on
-    if job.id not in store.index.children.get(parent_id, ()) or parent_id in store.unresolved:
+    if job.id not in store.continuations.children.get(parent_id, ()) or parent_id in store.unresolved:
         return False
     return parent_state in ENDED and (is_met(on, parent_state) or is_hopeless(on, parent_state))
 

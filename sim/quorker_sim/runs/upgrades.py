@@ -13,8 +13,8 @@ from dataclasses import replace
 from typing import Any, Final, cast
 
 from quorker_core.errors import ConfigurationError
-from quorker_core.jobs.kernel.snapshot import level_of
-from quorker_core.jobs.tables import FIRST_LEVEL
+from quorker_core.jobs.commands.bounds import FIRST_LEVEL
+from quorker_core.jobs.levels import level_of
 from quorker_core.member.effects import LevelNeeded
 from quorker_core.member.log_time import level_in
 from quorker_core.member.upgrade import Upgrade

@@ -156,7 +156,7 @@ def apply_any_commands(draw, lone, entries):
 def watch_changes_and_refusals(monkeypatch, watched):
     """Let the store fail if a rule subtracts a job that is not the stored one, or if a refused
     command has changed it."""
-    change, perform, wrong = Jobs.change, JobStore._perform, []
+    change, perform, wrong = Jobs.change, JobStore.perform, []
 
     def checked_change(jobs, old, new):
         wrong.extend([] if jobs[old.id] == old else [f"{old} is not the stored job"])
@@ -170,7 +170,7 @@ def watch_changes_and_refusals(monkeypatch, watched):
         return reply
 
     monkeypatch.setattr(Jobs, "change", checked_change)
-    monkeypatch.setattr(JobStore, "_perform", checked_perform)
+    monkeypatch.setattr(JobStore, "perform", checked_perform)
     return wrong
 
 

@@ -71,7 +71,7 @@ def bound_lines(rules: Level) -> Iterator[str]:
 
 def row_constants() -> dict[str, int]:
     """Return the kinds of rows that the tables declare, and the numbers that shape these rows."""
-    modules = {snapshot, *[getmodule(type(each)) for each in JobStore().all_tables]}
+    modules = {snapshot, *[getmodule(kind) for each in JobStore().all_tables for kind in type(each).__mro__]}
     names = [(name, value) for module in modules for name, value in vars(module).items()]
     kinds = {name.removesuffix("_ROW"): value for name, value in names if name.endswith("_ROW")}
     read = [kind for each in JobStore().all_tables for kind in each.readers()]
@@ -94,7 +94,7 @@ def row_lines(rules: Level) -> Iterator[str]:
             yield f"row {name} {value}"
     named = {**vars(job_log), **vars(new_job), **vars(records), "Limits": Limits}
     named |= {each.__name__: each for each in (JobBatch, Lease, Recurring, ServerPause, UniqueKey, Waiter)}
-    del named["StepsGrant"]  # it travels in a header
+    del named["StepsGrant"], named["QueueEntry"]  # No row has these records.
     if commands.WriteStep.OP in rules.commands:
         stored = commands.StepRecord, commands.JobEnd, steps.Progress, steps.Signal
         named |= {each.__name__: each for each in stored}

@@ -12,7 +12,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from quorker_core.jobs import store, tables
 from quorker_core.jobs.commands import catalogue as commands
 from quorker_core.jobs.commands.batch import BadEntry, decode_entry, decode_group, encode_entry, encode_group
 from quorker_core.jobs.commands.catalogue import (
@@ -29,10 +28,12 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import Reply
+from quorker_core.jobs.kernel import state, store
+from quorker_core.jobs.kernel.state import ORDINALS_FOR_COMMANDS, ORDINALS_MAX
 from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_core.jobs.records.jobs import job_id_of
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables import ORDINALS_FOR_COMMANDS, ORDINALS_MAX, Tables
+from quorker_core.jobs.tables import Tables
 from quorker_sim.oracles.store_invariants import check_store
 from tests.support.lone_store import LoneStore
 from tests.support.store_traffic import SMALL_LIMITS, StoreTraffic
@@ -279,7 +280,7 @@ def test_most_tokens_of_an_entry_are_reserved_for_commands() -> None:
 @pytest.fixture
 def _small_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     """Entries that can make 1023 tokens, of which commands may use 900."""
-    monkeypatch.setattr(tables, "ORDINALS_MAX", 1023)
+    monkeypatch.setattr(state, "ORDINALS_MAX", 1023)
     monkeypatch.setattr(store, "ORDINALS_FOR_COMMANDS", 900)
 
 

@@ -12,8 +12,8 @@ from quorker_core.jobs.commands.catalogue import (
     SetRangeInHash,
 )
 from quorker_core.jobs.commands.new_job import NewJob
+from quorker_core.jobs.kernel.state import EPOCH_MAX
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables import EPOCH_MAX
 from quorker_core.member.backup import MAGIC, BackupEncoder, Origin, read_backup
 from quorker_core.member.restore import Position, begin_anew, first_position
 from quorker_sim.oracles.store_invariants import check_store

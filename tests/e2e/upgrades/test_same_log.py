@@ -36,10 +36,11 @@ from quorker_core.jobs.commands.catalogue import (
     decode,
     encode,
 )
+from quorker_core.jobs.kernel.state import ORDINALS_FOR_COMMANDS
+from quorker_core.jobs.kernel.store import WINDOW
 from quorker_core.jobs.records.limits import DEFAULT_LIMITS, Limits
 from quorker_core.jobs.schedules import commands as recurring
-from quorker_core.jobs.store import WINDOW, JobStore
-from quorker_core.jobs.tables import ORDINALS_FOR_COMMANDS
+from quorker_core.jobs.store import JobStore
 from tests.core.jobs.test_combinations import apply_any_commands
 from tests.support.lone_store import LoneStore
 from tests.support.store_traffic import SMALL_LIMITS, StoreTraffic

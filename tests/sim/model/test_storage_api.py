@@ -108,7 +108,7 @@ def test_store_that_ends_up_different_is_rejected(pair, what):
     if what == "parameter":
         store.jobs["j"] = job._replace(parameters=(("p", "2"),))
     elif what == "history":
-        store.jobs["j"] = job._replace(history=())
+        store.jobs["j"] = job._replace(states=())
     elif what == "expiry":
         store.jobs["j"] = job._replace(expires_lt=0)
     elif what == "lease":

@@ -11,7 +11,8 @@ import pytest
 
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.commands.catalogue import CloseSession, OpenSession, encode
-from quorker_core.jobs.store import WINDOW, JobStore
+from quorker_core.jobs.kernel.store import WINDOW
+from quorker_core.jobs.store import JobStore
 from quorker_core.member.replica import PendingGroup, Replica, ReplicaConfig
 from quorker_core.raft.config import DurableState, RaftConfig
 from quorker_core.raft.messages import ConfState, Entry, HardState, SnapshotMeta

@@ -87,7 +87,7 @@ def test_workload_notices_stale_reads():
 
 @pytest.mark.slow
 def test_workload_notices_commands_that_apply_twice(monkeypatch):
-    monkeypatch.setattr(JobStore, "_answer", lambda store, _, seq, wire: store._perform(seq, wire))
+    monkeypatch.setattr(JobStore, "_answer", lambda store, _, seq, wire: store.perform(seq, wire))
     assert first_violation(KeyValue).oracle == "exactly once"
 
 

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
+from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables import FIRST_LEVEL
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, RaftKnobs
 from quorker_sim.cases.expansion import UPGRADES, expand
 from quorker_sim.cases.limits import check_case

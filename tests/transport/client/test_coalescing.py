@@ -10,6 +10,7 @@ import trio.testing
 
 from quorker_core.errors import NotApplied, Rejected, Unknown
 from quorker_core.jobs.commands.batch import decode_group, encode_entry
+from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.commands.catalogue import (
     CompleteJob,
     CompleteJobs,
@@ -22,7 +23,6 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.limits import Limits
-from quorker_core.jobs.tables import FIRST_LEVEL
 from quorker_core.session import SessionConfig
 from quorker_transport.client import coalescing
 from quorker_transport.client.session_driver import SessionDriver

@@ -4,7 +4,7 @@ import pytest
 
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_core.jobs.commands.outcome import rejected
-from quorker_core.jobs.kernel import enqueue
+from quorker_core.jobs.options import enqueue
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.start import open_node

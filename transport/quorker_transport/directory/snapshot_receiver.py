@@ -12,7 +12,7 @@ from quorker_core.disk.filesystem import DiskFull
 from quorker_core.disk.snapshot_files import SnapshotWriter
 from quorker_core.disk.storage import LogStorage
 from quorker_core.errors import InvalidInput, ProtocolError
-from quorker_core.jobs.kernel.snapshot import level_of
+from quorker_core.jobs.levels import level_of
 from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import NodeId
 from quorker_core.wire.requests import SnapshotBegin, SnapshotChunk, SnapshotEnd, SnapshotResult

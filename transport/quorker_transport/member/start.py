@@ -21,8 +21,8 @@ from quorker_core.disk.identity import Identity
 from quorker_core.disk.storage import StorageSettings
 from quorker_core.disk.storage_open import Trust
 from quorker_core.errors import ConfigurationError, MemberRemoved, OperationError, QuorkerError, StorageFailed
+from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables import FIRST_LEVEL
 from quorker_core.member.changes import table_in
 from quorker_core.member.config import APPLY_BYTES, INFLIGHT_BYTES, KEEP_BYTES
 from quorker_core.member.machine_store import HostedMachine, store_type

@@ -24,7 +24,7 @@ from quorker_core.jobs.commands.catalogue import (
     Transaction,
 )
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER, RetryPolicy
-from quorker_core.jobs.kernel.transitions import COUNTED, DAY_TTL_MS, HOUR_MS, HOUR_TTL_MS, bucket_names
+from quorker_core.jobs.operators.statistics import COUNTED, DAY_TTL_MS, HOUR_MS, HOUR_TTL_MS, bucket_names
 from quorker_core.jobs.records.lifecycle import DELETED, ENQUEUED, FAILED, QUARANTINED
 from quorker_core.jobs.storage_api.commands import StorageCall
 from quorker_core.wire.records import pack

@@ -75,7 +75,7 @@ def batch_graph(
     for one of them, then the callbacks: each with its `parent_id` and its `part` in the graph."""
     members = Page(count=count, newest_first=False).ids_in(tables.index.batches.get(batch_id) or Timeline())
     known = set(members)
-    children = (child for member in members for child in tables.index.children.get(member, ()))
+    children = (child for member in members for child in tables.continuations.children.get(member, ()))
     others = islice((child for child in children if child not in known), count)
     found = tables.batches.get(batch_id)
     callbacks = found.callbacks if found else ()

@@ -87,6 +87,11 @@ class Subscribe(Command):
     tasks: Annotated[tuple[str, ...], bounds.task_names] = ()
     durable: Annotated[tuple[tuple[str, int], ...], bounds.VERSIONS, FromLevel(5)] = ()
 
+    @property
+    def abilities(self) -> tuple[tuple[str, ...], tuple[tuple[str, int], ...]]:
+        """Return the worker's tasks, and the versions of those that have one."""
+        return self.tasks, self.durable
+
 
 class SlotAllocation(NamedTuple):
     """Divides a worker's slots. Each field has one number for each queue, or is empty."""

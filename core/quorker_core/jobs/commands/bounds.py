@@ -234,7 +234,6 @@ TASK: Final = matching("task name", _TASK_CHARS, TASK_CHARS_MAX)
 SIMPLE_QUEUE: Final = matching("queue name", _QUEUE_CHARS, QUEUE_CHARS_MAX)  # of quorker's own tasks
 QUEUE: Final = widened(SIMPLE_QUEUE, matching("queue name", _WIDE_QUEUE_CHARS, WIDE_QUEUE_CHARS_MAX))
 is_task: Final = _remembering(_TASK_CHARS, 1, TASK_CHARS_MAX)
-is_queue: Final = _remembering(_QUEUE_CHARS, 1, QUEUE_CHARS_MAX)
 is_wide_queue: Final = _remembering(_WIDE_QUEUE_CHARS, 1, WIDE_QUEUE_CHARS_MAX)
 _ANY_ID: Final = matching("job id", "[A-Za-z0-9_-]", 64)
 MAYBE_JOB_ID: Final = matching("job id", "[A-Za-z0-9_-]", 64, low=0)

@@ -2,7 +2,7 @@
 
 The wire form is `[OP, *fields]`, fields in the order of the record. Trailing fields that equal
 their default are left out, so that fields can be added later. `decode` lets nothing out of bounds
-pass: the rules rely on it.
+pass: the handlers rely on it.
 """
 
 from __future__ import annotations

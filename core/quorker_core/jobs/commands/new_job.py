@@ -7,7 +7,7 @@ milliseconds, and `*_wt` an instant in milliseconds since the epoch.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from operator import is_, itemgetter
+from operator import attrgetter, is_, itemgetter
 from typing import Annotated, Any, Final, NamedTuple
 
 from quorker_core.jobs.commands import bounds
@@ -269,3 +269,9 @@ def steps_in(headers: tuple[tuple[str, str], ...]) -> StepsGrant | None:
         return None
     version, generation, records = map(int, numbers)
     return StepsGrant(version, generation, records, closing)
+
+
+placement_of: Final = attrgetter(
+    "queue", "priority", "delay_ms", "at_wt", "start", "batch_id", "unique_key", "parent_id"
+)
+"""Consecutive jobs that agree in these fields go to the same place, and are created together."""

@@ -13,9 +13,9 @@ from operator import attrgetter
 from typing import Final
 
 from quorker_core.jobs.commands.new_job import NewJob
-from quorker_core.jobs.debounce.table import kind_of, newest_of
-from quorker_core.jobs.kernel.clocks import due_data
-from quorker_core.jobs.kernel.transitions import enter, forget_records, replace_call, set_latest_start
+from quorker_core.jobs.debounce.table import kind_of
+from quorker_core.jobs.kernel.transitions import forget_records, postpone, replace_call
+from quorker_core.jobs.options.deadlines import set_latest_start
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import ENQUEUED, SCHEDULED
 from quorker_core.jobs.tables import Tables
@@ -36,7 +36,7 @@ def is_debounced_job(tables: Tables, job_id: str) -> bool:
 def merge_target(tables: Tables, spec: NewJob) -> str | None:
     """Return the waiting job that takes the arguments of a debounced call, or None."""
     kind = kind_of(spec)
-    job_id = newest_of(tables.jobs.debounced, kind) if kind else None
+    job_id = tables.debounced.newest(kind) if kind else None
     if job_id is None or job_id in tables.index.fetched:
         return None
     return None if would_overtake(tables, job_id, spec) else job_id
@@ -84,9 +84,7 @@ def merge(tables: Tables, holder: Job, spec: NewJob, due_wt: int) -> None:
 
 
 def _postpone(tables: Tables, job: Job, due_wt: int) -> Job:
-    if job.history and job.history[-1].reason == DEBOUNCED:
+    if job.states and job.states[-1].reason == DEBOUNCED:
         job = forget_records(tables, job, 1)  # Repeated enqueues would displace the real history.
     tables.queues.remove_job(job)
-    return enter(
-        tables, job, SCHEDULED, DEBOUNCED, due_data(tables, due_wt, due_wt - tables.wt), due_wt=due_wt
-    )
+    return postpone(tables, job, DEBOUNCED, due_wt - tables.wt)

@@ -13,11 +13,10 @@ from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import ENQUEUED, SCHEDULED
 from quorker_core.jobs.records.ordered import OrderedRows
+from quorker_core.jobs.records.table import Table, Weights
 
 Kind: TypeAlias = tuple[str, ...]
 """Debounced calls are merged if they agree in these fields; see `kind_of`."""
-DebouncedJobs: TypeAlias = OrderedRows[tuple[Kind, int, str]]
-"""Holds (kind, -created, job id) of the debounced jobs that wait for their first start."""
 
 
 def kind_of(spec: NewJob) -> Kind | None:
@@ -28,18 +27,27 @@ def kind_of(spec: NewJob) -> Kind | None:
     return spec.unique_key, spec.task, spec.queue, spec.batch_id, rules.tenant, rules.key, rules.ordered
 
 
-def follow_debounced(rows: DebouncedJobs, old: Job | None, new: Job | None) -> None:
-    """Follow a debounced job that was created, changed or removed."""
-    job = new or old
-    if job is not None and (kind := kind_of(job.spec)):
-        rows.toggle((kind, -job.created, job.id), was=_waits(old), now=_waits(new))
-
-
 def _waits(job: Job | None) -> bool:
     return job is not None and not job.deliveries and job.state in (ENQUEUED, SCHEDULED)
 
 
-def newest_of(rows: DebouncedJobs, kind: Kind) -> str | None:
-    """Return the id of the newest waiting job of a kind, or None."""
-    first = next(rows.since((kind, -(2**63), "")), None)
-    return first[2] if first is not None and first[0] == kind else None
+class DebouncedJobs(Table):
+    """Holds (kind, -created, job id) of the debounced jobs that wait for their first start."""
+
+    def __init__(self) -> None:
+        self.rows: OrderedRows[tuple[Kind, int, str]] = OrderedRows()
+
+    def follow(self, old: Job | None, new: Job | None) -> None:
+        """Follow a debounced job that was created, changed or removed."""
+        job = new or old
+        if job is not None and (kind := kind_of(job.spec)):
+            self.rows.toggle((kind, -job.created, job.id), was=_waits(old), now=_waits(new))
+            self.use_weights(self.weights)
+
+    def use_weights(self, weights: Weights) -> None:
+        self.weights, self._bytes = weights, self.rows.size * weights.debounced_row
+
+    def newest(self, kind: Kind) -> str | None:
+        """Return the id of the newest waiting job of a kind, or None."""
+        first = next(self.rows.since((kind, -(2**63), "")), None)
+        return first[2] if first is not None and first[0] == kind else None

@@ -13,7 +13,6 @@ from typing import Any, Final
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
-from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands.outcome import OK, Reply, rejected
 from quorker_core.jobs.history.commands import ConfigureHistory, SetRetention
 from quorker_core.jobs.history.table import NO_RULE, RetentionRule
@@ -41,7 +40,8 @@ def move_surplus(tables: Tables, most: int) -> None:
     The cursor passes over jobs that must stay, and returns to them when it has reached the end.
     """
     history, kept = tables.history, tables.history.memory_jobs
-    if tables.jobs.size() + tables.steps.size() > CROWDED_BYTES:
+    job_tables = tables.jobs, tables.continuations, tables.debounced, tables.steps
+    if sum(table.size() for table in job_tables) > CROWDED_BYTES:
         kept = min(kept, CROWDED_JOBS)
     if len(tables.jobs) <= kept or not history.max_bytes or history.is_paused:
         return
@@ -67,13 +67,13 @@ def move_surplus(tables: Tables, most: int) -> None:
 
 
 def _may_move(tables: Tables, job: Job) -> bool:
-    """Return whether no rule will need this job unless a command names it."""
+    """Return whether no handler will need this job unless a command names it."""
     index, job_id, unique = tables.index, job.id, tables.unique_keys.get(job.spec.unique_key)
     is_needed = (
-        job_id in index.children
+        job_id in tables.continuations.children
         or job_id in tables.unresolved
-        or job_id in index.deleted_children
-        or job.spec.parent_id in index.deleted_children
+        or job_id in tables.continuations.deleted_children
+        or job.spec.parent_id in tables.continuations.deleted_children
         or (unique is not None and unique.job_id == job_id)
         or index.is_pinned(job)
         or tables.queues.entries_of(job)
@@ -110,8 +110,13 @@ def _record_jobs(tables: Tables, jobs: Iterable[tuple[Job, Row]]) -> None:
             labels += (batch_label(spec.batch_id),)
         history.last += 1
         history.states.add(state)
-        indexed = job.id, state, spec.task, spec.queue, job.created, job.order, job.created_wt, labels
-        records.append(new_tuple(Record, (history.last, job.expires_lt, *indexed, pack(rows), 0)))
+        records.append(
+            Record(
+                number=history.last, expires_lt=job.expires_lt, job_id=job.id, state=state, task=spec.task,
+                queue=spec.queue, created=job.created, changed=job.order, created_wt=job.created_wt,
+                labels=labels, data=pack(rows),
+            )
+        )  # fmt: skip
 
 
 def decode_record(data: bytes) -> tuple[Job, Sequence[Row]]:
@@ -123,7 +128,7 @@ def decode_record(data: bytes) -> tuple[Job, Sequence[Row]]:
 def load_record(tables: Tables, data: bytes) -> Job:
     """Add the job of a record to the tables, with all that belongs to it."""
     job, rows = decode_record(data)
-    tables.jobs.put_back(job)
+    tables.jobs.add([job])
     if rows:
         readers = {
             kind: read for table in tables.tables_with("rows_of") for kind, read in table.readers().items()

@@ -12,12 +12,14 @@ member fails, the client sends the command again, and its sequence number lets i
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.commands.outcome import OK, Reply, rejected
+from quorker_core.jobs.commands.batch import decode_command
+from quorker_core.jobs.commands.outcome import OK, Deferred, Reply, Value, rejected
 from quorker_core.jobs.history.moving import load_record
 from quorker_core.jobs.kernel.handlers import handles
+from quorker_core.jobs.kernel.store import DEFERRED, awaits_reply
 from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.records.jobs import Job, number_of
 from quorker_core.jobs.records.lifecycle import ENDED
@@ -37,6 +39,44 @@ CHECKED_IF_REFUSED: Final = frozenset({c.EnqueueJobs, c.EnqueueUnique, c.Enqueue
 """These commands are frequent, so the store looks for their parents only after a refusal."""
 
 
+def apply_or_defer(tables: Tables, command: c.Command, wire: Value) -> Reply:
+    """Apply a command, unless it must wait for jobs from the history."""
+    if type(command) in CHECKED_FIRST and _defer(tables, command, wire):
+        return DEFERRED
+    reply = tables.at_level.handlers[command.OP](tables, command)
+    if reply[0] and type(command) in CHECKED_IF_REFUSED and _defer(tables, command, wire):
+        return DEFERRED
+    if type(command) is c.RecallJobs and tables.session is None:
+        _resume(tables, command, reply)
+    return reply
+
+
+def _defer(tables: Tables, command: c.Command, wire: Value) -> bool:
+    """Defer a session's command if it needs jobs from the history, and return whether it does."""
+    if tables.session is None or not tables.history.may_have_jobs:
+        return False
+    job_ids = jobs_on_disk(tables, command)
+    if tables.not_on_disk.issuperset(job_ids):
+        return False
+    tables.outcome.deferred.append(Deferred(tables.session.id, tables.sequence, wire, job_ids))
+    return True
+
+
+def _resume(tables: Tables, recall: c.RecallJobs, reply: Reply) -> None:
+    """Apply the deferred command of a recall, or refuse it if the recall was refused. Nothing
+    happens if the command has been answered meanwhile, or if its client has given up."""
+    session, seq = tables.sessions.get(recall.session), recall.sequence
+    if session is None or not awaits_reply(session, seq):
+        return
+    if not reply[0]:
+        tables.session, tables.not_on_disk = session, frozenset(recall.missing)
+        reply = tables.perform(seq, decode_command(recall.command)) if recall.command else DEFERRED
+        tables.session, tables.not_on_disk = None, frozenset[str]()
+    if reply is not DEFERRED:
+        session.replies[seq] = reply
+        tables.outcome.replies.append((session.id, seq, reply))
+
+
 def jobs_on_disk(tables: Tables, command: c.Command) -> tuple[str, ...]:
     """Return the jobs that a command needs, and that are in the history if they exist at all."""
     return tuple(
@@ -46,7 +86,7 @@ def jobs_on_disk(tables: Tables, command: c.Command) -> tuple[str, ...]:
     )
 
 
-def _needed_jobs(tables: Tables, command: Any) -> Iterator[str]:
+def _needed_jobs(tables: Tables, command: c.Command) -> Iterator[str]:
     if isinstance(command, c.Transaction):
         yield from (getattr(each, "job_id", "") for each in (*command.preconditions, *command.ops))
     elif isinstance(command, c.WriteStep):
@@ -75,7 +115,7 @@ def _awaited_jobs(tables: Tables, job_id: str) -> Iterator[str]:
 
 @handles(c.RecallJobs)
 def recall_jobs(tables: Tables, command: c.RecallJobs) -> Reply:
-    """Load the jobs of the records that are still current. `JobStore` then resumes the deferred
+    """Load the jobs of the records that are still current. `_resume` then applies the deferred
     command, or gives it this function's refusal."""
     limits = tables.limits
     if command.failure:
@@ -119,7 +159,7 @@ def _checked_jobs(tables: Tables, command: c.RecallJobs) -> list[Job]:
     """Load the records into empty tables, so that bad data fails before it changes the store."""
     require(len(command.numbers) == len(command.records), "a record without a number")
     require(max(command.numbers, default=0) <= tables.history.last, "an unknown record")
-    trial = Tables(tables.limits, tables.epoch)
+    trial = Tables(tables.at_level, tables.epoch)
     jobs = [load_record(trial, data) for data in command.records]
     trial.jobs.pack()
     for job in jobs:

@@ -1,19 +1,18 @@
 """Registers the function that applies each command.
 
-A handler takes the tables and a decoded command, and returns the reply. It either refuses the
+A handler takes the store and a decoded command, and returns the reply. It either refuses the
 command before changing anything, or applies all of it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 from quorker_core.jobs.commands.declaration import Command
 from quorker_core.jobs.commands.outcome import Reply
-from quorker_core.jobs.tables import Tables
 
-Handler: TypeAlias = Callable[[Tables, Any], Reply]
+Handler: TypeAlias = Callable[..., Reply]
 HandlerT = TypeVar("HandlerT", bound=Handler)
 
 _registered: Final[dict[tuple[int, int], Handler]] = {}  # by first level and wire number

@@ -1,20 +1,21 @@
-"""Stores the table of jobs, and the small tables that hold more about some of them."""
+"""Stores the jobs, and indexes those that wait for a time."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from heapq import merge
 from operator import attrgetter
-from typing import Final
+from typing import Final, TypeAlias
 
-from quorker_core.jobs.debounce.table import DebouncedJobs, follow_debounced
-from quorker_core.jobs.kernel.job_index import JobIndex
-from quorker_core.jobs.kernel.queue_table import Queues
+from quorker_core.jobs.commands.new_job import NewJob
+from quorker_core.jobs.kernel.queue_table import Queue, Queues
 from quorker_core.jobs.records import job_formats
 from quorker_core.jobs.records.job_map import JobMap, PackedJob, as_job, as_packed
 from quorker_core.jobs.records.jobs import Job, number_of
-from quorker_core.jobs.records.lifecycle import PROCESSING, SCHEDULED
-from quorker_core.jobs.records.limits import HISTORY_MAX
+from quorker_core.jobs.records.lifecycle import FAILED, PROCESSING, SCHEDULED
+from quorker_core.jobs.records.limits import STATES_MAX
 from quorker_core.jobs.records.ordered import OrderedRows
+from quorker_core.jobs.records.retention import Expiry, Retention
 from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table, require
 
 JOB_ROW: Final = 3
@@ -29,10 +30,9 @@ class Jobs(JobMap, Table):
     """Holds the jobs by id, and their `index`. `row_names` names the optional kinds of snapshot
     rows that the store's level supports."""
 
-    def __init__(self, queues: Queues) -> None:
+    def __init__(self, queues: Queues[Queue], index_type: type[JobIndex] | None = None) -> None:
         super().__init__()
-        self.index = JobIndex(self._lookup())
-        self.debounced: DebouncedJobs = OrderedRows()
+        self.index = (index_type or JobIndex)(self._lookup())
         self.row_names: frozenset[str] = frozenset()
         self._queues = queues
         self._pack_above = RECENT_MAX
@@ -41,21 +41,13 @@ class Jobs(JobMap, Table):
         self._row_cache: dict[str, tuple[object, Row]] | None = None
 
     def add(self, jobs: Sequence[Job], *, is_named: bool = False) -> None:
-        """Add new jobs with the same start rules. `is_named` says that a caller chose their ids."""
+        """Add jobs with the same options. `is_named` says that a caller chose their ids."""
         self._insert({job.id: job for job in jobs}, is_named=is_named)
         self._bytes += sum(map(_SIZE, jobs))
         self.index.add(jobs)
-        if (rules := jobs[0].spec.start) is not None and (rules.tenant or rules.ordered):
+        if jobs[0].spec.start or jobs[0].spec.parent_id:
             for job in jobs:
-                self._queues.follow_job(rules, job.id, None, job)
-        for job in jobs if rules is not None and rules.debounce else ():
-            follow_debounced(self.debounced, None, job)
-
-    def put_back(self, job: Job) -> None:
-        """Add a finished job that returns from the history."""
-        self._insert({job.id: job}, is_named=False)
-        self._bytes += job.size
-        self.index.restore(job)
+                self.follow(job.spec, None, job)
 
     def with_row(self, job_id: str) -> tuple[Job, Row]:
         """Return a job and its `packed_row`, with one lookup."""
@@ -70,18 +62,19 @@ class Jobs(JobMap, Table):
         self.recent[new.id] = new
         self._bytes += new.size - old.size
         self.index.change(old, new)
-        if (rules := new.spec.start) is not None and (rules.tenant or rules.ordered):
-            self._queues.follow_job(rules, new.id, old, new)
-        if rules is not None and rules.debounce:
-            follow_debounced(self.debounced, old, new)
+        if new.spec.start or new.spec.parent_id:
+            self.follow(new.spec, old, new)
 
     def remove(self, job: Job) -> None:
         del self[job.id]
         self._bytes -= job.size
         self.index.remove(job)
-        if job.spec.start is not None:
-            self._queues.follow_job(job.spec.start, job.id, job, None)
-            follow_debounced(self.debounced, job, None)
+        if job.spec.start or job.spec.parent_id:
+            self.follow(job.spec, job, None)
+
+    def follow(self, spec: NewJob, old: Job | None, new: Job | None) -> None:
+        """Let a subclass index a job that has start rules or a parent. `old` is None for a new job,
+        and `new` for a removed one."""
 
     def pack_if_due(self) -> None:
         if len(self.recent) > self._pack_above or len(self.index.changed) > 2 * RECENT_MAX:
@@ -95,10 +88,7 @@ class Jobs(JobMap, Table):
         self._pack_above = len(self.recent) + RECENT_MAX
 
     def size(self) -> int:
-        index, weights = self.index, self.weights
-        rows = index.schedule.size + index.delays.size
-        indexes = rows * weights.schedule_row + self.debounced.size * weights.debounced_row
-        return self._bytes + indexes + len(index.children) * weights.awaited_parent
+        return self._bytes + (self.index.schedule.size + self.index.delays.size) * self.weights.schedule_row
 
     def next_expiry(self) -> int | None:
         first, failed = self.index.retention.head, self.index.failed_retention.head
@@ -150,16 +140,10 @@ class Jobs(JobMap, Table):
         job_id = self._queues.claim_first_entry(job)
         if job_id is not job.id:
             job = job._replace(id=job_id)
-        self._insert({job_id: job}, is_named=not is_generated)
-        self._bytes += job.size
-        self.index.restore(job)
-        if job.spec.start is not None:
-            self._queues.follow_job(job.spec.start, job.id, None, job)
-            follow_debounced(self.debounced, None, job)
+        self.add([job], is_named=not is_generated)
         self.pack_if_due()
 
     def finish_restore(self) -> None:
-        self.index.finish_restore()
         self.pack()
 
     def problems(self) -> Iterator[str]:
@@ -168,11 +152,10 @@ class Jobs(JobMap, Table):
                 yield f"{job.id} has token {job.token} but is {job.state}"
             if job.due_wt and job.state != SCHEDULED:
                 yield f"{job.id} is due but {job.state}"
-            if len(job.history) > HISTORY_MAX:
-                yield f"{job.id} has too long a history"
+            if len(job.states) > STATES_MAX:
+                yield f"{job.id} has too many states"
         if self._bytes != (size := sum(map(_SIZE, self.values()))):
             yield f"the jobs count as {self._bytes} bytes, but their sizes add up to {size}"
-        yield from self._queues.tenants.miscounted(self.values())
 
 
 def _row(stored: Job | PackedJob, names: frozenset[str]) -> Row:
@@ -183,3 +166,98 @@ def _row(stored: Job | PackedJob, names: frozenset[str]) -> Row:
     job = as_job(stored)
     short = job_formats.short_row(job) if "PLAIN_JOB" in names else None
     return (JOB_ROW, *job_formats.full_row(job)) if short is None else (PLAIN_JOB_ROW, *short)
+
+
+DueRow: TypeAlias = tuple[int, int, str]
+_ADD: Final = OrderedRows[DueRow].add
+_REMOVE: Final = OrderedRows[DueRow].remove
+
+
+class JobIndex:
+    """Sorts the jobs that wait for a time. The index follows from the jobs, so it has no rows.
+
+    `schedule` has (due_wt, order, job id) of the scheduled jobs, and `retries` has those that have
+    failed before. `delays` has (due_lt, order, job id) of those that wait for a delay. `retention`
+    and `failed_retention` have the jobs that expire, except leased and pinned ones.
+
+    `changed` has the jobs that have changed since the last `update`, as they were then, or None for
+    a new job.
+    """
+
+    def __init__(self, jobs: JobMap) -> None:
+        self._jobs = jobs
+        self.changed: dict[str, Job | None] = {}
+        self.schedule: OrderedRows[DueRow] = OrderedRows()
+        self.retries: OrderedRows[DueRow] = OrderedRows()
+        self.delays: OrderedRows[DueRow] = OrderedRows()
+        self.retention = Retention()
+        self.failed_retention = Retention()
+        self.failed_by_queue: dict[str, OrderedRows[Expiry]] = {}  # the rows of `failed_retention`
+
+    def expiring(self) -> Iterable[Expiry]:
+        """Return all jobs that expire, the soonest first."""
+        return merge(self.retention, self.failed_retention) if self.failed_by_queue else self.retention
+
+    def update(self) -> None:
+        """Let a subclass catch up with `changed`."""
+        self.changed = {}
+
+    def is_pinned(self, job: Job) -> bool:
+        """Let a subclass keep a job beyond its retention."""
+        return False
+
+    def add(self, jobs: Iterable[Job]) -> None:
+        for job in jobs:
+            self.changed.setdefault(job.id)  # The id may be that of a job that was just removed.
+            if job.due_wt:
+                self._schedule(job, _ADD)
+            if job.expires_lt:
+                self._expire(job)
+
+    def change(self, old: Job, new: Job) -> None:
+        self.changed.setdefault(new.id, old)
+        if old.due_wt and new.order != old.order:
+            self._schedule(old, _REMOVE)
+        if new.due_wt and new.order != old.order:
+            self._schedule(new, _ADD)
+        if old.expires_lt:
+            self._expire_no_more(old)
+        if new.expires_lt:
+            self._expire(new)
+
+    def remove(self, job: Job) -> None:
+        self.changed.setdefault(job.id, job)
+        self._expire_no_more(job)
+        if job.due_wt:
+            self._schedule(job, _REMOVE)
+
+    def _schedule(self, job: Job, change: Callable[[OrderedRows[DueRow], DueRow], None]) -> None:
+        """Add or remove the rows of a scheduled job."""
+        row = job.due_wt, job.order, job.id
+        change(self.schedule, row)
+        if job.failures:
+            change(self.retries, row)
+        if job.due_lt:
+            change(self.delays, (job.due_lt, job.order, job.id))
+
+    def _expire(self, job: Job) -> None:
+        if not job.expires_lt or job.token or self.is_pinned(job):
+            return
+        row = job.expires_lt, job.created, job.id
+        if job.current is None or job.current.name != FAILED:
+            self.retention.add(row)
+            return
+        self.failed_retention.add(row)
+        self.failed_by_queue.setdefault(job.spec.queue, OrderedRows()).add(row)
+
+    def _expire_no_more(self, job: Job) -> None:
+        if not job.expires_lt or job.token or self.is_pinned(job):
+            return
+        row = job.expires_lt, job.created, job.id
+        if job.current is None or job.current.name != FAILED:
+            self.retention.remove(row)
+            return
+        self.failed_retention.remove(row)
+        self.failed_by_queue[job.spec.queue].remove(row)
+        if not self.failed_by_queue[job.spec.queue]:
+            del self.failed_by_queue[job.spec.queue]

@@ -1,4 +1,4 @@
-"""Stores the tables of sessions and of what they hold: leases and locks."""
+"""Stores the tables of sessions and of their leases."""
 
 from __future__ import annotations
 
@@ -8,23 +8,30 @@ from operator import attrgetter
 from typing import Any, Final
 
 from quorker_core.jobs.kernel.job_table import Jobs
-from quorker_core.jobs.kernel.queue_table import Queues
+from quorker_core.jobs.kernel.queue_table import Queue, Queues
 from quorker_core.jobs.records.ordered import OrderedRows
-from quorker_core.jobs.records.sessions import BUSY_KINDS, Lease, LeaseKind, ServerPause, Session, Shares
-from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table, fill, without_defaults
+from quorker_core.jobs.records.sessions import (
+    BUSY_KINDS,
+    LEASE_ROW,
+    Lease,
+    LeaseKind,
+    ServerPause,
+    Session,
+    Shares,
+    lease_row,
+)
+from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table, Weights, fill
 
 SESSION_ROW: Final = 4
-LEASE_ROW: Final = 5
 SERVER_PAUSE_ROW: Final = 24
 SESSION_TASKS_ROW: Final = 25
 
-_FETCHED: Final = LeaseKind.FETCHED  # reading a member of an enum is slow
 _SESSION_FIELDS: Final = ("id", "name", "nonce", "ttl_ms", "expires_lt", "opened_wt", "acked_below", "queues", "asked", "turn")  # fmt: skip
 
 
 class PausedWorkers(dict[str, ServerPause], Table):
-    """Holds the pauses of workers by session name, oldest first. The table has no index, so rules
-    change it like any dict."""
+    """Holds the pauses of workers by session name, oldest first. The table has no index, so
+    handlers change it like any dict."""
 
     def freeze(self) -> FrozenRows:
         rows = [(SERVER_PAUSE_ROW, name, *pause) for name, pause in self.items()]
@@ -40,7 +47,7 @@ class PausedWorkers(dict[str, ServerPause], Table):
 class Sessions(dict[int, Session], Table):
     """Holds sessions by id. `by_nonce` and `by_name` find their ids."""
 
-    def __init__(self, queues: Queues, paused: PausedWorkers) -> None:
+    def __init__(self, queues: Queues[Queue], paused: PausedWorkers) -> None:
         self._queues = queues
         self._paused = paused
         self.by_nonce: dict[int, int] = {}
@@ -111,8 +118,7 @@ class Sessions(dict[int, Session], Table):
         self, session_id: int, tasks: tuple[str, ...], suspended: bool = False, versions: Row = ()
     ) -> None:
         session = self[session_id]
-        session.declare(tasks)
-        session.versions = dict(versions)
+        session.declare(tasks, versions)
         if suspended:
             session.suspended, session.slots = True, 0
 
@@ -159,68 +165,41 @@ def _session_rows(session: Session) -> Iterator[Row]:
 
 
 class Leases(dict[int, Lease], Table):
-    """Holds leases by token, in order of their last renewal.
+    """Holds leases by token. `deadlines` has (deadline_lt, token) for the jobs with a timeout."""
 
-    `fetched` has the tokens that must be renewed, in the same order. `deadlines` has (deadline_lt,
-    token) for the jobs with a timeout.
-    """
-
-    def __init__(self, queues: Queues, jobs: Jobs, sessions: Sessions) -> None:
+    def __init__(self, queues: Queues[Queue], jobs: Jobs, sessions: Sessions) -> None:
         self._queues = queues
         self._jobs = jobs
         self._sessions = sessions
-        self.fetched: dict[int, None] = {}
         self.deadlines: OrderedRows[tuple[int, int]] = OrderedRows()
 
     def add(self, leases: Iterable[Lease]) -> None:
-        queues = self._queues
         for lease in leases:
             token = lease.token
             self[token] = lease
-            queues[lease.queue].fetched[token] = lease.job_id
-            if lease.kind is _FETCHED:
-                self.fetched[token] = None
-                self._jobs.index.pin(lease.job_id, self._jobs.index.fetched)
+            self._bytes += self.weights.lease
+            self._queues[lease.queue].fetched[token] = lease.job_id
             if lease.deadline_lt:
                 self.deadlines.add((lease.deadline_lt, token))
             if lease.session:
                 self._sessions[lease.session].leases[token] = None
-            if lease.tenant:
-                queues.follow_lease(lease, 1)
-            if lease.limit_key:
-                queues.limiters.acquire(lease.limit_key)
-                queues.dispatch_opened()
-
-    def renew(self, lease: Lease, lt: int) -> None:
-        """Move a fetched lease behind all others. Its time never goes back."""
-        token, of_queue = lease.token, self._queues[lease.queue].fetched
-        del self[token], self.fetched[token], of_queue[token]
-        self[token] = lease._replace(since_lt=max(lease.since_lt, lt))
-        self.fetched[token] = None
-        of_queue[token] = lease.job_id
-
-    def lend(self, lease: Lease, borrower_token: int) -> None:
-        """Note that another lease has begun in the place of this one."""
-        self[lease.token] = lease._replace(lent_to=borrower_token)
+            self.follow(lease, 1)
 
     def remove(self, lease: Lease) -> None:
         token = lease.token
         del self[token], self._queues[lease.queue].fetched[token]
-        if lease.kind is _FETCHED:
-            del self.fetched[token]
-            self._jobs.index.unpin(lease.job_id, self._jobs.index.fetched)
+        self._bytes -= self.weights.lease
         if lease.deadline_lt:
             self.deadlines.remove((lease.deadline_lt, token))
         if lease.session:
             del self._sessions[lease.session].leases[token]
-        if lease.tenant:
-            self._queues.follow_lease(lease, -1)
-        if lease.limit_key:
-            self._queues.limiters.release(lease.limit_key)
-            self._queues.dispatch_opened()
+        self.follow(lease, -1)
 
-    def size(self) -> int:
-        return len(self) * self.weights.lease
+    def follow(self, lease: Lease, change: int) -> None:
+        """Let a subclass count a lease that has begun (1) or ended (-1)."""
+
+    def use_weights(self, weights: Weights) -> None:
+        self.weights, self._bytes = weights, len(self) * weights.lease
 
     def freeze(self) -> FrozenRows:
         leases = list(self.values())
@@ -241,12 +220,5 @@ class Leases(dict[int, Lease], Table):
     def problems(self) -> Iterator[str]:
         for token, lease in self.items():
             job = self._jobs.get(lease.job_id)
-            if lease.kind != _FETCHED and (job is None or job.token != token):
+            if lease.kind != LeaseKind.FETCHED and (job is None or job.token != token):
                 yield f"lease {token} of {lease.job_id}, which knows nothing of it"
-        since = [self[token].since_lt for token in self.fetched]
-        if since != sorted(since):
-            yield "fetched leases are out of order"
-
-
-def lease_row(lease: Lease) -> Row:
-    return (LEASE_ROW, *without_defaults(lease, "limit_key", "start_by_wt", "tenant", "lent_to"))

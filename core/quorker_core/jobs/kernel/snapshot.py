@@ -8,7 +8,7 @@ what a restore can rebuild.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from hashlib import sha256
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
@@ -16,10 +16,10 @@ from typing import Any, Final, NamedTuple
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
 from quorker_core.errors import CorruptionError
-from quorker_core.jobs.levels import LEVELS
+from quorker_core.jobs.kernel.state import EPOCH_MAX, INDEX_MAX, Kernel
+from quorker_core.jobs.records.level import Level
 from quorker_core.jobs.records.limits import Limits
 from quorker_core.jobs.records.table import FrozenRows, Row, require
-from quorker_core.jobs.tables import EPOCH_MAX, INDEX_MAX, Tables
 
 _codec: Any = msgpack
 
@@ -77,31 +77,31 @@ class SnapshotView(NamedTuple):
         return seen.digest()
 
 
-def take(tables: Tables) -> SnapshotView:
+def take(kernel: Kernel) -> SnapshotView:
     """Copy the store. This is quick, because the copy shares the chunks of jobs and queues."""
-    numbers = tables.applied_index, tables.lt, tables.wt, tables.order, tables.epoch
-    head = (FORMAT, *LEVELS[tables.level].mark, *numbers, tables.chain, tables.limits.values())
-    end = (END_ROW, list(tables.queues.to_dispatch), *tables.ages)
-    return SnapshotView(tables.applied_index, head, [table.freeze() for table in tables.all_tables], end)
+    numbers = kernel.applied_index, kernel.lt, kernel.wt, kernel.order, kernel.epoch
+    head = (FORMAT, *kernel.at_level.mark, *numbers, kernel.chain, kernel.limits.values())
+    end = (END_ROW, list(kernel.queues.to_dispatch), *kernel.ages)
+    return SnapshotView(kernel.applied_index, head, [table.freeze() for table in kernel.all_tables], end)
 
 
-def load(tables: Tables, chunks: Iterable[bytes]) -> None:
+def load(kernel: Kernel, chunks: Iterable[bytes], levels: Mapping[int, Level]) -> None:
     """Fill empty tables from the chunks of a snapshot. After `BadSnapshot`, discard the tables."""
-    readers = {kind: read for table in tables.all_tables for kind, read in table.readers().items()}
+    readers = {kind: read for table in kernel.all_tables for kind, read in table.readers().items()}
     rows, has_ended = 0, False
     try:
         for row in _verified(chunks):
             require(not has_ended, "a row after the last")
             if rows == 0:
-                _restore_head(tables, row)
+                _restore_head(kernel, *read_head(row, levels))
             elif has_ended := row[0] == END_ROW:
-                _, to_dispatch, *tables.ages = row
-                tables.queues.to_dispatch = dict.fromkeys(to_dispatch)
+                _, to_dispatch, *kernel.ages = row
+                kernel.queues.to_dispatch = dict.fromkeys(to_dispatch)
             else:
                 readers[row[0]](*row[1:])
             rows += 1
         require(has_ended, "the last row is missing")
-        for table in tables.all_tables:
+        for table in kernel.all_tables:
             table.finish_restore()
     except CorruptionError:  # also of the file that the chunks come from
         raise
@@ -109,36 +109,26 @@ def load(tables: Tables, chunks: Iterable[bytes]) -> None:
         raise BadSnapshot(f"row {rows}: {type(error).__name__}: {error}"[:500]) from error
 
 
-def _restore_head(tables: Tables, row: Row) -> None:
-    tables.level, (*numbers, digest, limits) = _read_head(row)
-    tables.applied_index, tables.lt, tables.wt, tables.order, tables.epoch = numbers
+def _restore_head(kernel: Kernel, level: int, fields: Row) -> None:
+    kernel.level, (*numbers, digest, limits) = level, fields
+    kernel.applied_index, kernel.lt, kernel.wt, kernel.order, kernel.epoch = numbers
     require(all(type(number) is int and number >= 0 for number in numbers), "head")
-    require(tables.applied_index <= INDEX_MAX and tables.epoch <= EPOCH_MAX, "head")
+    require(kernel.applied_index <= INDEX_MAX and kernel.epoch <= EPOCH_MAX, "head")
     require(type(digest) is bytes, "chain")
-    tables.chain = digest
-    tables.limits = Limits.from_values(limits)
-    tables.jobs.restorable_numbers = range(1, tables.first_future_token)
+    kernel.chain = digest
+    kernel.limits = Limits.from_values(limits)
+    kernel.jobs.restorable_numbers = range(1, kernel.first_future_token)
 
 
-def level_of(begin: bytes) -> int:
-    """Return the level of a snapshot from its first bytes, or 0 if the bytes are not recognized."""
-    unpacker = _codec.Unpacker(use_list=False)
-    unpacker.feed(begin)
-    try:
-        return _read_head(unpacker.unpack())[0]
-    except (ValueError, CorruptionError, _codec.UnpackException):
-        return 0
-
-
-def _read_head(found: Any) -> tuple[int, Row]:
+def read_head(found: Any, levels: Mapping[int, Level]) -> tuple[int, Row]:
     """Return the level of a snapshot and the remaining fields of its first row."""
     row: Row = found if type(found) is tuple else ()  # pyright: ignore[reportUnknownVariableType]  # of anything
     if row[:1] != (FORMAT,):
         raise BadSnapshot("it does not begin as a snapshot of the job store")
-    for level, rules in LEVELS.items():
-        size = 1 + len(rules.mark)
-        if row[1:size] == rules.mark:
-            return level, row[size:]
+    for number, level in levels.items():
+        size = 1 + len(level.mark)
+        if row[1:size] == level.mark:
+            return number, row[size:]
     raise BadSnapshot(f"it begins with {row[1:3]!r:.40}, which this version of quorker does not know")
 
 

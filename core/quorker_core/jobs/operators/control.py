@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import islice
+from typing import Final
 
-from quorker_core.jobs.capacity import check_capacity, check_queue_capacity, evict_for
+from quorker_core.jobs.capacity import check_capacity, evict_for
 from quorker_core.jobs.commands.catalogue import (
-    CancelBatch,
     CancelJob,
     DeleteJob,
     DeleteJobs,
@@ -22,9 +22,12 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.outcome import NO, OK, YES, Reply, done, rejected
 from quorker_core.jobs.kernel.clocks import due_data
+from quorker_core.jobs.kernel.enqueue import check_queue_capacity
 from quorker_core.jobs.kernel.handlers import handles
 from quorker_core.jobs.kernel.leases import revoke
+from quorker_core.jobs.kernel.sessions import give_slots
 from quorker_core.jobs.kernel.transitions import KEEP, enter, enter_all, replace_call
+from quorker_core.jobs.operators.commands import SetServerPaused
 from quorker_core.jobs.records.jobs import Job, StateData
 from quorker_core.jobs.records.lifecycle import (
     DELETED,
@@ -36,7 +39,7 @@ from quorker_core.jobs.records.lifecycle import (
     WAITING,
 )
 from quorker_core.jobs.records.limits import Limits
-from quorker_core.jobs.records.ordered import Timeline
+from quorker_core.jobs.records.sessions import ServerPause
 from quorker_core.jobs.steps.children import (
     cancellable_children,
     deleted_with,
@@ -45,6 +48,8 @@ from quorker_core.jobs.steps.children import (
 )
 from quorker_core.jobs.steps.lifecycle import cancel_started, check_rewind, prepare_requeue
 from quorker_core.jobs.tables import Tables
+
+PAUSES_MAX: Final = 1000  # of workers that are gone
 
 
 @handles(DeleteJob)
@@ -118,7 +123,7 @@ def requeue_job(tables: Tables, command: RequeueJob) -> Reply:
         return _unexpected(job, command)
     if job.state == ENQUEUED and tables.queues.entries_of(job) and not command.from_step:
         return NO
-    refusal = check_queue_capacity(tables, {job.spec.queue: None})
+    refusal = check_queue_capacity(tables, [job.spec.queue])
     if command.from_step:
         refusal = refusal or check_rewind(tables, job, command.from_step)
     if refusal is not None:
@@ -204,7 +209,7 @@ def set_queue_paused(tables: Tables, command: SetQueuePaused) -> Reply:
     during the pause."""
     queue = tables.queues.get(command.queue)
     if queue is None:
-        refusal = check_queue_capacity(tables, {command.queue: None})
+        refusal = check_queue_capacity(tables, [command.queue])
         if refusal is not None or not command.paused:
             return refusal or NO
         queue = tables.queues.ensure(command.queue)
@@ -226,14 +231,33 @@ def set_limits(tables: Tables, command: SetLimits) -> Reply:
     return OK
 
 
-@handles(CancelBatch)
-def cancel_batch(tables: Tables, command: CancelBatch) -> Reply:
-    """Cancel some unfinished members of a batch. Reply with their number, and with the cursor for
-    the next command or None."""
-    if command.batch_id not in tables.batches:
-        return rejected("not_found", f"there is no batch {command.batch_id}")
-    members = tables.index.batches.get(command.batch_id, Timeline())
-    limit = tables.limits.piece
-    page = list(islice(members.after(command.after), limit))
-    cancelled = cancel_all(tables, [tables.jobs[job_id] for _, job_id in page], "deleted with its batch")
-    return done((cancelled, page[-1][0] if len(page) == limit else None))
+@handles(SetServerPaused)
+def set_worker_paused(tables: Tables, command: SetServerPaused) -> Reply:
+    """Pause or resume a worker, and reply whether that changed it. Pausing again replaces reason
+    and author."""
+    name, pauses = command.name, tables.paused_workers
+    before = pauses.get(name)
+    if not command.paused:
+        if before is not None:
+            del pauses[name]
+            _give_slots_to_all(tables, name)
+        return YES if before else NO
+    if before is None and name not in tables.sessions.by_name:
+        return rejected("not_found", f"no server {name} is connected")
+    pauses[name] = ServerPause(command.reason, command.author, before.since_wt if before else tables.wt)
+    if before is None:
+        _forget_pauses(tables)
+        _give_slots_to_all(tables, name)
+    return NO if before else YES
+
+
+def _forget_pauses(tables: Tables) -> None:
+    """Drop the oldest pauses of workers that are gone, so that they do not pile up."""
+    gone = [name for name in tables.paused_workers if name not in tables.sessions.by_name]
+    for name in gone[: max(0, len(tables.paused_workers) - PAUSES_MAX)]:
+        del tables.paused_workers[name]
+
+
+def _give_slots_to_all(tables: Tables, name: str) -> None:
+    for session_id in tables.sessions.by_name.get(name, ()):
+        give_slots(tables, tables.sessions[session_id])

@@ -9,13 +9,14 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
-from quorker_core.jobs.capacity import check_queue_capacity
 from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX, UNTIL_START
 from quorker_core.jobs.commands.catalogue import RestoreJob
 from quorker_core.jobs.commands.outcome import Reply, done, rejected
-from quorker_core.jobs.kernel.enqueue import is_taken, make_available
+from quorker_core.jobs.kernel.enqueue import check_queue_capacity
 from quorker_core.jobs.kernel.handlers import handles
-from quorker_core.jobs.kernel.transitions import enter, retake_key
+from quorker_core.jobs.kernel.transitions import enter, requeue
+from quorker_core.jobs.options.continuations import make_available
+from quorker_core.jobs.options.unique_keys import is_taken, retake_key
 from quorker_core.jobs.records.jobs import Job, StateRecord
 from quorker_core.jobs.records.lifecycle import (
     AWAITING,
@@ -42,11 +43,11 @@ def restore_job(tables: Tables, command: RestoreJob) -> Reply:
         return rejected("not_found", f"there is no job {command.job_id}")
     if job.state != DELETED:
         return rejected("wrong_state", job.state)
-    if len(job.history) < 2 or job.history[-1].name != DELETED:
+    if len(job.states) < 2 or job.states[-1].name != DELETED:
         return _not_restorable(job, "has no former state in its history")
     if tables.steps.of(job.id).progress.closing == "cancel":
         return _not_restorable(job, "was cancelled, so its steps may have been undone")
-    former = job.history[-2]
+    former = job.states[-2]
     if job._replace(current=former).is_parked:  # A replay finds out what it still waits for.
         former = former._replace(name=ENQUEUED)
     refusal = _check_former_state(tables, job, former) or _check_key_and_queue(tables, job, former)
@@ -54,7 +55,7 @@ def restore_job(tables: Tables, command: RestoreJob) -> Reply:
         return refusal
     tables.queues.remove_job(job)  # a storage API call may have queued it
     restored = (_restore_failed if former.name in FAILURES else _restore_waiting)(tables, job, former)
-    continuations = sorted(tables.index.deleted_children.get(job.id, ()))
+    continuations = sorted(tables.continuations.deleted_children.get(job.id, ()))
     if has_cancelled_children(job):
         continuations += _restore_children(tables, job)
     return done((restored.state, tuple(continuations[:JOBS_PER_COMMAND_MAX])))
@@ -109,7 +110,7 @@ def _check_key_and_queue(tables: Tables, job: Job, former: StateRecord) -> Reply
         return rejected(
             "key_held", f"job {holder} has the unique key of job {job.id}: wait for it to end, or delete it"
         )
-    return check_queue_capacity(tables, {job.spec.queue: None})
+    return check_queue_capacity(tables, [job.spec.queue])
 
 
 def _not_restorable(job: Job, why: str) -> Reply:
@@ -127,13 +128,12 @@ def _restore_waiting(tables: Tables, job: Job, former: StateRecord) -> Job:
     if former.name in (SCHEDULED, AWAITING):
         restored = _enter_again(tables, job, former)
     else:
-        restored = enter(tables, job, ENQUEUED, RESTORED)
-        tables.append_to_queue(spec.queue, spec.priority, job.id)
+        restored = requeue(tables, job, RESTORED)
     tables.start_by.put(job.id, _start_by_wt(job, former))
     if _needs_key(job):
         if expired := tables.unique_keys.get(spec.unique_key):  # maintenance has not removed it yet
             tables.unique_keys.remove(expired)
-        retake_key(tables, job.id, spec)
+        retake_key(tables, job)
     parent_state = tables.state_of_parent(spec.parent_id) if former.name == AWAITING else None
     if parent_state and is_met(spec.on, parent_state):
         return make_available(tables, restored, f"{spec.parent_id} is {parent_state}")

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from quorker_core.jobs.commands.job_log import CHARS_MAX, LINES_MAX, JobProgress, Journal, JournalLine
+from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.kernel.job_table import Jobs
-from quorker_core.jobs.records.lifecycle import POSTPONED, WAITING
+from quorker_core.jobs.listings import Listings
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, POSTPONED, TAKEABLE, WAITING
 from quorker_core.jobs.records.ordered import Timers
-from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table, require, segments
+from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table, Weights, require, segments
 
 UNIQUE_KEY_ROW: Final = 7
 UNRESOLVED_ROW: Final = 9
@@ -35,16 +40,17 @@ class UniqueKeys(dict[str, UniqueKey], Table):
 
     def add(self, key: str, job_id: str, expires_lt: int) -> None:
         self[key] = UniqueKey(key, job_id, expires_lt)
-        self._bytes += len(key)
+        self._bytes += self.weights.unique_key + len(key)
         self.expiry.move(key, 0, expires_lt)
 
     def remove(self, unique: UniqueKey) -> None:
         del self[unique.key]
-        self._bytes -= len(unique.key)
+        self._bytes -= self.weights.unique_key + len(unique.key)
         self.expiry.move(unique.key, unique.expires_lt, 0)
 
-    def size(self) -> int:
-        return self._bytes + len(self) * self.weights.unique_key
+    def use_weights(self, weights: Weights) -> None:
+        self._bytes += len(self) * (weights.unique_key - self.weights.unique_key)
+        self.weights = weights
 
     def next_expiry(self) -> int | None:
         return self.expiry.earliest()
@@ -131,14 +137,14 @@ class StartDeadlines(dict[str, int], Table):
 
     def problems(self) -> Iterator[str]:
         for job in map(self._jobs.__getitem__, self):
-            has_run = job.deliveries and all(record.reason != POSTPONED for record in job.history)
+            has_run = job.deliveries and all(record.reason != POSTPONED for record in job.states)
             if job.state not in WAITING or has_run:
                 yield f"{job.id} can become too late, and is {job.state} after {job.deliveries} starts"
 
 
 class UnresolvedParents(dict[str, None], Table):
     """Holds the ended jobs and batches whose continuations have yet to be released or deleted, in
-    the order in which they ended. The table has no index, so rules change it like any dict."""
+    the order in which they ended. The table has no index, so handlers change it like any dict."""
 
     def freeze(self) -> FrozenRows:
         parent_ids = list(self)
@@ -149,3 +155,85 @@ class UnresolvedParents(dict[str, None], Table):
 
     def _read(self, parent_ids: Row) -> None:
         self.update(dict.fromkeys(parent_ids))
+
+
+class Continuations(Table):
+    """Indexes the jobs that have a parent. The index follows from the jobs, so it has no rows.
+
+    `children` has the awaiting continuations of each parent, with the running number at which each
+    began to wait. `deleted_children` has those that were deleted because their parent was.
+    """
+
+    def __init__(self, listings: Listings) -> None:
+        self._listings = listings
+        self.children: dict[str, dict[str, int]] = {}
+        self.deleted_children: dict[str, set[str]] = {}
+        self._readers: Counter[str] | None = Counter()  # stands in for the pins until `keep_parents`
+
+    def follow(self, parent_id: str, old: Job | None, new: Job | None) -> None:
+        """Follow a continuation that was created, changed or removed."""
+        if old and new and old.order == new.order:
+            return
+        if old and _awaits_parent(old):
+            del self.children[parent_id][old.id]
+        elif old and _is_deleted_with_parent(old):
+            self.deleted_children[parent_id].remove(old.id)
+        if new and _awaits_parent(new):
+            self.children.setdefault(parent_id, {})[new.id] = new.order
+        elif new and _is_deleted_with_parent(new):
+            self.deleted_children.setdefault(parent_id, set()).add(new.id)
+        for by_parent in (self.children, self.deleted_children):
+            if not by_parent.get(parent_id, True):
+                del by_parent[parent_id]
+        self._count_readers(parent_id, bool(new and _reads_parent(new)) - bool(old and _reads_parent(old)))
+        self.use_weights(self.weights)
+
+    def use_weights(self, weights: Weights) -> None:
+        self.weights, self._bytes = weights, len(self.children) * weights.awaited_parent
+
+    def keep_parents(self) -> None:
+        """From now on, keep jobs and members of batches while a continuation may read them."""
+        readers, self._readers = self._readers, None
+        for parent_id in readers.elements() if readers else ():
+            self._count_readers(parent_id, 1)
+
+    def _count_readers(self, parent_id: str, change: int) -> None:
+        listings = self._listings
+        if change and self._readers is None:
+            (listings.pin if change > 0 else listings.unpin)(parent_id, listings.read_later)
+        elif self._readers is not None and (count := self._readers.pop(parent_id, 0) + change):
+            self._readers[parent_id] = count
+
+    def finish_restore(self) -> None:
+        """Sort continuations by when they began to wait. Snapshots sort jobs by creation."""
+        for parent_id, waiting in self.children.items():
+            self.children[parent_id] = dict(sorted(waiting.items(), key=itemgetter(1)))
+
+    def problems(self) -> Iterator[str]:
+        for parent_id, waiting in self.children.items():
+            if [*waiting.values()] != sorted(waiting.values()):
+                yield f"the continuations of {parent_id} are out of order"
+
+
+def _awaits_parent(job: Job) -> bool:
+    return job.state == AWAITING and not job.is_parked
+
+
+def _is_deleted_with_parent(job: Job) -> bool:
+    """Return whether the job was deleted because its parent was. This relies on the text of the
+    reason, which is the same at every level."""
+    parent_id, record = job.spec.parent_id, job.current
+    if not parent_id or record is None or record.name != DELETED:
+        return False
+    return record.reason.endswith(f" of {parent_id}, which is {DELETED}")
+
+
+def _reads_parent(job: Job) -> bool:
+    """Return whether a task may still ask for the result of the parent. A callback that awaits the
+    success of a batch will ask for those of all members, and some have succeeded."""
+    parent_id = job.spec.parent_id
+    if not parent_id:
+        return False
+    return job.state in TAKEABLE or (
+        job.state == AWAITING and (parent_id.startswith(BATCH_REFERENCE) or job.is_parked)
+    )

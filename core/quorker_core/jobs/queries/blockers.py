@@ -16,13 +16,12 @@ from typing import Final
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.debounce.merging import DEBOUNCED
 from quorker_core.jobs.kernel.dispatch import is_takeable
-from quorker_core.jobs.kernel.queue_table import QueueEntry
+from quorker_core.jobs.kernel.queue_table import Queue
 from quorker_core.jobs.queries.form import AnyJobId, query
 from quorker_core.jobs.queries.jobs import wall_time_at
 from quorker_core.jobs.queries.rows import BlockerCode, BlockerRow
-from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.jobs import Job, QueueEntry
 from quorker_core.jobs.records.lifecycle import AWAITING, FINISHED, NO_WORKER, POSTPONED, QUARANTINED
-from quorker_core.jobs.records.queues import Queue
 from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.steps.lifecycle import has_version
 from quorker_core.jobs.tables import Tables

@@ -15,7 +15,6 @@ from quorker_core.jobs.commands.bounds import Key, Name, QueueNames, StateName, 
 from quorker_core.jobs.commands.job_log import EMPTY
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
 from quorker_core.jobs.commands.wire_form import Wire, to_wire
-from quorker_core.jobs.kernel.queue_table import QueueEntry
 from quorker_core.jobs.queries.form import AnyJobId, AnyQueue, Count, Page, Start, page_end, query
 from quorker_core.jobs.queries.rows import (
     JobDetailRow,
@@ -32,12 +31,12 @@ from quorker_core.jobs.queries.rows import (
     StateRow,
     StoredJobRow,
 )
-from quorker_core.jobs.records.jobs import Job, StateRecord
+from quorker_core.jobs.records.jobs import Job, QueueEntry, StateRecord
 from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, FAILED, SUCCEEDED
 from quorker_core.jobs.records.ordered import Timeline, merged_page
-from quorker_core.jobs.records.queues import Queue
 from quorker_core.jobs.records.sessions import Lease
 from quorker_core.jobs.tables import Tables
+from quorker_core.jobs.tenants.limiters import FairQueue
 
 ARGS_SHOWN_BYTES: Final = 1024
 RESULTS_BYTES_MAX: Final = 2 * 1024 * 1024
@@ -122,7 +121,7 @@ def job_details(tables: Tables, job_id: AnyJobId) -> JobDetailRow | None:
         unique_key=found.spec.unique_key,
         retry=found.spec.retry and RetryRow(**found.spec.retry._asdict()),
         parameters=dict(found.parameters),
-        history=[_state_fields(record) for record in reversed(found.history)],
+        history=[_state_fields(record) for record in reversed(found.states)],
         result=found.result,
         expires_in_ms=found.expires_lt - tables.lt if found.expires_lt else None,
         expires_wt=wall_time_at(tables, found.expires_lt),
@@ -133,7 +132,7 @@ def job_details(tables: Tables, job_id: AnyJobId) -> JobDetailRow | None:
         behind=tables.ordered_keys.first_ahead_of(found),
         waits_for_limit=_waits_for_limit(tables, found),
         start_by_wt=tables.start_by.get(job_id, 0),
-        continuations=list(islice(tables.index.children.get(job_id, ()), 1000)),
+        continuations=list(islice(tables.continuations.children.get(job_id, ()), 1000)),
         batch=found.spec.batch_id or None,
     )
 
@@ -201,7 +200,7 @@ def _lease_fields(tables: Tables, lease: Lease) -> LeaseRow:
 def last_error(job: Job) -> tuple[str, str] | None:
     """Return (type, message) of the last failure in the history. Storage API calls name them as
     Hangfire does."""
-    data = next((record.data for record in reversed(job.history) if record.name == FAILED), None)
+    data = next((record.data for record in reversed(job.states) if record.name == FAILED), None)
     if data is None:
         return None
     found = dict(data)
@@ -331,12 +330,12 @@ def _queue_entry(tables: Tables, job_id: str) -> JobEntry:
     return job_id, None if found is None else JobRow(**summary(found), in_state=found.state == ENQUEUED)
 
 
-def _limited(queue: Queue, start: int, stop: int) -> list[tuple[tuple[int, int], str]]:
+def _limited(queue: FairQueue, start: int, stop: int) -> list[tuple[tuple[int, int], str]]:
     page = queue.limited_rows.page(start, stop)
     return [((urgency, position), job_id) for urgency, position, _, job_id in page]
 
 
-def _in_levels(queue: Queue, start: int, stop: int) -> list[tuple[tuple[int, int], str]]:
+def _in_levels(queue: FairQueue, start: int, stop: int) -> list[tuple[tuple[int, int], str]]:
     """Return ((-priority, position), job id) for a page of the jobs without a key or a tenant."""
     found: list[tuple[tuple[int, int], str]] = []
     for priority in queue.priorities:

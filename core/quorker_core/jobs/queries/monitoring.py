@@ -32,10 +32,9 @@ from quorker_core.jobs.queries.rows import (
 from quorker_core.jobs.records.jobs import could_start_wt
 from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, FAILED, FAILURES, PROCESSING, QUARANTINED
 from quorker_core.jobs.records.ordered import OrderedRows
-from quorker_core.jobs.records.queues import Queue
 from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.tables import Tables
-from quorker_core.jobs.tenants.limiters import Limiter
+from quorker_core.jobs.tenants.limiters import FairQueue, Limiter
 
 RETRIES_SET: Final = "retries"
 RECURRING_SET: Final = "recurring-jobs"
@@ -119,7 +118,7 @@ def queues(
     return [_queue_fields(tables, tables.queues[name], first) for (name,) in names]
 
 
-def _queue_fields(tables: Tables, queue: Queue, first: int) -> QueueRow:
+def _queue_fields(tables: Tables, queue: FairQueue, first: int) -> QueueRow:
     return QueueRow(
         waiting_since_wt=waiting_since_wt(tables, queue),
         name=queue.name,
@@ -133,7 +132,7 @@ def _queue_fields(tables: Tables, queue: Queue, first: int) -> QueueRow:
     )
 
 
-def waiting_since_wt(tables: Tables, queue: Queue) -> int:
+def waiting_since_wt(tables: Tables, queue: FairQueue) -> int:
     """Return the wall time at which the queue's longest-waiting job became ready to start, or 0 if
     no job can start now. Among many tenants, only those with the next turns are examined."""
     found: list[str] = []

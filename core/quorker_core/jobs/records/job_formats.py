@@ -52,20 +52,20 @@ def with_records(spec: NewJob) -> NewJob:
 
 
 def _encode_current(job: Job) -> int | StateRecord | None:
-    """Return the index of the current state in the history, or the state if it is not there."""
-    current, history = job.current, job.history
-    if history and history[-1] is current:
+    """Return the index of the current state in `states`, or the state if it is not there."""
+    current, states = job.current, job.states
+    if states and states[-1] is current:
         return LAST_OF_HISTORY
-    for at, record in enumerate(history):
+    for at, record in enumerate(states):
         if record is current:
             return at
     return current
 
 
-def _decode_current(stored: Any, history: tuple[StateRecord, ...]) -> StateRecord | None:
+def _decode_current(stored: Any, states: tuple[StateRecord, ...]) -> StateRecord | None:
     if stored is None:
         return None
-    return history[stored] if type(stored) is int else StateRecord(*stored)
+    return states[stored] if type(stored) is int else StateRecord(*stored)
 
 
 # --- the packed encoding ---
@@ -80,14 +80,14 @@ _OWN: Final = ("args", "delay_ms", "at_wt", "unique_key", "parent_id", "headers"
 """The fields of `NewJob` that often differ between the jobs of a task. All others are shared."""
 _SHARED: Final = tuple(name for name in NewJob._fields if name not in _OWN)
 _IN_BODY: Final = tuple(
-    name for name in Job._fields if name not in ("id", "spec", "created", "current", "history")
+    name for name in Job._fields if name not in ("id", "spec", "created", "current", "states")
 )
 
 shared_options: Final = _picker(_SHARED, NewJob._fields)
 _own_options: Final = _picker(_OWN, NewJob._fields)
 _body_fields: Final = _picker(_IN_BODY, Job._fields)
 _in_spec_order: Final = _picker(NewJob._fields, _SHARED + _OWN)
-_in_job_order: Final = _picker(Job._fields, ("id", "spec", "created", "current", "history", *_IN_BODY))
+_in_job_order: Final = _picker(Job._fields, ("id", "spec", "created", "current", "states", *_IN_BODY))
 
 _LAYOUTS: Final[tuple[tuple[str, tuple[str, ...]], ...]] = (
     (ENQUEUED, ()),
@@ -122,13 +122,13 @@ def pack_bodies(jobs: Iterable[Job]) -> Iterator[bytes]:
     """Encode each job without its id, its `created` and its shared options."""
     pack = _codec.Packer().pack
     for job in jobs:
-        states: list[Row] = []
-        for record in job.history:
+        rows: list[Row] = []
+        for record in job.states:
             keys, values = zip(*record.data) if record.data else _NO_DATA  # noqa: B905  see `unpack_job`
             layout = record.name, keys
             number = _LAYOUT_NUMBERS.get(layout, layout)
-            states.append((number, record.reason, record.at_wt - job.created_wt, record.log_index, values))
-        yield pack((_own_options(job.spec), _body_fields(job), _encode_current(job), states))
+            rows.append((number, record.reason, record.at_wt - job.created_wt, record.log_index, values))
+        yield pack((_own_options(job.spec), _body_fields(job), _encode_current(job), rows))
 
 
 _START: Final = _OWN.index("start")
@@ -137,17 +137,17 @@ _CREATED_WT: Final = _IN_BODY.index("created_wt")
 
 def unpack_job(job_id: str, options: Row, created: int, body: bytes) -> Job:
     """Return the job whose body `pack_bodies` encoded."""
-    own, fields, current, states = _codec.unpackb(body, use_list=False)
+    own, fields, current, rows = _codec.unpackb(body, use_list=False)
     if own[_START] is not None:
         own = (*own[:_START], StartRules(*own[_START]), *own[_START + 1 :])
     spec: NewJob = new_tuple(NewJob, _in_spec_order(options + own))
-    history: tuple[StateRecord, ...] = ()
-    for layout, reason, after_ms, log_index, values in states:
+    states: tuple[StateRecord, ...] = ()
+    for layout, reason, after_ms, log_index, values in rows:
         name, keys = _LAYOUTS[layout] if type(layout) is int else layout
         data = tuple(zip(keys, values)) if keys else ()  # noqa: B905  a keyword doubles the time
-        history += (new_tuple(StateRecord, (name, reason, fields[_CREATED_WT] + after_ms, data, log_index)),)
+        states += (new_tuple(StateRecord, (name, reason, fields[_CREATED_WT] + after_ms, data, log_index)),)
     job: Job = new_tuple(
-        Job, _in_job_order((job_id, spec, created, _decode_current(current, history), history, *fields))
+        Job, _in_job_order((job_id, spec, created, _decode_current(current, states), states, *fields))
     )
     return job
 
@@ -162,9 +162,9 @@ def full_row(job: Job) -> Row:
 
 def from_full_row(row: Row) -> Job:
     stored = Job(*row)
-    history = tuple([new_tuple(StateRecord, record) for record in stored.history])
-    current = _decode_current(stored.current, history)
-    return stored._replace(spec=with_records(NewJob(*stored.spec)), current=current, history=history)
+    states = tuple([new_tuple(StateRecord, record) for record in stored.states])
+    current = _decode_current(stored.current, states)
+    return stored._replace(spec=with_records(NewJob(*stored.spec)), current=current, states=states)
 
 
 class _ShortRow(NamedTuple):
@@ -188,39 +188,39 @@ class _ShortRow(NamedTuple):
 
 def short_row(job: Job) -> Row | None:
     """Return the short row of a job, or None if the job could not be restored from one."""
-    history, spec, number = job.history, job.spec, number_of(job.id)
+    states, spec, number = job.states, job.spec, number_of(job.id)
     call = spec.task, spec.args, spec.queue
-    if not number or not 0 < len(history) <= 3 or job.current is not history[-1] or spec != NewJob(*call):
+    if not number or not 0 < len(states) <= 3 or job.current is not states[-1] or spec != NewJob(*call):
         return None
     row: Row = (number, call, job.created, job.created_wt)
-    if len(history) > 1:
-        held = dict(history[1].data)
+    if len(states) > 1:
+        held = dict(states[1].data)
         if type(held.get("token")) is not int or type(held.get("worker")) is not str:
             return None
-        row += (job.order, held["token"], held["worker"], history[1].at_wt)
-    if len(history) > 2:
-        row += (history[2].at_wt, history[2].log_index, job.expires_lt, job.result)
+        row += (job.order, held["token"], held["worker"], states[1].at_wt)
+    if len(states) > 2:
+        row += (states[2].at_wt, states[2].log_index, job.expires_lt, job.result)
     return row if from_short_row(row) == job else None
 
 
 def from_short_row(fields: Row) -> Job:
     row = _ShortRow(*fields)
     spec = NewJob(*row.call)
-    history = [StateRecord(ENQUEUED, "", row.created_wt, (), index_of(row.number))]
+    states = [StateRecord(ENQUEUED, "", row.created_wt, (), index_of(row.number))]
     if row.token:
         held = ("worker", row.worker), ("token", row.token)
-        history.append(StateRecord(PROCESSING, "", row.since_wt, held, index_of(row.token)))
+        states.append(StateRecord(PROCESSING, "", row.since_wt, held, index_of(row.token)))
     if row.expires_lt:
         latency_ms, duration_ms = max(0, row.since_wt - row.created_wt), max(0, row.ended_wt - row.since_wt)
         data = ("latency_ms", latency_ms), ("duration_ms", duration_ms), ("token", row.token)
-        history.append(StateRecord(SUCCEEDED, "", row.ended_wt, data, row.log_index))
+        states.append(StateRecord(SUCCEEDED, "", row.ended_wt, data, row.log_index))
     texts = len(spec.args) + len(row.worker) + len(row.result or b"")
     return Job(
-        job_id_of(row.number), spec, row.created, row.created_wt, history[-1], tuple(history),
+        job_id_of(row.number), spec, row.created, row.created_wt, states[-1], tuple(states),
         order=row.order or row.created,
         deliveries=1 if row.token else 0,
         token=0 if row.expires_lt else row.token,
         expires_lt=row.expires_lt,
         result=row.result,
-        size=FIRST_WEIGHTS.job + FIRST_WEIGHTS.state * len(history) + texts,
+        size=FIRST_WEIGHTS.job + FIRST_WEIGHTS.state * len(states) + texts,
     )  # fmt: skip

@@ -1,7 +1,7 @@
-"""Defines the records of the store: jobs, leases, locks, sessions, queues, batches, recurring jobs.
+"""Defines the record of a job, its size and its id.
 
-`Job`, `StateRecord` and `Lease` are immutable and replaced on change, so a copy of a table is a
-consistent snapshot. `order` and `created` come from a running number that rises with every change.
+These records are immutable and replaced on change, so a copy of a table is a consistent
+snapshot. `order` and `created` come from a running number that rises with every change.
 `*_lt` is log time, `*_wt` wall time, both in milliseconds; 0 means "none".
 """
 
@@ -10,10 +10,10 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Final, NamedTuple, TypeAlias
 
-from quorker_core.jobs.commands.bounds import Pairs
-from quorker_core.jobs.commands.new_job import NewJob
+from quorker_core.jobs.commands.bounds import Headers, Pairs
+from quorker_core.jobs.commands.new_job import JobGrant, NewJob
 from quorker_core.jobs.records.lifecycle import NO_WORKER
-from quorker_core.jobs.records.table import FIRST_WEIGHTS
+from quorker_core.jobs.records.table import FIRST_WEIGHTS, Weights
 
 StateData: TypeAlias = tuple[tuple[str, str | int | None], ...]
 
@@ -41,8 +41,11 @@ class StateRecord(NamedTuple):
     log_index: int = 0
 
 
+States: TypeAlias = tuple[StateRecord, ...]
+
+
 class Job(NamedTuple):
-    """Holds one job. `current` is None until a state is set, and need not be last in `history`.
+    """Holds one job. `current` is None until a state is set, and need not be last in `states`.
 
     `order` is the running number of the last state change, so that the jobs of a state can be
     listed by time. `failures` counts failed attempts, `deliveries` counts grants, and `lost` counts
@@ -54,7 +57,7 @@ class Job(NamedTuple):
     created: int
     created_wt: int
     current: StateRecord | None
-    history: tuple[StateRecord, ...]
+    states: States
     order: int
     failures: int = 0
     deliveries: int = 0
@@ -79,6 +82,25 @@ class Job(NamedTuple):
     @property
     def is_woken(self) -> bool:
         return self.current is not None and self.current.data == WOKEN
+
+    def as_grant(self, queue: str, more_headers: Headers, *, is_prefetched: bool) -> JobGrant:
+        """Describe this running job to its worker."""
+        spec = self.spec
+        return JobGrant(
+            job_id=self.id,
+            token=self.token,
+            queue=queue,
+            task=spec.task,
+            args=spec.args,
+            attempt=self.failures + 1,
+            timeout_ms=spec.timeout_ms,
+            created_wt=self.created_wt,
+            deliveries=self.deliveries,
+            headers=spec.headers + more_headers,
+            batch_id=spec.batch_id,
+            parent_id=spec.parent_id,
+            is_prefetched=is_prefetched,
+        )
 
     @property
     def due_lt(self) -> int:
@@ -138,15 +160,44 @@ STARTED: Final = -2
 
 def could_start_wt(job: Job, at: int = STILL_WAITING) -> int:
     """Return since when a job could start, including the time in which no worker had its task. `at`
-    is the history index of the state in which it waits (STILL_WAITING) or has waited (STARTED)."""
-    history = job.history
-    behind = len(history) + at
+    is the index of the state in which it waits (STILL_WAITING) or has waited (STARTED)."""
+    states = job.states
+    behind = len(states) + at
     if behind < 0:
         return job.created_wt
-    since_wt = history[at].at_wt
-    if behind and history[at - 1].reason == NO_WORKER:
-        data = dict(history[at - 1].data)  # see `dispatch.defer`
+    since_wt = states[at].at_wt
+    if behind and states[at - 1].reason == NO_WORKER:
+        data = dict(states[at - 1].data)  # see `routing.defer`
         since_lt, due_lt, due_wt = data.get("since_lt"), data.get("due_lt"), data.get("due_wt")
         if type(since_lt) is int and type(due_lt) is int and type(due_wt) is int:
             return min(since_wt, since_lt + due_wt - due_lt)
     return since_wt
+
+
+class QueueEntry(NamedTuple):
+    """Says where a job id is in a queue. `key` is the limit key under which it waits, if any."""
+
+    queue: str
+    priority: int
+    position: int
+    key: str = ""
+    tenant: str = ""
+
+
+def spec_size(weights: Weights, spec: NewJob) -> int:
+    size = len(spec.args) + len(spec.unique_key)
+    for header, value in spec.headers:
+        size += weights.header + len(header) + len(value)
+    for tag in spec.tags:
+        size += weights.tag + len(tag)
+    if spec.start:
+        size += len(spec.start.tenant)
+    return size + weights.link if spec.parent_id or spec.batch_id or spec.start else size
+
+
+def state_size(weights: Weights, record: StateRecord) -> int:
+    size = weights.state + len(record.reason)
+    for _, value in record.data:
+        if type(value) is str:
+            size += len(value)
+    return size

@@ -32,7 +32,7 @@ class Level:
     knows_waits: bool = False  # latency counts from when a job could start
     keeps_unique_jobs: bool = False  # a job is kept for as long as it holds its unique key
     has_history: bool = False  # finished jobs move to disk
-    evicts_results: bool = False
+    evicts_results: bool = False  # a full store evicts the results of Celery and Dramatiq
     evicts_failed_last: bool = False  # failed jobs go last, and only down to half of the store
     isolates_suspects: bool = False  # jobs that often lost their worker do not share one
     records_deleted_deadlines: bool = False  # a deleted job keeps its start deadline for a restore

@@ -13,7 +13,7 @@ from typing import Final
 
 from quorker_core.jobs.commands.bounds import DURATION_MAX, INT64_MAX
 
-HISTORY_MAX: Final = 50
+STATES_MAX: Final = 50
 _SECOND: Final = 1000
 _DAY: Final = 24 * 3600 * _SECOND
 
@@ -32,7 +32,7 @@ class Limits:
     max_state_bytes: int = 3 * 2**29
     reserve_percent: int = 125
     max_lost_deliveries: int = 10
-    history_max: int = HISTORY_MAX
+    history_max: int = STATES_MAX
     succeeded_ttl_ms: int = _DAY
     deleted_ttl_ms: int = _DAY
     failed_ttl_ms: int = 7 * _DAY
@@ -47,6 +47,11 @@ class Limits:
     max_recurring: int = 10_000
     max_batches: int = 100_000
     untaken_ms: int = 0
+
+    @property
+    def states_max(self) -> int:
+        """Return how many states a job remembers. `history_max` is the released name."""
+        return self.history_max
 
     def values(self) -> tuple[int, ...]:
         """Return the limits that the level knows, in the order in which `SetLimits` carries
@@ -80,7 +85,7 @@ _values: Callable[[Limits], tuple[int, ...]] = attrgetter(*[each.name for each i
 """Returns all fields, in a hundredth of the time of `dataclasses.astuple`."""
 _BOUNDS: Final[dict[str, tuple[int, int]]] = {
     "reserve_percent": (100, 1000),
-    "history_max": (1, HISTORY_MAX),
+    "history_max": (1, STATES_MAX),
     "succeeded_ttl_ms": (0, DURATION_MAX),
     "deleted_ttl_ms": (0, DURATION_MAX),
     "failed_ttl_ms": (0, DURATION_MAX),

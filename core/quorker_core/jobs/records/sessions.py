@@ -7,6 +7,9 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from quorker_core.jobs.commands.outcome import Reply
+from quorker_core.jobs.records.table import Row, without_defaults
+
+LEASE_ROW: Final = 5
 
 
 class LeaseKind(IntEnum):
@@ -85,8 +88,8 @@ class Session:
         self.locks: dict[int, str] = {}
         self.waits: dict[int, str] = {}
 
-    def declare(self, tasks: tuple[str, ...]) -> None:
-        self.tasks, self.task_set = tasks, frozenset(tasks)
+    def declare(self, tasks: tuple[str, ...], versions: Iterable[tuple[str, int]]) -> None:
+        self.tasks, self.task_set, self.versions = tasks, frozenset(tasks), dict(versions)
 
     def may_have(self, task: str) -> bool:
         return not self.tasks or task in self.task_set
@@ -143,3 +146,7 @@ class Shares:
         chosen = max(queues, key=self.credit.__getitem__)
         self.credit[chosen] -= total
         return chosen
+
+
+def lease_row(lease: Lease) -> Row:
+    return (LEASE_ROW, *without_defaults(lease, "limit_key", "start_by_wt", "tenant", "lent_to"))

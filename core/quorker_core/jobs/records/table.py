@@ -1,8 +1,8 @@
 """Defines the interface that every table of the store implements.
 
 A table owns its records and their indexes, its rows in a snapshot, its share of the store's size,
-its expiry and its invariants. To add a table, subclass `Table` and create it in `Tables.__init__`.
-Snapshots, the memory limit, maintenance and the simulator's checks then include it.
+its expiry and its invariants. To add a table, subclass `Table` and add it in
+`Tables.create_tables`. Snapshots, the memory limit, maintenance and the simulator then include it.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class Weights:
     """
 
     job: int
-    state: int  # a record in the history of a job
+    state: int  # a state of a job
     header: int
     tag: int
     parameter: int
@@ -65,18 +65,22 @@ class Table:
     weights = FIRST_WEIGHTS
     _bytes: int = 0
 
+    def use_weights(self, weights: Weights) -> None:
+        """Count with the weights of another level from now on."""
+        self.weights = weights
+
     def size(self) -> int:
         """Return the bytes that count against the memory limit, the same on every member."""
         return self._bytes
 
     def freeze(self) -> FrozenRows:
         """Copy the table quickly, and return a function that produces the rows of that copy."""
-        raise NotImplementedError
+        return tuple
 
     def readers(self) -> RowReaders:
         """Return, for each kind of row, the method that takes its fields and restores it. A method
         may raise any exception for a damaged row."""
-        raise NotImplementedError
+        return {}
 
     def rows_of(self, job_id: str) -> tuple[Row, ...]:
         """Return the snapshot rows that move to the history with a finished job."""
@@ -91,7 +95,7 @@ class Table:
 
     def expire_due(self, lt: int, limit: int) -> int:
         """Remove up to `limit` expired records and return how many. If an expiry affects other
-        tables, a rule in `maintenance.py` removes the record instead."""
+        tables, `maintenance.py` removes the record instead."""
         return 0
 
     def problems(self) -> Iterable[str]:

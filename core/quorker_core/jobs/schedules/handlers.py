@@ -10,12 +10,13 @@ from __future__ import annotations
 
 from typing import Any, Final, TypeAlias
 
-from quorker_core.jobs.capacity import check_capacity, check_queue_capacity, evict_for
+from quorker_core.jobs.capacity import check_capacity, evict_for
 from quorker_core.jobs.commands.bounds import Headers
 from quorker_core.jobs.commands.outcome import NO, YES, Reply, done, rejected
-from quorker_core.jobs.kernel.clocks import NOT_PLANNED, advance_plan, has_fired
-from quorker_core.jobs.kernel.enqueue import make
+from quorker_core.jobs.kernel.enqueue import check_queue_capacity
 from quorker_core.jobs.kernel.handlers import handles
+from quorker_core.jobs.options.enqueue import make
+from quorker_core.jobs.schedules.clocks import NOT_PLANNED, advance_plan, has_fired
 from quorker_core.jobs.schedules.commands import (
     RECURRING_HEADER,
     SLOT_HEADER,
@@ -124,7 +125,7 @@ def trigger_recurring(tables: Tables, command: TriggerRecurring) -> Reply:
     entry = tables.recurring.get(command.recurring_id)
     if entry is None:
         return _unknown(command.recurring_id)
-    refusal = check_capacity(tables, 1) or check_queue_capacity(tables, {entry.job.queue: None})
+    refusal = check_capacity(tables, 1) or check_queue_capacity(tables, [entry.job.queue])
     if refusal is not None:
         return refusal
     job_id, entry = _make_job(tables, entry, ())
@@ -157,9 +158,7 @@ def advance_recurring(tables: Tables, command: AdvanceRecurring) -> Reply:
 
 def has_capacity(tables: Tables, entry: Recurring, jobs: int) -> bool:
     """Return whether the store can take this many jobs of a recurring job now."""
-    return (
-        check_capacity(tables, jobs) is None and check_queue_capacity(tables, {entry.job.queue: None}) is None
-    )
+    return check_capacity(tables, jobs) is None and check_queue_capacity(tables, [entry.job.queue]) is None
 
 
 def _fits(tables: Tables, entry: Recurring, step: Step) -> bool:

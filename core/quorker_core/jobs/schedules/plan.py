@@ -12,8 +12,8 @@ from typing import Final, TypeAlias
 
 from quorker_core.jobs.capacity import check_capacity
 from quorker_core.jobs.commands.bounds import INSTANT_MAX, REASON_CHARS_MAX
-from quorker_core.jobs.kernel.clocks import NOT_PLANNED, has_fired
 from quorker_core.jobs.schedules import cron
+from quorker_core.jobs.schedules.clocks import NOT_PLANNED, has_fired
 from quorker_core.jobs.schedules.commands import SLOTS_MAX, STEPS_MAX, Step
 from quorker_core.jobs.schedules.cron import BadSchedule
 from quorker_core.jobs.schedules.handlers import has_capacity

@@ -8,16 +8,19 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from quorker_core.jobs.batches.handlers import cancel_batch, enqueue_batch
 from quorker_core.jobs.capacity import check_capacity, evict_for, has_capacity
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import NO, YES, Reply, done, rejected
-from quorker_core.jobs.kernel import enqueue
+from quorker_core.jobs.kernel.enqueue import enqueue_jobs
 from quorker_core.jobs.kernel.handlers import Handler, handles
 from quorker_core.jobs.kernel.leases import fail_for_good, fenced, free
-from quorker_core.jobs.kernel.transitions import enter, replace_call
-from quorker_core.jobs.operators.control import cancel_all, cancel_batch, cancel_job
+from quorker_core.jobs.kernel.transitions import enter, replace_call, requeue
+from quorker_core.jobs.operators.control import cancel_all, cancel_job
+from quorker_core.jobs.options import enqueue
+from quorker_core.jobs.options.unique_keys import is_taken
 from quorker_core.jobs.records.jobs import PARKED, Job
-from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, ENQUEUED, FINISHED, QUARANTINED
+from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, FINISHED, QUARANTINED
 from quorker_core.jobs.records.sessions import Lease
 from quorker_core.jobs.steps.commands import StepRecord
 from quorker_core.jobs.steps.lifecycle import (
@@ -209,9 +212,7 @@ def _end(tables: Tables, job: Job, command: c.EndRun) -> Job:
         begin_generation(tables, job, 0, version_min=tables.steps[job.id].progress.version)
         job = replace_call(tables, job, job.spec._replace(args=command.args))
         tables.jobs.change(job, job := job._replace(deliveries=1))
-        job = enter(tables, job, ENQUEUED, "restarted itself", failures=0, lost=0)
-        tables.append_to_queue(job.spec.queue, job.spec.priority, job.id)  # A loop must not starve others.
-        return job
+        return requeue(tables, job, "restarted itself", failures=0, lost=0)  # A loop must not starve others.
     failure = tables.steps[job.id].progress.failure
     return fail_for_good(tables, job, failure) if failure else enter(tables, job, DELETED, "cancelled")
 
@@ -234,7 +235,7 @@ def is_still_open(tables: Tables, job: Job, place: str) -> bool:
 def signal_job(tables: Tables, command: c.SignalJob) -> Reply:
     job_id, durable = command.job_id, tables.steps.of(command.job_id)
     key = f"quorker:signal:{job_id}:{command.unique}"
-    if command.unique and enqueue.is_taken(tables, key):
+    if command.unique and is_taken(tables, key):
         return YES
     state = tables.jobs.state_of(job_id)
     if state is None:
@@ -268,9 +269,9 @@ def _make_room_for_signal(tables: Tables, command: c.SignalJob) -> Reply | None:
 
 
 _ENCLOSED: Final[dict[type[c.Command], Handler]] = {
-    c.EnqueueJobs: enqueue.enqueue_jobs,
+    c.EnqueueJobs: enqueue_jobs,
     c.EnqueueUnique: enqueue.enqueue_unique,
-    c.EnqueueBatch: enqueue.enqueue_batch,
+    c.EnqueueBatch: enqueue_batch,
     c.CancelBatch: cancel_batch,
     c.SignalJob: signal_job,
     c.CancelJob: cancel_job,

@@ -78,15 +78,18 @@ def cancel_started(tables: Tables, job: Job) -> bool:
     return True
 
 
-def divert_end(tables: Tables, job: Job, failure: StateData = ()) -> Job | None:
-    """Keep a job from succeeding or failing for good before its undos. Return the changed job, or
-    None if it may end. Its lease has been freed."""
+def divert_end(tables: Tables, job: Job, failure: StateData = ()) -> str:
+    """Keep a job from succeeding or failing for good before its undos. Return the state to tell its
+    worker, or "" if the job may end. Its lease has been freed."""
     progress = tables.steps[job.id].progress
     if progress.closing and not is_cancelled_run(tables, job):
-        return enter(tables, job, QUARANTINED, "its steps could not be undone", failure)
+        return enter(tables, job, QUARANTINED, "its steps could not be undone", failure).state
     if failure and progress.version and not progress.closing:
         tables.steps.set_progress(job.id, closing="failure", failure=failure)
-    return wake_to_close(tables, job) if tables.steps[job.id].progress.closing else None
+    if not tables.steps[job.id].progress.closing:
+        return ""
+    state = wake_to_close(tables, job).state
+    return FAILED if tables.steps[job.id].progress.failure else state
 
 
 # --- running a job again ---

@@ -6,14 +6,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final, TypeVar
 
-from quorker_core.jobs.queries.form import (
-    PAGE_ROWS_MAX,
-    AnyJobId,
-    Count,
-    Start,
-    page_end,
-    query,
-)
+from quorker_core.jobs.queries.form import PAGE_ROWS_MAX, AnyJobId, Count, Start, page_end, query
 from quorker_core.jobs.queries.rows import CountedPage, StepPage
 from quorker_core.jobs.steps.commands import StepRecord
 from quorker_core.jobs.steps.table import Signal

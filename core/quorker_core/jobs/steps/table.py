@@ -7,6 +7,7 @@ from itertools import takewhile
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from quorker_core.jobs.kernel.job_table import Jobs
+from quorker_core.jobs.listings import Listings
 from quorker_core.jobs.records.jobs import StateData
 from quorker_core.jobs.records.lifecycle import FINISHED
 from quorker_core.jobs.records.ordered import OrderedRows
@@ -85,8 +86,8 @@ class Steps(dict[str, DurableJob], Table):
     records of unfinished jobs that protect each job or batch from eviction.
     """
 
-    def __init__(self, jobs: Jobs) -> None:
-        self._jobs = jobs
+    def __init__(self, jobs: Jobs, listings: Listings) -> None:
+        self._jobs, self._listings = jobs, listings
         self._unshared: set[str] = set()  # A snapshot may be reading the records of all other jobs.
         self.by_wt: WaitTimers = OrderedRows()  # (instant, job id, place)
         self.by_lt: WaitTimers = OrderedRows()
@@ -193,7 +194,7 @@ class Steps(dict[str, DurableJob], Table):
             self.by_signal.toggle((job_id, name, place), was=was, now=now)
 
     def _keep(self, reference: str, change: int) -> None:
-        index = self._jobs.index
+        index = self._listings
         (index.pin if change > 0 else index.unpin)(reference, index.read_later)
         if count := self.kept.pop(reference, 0) + change:
             self.kept[reference] = count

@@ -15,9 +15,8 @@ import msgpack  # type: ignore[import-untyped]  # no stubs are published
 from quorker_core.jobs.batches.table import MEMBER_COUNTS
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.kernel.clocks import CLOCK_ERROR_MS
-from quorker_core.jobs.kernel.queue_table import QueueEntry
 from quorker_core.jobs.kernel.transitions import enter
-from quorker_core.jobs.records.jobs import WOKEN, Job
+from quorker_core.jobs.records.jobs import WOKEN, Job, QueueEntry
 from quorker_core.jobs.records.lifecycle import ENQUEUED, FINISHED, SUCCEEDED
 from quorker_core.jobs.steps.commands import JobEnd, StepRecord, StepState
 from quorker_core.jobs.tables import Tables

@@ -16,7 +16,6 @@ from quorker_core.jobs.capacity import (
     LEAST_RETENTION,
     SETTINGS_KEY,
     check_capacity,
-    check_queue_capacity,
     check_reserve,
     evict,
     evict_for,
@@ -25,21 +24,21 @@ from quorker_core.jobs.commands.bounds import Pairs
 from quorker_core.jobs.commands.catalogue import COMMANDS
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import Reply, Value, done, rejected
-from quorker_core.jobs.kernel.dispatch import may_start, started_under
+from quorker_core.jobs.kernel.enqueue import check_queue_capacity
 from quorker_core.jobs.kernel.handlers import handles
-from quorker_core.jobs.kernel.leases import free, release, revoke
-from quorker_core.jobs.kernel.transitions import add_record, create, expiry_of, set_state
+from quorker_core.jobs.kernel.leases import revoke
+from quorker_core.jobs.kernel.transitions import add_record, create, expiry_of, with_state
 from quorker_core.jobs.locks.handlers import try_lock, unlock
 from quorker_core.jobs.maintenance import maintain
 from quorker_core.jobs.records.jobs import Job, StateRecord
-from quorker_core.jobs.records.lifecycle import PROCESSING
-from quorker_core.jobs.records.sessions import Lease, LeaseKind
+from quorker_core.jobs.records.lifecycle import AWAITING, ENDED, PROCESSING
 from quorker_core.jobs.storage_api import commands as calls
 from quorker_core.jobs.storage_api.commands import Transaction
+from quorker_core.jobs.storage_api.fetching import ack_fetched, fetch_next, renew_fetched, requeue_fetched
 from quorker_core.jobs.storage_api.table import ServerRow
 from quorker_core.jobs.tables import Tables
 
-Handler: TypeAlias = Callable[[Tables, Any], Value]
+CallHandler: TypeAlias = Callable[[Tables, Any], Value]
 """Applies a call and returns its value."""
 
 PARAMETERS_MAX: Final = 256
@@ -113,7 +112,7 @@ def holds(tables: Tables, precondition: calls.Precondition) -> bool:
             assert_never(precondition)
 
 
-# --- jobs, queues and fetched jobs ---
+# --- jobs and queues ---
 
 
 def create_job(tables: Tables, call: calls.CreateJob) -> str:
@@ -160,8 +159,32 @@ def set_job_state(tables: Tables, call: calls.SetJobState) -> bool:
     if call.state != PROCESSING:
         revoke(tables, job, f"now {call.state}")
         job = tables.jobs[job.id]
-    set_state(tables, job, _record_of(tables, call))
+    _set_state(tables, job, _record_of(tables, call))
     return True
+
+
+def _set_state(tables: Tables, job: Job, record: StateRecord) -> None:
+    """Set any state for a storage API call. Expiry and statistics are left to the caller.
+
+    The job's lease has been revoked unless the new state is Processing.
+    """
+    states, size = with_state(tables, job, record)
+    new = job._replace(
+        current=record,
+        states=states,
+        order=tables.next_order(),
+        token=job.token if record.name == PROCESSING else 0,
+        due_wt=0,
+        size=size,
+    )
+    tables.jobs.change(job, new)
+    tables.start_by.put(job.id, 0)
+    if record.name in ENDED:
+        tables.outcome.finished.append(job.id)
+    tables.on_state_change(new, job.state, record.name)
+    parent_id = new.spec.parent_id
+    if record.name == AWAITING and parent_id and tables.state_of_parent(parent_id) in ENDED:
+        tables.unresolved[parent_id] = None  # a continuation waits again: resolve it
 
 
 def add_job_state(tables: Tables, call: calls.AddJobState) -> bool:
@@ -204,67 +227,6 @@ def add_to_queue(tables: Tables, call: calls.AddToQueue) -> None:
     tables.append_to_queue(call.queue, job.spec.priority if job else 0, call.job_id)
 
 
-def fetch_next(tables: Tables, call: calls.FetchNext) -> tuple[str, str, int] | None:
-    """Lease the next job without changing its state. Return (job id, queue, token), or None."""
-    session = tables.session
-    if session is not None and len(session.leases) >= tables.limits.max_session_leases:
-        return None
-    if session is not None and session.name in tables.paused_workers:
-        return None
-    for name in call.queues:
-        queue = tables.queues.get(name)
-        while queue is not None and queue.has_next and not queue.paused and tables.tokens_left:
-            job = tables.jobs.get(tables.queues.pop_next(queue))
-            rules = job.spec.start if job is not None else None
-            if job is not None and (rules is None or may_start(tables, queue, job, rules)):
-                return _fetch(tables, name, job)
-    return None
-
-
-def _fetch(tables: Tables, queue: str, job: Job) -> tuple[str, str, int]:
-    token = tables.next_token()
-    holder = tables.session.id if tables.session else 0
-    key = started_under(tables, job) if job.spec.start is not None else ""
-    tenant = job.spec.start.tenant if job.spec.start is not None else ""
-    tables.leases.add(
-        [Lease(token, job.id, queue, holder, LeaseKind.FETCHED, tables.lt, tables.wt, 0, key, tenant=tenant)]
-    )
-    return job.id, queue, token
-
-
-def _fetched(tables: Tables, token: int) -> Lease | None:
-    """Return the lease with this token if a storage API call created it."""
-    lease = tables.leases.get(token)
-    return lease if lease is not None and lease.kind == LeaseKind.FETCHED else None
-
-
-def ack_fetched(tables: Tables, call: calls.AckFetched) -> bool:
-    """End a lease, and return whether it still existed."""
-    lease = _fetched(tables, call.token)
-    if lease is None:
-        return False
-    free(tables, lease)
-    return True
-
-
-def requeue_fetched(tables: Tables, call: calls.RequeueFetched) -> bool:
-    """Put an unfinished job back at the head of its queue. Return whether it was still leased."""
-    lease = _fetched(tables, call.token)
-    if lease is None:
-        return False
-    release(tables, lease, "requeued")
-    return True
-
-
-def renew_fetched(tables: Tables, call: calls.RenewFetched) -> bool:
-    """Renew a lease, and return whether it still existed."""
-    lease = _fetched(tables, call.token)
-    if lease is None:
-        return False
-    tables.leases.renew(lease, tables.lt)
-    return True
-
-
 # --- sets, lists, hashes, counters and servers ---
 
 
@@ -279,7 +241,7 @@ def _announce(tables: Tables, call: calls.AnnounceServer) -> None:
     tables.collections.servers.announce(ServerRow(call.server_id, call.worker_count, call.queues, wt, lt, wt))
 
 
-HANDLERS: Final[dict[int, Handler]] = {
+HANDLERS: Final[dict[int, CallHandler]] = {
     calls.CreateJob.OP: create_job,
     calls.SetJobParameter.OP: set_job_parameter,
     calls.SetJobState.OP: set_job_state,

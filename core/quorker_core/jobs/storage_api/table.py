@@ -11,7 +11,12 @@ from itertools import pairwise
 from math import isnan
 from typing import Any, Final, NamedTuple, TypeAlias, cast
 
+from quorker_core.jobs.kernel.job_table import Jobs
+from quorker_core.jobs.kernel.queue_table import Queue, Queues
+from quorker_core.jobs.kernel.session_table import Leases, Sessions
+from quorker_core.jobs.listings import Listings
 from quorker_core.jobs.records.ordered import ExpiryIndex, OrderedRows
+from quorker_core.jobs.records.sessions import Lease
 from quorker_core.jobs.records.table import SEGMENT_ITEMS, FrozenRows, RowReaders, Table
 from quorker_core.jobs.storage_api.keyed import (
     COUNTER_MAX,
@@ -325,3 +330,34 @@ def _sequence(raw: object, size: int | None, why: str) -> Sequence[Any]:
 def _require(condition: bool, why: str) -> None:
     if not condition:
         raise ValueError(f"collections: {why}")
+
+
+class RenewedLeases(Leases):
+    """Adds `fetched`, the tokens of these leases in the order of their last renewal."""
+
+    def __init__(self, queues: Queues[Queue], jobs: Jobs, sessions: Sessions) -> None:
+        super().__init__(queues, jobs, sessions)
+        self.fetched: dict[int, None] = {}
+
+    def follow_fetched(self, lease: Lease, change: int, listings: Listings) -> None:
+        """Note that a lease has begun (1) or ended (-1). Its job is not evicted meanwhile."""
+        if change > 0:
+            self.fetched[lease.token] = None
+            listings.pin(lease.job_id, listings.fetched)
+        else:
+            del self.fetched[lease.token]
+            listings.unpin(lease.job_id, listings.fetched)
+
+    def renew(self, lease: Lease, lt: int) -> None:
+        """Move a fetched lease behind all others. Its time never goes back."""
+        token, of_queue = lease.token, self._queues[lease.queue].fetched
+        del self[token], self.fetched[token], of_queue[token]
+        self[token] = lease._replace(since_lt=max(lease.since_lt, lt))
+        self.fetched[token] = None
+        of_queue[token] = lease.job_id
+
+    def problems(self) -> Iterator[str]:
+        yield from super().problems()
+        since = [self[token].since_lt for token in self.fetched]
+        if since != sorted(since):
+            yield "fetched leases are out of order"

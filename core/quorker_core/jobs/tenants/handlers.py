@@ -1,4 +1,4 @@
-"""Changes the rules of tenants and limit keys, and applies them to the jobs that already wait."""
+"""Changes the rules of tenants and limit keys, and applies them to jobs that wait or start."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from typing import Final
 from quorker_core.jobs.commands.bounds import ALL_TENANTS, NAME_CHARS_MAX
 from quorker_core.jobs.commands.outcome import NO, YES, Reply, rejected
 from quorker_core.jobs.kernel.handlers import handles
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.sessions import Lease
 from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.tenants.commands import RULES_MAX, SetRule
 from quorker_core.jobs.tenants.rule_table import GROUP_END, NO_RULE, Rule
@@ -79,3 +81,23 @@ def sweep(tables: Tables) -> None:
         sweeps[kind, prefix] = names.pop()
     for name in names:
         queues.update_rule(kind, name)
+
+
+def check_limits(tables: Tables, job: Job, queue_name: str) -> bool:
+    """Return whether the limits of a job that has left its queue allow it to start. If not, queue
+    it again. That happens if the storage API has queued the id before the job existed."""
+    if job.spec.start is None or tables.queues.admits(job, job.spec.start):
+        return True
+    tables.append_to_queue(queue_name, job.spec.priority, job.id)
+    return False
+
+
+def count_start(tables: Tables, job: Job, lease: Lease) -> Lease:
+    """Count a start against the job's rate. Return its lease with the limit key and the tenant."""
+    rules = job.spec.start
+    assert rules is not None
+    if rules.key and tables.run_rules:
+        rules = tables.run_rules.effective("limit", rules.key).applied_to(rules)
+    if rules.rate and not job.is_woken:
+        tables.queues.limiters.spend(rules, tables.lt)
+    return lease._replace(limit_key=rules.key, tenant=rules.tenant)

@@ -38,7 +38,7 @@ def lend_place(tables: Tables, command: LendPlace, lease: Lease, _: Job) -> Repl
         return done(None)
     tables.queues.remove_job(borrower)
     (grant,) = hand_over(tables, session, borrower.spec.queue, [borrower])
-    tables.leases.lend(lease, grant.token)
+    tables.leases[lease.token] = lease._replace(lent_to=grant.token)
     return done(grant.token)
 
 

@@ -16,9 +16,9 @@ from heapq import merge
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 from quorker_core.jobs.commands.new_job import StartRules
+from quorker_core.jobs.kernel.queue_table import Queue
 from quorker_core.jobs.records.copy_on_write import Views
 from quorker_core.jobs.records.ordered import OrderedRows, Timers
-from quorker_core.jobs.records.queues import Queue
 from quorker_core.jobs.tenants.counts import Tenants
 from quorker_core.jobs.tenants.rule_table import Rule, RunRules
 from quorker_core.jobs.tenants.turns import NO_TENANT, Offer, Party, Place, Share, Turns
@@ -28,6 +28,28 @@ LIMIT_QUEUE_BYTES: Final = 700
 _US: Final = 1000  # in a millisecond
 
 KeyRefusal: TypeAlias = Literal["limit_paused", "concurrency", "rate"]
+
+
+class FairQueue(Queue):
+    """Adds the offers of limit keys and tenants to a queue.
+
+    `open_limits` has the offers of the limit queues without a tenant, and `turns` all other offers.
+    `tenant_leases` counts the leased jobs that have a tenant. `limited_rows` has all `limited` jobs
+    in order, so that reading a page visits no keys and no tenants.
+    """
+
+    __slots__ = ("limited_rows", "open_limits", "tenant_leases", "turns")
+
+    def __init__(self, name: str) -> None:
+        super().__init__(name)
+        self.tenant_leases = 0
+        self.turns: Turns[Offer] = Turns((name, ""))
+        self.open_limits: OrderedRows[Offer] = OrderedRows()
+        self.limited_rows: OrderedRows[Offer] = OrderedRows()
+
+    @property
+    def has_next(self) -> bool:
+        return self.length > self.limited or (self.open_limits.head or self.turns.ranks.head) is not None
 
 
 class LimitedJob(NamedTuple):
@@ -51,7 +73,7 @@ class LimitQueue:
 
     __slots__ = ("behind", "entries", "key", "offer", "party", "queue", "rows", "turns")
 
-    def __init__(self, queue: Queue, key: str) -> None:
+    def __init__(self, queue: FairQueue, key: str) -> None:
         self.queue = queue
         self.key = key
         self.rows: OrderedRows[tuple[int, int]] = OrderedRows()
@@ -162,7 +184,7 @@ class Limiters:
 
     # --- limit queues ---
 
-    def join(self, queue: Queue, key: str, row: tuple[int, int], entry: LimitedJob) -> None:
+    def join(self, queue: FairQueue, key: str, row: tuple[int, int], entry: LimitedJob) -> None:
         limiter = self.of(key)
         if self.views.in_use:
             self.views.before_change(key, limiter)
@@ -175,7 +197,7 @@ class Limiters:
         if limit_queue.turns or limit_queue.rows.head == row:  # Otherwise the same job is next.
             self._offer(limiter, limit_queue)
 
-    def leave(self, queue: Queue, key: str, row: tuple[int, int]) -> None:
+    def leave(self, queue: FairQueue, key: str, row: tuple[int, int]) -> None:
         """Remove an entry from a limit queue."""
         limiter = self.by_key[key]
         if self.views.in_use:
@@ -189,7 +211,7 @@ class Limiters:
             self.bytes -= LIMIT_QUEUE_BYTES
             self._drop_idle(limiter)
 
-    def set_behind(self, queue: Queue, key: str, row: tuple[int, int], is_behind: bool) -> None:
+    def set_behind(self, queue: FairQueue, key: str, row: tuple[int, int], is_behind: bool) -> None:
         """Set whether an entry waits for an earlier job of its ordered key."""
         limit_queue = self.by_key[key].queues[queue.name]
         if limit_queue.entries[row[1]].is_behind != is_behind:
@@ -254,7 +276,7 @@ class Limiters:
             self._remove_offer(queue, limit_queue.party, limit_queue.offer)
         limit_queue.offer, limit_queue.party = offer, party
 
-    def _add_offer(self, queue: Queue, party: Party, offer: Offer) -> None:
+    def _add_offer(self, queue: FairQueue, party: Party, offer: Offer) -> None:
         tenant, shared_key = party
         if tenant:
             self._tenants.add_offer(queue.turns, tenant, offer)
@@ -264,7 +286,7 @@ class Limiters:
             queue.open_limits.add(offer)
         self.opened[queue.name] = None
 
-    def _remove_offer(self, queue: Queue, party: Party, offer: Offer) -> None:
+    def _remove_offer(self, queue: FairQueue, party: Party, offer: Offer) -> None:
         tenant, shared_key = party
         if tenant:
             self._tenants.remove_offer(queue.turns, tenant, offer)

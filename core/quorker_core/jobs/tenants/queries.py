@@ -10,7 +10,6 @@ from typing import Annotated, Final
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import Flag, Key, Name, Token
 from quorker_core.jobs.commands.new_job import StartRules
-from quorker_core.jobs.levels import LEVELS
 from quorker_core.jobs.queries.form import AnyJobId, Count, Start, page_end, query
 from quorker_core.jobs.queries.jobs import fetched_entry, summary
 from quorker_core.jobs.queries.rows import (
@@ -145,7 +144,7 @@ def limit_jobs(
 def borrower(tables: Tables, job_id: AnyJobId, token: Token, awaited_id: AnyJobId) -> BorrowerRow:
     """Return which job could start in the place of a running job that waits for another job."""
     lease = tables.leases.get(token)
-    can_lend = LendPlace.OP in LEVELS[tables.level].commands
+    can_lend = LendPlace.OP in tables.at_level.commands
     if lease is None or lease.job_id != job_id:  # This member may not have applied the grant yet.
         return BorrowerRow(can_lend=can_lend and not tables.has_come_to(token), job_id=None)
     can_lend = can_lend and bool(lease.tenant or lease.limit_key) and lease.kind is not LeaseKind.FETCHED

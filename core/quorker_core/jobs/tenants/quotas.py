@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Iterator
 from typing import Final
 
+from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import Reply, rejected
+from quorker_core.jobs.debounce import merging as debounce
+from quorker_core.jobs.debounce.table import Kind, kind_of
+from quorker_core.jobs.options.unique_keys import holder_for
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.tables import Tables
@@ -13,8 +18,9 @@ from quorker_core.jobs.tables import Tables
 CROWDED_PERCENT: Final = 90
 
 
-def check_quotas(tables: Tables, new_jobs: Mapping[str, int]) -> Reply | None:
-    """Return a refusal if a tenant may not get its number of new jobs."""
+def check_quotas(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
+    """Return a refusal if a tenant may not get its new jobs."""
+    new_jobs = _new_by_tenant(tables, jobs)
     crowd = _unfinished_if_crowded(tables, sum(new_jobs.values())) if new_jobs else 0
     for name, count in new_jobs.items():
         tenant = tables.queues.tenants.by_name.get(name)
@@ -59,3 +65,46 @@ def _unfinished_if_crowded(tables: Tables, added: int) -> int:
         return 0  # Counting by state would first have to update the index.
     unfinished = total - sum(map(tables.index.count, ENDED))
     return unfinished if unfinished > allowed else 0
+
+
+def _new_by_tenant(tables: Tables, jobs: tuple[NewJob, ...]) -> Counter[str]:
+    """Count the jobs of each tenant, except those for which the holder of a unique key stands."""
+    if not any(spec.start and spec.start.tenant for spec in jobs):
+        return Counter()
+    new = (
+        _new_jobs(tables, jobs) if tables.at_level.separates_debounces else _new_jobs_at_level_5(tables, jobs)
+    )
+    return Counter(spec.start.tenant for spec in new if spec.start and spec.start.tenant)
+
+
+def _new_jobs(tables: Tables, jobs: tuple[NewJob, ...]) -> Iterator[NewJob]:
+    """Yield the jobs that a command would create, without creating them."""
+    made: set[Kind | str] = set()  # the kinds of its debounced jobs, and the keys of its other ones
+    last_in_line: dict[str, Kind | None] = {}
+    for spec in jobs:
+        kind, line = kind_of(spec), debounce.line_of(spec)
+        identity = kind if debounce.is_debounced(spec) else spec.unique_key
+        if kind and line in last_in_line:
+            is_new = last_in_line[line] != kind
+        else:
+            is_new = not identity or (identity not in made and holder_for(tables, spec) is None)
+        if not is_new:
+            continue
+        made.add(identity or "")
+        if line:
+            last_in_line[line] = kind
+        yield spec
+
+
+def _new_jobs_at_level_5(tables: Tables, jobs: tuple[NewJob, ...]) -> Iterator[NewJob]:
+    holders: dict[str, NewJob] = {}  # that this command creates
+    for spec in jobs:
+        key = spec.unique_key
+        if key in holders:
+            is_new = debounce.is_debounced(spec) and not debounce.are_mergeable(holders[key], spec)
+        else:
+            is_new = not key or holder_for(tables, spec) is None
+        if is_new and key:
+            holders[key] = spec
+        if is_new:
+            yield spec

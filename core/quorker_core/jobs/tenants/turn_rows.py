@@ -11,9 +11,9 @@ from itertools import chain
 from typing import Any, Final
 
 from quorker_core.jobs.commands.bounds import ALL_TENANTS
-from quorker_core.jobs.kernel.queue_table import Queues
 from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table, segments
 from quorker_core.jobs.tenants.commands import RULE_KIND
+from quorker_core.jobs.tenants.queues import FairQueues
 from quorker_core.jobs.tenants.rule_table import Rule, RunRules
 from quorker_core.jobs.tenants.turns import Party, Turns
 
@@ -24,7 +24,7 @@ TURNS_ROW: Final = 135
 class TurnRows(Table):
     """Stores the part of the queues' state that can only be restored after the leases."""
 
-    def __init__(self, queues: Queues, rules: RunRules) -> None:
+    def __init__(self, queues: FairQueues, rules: RunRules) -> None:
         self._queues = queues
         self._rules = rules
 

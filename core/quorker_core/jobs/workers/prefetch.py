@@ -9,6 +9,8 @@ if its grant would take a slot under a limit, use a rate, end an expiry or free 
 is a job that has lost a worker, which could otherwise be quarantined without ever running, or a
 durable job, whose first step counts as begun from its grant on.
 Prefetching stops at the first such job, so the order of the queues is kept.
+
+`FetchJobs` also grants jobs without slots, to a client that polls instead of subscribing.
 """
 
 from __future__ import annotations
@@ -17,16 +19,20 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorker_core.frozen import new_tuple
+from quorker_core.jobs.commands.basic import FetchJobs
 from quorker_core.jobs.commands.bounds import UNTIL_START
 from quorker_core.jobs.commands.catalogue import PrefetchJobs
-from quorker_core.jobs.commands.outcome import OK, Notice, Reply
-from quorker_core.jobs.kernel.dispatch import grant, is_takeable
+from quorker_core.jobs.commands.new_job import grant_to_wire
+from quorker_core.jobs.commands.outcome import OK, Notice, Reply, Value, done
+from quorker_core.jobs.kernel.dispatch import grant, is_takeable, take_next
 from quorker_core.jobs.kernel.handlers import handles
 from quorker_core.jobs.kernel.sessions import NEEDS_SESSION
 from quorker_core.jobs.records.jobs import Job
-from quorker_core.jobs.records.queues import Queue
 from quorker_core.jobs.records.sessions import LeaseKind, Session
+from quorker_core.jobs.steps.lifecycle import has_version
 from quorker_core.jobs.tables import Tables
+from quorker_core.jobs.tenants.limiters import FairQueue
+from quorker_core.jobs.workers.routing import defer
 
 ARGS_BYTES_MAX: Final = 32 * 1024
 
@@ -67,7 +73,7 @@ def _top_up(tables: Tables, session: Session, request: PrefetchJobs) -> None:
         _grant(tables, session, tables.queues[name], heads[name])
 
 
-def _next_jobs(tables: Tables, queue: Queue, tasks: frozenset[str], most: int) -> list[Job]:
+def _next_jobs(tables: Tables, queue: FairQueue, tasks: frozenset[str], most: int) -> list[Job]:
     """Return up to `most` of the next jobs of the queue, as far as they can be prefetched."""
     if tables.queues.is_limited_next(queue):
         return []
@@ -87,10 +93,33 @@ def can_prefetch(job: Job, tasks: frozenset[str]) -> bool:
     return not needs_slot and spec.task in tasks and len(spec.args) <= ARGS_BYTES_MAX and is_takeable(job)
 
 
-def _grant(tables: Tables, session: Session, queue: Queue, jobs: Sequence[Job]) -> None:
+def _grant(tables: Tables, session: Session, queue: FairQueue, jobs: Sequence[Job]) -> None:
     tables.queues.remove_head(queue, tables.queues.peek(queue, len(jobs)))
     grants = grant(tables, session, queue.name, jobs, LeaseKind.PREFETCHED)
     tables.outcome.notices += [new_tuple(Notice, (session.id, "job", each)) for each in grants]
     session.busy += len(jobs)
     if session.shares is not None:
         session.shares.count(queue.name, len(jobs))
+
+
+@handles(FetchJobs)
+def fetch_jobs(tables: Tables, command: FetchJobs) -> Reply:
+    """Grant up to `limit` jobs that take no slot, trying the queues in order. Reply with the
+    grants."""
+    session = tables.session
+    if session is None:
+        return NEEDS_SESSION
+    is_paused = session.name in tables.paused_workers
+    most = 0 if is_paused else min(command.limit, tables.limits.max_session_leases - len(session.leases))
+    granted: list[Value] = []
+    for name in command.queues:
+        queue = tables.queues.get(name)
+        while queue is not None and len(granted) < most and not queue.paused:
+            job = take_next(tables, queue)
+            if job is None:
+                break
+            if job.id in tables.steps and not has_version(tables, session, job):
+                defer(tables, job)
+                continue
+            granted += map(grant_to_wire, grant(tables, session, name, [job], LeaseKind.PULLED))
+    return done(tuple(granted))

@@ -20,8 +20,9 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_entry
 from quorker_core.jobs.commands.outcome import ApplyResult, Reply
 from quorker_core.jobs.history.moving import load_record, move_surplus
+from quorker_core.jobs.kernel.store import DEFERRED
 from quorker_core.jobs.records.finished import Record
-from quorker_core.jobs.store import DEFERRED, JobStore
+from quorker_core.jobs.store import JobStore
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.general.reloaded import first_difference
 from quorker_sim.oracles.store_invariants import require_invariants
@@ -51,11 +52,11 @@ class MovingStore(JobStore):
         self.disk.update((record.job_id, record) for record in records)
         return records
 
-    def _perform(self, seq: int, wire: Any) -> Reply:
+    def perform(self, seq: int, wire: Any) -> Reply:
         if self._is_recalling:
-            return super()._perform(seq, wire)
+            return super().perform(seq, wire)
         self.is_comparable &= not (wire and wire[0] in _DEPEND_ON_MEMORY)
-        session, reply = self.session, super()._perform(seq, wire)
+        session, reply = self.session, super().perform(seq, wire)
         for _ in range(RECALLS_MAX):
             if reply is not DEFERRED:
                 break
@@ -70,7 +71,7 @@ class MovingStore(JobStore):
         recall, answered = Recall(self, self.outcome.deferred[-1]), len(self.outcome.replies)
         found = Found([self.disk[job_id] for job_id in recall.job_ids if job_id in self.disk], True)
         self.session, self._is_recalling = None, True
-        super()._perform(0, c.encode(recall.command([found])))
+        super().perform(0, c.encode(recall.command([found])))
         self._is_recalling = False
         return self.outcome.replies.pop()[2] if len(self.outcome.replies) > answered else DEFERRED
 

@@ -98,7 +98,7 @@ class Starts:
     def _check_rate(self, job: Job) -> None:
         """Apply the generic cell rate algorithm. A woken job continues its earlier start."""
         rules, now_us = self._rules(job), self._store.lt * 1000
-        if len(job.history) > 1 and job.history[-2].data == WOKEN:
+        if len(job.states) > 1 and job.states[-2].data == WOKEN:
             return
         pace = rules.rate, rules.rate_ms, rules.burst
         known, spent_us = self._paces.pop(rules.key, (pace, 0))

@@ -151,7 +151,7 @@ async def _check_details(program: Program, job: Job) -> None:
     timeline = program.timeline
     call, details = timeline.call_of(job), await program.app.monitoring.ajob(job.id)
     got = details.summary.tenant or None, [each.state for each in details.history]
-    stored = call.tenant, [each.name for each in job.history]
+    stored = call.tenant, [each.name for each in job.states]
     require(
         got[0] == stored[0] and sorted(got[1]) == sorted(stored[1]),
         RIGHT,

@@ -8,9 +8,9 @@ from typing import Final, TypeAlias
 
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.history.moving import decode_record
+from quorker_core.jobs.kernel.state import INDEX_MAX
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
-from quorker_core.jobs.tables import INDEX_MAX
 from quorker_sim.real.application.calls import Features
 from quorker_sim.real.application.timeline import (
     AS_DECLARED,

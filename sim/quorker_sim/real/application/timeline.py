@@ -206,7 +206,7 @@ class Timeline:
             self._unfinished.pop(job.id, None)
         else:
             self._unfinished[job.id] = call
-        states = [each.name for each in job.history if old is None or each not in old.history]
+        states = [each.name for each in job.states if old is None or each not in old.states]
         ends = [state for state in (old.state if old else "", *states[:-1]) if state in ENDED]
         if ends:
             self.revived.add(job.id)
@@ -299,7 +299,7 @@ class Timeline:
         parents = self.parents_of(job)
         if parents and self.revived.isdisjoint(each.id for each in parents):
             ends = [
-                next((each.name for each in parent.history if each.name in ENDED), "") for parent in parents
+                next((each.name for each in parent.states if each.name in ENDED), "") for parent in parents
             ]
             on, has_failed = call.options.get("on", "success"), {*ends} != {SUCCEEDED}
             is_released = all(ends) and (on == "any" or has_failed == (on != "success"))

@@ -227,7 +227,7 @@ class AppWorkload:
             require(job_id in timeline.jobs, LOST, f"{name} is older than {job_id}")
         for job in filter(name_of, store.jobs.values()):
             known = timeline.jobs.get(job.id)
-            require(known and known.history == job.history, LOST, f"{name} has {job}, not {known}")
+            require(known and known.states == job.states, LOST, f"{name} has {job}, not {known}")
         outdated = [each.job_id for each in contents.records if timeline.on_disk.get(each.job_id) != each]
         require(contents.missing or not outdated, LOST, f"{name} has outdated records of {outdated}")
         on_disk = {record.job_id for record in contents.records}

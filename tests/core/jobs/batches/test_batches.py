@@ -178,7 +178,7 @@ def test_success_callback_fires_after_the_last_success(lone: LoneStore) -> None:
     run(lone)
     assert (made.batch.state, made.counts) == ("Succeeded", (0, 2, 0, 0, 0))
     assert made.callback_states == "Enqueued Deleted Enqueued"
-    assert made.batch.completed_wt == lone.job(made.callbacks[0]).history[-1].at_wt
+    assert made.batch.completed_wt == lone.job(made.callbacks[0]).states[-1].at_wt
 
 
 def test_failure_callback_fires_when_all_members_finished(lone: LoneStore) -> None:
@@ -212,7 +212,7 @@ def test_requeued_failure_that_succeeds_fires_the_success_callback_once(
     run(lone)
     assert made.batch.state == "Succeeded"
     assert made.callback_states == "Enqueued Enqueued Enqueued"
-    assert [len(lone.job(each).history) for each in made.callbacks] == [2, 2, 2]
+    assert [len(lone.job(each).states) for each in made.callbacks] == [2, 2, 2]
 
 
 def test_deleted_or_quarantined_member_is_not_a_success(lone: LoneStore) -> None:

@@ -23,9 +23,10 @@ from quorker_core.jobs.commands.catalogue import (
     SetRecurring,
 )
 from quorker_core.jobs.commands.new_job import NewJob, RetryPolicy
-from quorker_core.jobs.kernel.clocks import CLOCK_ERROR_MS, STRETCHES_MAX
+from quorker_core.jobs.kernel.clocks import CLOCK_ERROR_MS
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.schedules.clocks import STRETCHES_MAX
 from tests.support.lone_store import FIRST_WT, SECOND, TICK, LoneStore, every, slots
 
 MINUTE, HOUR = 60 * SECOND, 3600 * SECOND
@@ -174,7 +175,7 @@ def test_no_job_has_run_for_less_than_no_time(lone: LoneStore) -> None:
     (job_id,) = lone.enqueue()
     lone.wt -= HOUR
     lone.do(CompleteJob(job_id, lone.take_grant().token), worker)
-    assert dict(lone.job(job_id).history[-1].data)["duration_ms"] == 0
+    assert dict(lone.job(job_id).states[-1].data)["duration_ms"] == 0
 
 
 # Recurring jobs -----------------------------------------------------------------------------------

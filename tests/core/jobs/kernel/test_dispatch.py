@@ -47,7 +47,7 @@ def test_job_is_granted_in_the_entry_that_enqueues_it(lone: LoneStore) -> None:
     assert whose(lone) == [worker]
     job = lone.job(job_id)
     assert (job.state, job.token) == ("Processing", grant.token)
-    assert job.history[1].data == (("worker", "worker"), ("token", grant.token))
+    assert job.states[1].data == (("worker", "worker"), ("token", grant.token))
 
 
 def test_waiting_jobs_are_granted_when_a_worker_subscribes(lone: LoneStore) -> None:
@@ -332,7 +332,7 @@ def test_job_whose_task_no_worker_has_is_deferred_without_an_attempt(patient: Lo
         patient.pass_time(30_000)
     job = patient.job(new)
     assert (job.failures, job.deliveries, job.lost) == (0, 0, 0)
-    assert [record.name for record in job.history] == ["Enqueued", "Scheduled"], "offers leave no trace"
+    assert [record.name for record in job.states] == ["Enqueued", "Scheduled"], "offers leave no trace"
     with_task = able(patient, "new")
     patient.pass_time(30_000)
     assert whose(patient) == [with_task]
@@ -346,7 +346,7 @@ def test_latency_includes_the_wait_for_a_worker_with_the_task(patient: LoneStore
     worker = able(patient, "new")
     patient.pass_time(30_000)
     patient.do(CompleteJob(new, patient.take_grant().token), worker)
-    assert patient.job(new).history[-1].data[0] == ("latency_ms", 150_000)
+    assert patient.job(new).states[-1].data[0] == ("latency_ms", 150_000)
 
 
 def test_offers_of_a_job_without_a_worker_become_rarer(patient: LoneStore) -> None:
@@ -368,7 +368,7 @@ def test_job_is_quarantined_after_no_worker_has_had_its_task_for_a_day(patient: 
     assert patient.state(new) == "Scheduled"
     patient.pass_time(30_000)
     assert patient.state(new) == "Quarantined"
-    assert patient.job(new).history[-1].reason.startswith("no server has its task for 86")
+    assert patient.job(new).states[-1].reason.startswith("no server has its task for 86")
     patient.do(RequeueJob(new))
     assert patient.state(new) == "Scheduled", "it has another day"
 

@@ -55,7 +55,7 @@ def test_lists_and_packing_lead_to_the_same_store(seed: int, level: int, history
     traffic.store.wanted = replace(SMALL_LIMITS, history_max=history_max)
     for number, (data, outcome) in enumerate(traffic.entries(80)):
         with pytest.MonkeyPatch.context() as patched:
-            patched.setattr(enqueue, "_PLACEMENT", id)
+            patched.setattr(enqueue, "placement_of", id)
             patched.setattr(dispatch, "_take_followers", lambda *_: [])
             patched.setattr(new_job, "all_from_wire", lambda *_: None)
             patched.setattr(job_map, "OPTION_SETS_MAX", 3)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.commands.catalogue import (
     CloseSession,
     Command,
@@ -17,7 +18,6 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.jobs.commands.new_job import NewJob, RetentionByEnd, RetryPolicy
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.limits import Limits
-from quorker_core.jobs.tables import FIRST_LEVEL
 from tests.support.lone_store import FIRST_WT, LoneStore
 
 DAY = 24 * 3600 * 1000
@@ -42,7 +42,7 @@ def test_completion_stores_the_result_and_frees_the_slot(lone: LoneStore) -> Non
     assert lone.do(CompleteJob(job_id, grant.token, b"result"), worker) is None
     job = lone.job(job_id)
     assert (job.state, job.result, job.expires_lt) == ("Succeeded", b"result", 35 + DAY)
-    assert job.history[-1].data == (("latency_ms", 0), ("duration_ms", 25), ("token", grant.token))
+    assert job.states[-1].data == (("latency_ms", 0), ("duration_ms", 25), ("token", grant.token))
     assert lone.outcome.finished == [job_id]
     assert lone.store.leases == {}
     assert lone.store.sessions[worker].busy == 0
@@ -58,9 +58,7 @@ def test_history_names_the_log_index_of_each_state(lone: LoneStore) -> None:
     completed = lone.store.applied_index
     fail(lone)
     third = lone.enqueue()[0]
-    entries = {
-        job_id: [record.log_index for record in lone.job(job_id).history] for job_id in lone.store.jobs
-    }
+    entries = {job_id: [record.log_index for record in lone.job(job_id).states] for job_id in lone.store.jobs}
     assert made < granted < completed
     assert entries == {
         first: [made, granted, completed],
@@ -74,7 +72,7 @@ def test_latency_is_the_time_from_creation_to_start(lone: LoneStore) -> None:
     lone.advance(40)
     worker = lone.worker()
     lone.do(CompleteJob(job_id, lone.take_grant().token), worker)
-    assert ("latency_ms", 40) in lone.job(job_id).history[-1].data
+    assert ("latency_ms", 40) in lone.job(job_id).states[-1].data
 
 
 @pytest.mark.parametrize(("level", "latency_ms"), [(FIRST_LEVEL, 10_040), (NEWEST, 40)])
@@ -85,7 +83,7 @@ def test_latency_of_a_delayed_job_counts_from_its_due_time(level: int, latency_m
     lone.advance(40)
     worker = lone.worker()
     lone.do(CompleteJob(job_id, lone.take_grant().token), worker)
-    assert lone.job(job_id).history[-1].data[0] == ("latency_ms", latency_ms)
+    assert lone.job(job_id).states[-1].data[0] == ("latency_ms", latency_ms)
 
 
 @pytest.mark.parametrize("report", [CompleteJob, ReleaseJob])
@@ -142,9 +140,9 @@ def test_failed_job_is_retried_after_its_delay(lone: LoneStore) -> None:
     assert fail(lone, "first") == "Scheduled"
     job = lone.job(job_id)
     assert (job.failures, job.due_wt) == (1, FIRST_WT + 100)
-    assert [record.name for record in job.history] == ["Enqueued", "Processing", "Failed", "Scheduled"]
-    assert job.history[2].data[:3] == (("error_type", "ValueError"), ("message", "first"), ("trace", "trace"))
-    assert job.history[3].reason == "retry 1 of 2: first"
+    assert [record.name for record in job.states] == ["Enqueued", "Processing", "Failed", "Scheduled"]
+    assert job.states[2].data[:3] == (("error_type", "ValueError"), ("message", "first"), ("trace", "trace"))
+    assert job.states[3].reason == "retry 1 of 2: first"
     assert list(lone.store.index.retries) == [(FIRST_WT + 100, job.order, job_id)]
     lone.pass_time(100)
     grant = lone.take_grant()
@@ -185,7 +183,7 @@ def test_job_fails_after_its_last_attempt(lone: LoneStore) -> None:
     assert fail(lone) == "Failed"
     job = lone.job(job_id)
     assert (job.failures, job.expires_lt) == (2, 10 + 7 * DAY)
-    assert ("attempt", 2) in job.history[-1].data
+    assert ("attempt", 2) in job.states[-1].data
     assert lone.outcome.finished == [job_id]
     lone.pass_time(7 * DAY)
     assert job_id not in lone.store.jobs
@@ -195,7 +193,7 @@ def test_policy_may_delete_a_job_after_its_last_attempt(lone: LoneStore) -> None
     lone.worker()
     (job_id,) = lone.enqueue(NewJob("t", retry=RetryPolicy(0, on_exceed="delete")))
     assert fail(lone) == "Deleted"
-    assert [record.name for record in lone.job(job_id).history][-2:] == ["Failed", "Deleted"]
+    assert [record.name for record in lone.job(job_id).states][-2:] == ["Failed", "Deleted"]
     assert lone.job(job_id).expires_lt == DAY
 
 
@@ -259,7 +257,7 @@ def test_history_is_bounded() -> None:
     (job_id,) = lone.enqueue(NewJob("t", retry=RetryPolicy(100, (0,))))
     for number in range(10):
         fail(lone, "m" * 100 * number)
-    assert len(lone.job(job_id).history) == 5
+    assert len(lone.job(job_id).states) == 5
 
 
 # --- timeouts ---
@@ -275,7 +273,7 @@ def test_job_without_a_report_in_time_fails_and_is_cancelled() -> None:
     lone.pass_time(1)
     job = lone.job(job_id)
     assert job.state == "Failed"
-    assert ("error_type", "TimeoutError") in job.history[-1].data
+    assert ("error_type", "TimeoutError") in job.states[-1].data
     (cancel,) = lone.take_cancels()
     assert (cancel.token, cancel.reason) == (grant.token, "timeout")
     assert lone.reply(CompleteJob(job_id, grant.token), worker)[0] == 1

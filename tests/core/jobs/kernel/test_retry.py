@@ -6,7 +6,7 @@ import pytest
 
 from quorker_core.jobs.commands.bounds import DURATION_MAX
 from quorker_core.jobs.commands.new_job import RetryPolicy
-from quorker_core.jobs.kernel.leases import hangfire_delay_s, retry_delay_ms
+from quorker_core.jobs.records.retries import hangfire_delay_s, retry_delay_ms
 
 RANGES = [
     (1, 15, 44), (2, 16, 74), (3, 31, 118), (4, 96, 212), (5, 271, 416),

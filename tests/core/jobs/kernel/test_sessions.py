@@ -24,8 +24,8 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import NO, YES
+from quorker_core.jobs.kernel.store import WINDOW
 from quorker_core.jobs.records.limits import Limits
-from quorker_core.jobs.store import WINDOW
 from tests.support.lone_store import LoneStore
 
 

@@ -282,7 +282,7 @@ def test_restored_history_shares_the_current_state() -> None:
     lone = LoneStore()
     (job_id,) = lone.enqueue()
     restored = lone.twin.jobs[job_id]
-    assert restored.current is restored.history[-1]
+    assert restored.current is restored.states[-1]
 
 
 def test_snapshot_has_the_counters_of_its_moment() -> None:

@@ -17,7 +17,6 @@ from quorker_core.jobs.commands.catalogue import (
     SuspendSessions,
 )
 from quorker_core.jobs.commands.new_job import NewJob
-from quorker_core.jobs.kernel import sessions
 from tests.support.lone_store import LoneStore
 
 
@@ -86,7 +85,7 @@ def test_unknown_worker_cannot_be_paused(lone: LoneStore) -> None:
 def test_pauses_of_absent_workers_are_dropped_at_a_limit(
     lone: LoneStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sessions, "PAUSES_MAX", 2)
+    monkeypatch.setattr("quorker_core.jobs.operators.control.PAUSES_MAX", 2)
     for name in ("a", "b", "c", "d"):
         session = lone.open(name)
         lone.do(SetServerPaused(name, True))

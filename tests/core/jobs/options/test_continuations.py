@@ -96,7 +96,7 @@ def test_children_start_in_the_entry_that_finishes_their_parent(lone: LoneStore)
     parent, child = lone.enqueue(NewJob("parent"), NewJob("child", parent_id="#0"))
     lone.do(CompleteJob(parent, lone.take_grant().token), worker)
     assert lone.take_grant().job_id == child
-    assert [record.name for record in lone.job(child).history] == ["Awaiting", "Enqueued", "Processing"]
+    assert [record.name for record in lone.job(child).states] == ["Awaiting", "Enqueued", "Processing"]
 
 
 def test_grant_of_a_continuation_names_its_parent(lone: LoneStore) -> None:
@@ -155,7 +155,7 @@ def test_eviction_of_a_failed_parent_deletes_waiting_children_at_level_3() -> No
     lone.pass_time(7 * DAY)
     assert parent not in lone.store.jobs
     assert lone.state(children["success"]) == lone.state(children["deleted"]) == "Deleted"
-    assert lone.store.index.children == {}
+    assert lone.store.continuations.children == {}
 
 
 def test_eviction_of_a_parent_that_never_ran_deletes_its_child(lone: LoneStore) -> None:

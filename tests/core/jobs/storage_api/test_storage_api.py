@@ -64,7 +64,7 @@ def test_create_stores_payload_parameters_and_expiry_without_a_state(lone: LoneS
     job = lone.job("mine")
     assert (job.spec.task, job.spec.args, job.spec.queue) == ("task", b"payload", "low")
     assert (job.created_wt, job.expires_lt, job.parameters) == (FIRST_WT + 5, 105, parameters)
-    assert (job.state, job.current, job.history) == ("", None, ())
+    assert (job.state, job.current, job.states) == ("", None, ())
 
 
 def test_create_generates_unused_ids(lone: LoneStore) -> None:
@@ -122,12 +122,12 @@ def test_state_change_updates_current_state_history_and_index(lone: LoneStore) -
     lone.do(SetJobState("a", "Processing", "", ()))
     job = lone.job("a")
     assert job.state == "Processing"
-    assert [(record.name, record.reason, record.at_wt - FIRST_WT) for record in job.history] == [
+    assert [(record.name, record.reason, record.at_wt - FIRST_WT) for record in job.states] == [
         ("Enqueued", "why", 0),
         ("Processing", "", 7),
     ]
-    assert job.history[0].data == (("Queue", "default"),)
-    assert [record.log_index for record in job.history] == [
+    assert job.states[0].data == (("Queue", "default"),)
+    assert [record.log_index for record in job.states] == [
         lone.store.applied_index - 1,
         lone.store.applied_index,
     ]
@@ -137,7 +137,7 @@ def test_state_change_updates_current_state_history_and_index(lone: LoneStore) -
 def test_keys_of_state_data_ignore_case_and_the_last_one_wins(lone: LoneStore) -> None:
     create(lone, "a")
     lone.do(SetJobState("a", "X", "", (("Queue", "1"), ("other", None), ("queue", "2"))))
-    assert lone.job("a").history[0].data == (("queue", "2"), ("other", None))
+    assert lone.job("a").states[0].data == (("queue", "2"), ("other", None))
 
 
 def test_added_state_only_extends_the_history(lone: LoneStore) -> None:
@@ -146,7 +146,7 @@ def test_added_state_only_extends_the_history(lone: LoneStore) -> None:
     assert lone.do(AddJobState("a", "Failed", "traversed", ())) is True
     job = lone.job("a")
     assert job.state == "Enqueued"
-    assert [record.name for record in job.history] == ["Enqueued", "Failed"]
+    assert [record.name for record in job.states] == ["Enqueued", "Failed"]
     assert (ids_in(lone, "Enqueued"), ids_in(lone, "Failed")) == (["a"], [])
 
 
@@ -226,7 +226,7 @@ def test_current_state_in_the_middle_of_the_history_survives_a_restore(lone: Lon
     lone.do(AddJobState("a", "Failed", "", ()))
     restored = lone.twin.jobs["a"]
     assert restored.state == "Enqueued"
-    assert [record.name for record in restored.history] == ["Enqueued", "Failed"]
+    assert [record.name for record in restored.states] == ["Enqueued", "Failed"]
 
 
 def test_trimmed_history_keeps_the_current_state() -> None:
@@ -238,7 +238,7 @@ def test_trimmed_history_keeps_the_current_state() -> None:
     job = lone.twin.jobs["a"]
     assert job.current is not None
     assert (job.state, job.current.reason) == ("Enqueued", "the first")
-    assert [record.name for record in job.history] == ["Step2", "Step3", "Step4"]
+    assert [record.name for record in job.states] == ["Step2", "Step3", "Step4"]
 
 
 def test_dispatched_job_that_leaves_processing_is_cancelled_at_its_worker(lone: LoneStore) -> None:

@@ -32,10 +32,9 @@ from quorker_core.jobs.commands.catalogue import (
     grant_from_wire,
 )
 from quorker_core.jobs.commands.new_job import JobGrant, NewJob, RetryPolicy, StartRules
-from quorker_core.jobs.kernel.session_table import lease_row
 from quorker_core.jobs.records.job_formats import full_row
 from quorker_core.jobs.records.limits import Limits
-from quorker_core.jobs.records.sessions import Lease
+from quorker_core.jobs.records.sessions import Lease, lease_row
 from tests.support.lone_store import FIRST_WT, LoneStore
 
 MUTEX = StartRules("k", 1)

@@ -207,7 +207,7 @@ def test_enqueues_each_second_give_one_run_a_minute():
         lone.enqueue(debounced(second), session=session)
         lone.pass_time(1_000)
     assert [int(each.args) for each in lone.take_grants()] == [*range(59, 600, 60)]
-    assert {len(each.history) for each in lone.store.jobs.values()} == {4}
+    assert {len(each.states) for each in lone.store.jobs.values()} == {4}
 
 
 def test_full_store_refuses_newer_arguments():
@@ -302,7 +302,7 @@ def test_changed_rate_applies_to_the_backlog_at_once(lone):
 @pytest.mark.parametrize(("kind", "name"), [("limit", "g"), ("tenant", "*")])
 def test_rule_for_many_holds_at_once_and_is_applied_in_pieces(lone, monkeypatch, kind, name):
     monkeypatch.setattr(run_rules, "SWEPT_MAX", 2)
-    monkeypatch.setattr(dispatch, "TOKENS_PER_RULE_UPDATE", 40_000)
+    monkeypatch.setattr(dispatch, "TOKENS_PER_EMPTY_POP", 40_000)
     lone.enqueue(*[job(each, f"g/{each}", limit=9) for each in "abcde" * 2])
     lone.worker(slots=5)
     assert tenants_of(lone.take_grants()) == "abcde"

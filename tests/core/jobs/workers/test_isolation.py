@@ -59,11 +59,11 @@ def test_waiting_suspect_blocks_no_job_keeps_its_history_and_goes_to_another_wor
     first, second = pair.jobs(2)
     restart_worker(pair, 3)
     (fresh,) = pair.jobs(1)
-    length = len(pair.store.jobs[second].history)
+    length = len(pair.store.jobs[second].states)
     for pair.lt in (1000, 2000, 3000):
         pair.do(c.ReleaseDue())
     assert running(pair) == [first, fresh]
-    assert len(pair.store.jobs[second].history) == length
+    assert len(pair.store.jobs[second].states) == length
     other = pair.worker(1)
     pair.lt = 4000
     pair.do(c.ReleaseDue())

@@ -1,0 +1,134 @@
+"""Creates, cancels and removes batches."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import islice
+from typing import Final
+
+from quorker_core.jobs.batches.commands import EnqueueBatch
+from quorker_core.jobs.batches.members import settle_batch
+from quorker_core.jobs.batches.table import JobBatch
+from quorker_core.jobs.capacity import PASSED_OVER_MAX, check_capacity
+from quorker_core.jobs.commands.catalogue import CancelBatch
+from quorker_core.jobs.commands.new_job import NewJob
+from quorker_core.jobs.commands.outcome import Reply, done, rejected
+from quorker_core.jobs.kernel.handlers import handles
+from quorker_core.jobs.operators.control import cancel_all
+from quorker_core.jobs.options.continuations import delete_waiting
+from quorker_core.jobs.options.enqueue import check_targets, make_jobs, parent_of
+from quorker_core.jobs.options.unique_keys import is_taken
+from quorker_core.jobs.records.ordered import Timeline
+from quorker_core.jobs.tables import Tables
+
+KEPT_BATCH_MS: Final = 24 * 3600 * 1000
+
+
+@handles(EnqueueBatch)
+def enqueue_batch(tables: Tables, command: EnqueueBatch) -> Reply:
+    """Create a whole batch or nothing. Reply with its id and the ids of its members and
+    callbacks."""
+    refusal = _check_new_batch(tables, command)
+    if refusal is not None:
+        return refusal
+    evict_for_batch(tables, map(parent_of, command.jobs))
+    batch_id = tables.new_job_id()
+    # It counts itself as pending until all jobs are made, so that it ends only then, also if it is
+    # empty.
+    batch = JobBatch(
+        batch_id, command.name, tables.next_order(), tables.wt, pending=1, retention_ms=command.retention_ms
+    )
+    tables.batches.add(batch)
+    members = make_jobs(tables, tuple([spec._replace(batch_id=batch_id) for spec in command.jobs]))
+    callbacks = make_jobs(tables, tuple([_waiting(spec, batch) for spec in command.callbacks]))
+    batch = tables.batches[batch_id]
+    settle_batch(tables, batch, batch._replace(pending=batch.pending - 1, callbacks=callbacks))
+    return done((batch_id, members, callbacks))
+
+
+def _waiting(spec: NewJob, batch: JobBatch) -> NewJob:
+    return spec._replace(parent_id=batch.reference)
+
+
+def _check_new_batch(tables: Tables, command: EnqueueBatch) -> Reply | None:
+    jobs = (*command.jobs, *command.callbacks)
+    refusal = check_batch_capacity(tables, map(parent_of, jobs)) or check_capacity(
+        tables, len(jobs), map(parent_of, jobs)
+    )
+    return refusal or check_targets(tables, jobs) or check_batch_keys(tables, command.jobs, command.callbacks)
+
+
+def check_batch_keys(
+    tables: Tables, members: tuple[NewJob, ...], callbacks: tuple[NewJob, ...]
+) -> Reply | None:
+    """Return a refusal if a job outside a new batch holds the unique key of a member. Members may
+    share a key, but a callback needs its own."""
+    taken = dict.fromkeys(spec.unique_key for spec in members if spec.unique_key)
+    for key in taken:
+        if is_taken(tables, key):
+            return rejected("key_held", f"the unique key {key} of a member of a batch stands for another job")
+    for spec in callbacks:
+        key = spec.unique_key
+        if not key:
+            continue
+        if key in taken or is_taken(tables, key):
+            return rejected(
+                "key_held", f"the unique key {key} of a callback of a batch stands for another job"
+            )
+        taken[key] = None
+    return None
+
+
+@handles(CancelBatch)
+def cancel_batch(tables: Tables, command: CancelBatch) -> Reply:
+    """Cancel some unfinished members of a batch. Reply with their number, and with the cursor for
+    the next command or None."""
+    if command.batch_id not in tables.batches:
+        return rejected("not_found", f"there is no batch {command.batch_id}")
+    members = tables.index.batches.get(command.batch_id, Timeline())
+    limit = tables.limits.piece
+    page = list(islice(members.after(command.after), limit))
+    cancelled = cancel_all(tables, [tables.jobs[job_id] for _, job_id in page], "deleted with its batch")
+    return done((cancelled, page[-1][0] if len(page) == limit else None))
+
+
+def evict_batches(tables: Tables, limit: int) -> int:
+    """Evict up to `limit` expired batches, after deleting what still waits for them. Returns how
+    many."""
+    evicted = spent = 0
+    for expires_lt, batch_id in tables.batches.expiry.page(0, limit):
+        batch = tables.batches[batch_id]
+        reference = batch.reference
+        if expires_lt > tables.lt or spent >= limit or reference in tables.unresolved:
+            break
+        if reference in tables.steps.kept:  # A durable job can still read it.
+            tables.batches.change(batch, batch._replace(expires_lt=tables.lt + KEPT_BATCH_MS))
+            continue
+        spent += 1 + delete_waiting(tables, reference, limit - spent)
+        if reference in tables.continuations.children:
+            break  # the next command continues with them
+        tables.batches.remove(batch)
+        evicted += 1
+    return evicted
+
+
+def check_batch_capacity(tables: Tables, needed: Iterable[str]) -> Reply | None:
+    """Return a refusal if there are too many batches and none can be evicted."""
+    count, limit = len(tables.batches), tables.limits.max_batches
+    if count < limit or _ended_batch(tables, needed):
+        return None
+    return rejected("store_full", f"there are {count} batches of {limit}")
+
+
+def evict_for_batch(tables: Tables, needed: Iterable[str]) -> None:
+    batch = _ended_batch(tables, needed) if len(tables.batches) >= tables.limits.max_batches else None
+    if batch is not None:
+        tables.batches.remove(batch)
+
+
+def _ended_batch(tables: Tables, needed: Iterable[str]) -> JobBatch | None:
+    if not tables.at_level.makes_room:
+        return None
+    batches = (tables.batches[batch_id] for _, batch_id in islice(tables.batches.expiry, PASSED_OVER_MAX))
+    is_needed = {*needed, *tables.index.read_later, *tables.unresolved}
+    return next((batch for batch in batches if batch.reference not in is_needed), None)

@@ -1,0 +1,94 @@
+"""Lists the points at which features join the kernel.
+
+The kernel calls these methods, and knows nothing else about features. Here they do nothing, which
+leaves a plain job queue. `JobStore` overrides each with a few calls into the features' folders.
+
+A hook that is named `divert_*` may take over from the kernel, and says whether it did. Hooks on the
+path of every job are skipped for the jobs that cannot need them, as their docstrings say.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Sequence
+
+from quorker_core.jobs.commands.bounds import Headers
+from quorker_core.jobs.commands.new_job import NewJob
+from quorker_core.jobs.commands.outcome import Reply
+from quorker_core.jobs.kernel.queue_table import Queue
+from quorker_core.jobs.records.jobs import Job, StateData
+from quorker_core.jobs.records.sessions import Lease, Session
+
+
+class Hooks:
+    """Has one method for each point, in the order in which a job passes them."""
+
+    watched: Container[str] = ()
+    """The ids of the jobs whose grants and ends a feature must see."""
+
+    # --- a log entry ---
+
+    def before_commands(self, lt: int, former_lt: int, back_ms: int) -> None:
+        """Follow the clocks. The entry has the log time `lt`, and says that the wall clock was set
+        back by `back_ms`."""
+
+    def before_dispatch(self) -> None:
+        """Enqueue the jobs that the entry's commands have released."""
+
+    def after_dispatch(self, former_order: int) -> None:
+        """Finish an entry that began at the running number `former_order`."""
+
+    # --- enqueue ---
+
+    def admit(self, specs: tuple[NewJob, ...]) -> Reply | None:
+        """Return a refusal for new jobs, or make room for them."""
+        return None
+
+    def divert_creation(self, specs: Sequence[NewJob], ids: list[str]) -> bool:
+        """Create jobs with the same options, and append their ids to those of the command."""
+        return False
+
+    # --- dispatch ---
+
+    def may_start(self, job: Job, queue: Queue) -> bool:
+        """Return whether a job with start rules may run. It has just left its queue, so a job that
+        may not run must be ended or queued again."""
+        return True
+
+    def route(self, job: Job, queue: Queue, first_in_line: Session) -> Session | None:
+        """Return the ready session that gets a job, or put the job aside and return None."""
+        return first_in_line
+
+    def on_start(self, job: Job, lease: Lease) -> tuple[Job, Lease]:
+        """Return the job and the lease as they are to be granted. This is called if the job has
+        start rules or a unique window, or if the worker has declared versions."""
+        return job, lease
+
+    def grant_headers(self, job: Job) -> Headers:
+        """Return more headers for the grant of a job that has start rules or is watched."""
+        return ()
+
+    # --- the end of a lease ---
+
+    def divert_end(self, job: Job, failure: StateData = (), *, will_retry: bool = False) -> str:
+        """Give a watched job another state than its report leads to. Return the state to tell the
+        worker, or "" to leave the job to the kernel."""
+        return ""
+
+    def divert_return(self, lease: Lease, reason: str, *, lost: bool) -> bool:
+        """End a lease that was released or lost."""
+        return False
+
+    def undo_start(self, job: Job, lease: Lease) -> None:
+        """Undo `on_start` for a job that its worker has postponed."""
+
+    def on_session_end(self, session: Session) -> None:
+        """Release what a session holds beside its leases."""
+
+    # --- a change of state ---
+
+    def keep_ms(self, spec: NewJob, state: str, own_ms: int, default_ms: int) -> int | None:
+        """Return how long a job that ends is kept, or None for as long as it has this state."""
+        return own_ms or default_ms
+
+    def on_state_change(self, job: Job, before: str, after: str) -> None:
+        """Follow a job that has ended, has been restarted, or has start rules."""

@@ -1,0 +1,182 @@
+"""Lists jobs by state, task, tag and batch, and protects the jobs that something still reads.
+
+The lists follow from the jobs, so snapshots leave them out. They are updated when somebody reads
+them, or when many jobs have changed, so a job that runs at once is listed only where it ends.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Container, Iterable
+from typing import TypeAlias
+
+from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
+from quorker_core.jobs.kernel.job_table import JobIndex
+from quorker_core.jobs.records.job_map import JobMap
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import STATES
+from quorker_core.jobs.records.ordered import OrderedRows, Timeline
+
+Listed: TypeAlias = dict[int, str]
+"""Maps running numbers to job ids. A list of pairs would burden Python's garbage collector."""
+
+
+class Listings(JobIndex):
+    """Adds lists and pins to the kernel's index.
+
+    `states` lists job ids in the order in which they entered each state. `tasks`, `tags` and
+    `batches` list them in order of creation.
+
+    A pinned job does not expire. `fetched` counts the storage API calls that hold a job, and
+    `read_later` counts the continuations and durable jobs that may read a job or a batch.
+    """
+
+    def __init__(self, jobs: JobMap) -> None:
+        super().__init__(jobs)
+        self._states: dict[str, Timeline] = {name: Timeline() for name in STATES}
+        self._tasks: dict[str, Timeline] = {}
+        self._task_names: OrderedRows[tuple[str]] = OrderedRows()
+        self._tags: dict[str, Timeline] = {}
+        self._batches: dict[str, Timeline] = {}
+        self.fetched: dict[str, int] = {}
+        self.read_later: dict[str, int] = {}
+
+    # --- lists ---
+
+    @property
+    def states(self) -> dict[str, Timeline]:
+        self.update()
+        return self._states
+
+    @property
+    def tasks(self) -> dict[str, Timeline]:
+        self.update()
+        return self._tasks
+
+    @property
+    def task_names(self) -> OrderedRows[tuple[str]]:
+        self.update()
+        return self._task_names
+
+    @property
+    def tags(self) -> dict[str, Timeline]:
+        self.update()
+        return self._tags
+
+    @property
+    def batches(self) -> dict[str, Timeline]:
+        self.update()
+        return self._batches
+
+    def count(self, state: str) -> int:
+        timeline = self.states.get(state)
+        return len(timeline) if timeline else 0
+
+    def update(self) -> None:
+        """Bring the lists up to date with the jobs that have changed."""
+        if not self.changed:
+            return
+        changed, self.changed = self.changed, {}
+        recent = self._jobs.recent  # `Jobs.pack` updates the index first, so it has all of them
+        states: defaultdict[str, Listed] = defaultdict(dict)
+        left: defaultdict[str, Listed] = defaultdict(dict)
+        created: list[Job] = []
+        removed: list[Job] = []
+        for job_id, old in changed.items():
+            new = recent.get(job_id)
+            is_same_job = old is not None and new is not None and new.created == old.created
+            if old is not None and old.current is not None:
+                left[old.current.name][old.order] = job_id
+            if old is not None and not is_same_job:
+                removed.append(old)
+            if new is not None and new.current is not None:
+                states[new.current.name][new.order] = new.id
+            if new is not None and not is_same_job:
+                created.append(new)
+        _remove(self._states, left, kept=STATES)
+        if removed:
+            self._unlist(removed)
+        _extend(self._states, states)
+        self._list(created)
+
+    def _list(self, jobs: Iterable[Job]) -> None:
+        tasks, tags, batches = _by_list(jobs)
+        for task in tasks:
+            if task not in self._tasks:
+                self._task_names.add((task,))
+        _extend(self._tasks, tasks)
+        _extend(self._tags, tags)
+        _extend(self._batches, batches)
+
+    def _unlist(self, jobs: Iterable[Job]) -> None:
+        tasks, tags, batches = _by_list(jobs)
+        _remove(self._tasks, tasks)
+        _remove(self._tags, tags)
+        _remove(self._batches, batches)
+        for task in tasks:
+            if task not in self._tasks:
+                self._task_names.remove((task,))
+
+    # --- pins ---
+
+    def pin(self, reference: str, counts: dict[str, int]) -> None:
+        """Protect a job, or the members of a batch, from eviction until `unpin`. `counts` is
+        `fetched` or `read_later`."""
+        if reference not in counts:
+            for job in self._named(reference):
+                self._expire_no_more(job)
+        counts[reference] = counts.get(reference, 0) + 1
+
+    def unpin(self, reference: str, counts: dict[str, int]) -> None:
+        count = counts.pop(reference)
+        if count > 1:
+            counts[reference] = count - 1
+            return
+        for job in self._named(reference):
+            self._expire(job)
+
+    def _named(self, reference: str) -> list[Job]:
+        """Return the job of this id, or the members of this batch."""
+        if not reference.startswith(BATCH_REFERENCE):
+            job = self._jobs.get(reference)
+            return [] if job is None else [job]
+        members = self.batches.get(reference[len(BATCH_REFERENCE) :], ())
+        return [self._jobs[job_id] for _, job_id in members]
+
+    def is_pinned(self, job: Job) -> bool:
+        if not self.fetched and not self.read_later:
+            return False
+        batch_id = job.spec.batch_id
+        is_named = job.id in self.fetched or job.id in self.read_later
+        return is_named or (batch_id != "" and BATCH_REFERENCE + batch_id in self.read_later)
+
+
+def _by_list(jobs: Iterable[Job]) -> tuple[dict[str, Listed], dict[str, Listed], dict[str, Listed]]:
+    """Group jobs by task, by tag and by batch."""
+    tasks: defaultdict[str, Listed] = defaultdict(dict)
+    tags: defaultdict[str, Listed] = defaultdict(dict)
+    batches: defaultdict[str, Listed] = defaultdict(dict)
+    for job in jobs:
+        spec = job.spec
+        tasks[spec.task][job.created] = job.id
+        for tag in spec.tags:
+            tags[tag][job.created] = job.id
+        if spec.batch_id:
+            batches[spec.batch_id][job.created] = job.id
+    return tasks, tags, batches
+
+
+def _extend(timelines: dict[str, Timeline], added: dict[str, Listed]) -> None:
+    for key, rows in added.items():
+        if key not in timelines:
+            timelines[key] = Timeline()
+        numbers = sorted(rows)
+        timelines[key].extend(numbers, [*map(rows.__getitem__, numbers)])
+
+
+def _remove(timelines: dict[str, Timeline], removed: dict[str, Listed], kept: Container[str] = ()) -> None:
+    """Remove rows, and the timelines that become empty unless their key is in `kept`."""
+    for key, rows in removed.items():
+        timelines[key].remove_all(sorted(rows))
+        if not timelines[key].size and key not in kept:
+            del timelines[key]

@@ -1,0 +1,136 @@
+"""Admits new jobs, and creates those that have a unique key, a parent, a batch or start rules."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from operator import attrgetter
+from typing import Final
+
+from quorker_core.jobs.batches.members import check_members, join_batch
+from quorker_core.jobs.capacity import check_capacity, evict_for
+from quorker_core.jobs.commands.basic import EnqueueFollowUps, EnqueueUnique
+from quorker_core.jobs.commands.new_job import NewJob
+from quorker_core.jobs.commands.outcome import Reply, done
+from quorker_core.jobs.debounce import merging as debounce
+from quorker_core.jobs.kernel.enqueue import check_queue_capacity, create_all, enqueue_jobs, place, start_of
+from quorker_core.jobs.kernel.handlers import handles
+from quorker_core.jobs.options.continuations import check_parents, create_continuation
+from quorker_core.jobs.options.deadlines import set_deadlines
+from quorker_core.jobs.options.unique_keys import firm_holder, holder_for
+from quorker_core.jobs.tables import Tables
+from quorker_core.jobs.tenants.quotas import check_quotas
+
+parent_of: Final[Callable[[NewJob], str]] = attrgetter("parent_id")
+
+
+def admit(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
+    """Return a refusal for new jobs, or evict ended jobs until the new ones fit."""
+    queues = tables.queues
+    has_targets = [
+        spec
+        for spec in jobs
+        if spec.parent_id or spec.batch_id or (spec.start and spec.start.tenant) or spec.queue not in queues
+    ]
+    refusal = (check_targets(tables, jobs) or check_members(tables, jobs)) if has_targets else None
+    if refusal is None and evict_for(tables, len(jobs), map(parent_of, jobs)):
+        return None
+    refusal = check_capacity(tables, len(jobs), map(parent_of, jobs)) or refusal  # A full store comes first.
+    assert refusal is not None
+    return refusal
+
+
+def check_targets(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
+    """Return a refusal if a new queue would exceed the limit, a parent does not exist, or a tenant
+    would exceed its quota."""
+    return (
+        check_queue_capacity(tables, dict.fromkeys(spec.queue for spec in jobs))
+        or check_parents(tables, jobs)
+        or check_quotas(tables, jobs)
+    )
+
+
+def make_jobs(tables: Tables, jobs: tuple[NewJob, ...]) -> tuple[str, ...]:
+    """Create jobs whose capacity and targets the caller has checked, and return their ids."""
+    evict_for(tables, len(jobs), map(parent_of, jobs))
+    return create_all(tables, jobs)
+
+
+def create_with_options(tables: Tables, specs: Sequence[NewJob], ids: list[str]) -> None:
+    """Create jobs with the same placement, and append their ids to `ids`."""
+    if specs[0].unique_key or specs[0].parent_id:  # Each job depends on those before it.
+        for spec in specs:
+            ids.append(make(tables, spec, ids))
+    else:
+        ids += _create(tables, specs, ids)
+
+
+def make(tables: Tables, spec: NewJob, made: Sequence[str] = ()) -> str:
+    """Create a job and return its id, or the id of the job that already holds its unique key.
+
+    The caller checks the capacity. `made` has the ids of the earlier jobs of the same command,
+    which the new job may wait for.
+    """
+    holder = holder_for(tables, spec) if spec.unique_key else None
+    if holder is None:
+        former = tables.unique_keys.get(spec.unique_key)
+        if former and not (tables.at_level.separates_debounces and firm_holder(tables, former.key)):
+            tables.unique_keys.remove(former)
+        return _create(tables, [spec], made)[0]
+    if debounce.is_debounced(spec):
+        debounce.merge(tables, tables.jobs[holder], spec, start_of(tables, spec))
+    return holder
+
+
+def _create(tables: Tables, specs: Sequence[NewJob], made: Sequence[str]) -> list[str]:
+    """Create jobs with the same placement, and return their ids. A job with a unique key or a
+    parent comes alone."""
+    spec, ids = specs[0], tables.new_job_ids(len(specs))
+    if spec.unique_key and spec.unique_key not in tables.unique_keys:
+        tables.unique_keys.add(
+            spec.unique_key, ids[0], tables.lt + spec.unique_ms if spec.unique_ms > 0 else 0
+        )
+    if spec.batch_id:
+        join_batch(tables, spec.batch_id, len(specs))
+    if spec.parent_id:
+        create_continuation(tables, ids[0], spec, made)
+    else:
+        set_deadlines(tables, place(tables, ids, specs))
+    return ids
+
+
+@handles(EnqueueUnique)
+def enqueue_unique(tables: Tables, command: EnqueueUnique) -> Reply:
+    """Create jobs. Reply with their ids, and for each id whether it is that of an existing job."""
+    known = {holder_for(tables, spec) for spec in command.jobs}
+    reply = enqueue_jobs(tables, command)
+    if reply[0]:
+        return reply
+    ids: tuple[str, ...] = reply[1]
+    existed: list[bool] = []
+    for job_id in ids:
+        existed.append(job_id in known)
+        known.add(job_id)  # a later job of this command may have the same key
+    return done((ids, tuple(existed)))
+
+
+@handles(EnqueueFollowUps)
+def enqueue_follow_ups(tables: Tables, command: EnqueueFollowUps) -> Reply:
+    """Enqueue jobs under limits that include the reserve, and return their ids."""
+    with reserve(tables):
+        return enqueue_jobs(tables, command)
+
+
+@contextmanager
+def reserve(tables: Tables) -> Generator[None]:
+    """Let the block use the capacity that is reserved for the work of running jobs."""
+    limits = tables.limits
+    jobs, size = (
+        -(-each * limits.reserve_percent // 100) for each in (limits.max_jobs, limits.max_state_bytes)
+    )
+    tables.limits = replace(limits, max_jobs=jobs, max_state_bytes=size)
+    try:
+        yield
+    finally:
+        tables.limits = limits

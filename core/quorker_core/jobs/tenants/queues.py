@@ -1,0 +1,320 @@
+"""Keeps the queue entries of jobs with a limit key or a tenant, and decides which entry is next.
+
+An entry with a limit key waits in a limit queue (`limiters.py`). An entry with only a tenant is an
+offer in that tenant's lane (`turns.py`). All other entries are in the kernel's priority levels.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from typing import Final
+
+from quorker_core.jobs.commands.new_job import StartRules
+from quorker_core.jobs.kernel.queue_table import NO_ENTRY, Queues
+from quorker_core.jobs.records.jobs import Job, QueueEntry
+from quorker_core.jobs.records.sessions import Lease
+from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, segments, without_defaults
+from quorker_core.jobs.tenants.commands import RULE_KIND
+from quorker_core.jobs.tenants.counts import Tenant, Tenants
+from quorker_core.jobs.tenants.limiters import FairQueue, LimitedJob, Limiters
+from quorker_core.jobs.tenants.ordered_keys import OrderedKeys
+from quorker_core.jobs.tenants.rule_table import Rule, RunRules
+from quorker_core.jobs.tenants.turns import NO_TENANT, Offer, Place, Rank, Share, rank_of
+
+LIMITER_ROW: Final = 20
+LIMIT_QUEUE_ROW: Final = 21
+TENANT_ENTRIES_ROW: Final = 133
+LANE_ENTRY_BYTES: Final = 60
+
+
+class FairQueues(Queues[FairQueue]):
+    """Adds limit keys, ordered keys and the turns of tenants to the kernel's queues."""
+
+    def __init__(self, rules: RunRules, ordered_keys: OrderedKeys) -> None:
+        super().__init__(FairQueue)
+        self._rules = rules
+        self._ordered_keys = ordered_keys
+        self.tenants = Tenants(rules)
+        self.limiters = Limiters(rules, self.tenants)
+        self.taken_in_turn: list[str] = []  # of the current `ApplyResult`
+        self._in_lanes = 0  # entries with a tenant and no limit key
+
+    def dispatch_opened(self) -> None:
+        """Mark the queues for dispatch in which a limit has begun to allow a start."""
+        if self.limiters.opened:
+            self.to_dispatch.update(self.limiters.opened)
+            self.limiters.opened.clear()
+
+    def open_due(self, lt: int, limit: int) -> None:
+        """Unblock up to `limit` keys whose rate allows another start."""
+        self.limiters.open_due(lt, limit)
+        self.dispatch_opened()
+
+    # --- adding entries ---
+
+    def divert_entry(self, entry: QueueEntry, job: Job, rules: StartRules) -> bool:
+        if not (rules.key or rules.tenant):
+            return False
+        is_behind = bool(rules.ordered and self._ordered_keys.first_ahead_of(job))
+        limited = LimitedJob(
+            job.id, rules.limit, rules.rate > 0 and not job.is_woken, rules.tenant, is_behind
+        )
+        self._add_limited(self.ensure(entry.queue), rules.key, (-entry.priority, entry.position), limited)
+        self.dispatch_opened()
+        return True
+
+    def _add_limited(self, queue: FairQueue, key: str, row: tuple[int, int], job: LimitedJob) -> None:
+        urgency, position = row
+        offer = urgency, position, key, job.id
+        queue.limited_rows.add(offer)
+        queue.limited += 1
+        if key:
+            self.limiters.join(queue, key, row, job)
+        else:
+            self.tenants.add_offer(queue.turns, job.tenant, offer)
+            self._in_lanes += 1
+            self.to_dispatch[queue.name] = None
+        self._track(job.id, QueueEntry(queue.name, -urgency, position, key, job.tenant))
+        self._count(queue, 1)
+
+    # --- removing entries ---
+
+    def pop_next(self, queue: FairQueue) -> str:
+        if not queue.limited:
+            return super().pop_next(queue)
+        if queue.turns.ranks.head is not None:
+            return self._pop_in_turn(queue, queue.turns.ranks.head)
+        offer = _next_offer(queue)
+        if offer and self._rules.sweeps and self._update_rules_of(offer):
+            return NO_ENTRY
+        return self._pop(queue, offer)
+
+    def _pop_in_turn(self, queue: FairQueue, first_lane: Rank) -> str:
+        turns, outside = queue.turns, _rank_without_tenant(queue)
+        is_outside = outside is not None and outside < first_lane
+        offer = _next_offer(queue) if is_outside else turns.first()
+        if offer and self._rules.sweeps and self._update_rules_of(offer):
+            return NO_ENTRY
+        (turns.serve_outside if is_outside else turns.serve_first)()
+        if outside is None:
+            turns.outside_served = turns.now
+        self.taken_in_turn.append(self._pop(queue, offer))
+        return self.taken_in_turn[-1]
+
+    def _pop(self, queue: FairQueue, offer: Offer | None) -> str:
+        """Remove the entry of an offer, or else the first entry of the priority levels."""
+        if offer is None:
+            return super().pop_next(queue)
+        _, position, key, job_id = offer
+        if key and (turns := self.limiters.by_key[key].queues[queue.name].turns):
+            turns.serve_first()
+        self._remove_limited(queue, offer)
+        self.dispatch_opened()
+        self._untrack(job_id, position)
+        self._count(queue, -1)
+        return job_id
+
+    def _entry_of(self, offer: Offer) -> QueueEntry:
+        _, position, _, job_id = offer
+        return next(entry for entry in self.tracked[job_id] if entry.position == position)
+
+    def _update_rules_of(self, offer: Offer) -> bool:
+        """Update an offer's rule that a sweep has yet to reach, and return whether it had one."""
+        entry = self._entry_of(offer)
+        return self.update_rule("limit", entry.key) or self.update_rule("tenant", entry.tenant)
+
+    def is_limited_next(self, queue: FairQueue) -> bool:
+        """Return whether the next entry that may start has a limit key, or depends on turns."""
+        return queue.limited > 0 and (queue.turns.ranks.head or _next_offer(queue)) is not None
+
+    def remove_job(self, job: Job) -> int:
+        if count := super().remove_job(job):
+            self.dispatch_opened()
+        return count
+
+    def _remove(self, entry: QueueEntry, job_id: str) -> None:
+        if entry.key or entry.tenant:
+            self._remove_limited(self[entry.queue], (-entry.priority, entry.position, entry.key, job_id))
+        else:
+            super()._remove(entry, job_id)
+
+    def _remove_limited(self, queue: FairQueue, offer: Offer) -> None:
+        urgency, position, key, _ = offer
+        queue.limited_rows.remove(offer)
+        queue.limited -= 1
+        if key:
+            self.limiters.leave(queue, key, (urgency, position))
+        else:
+            self.tenants.remove_offer(queue.turns, self._entry_of(offer).tenant, offer)
+            self._in_lanes -= 1
+
+    # --- following jobs, leases and rules ---
+
+    def admits(self, job: Job, rules: StartRules) -> bool:
+        """Return whether a job's tenant, order and limit key allow it to start now."""
+        tenant = self.tenants.by_name.get(rules.tenant) if rules.tenant else None
+        if (tenant and tenant.is_blocked) or (rules.ordered and self._ordered_keys.first_ahead_of(job)):
+            return False
+        return not rules.key or self.limiters.admits(rules, rules.rate > 0 and not job.is_woken)
+
+    def follow_job(self, rules: StartRules, old: Job | None, new: Job | None) -> None:
+        """Update the tenant and the ordered key of a job that was created, changed or removed."""
+        if rules.tenant:
+            self.tenants.count_job(rules.tenant, old, new)
+        if not rules.ordered or (job := new or old) is None:
+            return
+        lines, job_id = self._ordered_keys, job.id
+        if lines.follow(rules, job_id, old.state if old else None, new.state if new else None):
+            self._set_behind(job_id, bool(new and lines.first_ahead_of(new)))
+            self._set_behind(lines.first(rules.key), False)
+            self.dispatch_opened()
+
+    def _set_behind(self, job_id: str, is_behind: bool) -> None:
+        for entry in sorted(self.tracked.get(job_id, ())):
+            if entry.key:
+                row = -entry.priority, entry.position
+                self.limiters.set_behind(self[entry.queue], entry.key, row, is_behind)
+
+    def follow_lease(self, lease: Lease, change: int) -> None:
+        """Count that a lease with a tenant or a limit key has begun (1) or ended (-1)."""
+        if lease.tenant:
+            self._count_for_tenant(lease, change)
+        if lease.limit_key:
+            (self.limiters.acquire if change > 0 else self.limiters.release)(lease.limit_key)
+            self.dispatch_opened()
+
+    def _count_for_tenant(self, lease: Lease, change: int) -> None:
+        tenant, places = self.tenants.of(lease.tenant), [(lease.queue, "")]
+        if lease.limit_key:
+            places.append((lease.queue, lease.limit_key))
+            self.limiters.of(lease.limit_key).tenant_holders += change
+        for place in places:
+            self.tenants.count_running(tenant.name, place, change)
+        was_blocked = tenant.is_blocked
+        tenant.running += change
+        self[lease.queue].tenant_leases += change
+        self.tenants.after_change(tenant)
+        self._rerank(tenant.name, places if tenant.is_blocked == was_blocked else sorted(tenant.places))
+        self.dispatch_opened()
+
+    def _rerank(self, tenant: str, places: Iterable[Place]) -> None:
+        for name, key in places:
+            limiter = self.limiters.by_key.get(key)
+            limit_queue = limiter.queues.get(name) if limiter else None
+            if not key:
+                self[name].turns.set_share((tenant, ""), self.tenants.share(tenant, (name, key)))
+                self.limiters.opened[name] = None
+            elif limiter and limit_queue and limit_queue.turns:
+                limit_queue.turns.set_share((tenant, ""), self.tenants.share(tenant, (name, key)))
+                self.limiters.offer_all(limiter)
+
+    def update_rule(self, kind: RULE_KIND, name: str) -> bool:
+        """Give a tenant or limit key its effective rule, and return whether it had another."""
+        found = (self.tenants.by_name if kind == "tenant" else self.limiters.by_key).get(name)
+        rule = self._rules.effective(kind, name)
+        if found is None or found.rule == rule:
+            return False
+        if isinstance(found, Tenant):
+            self.set_tenant_rule(found, rule)
+        else:
+            self.limiters.set_rule(found, rule)
+            self.dispatch_opened()
+        return True
+
+    def set_tenant_rule(self, tenant: Tenant, rule: Rule) -> None:
+        tenant.rule = rule
+        self.tenants.after_change(tenant)
+        self._rerank(tenant.name, sorted(tenant.places))
+        self.dispatch_opened()
+
+    # --- size, snapshots and invariants ---
+
+    def size(self) -> int:
+        entries = self.limiters.waiting * self.weights.limited_entry + self._in_lanes * LANE_ENTRY_BYTES
+        return super().size() + entries + self.limiters.bytes + self.tenants.bytes
+
+    def freeze(self) -> FrozenRows:
+        heads, levels = self._freeze_heads(), self._freeze_levels()
+        limiters = self.limiters.views.take(self.limiters.by_key)
+        lanes = {
+            (queue.name, tenant): lane.offers.to_tuple()
+            for queue in self.values()
+            for (tenant, _), lane in queue.turns.lanes.items()
+            if tenant
+        }
+
+        def rows() -> Iterator[Row]:
+            yield from heads
+            yield from ((LIMITER_ROW, key, each.tat_us, each.closed, each.due_lt) for key, each in limiters)
+            yield from levels()
+            for each in chain.from_iterable(limiter.copy().queues.values() for _, limiter in limiters):
+                entries = (
+                    (*row, *without_defaults(each.entries[row[1]], "tenant")) for row in each.all_rows()
+                )
+                yield from ((LIMIT_QUEUE_ROW, each.queue.name, each.key, part) for part in segments(entries))
+            for lane in sorted(lanes):
+                yield from ((TENANT_ENTRIES_ROW, *lane, part) for part in segments(_without_key(lanes[lane])))
+
+        return rows
+
+    def readers(self) -> RowReaders:
+        return {
+            **super().readers(),
+            LIMITER_ROW: self._read_limiter,
+            LIMIT_QUEUE_ROW: self._read_limit_queue,
+            TENANT_ENTRIES_ROW: self._read_tenant_entries,
+        }
+
+    def _read_limiter(self, key: str, tat_us: int, closed: bool, due_lt: int) -> None:
+        limiter = self.limiters.of(key)
+        limiter.tat_us, limiter.closed = tat_us, closed
+        self.limiters.check_again_at(limiter, due_lt)
+
+    def _read_limit_queue(self, name: str, key: str, entries: Row) -> None:
+        for urgency, position, *job in entries:
+            self._add_limited(self[name], key, (urgency, position), LimitedJob(*job))
+
+    def _read_tenant_entries(self, name: str, tenant: str, entries: Row) -> None:
+        for urgency, position, job_id in entries:
+            self._add_limited(self[name], "", (urgency, position), LimitedJob(job_id, 0, False, tenant))
+
+    def finish_restore(self) -> None:
+        super().finish_restore()
+        self.limiters.opened.clear()
+
+    def problems(self) -> Iterator[str]:
+        yield from super().problems()
+        for limiter in self.limiters.by_key.values():
+            if limiter.closed and not limiter.due_lt:
+                yield f"key {limiter.key} is closed, and nothing will open it"
+            if not (limiter.holders or limiter.queues or limiter.due_lt):
+                yield f"key {limiter.key} is kept for nothing"
+
+
+def _without_key(offers: Iterable[Offer]) -> Iterator[tuple[int, int, str]]:
+    """Yield (-priority, position, job id) of the entries that wait in a lane itself."""
+    return ((urgency, position, job_id) for urgency, position, key, job_id in offers if not key)
+
+
+def _next_offer(queue: FairQueue) -> Offer | None:
+    """Return the offer that is next among the jobs without a tenant, or None if it is no offer."""
+    offer = queue.open_limits.head
+    return offer if offer and (queue.length == queue.limited or offer < _head_rank(queue)) else None
+
+
+def _rank_without_tenant(queue: FairQueue) -> Rank | None:
+    """Return the rank of the jobs without a tenant, or None if none of them may start."""
+    offer = _next_offer(queue)
+    if offer is None and queue.length == queue.limited:
+        return None
+    urgency, position = offer[:2] if offer else _head_rank(queue)
+    share = Share(len(queue.fetched) - queue.tenant_leases)
+    return rank_of(NO_TENANT, urgency, position, queue.turns.outside_served, share)
+
+
+def _head_rank(queue: FairQueue) -> tuple[int, int]:
+    """Return (-priority, position) of the next entry without a limit key."""
+    priority = queue.top_priority()
+    ((position, _),) = queue.levels[priority].head(1)
+    return -priority, position

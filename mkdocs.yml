@@ -130,14 +130,14 @@ nav:
           - reference/frameworks.md
           - reference/errors.md
           - reference/types.md
-  - Simulator:
+  - Simulation:
       - Tutorial: simulation-tutorial.md
       - state-machines.md
       - your-own-simulation.md
       - playground.md
       - simulated-run.md
       - scenarios.md
-      - simulation.md
+      - Inside the simulator: simulation.md
       - Notebooks:
           - Overview: project/notebooks/README.md
           - project/notebooks/1_an_election.ipynb.md

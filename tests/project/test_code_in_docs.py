@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -40,13 +41,28 @@ def command_lines() -> list[str]:
 
 def test_first_job_of_the_readme_runs_as_printed(tmp_path):
     (tasks,) = blocks(ROOT / "README.md", "python")
-    (session,) = blocks(ROOT / "README.md", "console")
+    session, _ = blocks(ROOT / "README.md", "console")
     (tmp_path / "tasks.py").write_text(tasks)
     ran = subprocess.run(
         [sys.executable, "-W", "error", "tasks.py"],
         cwd=tmp_path, capture_output=True, text=True, check=False, timeout=120,
     )  # fmt: skip
     assert (ran.returncode, f"$ python tasks.py\n{ran.stdout}", ran.stderr) == (0, session, "")
+
+
+@pytest.mark.slow
+def test_bug_of_the_readme_is_found_shrunk_and_replayed_as_printed(tmp_path):
+    """A change of the simulator can change the story. Then copy the new output into the README."""
+    _, session = blocks(ROOT / "README.md", "console")
+    shutil.copytree(ROOT / "examples/tickets", tmp_path / "examples/tickets")
+    commands = re.findall(r"^\$ quorker (.*)\n((?:[^$].*\n)*)", session, re.MULTILINE)
+    assert len(commands) == 2
+    for command, printed in commands:
+        ran = subprocess.run(
+            [sys.executable, "-m", "quorker", *command.split()],
+            cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False,
+        )  # fmt: skip
+        assert re.fullmatch(re.escape(printed).replace(r"\.\.\.", ".*"), ran.stdout, re.DOTALL), ran.stdout
 
 
 def test_three_members_of_the_readme_run_as_written(tmp_path):

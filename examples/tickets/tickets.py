@@ -1,0 +1,34 @@
+"""A replicated ticket counter with a bug: `quorker sim test examples/tickets/tickets.py` finds it.
+
+docs/simulation-tutorial.md explains the code and fixes the bug.
+"""
+
+from quorker.machines import StateMachine
+from quorker_sim import ExactlyOnce, Simulation, Workload
+
+
+class Tickets(StateMachine):
+    def __init__(self):
+        self.sold = []  # the order of each ticket
+
+    def apply(self, order):
+        self.sold.append(order)  # The bug: this order may have a ticket already.
+        return len(self.sold)
+
+    def snapshot(self):
+        return self.sold
+
+    def restore(self, state):
+        self.sold = state
+
+
+class Buy(Workload):
+    def request(self, client, draw):
+        order = f"order-{draw.below(1_000_000)}"
+        call = yield client.submit(order, timeout_ms=500)
+        while not call.ok:  # The customer clicks again.
+            call = yield client.submit(order, timeout_ms=500)
+
+
+one_ticket_each = ExactlyOnce(written=lambda call: call.request, found=lambda cluster: cluster.machine.sold)
+simulation = Simulation(Tickets, Buy, one_ticket_each)

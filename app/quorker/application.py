@@ -22,9 +22,8 @@ from typing import (
 )
 
 from quorker.batches import Batch, BatchHandle, Callbacks
-from quorker.body_scope import current_body, origin_of_thread, thread_origin
+from quorker.client.app_connections import AppConnections
 from quorker.client.bulk_enqueue import enqueue_calls
-from quorker.client.gateway import Gateway, LoopGateway, inherited_gateways
 from quorker.client.lock_requests import LockRequest
 from quorker.client.operations import Operation, run_async, run_sync
 from quorker.connection_context import (
@@ -34,7 +33,6 @@ from quorker.connection_context import (
     open_client_connection,
     open_member,
 )
-from quorker.errors import NotConnected
 from quorker.filters import BUILT_IN, Filter, FilterChain, delays_of, require_filter
 from quorker.hooks import WorkerHooks
 from quorker.jobs import WAIT_SECONDS, Callback, JobHandle, find_unique, jobs_of
@@ -58,9 +56,8 @@ from quorker.queues import Queues, Workers
 from quorker.recurring import Declaration, TimingOptions, declaration, read_timing
 from quorker.results import JobError, ids_of, read_results
 from quorker.rules import Limits, Tenants
-from quorker.runtime.app_origin import all_apps, note_registration
-from quorker.runtime.django_support import connect_from_settings, is_django_project, registered_django_task
-from quorker.runtime.flask_support import connect_in_app_context
+from quorker.runtime.app_origin import note_registration
+from quorker.runtime.django_support import registered_django_task
 from quorker.runtime.hints import refuse_attribute
 from quorker.runtime.importing import (
     FACTORY_REMEDY,
@@ -103,7 +100,6 @@ from quorker.values.payload import PAYLOAD_BYTES_MAX
 from quorker.values.typed_values import typed_result
 from quorker_core.errors import ConfigurationError, InvalidInput, abridged
 from quorker_core.jobs.commands import bounds
-from quorker_transport.forks import call_in_forked_child
 
 if TYPE_CHECKING:  # the less an import of quorker loads, the sooner worker processes start
     from pathlib import Path
@@ -128,7 +124,7 @@ class Includable(Protocol):
     def add_to(self, app: App) -> None: ...
 
 
-class App(WorkerHooks, DeclaresSteps):
+class App(WorkerHooks, AppConnections, DeclaresSteps):
     """An App holds the tasks of an application, and sends its calls to the cluster.
 
     Args:
@@ -164,6 +160,7 @@ class App(WorkerHooks, DeclaresSteps):
         self._runs_in: RunsIn | None = runs_in
         self.name = checked_option("App(name)", name, bounds.text("name", 1, 64))
         super().__init__(self.name, LoopChoice(runs_in if runs_in in ("asyncio", "trio") else None))
+        AppConnections.__init__(self)
         self.payload_bytes_max = checked_option(
             "App(payload_bytes_max)", payload_bytes_max, bounds.whole("bytes", 1, bounds.WIDE_PAYLOAD_MAX)
         )
@@ -180,8 +177,6 @@ class App(WorkerHooks, DeclaresSteps):
         self.imports: Sequence[str] = items_of("App(imports)", imports)
         self._tasks: dict[str, RegisteredTask] = {}
         self._declared: dict[str, Declaration] = {}
-        self._gateways: list[Gateway] = []
-        self._left_behind = False  # connections that stayed in the parent when this process was forked
         self._filters: list[Filter] = []
         self._chains: dict[str, FilterChain] = {}
 
@@ -774,91 +769,6 @@ class App(WorkerHooks, DeclaresSteps):
         return AppUnderTest(self, open_memory(start_wt), queues_or_none(queues))
 
     # ---------------------------------------- connections of this process
-
-    @property
-    def is_connected(self) -> bool:
-        """Return whether this process has an open node, client or test store. A worker process uses
-        the connection that its worker has to the cluster of this app."""
-        return bool(self._gateways) or self._inherited_gateway() is not None
-
-    def connected_cluster(self) -> str:
-        return self.gateway().cluster if self.is_connected else ""
-
-    def _inherited_gateway(self) -> Gateway | None:
-        process = inherited_gateways()
-        return None if process is None else process.gateway_of(self.identity, self._tasks)
-
-    def gateway(self) -> Gateway:
-        """Return the connection that was opened last. If there is none, open the connection of
-        Django's settings or of the current Flask app. Raises `NotConnected`.
-
-        In the body of a durable task, the returned gateway records the calls.
-        """
-        if (body := current_body.get()) is not None:
-            recording: Gateway = body.gateway_of(self)
-            return recording
-        if thread_origin.get() is not None and (origin := origin_of_thread()) is not None:
-            origin.body.on_unrecorded_call(is_repeated=origin.is_repeated)
-        if not self._gateways and self._inherited_gateway() is None:
-            connect_from_settings(self)
-            connect_in_app_context(self)
-        if self._gateways:
-            return self._gateways[-1]
-        inherited = self._inherited_gateway()
-        if inherited is None and inherited_gateways() is not None:
-            raise NotConnected(
-                f"app {self.name!r} is not connected in this worker, and the worker's cluster knows none of its tasks, so "
-                f"it may belong to another cluster: connect it in a function for on_worker_start or on_process_start, "
-                f"or make this call inside `with app.connect(address):` of that app"
-            )
-        if inherited is None and self._left_behind:
-            raise NotConnected(
-                f"app {self.name!r} was opened before this process was forked, and its thread stayed in the parent: open it in "
-                "each process, after the fork (quorker.contrib.per_process_connection.PerProcessConnection, init_flask, or a hook of the server)"
-            )
-        if inherited is None and self._has_connected_twin():
-            raise NotConnected(
-                f"app {self.name!r} exists twice, and only the other one is connected: its module was started as a script and "
-                f"imported too. Start it from a file of its own, which imports the app"
-            )
-        if inherited is None and is_django_project():
-            raise NotConnected(
-                f"app {self.name!r} is not connected: in the setting TASKS, give its backend the option "
-                f'"open": lambda app: app.connect(address). In tests, use `with app.testing():`'
-            )
-        if inherited is None:
-            raise NotConnected(
-                f"app {self.name!r} is not connected: run this inside `with app.node(...)` (a member) or "
-                f"`with app.connect(address)` (a client); in async code, `async with`"
-            )
-        return inherited
-
-    def _has_connected_twin(self) -> bool:
-        main = getattr(sys.modules.get("__main__"), "__dict__", {})
-        twins = [each for each in main.values() if isinstance(each, App) and each is not self]
-        return any(each.name == self.name and each.is_connected for each in twins)
-
-    def add_gateway(self, gateway: Gateway) -> None:
-        self._gateways.append(gateway)
-
-    def remove_gateway(self, gateway: Gateway) -> None:
-        self._gateways.remove(gateway)
-
-    def leave_gateways(self) -> None:
-        """Forget the connections in a forked child, because their threads stayed in the parent.
-        In-memory stores are copied by the fork, and stay usable."""
-        here = [gateway for gateway in self._gateways if not isinstance(gateway, LoopGateway)]
-        self._left_behind = len(here) < len(self._gateways)
-        self._gateways = here
-
-
-def _leave_gateways_in_child() -> None:
-    for app in all_apps():
-        if isinstance(app, App):
-            app.leave_gateways()
-
-
-call_in_forked_child(_leave_gateways_in_child)
 
 
 def _is_task(target: object) -> TypeGuard[RegisteredTask]:

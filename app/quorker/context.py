@@ -105,7 +105,7 @@ def timeout_seconds(grant: JobGrant) -> float | None:
 
 
 def job_context(
-    grant: JobGrant, journal: JobLogWriter, parent: ReadsParent, stopping: StopState, began: float
+    grant: JobGrant, log_writer: JobLogWriter, parent: ReadsParent, stopping: StopState, began: float
 ) -> JobContext:
     """Return the context of a job that started at `began`, a time of `time.monotonic()`."""
     timeout = timeout_seconds(grant)
@@ -127,7 +127,7 @@ def job_context(
         parent_id=None if follows_batch else parent_id or None,
         parent_batch_id=parent_id.removeprefix(BATCH_REFERENCE) if follows_batch else None,
         tenant=grant.tenant or None,
-        journal=journal,
+        journal=log_writer,
         parent=parent,
         stopping=stopping,
     )
@@ -382,7 +382,7 @@ class OpenJobLog:
     is_sending: bool = False
 
 
-class JobLogs:
+class JobLogSender:
     """Sends the logs of all jobs of a worker together, at most once a second. Create it in the
     worker's event loop."""
 
@@ -417,18 +417,18 @@ class JobLogs:
             if not any(job_log.writer.has_notes for job_log in [*self._open.values()]):
                 self._has_notes = trio.Event()
 
-    def _send(self, journal: OpenJobLog) -> None:
-        notes = journal.writer.take()
+    def _send(self, job_log: OpenJobLog) -> None:
+        notes = job_log.writer.take()
         if notes is None:
             return
 
         def on_answer(value: Any, error: QuorkerError | None) -> None:
             """Handle the store's reply to progress and log lines. If it refuses them, another
             worker has the job or the store is full, so they are dropped."""
-            journal.is_sending = False
+            job_log.is_sending = False
 
-        journal.is_sending = True
-        self._submit(WriteJournal(journal.grant.job_id, journal.grant.token, *notes), on_answer)
+        job_log.is_sending = True
+        self._submit(WriteJournal(job_log.grant.job_id, job_log.grant.token, *notes), on_answer)
 
     def _wake(self) -> None:
         """Wake `send_all`. Any thread may call this."""

@@ -14,7 +14,15 @@ from quorker.client.gateway import (
     async_library,
     refuse_blocking,
 )
-from quorker.client.lock_requests import WATCH_SECONDS, Held, Hold, LockRequest, OnLost, notify_lost, why_over
+from quorker.client.lock_requests import (
+    WATCH_SECONDS,
+    GrantedLock,
+    Hold,
+    LockRequest,
+    OnLost,
+    notify_lost,
+    why_over,
+)
 from quorker.client.operations import Host, Operation, run_operation, run_operation_sync
 from quorker.errors import LockLost
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
@@ -112,7 +120,7 @@ class Lock:
         holding = gateway.start(HoldLock(hold))
         holding.future.add_done_callback(hold.on_ended)
         try:
-            held: Held = yield hold.granted
+            held: GrantedLock = yield hold.granted
         except BaseException:
             holding.future.cancel()
             raise
@@ -134,7 +142,7 @@ class Lock:
         """Take the lock in a worker process or an in-memory store, where no event loop watches
         it."""
         name = self._request.resource
-        held = Held(*(yield TakeLock(self._request)))
+        held = GrantedLock(*(yield TakeLock(self._request)))
         lock = HeldLock(name, held.token, lambda: gateway.why_lost(name, held))
         watch = LockWatch(name, held, self._on_lost)
 
@@ -155,7 +163,7 @@ class LockWatch:
     """Calls `on_lost` when the time to live is over, unless the block has ended. For worker
     processes, where no event loop watches the lock."""
 
-    def __init__(self, resource: str, held: Held, on_lost: OnLost | None) -> None:
+    def __init__(self, resource: str, held: GrantedLock, on_lost: OnLost | None) -> None:
         self._resource = resource
         self._held = held
         self._on_lost = on_lost

@@ -3,7 +3,8 @@
 import griffe
 
 INTERNAL = {
-    "App": "gateway loop_of filters_for load_imports declared leave_gateways read_result",
+    "App": "loop_of filters_for load_imports declared read_result",
+    "AppConnections": "gateway add_gateway remove_gateway leave_gateways connected_cluster",
     "TracedApp": "note_setup_module",
     "Batch": "collect is_open",
     "BatchHandle": "parent_id",

@@ -18,7 +18,7 @@ import trio
 from quorker import App, BlockingCall, JobPending, NotConnected, OpenConnection
 from quorker.connection_context import ConnectionContext, attach
 from quorker.options import WorkerSettings
-from quorker.worker import worker as worker_server
+from quorker.worker import worker as worker_module
 from quorker_core.errors import ConfigurationError, StorageFailed
 from quorker_transport.member.memory import MemoryStore
 
@@ -283,8 +283,8 @@ def test_closing_does_not_wait_for_a_stubborn_task(
     own_threads, app: App, monkeypatch: pytest.MonkeyPatch, library: str
 ) -> None:
     """The task keeps its thread."""
-    monkeypatch.setattr(worker_server, "REPORT_SECONDS", 0.05)
-    monkeypatch.setattr(worker_server, "TEAR_DOWN_SECONDS", 0.05)
+    monkeypatch.setattr(worker_module, "REPORT_SECONDS", 0.05)
+    monkeypatch.setattr(worker_module, "TEAR_DOWN_SECONDS", 0.05)
     started, closed, saw = threading.Event(), threading.Event(), list[bool]()
 
     @app.task

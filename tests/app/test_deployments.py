@@ -11,7 +11,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from quorker import NO_RETRY, App, JobFailed, JobHandle, JobPending, OpenConnection
-from quorker.worker import worker as worker_server
+from quorker.worker import worker as worker_module
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, SetLimits
 from quorker_transport.member.memory import MemoryStore
 
@@ -112,7 +112,7 @@ async def test_job_without_a_worker_is_quarantined_until_it_is_requeued(
 async def test_workers_that_declare_no_tasks_postpone_a_job_for_a_day(
     serve: Serve, memory: MemoryStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(worker_server, "_task_names", lambda _: ())
+    monkeypatch.setattr(worker_module, "_task_names", lambda _: ())
     monkeypatch.setattr("quorker.worker.attempts.POSTPONEMENTS_MAX", 4)
     release = Release()
     async with serve(release.old) as attached:

@@ -151,6 +151,11 @@ def test_reference_describes_every_name_and_long_parameter_list():
         loader.load(package)
     entries = [loader.modules_collection[name] for name in reference_entries() - reference_entries("types")]
     assert [entry.path for entry in entries if not entry.docstring] == []
+    shown = loader.modules_collection["quorker.application.App"].all_members
+    assert "is_connected" in shown
+    assert [
+        name for name in shown if re.fullmatch("(?!_).*gateways?|filters_for|loop_of|read_result", name)
+    ] == []
 
     members = [member for entry in entries for name, member in entry.members.items() if name[0] != "_"]
     missing = []

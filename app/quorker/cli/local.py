@@ -122,14 +122,14 @@ async def demo(*, options: DemoOptions = DemoOptions()) -> int:
     Three members run on this machine for less than a minute. Exit code 1 means that an acknowledged
     job was lost, is stuck or completed twice.
     """
-    from quorker.demo.story import Script, Story  # late: the others do not need it
+    from quorker.demo.story import Demo, Script  # late: the others do not need it
 
     if options.jobs < 1 or options.kills < 0:
         raise InvalidInput("--jobs must be at least 1, --kills at least 0")
     default = Script()
     seconds = default.seconds * min(1.0, options.jobs / default.jobs)
     script = Script(jobs=options.jobs, kills=options.kills, blackout=options.blackout, seconds=seconds)
-    result = await Story(script, partial(print, flush=True)).run()
+    result = await Demo(script, partial(print, flush=True)).run()
     print("no job was lost, stuck or completed twice" if result.is_good else "GUARANTEES WERE BROKEN")
     return EXIT_OK if result.is_good else EXIT_REFUSED
 

@@ -16,12 +16,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar
 
 from quorker.body_scope import current_body
-from quorker.client.lending import lend_place
-from quorker.client.lock_requests import Held, Hold, LockRequest, hold_lock, take_lock, why_lost
+from quorker.client.lock_requests import GrantedLock, Hold, LockRequest, hold_lock, take_lock, why_lost
 from quorker.errors import BlockingCall, JobPending, NotConnected
 from quorker.runtime.app_origin import AppIdentity
 from quorker.runtime.late_imports import in_trio_run, trio
-from quorker_core.errors import NotApplied, QuorkerError, Rejected, Unknown
+from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected, Unknown
 from quorker_core.frozen import record
 from quorker_core.jobs.commands.catalogue import (
     NOT_RECALLED,
@@ -29,6 +28,7 @@ from quorker_core.jobs.commands.catalogue import (
     EnqueueBatch,
     EnqueueJobs,
     EnqueueUnique,
+    LendPlace,
 )
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Consistency
@@ -41,6 +41,8 @@ if TYPE_CHECKING:  # worker processes do not need these
     from quorker_transport.client.session_driver import SessionDriver
 
 T = TypeVar("T")
+FIRST_PAUSE_SECONDS: Final = 0.02
+PAUSE_SECONDS_MAX: Final = 10.0
 
 
 @record
@@ -92,7 +94,7 @@ class StatusRequest:
 
 @record
 class TakeLock:
-    """Requests a lock. The result is a `Held`, or `LockTimeout` is raised."""
+    """Requests a lock. The result is a `GrantedLock`, or `LockTimeout` is raised."""
 
     lock: LockRequest
 
@@ -140,7 +142,7 @@ class Gateway(Protocol):
         """Return the wall time in ms by which the age of jobs is measured."""
         ...
 
-    def why_lost(self, resource: str, held: Held) -> str:
+    def why_lost(self, resource: str, held: GrantedLock) -> str:
         """Return why a lock taken through this gateway may be lost; "" while it surely is not."""
         ...
 
@@ -196,7 +198,7 @@ async def _wait_in_job(connection: Connection, request: WaitFinished) -> None:
         return await _wait_lending_slot(connection, request)
     failure = None
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(lend_place, connection, *request.lease, request.job_id)
+        nursery.start_soon(_lend_place, connection, *request.lease, request.job_id)
         try:
             await _wait_lending_slot(connection, request)
         except Exception as error:  # noqa: BLE001  # raised again below, without the nursery's wrapping
@@ -378,7 +380,7 @@ class LoopGateway:
     def now_wt(self) -> int:
         return wall_ms()
 
-    def why_lost(self, resource: str, held: Held) -> str:
+    def why_lost(self, resource: str, held: GrantedLock) -> str:
         return why_lost(self.connection, held)
 
     def _timeout_of(self, request: Submit) -> float | None:
@@ -580,3 +582,26 @@ def _run_in_loop_if_any(token: trio.lowlevel.TrioToken, act: Callable[[], object
         token.run_sync_soon(act)
     except trio.RunFinishedError:
         return
+
+
+async def _lend_place(connection: Connection, job_id: str, token: int, awaited_id: str) -> None:
+    """Start each job that the wait depends on and that a limit of the waiting job blocks, one after
+    the other. Runs until it is cancelled, or until it is clear that there is nothing to lend.
+
+    `quorker_core.jobs.tenants.lending` has the rules. A wait that no limit blocks only reads.
+    """
+    args = {"job_id": job_id, "token": token, "awaited_id": awaited_id}
+    pause = FIRST_PAUSE_SECONDS
+    while True:
+        await trio.sleep(pause)
+        pause = min(2 * pause, PAUSE_SECONDS_MAX)
+        try:
+            found = (await connection.query("borrower", args)).value
+            if not found["can_lend"]:
+                return
+            if found["job_id"] and await connection.submit(LendPlace(job_id, token, found["job_id"])):
+                pause = FIRST_PAUSE_SECONDS
+        except InvalidInput:
+            return  # The member runs an older version, which does not know the query.
+        except QuorkerError:
+            continue  # The wait itself reports a lasting outage.

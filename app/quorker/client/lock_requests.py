@@ -43,7 +43,7 @@ class LockRequest(NamedTuple):
     timeout: float | None
 
 
-class Held(NamedTuple):
+class GrantedLock(NamedTuple):
     """Describes a granted lock. It ends with the session `session_id` unless that is 0, and may be
     lost after the instant `until_ms` of `monotonic_ms`."""
 
@@ -62,7 +62,7 @@ class Hold:
 
     def __init__(self, request: LockRequest, on_lost: OnLost | None) -> None:
         self.request = request
-        self.granted: concurrent.futures.Future[Held] = concurrent.futures.Future()
+        self.granted: concurrent.futures.Future[GrantedLock] = concurrent.futures.Future()
         self.release = trio.Event()
         self._on_lost = on_lost
         self.why_lost = ""
@@ -113,7 +113,7 @@ async def hold_lock(connection: Connection, hold: Hold) -> str:
     return await release_lock(connection, resource, held.token, JOIN_SECONDS)
 
 
-async def take_lock(connection: Connection, request: LockRequest) -> Held:
+async def take_lock(connection: Connection, request: LockRequest) -> GrantedLock:
     """Wait for a lock, or raise `LockTimeout`. After a timeout or a cancellation, no request stays
     in the lock's queue."""
     sent_ms = monotonic_ms()
@@ -208,18 +208,18 @@ async def _query_ticket(
             return found
 
 
-async def _held(connection: Connection, request: LockRequest, token: int, since_ms: int) -> Held:
-    """Return the `Held` record of a granted lock. For a lock without a time to live, read its
+async def _held(connection: Connection, request: LockRequest, token: int, since_ms: int) -> GrantedLock:
+    """Return the record of a granted lock. For a lock without a time to live, read its
     session from the store, because this client may have a new session by now."""
     if request.ttl_ms:
-        return Held(token, NO_SESSION, since_ms + int(request.ttl_ms * LEASE_SHARE))
+        return GrantedLock(token, NO_SESSION, since_ms + int(request.ttl_ms * LEASE_SHARE))
     found = (await connection.query("lock", {"resource": request.resource})).value
     if found is None or found["token"] != token:
         raise NotApplied(f"{request.resource} was granted, but its session ended: try again")
-    return Held(token, found["session"])
+    return GrantedLock(token, found["session"])
 
 
-def why_lost(connection: Connection, held: Held) -> str:
+def why_lost(connection: Connection, held: GrantedLock) -> str:
     """Return why the lock may be lost; "" while it surely is not. It only reads numbers, so any
     thread may call it."""
     if not held.is_of_session:
@@ -229,13 +229,13 @@ def why_lost(connection: Connection, held: Held) -> str:
     return "" if connection.lease_seconds > 0 else "its session could not be renewed in time"
 
 
-def why_over(held: Held) -> str:
+def why_over(held: GrantedLock) -> str:
     """Return why a lock with a time to live is lost, or "" if it is still held. This needs no
     connection."""
     return OVER if monotonic_ms() >= held.until_ms else ""
 
 
-async def _until_lost(connection: Connection, held: Held, release: trio.Event) -> str:
+async def _until_lost(connection: Connection, held: GrantedLock, release: trio.Event) -> str:
     """Return why the lock was lost, or "" if it should be released."""
     while not (reason := why_lost(connection, held)):
         left = connection.lease_seconds if held.is_of_session else (held.until_ms - monotonic_ms()) / 1000

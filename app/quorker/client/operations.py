@@ -15,7 +15,7 @@ from typing import Any, Final, Protocol, TypeAlias, TypeVar
 from quorker.body_scope import current_body, run_now
 from quorker.client.gateway import Gateway, QueryRequest, Request, Submit, perform, refuse_blocking, wait_for
 from quorker.client.large_values import store_arguments
-from quorker.client.lock_requests import Held, why_lost
+from quorker.client.lock_requests import GrantedLock, why_lost
 from quorker.client.unique_jobs import submit_unique
 from quorker.errors import JobNotFound
 from quorker.filters import (
@@ -258,5 +258,5 @@ class ConnectionHost:
     def now_wt(self) -> int:
         return wall_ms()
 
-    def why_lost(self, resource: str, held: Held) -> str:
+    def why_lost(self, resource: str, held: GrantedLock) -> str:
         return why_lost(self.connection, held)

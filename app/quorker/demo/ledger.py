@@ -43,7 +43,7 @@ class Execution(NamedTuple):
     ending: Ending
 
 
-class Ledger:
+class DemoLedger:
     """Appends the start and end of each job's run to this process's ledger file."""
 
     def __init__(self, directory: str, node: int) -> None:
@@ -79,9 +79,9 @@ def ledger_environment(directory: Path, node: int) -> dict[str, str]:
     return {_LEDGER_VARIABLE: str(directory), _NODE_VARIABLE: str(node)}
 
 
-def own_ledger() -> Ledger:
+def own_ledger() -> DemoLedger:
     """Return the ledger of this process, whose location comes from environment variables."""
-    return Ledger(os.environ[_LEDGER_VARIABLE], int(os.environ[_NODE_VARIABLE]))
+    return DemoLedger(os.environ[_LEDGER_VARIABLE], int(os.environ[_NODE_VARIABLE]))
 
 
 def read_ledger(directory: Path) -> list[Execution]:

@@ -62,7 +62,7 @@ class Script:
     settle_seconds: float = 25.0
 
 
-class Members(LocalMembers):
+class DemoMembers(LocalMembers):
     """Runs the demo's members, whose jobs write to the ledger, and records when each member is
     started and killed. Times are wall times in seconds."""
 
@@ -94,7 +94,7 @@ class Members(LocalMembers):
         )
 
 
-class Workload:
+class DemoWorkload:
     """Enqueues the demo's numbered jobs at a steady pace. `acknowledged` maps the id of each
     acknowledged job to its number."""
 
@@ -156,12 +156,12 @@ class Workload:
         changed.set()
 
 
-class Story:
+class Demo:
     """Runs the demo once, and passes each line of output to `say`."""
 
     def __init__(self, script: Script, say: Callable[[str], None]) -> None:
         self.script = script
-        self.workload = Workload(script.jobs, script.seconds)
+        self.workload = DemoWorkload(script.jobs, script.seconds)
         self._say = say
         self._started = trio.current_time()
         self._app = App("demo")
@@ -169,7 +169,7 @@ class Story:
     async def run(self) -> DemoResult:
         """Run the demo in a temporary directory, and return its verdict."""
         with tempfile.TemporaryDirectory(prefix="quorker-demo-") as directory:
-            members = Members(Path(directory), self.script.members, self.script.workers)
+            members = DemoMembers(Path(directory), self.script.members, self.script.workers)
             try:
                 return await self._run(members)
             except Exception:
@@ -178,7 +178,7 @@ class Story:
             finally:
                 await members.stop_all()
 
-    async def _run(self, members: Members) -> DemoResult:
+    async def _run(self, members: DemoMembers) -> DemoResult:
         script = self.script
         self.say(f"starting {script.members} members on {', '.join(members.addresses.values())}")
         await members.start_all()
@@ -208,7 +208,7 @@ class Story:
             first = number % len(addresses)
             nursery.start_soon(self.workload.run_client, addresses[first:] + addresses[:first])
 
-    async def _break_things(self, members: Members, watch: OpenConnection) -> None:
+    async def _break_things(self, members: DemoMembers, watch: OpenConnection) -> None:
         """Kill the leader several times and then all members, as the settings request. The kills
         are spread evenly over the jobs."""
         kills = [self._kill_leader] * self.script.kills + [self._kill_everything] * self.script.blackout
@@ -220,7 +220,7 @@ class Story:
             await kill(members, watch)
         self.workload.allow(self.script.jobs)
 
-    async def _kill_leader(self, members: Members, watch: OpenConnection) -> None:
+    async def _kill_leader(self, members: DemoMembers, watch: OpenConnection) -> None:
         leader, running = await self._freeze_busy(members, watch, everybody=False)
         await members.kill(leader)
         killed_at = trio.current_time()
@@ -231,7 +231,7 @@ class Story:
         await members.start(leader)
         self.say(f"node {leader} is back")
 
-    async def _kill_everything(self, members: Members, watch: OpenConnection) -> None:
+    async def _kill_everything(self, members: DemoMembers, watch: OpenConnection) -> None:
         _, running = await self._freeze_busy(members, watch, everybody=True)
         acknowledged = len(self.workload.acknowledged)
         await members.kill(*members.running)
@@ -256,7 +256,7 @@ class Story:
                 await trio.sleep(_POLL_SECONDS)
 
     async def _freeze_busy(
-        self, members: Members, watch: OpenConnection, *, everybody: bool
+        self, members: DemoMembers, watch: OpenConnection, *, everybody: bool
     ) -> tuple[int, int]:
         """Freeze the leader, or all members, at a moment when they run jobs. Return the leader's id
         and the number of frozen jobs.

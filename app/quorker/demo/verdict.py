@@ -24,12 +24,12 @@ class Kill(NamedTuple):
 
 
 def counted(meaning: str, *, wrong: bool = False) -> Any:
-    """Declare a count of a `Verdict`, with its description. A count that is `wrong` must be 0."""
+    """Declare a count of a verdict, with its description. A count that is `wrong` must be 0."""
     return field(metadata={"meaning": meaning, "wrong": wrong})
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class DemoVerdict:
     """This base class holds the outcome of a run as counts, which subclasses declare with
     `counted`."""
 
@@ -60,7 +60,7 @@ class Verdict:
 
 
 @dataclass(frozen=True, slots=True)
-class DemoResult(Verdict):
+class DemoResult(DemoVerdict):
     """Counts what happened to the jobs of the demo. A job that ran more than once may be counted
     under several reasons."""
 

@@ -16,7 +16,7 @@ All of this is written once, as coroutines. For a sync body they never suspend, 
 requests block instead, so `run_now` can run them without an event loop. It is in
 `quorker.body_scope`, which also tells the lower floors whether they are called from a body.
 
-    runner      runs a body to its end, and says what the worker must report
+    runner      runs a body to its end, mutes its replay, and says what the worker must report
     body        implements waits, branches and the other calls of a body
     step_calls  runs steps, with their retries
     timeouts    limits the time of a step
@@ -28,8 +28,7 @@ requests block instead, so `run_now` can run them without an event loop. It is i
     key_order   replays steps with keys in their first order
     threads     follows the threads of a body, and stops a body that is stuck on one
     digests     compares arguments
-    output      drops the log lines and spans that a replay repeats
-    checking    replays stored jobs with new code, for `quorker job check`, with `guessing`
+    checking    replays stored jobs with new code, for `quorker job check`
 
 `frames` and `loops` look at what Python is running.
 """

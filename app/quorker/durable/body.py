@@ -57,7 +57,7 @@ async def _wait(branch: Branch, new: StepRecord) -> StepRecord:
     return branch.ended(record)
 
 
-class Waits:
+class TimedWaits:
     """Makes one or more waits of a branch that share a timeout, or an instant at which they end."""
 
     def __init__(self, branch: Branch, timeout: Duration | None, until: datetime | None = None) -> None:
@@ -219,7 +219,7 @@ class Body:
 
     async def receive(self, name: str, kind: Any, timeout: Duration | None, until: datetime | None) -> Any:
         names = [checked_option("receive(name)", name, bounds.NAME)]
-        waits = Waits(self.branch, timeout, until)
+        waits = TimedWaits(self.branch, timeout, until)
         if isinstance(kind, (int, float, str, timedelta)):
             self.misuse(f"receive({name!r}, {kind!r}): give a type, or write timeout={kind!r}")
         if is_never_stored(kind):  # Each signal would be consumed and skipped.
@@ -246,7 +246,7 @@ class Body:
             )
         for job in jobs:
             job.host.gateway()  # This refuses jobs of other clusters, and of batches that are still open.
-        waits = Waits(self.branch, timeout, until)
+        waits = TimedWaits(self.branch, timeout, until)
         record = await waits.wait("wait_any", "any", [job.id for job in jobs], names)
         if record is None:
             raise recorded(WaitTimeout(f"none of {choices!r:.200} was ready {waits.limit}"))
@@ -258,7 +258,7 @@ class Body:
     async def results(
         self, job_ids: Sequence[str], timeout: float, read: ReadResult, return_exceptions: bool
     ) -> list[Any]:
-        waits, results = Waits(self.branch, timeout), list[Any]()
+        waits, results = TimedWaits(self.branch, timeout), list[Any]()
         for position, job_id in enumerate(job_ids):
             if not position % AHEAD_JOBS and position + AHEAD_JOBS <= len(job_ids):
                 await waits.wait("results", "all", job_ids[position : position + AHEAD_JOBS], ms_max=AHEAD_MS)
@@ -271,7 +271,7 @@ class Body:
                 raise result
         return results
 
-    async def _end_of(self, job_id: str, waits: Waits) -> tuple[str, JobEnd] | None:
+    async def _end_of(self, job_id: str, waits: TimedWaits) -> tuple[str, JobEnd] | None:
         """Wait for a job, and return the place of the wait and how the job has ended.
 
         The store copies a result into the record of a wait. If the records are nearly full, the
@@ -297,7 +297,9 @@ class Body:
             self._run.wrong_result(place, error)
 
     async def batch_counts(self, batch_id: str, timeout: float) -> Mapping[str, Any]:
-        record = await Waits(self.branch, timeout).wait("wait_ended", "job", [BATCH_REFERENCE + batch_id])
+        record = await TimedWaits(self.branch, timeout).wait(
+            "wait_ended", "job", [BATCH_REFERENCE + batch_id]
+        )
         if record is None:
             raise recorded(BatchPending(f"batch {batch_id} did not finish within {timeout:g} s"))
         end = JobEnd(*decode_result(record.value))
@@ -389,9 +391,8 @@ async def run_branch(body: Body, start: Callable[[], Any]) -> Ending:
     outer = current_body.set(body)
     try:
         with branch.running():
-            if body.is_async:
-                branch.coroutine = start()
-            ending = Ending(await branch.coroutine if body.is_async else start())
+            branch.coroutine = start() if body.is_async else None
+            ending = Ending(start() if branch.coroutine is None else await branch.coroutine)
         branch.require_complete("returns")
     except Exception as error:  # noqa: BLE001  # raised again when all branches have ended
         ending = Ending(error=recorded(error) if _is_recorded_refusal(error) else error)

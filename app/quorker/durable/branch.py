@@ -5,13 +5,15 @@ from __future__ import annotations
 import sys
 import threading
 import time
-from collections.abc import Generator
+from collections.abc import Awaitable, Generator
 from contextlib import contextmanager, nullcontext, suppress
-from typing import Any, Final, NoReturn
+from typing import Final, NoReturn
 
 from quorker.body_scope import Suspended, line_of
 from quorker.durable.frames import (
+    AsyncioTask,
     caller,
+    coroutine_of,
     frames_of,
     own_frames,
     raise_until_left,
@@ -40,14 +42,15 @@ class Branch:
         self.run = run
         self.prefix = prefix
         self.parent = parent
-        self.coroutine: Any = None  # It is set while the code of an async branch runs.
+        self.coroutine: Awaitable[object] | None = None  # It is set while the code of an async branch runs.
         self.is_running = False
         self.is_suspended = False
-        self.is_stopped = False  # The branch has cancelled its own asyncio task.
         self.is_repeating = False  # An earlier run has passed the code after its latest call.
         self._owner = caller(run.code.is_async)
+        self._cancelled_task: AsyncioTask | None = None  # It is set if the branch has cancelled its own task.
         self._swallowed = self._repeated = 0
-        is_on_trio = run.code.is_async and running_asyncio_task() is None and in_trio_run()
+        self._asyncio_task = running_asyncio_task() if run.code.is_async else None
+        is_on_trio = run.code.is_async and self._asyncio_task is None and in_trio_run()
         self._trio_token = trio.lowlevel.current_trio_token() if is_on_trio else None
         self._scope = trio.CancelScope() if is_on_trio else None
 
@@ -64,7 +67,7 @@ class Branch:
 
     @property
     def is_called_by_owner(self) -> bool:
-        return bool(caller(self.run.code.is_async) == self._owner)
+        return caller(self.run.code.is_async) == self._owner
 
     async def record(self, new: StepRecord, command: Command | None = None) -> StepRecord:
         """Return the record of a call that the store decides. `new` is written if the call has no
@@ -172,7 +175,7 @@ class Branch:
         """Return the file and line of the user's code that makes the current call, or else the
         line at which the branch waits for the calling task or thread."""
         task = caller(self.run.code.is_async)
-        if hasattr(task, "get_coro") and (created := self.run.step_coroutines.get(task.get_coro())):
+        if hasattr(task, "get_coro") and (created := self.run.step_coroutines.get(coroutine_of(task))):
             return created
         if frames := own_frames(task) or frames_of(self._owner, self.coroutine):
             return line_of(frames[0])
@@ -219,10 +222,10 @@ class Branch:
             return
         if not self.run.code.is_async:
             threading.Thread(target=self._stop_owner_thread, name="quorker stuck body", daemon=True).start()
-        elif hasattr(self._owner, "get_loop"):
+        elif (task := self._asyncio_task) is not None:
             with suppress(RuntimeError):  # The event loop has closed.
-                loop = self._owner.get_loop()
-                loop.call_soon_threadsafe(loop.call_later, STUCK_SECONDS, self._stop_owner)
+                loop = task.get_loop()
+                loop.call_soon_threadsafe(loop.call_later, STUCK_SECONDS, self._stop_owner_on_asyncio, task)
         elif self._trio_token is not None:
             with suppress(trio.RunFinishedError):
                 self._trio_token.run_sync_soon(trio.lowlevel.spawn_system_task, self._stop_owner_on_trio)
@@ -241,7 +244,7 @@ class Branch:
             if run.running_steps or not self.is_running:
                 continue
             if run.can_interrupt:
-                interrupt_body(self._owner)
+                interrupt_body()
             elif run.code.abandon is not None:
                 run.warn(
                     f"{self.line()}: the body waits for a thread that has stopped, so its own thread is given up"
@@ -249,12 +252,12 @@ class Branch:
                 run.code.abandon(run.park())
                 return
 
-    def _stop_owner(self) -> None:
-        if self.coroutine is not None and self.run.running_steps:
-            self._owner.get_loop().call_later(STUCK_SECONDS, self._stop_owner)
-        elif self.coroutine is not None:
-            self.is_stopped = self._owner.cancel()
+    def _stop_owner_on_asyncio(self, task: AsyncioTask) -> None:
+        if self.is_running and self.run.running_steps:
+            task.get_loop().call_later(STUCK_SECONDS, self._stop_owner_on_asyncio, task)
+        elif self.is_running:
+            self._cancelled_task = task if task.cancel() else None
 
     def has_stopped_itself(self) -> bool:
         """Return whether only this branch has cancelled its task, and take the cancel back."""
-        return self.is_stopped and not self._owner.uncancel()
+        return self._cancelled_task is not None and not self._cancelled_task.uncancel()

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from contextvars import Context
+from itertools import cycle
 from typing import Any, Final, NamedTuple, cast
 
 import trio
@@ -17,8 +18,7 @@ from quorker.client.operations import PAGE_ROWS, Operation
 from quorker.client.step_records import read_steps
 from quorker.context import JobLogWriter, enter_job, job_context
 from quorker.durable.closing import calls_to_undo
-from quorker.durable.guessing import GuessingRun
-from quorker.durable.run import BodyRun
+from quorker.durable.run import BodyCode, BodyRun
 from quorker.durable.runner import code_of, replay
 from quorker.errors import BadPayload
 from quorker.jobs import Parent
@@ -29,7 +29,9 @@ from quorker.values.typed_values import typed_arguments
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import (
+    Command,
     EndRun,
+    EnqueueUnique,
     JobGrant,
     StepRecord,
     StepsGrant,
@@ -38,7 +40,15 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import TENANT_HEADER
 from quorker_core.jobs.records.jobs import PARKED
-from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, PROCESSING, QUARANTINED, SCHEDULED
+from quorker_core.jobs.records.lifecycle import (
+    AWAITING,
+    ENQUEUED,
+    PROCESSING,
+    QUARANTINED,
+    SCHEDULED,
+    SUCCEEDED,
+)
+from quorker_core.jobs.steps.commands import JobEnd
 from quorker_core.replay import is_keyed
 from quorker_core.wire.records import pack
 
@@ -47,6 +57,9 @@ _STATES: Final = (AWAITING, SCHEDULED, ENQUEUED, PROCESSING, AWAITING, QUARANTIN
 """Jobs pass the states in this order, so a job that wakes or parks during the listing is found."""
 _REMOVED: Final = "{} was removed: a later call with its name and arguments would quarantine the job"
 _CHANGED: Final = "{} has moved, or has another time or value: if you have removed this call, an equal later call gets its record"
+GUESSES_MAX: Final = 200
+_SIGNAL_VALUES: Final[tuple[Any, ...]] = (1, "1", True, [], {}, None)
+"""A `receive` skips the values that do not fit its type, so it gets these in turn."""
 
 
 class SavedJob(NamedTuple):
@@ -129,7 +142,7 @@ class _NeverStopped:
         """A replayed job has no timeout."""
 
 
-class Verdict(NamedTuple):
+class JobCheck(NamedTuple):
     """`problem` says why the code cannot continue or undo a job, and is "" if it can. `ignored` has
     the places of the records that the code no longer calls. `warnings` says what depends on calls
     that the job has not made yet, and is empty if the deploy is safe."""
@@ -139,24 +152,24 @@ class Verdict(NamedTuple):
     warnings: Sequence[str] = ()
 
 
-def check_job(app: AppHost, job: SavedJob) -> Verdict:
+def check_job(app: AppHost, job: SavedJob) -> JobCheck:
     """Replay a job with the app's code, as for its next run and as for a cancel."""
     task = app.tasks.get(job.grant.task)
     if task is None or not task.options.version:
-        return Verdict("this code has no durable task of this name")
+        return JobCheck("this code has no durable task of this name")
     if task.options.version < job.version:
-        return Verdict(
+        return JobCheck(
             f"the job needs version {job.version}, but this code has version {task.options.version}"
         )
     try:
         args, kwargs = _arguments(task, job)
     except (BadPayload, OSError, TypeError) as error:
-        return Verdict(f"the arguments of the job do not fit: {error}")
+        return JobCheck(f"the arguments of the job do not fit: {error}")
     run = BodyRun(code := code_of(task)._replace(is_alone=True), job.grant, None)
     run.start_from(job.records)
     Context().run(_replay, task, run, args, kwargs)
     if isinstance(run.report, EndRun):
-        return Verdict(run.report.reason)
+        return JobCheck(run.report.reason)
     keyed = [
         each.place for each in job.records if is_keyed(each.place) and each.place not in run.matcher.reached
     ]
@@ -165,18 +178,18 @@ def check_job(app: AppHost, job: SavedJob) -> Verdict:
         later = GuessingRun(code, job.grant, job.records)
         Context().run(_replay, task, later, *_arguments(task, job))
         if isinstance(later.report, EndRun) and not later.matcher.reached.isdisjoint(unreached + keyed):
-            return Verdict(f"when the job continues, {later.report.reason}", unreached + keyed)
+            return JobCheck(f"when the job continues, {later.report.reason}", unreached + keyed)
     warnings = [*map(_REMOVED.format, unreached), *map(_CHANGED.format, run.matcher.uncertain(run.changed))]
-    return Verdict("", unreached + keyed, warnings)
+    return JobCheck("", unreached + keyed, warnings)
 
 
-def _arguments(task: RegisteredTask, job: SavedJob) -> tuple[Any, Any]:
+def _arguments(task: RegisteredTask, job: SavedJob) -> tuple[Sequence[object], Mapping[str, object]]:
     args, kwargs = typed_arguments(task.function, *decode_call(load(job.grant.args)))
     task.signature.bind(*args, **kwargs)
     return args, kwargs
 
 
-def _replay(task: RegisteredTask, run: BodyRun, args: Any, kwargs: Any) -> None:
+def _replay(task: RegisteredTask, run: BodyRun, args: Sequence[object], kwargs: Mapping[str, object]) -> None:
     parent = Parent(run.grant, cast("Gateway", None), task.host.read_result)  # It reads only records.
     enter_job(job_context(run.grant, JobLogWriter(lambda: None), parent, _NeverStopped(), time.monotonic()))
 
@@ -189,3 +202,40 @@ def _replay(task: RegisteredTask, run: BodyRun, args: Any, kwargs: Any) -> None:
         trio.run(main)
     else:
         (asyncio.run if task.runs_in == "asyncio" else run_now)(main())
+
+
+class GuessingRun(BodyRun):
+    """Replays `records` as if all their waits had ended, and continues with guessed outcomes.
+
+    If new code no longer reaches a record, the call was removed, or it now comes after the wait at
+    which the job stands. This run looks for the second case. It runs no step.
+    """
+
+    def __init__(self, code: BodyCode, grant: JobGrant, records: list[StepRecord]) -> None:
+        super().__init__(code._replace(large_values="", runs_steps=False), grant, None)
+        self.only_replays = False
+        self._values = cycle(_SIGNAL_VALUES)
+        self._guesses_left = GUESSES_MAX
+        self.start_from(each if each.ended_wt else self._guessed(each) for each in records)
+
+    def now_wt(self) -> int:
+        return self.grant.created_wt
+
+    async def write(self, record: StepRecord, command: Command | None = None) -> StepRecord:
+        self._guesses_left -= 1
+        if not self._guesses_left:
+            self.end("park")
+        if command is not None:
+            count = len(command.jobs) if isinstance(command, EnqueueUnique) else 0
+            record = record._replace(value=pack([False, [["0"] * count, [False] * count] if count else True]))
+        self.records[record.place] = guessed = self._guessed(record)
+        return guessed
+
+    def _guessed(self, record: StepRecord) -> StepRecord:
+        if record.kind == "receive":
+            record = record._replace(value=pack(next(self._values)))
+        elif record.kind in ("job", "any"):
+            record = record._replace(value=pack(JobEnd(SUCCEEDED) if record.kind == "job" else 0))
+        elif record.kind == "step" and record.state != "done":
+            record = record._replace(value=b"")
+        return record._replace(state="done")

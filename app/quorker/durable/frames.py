@@ -9,10 +9,21 @@ from collections.abc import Iterator
 from functools import partial
 from inspect import currentframe
 from opcode import opname
-from types import FrameType
-from typing import Any, Final
+from types import CoroutineType, FrameType
+from typing import TYPE_CHECKING, Final, TypeAlias, cast
 
 from quorker.runtime.late_imports import in_trio_run, trio
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from _typeshed import TraceFunction
+    from trio.lowlevel import Task as TrioTask
+
+AsyncioTask: TypeAlias = "asyncio.Task[object]"
+Caller: TypeAlias = "AsyncioTask | TrioTask | int"
+"""Code runs in an async task, or else in the thread with this id."""
+AnyCoroutine: TypeAlias = "CoroutineType[object, object, object]"
 
 BRANCH_ENTRY: Final = "run_branch"
 """This function calls the code of a branch."""
@@ -26,19 +37,19 @@ class _Tracing(threading.local):
 
     def __init__(self) -> None:
         self.users: set[object] = set()
-        self.before: Any = None
+        self.before: TraceFunction | None = None
 
 
 _tracing: Final = _Tracing()
 
 
-def running_asyncio_task() -> Any:
+def running_asyncio_task() -> AsyncioTask | None:
     """Return the asyncio task that calls this, or None. In tests, asyncio runs inside of trio."""
-    asyncio = sys.modules.get("asyncio")
-    return asyncio.current_task() if asyncio and asyncio._get_running_loop() else None
+    module = sys.modules.get("asyncio")
+    return module.current_task() if module and module._get_running_loop() else None
 
 
-def caller(is_async: bool) -> Any:
+def caller(is_async: bool) -> Caller:
     """Return the async task that calls this, or else the id of the thread."""
     if is_async and (task := running_asyncio_task()) is not None:
         return task
@@ -57,13 +68,6 @@ def _is_branch_entry(frame: FrameType) -> bool:
     return frame.f_code.co_name == BRANCH_ENTRY and package_of(frame) == "quorker"
 
 
-def running_frames() -> dict[int, FrameType]:
-    """Return the innermost frame of each thread, by its id."""
-    interpreter: Any = sys  # The function is documented, despite its name.
-    frames: dict[int, FrameType] = interpreter._current_frames()
-    return frames
-
-
 def stack(frame: FrameType | None) -> Iterator[FrameType]:
     """Yield a frame and its callers."""
     while frame is not None:
@@ -79,26 +83,30 @@ def runs_users_code(frame: FrameType | None) -> bool:
     )
 
 
-def awaited(coroutine: Any) -> Iterator[Any]:
+def awaited(coroutine: object) -> Iterator[AnyCoroutine]:
     """Yield a suspended coroutine, the coroutine that it awaits, and so on."""
     while getattr(coroutine, "cr_frame", None) is not None:
-        yield coroutine
-        coroutine = coroutine.cr_await
+        yield (suspended := cast("AnyCoroutine", coroutine))
+        coroutine = suspended.cr_await
 
 
-def own_frames(task: Any) -> list[FrameType]:
+def coroutine_of(task: Caller) -> object:
+    """Return the outermost coroutine of an async task, or None for a thread."""
+    return cast("AsyncioTask", task).get_coro() if hasattr(task, "get_coro") else getattr(task, "coro", None)
+
+
+def own_frames(task: Caller) -> list[FrameType]:
     """Return the user's frames in the calling task or thread, innermost first. Frames outside of
     the branch are left out."""
-    root = task.get_coro() if hasattr(task, "get_coro") else getattr(task, "coro", None)
-    return _inside_branch(currentframe(), getattr(root, "cr_frame", None))
+    return _inside_branch(currentframe(), getattr(coroutine_of(task), "cr_frame", None))
 
 
-def frames_of(owner: Any, coroutine: Any) -> list[FrameType]:
+def frames_of(owner: Caller, coroutine: object) -> list[FrameType]:
     """Return the user's frames in another thread, or in its suspended `coroutine` if the branch is
     async, innermost first."""
-    if coroutine is None:
-        return _inside_branch(running_frames().get(owner), None)
-    return [each.cr_frame for each in awaited(coroutine) if is_users(each.cr_frame)][::-1]
+    if isinstance(owner, int) and coroutine is None:
+        return _inside_branch(sys._current_frames().get(owner), None)  # pyright: ignore[reportPrivateUsage]  # documented
+    return [frame for each in awaited(coroutine) if (frame := each.cr_frame) and is_users(frame)][::-1]
 
 
 def _inside_branch(innermost: FrameType | None, outermost: FrameType | None) -> list[FrameType]:

@@ -7,14 +7,14 @@ import gc
 import math
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 from quorker.durable.frames import awaited, running_asyncio_task
 from quorker.runtime.late_imports import trio
 
 T = TypeVar("T")
-Call: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
-_background: Final[set[Any]] = set()  # asyncio refers to its tasks only weakly.
+Call: TypeAlias = Callable[[], Coroutine[object, object, None]]
+_background: Final[set[object]] = set()  # asyncio refers to its tasks only weakly.
 
 
 async def yield_to_loop() -> None:
@@ -49,7 +49,7 @@ def start_in_background(call: Call) -> None:
         started.add_done_callback(_background.discard)
 
 
-async def seconds_to_timeout(coroutine: Any) -> float:
+async def seconds_to_timeout(coroutine: object) -> float:
     """Return the time until the first `asyncio.timeout` or cancel scope ends that is open in this
     coroutine of the calling task. Return infinity if there is none."""
     deadlines = [math.inf]
@@ -63,7 +63,7 @@ async def seconds_to_timeout(coroutine: Any) -> float:
     return max(0.0, min(deadlines) - now)
 
 
-def _deadlines_in(coroutine: Any) -> Iterator[float]:
+def _deadlines_in(coroutine: object) -> Iterator[float]:
     """Yield the deadlines of the open `with` blocks, whose exit methods are in the frame."""
     for method in gc.get_referents(coroutine):
         if type(method).__name__ != "method" or method.__name__ not in ("__exit__", "__aexit__"):

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import inspect
+import logging
+import sys
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from copy import deepcopy
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 from quorker.body_scope import Suspended, process_body, run_now
 from quorker.client.gateway import Gateway
+from quorker.context import current_job
 from quorker.durable.alarms import watch_deadline
 from quorker.durable.body import Body, Ending, run_branch
 from quorker.durable.branch import Branch
@@ -18,7 +21,6 @@ from quorker.durable.closing import close, record_policy
 from quorker.durable.digests import digest_of
 from quorker.durable.frames import running_asyncio_task
 from quorker.durable.loops import yield_to_loop
-from quorker.durable.output import muted_replay
 from quorker.durable.run import BodyCode, BodyRun
 from quorker.durable.threads import allow_interrupts, follow_threads
 from quorker.errors import BadPayload
@@ -119,7 +121,7 @@ async def replay(run: BodyRun, args: Sequence[Any], kwargs: Mapping[str, Any]) -
     if run.code.is_alone:
         process_body[:] = [body]
     try:
-        with muted_replay() if run.records or run.only_replays else nullcontext():
+        with _muted_replay() if run.records or run.only_replays else nullcontext():
             ending = await run_branch(body, partial(run.code.function, *args, **kwargs))
         if run.code.is_async and running_asyncio_task() is not None:
             await yield_to_loop()  # A task that the body has created at its end has not begun yet.
@@ -147,3 +149,28 @@ def _require_awaited(body: Body) -> None:
         if call.cr_frame and inspect.getcoroutinestate(call) == inspect.CORO_CREATED:
             call.close()
             body.branch.misuse(f"step {call.__qualname__} has not run: write `await` before its call", line)
+
+
+def _muted_replay() -> AbstractContextManager[object]:
+    """Return a block in which a body writes no log lines and spans while it is replaying."""
+    _drop_replayed_lines()
+    if "opentelemetry.trace" not in sys.modules:
+        return nullcontext()
+    from quorker.telemetry.tracing import without_replayed_spans
+
+    return without_replayed_spans()
+
+
+@cache
+def _drop_replayed_lines() -> None:
+    """Give replayed log records a level that no handler accepts. A filter would apply to only one
+    logger or handler, and those belong to the app."""
+    make = logging.getLogRecordFactory()
+
+    def make_record(*args: Any, **kwargs: Any) -> logging.LogRecord:
+        record = make(*args, **kwargs)
+        if current_job.is_replaying and str(record.name).partition(".")[0] != "quorker":
+            record.levelno = logging.NOTSET - 1
+        return record
+
+    logging.setLogRecordFactory(make_record)

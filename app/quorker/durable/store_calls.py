@@ -11,7 +11,7 @@ from typing import Any, NoReturn
 from quorker.body_scope import current_body, run_now
 from quorker.client.gateway import Request, Submit
 from quorker.client.large_values import store_arguments
-from quorker.client.lock_requests import Held
+from quorker.client.lock_requests import GrantedLock
 from quorker.client.operations import Operation
 from quorker.durable.branch import Branch
 from quorker.durable.digests import call_digest, digest_of
@@ -80,7 +80,7 @@ class RecordingGateway:
     def now_wt(self) -> int:
         self._refuse()
 
-    def why_lost(self, resource: str, held: Held) -> str:
+    def why_lost(self, resource: str, held: GrantedLock) -> str:
         self._refuse()
 
     def _refuse(self) -> NoReturn:

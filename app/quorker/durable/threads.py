@@ -116,9 +116,9 @@ def allow_interrupts() -> bool:
     return signal.getsignal(INTERRUPT) is _on_interrupt
 
 
-def interrupt_body(thread_id: int) -> None:
+def interrupt_body() -> None:
     """Raise `Suspended` in the main thread, if it runs the code of a suspended branch."""
-    signal.pthread_kill(thread_id, INTERRUPT)
+    signal.pthread_kill(threading.main_thread().ident or 0, INTERRUPT)
 
 
 def _on_interrupt(_: int, frame: FrameType | None) -> None:

@@ -7,7 +7,7 @@ gives up on its process or thread; see `quorker.worker.step_watch`.
 from __future__ import annotations
 
 import signal
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from types import CodeType, FrameType
 from typing import Any, Final, TypeVar
@@ -16,6 +16,7 @@ from quorker.durable.frames import running_asyncio_task
 from quorker.runtime.late_imports import trio
 from quorker_transport.machine import this_machine
 
+T = TypeVar("T")
 Function = TypeVar("Function", bound=Callable[..., Any])
 _POSTPONE_SECONDS: Final = 0.001
 CANCELS_MAX: Final = 4
@@ -30,7 +31,7 @@ def not_interrupted(function: Function) -> Function:
     return function
 
 
-async def await_within(seconds: float, start: Callable[[], Any], late: TimeoutError) -> Any:
+async def await_within(seconds: float, start: Callable[[], Awaitable[T]], late: TimeoutError) -> T:
     """Await an async step, and cancel it if it takes too long."""
     if running_asyncio_task() is None:
         with trio.move_on_after(seconds):
@@ -55,7 +56,7 @@ class _TimeIsUp(BaseException):
     """Interrupts a sync step, even if it catches `Exception` in a loop."""
 
 
-def call_interrupted(seconds: float, start: Callable[[], Any], late: TimeoutError) -> Any:
+def call_interrupted(seconds: float, start: Callable[[], T], late: TimeoutError) -> T:
     """Call a sync step, and interrupt it with SIGALRM. This works only in the main thread.
 
     Python runs the handler only when C code has returned, perhaps with an error of its own. So the
@@ -80,7 +81,7 @@ def call_interrupted(seconds: float, start: Callable[[], Any], late: TimeoutErro
         signal.signal(signal.SIGALRM, handler)
 
 
-def call_measured(seconds: float, start: Callable[[], Any], late: TimeoutError) -> Any:
+def call_measured(seconds: float, start: Callable[[], T], late: TimeoutError) -> T:
     """Call a sync step that nothing can interrupt, and drop its result if it is late."""
     clock = this_machine().job_clock
     deadline, result = clock.monotonic() + seconds, start()

@@ -53,7 +53,7 @@ class Need(IntEnum):
     CERTAIN = 3
 
 
-class Use(NamedTuple):
+class LibraryUse(NamedTuple):
     need: Need
     importer: str
 
@@ -72,15 +72,15 @@ class ImportGraph:
         self._imports: dict[str, list[_Import]] = {}
         self._is_project: dict[str, bool] = {}
 
-    def packages_of(self, function: Callable[..., Any]) -> dict[str, Use]:
+    def packages_of(self, function: Callable[..., Any]) -> dict[str, LibraryUse]:
         """Return the top-level packages that the function's module imports, directly or through
         other modules of the project."""
         inner = inspect.unwrap(function)
         own_module = str(getattr(inner, "__globals__", {}).get("__name__"))
         own_package = _package_of(own_module)
-        waiting = [(name, Use(need, own_module)) for name, need in self._own_imports(inner)]
+        waiting = [(name, LibraryUse(need, own_module)) for name, need in self._own_imports(inner)]
         seen: dict[str, Need] = {}
-        packages: dict[str, Use] = {}
+        packages: dict[str, LibraryUse] = {}
         for name, use in waiting:  # The list grows, so the nearest importer is found first.
             if seen.get(name, 0) >= use.need:
                 continue
@@ -91,7 +91,7 @@ class ImportGraph:
                 needs = [
                     (each.module, _need_of(each, package == own_package)) for each in self._imports_of(name)
                 ]
-                waiting += [(module, Use(min(need, use.need), name)) for module, need in needs]
+                waiting += [(module, LibraryUse(min(need, use.need), name)) for module, need in needs]
         return packages
 
     def _own_imports(self, function: Callable[..., Any]) -> list[tuple[str, Need]]:

@@ -34,7 +34,7 @@ from quorker.runtime.late_imports import in_trio_run
 if TYPE_CHECKING:
     import asyncio
 
-    from quorker.runtime.import_graph import ImportGraph, Use
+    from quorker.runtime.import_graph import ImportGraph, LibraryUse
 
 logger = logging.getLogger("quorker.worker")
 Loop: TypeAlias = Literal["asyncio", "trio"]
@@ -71,7 +71,7 @@ class LoopChoice:
     def __init__(self, default: Loop | None) -> None:
         self._default = None if default is None else Choice(default, "App(runs_in=...) says so")
         self._graph: ImportGraph | None = None
-        self._packages: dict[Callable[..., Any], dict[str, Use]] = {}
+        self._packages: dict[Callable[..., Any], dict[str, LibraryUse]] = {}
         self._own_choices: dict[Callable[..., Any], Choice | None] = {}
         self._added: dict[str, tuple[Callable[..., Any], str | None]] = {}
         self._unread: list[Callable[..., Any]] = []
@@ -145,7 +145,7 @@ class LoopChoice:
                 self._trio_of_program = Choice("trio", f"the app uses trio elsewhere: {found.reason}")
         return self._trio_of_program or Choice("asyncio", "no task, hook or filter needs trio")
 
-    def _packages_of(self, function: Callable[..., Any]) -> dict[str, Use]:
+    def _packages_of(self, function: Callable[..., Any]) -> dict[str, LibraryUse]:
         if function not in self._packages:
             from quorker.runtime.import_graph import ImportGraph
 

@@ -94,9 +94,9 @@ class Draining:
         with self._scope:
             plan = WorkerSettings(self._slots, self._plan.queues, 0.0, is_alone=True)
             serving = serve_jobs(self._gateway, app, self._executor, plan)
-            async with serving as server:
-                await self._let_time_pass(server)
-            return server.counts.started
+            async with serving as worker:
+                await self._let_time_pass(worker)
+            return worker.counts.started
         assert self._stopped is not None
         raise self._stopped
 
@@ -110,8 +110,8 @@ class Draining:
     def _subscribe(self, slots: int) -> None:
         self._gateway.connection.submit_now(Subscribe(self._plan.queues, slots, durable=self._durable))
 
-    async def _let_time_pass(self, server: Worker) -> None:
-        await self._until_idle(server)
+    async def _let_time_pass(self, worker: Worker) -> None:
+        await self._until_idle(worker)
         end = self._plan.until_lt
         while end is not None and self._memory.lt < end:
             due = self._memory.next_due_lt()
@@ -119,15 +119,15 @@ class Draining:
             self._executor.start_anew()
             self._naps = 0
             self._patient_lt = self._memory.lt + DAY_MS
-            await self._until_idle(server)
+            await self._until_idle(worker)
 
-    async def _until_idle(self, server: Worker) -> None:
+    async def _until_idle(self, worker: Worker) -> None:
         while True:
             await wait_all_tasks_blocked()
-            if not server.running:
+            if not worker.running:
                 return
             if not self._let_one_more_in():
-                await self._sleep(server)
+                await self._sleep(worker)
 
     def _let_one_more_in(self) -> bool:
         """Start one more job because all running jobs wait, perhaps for a job that is still queued.
@@ -143,7 +143,7 @@ class Draining:
         self._slots += 1
         return True
 
-    async def _sleep(self, server: Worker) -> None:
+    async def _sleep(self, worker: Worker) -> None:
         if self._clock is None:  # an external event or real time wakes them
             await self._memory.wait_applied(self._memory.store.applied_index + 1)
             return
@@ -153,7 +153,7 @@ class Draining:
         step = self._ms_to_next_alarm()
         self._naps += 1
         if step is None or self._naps > NAPS_MAX:
-            self._stop(_why_stuck(server.running))
+            self._stop(_why_stuck(worker.running))
             await trio.sleep_forever()
         assert step is not None
         await self._move_clock(self._clock, step)

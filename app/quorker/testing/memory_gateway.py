@@ -21,7 +21,7 @@ from quorker.client.gateway import (
     async_library,
     perform,
 )
-from quorker.client.lock_requests import NO_SESSION, OVER, Held, LockRequest, submit_release
+from quorker.client.lock_requests import NO_SESSION, OVER, GrantedLock, LockRequest, submit_release
 from quorker.context import current_job
 from quorker.errors import JobPending, LockTimeout
 from quorker.testing.stepped_loop import SteppedLoop, stepped_loop
@@ -111,7 +111,7 @@ class MemoryGateway:
     def now_wt(self) -> int:
         return self._memory.wt
 
-    def why_lost(self, resource: str, held: Held) -> str:
+    def why_lost(self, resource: str, held: GrantedLock) -> str:
         found = self.connection.query_now("lock", {"resource": resource})
         return "" if found is not None and found["token"] == held.token else OVER
 
@@ -150,16 +150,16 @@ class MemoryGateway:
             f"job {request.job_id} has not finished, and nothing more runs unless time passes: advance(...) and drain()"
         )
 
-    def _take_lock(self, lock: LockRequest) -> Held:
+    def _take_lock(self, lock: LockRequest) -> GrantedLock:
         try:
             _, token = self.connection.submit_now(AcquireLock(lock.resource, lock.ttl_ms, wait=False))
         except Rejected as refused:
             if refused.reason != "lock_held":
                 raise
             raise LockTimeout(f"{refused.detail}; in a test nothing else runs that could free it") from None
-        return Held(token, NO_SESSION)
+        return GrantedLock(token, NO_SESSION)
 
-    async def _wait_for_lock(self, lock: LockRequest) -> Held:
+    async def _wait_for_lock(self, lock: LockRequest) -> GrantedLock:
         """Wait in the lock's queue until the lock is granted, or raise `LockTimeout`. A caller that
         stops waiting leaves the queue."""
         if lock.timeout == 0:
@@ -168,7 +168,7 @@ class MemoryGateway:
         try:
             with trio.move_on_after(float("inf") if lock.timeout is None else lock.timeout):
                 token = number if kind == "granted" else await self._turn(lock.resource, number)
-                return Held(token, NO_SESSION)
+                return GrantedLock(token, NO_SESSION)
         except trio.Cancelled:
             submit_release(self.connection, lock.resource, number)
             raise

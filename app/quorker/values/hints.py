@@ -123,7 +123,7 @@ def type_name(wanted: Any) -> str:
 # ---------------------------------------- fields
 
 
-class Field(NamedTuple):
+class StoredField(NamedTuple):
     """A stored field of a record."""
 
     name: str
@@ -132,7 +132,7 @@ class Field(NamedTuple):
     is_argument: bool = True  # of the constructor
 
 
-def fields_of(wanted: Any) -> list[Field]:
+def fields_of(wanted: Any) -> list[StoredField]:
     """Return the fields of a record class, with the type arguments of `Box[int]` filled in."""
     kind, parts = split(wanted)
     given = dict(zip(getattr(kind, "__parameters__", ()), parts, strict=False))
@@ -159,10 +159,10 @@ def _filled(hint: Any, given: Mapping[Any, Any]) -> Any:
 
 
 @lru_cache(_CLASSES_MAX)
-def _own_fields(kind: Any) -> list[Field]:
+def _own_fields(kind: Any) -> list[StoredField]:
     if hasattr(kind, "model_validate"):
         return [
-            Field(name, each.serialization_alias or name, each.annotation)
+            StoredField(name, each.serialization_alias or name, each.annotation)
             for name, each in getattr(kind, "model_fields", {}).items()
             if not each.exclude
         ]
@@ -175,7 +175,7 @@ def _own_fields(kind: Any) -> list[Field]:
         found = [(each.name, each.name, each.init) for each in dataclasses.fields(kind)]
     else:
         found = [(name, name, True) for name in kind._fields]
-    return [Field(name, key, _hints_of(kind).get(name, Any), init) for name, key, init in found]
+    return [StoredField(name, key, _hints_of(kind).get(name, Any), init) for name, key, init in found]
 
 
 @lru_cache(_CLASSES_MAX)

@@ -21,7 +21,7 @@ from typing import Any, Final, NoReturn
 
 from quorker.client.gateway import Request, disinherit_gateway, inherit_gateway
 from quorker.client.large_values import reading_arguments
-from quorker.client.lock_requests import Held, why_over
+from quorker.client.lock_requests import GrantedLock, why_over
 from quorker.context import JobLogWriter, enter_job, job_context
 from quorker.durable.run import BodyCode
 from quorker.durable.runner import RunEnded, body_function
@@ -57,7 +57,7 @@ from quorker.worker.child_protocol import (
     IS_SHUTTING_DOWN,
     OF_APP,
     ChildCall,
-    FrameReader,
+    PipeFrameReader,
     pack_frame,
     request_to_wire,
     unwrap_answer,
@@ -83,7 +83,7 @@ _LOADED: Final = ("done", b"")
 import_the_rest()  # now the folders of the app come last in sys.path
 
 
-class Pipe:
+class WorkerPipe:
     """The worker process's end of the pipe. A thread reads it, so the death of the worker is
     noticed while a task runs."""
 
@@ -171,7 +171,7 @@ class Pipe:
         return is_read
 
     def _read_until_closed(self) -> None:
-        reader = FrameReader()
+        reader = PipeFrameReader()
         while data := os.read(self._read_fd, _READ_BYTES):
             for frame in reader.feed(data):
                 if frame[0] == "answer":
@@ -192,7 +192,7 @@ class PipeGateway:
     They go to the cluster of the App `identity`, or without one to the cluster of the worker.
     """
 
-    def __init__(self, pipe: Pipe, identity: AppIdentity | None = None, cluster: str = "") -> None:
+    def __init__(self, pipe: WorkerPipe, identity: AppIdentity | None = None, cluster: str = "") -> None:
         self.cluster = cluster
         self._pipe = pipe
         self._identity = identity
@@ -213,7 +213,7 @@ class PipeGateway:
     def now_wt(self) -> int:
         return wall_ms()
 
-    def why_lost(self, resource: str, held: Held) -> str:
+    def why_lost(self, resource: str, held: GrantedLock) -> str:
         return why_over(held)
 
 
@@ -247,7 +247,7 @@ class PipeJobLog:
     """Sends the progress and log lines of a job. The first ones are sent at once, so that they
     survive a crash, and later ones at intervals."""
 
-    def __init__(self, pipe: Pipe) -> None:
+    def __init__(self, pipe: WorkerPipe) -> None:
         self.writer = JobLogWriter(self._on_notes)
         self._pipe = pipe
         self._sending = threading.Lock()
@@ -280,7 +280,7 @@ class PipeJobLog:
 class WorkerProcess:
     """Carries out the orders of the worker. `load` and `run` return the frame with the outcome."""
 
-    def __init__(self, pipe: Pipe) -> None:
+    def __init__(self, pipe: WorkerPipe) -> None:
         self.is_importing = False
         self._pipe = pipe
         self._gateway = PipeGateway(pipe)
@@ -416,7 +416,7 @@ def _take_over_stdio() -> tuple[int, int]:
 
 def main(log_level: int = 0, log_format: LogFormat = "text") -> None:
     """Serve calls until the worker closes the pipe. For the log, see `task_log_options`."""
-    pipe = Pipe(*_take_over_stdio())
+    pipe = WorkerPipe(*_take_over_stdio())
     if log_level:
         log_tasks(log_level, log_format)
     process = WorkerProcess(pipe)
@@ -450,7 +450,7 @@ def _load(process: WorkerProcess, frame: Sequence[Any]) -> tuple[Any, ...]:
 
 def _serve_run(
     process: WorkerProcess,
-    pipe: Pipe,
+    pipe: WorkerPipe,
     stop_signals: StopSignals,
     call: ChildCall,
     following: Sequence[Sequence[Any]],
@@ -472,7 +472,7 @@ def _serve_run(
             return
 
 
-def _send_outcome(pipe: Pipe, stop_signals: StopSignals, outcome: tuple[Any, ...]) -> None:
+def _send_outcome(pipe: WorkerPipe, stop_signals: StopSignals, outcome: tuple[Any, ...]) -> None:
     if stop_signals.has_arrived:
         stop_signals.has_arrived = False
         pipe.send("signalled")
@@ -509,7 +509,7 @@ class Forks:
     """Detaches each process that a task forks, so that the fork cannot reach the worker and SIGTERM
     ends it."""
 
-    def __init__(self, pipe: Pipe, stop_signals: StopSignals) -> None:
+    def __init__(self, pipe: WorkerPipe, stop_signals: StopSignals) -> None:
         self._pipe = pipe
         self._stop_signals = stop_signals
         self._blocked_before = threading.local()

@@ -81,7 +81,7 @@ def pack_frame(kind: str, *fields: object) -> bytes:
     return _LENGTH.pack(len(body)) + body
 
 
-class FrameReader:
+class PipeFrameReader:
     """Splits a stream of bytes into frames."""
 
     def __init__(self) -> None:

@@ -28,7 +28,7 @@ from quorker.runtime.importing import Postponed
 from quorker.telemetry.task_logging import task_log_options
 from quorker.values.failure import Failure, failure_from_wire, timed_out
 from quorker.worker.backlog import Run
-from quorker.worker.child_protocol import DISMISS_SECONDS, ChildCall, FrameReader, pack_frame
+from quorker.worker.child_protocol import DISMISS_SECONDS, ChildCall, PipeFrameReader, pack_frame
 from quorker.worker.fork_server import ForkedProcess, request_fork
 from quorker.worker.interpreter import python_executable
 from quorker.worker.log_forwarding import write_forwarded
@@ -85,7 +85,7 @@ class NoOutcome(Enum):
 
 
 @dataclass(slots=True)
-class Order:
+class ChildOrder:
     """Holds the deadlines for what a worker process was last told to do: load a module or run
     jobs."""
 
@@ -108,9 +108,9 @@ class Child:
         self._process = process
         self._to_child = cast("FdStream", process.stdin)
         self._from_child = cast("FdStream", process.stdout)
-        self._reader = FrameReader()
+        self._reader = PipeFrameReader()
         self._frames: deque[Sequence[Any]] = deque()
-        self._order = Order()
+        self._order = ChildOrder()
         self._is_disconnected = False
         self._nursery = nursery
         self._answering: set[trio.CancelScope] = set()
@@ -158,7 +158,7 @@ class Child:
     def is_alive(self) -> bool:
         return self._process.poll() is None
 
-    async def send_order(self, frame: bytes, order: Order) -> None:
+    async def send_order(self, frame: bytes, order: ChildOrder) -> None:
         """Send an order. If the process has died, `next_outcome` reports that."""
         self._order = order
         with suppress(trio.BrokenResourceError):
@@ -248,14 +248,14 @@ class Child:
                 order.run.cut_short()
         return self._frames.popleft()
 
-    async def _read_during_run(self, order: Order) -> None:
+    async def _read_during_run(self, order: ChildOrder) -> None:
         """Wait for frames. This cannot be cancelled, because it is not known which job runs."""
         with trio.move_on_after(max(0.0, order.start_by - now()), shield=True):
             await trio.lowlevel.wait_readable(self._from_child.fileno())
         order.may_start_more = now() <= order.start_by
         self._read(_READ_BYTES if order.may_start_more else _PIPE_BYTES_MAX)
 
-    async def _read_during_last_job(self, order: Order) -> None:
+    async def _read_during_last_job(self, order: ChildOrder) -> None:
         """Wait for frames, and check each second that the process is alive. If C code has forked
         it, the pipe stays open after its death."""
         with trio.move_on_at(min(order.timeout_at, trio.current_time() + _EXIT_SECONDS)) as waiting:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import math
 import sys
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 import trio
 
@@ -120,21 +120,21 @@ class Executor:
 
     async def _body_in_thread(
         self, task: RegisteredTask, grant: JobGrant, packed: bytes, watch: StepWatch, lost: Lost
-    ) -> Any:
+    ) -> object:
         code = code_of(task)._replace(lost=lost, observer=noting(watch.note_of_thread), abandon=watch.abandon)
         function = body_function(task.host, code, grant, self._gateway or task.host.gateway())
         args, kwargs = typed_arguments(task.function, *decode_call(packed))  # A run may change them.
         return await self._run_in_thread(partial(function, *args, **kwargs))
 
-    async def _answer_child(self, stopping: StopState, request: Any) -> Any:
+    async def _answer_child(self, stopping: StopState, request: object) -> object:
         """Answer a request of a worker process. The worker itself answers whether it is shutting
         down, and passes other requests on."""
         if request == IS_SHUTTING_DOWN:
             return ["value", stopping.is_shutting_down]
         return await self._answer_request(request)
 
-    async def _run_on_asyncio(self, task: RegisteredTask, start: Callable[[], Any]) -> Any:
-        async def attempt() -> Any:
+    async def _run_on_asyncio(self, task: RegisteredTask, start: Callable[[], Awaitable[object]]) -> object:
+        async def attempt() -> object:
             call = _call(start)
             async with django_request_scope():
                 return await (watch_steps(task.name, call) if self._asyncio_loop.is_borrowed else call)
@@ -143,11 +143,11 @@ class Executor:
             return await self._asyncio_loop.run(partial(with_own_connections, task.name, attempt))
         return await self._asyncio_loop.run(attempt)
 
-    async def _run_in_thread(self, call: Callable[[], Any]) -> Any:
+    async def _run_in_thread(self, call: Callable[[], object]) -> object:
         """Call a sync task in a thread. A thread cannot be killed: if the job is stopped, the
         thread can read `current_job.is_cancelled`, and its result is dropped."""
 
-        def attempt() -> Any:
+        def attempt() -> object:
             try:
                 return call()
             finally:
@@ -179,5 +179,5 @@ def _add_notes(job: GrantedJob, notes: Notes | StepNote) -> None:
         job.context().journal.add(notes)
 
 
-async def _call(start: Callable[[], Any]) -> Any:
+async def _call(start: Callable[[], Awaitable[object]]) -> object:
     return await start()

@@ -32,7 +32,7 @@ from quorker.values.failure import Failure, error_line, qualified_name, timed_ou
 from quorker.worker.app_loading import AppSetup
 from quorker.worker.backlog import Run
 from quorker.worker.child_protocol import ChildCall, pack_frame
-from quorker.worker.children import AnswerRequest, Child, Done, NoOutcome, OnNotes, Order
+from quorker.worker.children import AnswerRequest, Child, ChildOrder, Done, NoOutcome, OnNotes
 from quorker.worker.databases import SharedConnections
 from quorker.worker.watchdog import Watchdog
 from quorker.worker.watchdog_process import now
@@ -166,7 +166,7 @@ class ChildPool:
         """
         if (module := (call.module_name, call.module_file)) not in child.loaded:
             self._watchdog.watch(child.group, math.inf)
-            await child.send_order(pack_frame("load", module, self._describe_app()), Order())
+            await child.send_order(pack_frame("load", module, self._describe_app()), ChildOrder())
             if isinstance(loaded := await self._outcome(child, call, answer_request, on_notes), Failure):
                 return _import_failed(call, loaded) if child.is_alive else loaded
             child.loaded.add(module)
@@ -177,7 +177,7 @@ class ChildPool:
         )
         following = [] if run is None else run.extend(JobGrant(*call.grant), count_max - 1)
         timeout += RUN_SECONDS if following else 0.0
-        order = Order(trio.current_time() + timeout, run, now() + RUN_SECONDS)
+        order = ChildOrder(trio.current_time() + timeout, run, now() + RUN_SECONDS)
         self._watchdog.watch(child.group, timeout)
         await child.send_order(pack_frame("run", call, following, order.start_by), order)
         return None
@@ -360,7 +360,7 @@ class ProcessStarter:
             descriptor = theirs.fileno()
             server = self._server = await Child.start(nursery, [descriptor])
         modules = [(each.name, each.file) for each in preload.modules]
-        await server.send_order(pack_frame("preload", modules, self._describe_app()), Order())
+        await server.send_order(pack_frame("preload", modules, self._describe_app()), ChildOrder())
         loaded = await server.next_outcome(preload.answer_request, lambda _: None)
         if isinstance(loaded, Failure) and loaded.kind == qualified_name(SharedConnections):
             self._preload = None
@@ -371,7 +371,7 @@ class ProcessStarter:
         if not isinstance(loaded, Done):
             why = error_line(loaded.kind, loaded.message) if isinstance(loaded, Failure) else "it died"
             raise ChildProcessError(f"the fork server could not import the app: {why}")
-        await server.send_order(pack_frame("fork", descriptor), Order())
+        await server.send_order(pack_frame("fork", descriptor), ChildOrder())
         return self._requests
 
     async def close(self) -> None:

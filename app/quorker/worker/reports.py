@@ -5,14 +5,14 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import trio
 
 from quorker.client.gateway import Submit
 from quorker.client.operations import run_operation
 from quorker.client.step_records import read_steps
-from quorker.context import JobContext, JobLogs
+from quorker.context import JobContext, JobLogSender
 from quorker.errors import ResultNotStored
 from quorker.filters import (
     Applied,
@@ -71,7 +71,7 @@ class Reports:
         gateway: WorkerGateway,
         handle: WorkerHandle,
         nursery: trio.Nursery,
-        job_logs: JobLogs,
+        job_logs: JobLogSender,
         recent: RecentJobs,
         has_more_work: Callable[[], bool],
     ) -> None:
@@ -138,7 +138,7 @@ class Reports:
 
 
 async def call_applied_hooks(
-    chain: FilterChain, job: JobContext, outcome: Outcome, value: Any, error: QuorkerError | None
+    chain: FilterChain, job: JobContext, outcome: Outcome, value: object, error: QuorkerError | None
 ) -> None:
     """Call the `applied` hooks. For a failed job, `value` is the state that the store has given
     it."""
@@ -208,12 +208,12 @@ class ReportReply:
     ) -> None:
         self.arrived = arrived
         self._gateway = gateway
-        self.value: Any = None
+        self.value: object = None
         self.error: QuorkerError | None = None
         self._grant = grant
         self._outcome = outcome
 
-    def set(self, value: Any, error: QuorkerError | None) -> None:
+    def set(self, value: object, error: QuorkerError | None) -> None:
         """Take the reply of the store. For a failed job, `value` is its new state."""
         self.value, self.error = value, error
         grant = self._grant

@@ -13,7 +13,7 @@ import math
 from collections.abc import Awaitable, Callable, Generator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from contextvars import Context, copy_context
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias, TypeVar, cast
 
 import trio
 
@@ -23,6 +23,7 @@ from quorker.durable.runner import RunEnded
 from quorker.values.failure import Failure, describe, exception_of
 from quorker_core.jobs.commands.catalogue import Command
 
+T = TypeVar("T")
 GRACE_SECONDS: Final = 1.0
 """A step gets this long after its timeout to end by itself, which saves its process."""
 PROCESS_DIED: Final = "WorkerProcessDied"
@@ -120,7 +121,7 @@ class StepWatch:
         return lost
 
 
-async def run_watched(start: Callable[[StepWatch, Lost], Awaitable[Any]], job: StopState) -> Any:
+async def run_watched(start: Callable[[StepWatch, Lost], Awaitable[T]], job: StopState) -> T:
     """Run a sync body with `start`, and again whenever a step was lost. Return its outcome."""
     lost: Lost = {}
     while True:
@@ -135,4 +136,4 @@ async def run_watched(start: Callable[[StepWatch, Lost], Awaitable[Any]], job: S
         if watch.report is not None:
             raise RunEnded(watch.report)
         if not lost:
-            return outcome
+            return cast("T", outcome)

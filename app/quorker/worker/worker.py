@@ -15,7 +15,7 @@ from typing import Final
 
 import trio
 
-from quorker.context import JobContext, JobLogs, job_context
+from quorker.context import JobContext, JobLogSender, job_context
 from quorker.filters import Delete, Fail, FilterChain, GiveBack, Outcome, Succeed
 from quorker.jobs import Parent
 from quorker.options import WorkerSettings
@@ -95,7 +95,7 @@ async def serve_jobs(
     Tasks that ignore their cancellation keep running, and stay in `running` of the worker.
     """
     connection = gateway.connection
-    job_logs = JobLogs(connection.submit_nowait)
+    job_logs = JobLogSender(connection.submit_nowait)
     worker = Worker(gateway, app, executor, job_logs, settings)
     queues = app.task_queues if settings.queues is None else settings.queues
     tasks = () if settings.is_alone else _task_names(app.tasks)
@@ -149,7 +149,7 @@ class Worker:
         gateway: WorkerGateway,
         app: AppHost,
         executor: RunsAttempts,
-        job_logs: JobLogs,
+        job_logs: JobLogSender,
         settings: WorkerSettings,
     ) -> None:
         self.counts = WorkerCounts()

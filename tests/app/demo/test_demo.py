@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from quorker.cli import main
-from quorker.demo.ledger import Ending, Execution, Ledger, read_ledger
+from quorker.demo.ledger import DemoLedger, Ending, Execution, read_ledger
 from quorker.demo.verdict import Kill, judge
 from quorker_core.errors import EXIT_OK
 
@@ -110,7 +110,7 @@ class Job:
 
 
 def test_ledger_records_runs_and_their_endings(tmp_path: Path) -> None:
-    ledger = Ledger(str(tmp_path), 3)
+    ledger = DemoLedger(str(tmp_path), 3)
     with ledger.execution(Job("A", 1, 1)):
         pass
     with pytest.raises(ValueError, match="x"), ledger.execution(Job("A", 2, 2)):

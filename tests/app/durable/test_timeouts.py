@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from quorker.durable.timeouts import call_interrupted
-from quorker.worker.child import Pipe
+from quorker.worker.child import WorkerPipe
 from quorker.worker.child_protocol import pack_frame
 
 
@@ -21,7 +21,7 @@ def test_timeout_does_not_cut_a_frame_to_the_worker():
             received.append(len(first + file.read()))
 
     def send_and_wait():
-        Pipe(read_fd, write_fd).send("request", payload)
+        WorkerPipe(read_fd, write_fd).send("request", payload)
         threading.Event().wait(60)
 
     (reader := threading.Thread(target=interrupt_and_read)).start()

@@ -11,7 +11,7 @@ import trio
 from quorker.context import enter_job, timeout_seconds
 from quorker.durable.runner import durable_function
 from quorker.tasks import RegisteredTask
-from quorker.testing.faults.caller import Caller, LostProcess, Process, Strikes
+from quorker.testing.faults.caller import Caller, LostProcess, SimulatedProcess, Strikes
 from quorker.testing.faults.plan import call_text
 from quorker.values.failure import Failure, timed_out
 from quorker.values.folders import load
@@ -34,7 +34,7 @@ class GreenletExecutor:
 
     run_on_asyncio = None
 
-    def __init__(self, run: AttemptObserver, process: Process, result_bytes_max: int) -> None:
+    def __init__(self, run: AttemptObserver, process: SimulatedProcess, result_bytes_max: int) -> None:
         self._run = run
         self._process = process
         self._result_bytes_max = result_bytes_max

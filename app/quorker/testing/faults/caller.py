@@ -32,14 +32,14 @@ from quorker.testing.faults.plan import (
     error_at,
     fault_text,
 )
-from quorker.testing.faults.story import Event, Story, Who, user_line
+from quorker.testing.faults.story import RunStory, StoryLine, Who, user_line
 from quorker.testing.memory_gateway import MemoryGateway, enter_worker_process
 from quorker_transport.member.memory import MemoryConnection
 
 T = TypeVar("T")
 
 
-class Died(BaseException):
+class ProcessDied(BaseException):
     """This exception stops the user code of a simulated process that has died."""
 
 
@@ -47,7 +47,7 @@ class LostProcess(BaseException):
     """Raised when the job's worker process has died, while its worker lives on."""
 
 
-class Process:
+class SimulatedProcess:
     """Represents a simulated worker or web server. `scope` is cancelled when the process dies, and
     `ahead_ms` is how far its wall clock is ahead."""
 
@@ -70,10 +70,10 @@ class Strikes(Protocol):
     """Describes what a `Caller` needs from the simulation: choosing faults, recording events and
     stopping the run."""
 
-    story: Story
+    story: RunStory
 
     def fault_at(self, caller: Caller, when: When, what: str, subject: Subject | None) -> str: ...
-    def heal_later(self, process: Process, seconds: float) -> None: ...
+    def heal_later(self, process: SimulatedProcess, seconds: float) -> None: ...
     def refuse(self, why: str) -> NoReturn: ...
     def check(self) -> None: ...
     def overtake(self) -> None: ...
@@ -86,7 +86,7 @@ class Caller:
     """Runs the user code of one attempt or one web request, and injects faults into it. `label`
     shows the call, such as `charge(7, 20)`. `job` is the id of the job, or "" for a web request."""
 
-    def __init__(self, run: Strikes, process: Process, label: str, task: str, job: str = "") -> None:
+    def __init__(self, run: Strikes, process: SimulatedProcess, label: str, task: str, job: str = "") -> None:
         self.run = run
         self.process = process
         self.label = label
@@ -106,7 +106,7 @@ class Caller:
     # ------------------------------------------------------------------ its points
 
     @contextmanager
-    def observed(self, what: str, subject: Subject) -> Generator[Event]:
+    def observed(self, what: str, subject: Subject) -> Generator[StoryLine]:
         """Record a call to an external service or the store, and inject the planned faults before
         and after the call."""
         self.reach("before", what, subject)
@@ -120,10 +120,10 @@ class Caller:
         self.reach("after", what, subject)
 
     def reach(self, when: When, what: str = "", subject: Subject | None = None) -> None:
-        """Mark a point at which a fault may be injected. Raises `Died`, or an error that the real
-        call might raise."""
+        """Mark a point at which a fault may be injected. Raises `ProcessDied`, or an error that the
+        real call might raise."""
         if self.is_dead:
-            raise Died
+            raise ProcessDied
         fault = self.run.fault_at(self, when, what, subject)
         if fault:
             text = fault_text(fault, when, what or f"of {self.label}", subject)
@@ -140,12 +140,12 @@ class Caller:
                 self._pause(SLOW_SECONDS)
             case "dies":
                 self.process.die()
-                raise Died
+                raise ProcessDied
             case "shuts down":
                 self._shut_down()
             case "loses its process":
                 self._is_killed = self._has_lost_process = True
-                raise Died
+                raise ProcessDied
             case "is cut off" | "freezes":
                 self.process.connection.cut()
                 self.run.heal_later(self.process, FROZEN_SECONDS)
@@ -168,7 +168,7 @@ class Caller:
 
         wait(pause, self._on_trio)
         if self.is_dead:
-            raise Died
+            raise ProcessDied
 
     # ------------------------------------------------------------------ what it waits for
 
@@ -183,12 +183,12 @@ class Caller:
     def wait(self, step: Callable[[], Awaitable[T]]) -> T:
         """Await `step` in sync code. If the worker stops the job, its process is killed."""
         if self.is_dead:
-            raise Died
+            raise ProcessDied
         try:
             return wait(step, self._on_trio)
         except trio.Cancelled:
             self._is_killed = True
-            raise Died from None
+            raise ProcessDied from None
 
     def sleep(self, seconds: float) -> None:
         """Sleep in simulated time. This method replaces `time.sleep` in user code."""
@@ -249,7 +249,7 @@ class Caller:
             """Sleep for the asyncio loop. Cancelling the job cancels its asyncio task, which may
             then clean up."""
             if self.is_dead:
-                raise Died
+                raise ProcessDied
             if seconds is None:
                 self.run.refuse(
                     f"{self.label} waits for a socket, a thread or forever: replace what it calls, "

@@ -17,7 +17,7 @@ from typing import Any, Final, TypeAlias, overload
 
 from quorker.tasks import AppHost
 from quorker.testing.faults.event_loops import NO_LOOP, seeming
-from quorker.testing.faults.plan import FAULTS, Plan, Point, from_replay, to_replay
+from quorker.testing.faults.plan import FAULTS, FaultPoint, Plan, from_replay, to_replay
 from quorker.testing.faults.simulation import Simulation
 from quorker.testing.faults.story import usual_cure
 from quorker.testing.faults.world import World, open_world
@@ -45,7 +45,7 @@ class Tried:
 
 
 @dataclass(frozen=True, slots=True)
-class Ran:
+class RunResult:
     """The result of one run of a scenario. `error` is what the scenario raised."""
 
     plan: Plan
@@ -135,13 +135,13 @@ class Explorer:
             further += one_more_fault(ran, few_of_each_group(ran.simulation.later))
         return further
 
-    def run(self, plan: Plan) -> Ran:
+    def run(self, plan: Plan) -> RunResult:
         """Run the scenario under a plan, with its logs and output hidden."""
         self._runs += 1
         with quiet():
             return self._run(plan)
 
-    def _run(self, plan: Plan) -> Ran:
+    def _run(self, plan: Plan) -> RunResult:
         __tracebackhide__ = True
         error: BaseException | None = None
         opening = open_world(self._app, plan, self._workers, self._seen)
@@ -152,9 +152,9 @@ class Explorer:
                 raise
             except BaseException as raised:  # noqa: BLE001  # pytest.fail raises no `Exception`
                 error = raised
-        return Ran(plan, simulation, error)
+        return RunResult(plan, simulation, error)
 
-    def require(self, ran: Ran) -> None:
+    def require(self, ran: RunResult) -> None:
         """Raise the error of a failed run, after repeating the run with logs and with as few faults
         as possible. Raises `ConfigurationError` if a passing run never reached a planned fault."""
         __tracebackhide__ = True
@@ -172,7 +172,7 @@ class Explorer:
         error.add_note(report(again if again.error else smallest, number, is_steady=again.error is not None))
         raise error
 
-    def _smallest(self, ran: Ran) -> Ran:
+    def _smallest(self, ran: RunResult) -> RunResult:
         for left_out in ran.plan if len(ran.plan) > 1 else ():
             fewer = self.run({name: fault for name, fault in ran.plan.items() if name != left_out})
             if fewer.error is not None:
@@ -180,7 +180,7 @@ class Explorer:
         return ran
 
 
-def report(ran: Ran, number: int, *, is_steady: bool) -> str:
+def report(ran: RunResult, number: int, *, is_steady: bool) -> str:
     """Return the failure report of a run: its events, the usual fix, and how to replay it."""
     events = ran.simulation.story.events
     struck = sum(event.kind == "fault" for event in events)
@@ -194,14 +194,14 @@ def report(ran: Ran, number: int, *, is_steady: bool) -> str:
     return "\n".join(lines)
 
 
-def one_more_fault(ran: Ran, points: Sequence[Point]) -> list[Plan]:
+def one_more_fault(ran: RunResult, points: Sequence[FaultPoint]) -> list[Plan]:
     """Return the plans that add a fault at one of these points to the run, the simplest first."""
     return [{**ran.plan, point.name: fault} for fault in FAULTS for point in points if point.allows(fault)]
 
 
-def few_of_each_group(points: Sequence[Point]) -> list[Point]:
+def few_of_each_group(points: Sequence[FaultPoint]) -> list[FaultPoint]:
     """Sample the points of each loop: its first two iterations, the middle one and the last."""
-    groups: dict[str, list[Point]] = {}
+    groups: dict[str, list[FaultPoint]] = {}
     for point in points:
         groups.setdefault(point.group, []).append(point)
     chosen = {

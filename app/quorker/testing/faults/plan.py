@@ -65,7 +65,7 @@ def error_at(when: When, what: str, subject: Subject | None) -> Exception:
     return TimeoutError(f"{what}: no answer")
 
 
-class Point(NamedTuple):
+class FaultPoint(NamedTuple):
     """Describes a point in user code where a fault can be injected. Its `name` is unique in the
     run, and its `group` is the same for all iterations of a loop. `place` is the kind of point, as
     listed in the values of `FAULTS`."""

@@ -24,10 +24,10 @@ from quorker.runtime.loop_choice import enter_internal_loop
 from quorker.tasks import AppHost
 from quorker.testing.draining import TestingStopped
 from quorker.testing.faults.attempts import GreenletExecutor
-from quorker.testing.faults.caller import Caller, Died, Process, here
+from quorker.testing.faults.caller import Caller, ProcessDied, SimulatedProcess, here
 from quorker.testing.faults.event_loops import NO_LOOP, replaced, seeming, virtual_time
-from quorker.testing.faults.plan import LEASE_SECONDS, Plan, Point, Subject, When, call_text, place_of
-from quorker.testing.faults.story import Story, is_called_by_user, user_line
+from quorker.testing.faults.plan import LEASE_SECONDS, FaultPoint, Plan, Subject, When, call_text, place_of
+from quorker.testing.faults.story import RunStory, is_called_by_user, user_line
 from quorker.testing.memory_gateway import MemoryGateway
 from quorker.values.failure import sole_member
 from quorker.worker.worker import serve_jobs
@@ -83,9 +83,9 @@ class Simulation:
 
     def __init__(self, app: AppHost, plan: Plan, workers: int) -> None:
         self.memory = MemoryStore()
-        self.story = Story(lambda: self._ms)
-        self.points: list[Point] = []
-        self.later: list[Point] = []  # those after the last fault
+        self.story = RunStory(lambda: self._ms)
+        self.points: list[FaultPoint] = []
+        self.later: list[FaultPoint] = []  # those after the last fault
         self.unstruck = dict(plan)
         self.checks: list[Callable[[], object]] = []
         self.any_time_calls: list[Request] = []
@@ -96,7 +96,7 @@ class Simulation:
         self._numbers = {"worker": count(1), "web": count(1)}
         self._ms = 0
         self._running: set[Caller] = set()
-        self._processes: list[Process] = []
+        self._processes: list[SimulatedProcess] = []
         self._refusal: BaseException | None = None
         self._nursery: trio.Nursery
 
@@ -109,7 +109,7 @@ class Simulation:
         name += f" #{self._times_seen[name]}" if self._times_seen[name] > 1 else ""
         group = f"{caller.task}: {when} {ARGUMENTS.sub('', what)} {user_line()}"
         self.points.append(
-            Point(name, group, place_of(when, subject), caller.has_process, bool(self.any_time_calls))
+            FaultPoint(name, group, place_of(when, subject), caller.has_process, bool(self.any_time_calls))
         )
         if name not in self.unstruck:
             self.later.append(self.points[-1])
@@ -117,7 +117,7 @@ class Simulation:
         self.later.clear()
         return self.unstruck.pop(name)
 
-    def heal_later(self, process: Process, seconds: float) -> None:
+    def heal_later(self, process: SimulatedProcess, seconds: float) -> None:
         """Reconnect a process later. Its code resumes first, before its connection notices that
         jobs were lost."""
 
@@ -142,11 +142,11 @@ class Simulation:
             Context().run(call)
         except BaseException as error:  # noqa: BLE001  # raised again by `run`
             self._stop(error)
-            raise Died from None
+            raise ProcessDied from None
 
     def refuse(self, why: str) -> NoReturn:
         self._stop(TestingStopped(why))
-        raise Died
+        raise ProcessDied
 
     def check(self) -> None:
         """Call the checks that `World.always` registered, and end the run with the first error that
@@ -156,7 +156,7 @@ class Simulation:
                 each()
         except BaseException as error:  # noqa: BLE001  # raised again by `run`
             self._stop(error)
-            raise Died from None
+            raise ProcessDied from None
 
     def _stop(self, error: BaseException) -> None:
         self._refusal = self._refusal or error
@@ -263,11 +263,11 @@ class Simulation:
 
     # ------------------------------------------------------------------ processes
 
-    def _start_process(self, kind: str) -> Process:
+    def _start_process(self, kind: str) -> SimulatedProcess:
         name = f"{kind} {next(self._numbers[kind])}"
         connection = self.memory.connect(name, int(LEASE_SECONDS * 1000))
         gateway = MemoryGateway(self.memory, connection, RunsJobs(True, lambda: None))
-        self._processes.append(Process(name, connection, gateway))
+        self._processes.append(SimulatedProcess(name, connection, gateway))
         return self._processes[-1]
 
     async def _keep_worker(self) -> None:

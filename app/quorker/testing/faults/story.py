@@ -31,7 +31,7 @@ class Who(NamedTuple):
 
 
 @dataclass(slots=True)
-class Event:
+class StoryLine:
     """Holds one line of a simulated run's report. `place` is the line of user code that caused the
     event, or ""."""
 
@@ -51,15 +51,15 @@ class Event:
         return f"{text:<70}  {self.place}".rstrip()
 
 
-class Story:
+class RunStory:
     """The events of one run, oldest first. `now_ms` reads its clock."""
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
-        self.events: list[Event] = []
+        self.events: list[StoryLine] = []
         self._now_ms = now_ms
 
-    def record(self, who: Who, kind: Kind, text: str, place: str = "") -> Event:
-        event = Event(self._now_ms(), who, kind, text, place)
+    def record(self, who: Who, kind: Kind, text: str, place: str = "") -> StoryLine:
+        event = StoryLine(self._now_ms(), who, kind, text, place)
         self.events.append(event)
         return event
 
@@ -113,7 +113,7 @@ CLOCK: Final = "measure with time.monotonic(), and let delays and expiry times o
 REPEAT: Final = "make each step safe to repeat, and mark the work as done last."
 
 
-def usual_cure(events: Sequence[Event]) -> str:
+def usual_cure(events: Sequence[StoryLine]) -> str:
     """Return the most specific advice that fits these events."""
     last = [event for event in events if event.kind == "fault"][-1]
     if "clock" in last.text:
@@ -132,12 +132,12 @@ def usual_cure(events: Sequence[Event]) -> str:
     return RETRY if "is lost" in last.text else REPEAT
 
 
-def is_write(event: Event) -> bool:
+def is_write(event: StoryLine) -> bool:
     """Return whether a call looks like a write. A call that returns a value is taken for a read."""
     return event.kind == "enqueue" or (event.kind == "call" and " -> " not in event.text)
 
 
-def repeated(events: Sequence[Event]) -> Iterator[Event]:
+def repeated(events: Sequence[StoryLine]) -> Iterator[StoryLine]:
     """Yield the events that repeat what the same job or request has done before."""
     seen: set[tuple[str, str]] = set()
     for event in filter(is_write, events):
@@ -146,7 +146,7 @@ def repeated(events: Sequence[Event]) -> Iterator[Event]:
         seen.add((event.who.job, event.text))
 
 
-def late(events: Sequence[Event]) -> Iterator[Event]:
+def late(events: Sequence[StoryLine]) -> Iterator[StoryLine]:
     """Yield the events of attempts that continue after a newer attempt of the same job has
     started."""
     newest: dict[str, int] = {}

@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final, NamedTuple
 
 from quorker.client.gateway import Request, Submit, TakeLock, WaitFinished, async_library
-from quorker.client.lock_requests import Held
+from quorker.client.lock_requests import GrantedLock
 from quorker.testing.faults.caller import Caller, here
 from quorker.testing.faults.plan import call_text
 from quorker.testing.memory_gateway import MemoryGateway
@@ -54,16 +54,16 @@ def _class_of(watched: Any) -> object:
     return watched._quorker.real.__class__
 
 
-class Watched:
+class WatchedProxy:
     """A proxy for `target`, at whose calls faults can strike. Reports call it `name`."""
 
     __class__: Any = property(_class_of)  # for isinstance
 
     def __init__(self, target: Any, name: str) -> None:
-        object.__setattr__(self, "_quorker", Target(target, name, threading.get_ident()))
+        object.__setattr__(self, "_quorker", WatchedObject(target, name, threading.get_ident()))
 
     def __getattr__(self, attribute: str) -> Any:
-        target: Target = self._quorker
+        target: WatchedObject = self._quorker
         value = getattr(target.real, attribute)
         if not callable(value) or inspect.isclass(value) or attribute in CLEAN_UPS:
             return value
@@ -78,12 +78,12 @@ class Watched:
         setattr(self._quorker.real, attribute, value)
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
-        target: Target = self._quorker
+        target: WatchedObject = self._quorker
         return target.observe(call_text(target.name, args, kwargs), target.real, *args, **kwargs)
 
 
-class Target(NamedTuple):
-    """The object behind a `Watched` proxy, with the only `thread` that may call it."""
+class WatchedObject(NamedTuple):
+    """The object behind a `WatchedProxy` proxy, with the only `thread` that may call it."""
 
     real: Any
     name: str
@@ -152,11 +152,11 @@ def _pass_on(method: str, function: Callable[..., Any]) -> None:
         return function(self._quorker.real, *args)
 
     def observed(self: Any, *args: Any) -> Any:
-        target: Target = self._quorker
+        target: WatchedObject = self._quorker
         return target.observe(_TEXTS[method].format(target.name, *args), function, target.real, *args)
 
     setattr(PerProcess, method, call)
-    setattr(Watched, method, observed if method in _TEXTS else call)
+    setattr(WatchedProxy, method, observed if method in _TEXTS else call)
 
 
 for _method, _function in _SPECIAL.items():
@@ -191,7 +191,7 @@ class WorldGateway:
     def now_wt(self) -> int:
         return self._of_test.now_wt()
 
-    def why_lost(self, resource: str, held: Held) -> str:
+    def why_lost(self, resource: str, held: GrantedLock) -> str:
         return self._of_test.why_lost(resource, held)
 
     def _caller(self) -> Caller | None:

@@ -14,7 +14,7 @@ from quorker.testing.app_under_test import JobRow, Span, declare, job_rows, span
 from quorker.testing.faults.event_loops import replaced
 from quorker.testing.faults.plan import Plan
 from quorker.testing.faults.simulation import Request, RunsJobs, Simulation
-from quorker.testing.faults.watched import PerProcess, Watched, WorldGateway
+from quorker.testing.faults.watched import PerProcess, WatchedProxy, WorldGateway
 from quorker.testing.memory_gateway import MemoryGateway
 from quorker.values.checks import Duration, JobState
 from quorker_core.errors import InvalidInput
@@ -71,7 +71,7 @@ class World:
                 f"let it make a new one"
             )
         self._seen.append(fake)
-        self._places.enter_context(replaced([(owner, name, Watched(fake, name))]))
+        self._places.enter_context(replaced([(owner, name, WatchedProxy(fake, name))]))
         return fake
 
     def per_process(self, owner: Any, name: str, make: Callable[[], object]) -> None:
@@ -88,7 +88,7 @@ class World:
     def watch(self, target: T, name: str) -> T:
         """Return a proxy that injects faults into the calls to `target`. Use it for an object that
         the app gets as an argument, and pass the proxy instead."""
-        watched: Any = Watched(target, name)
+        watched: Any = WatchedProxy(target, name)
         return watched  # type: ignore[no-any-return]
 
     def always(self, check: Callable[[], object]) -> None:

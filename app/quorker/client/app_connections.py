@@ -1,0 +1,120 @@
+"""Keeps the open connections of an App, and chooses the one that a call uses.
+
+Only `is_connected` is for users. The other methods are for the modules of quorker.
+"""
+
+from __future__ import annotations
+
+import sys
+from abc import abstractmethod
+from collections.abc import Mapping
+
+from quorker.body_scope import current_body, origin_of_thread, thread_origin
+from quorker.client.gateway import Gateway, LoopGateway, inherited_gateways
+from quorker.errors import NotConnected
+from quorker.runtime.app_origin import AppIdentity, all_apps
+from quorker.runtime.django_support import connect_from_settings, is_django_project
+from quorker.runtime.flask_support import connect_in_app_context
+from quorker_transport.forks import call_in_forked_child
+
+
+class AppConnections:
+    """The part of `App` that knows its connections."""
+
+    name: str
+    identity: AppIdentity
+
+    def __init__(self) -> None:
+        self._gateways: list[Gateway] = []
+        self._left_behind = False  # Connections stayed in the parent when this process was forked.
+
+    @property
+    @abstractmethod
+    def tasks(self) -> Mapping[str, object]: ...
+
+    @property
+    def is_connected(self) -> bool:
+        """Return whether this process has an open node, client or test store. A worker process uses
+        the connection that its worker has to the cluster of this app."""
+        return bool(self._gateways) or self._inherited_gateway() is not None
+
+    def connected_cluster(self) -> str:
+        return self.gateway().cluster if self.is_connected else ""
+
+    def _inherited_gateway(self) -> Gateway | None:
+        process = inherited_gateways()
+        return None if process is None else process.gateway_of(self.identity, self.tasks)
+
+    def gateway(self) -> Gateway:
+        """Return the connection that was opened last. If there is none, open the connection of
+        Django's settings or of the current Flask app. Raises `NotConnected`.
+
+        In the body of a durable task, the returned gateway records the calls.
+        """
+        if (body := current_body.get()) is not None:
+            recording: Gateway = body.gateway_of(self)
+            return recording
+        if thread_origin.get() is not None and (origin := origin_of_thread()) is not None:
+            origin.body.on_unrecorded_call(is_repeated=origin.is_repeated)
+        if not self._gateways and self._inherited_gateway() is None:
+            connect_from_settings(self)
+            connect_in_app_context(self)
+        if self._gateways:
+            return self._gateways[-1]
+        if (inherited := self._inherited_gateway()) is None:
+            raise NotConnected(self._why_not_connected())
+        return inherited
+
+    def _why_not_connected(self) -> str:
+        if inherited_gateways() is not None:
+            return (
+                f"app {self.name!r} is not connected in this worker, and the worker's cluster knows none of its tasks, so "
+                f"it may belong to another cluster: connect it in a function for on_worker_start or on_process_start, "
+                f"or make this call inside `with app.connect(address):` of that app"
+            )
+        if self._left_behind:
+            return (
+                f"app {self.name!r} was opened before this process was forked, and its thread stayed in the parent: open it in "
+                "each process, after the fork (quorker.contrib.per_process_connection.PerProcessConnection, init_flask, or a hook of the server)"
+            )
+        if self._has_connected_twin():
+            return (
+                f"app {self.name!r} exists twice, and only the other one is connected: its module was started as a script and "
+                f"imported too. Start it from a file of its own, which imports the app"
+            )
+        if is_django_project():
+            return (
+                f"app {self.name!r} is not connected: in the setting TASKS, give its backend the option "
+                f'"open": lambda app: app.connect(address). In tests, use `with app.testing():`'
+            )
+        return (
+            f"app {self.name!r} is not connected: run this inside `with app.node(...)` (a member) or "
+            f"`with app.connect(address)` (a client); in async code, `async with`"
+        )
+
+    def _has_connected_twin(self) -> bool:
+        main = getattr(sys.modules.get("__main__"), "__dict__", {})
+        twins = [each for each in main.values() if isinstance(each, AppConnections) and each is not self]
+        return any(each.name == self.name and each.is_connected for each in twins)
+
+    def add_gateway(self, gateway: Gateway) -> None:
+        self._gateways.append(gateway)
+
+    def remove_gateway(self, gateway: Gateway) -> None:
+        self._gateways.remove(gateway)
+
+    def leave_gateways(self) -> None:
+        """Forget the connections in a forked child, because their threads stayed in the parent.
+        In-memory stores are copied by the fork, and stay usable."""
+        here = [gateway for gateway in self._gateways if not isinstance(gateway, LoopGateway)]
+        self._left_behind = len(here) < len(self._gateways)
+        self._gateways = here
+
+
+def _leave_gateways_in_child() -> None:
+    for app in all_apps():
+        if isinstance(app, AppConnections):
+            app.leave_gateways()
+
+
+call_in_forked_child(_leave_gateways_in_child)

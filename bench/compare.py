@@ -69,12 +69,11 @@ def measure_system(given: argparse.Namespace, name: str, folder: Path) -> Round:
 def repeat_disturbed(given: argparse.Namespace, rounds: list[Round]) -> bool:
     """Measure a system again where its round was disturbed. Return whether all rounds are clean."""
     for _ in range(given.repeats):
-        for index, name, reason in list(disturbed(rounds)):
-            if name in SYSTEMS:
-                print(f"repeating {name} of round {index + 1}: {reason}", flush=True)
-                with tempfile.TemporaryDirectory(prefix="quorker-bench-", dir=given.folder) as folder:
-                    rounds[index][name] = measure_system(given, name, Path(folder))
-    left = list(disturbed(rounds))
+        for index, name, reason in list(disturbed(rounds, SYSTEMS)):
+            print(f"repeating {name} of round {index + 1}: {reason}", flush=True)
+            with tempfile.TemporaryDirectory(prefix="quorker-bench-", dir=given.folder) as folder:
+                rounds[index][name] = measure_system(given, name, Path(folder))
+    left = list(disturbed(rounds, SYSTEMS))
     for index, name, reason in left:
         print(f"Do not publish these figures. {name} was disturbed in round {index + 1}: {reason}")
     return not left

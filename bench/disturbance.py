@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import suppress
 from typing import Final
 
@@ -46,10 +46,10 @@ def _foreign_seconds() -> dict[int, float]:
     return found
 
 
-def disturbed(rounds: list[Round]) -> Iterator[tuple[int, str, str]]:
+def disturbed(rounds: list[Round], systems: Container[str]) -> Iterator[tuple[int, str, str]]:
     """Yield the index of the round, the system and the reason for each disturbed measurement."""
     for index, found in enumerate(rounds):
-        for system in found:
+        for system in [each for each in found if each in systems]:
             if reason := _reason(found[system], [each[system] for each in rounds]):
                 yield index, system, reason
 

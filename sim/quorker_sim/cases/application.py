@@ -22,6 +22,9 @@ EVERYTHING: Final = (
     "chain",
     "read",
     "limit",
+    "hand-over",
+    "storage-api",
+    "retain",
 )
 WORKFLOWS: Final = (
     *8 * ("workflow",),
@@ -71,7 +74,7 @@ def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> 
             Fault(_moment(draw, case) // 2, F.UPGRADE, MS, node=node, amount=draw.below(2))
             for node in case.nodes
         ]
-    if case.voters >= 3 and not changes_members and not draw.below(3):
+    if case.voters >= 3 and not changes_members and draw.below(2):
         plan.append(draw_fault(draw, case, (F.WIPE,)))
     if changes_members:
         case = _with_spares(case)

@@ -296,10 +296,13 @@ class Actions:
             case 0:
                 self._intents.brief.add("other")
                 await run(connection, history.set_retention(ACTOR, "queue", "other", keep_ms=400))
-            case 1:
-                limits = {"max_jobs": draw.between(15, 40), "piece": draw.choice((2, 500))}
+            case 1 | 3:
+                timeline = self._program.timeline
+                nearly_full = max(8, len(timeline.jobs) - len(timeline.on_disk) + draw.between(-4, 6))
+                limits = {"max_jobs": nearly_full, "piece": draw.choice((2, 500))}
                 await run(connection, changes.set_store_limits(ACTOR, limits))
-                await trio.sleep(draw.between(100, 800) / 1000)
+                await read_findings(connection)
+                await trio.sleep(draw.between(100, 1_200) / 1000)
                 await read_findings(connection)
                 await run(connection, changes.set_store_limits(ACTOR, STORE_LIMITS))
             case 2:

@@ -50,7 +50,7 @@ def check_history(node: Node, timeline: Timeline, draw: Stream) -> None:
     for job_id, record in timeline.on_disk.items():
         may_be_gone = job_id in timeline.excused or record.expires_lt <= store.lt
         require(may_be_gone or record.number in stored, KEPT, f"n{node.node_id} lacks the record of {job_id}")
-    if stored and all(each.expires_lt > store.lt for each in stored.values()):
+    if any(each.expires_lt > store.lt for each in stored.values()):
         _compare_answers(store, archive, [*stored.values()], draw)
 
 
@@ -90,7 +90,8 @@ def _all_pages(ask: Ask, name: str, args: dict[str, Any]) -> list[Any]:
 def _queries(
     whole: JobStore, records: Sequence[Record], draw: Stream
 ) -> Iterator[tuple[str, dict[str, Any]]]:
-    some = [draw.choice(records) for _ in range(3)]
+    kept = [each for each in records if each.expires_lt > whole.lt]  # Only lists show the others.
+    some = [draw.choice(kept) for _ in range(3)]
     batch_id = draw.choice([*whole.batches] or ["none"])
     lists = {"state": some[0].state, "task": some[1].task, "tag": draw.choice(TAGS), "batch_id": batch_id}
     for field, value in lists.items():
@@ -100,7 +101,7 @@ def _queries(
     for name, record in zip(("job_journal", "job_steps", "job_signals"), some, strict=True):
         yield name, {"job_id": record.job_id}
     yield "job_results", {"job_ids": [*(each.job_id for each in some), "unknown", *[*whole.jobs][:2]]}
-    yield "batch", {"batch_id": batch_id}
+    yield from [("batch", {"batch_id": batch_id})] if kept == records else []
     yield "task_figures", {"task": draw.choice(PLAIN_TASKS)}
     yield from (("state_count", {"state": some[0].state}), ("state_counts", {}), ("tasks", {}))
     criteria: dict[str, object] = {
@@ -119,10 +120,10 @@ def _queries(
 
 async def check_size_limit(program: Program, nodes: Sequence[Node], draw: Stream) -> None:
     """Limit the history, or one queue or task of it, to about half its size."""
-    before = {node: _records(node) for node in nodes}
-    lt = max(node.replica.store.lt for node in nodes) + 10_000
+    lt = max(node.replica.store.lt for node in nodes)
+    before = {node: [each for each in _records(node) if each.expires_lt > lt] for node in nodes}
     jobs = [each for each in before[nodes[0]] if each.job_id]
-    if not jobs or any(each.expires_lt < lt for each in jobs):
+    if not jobs or any(each.expires_lt < lt + 10_000 for records in before.values() for each in records):
         return
     scope = draw.choice(("", "queue", "task"))
     name = getattr(draw.choice(jobs), scope) if scope else ""

@@ -63,7 +63,7 @@ async def _collections(storage: StorageConnection, key: str, draw: Stream) -> li
             draw.choice(_WRITES)(write, key, draw.choice(("x", "yy")))
         await write.commit()
     ttls = (storage.get_set_ttl, storage.get_list_ttl, storage.get_hash_ttl)
-    return [await read(storage, key) for read in draw.sample(_READS, 10)] + [await draw.choice(ttls)(key) > 0]
+    return [await read(storage, key) for read in _READS] + [await draw.choice(ttls)(key) > 0]
 
 
 async def _job(storage: StorageConnection, queue: str, draw: Stream) -> list[Any]:
@@ -83,6 +83,10 @@ async def _job(storage: StorageConnection, queue: str, draw: Stream) -> list[Any
     ]
     async with await storage.fetch_next_job([queue]) as fetched:
         answers += fetched.job_id == job_id, await fetched.renew(), await monitoring.fetched_count(queue)
+        answers += (
+            len(await monitoring.fetched_jobs(queue, 0, 5)),
+            await monitoring.job_details(job_id) is None,
+        )
         answers.append(await (fetched.requeue() if draw.below(2) else fetched.remove_from_queue()))
     again = await storage.try_fetch_next_job([queue])
     async with storage.create_write_transaction() as write:
@@ -114,9 +118,12 @@ async def _server(storage: StorageConnection, name: str, _: Stream) -> list[Any]
     await storage.announce_server(name, ServerContext(2, (name,)))
     await storage.heartbeat(name)
     monitoring = storage.monitoring
-    for page in (monitoring.succeeded_jobs, monitoring.processing_jobs, monitoring.scheduled_jobs):
-        await page(0, 3)  # These show the jobs of others, so they are not compared.
+    for state in ("succeeded", "processing", "scheduled", "awaiting", "failed", "deleted"):
+        await getattr(monitoring, f"{state}_jobs")(0, 3)  # Jobs of others are not compared.
+    for state in ("succeeded_list", "processing", "scheduled", "awaiting", "failed", "deleted_list"):
+        await getattr(monitoring, f"{state}_count")()
     await monitoring.statistics()
+    await monitoring.queues()
     await monitoring.counts_by_hour("succeeded")
     listed = [name in str(await monitoring.servers())]
     await storage.remove_server(name)

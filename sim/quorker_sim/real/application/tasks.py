@@ -72,7 +72,8 @@ async def _check_parent(attempt: Attempt, parent_id: str) -> None:
 async def _wait_for_child(attempt: Attempt) -> None:
     program, name = attempt.program, f"{attempt.call.name}/{attempt.token}"
     program.has_lent_slots = True
-    child = program.ledger.features.call(name, "plain", NOT_FOR_CHILDREN, attempt.call.tenant)
+    late = {"delay": CHILD_SECONDS - 0.1} if attempt.call.work_ms > 20 else {}
+    child = program.ledger.features.call(name, "plain", NOT_FOR_CHILDREN, attempt.call.tenant, **late)
     with suppress(QuorkerError):
         await (await program.prepare(child).aenqueue()).aresult(CHILD_SECONDS)
 

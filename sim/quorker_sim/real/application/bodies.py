@@ -367,7 +367,7 @@ class Body:
         ):
             child = timeline.jobs[job_id]
             with self._attempt.program.process.judging():
-                is_true = any(each.name == state for each in child.history)
+                is_true = any(each.name == state for each in child.states)
                 require(
                     is_true, RECORDED, f"{self._attempt.job_id} gets {error!r}, but {job_id} is {child.state}"
                 )

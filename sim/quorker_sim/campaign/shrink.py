@@ -15,7 +15,8 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from quorker_sim.cases.case import Case, ClockKnobs, CustomStep, Fault, JobsKnobs, NetworkKnobs, Op, Trap
 from quorker_sim.cases.limits import OF_MEMBERSHIP, is_meaningful
-from quorker_sim.runs.cluster import Report, run_case
+from quorker_sim.cases.report import Report
+from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import key
 

@@ -26,8 +26,8 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.data import slots_of
 from quorker_sim.cases.fault_rules import rule_of, why_idle
+from quorker_sim.cases.steadiness import obstacle
 from quorker_sim.cases.units import FRACTION, duration_text
-from quorker_sim.runs.steady import obstacle
 from quorker_sim.world.kernel import MS
 
 SECTOR_BYTES: Final = 512

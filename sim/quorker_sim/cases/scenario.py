@@ -24,10 +24,9 @@ from quorker_sim.cases.coverage import NOTED
 from quorker_sim.cases.data import Table, from_table, slots_of, to_table
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.oracle_names import ORACLES
+from quorker_sim.cases.report import Report
 from quorker_sim.cases.simulation_files import moved
 from quorker_sim.cases.units import BadValue, duration_ns, duration_text, is_list
-from quorker_sim.mutants.catalogue import mutant_named
-from quorker_sim.runs.cluster import Report
 
 SUFFIX: Final = ".toml"
 REPEATED: Final = ("plan", "ops", "custom")
@@ -157,7 +156,7 @@ def parse(text: str, where: str = "scenario", name: str = "unnamed") -> Scenario
     if "first" in given.get("seeds", {}) and case.seed != heading.seeds.first:
         raise InvalidInput(f"{where}.seeds.first: {heading.seeds.first} differs from `seed`, {case.seed}")
     check_case(case, where)
-    for problem in _problems(heading, where, has_own_oracles=bool(case.simulation)):
+    for problem in _problems(heading, has_own_oracles=bool(case.simulation)):
         raise InvalidInput(f"{where}.{problem}")
     if not {*table} - SAYS_NOTHING:
         raise InvalidInput(f"{where}: this scenario tests nothing: add `[[plan]]`, `[[ops]]` or other keys")
@@ -180,7 +179,7 @@ def _shape(item: tuple[str, Any]) -> int:
     return 1 if isinstance(value, dict) else 2 * (isinstance(value, list) and key != "sometimes")
 
 
-def _problems(heading: Heading, where: str, *, has_own_oracles: bool) -> Iterator[str]:
+def _problems(heading: Heading, *, has_own_oracles: bool) -> Iterator[str]:
     expect, count = heading.expect, heading.seeds.count
     fails = expect.outcome is ExpectedOutcome.VIOLATION
     if fails and not expect.oracle:
@@ -191,8 +190,6 @@ def _problems(heading: Heading, where: str, *, has_own_oracles: bool) -> Iterato
         yield 'expect: a mutant goes with outcome = "pass", which is that of runs without it'
     if expect.oracle and expect.oracle not in ORACLES and not has_own_oracles:
         yield f"expect.oracle: {expect.oracle!r} is not allowed; one of: {', '.join(ORACLES)}"
-    if expect.mutant:
-        mutant_named(expect.mutant, f"{where}.expect.mutant")
     for what in heading.sometimes:
         if what not in NOTED:
             near = ", ".join(sorted(get_close_matches(what, NOTED, n=3, cutoff=0.4))) or "nothing"

@@ -29,6 +29,7 @@ from quorker_sim.cases.expansion_faults import draw_fault
 from quorker_sim.cases.fault_rules import rule_of, without_idle_faults
 from quorker_sim.cases.limits import check_case, check_fault, checked_seed
 from quorker_sim.cases.replay import PREFIX, case_of, replay_line, token_of
+from quorker_sim.cases.report import Report
 from quorker_sim.cases.scenario import Scenario, load, save
 from quorker_sim.cases.simulation_files import import_variable, reference_to
 from quorker_sim.custom.director import Part, named
@@ -36,7 +37,7 @@ from quorker_sim.custom.handles import ClientCall, fault_kind
 from quorker_sim.custom.on_machine import MachineRun, machine_case
 from quorker_sim.custom.parts import CustomFault, Workload
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.runs.cluster import Report, report_of, report_of_real
+from quorker_sim.runs.cluster import report_of, report_of_real
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.explain import EVENTS_MAX, explain, outline
 from quorker_sim.stories.story import RUN, Kind, Story

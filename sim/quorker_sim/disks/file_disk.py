@@ -26,9 +26,9 @@ from quorker_sim.cases.case import DiskKnobs
 from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem, Image
 from quorker_sim.disks.disk import DurableLog, LogDisk
 from quorker_sim.disks.storage_ledger import NO_SNAPSHOT, Held, Ledger, held_by
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.world.kernel import MS, Call, Kernel
 from quorker_sim.world.randomness import key, mix
+from quorker_sim.world.violation import Violation
 
 SEAL_AFTER_NS: Final = 50 * MS
 FULL_PAUSE_NS: Final = 5 * MS  # before a write without space is retried

@@ -21,12 +21,13 @@ from quorker_core.raft.effects import Role
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import replay_line
+from quorker_sim.cases.report import Report
 from quorker_sim.cases.scenario import Scenario, judge, load
 from quorker_sim.cases.sizes import resized
 from quorker_sim.cases.units import BadValue, duration_ns, duration_text
 from quorker_sim.experiments.views import ClusterView, NodeView, view_of
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.runs.cluster import BUGS, Report, build, collection_paused, run_case
+from quorker_sim.runs.cluster import BUGS, build, collection_paused, run_case
 from quorker_sim.stories.story import Event, Kind, Story
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import Call

@@ -191,7 +191,7 @@ class FileFaults(Faults):
 
     def _record_damage(self, node: Host, what: str) -> None:
         self._world.note("disk damaged")
-        node.record_event(Kind.NOTE, f"has a damaged disk: {what}")
+        node.observer.tell(Kind.NOTE, f"has a damaged disk: {what}")
 
 
 def _files_of(node: Host) -> FileDisk:

@@ -3,7 +3,8 @@
 It obeys the four rules of `quorker_core.raft.effects`, and is otherwise as unhelpful as a machine
 can be: it crashes between any two effects, freezes, restarts within a millisecond and writes
 slowly. A crash drops the core and all memory; the disk decides what it keeps. `node` runs bare Raft
-members, `replica_node` members with a job store. Twin of `quorker_transport.member.driver`.
+members, `member_node` members with clients. It tells its `observer` about each step, and judges
+nothing itself. Twin of `quorker_transport.member.driver`.
 """
 
 from __future__ import annotations
@@ -13,26 +14,18 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 from quorker_core.raft import effects as e
-from quorker_core.raft import invariants
 from quorker_core.raft.config import RaftConfig
 from quorker_core.raft.core import Raft
-from quorker_core.raft.messages import DataLoss, InstallSnapshot, NodeId, SnapshotMeta, VoteResponse
+from quorker_core.raft.messages import InstallSnapshot, NodeId, SnapshotMeta, VoteResponse
 from quorker_sim.cases.case import DURABLE, PERSIST_ISSUED, RELEASED, Point, RaftKnobs
 from quorker_sim.disks.disk import LogDisk
+from quorker_sim.members.observer import Observer
 from quorker_sim.members.world import World
-from quorker_sim.network.recording import inbox_for
-from quorker_sim.oracles.bookkeeping import check_windows
-from quorker_sim.oracles.checks import Violation
-from quorker_sim.stories.story import NEMESIS, Kind
-from quorker_sim.stories.trace import What
-from quorker_sim.stories.words import conf_words, persist_words
+from quorker_sim.stories.story import Kind
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import MS, Call
+from quorker_sim.world.kernel import MS, Call, ignore
 from quorker_sim.world.naming import name_of
 
-FLUSHED: Final = int(What.DURABLE)
-ROLE_CODES: Final = {role: code for code, role in enumerate(e.Role)}
-AT_ONCE_NS: Final = 5 * MS  # a restart that no other member notices
 NO_TIMER: Final = 1 << 62  # later than any deadline
 ANNOUNCING: Final = 1 << 62  # above any commit index
 AT_SENDING: Final = frozenset({Point.BEFORE_SEND, Point.AFTER_SEND, Point.VOTED})
@@ -49,28 +42,23 @@ class Host(ABC):
         self.id = node_id
         self._kernel = world.kernel
         self._network = world.network
-        self._oracles = world.oracles
-        self._seen = world.oracles.seen[node_id]
-        self._story = world.trace.story
+        self.observer = Observer(world, node_id, disk)
         self.clock = clock
         self.disk = disk
         self.raft: Raft | None = None
         self.incarnation = 0
         self.paused = False
-        self.crawling = False  # a frozen process runs for a moment
-        self._catching_up = False  # it reads its inbox first
-        self.apply_ns = world.case.machine.apply_ns  # for a batch, if the machine can be slow
-        self.reads: dict[int, int] = {}  # context -> commit index at the request
+        self.crawling = False  # true while a frozen process runs for a moment
+        self._catching_up = False  # true while a resumed process reads its inbox
+        self.apply_ns = world.case.machine.apply_ns  # the time that applying one batch takes
         self.on_read: Callable[[NodeId, int], None] = ignore
-        self.now_ms = 0  # what was last passed to the core
-        self.inbox = inbox_for(world.trace.story)  # what arrived while the process was frozen
+        self.now_ms = 0  # the time that was last passed to the core
+        self.inbox = self.observer.inbox()  # what arrived while the process was frozen
         self._received: dict[SnapshotMeta, Any] = {}  # snapshots whose bytes arrived, not written yet
         self.loadable: dict[SnapshotMeta, Any] = {}  # snapshots that are on disk and not in the machine yet
-        self._view: invariants.MemberView | None = None
         self._timer_ms = NO_TIMER
-        self._timers = 0  # set so far: only the last of them counts
+        self._timers = 0  # counts the timers that were set; only the last one fires
         self._armed = world.traps.armed
-        self._thorough = world.case.thorough
         self._is_lazy = world.case.raft.lazy_commit
         self._announced_index = 0  # `ANNOUNCING` while an announcement is scheduled
         self._perform: dict[type, Callable[[Any], None]] = {
@@ -78,15 +66,20 @@ class Host(ABC):
             e.Persist: self._persist,
             e.RoleChanged: self._role_changed,
             e.ReadReady: self._read_ready,
-            e.ReadFailed: self._read_failed,
-            e.ConfigChanged: self._config_changed,
-            e.DiskWentBack: self._disk_went_back,
-            e.RejoinChanged: self._rejoin_changed,
-            e.Fatal: self._fatal,
+            e.ReadFailed: self.observer.on_read_failed,
+            e.ConfigChanged: lambda effect: self.observer.on_config_changed(effect, self._running),
+            e.DiskWentBack: self.observer.on_disk_went_back,
+            e.RejoinChanged: self.observer.on_rejoin_changed,
+            e.Fatal: self.observer.on_fatal,
             **self.performers(),
         }
         disk.on_durable, disk.on_flushed, disk.on_failed = self._durable, self._flushed, self._fsync_failed
         disk.on_broken = self._disk_broke
+
+    @property
+    def _running(self) -> Raft:
+        assert self.raft is not None
+        return self.raft
 
     # ------------------------------------------------------------------ what is replicated
 
@@ -135,40 +128,27 @@ class Host(ABC):
         self.now_ms = self.clock.monotonic_ms(now)
         raft = self.raft = self.boot()
         self.world.running.add(self.id)
-        self._oracles.on_started(self.id, raft, self.applied_index)
-        self.world.trace.record(now, What.STARTED, self.id, raft.term, raft.last_index)
-        if self._story is not None:
-            text = f"starts in term {raft.term} with a log to {raft.last_index}"
-            self._story.recovered(self.id, text, raft.term, raft.commit_index)
+        self.observer.on_started(raft, self.applied_index)
         self.settle()
 
     def crash(self, restart_after_ns: int | None) -> None:
         """Kill the process, which loses its memory and restarts after `restart_after_ns`."""
-        if self.raft is None:
+        raft, self.raft = self.raft, None
+        if raft is None:
             return
-        if self.raft.conf_state.voters_outgoing:
-            self.world.note("crashed while joint")
-        self.raft = self._view = None
         self.incarnation += 1
         self._announced_index = 0
         self.paused = False
         self._timer_ms = NO_TIMER
         self._timers += 1
-        for memory in (self.inbox, self._received, self.loadable, self.reads):
+        for memory in (self.inbox, self._received, self.loadable):
             memory.clear()
         self.forget()
-        self.world.elections.on_crash(self.id)
         self.world.running.discard(self.id)
         for tell in self.world.on_ended:
             tell(self.id)
-        survived = self.disk.crash()
-        self.world.trace.record(self._kernel.now, What.CRASHED, self.id, survived)
-        if self._story is not None:
-            text = f"crashes; {survived} unacknowledged writes survive"
-            self._story.crashed(f"n{self.id}", text)
+        self.observer.on_crashed(raft, self.disk.crash(), restart_after_ns)
         if restart_after_ns is not None:
-            if restart_after_ns < AT_ONCE_NS:
-                self.world.note("restarted within 5 ms")
             self._kernel.after(restart_after_ns, self._restart, self.incarnation)
 
     def stop(self, restart_after_ns: int) -> None:
@@ -184,7 +164,7 @@ class Host(ABC):
         """Freezes the process. Network buffers fill, and the disk finishes its writes."""
         self.paused = self.raft is not None
         if self.paused and not self.crawling:
-            self.record_event(Kind.PAUSE, "is frozen")
+            self.observer.tell(Kind.PAUSE, "is frozen")
 
     def resume(self) -> None:
         """Resume a frozen process. It handles everything that arrived meanwhile as one batch, as
@@ -193,7 +173,7 @@ class Host(ABC):
             return
         self.paused = False
         if not self.crawling:
-            self.record_event(Kind.RESUME, "resumes")
+            self.observer.tell(Kind.RESUME, "resumes")
         inbox = list(self.inbox)
         self.inbox.clear()
         self._catching_up = True
@@ -201,13 +181,10 @@ class Host(ABC):
             if self.raft is not None:
                 arrived()
         self._catching_up = False
-        story = self._story
-        if story is not None:
-            story.acts_on_what_it_took()
+        self.observer.on_inbox_read()
         if self.raft is not None:
             self._tick(self.raft)
-        if story is not None:
-            story.also = ()
+        self.observer.on_caught_up()
 
     def crawl(self, events: int) -> None:
         """Handles a few waiting events, reads the clock and freezes again, like a starved
@@ -273,7 +250,7 @@ class Host(ABC):
         return True
 
     def read(self, context: int) -> bool:
-        self.reads[context] = self._oracles.commit_index
+        self.observer.on_read_began(context)
         return self.ask(lambda raft: raft.read(context))
 
     def later(self, delay_ns: int, question: Callable[[Raft], None]) -> None:
@@ -304,11 +281,8 @@ class Host(ABC):
         self._timer_ms = NO_TIMER
         if self.paused:
             return  # `resume` reads the clock
-        raft = self.raft
-        assert raft is not None
-        if self._story is not None:
-            self._story.timer(f"n{self.id}", "its timer goes off")
-        self._tick(raft)
+        self.observer.on_timer()
+        self._tick(self._running)
 
     def _tick(self, raft: Raft) -> None:
         self.observe()
@@ -332,22 +306,13 @@ class Host(ABC):
         """Performs effects and applies entries until the core is quiet."""
         raft = self.raft
         assert raft is not None
-        seen, perform = self._seen, self._perform
-        story = self._story
+        observer, perform = self.observer, self._perform
         while True:
-            if (
-                raft.commit_index != seen.commit_index
-                or raft.term != seen.term
-                or raft.conf_state is not seen.conf_state
-            ):  # these are all that it looks at
-                self._oracles.after_step(self.id, raft, raft.role is e.Role.LEADER)
-            if self._thorough:
-                self._check_invariants(raft)
+            observer.on_step(raft)
             if self._catching_up:
                 return
             effects = self.drain()
-            if story is not None:
-                story.observe(self.id, raft.term, raft.commit_index)
+            observer.on_drained(raft)
             for effect in effects:
                 perform[type(effect)](effect)
                 if self.raft is not raft:
@@ -372,50 +337,24 @@ class Host(ABC):
         for peer in raft.peers:
             raft.announce_commit(peer)
 
-    def record_applied(self, index: int) -> None:
-        if self._story is not None:
-            self._story.applied(self.id, index)
-
-    def record_event(self, kind: Kind, text: str) -> None:
-        """Records a rare event for the story."""
-        if self._story is not None:
-            self._story.begin(f"n{self.id}", kind, text)
-
-    def _check_invariants(self, raft: Raft) -> None:
-        """Checks the core's invariants."""
-        now = invariants.view(raft)
-        broken = invariants.check_state(raft)
-        if self._view is not None and self._view != now:
-            broken += invariants.check_step(self._view, now)
-        self._view = now
-        if broken:
-            raise Violation("invariant", f"n{self.id}: {'; '.join(broken)}")
-        if raft.role is e.Role.LEADER:
-            check_windows(raft)
-
     def reaches(self, point: Point) -> bool:
         """Count a visit to this crash point, and return whether a trap crashed the member there."""
         if point not in self._armed:
             return False
-        trap = self.world.traps.reach(point)
-        if trap is None:
-            return False
-        if self._story is not None:
-            text, for_ns = f"n{self.id} dies at {point}", trap.for_ns
-            self._story.begin(NEMESIS, Kind.FAULT, text, fault="trap", node=self.id, for_ns=for_ns)
-        self.crash(trap.for_ns)
-        return True
+        trap = self.world.traps.reach(point, self.id)
+        if trap is not None:
+            self.crash(trap.for_ns)
+        return trap is not None
 
     def _send(self, effect: e.Send) -> None:
-        self._oracles.on_send(self.id, effect.message)
+        self.observer.on_send(effect.message)
         if self._armed:
             self._release(effect)
         else:
             self._transmit(effect)
 
     def _release(self, effect: e.Send) -> None:
-        """Send a message that the oracles have checked. A trap may crash the member before or after
-        sending."""
+        """Send a message. The member may crash before or after sending."""
         if AT_SENDING.isdisjoint(self._armed):
             self._transmit(effect)
         elif not self.reaches(Point.BEFORE_SEND):
@@ -453,80 +392,27 @@ class Host(ABC):
         self.later(delay_ns + MS, lambda raft: raft.snapshot_status(to, arrives))
 
     def _role_changed(self, effect: e.RoleChanged) -> None:
-        world = self.world
-        world.trace.record(world.kernel.now, What.ROLE, self.id, ROLE_CODES[effect.role], effect.term)
-        if self._story is not None:
-            role, term = effect.role.value, effect.term
-            text = f"becomes {role} in term {term}"
-            self._story.add(f"n{self.id}", Kind.ROLE, text, role=role, term=term)
-        if self.raft is not None:
-            stalled = self.disk.stalled
-            world.elections.on_role(self.id, effect.role, effect.term, self.raft, is_stalled=stalled)
-        if effect.role is e.Role.LEADER and self.raft is not None:
-            world.oracles.on_leader(self.id, effect.term, self.raft)
+        self.observer.on_role_changed(effect, self._running)
+        if effect.role is e.Role.LEADER:
             self.reaches(Point.ELECTED)
 
     def _read_ready(self, effect: e.ReadReady) -> None:
-        floor = self.reads.pop(effect.context, None)
-        if floor is not None:
-            self.record_event(Kind.READ, f"may read at {effect.index}")
-            self._oracles.on_read(self.id, effect.index, floor)
+        if self.observer.on_read_ready(effect):
             self.on_read(self.id, effect.context)
-
-    def _read_failed(self, effect: e.ReadFailed) -> None:
-        self.reads.pop(effect.context, None)
-
-    def _config_changed(self, effect: e.ConfigChanged) -> None:
-        raft = self.raft
-        if raft is not None and raft.role is e.Role.LEADER and self.id not in raft.configuration.voters:
-            raise Violation("leader is a voter", f"n{self.id} still leads {raft.conf_state}")
-        self.world.elections.on_config(self.id, effect.conf_state)
-        self.record_event(Kind.CONFIG, f"has {conf_words(effect.conf_state)} since {effect.index}")
-
-    def _disk_went_back(self, effect: e.DiskWentBack) -> None:
-        if effect.node == self.id and not self.disk.may_have_lost:
-            raise Violation(
-                "undamaged disks lose nothing",
-                f"n{self.id} ends at {effect.found}, said to have held {effect.remembered}",
-            )
-        self.world.note("disk went back")
-        went = f"went back from {effect.remembered} to {effect.found}"
-        self.record_event(Kind.NOTE, f"sees that the disk of n{effect.node} {went}")
-
-    def _rejoin_changed(self, effect: e.RejoinChanged) -> None:
-        self.world.note("has its say again" if effect.forgotten is DataLoss.NOTHING else "rejoins")
-        self.record_event(Kind.NOTE, f"may have forgotten: {effect.forgotten.name.lower()}")
-
-    def _fatal(self, effect: e.Fatal) -> None:
-        raise Violation("fatal", f"n{self.id} {effect.invariant}: {effect.detail}")
 
     # ------------------------------------------------------------------ the disk lane
 
     def _persist(self, record: e.Persist) -> None:
-        raft = self.raft
-        assert raft is not None
-        if record.entries:
-            before = raft.log.term_at(record.entries[0].index - 1)
-            self._oracles.on_persist(self.id, record, before)
         state = None if record.snapshot is None else self._received.pop(record.snapshot, None)
-        if record.snapshot is not None and state is None:
-            raise Violation("snapshot bytes", f"n{self.id} persists {record.snapshot}, which never arrived")
-        if self._story is not None:
-            self._story.persist(self.id, record.seq, persist_words(record))
+        self.observer.on_persist(record, self._running, state)
         self.disk.submit(record, state, self.now_ms)
         self.reaches(PERSIST_ISSUED)
 
     def _durable(self, record: e.Persist, problem: str) -> None:
-        """Check the messages that waited for this record to be durable, and send them now or when a
-        frozen process resumes."""
-        oracles = self._oracles
-        if self._story is not None:
-            self._story.durable(self.id, record.seq)
-        oracles.on_durable(self.id, problem)
+        """Send the messages that waited for this record, now or when a frozen process resumes."""
+        self.observer.on_durable(record, problem)
         if record.snapshot is not None:
             self.loadable[record.snapshot] = self.disk.durable.state
-        for send in record.then:
-            oracles.on_send(self.id, send.message)
         if self.paused:
             self.inbox.append(lambda: self._release_all(record.then))
         elif record.then:
@@ -542,14 +428,13 @@ class Host(ABC):
                 return
 
     def _flushed(self, seq: int) -> None:
-        self.world.trace.record(self._kernel.now, FLUSHED, self.id, seq)
+        self.observer.on_flushed(seq)
         if self.paused:
             self.inbox.append(lambda: self._flushed(seq))
             return
         if self.reaches(RELEASED):
             return
-        if self._story is not None:
-            self._story.notified_durable(self.id)
+        self.observer.on_notified_durable()
         self.observe()
         assert self.raft is not None
         self.raft.persisted(seq)
@@ -558,16 +443,13 @@ class Host(ABC):
     def _fsync_failed(self, record: e.Persist) -> None:
         """Report a failed fsync to the core, let the core send its last messages, and crash the
         process."""
-        self.world.note("fsync failed")
-        if self._story is not None:
-            text = f"write {record.seq} fails"
-            self._story.begin(f"d{self.id}", Kind.DISK_FAILED, text, seq=record.seq)
+        self.observer.on_fsync_failed(record)
         self.ask(lambda raft: raft.persist_failed(record.seq, "fsync failed"))
         self.crash(20 * MS)
 
     def _disk_broke(self) -> None:
         """Crash the process because it can no longer trust its disk."""
-        self.world.note("disk broke")
+        self.observer.on_disk_broke()
         self.crash(20 * MS)
 
 
@@ -585,7 +467,3 @@ def leader_of(nodes: Mapping[NodeId, HostT]) -> HostT | None:
         if (raft := node.raft) is not None and raft.role is e.Role.LEADER
     ]
     return nodes[max(leading)[1]] if leading else None
-
-
-def ignore(*_: object) -> None:
-    """Do nothing. This is the default for callbacks."""

@@ -28,7 +28,7 @@ from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import AFTER_APPLY, BEFORE_APPLY, JobsKnobs, MachineKnobs, Point
 from quorker_sim.disks.disk import LogDisk
-from quorker_sim.members.host import Host, ignore
+from quorker_sim.members.host import Host
 from quorker_sim.members.membership import address_of
 from quorker_sim.members.world import World
 from quorker_sim.network.connection import SimConnection, SimQuery
@@ -41,7 +41,7 @@ from quorker_sim.stories.story import Kind
 from quorker_sim.stories.trace import What
 from quorker_sim.stories.words import Forwarded
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import MS, Call
+from quorker_sim.world.kernel import MS, Call, ignore
 from quorker_sim.world.naming import BETWEEN_MEMBERS
 from quorker_sim.world.randomness import Stream, key
 
@@ -477,7 +477,7 @@ class MemberNode(Host):
         # The chained digest shows a difference between the stores of two runs at once.
         state = int.from_bytes(self.replica.store.chain[:8], "big", signed=True)
         self.world.trace.record(self.world.kernel.now, What.APPLIED, self.id, effect.index, state)
-        self.record_applied(effect.index)
+        self.observer.on_applied(effect.index)
         self.reaches(AFTER_APPLY)
 
     def _contradicted(self, effect: Contradicted | Diverged) -> None:
@@ -529,14 +529,14 @@ class MemberNode(Host):
         self.observe()
         if saved:
             self.world.note("snapshot saved")
-            self.record_event(Kind.SNAPSHOT, f"has saved the snapshot to {effect.meta.index}")
+            self.observer.tell(Kind.SNAPSHOT, f"has saved the snapshot to {effect.meta.index}")
             keep_from, log = self.replica.snapshot_saved(effect.meta), self.replica.raft.log
             self._log_share.on_saved(self.id, effect.meta.index, log.first_index, log.last_index)
             self._space_snapshots(content)
             self.disk.compact(keep_from)
         else:
             self.world.note("snapshot failed")
-            self.record_event(Kind.NOTE, f"could not save the snapshot to {effect.meta.index}")
+            self.observer.tell(Kind.NOTE, f"could not save the snapshot to {effect.meta.index}")
             self._bounds.spacing = 0
             self.replica.snapshot_failed()
             if type(self.member) is WatchedMember:
@@ -560,7 +560,7 @@ class MemberNode(Host):
             self.world.oracles.on_install(self.id, meta)
             self.world.note_installed()
             self._bounds.on_loaded(meta.index)
-            self.record_event(Kind.SNAPSHOT, f"installs the snapshot to {meta.index}")
+            self.observer.tell(Kind.SNAPSHOT, f"installs the snapshot to {meta.index}")
         self._do(lambda: self._on_loaded(meta, store))
 
     def _on_loaded(self, meta: SnapshotMeta, store: JobStore) -> None:

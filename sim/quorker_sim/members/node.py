@@ -15,14 +15,14 @@ from quorker_core.raft.effects import Accepted, Apply, Dropped, InstallState, Le
 from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_sim.cases.case import AFTER_APPLY, BEFORE_APPLY, Point
 from quorker_sim.disks.disk import LogDisk
-from quorker_sim.members.host import Host, ignore
+from quorker_sim.members.host import Host
 from quorker_sim.members.world import World
 from quorker_sim.oracles.checks import next_state
 from quorker_sim.oracles.prompt.raft import WatchedRaft
 from quorker_sim.stories.story import Kind
 from quorker_sim.stories.trace import What
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import Call
+from quorker_sim.world.kernel import Call, ignore
 
 APPLIED: Final = int(What.APPLIED)
 FEW_BYTES: Final = 200  # an append of so many carries one or two entries
@@ -138,7 +138,7 @@ class SimNode(Host):
         else:
             self._install(effect.snapshot)
         self.world.trace.record(self._kernel.now, APPLIED, self.id, self._applied_index, self.state)
-        self.record_applied(self._applied_index)
+        self.observer.on_applied(self._applied_index)
         if self.reaches(AFTER_APPLY):
             return
         self._core.applied(self._applied_index)
@@ -158,7 +158,7 @@ class SimNode(Host):
 
     def _install(self, snapshot: SnapshotMeta) -> None:
         self.world.oracles.on_install(self.id, snapshot)
-        self.record_event(Kind.SNAPSHOT, f"installs the snapshot to {snapshot.index}")
+        self.observer.tell(Kind.SNAPSHOT, f"installs the snapshot to {snapshot.index}")
         self.world.note_installed()
         self.state, self._applied_index = self.loadable.pop(snapshot), snapshot.index
         self.world.oracles.on_state(self.id, self._applied_index, self.state)
@@ -186,7 +186,7 @@ class SimNode(Host):
         if not self.disk.save_snapshot(meta, state) or self.reaches(Point.SNAPSHOT_SAVED):
             return
         self.world.note("snapshot saved")
-        self.record_event(Kind.SNAPSHOT, f"has saved the snapshot to {meta.index}")
+        self.observer.tell(Kind.SNAPSHOT, f"has saved the snapshot to {meta.index}")
         keep = self.world.case.machine.keep_entries
         keep_from = max(self._core.first_index, meta.index + 1 - keep)
         self.ask(lambda raft: raft.snapshot_made(meta, keep_from))

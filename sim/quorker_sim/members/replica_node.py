@@ -14,7 +14,6 @@ from quorker_core.raft.effects import Persist, Role, RoleChanged
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_core.raft.roles import Leader
 from quorker_sim.disks.disk import LogDisk
-from quorker_sim.members.host import ignore
 from quorker_sim.members.member_node import MemberNode
 from quorker_sim.members.world import World
 from quorker_sim.network.connection import SimConnection, SimQuery
@@ -23,6 +22,7 @@ from quorker_sim.oracles.late_ends import Leadership
 from quorker_sim.oracles.queries import SURVEY, Survey
 from quorker_sim.stories.trace import What
 from quorker_sim.world.clock import NodeClock
+from quorker_sim.world.kernel import ignore
 from quorker_sim.world.randomness import Stream
 
 DIGEST_EVERY: Final = 8  # replicas are compared at indexes that this divides

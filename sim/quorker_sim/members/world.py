@@ -6,39 +6,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from quorker_core.raft.messages import NodeId
-from quorker_sim.cases.case import Case, Point, Trap
+from quorker_sim.cases.case import Case
+from quorker_sim.members.traps import Traps
 from quorker_sim.network.links import Network
 from quorker_sim.oracles.checks import Oracles
 from quorker_sim.oracles.elections import Elections
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import Kernel
 from quorker_sim.world.naming import kind_of
-
-
-@dataclass(slots=True)
-class Traps:
-    """Holds the planned crashes at specific steps of a member's work. Each trap fires once."""
-
-    armed: dict[Point, list[Trap]] = field(default_factory=dict[Point, list[Trap]])
-    reached: dict[Point, int] = field(default_factory=dict[Point, int])
-
-    @classmethod
-    def of(cls, case: Case) -> Traps:
-        traps = cls()
-        for trap in case.traps:
-            traps.armed.setdefault(trap.point, []).append(trap)
-        return traps
-
-    def reach(self, point: Point) -> Trap | None:
-        """Count a visit to this crash point, and return the trap that fires, or None."""
-        count = self.reached.get(point, 0) + 1
-        self.reached[point] = count
-        waiting = self.armed.get(point, [])
-        for trap in waiting:
-            if trap.nth == count:
-                waiting.remove(trap)
-                return trap
-        return None
 
 
 @dataclass(slots=True)

@@ -41,7 +41,7 @@ from quorker_sim.model.recurring import ModelRecurring
 from quorker_sim.model.state import ModelBatch, ModelJob, ModelLock, ModelSession, ModelState
 from quorker_sim.model.storage_api import STORAGE_CALLS, perform_call
 from quorker_sim.model.strange import MALFORMED
-from quorker_sim.oracles.checks import Violation
+from quorker_sim.world.violation import Violation
 
 ANY_ANSWER: Final = "witness [C1]"
 GROWING_CALLS: Final = (

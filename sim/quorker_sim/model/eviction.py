@@ -15,7 +15,7 @@ from typing import Any, Final
 from quorker_sim.model.batches import record_evicted_member
 from quorker_sim.model.lifecycle import remove_from_queues
 from quorker_sim.model.state import BATCH, ENDED, RUNNABLE, ModelJob, ModelState
-from quorker_sim.oracles.checks import Violation
+from quorker_sim.world.violation import Violation
 
 ENDED_JOBS_GO: Final = "only ended jobs make room [J24]"
 

@@ -26,7 +26,6 @@ from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
-from quorker_sim.members.host import ignore
 from quorker_sim.model import job_logs
 from quorker_sim.model.commands import ANY_ANSWER, ModelCommands
 from quorker_sim.model.dispatch import dispatch, give_slots, what_forbids
@@ -34,7 +33,8 @@ from quorker_sim.model.eviction import begin_evicting, check_no_more_evicted, se
 from quorker_sim.model.limits import holders_of, open_keys
 from quorker_sim.model.recurring import actual_rows
 from quorker_sim.model.state import CLOCK_ERROR_MS, DAY_MS, LOST_MAX, PENDING
-from quorker_sim.oracles.checks import Violation
+from quorker_sim.world.kernel import ignore
+from quorker_sim.world.violation import Violation
 
 COUNTED_IN_ORDER: Final = (PENDING, "Succeeded", "Failed", "Deleted", "Quarantined")
 OF_RECURRING_JOBS: Final = (

@@ -12,7 +12,7 @@ from typing import Final
 
 from quorker_sim.model.limits import running_of, startable
 from quorker_sim.model.state import ModelState, QueueEntry
-from quorker_sim.oracles.checks import Violation
+from quorker_sim.world.violation import Violation
 
 TURNS: Final = "tenants take turns [F1]"
 

@@ -14,11 +14,12 @@ from enum import StrEnum
 
 from quorker_sim.campaign.determinism import Interpreter, ask
 from quorker_sim.cases.case import Case
+from quorker_sim.cases.report import Report
 from quorker_sim.cases.scenario import Scenario
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import Mutant, planted
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.runs.cluster import Report, run_case
+from quorker_sim.runs.cluster import run_case
 
 
 class HuntResult(StrEnum):

@@ -13,9 +13,11 @@ from typing import Any, Protocol, TypeAlias
 
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.wire.requests import ProposeRefused
-from quorker_sim.members.world import World
+from quorker_sim.cases.case import Case
+from quorker_sim.network.links import Network
 from quorker_sim.network.recording import across
-from quorker_sim.world.kernel import Call
+from quorker_sim.stories.trace import Trace
+from quorker_sim.world.kernel import Call, Kernel
 from quorker_sim.world.randomness import LATENCIES, key, latency_ns, mix
 
 Act: TypeAlias = Callable[..., None]
@@ -37,7 +39,18 @@ class SimQuery:
         return {"key" if self.name == "counter" else "job_id": self.about}
 
 
-class Process(Protocol):
+class Surroundings(Protocol):
+    """Lists what a connection needs of its run."""
+
+    case: Case
+    kernel: Kernel
+    trace: Trace
+    network: Network
+
+    def note(self, what: str) -> None: ...
+
+
+class Endpoint(Protocol):
     """A process at either end can restart, and collects calls in its `inbox` while it is paused."""
 
     id: int
@@ -48,7 +61,7 @@ class Process(Protocol):
     def on_disconnected(self, connection: SimConnection) -> None: ...
 
 
-class ClientEnd(Process, Protocol):
+class ClientEnd(Endpoint, Protocol):
     """Receives what a member sends."""
 
     def on_opened(self, nonce: int, session_id: int) -> None: ...
@@ -59,7 +72,7 @@ class ClientEnd(Process, Protocol):
     def on_answer(self, number: int, index: int, value: Any) -> None: ...
 
 
-class MemberEnd(Process, Protocol):
+class MemberEnd(Endpoint, Protocol):
     """Receives what a client sends."""
 
     def on_submit(self, connection: SimConnection, group: bytes) -> None: ...
@@ -71,7 +84,7 @@ class SimConnection:
     either restarts."""
 
     def __init__(
-        self, world: World, number: int, client: ClientEnd, member: MemberEnd, *, near: bool
+        self, world: Surroundings, number: int, client: ClientEnd, member: MemberEnd, *, near: bool
     ) -> None:
         """Open the connection. With `near`, both ends are in one process and calls take no time."""
         self.up = True

@@ -23,8 +23,8 @@ from quorker_core.wire.requests import (
     SnapshotEnd,
     decode,
 )
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.stories.words import Forwarded
+from quorker_sim.world.violation import Violation
 
 LIMITS: Final = WireLimits()
 TRANSFER: Final = 1

@@ -32,21 +32,9 @@ from quorker_core.raft.messages import (
     VoteResponse,
 )
 from quorker_sim.disks.disk import DurableLog
+from quorker_sim.world.violation import Violation as Violation  # noqa: PLC0414  # every oracle imports it from here
 
 FIRST: Final = 1  # the index of the snapshot that every member starts from
-
-
-class Violation(Exception):
-    """Raised when a run breaks a guarantee. `oracle` is a name from `names`, and `detail` says what
-    was observed."""
-
-    def __init__(self, oracle: str, detail: str) -> None:
-        super().__init__(oracle, detail)
-        self.oracle = oracle
-        self.detail = detail
-
-    def __str__(self) -> str:
-        return f"{self.oracle}: {self.detail}"
 
 
 class MemberView(Protocol):

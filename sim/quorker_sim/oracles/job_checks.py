@@ -24,7 +24,6 @@ from quorker_core.member.log_time import batch_in, level_in
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import NOBODY, Entry, NodeId
 from quorker_core.wire.records import session_of
-from quorker_sim.members.host import ignore
 from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.model.state import BATCH, CLOCK_ERROR_MS, LOST_MAX, ModelJob
 from quorker_sim.network.connection import SimQuery
@@ -41,7 +40,7 @@ from quorker_sim.oracles.owed_jobs import OwedJobs
 from quorker_sim.oracles.punctual import Punctual
 from quorker_sim.oracles.schedules import Schedules
 from quorker_sim.oracles.store_invariants import WALL_FOLLOWS, require_invariants
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.kernel import MS, ignore
 from quorker_sim.world.randomness import Stream
 
 TIMED_OUT: Final = "timeout"  # the reason when a job is revoked that was not reported in time

@@ -11,9 +11,8 @@ from typing import Final
 
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_sim.cases.case import Case
-from quorker_sim.members.host import ignore
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.kernel import MS, ignore
 
 PPM: Final = 1_000_000
 ROUNDING_MS: Final = 2  # of the two readings of a clock in whole milliseconds

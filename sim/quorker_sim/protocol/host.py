@@ -20,7 +20,7 @@ from quorker_sim.disks.file_disk import Trouble
 from quorker_sim.members.world import World
 from quorker_sim.network.links import KIND_SHIFT
 from quorker_sim.network.recording import inbox_for
-from quorker_sim.stories.story import NEMESIS, NOTHING, Kind
+from quorker_sim.stories.story import NOTHING, Kind
 from quorker_sim.stories.words import Foreign
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, Call
@@ -273,11 +273,8 @@ class Machine:
 
     def _reach(self, point: Point) -> None:
         """Crash the process if a trap waits at this point."""
-        trap = self.world.traps.reach(point)
+        trap = self.world.traps.reach(point, self.id)
         if trap is None:
             return
-        if self._story is not None:
-            text, for_ns = f"n{self.id} dies at {point}", trap.for_ns
-            self._story.begin(NEMESIS, Kind.FAULT, text, fault="trap", node=self.id, for_ns=for_ns)
         self.crash(trap.for_ns, power=self.may_lose_power())
         raise Died

@@ -11,8 +11,9 @@ from quorker_sim.campaign import shrink as shrinking
 from quorker_sim.cases.case import Case, DiskKnobs, MachineKnobs, OpKind, RaftKnobs, Target
 from quorker_sim.cases.expansion import Profile, expand
 from quorker_sim.cases.replay import case_of, token_of
+from quorker_sim.cases.report import Report
 from quorker_sim.protocol.service import Service, ServiceRun, beyond_simulator
-from quorker_sim.runs.cluster import Report, run_case
+from quorker_sim.runs.cluster import run_case
 from quorker_sim.stories.explain import explain
 from quorker_sim.stories.story import Story
 

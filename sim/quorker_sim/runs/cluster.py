@@ -5,13 +5,14 @@ from __future__ import annotations
 import gc
 from collections.abc import Callable, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.kernel.snapshot import BadSnapshot
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Case, FaultKind
+from quorker_sim.cases.report import Report
 from quorker_sim.cases.simulation_files import import_variable
 from quorker_sim.clients.workload import Workload
 from quorker_sim.disks.disk import LogDisk
@@ -42,19 +43,6 @@ BUGS: Final = (
     TypeError,
     ValueError,
 )
-
-
-@dataclass(frozen=True, slots=True)
-class Report:
-    """Holds the result of a run. Equal cases have equal digests in every process."""
-
-    case: Case
-    digest: str
-    violation: Violation | None
-    events: int
-    true_ns: int
-    committed: int
-    sometimes: dict[str, int] = field(default_factory=dict[str, int])
 
 
 class Cluster(Phases[SimNode]):

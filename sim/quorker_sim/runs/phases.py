@@ -17,15 +17,17 @@ from simpy.events import ProcessGenerator
 from quorker_core.raft.messages import ConfState, HardState, NodeId, SnapshotMeta
 from quorker_sim.cases.case import Case, ClockKnobs, DiskKnobs, FaultKind, NetworkKnobs
 from quorker_sim.cases.sizes import resized
+from quorker_sim.cases.steadiness import obstacle
 from quorker_sim.disks.disk import DurableLog, LogDisk
 from quorker_sim.disks.file_disk import FileDisk
 from quorker_sim.faults.nemesis import Nemesis
 from quorker_sim.faults.network import Strike
 from quorker_sim.members.host import HostT
-from quorker_sim.members.world import Traps, World
+from quorker_sim.members.traps import Traps
+from quorker_sim.members.world import World
 from quorker_sim.network.recording import kernel_for, network_for
 from quorker_sim.oracles.checks import FIRST, Oracles, Violation
-from quorker_sim.runs.steady import Steadiness, obstacle
+from quorker_sim.runs.steady import Steadiness
 from quorker_sim.stories.story import NEMESIS, RUN, Kind
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.world.clock import NodeClock
@@ -65,7 +67,7 @@ class Phases(ABC, Generic[HostT]):
         network = network_for(trace.story, kernel, case.seed, case.network, self._deliver)
         if any(fault.kind in OF_CONNECTIONS for fault in case.plan):
             network.connect()
-        self.world = World(case, kernel, trace, network, Oracles(durables), Traps.of(case))
+        self.world = World(case, kernel, trace, network, Oracles(durables), Traps(case.traps, trace.story))
         self.prepare()
         self.nodes: dict[NodeId, HostT] = {
             node_id: self._build(node_id, durables[node_id]) for node_id in case.nodes

@@ -17,9 +17,8 @@ import simpy
 from simpy.events import ProcessGenerator
 
 from quorker_core.raft.messages import NodeId
-from quorker_sim.cases.case import Case, FaultKind, NetworkKnobs
+from quorker_sim.cases.case import NetworkKnobs
 from quorker_sim.members.host import Host, leader_of
-from quorker_sim.members.membership import CHANGES
 from quorker_sim.members.world import World
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.stories.story import NEMESIS, Kind
@@ -31,25 +30,7 @@ SETTLES: Final = 3
 HANDOVER: Final = 3  # the disk's limit and two election timeouts
 SUCCESSION: Final = 12  # votes may split a few times
 EVEN: Final = NetworkKnobs(latency="constant", median_ns=3 * MS)  # all members learn at once
-VOTERS_MIN: Final = 3
-UNNOTICED: Final = (FaultKind.FILE_ROT, FaultKind.FILE_STALE, FaultKind.FILE_MISDIRECTED)
 WRITE: Final = 1 << 43  # a context that no workload uses
-
-
-def obstacle(case: Case) -> str:
-    """Return why the case cannot have a steady phase, or "". For example, two voters need each
-    other."""
-    if case.real:
-        return "needs the simulated drivers; leave real out"
-    if case.voters < VOTERS_MIN or case.spares or any(op.kind in CHANGES for op in case.ops):
-        return f"needs {VOTERS_MIN} voters or more that stay the same"
-    if case.dead_in_calm:
-        return "needs all members; leave dead_in_calm out"
-    if any(fault.kind in UNNOTICED for fault in case.plan):
-        return "needs disks without hidden damage: the leader crashes here, and all others must start"
-    if not (case.raft.pre_vote and case.raft.check_quorum):
-        return "needs raft.pre_vote and raft.check_quorum: without them one member may unseat a leader (§9.6)"
-    return ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -112,6 +112,10 @@ class Kernel(simpy.Environment):
             raise error from error.__cause__
 
 
+def ignore(*_: object) -> None:
+    """Do nothing. This is the default for callbacks."""
+
+
 def _original(error: Any) -> BaseException:
     """Return the error as it was first raised. simpy gives a copy to each process that waits."""
     cause = error.__cause__

@@ -31,8 +31,9 @@ from quorker_sim.campaign.fuzz import (
 )
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import SHORT, expand
+from quorker_sim.cases.report import Report
 from quorker_sim.cases.scenario import judge, load
-from quorker_sim.runs.cluster import Report, run_case
+from quorker_sim.runs.cluster import run_case
 
 
 def untold(_: Totals, __: Totals) -> None:

@@ -21,9 +21,10 @@ from quorker_sim.cases.case import (
     Trap,
 )
 from quorker_sim.cases.expansion import expand
+from quorker_sim.cases.report import Report
 from quorker_sim.disks.disk import DurableLog
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.runs.cluster import Report, run_case
+from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS
 
 SLOW_CLOCK = ClockKnobs(-20_000, 1_000)

@@ -222,7 +222,6 @@ def test_store_with_default_knobs_is_written() -> None:
         ),
         (FAULT + 'kind="throttle"\namount=-1', r"plan\[0\].amount: -1 must not be negative"),
         ('sometimes = ["fault crsh"]', r"sometimes: no run can come to 'fault crsh'; near to it: .*fault crash"),
-        ("[expect]\noracle = 'liveness'\nmutant = 'moth'", r"expect.mutant: there is no planted bug 'moth'"),
         ("[seeds]\ncount = 0", r"seeds.count: 0 must be from 1 to 10000"),
         ("sometimes = 'x'", r"sometimes: 'x' is not a list"),
         ("name = ", r"not TOML: "),

@@ -7,7 +7,8 @@ from dataclasses import dataclass
 import pytest
 
 from quorker_sim.cases.case import Case, NetworkKnobs
-from quorker_sim.members.world import Traps, World
+from quorker_sim.members.traps import Traps
+from quorker_sim.members.world import World
 from quorker_sim.network.links import Network
 from quorker_sim.oracles.beliefs import Beliefs
 from quorker_sim.oracles.checks import Oracles, Violation
@@ -28,7 +29,9 @@ def nowhere(_: Call) -> None: ...
 @pytest.fixture
 def world() -> World:
     kernel = Kernel()
-    return World(Case(1), kernel, Trace(), Network(kernel, 1, NetworkKnobs(), nowhere), Oracles({}), Traps())
+    return World(
+        Case(1), kernel, Trace(), Network(kernel, 1, NetworkKnobs(), nowhere), Oracles({}), Traps((), None)
+    )
 
 
 def test_holders_one_after_the_other_are_accepted(world: World) -> None:

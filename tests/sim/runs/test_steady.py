@@ -11,9 +11,10 @@ from quorker_core.raft import core, election
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, RaftKnobs
 from quorker_sim.cases.expansion import PROFILES, expand
+from quorker_sim.cases.report import Report
+from quorker_sim.cases.steadiness import obstacle
 from quorker_sim.mutants.mutant import always
-from quorker_sim.runs.cluster import Report, run_case
-from quorker_sim.runs.steady import obstacle
+from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS, SECOND
 
 CASE = Case(seed=1, chaos_ns=300 * MS, steady=True)

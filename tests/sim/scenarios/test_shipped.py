@@ -9,10 +9,11 @@ from pathlib import Path
 import pytest
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.cases.report import Report
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, dump, judge, load, parse, shipped, unreached
 from quorker_sim.mutants.catalogue import MUTANTS, mutant_named
 from quorker_sim.mutants.hunt import overlooked, run_with
-from quorker_sim.runs.cluster import Report, run_case
+from quorker_sim.runs.cluster import run_case
 
 pytestmark = pytest.mark.slow
 

@@ -10,9 +10,10 @@ import pytest
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.case import Case, Fault, FaultKind, Target
 from quorker_sim.cases.expansion import CHURN, LONG, LONG_JOBS, SHORT, Profile, expand
+from quorker_sim.cases.report import Report
+from quorker_sim.cases.steadiness import obstacle
 from quorker_sim.network.links import Network
-from quorker_sim.runs.cluster import Cluster, Report, run_case
-from quorker_sim.runs.steady import obstacle
+from quorker_sim.runs.cluster import Cluster, run_case
 from quorker_sim.stories.story import NEMESIS, Event, Kind, Story, line_of
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, Kernel

@@ -59,6 +59,8 @@ def run(
     With a planted bug, it succeeds if one of the seeds shows the bug.
     """
     scenario = _for_real_stack(load(file)) if real else load(file)
+    if scenario.expect.mutant:
+        mutant_named(scenario.expect.mutant, f"{file}.expect.mutant")
     cases = scenario.cases() if seed is None else [replace(scenario.case, seed=checked_seed(seed, "--seed"))]
     if mutant:
         return _run_with(mutant_named(mutant, "--mutant"), scenario, cases, trace=trace, output=output)

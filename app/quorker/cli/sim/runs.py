@@ -36,13 +36,14 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import PROFILES, SHORT, expand
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import PREFIX, case_of, replay_line
+from quorker_sim.cases.report import Report
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, load, save
 from quorker_sim.cases.units import duration_text
 from quorker_sim.custom.simulation import simulation_at
 from quorker_sim.mutants.catalogue import mutant_named
 from quorker_sim.mutants.mutant import planted
 from quorker_sim.recordings.story import MemberStory, ending_of, merged, tell
-from quorker_sim.runs.cluster import Report, run_case
+from quorker_sim.runs.cluster import run_case
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.explain import EVENTS_MAX, NothingToExplain
 from quorker_sim.stories.explain import explain as explanation

@@ -269,3 +269,9 @@ def test_missing_simulator_extra_is_named(capsys: Capture, monkeypatch: pytest.M
     code = exit_code_of(lambda: program(["sim", "run", "x", "--seed", "3"], exit_on_error=False))
     assert code == EXIT_USAGE
     assert capsys.readouterr().err == 'quorker: the simulator needs an extra: pip install "quorker[sim]"\n'
+
+
+def test_scenario_that_expects_an_unknown_bug_is_refused(capsys: Capture, tmp_path: Path) -> None:
+    (tmp_path / "one.toml").write_text("[expect]\noracle = 'liveness'\nmutant = 'moth'")
+    assert main(["sim", "run", str(tmp_path / "one.toml")]) == EXIT_USAGE
+    assert "expect.mutant: there is no planted bug 'moth'" in capsys.readouterr().err

@@ -15,8 +15,9 @@ from quorker_core.raft.state import RaftState
 from quorker_sim.campaign.shrink import shrink as smallest
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import expand
+from quorker_sim.cases.report import Report
 from quorker_sim.cases.scenario import ExpectedOutcome, load
-from quorker_sim.runs.cluster import Report, run_case
+from quorker_sim.runs.cluster import run_case
 
 pytestmark = pytest.mark.slow
 

@@ -1,0 +1,201 @@
+"""Reports what a simulated member does to the oracles, the digest, the story and the coverage
+counts. It never influences the member, so `host` can be read without it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from quorker_core.raft import effects as e
+from quorker_core.raft import invariants
+from quorker_core.raft.core import Raft
+from quorker_core.raft.messages import DataLoss, Message, NodeId
+from quorker_sim.disks.disk import LogDisk
+from quorker_sim.members.world import World
+from quorker_sim.network.recording import inbox_for
+from quorker_sim.oracles.bookkeeping import check_windows
+from quorker_sim.stories.story import Kind
+from quorker_sim.stories.trace import What
+from quorker_sim.stories.words import conf_words, persist_words
+from quorker_sim.world.kernel import MS
+from quorker_sim.world.violation import Violation
+
+FLUSHED: Final = int(What.DURABLE)
+ROLE_CODES: Final = {role: code for code, role in enumerate(e.Role)}
+AT_ONCE_NS: Final = 5 * MS  # a restart that no other member notices
+
+
+class Observer:
+    """Watches one member through all its restarts. Its methods may raise `Violation`."""
+
+    def __init__(self, world: World, node_id: NodeId, disk: LogDisk) -> None:
+        self._world, self._id, self._lane, self._disk = world, node_id, f"n{node_id}", disk
+        self._oracles, self._trace, self._story = world.oracles, world.trace, world.trace.story
+        self._seen = world.oracles.seen[node_id]
+        self._thorough = world.case.thorough
+        self._view: invariants.MemberView | None = None
+        self._read_floors: dict[int, int] = {}  # by context: the commit index when the read began
+        self.on_send: Callable[[Message], None] = partial(world.oracles.on_send, node_id)
+
+    def tell(self, kind: Kind, text: str) -> None:
+        """Add a rare event to the story."""
+        if self._story is not None:
+            self._story.begin(self._lane, kind, text)
+
+    # ------------------------------------------------------------------ the process
+
+    def on_started(self, raft: Raft, applied_index: int) -> None:
+        self._oracles.on_started(self._id, raft, applied_index)
+        self._record(What.STARTED, raft.term, raft.last_index)
+        if self._story is not None:
+            text = f"starts in term {raft.term} with a log to {raft.last_index}"
+            self._story.recovered(self._id, text, raft.term, raft.commit_index)
+
+    def on_crashed(self, raft: Raft, survived: int, restart_after_ns: int | None) -> None:
+        self._view = None
+        self._read_floors.clear()
+        self._world.elections.on_crash(self._id)
+        self._record(What.CRASHED, survived)
+        if raft.conf_state.voters_outgoing:
+            self._world.note("crashed while joint")
+        if restart_after_ns is not None and restart_after_ns < AT_ONCE_NS:
+            self._world.note("restarted within 5 ms")
+        if self._story is not None:
+            self._story.crashed(self._lane, f"crashes; {survived} unacknowledged writes survive")
+
+    def inbox(self) -> list[Callable[[], None]]:
+        """Return an empty list for what arrives at the frozen process. It keeps the causes."""
+        return inbox_for(self._story)
+
+    def on_inbox_read(self) -> None:
+        """Make everything in the inbox a cause of the next events, until `on_caught_up`."""
+        if self._story is not None:
+            self._story.acts_on_what_it_took()
+
+    def on_caught_up(self) -> None:
+        if self._story is not None:
+            self._story.also = ()
+
+    def on_timer(self) -> None:
+        if self._story is not None:
+            self._story.timer(self._lane, "its timer goes off")
+
+    # ------------------------------------------------------------------ the core
+
+    def on_step(self, raft: Raft) -> None:
+        """Check the core after an input, if one of the values has changed that oracles look at."""
+        seen = self._seen
+        if (
+            raft.commit_index != seen.commit_index
+            or raft.term != seen.term
+            or raft.conf_state is not seen.conf_state
+        ):
+            self._oracles.after_step(self._id, raft, raft.role is e.Role.LEADER)
+        if self._thorough:
+            self._check_invariants(raft)
+
+    def on_drained(self, raft: Raft) -> None:
+        if self._story is not None:
+            self._story.observe(self._id, raft.term, raft.commit_index)
+
+    def _check_invariants(self, raft: Raft) -> None:
+        now = invariants.view(raft)
+        broken = invariants.check_state(raft)
+        if self._view is not None and self._view != now:
+            broken += invariants.check_step(self._view, now)
+        self._view = now
+        if broken:
+            raise Violation("invariant", f"n{self._id}: {'; '.join(broken)}")
+        if raft.role is e.Role.LEADER:
+            check_windows(raft)
+
+    def on_role_changed(self, effect: e.RoleChanged, raft: Raft) -> None:
+        role, term = effect.role, effect.term
+        self._record(What.ROLE, ROLE_CODES[role], term)
+        if self._story is not None:
+            self._story.add(
+                self._lane, Kind.ROLE, f"becomes {role.value} in term {term}", role=role.value, term=term
+            )
+        self._world.elections.on_role(self._id, role, term, raft, is_stalled=self._disk.stalled)
+        if role is e.Role.LEADER:
+            self._oracles.on_leader(self._id, term, raft)
+
+    def on_config_changed(self, effect: e.ConfigChanged, raft: Raft) -> None:
+        if raft.role is e.Role.LEADER and self._id not in raft.configuration.voters:
+            raise Violation("leader is a voter", f"n{self._id} still leads {raft.conf_state}")
+        self._world.elections.on_config(self._id, effect.conf_state)
+        self.tell(Kind.CONFIG, f"has {conf_words(effect.conf_state)} since {effect.index}")
+
+    def on_disk_went_back(self, effect: e.DiskWentBack) -> None:
+        if effect.node == self._id and not self._disk.may_have_lost:
+            raise Violation(
+                "undamaged disks lose nothing",
+                f"n{self._id} ends at {effect.found}, said to have held {effect.remembered}",
+            )
+        self._world.note("disk went back")
+        went = f"went back from {effect.remembered} to {effect.found}"
+        self.tell(Kind.NOTE, f"sees that the disk of n{effect.node} {went}")
+
+    def on_rejoin_changed(self, effect: e.RejoinChanged) -> None:
+        self._world.note("has its say again" if effect.forgotten is DataLoss.NOTHING else "rejoins")
+        self.tell(Kind.NOTE, f"may have forgotten: {effect.forgotten.name.lower()}")
+
+    def on_fatal(self, effect: e.Fatal) -> None:
+        raise Violation("fatal", f"n{self._id} {effect.invariant}: {effect.detail}")
+
+    def on_applied(self, index: int) -> None:
+        if self._story is not None:
+            self._story.applied(self._id, index)
+
+    # ------------------------------------------------------------------ reads
+
+    def on_read_began(self, context: int) -> None:
+        self._read_floors[context] = self._oracles.commit_index
+
+    def on_read_ready(self, effect: e.ReadReady) -> bool:
+        """Check a read, and return whether this process began it and has not answered it yet."""
+        floor = self._read_floors.pop(effect.context, None)
+        if floor is not None:
+            self.tell(Kind.READ, f"may read at {effect.index}")
+            self._oracles.on_read(self._id, effect.index, floor)
+        return floor is not None
+
+    def on_read_failed(self, effect: e.ReadFailed) -> None:
+        self._read_floors.pop(effect.context, None)
+
+    # ------------------------------------------------------------------ the disk
+
+    def on_persist(self, record: e.Persist, raft: Raft, snapshot_state: object) -> None:
+        if record.entries:
+            self._oracles.on_persist(self._id, record, raft.log.term_at(record.entries[0].index - 1))
+        if record.snapshot is not None and snapshot_state is None:
+            raise Violation("snapshot bytes", f"n{self._id} persists {record.snapshot}, which never arrived")
+        if self._story is not None:
+            self._story.persist(self._id, record.seq, persist_words(record))
+
+    def on_durable(self, record: e.Persist, problem: str) -> None:
+        """Check a durable write, and the messages that have waited for it."""
+        if self._story is not None:
+            self._story.durable(self._id, record.seq)
+        self._oracles.on_durable(self._id, problem)
+        for send in record.then:
+            self.on_send(send.message)
+
+    def on_flushed(self, seq: int) -> None:
+        self._trace.record(self._world.kernel.now, FLUSHED, self._id, seq)
+
+    def on_notified_durable(self) -> None:
+        if self._story is not None:
+            self._story.notified_durable(self._id)
+
+    def on_fsync_failed(self, record: e.Persist) -> None:
+        self._world.note("fsync failed")
+        if self._story is not None:
+            self._story.begin(f"d{self._id}", Kind.DISK_FAILED, f"write {record.seq} fails", seq=record.seq)
+
+    def on_disk_broke(self) -> None:
+        self._world.note("disk broke")
+
+    def _record(self, what: What, first: int, second: int = 0) -> None:
+        self._trace.record(self._world.kernel.now, what, self._id, first, second)

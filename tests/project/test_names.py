@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 
 import quorker
-from quorker import App, monitoring, options, steps, task_options
+import quorker_sim
+from quorker import App, machines, monitoring, options, steps, task_options
 from quorker.body_scope import DurableCalls
 from quorker.cli import celery_words
 from quorker.cli.program import program
@@ -174,7 +175,8 @@ def variables():
 def settings():
     """The names of all parameters and options of the public API."""
     found = set()
-    for each in [*(getattr(quorker, name) for name in quorker.__all__), AppUnderTest, DurableCalls, survives]:
+    public = [getattr(module, name) for module in (quorker, machines, quorker_sim) for name in module.__all__]
+    for each in [*public, AppUnderTest, DurableCalls, survives]:
         members = vars(each).values() if inspect.isclass(each) else ()
         for function in filter(callable, (each, *members)):
             try:

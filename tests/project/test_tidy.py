@@ -167,7 +167,7 @@ REAL_CALLS = re.compile(
     r"(?<![\w.])random\.(?!Random\b)\w+|\bRandom\(\)|\bdate(?:time)?\.(?:now|utcnow|today)\b"
 )
 AROUND_RUNS = {
-    "campaign/determinism.py", "campaign/fuzz.py", "mutants/matrix.py", "score/measure.py",
+    "campaign/determinism.py", "campaign/fuzz.py", "cases/simulation_files.py", "mutants/matrix.py", "score/measure.py",
 }  # fmt: skip
 """They start, time and store runs; no run depends on them."""
 
@@ -179,10 +179,12 @@ def test_simulator_uses_no_real_clock_or_randomness() -> None:
     for path in sorted(folder.rglob("*.py")):
         text, name = path.read_text(), str(path.relative_to(folder))
         modules = {module.split(".")[0] for module in imported_modules(parsed(path))}
-        if name.startswith("real/"):
+        if name.startswith(("real/", "custom/on_app", "custom/app_process")):
             modules.discard("trio")  # it runs in virtual time there, with a seeded scheduler
         if name == "real/threads.py":
             modules.discard("threading")  # its threads never run at the same time as the event loop
+        if name == "custom/app_process.py":
+            modules -= {"asyncio", "concurrent", "time"}  # it makes them follow the simulated clock
         if name not in AROUND_RUNS:
             found += [f"{name}: {module}" for module in sorted(modules & REAL_WORLD)]
         found += [f"{name}: {call}" for call in REAL_CALLS.findall(text)]

@@ -34,7 +34,8 @@ from quorker.worker.executor import Executor
 from quorker.worker.worker import serve_jobs
 from quorker_core.errors import InvalidInput, QuorkerError, Unknown
 from quorker_sim.custom.handles import Done
-from quorker_sim.real.application.tasks import GRACE_SECONDS, Members
+from quorker_sim.real.application.attempts import GRACE_SECONDS
+from quorker_sim.real.application.tasks import Members
 from quorker_sim.real.application.workload import replacements
 from quorker_sim.real.devices import Process
 from quorker_sim.real.threads import call_in_loop, is_simulated_thread, run_in_thread

@@ -36,7 +36,7 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.cluster import POLL_SECONDS, RealCluster
 from quorker_sim.real.devices import Process
 from quorker_sim.real.faults import Strike
-from quorker_sim.real.workload import Backup
+from quorker_sim.real.workload import Backup, Contents
 from quorker_sim.stories.story import NOTHING
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import SECOND, Kernel
@@ -67,7 +67,7 @@ class AppRun(RealCluster):
         self.app, self.kernel = app, Kernel()
         self.processes: dict[int, AppProcess] = {}
         self.faults: trio.Nursery | None = None
-        self.director = Director(parts, _Handle(self), trace.story)
+        self.director = Director(parts, _AppHandle(self), trace.story)
         self._idle = trio.CancelScope()
 
     @contextmanager
@@ -164,14 +164,14 @@ class _AppWorkload:
 
     def on_entry(self, node: int, entry: Entry, outcome: ApplyResult | None) -> None: ...
 
-    def on_backup(self, backup: Backup, store: JobStore, on_disk: set[str] | None) -> None: ...
+    def on_backup(self, backup: Backup, contents: Contents) -> None: ...
 
     def on_restored(self, backup: Backup) -> None: ...
 
     def begin_recovery(self) -> None: ...
 
 
-class _Handle(SimulatedCluster):
+class _AppHandle(SimulatedCluster):
     def __init__(self, run: AppRun) -> None:
         super().__init__(run.site.case, run.kernel, run.site.trace.story)
         self._run = run

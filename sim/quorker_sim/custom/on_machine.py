@@ -57,7 +57,7 @@ class MachineRun(MachineCluster):
         if case.real:
             raise InvalidInput("real: a state machine runs on the fast simulator; leave `real` out")
         super().__init__(case, trace, machine)
-        self.director = Director(parts, _Handle(self), trace.story)
+        self.director = Director(parts, _MachineHandle(self), trace.story)
 
     def start(self) -> None:
         for node in self.nodes.values():
@@ -105,7 +105,7 @@ class _Hooks:
         return Violation("liveness", f"a `{self.name}` method does not end")
 
 
-class _Handle(SimulatedCluster):
+class _MachineHandle(SimulatedCluster):
     def __init__(self, run: MachineRun) -> None:
         super().__init__(run.case, run.world.kernel, run.world.trace.story)
         self._run = run

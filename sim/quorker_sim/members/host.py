@@ -67,7 +67,7 @@ class Host(ABC):
             e.RoleChanged: self._role_changed,
             e.ReadReady: self._read_ready,
             e.ReadFailed: self.observer.on_read_failed,
-            e.ConfigChanged: lambda effect: self.observer.on_config_changed(effect, self._running),
+            e.ConfigChanged: self._config_changed,
             e.DiskWentBack: self.observer.on_disk_went_back,
             e.RejoinChanged: self.observer.on_rejoin_changed,
             e.Fatal: self.observer.on_fatal,
@@ -395,6 +395,9 @@ class Host(ABC):
         self.observer.on_role_changed(effect, self._running)
         if effect.role is e.Role.LEADER:
             self.reaches(Point.ELECTED)
+
+    def _config_changed(self, effect: e.ConfigChanged) -> None:
+        self.observer.on_config_changed(effect, self._running)
 
     def _read_ready(self, effect: e.ReadReady) -> None:
         if self.observer.on_read_ready(effect):

@@ -41,10 +41,10 @@ def node() -> Any:
 
 def test_undamaged_disk_that_went_back_is_rejected(node: Any) -> None:
     effect = DiskWentBack(1, remembered=9, found=4)
-    rejects("undamaged disks lose nothing", lambda: node._disk_went_back(effect))
-    node._disk_went_back(replace(effect, node=2))
+    rejects("undamaged disks lose nothing", lambda: node.observer.on_disk_went_back(effect))
+    node.observer.on_disk_went_back(replace(effect, node=2))
     node.disk.durable.lose_from(2)
-    node._disk_went_back(effect)
+    node.observer.on_disk_went_back(effect)
 
 
 def test_recorded_snapshot_that_never_arrived_is_rejected(node: Any) -> None:
@@ -53,15 +53,15 @@ def test_recorded_snapshot_that_never_arrived_is_rejected(node: Any) -> None:
 
 
 def test_member_in_an_impossible_state_is_rejected(node: Any) -> None:
-    rejects("fatal", lambda: node._fatal(Fatal("one leader per term", "two lead term 2")))
+    rejects("fatal", lambda: node.observer.on_fatal(Fatal("one leader per term", "two lead term 2")))
 
 
 def test_core_that_contradicts_itself_is_rejected(node: Any) -> None:
     raft = node.raft
     assert raft is not None
-    node._check_invariants(raft)
+    node.observer._check_invariants(raft)
     raft.commit_index = raft.last_index + 1
-    rejects("invariant", lambda: node._check_invariants(raft))
+    rejects("invariant", lambda: node.observer._check_invariants(raft))
 
 
 def test_disks_that_lead_to_no_store_are_rejected() -> None:

@@ -138,6 +138,7 @@ nav:
       - simulated-run.md
       - scenarios.md
       - Inside the simulator: simulation.md
+      - Read the source: reading-guide.md
       - Notebooks:
           - Overview: project/notebooks/README.md
           - project/notebooks/1_an_election.ipynb.md

@@ -31,7 +31,7 @@ SEARCH_LIBRARIES = {
 }
 PLAYGROUND = run_path(str(DOCS / "make_playground.py"))
 NO_PLAYGROUND = "**This site was built without the npm package Pyodide, which the playground needs.**"
-NOT_SEARCHED = {"project/CHANGELOG.md", "simulation.md"}  # old versions, and the inside of the simulator
+NOT_SEARCHED = {"project/CHANGELOG.md", "simulation.md", "reading-guide.md"}  # old versions, and internals
 FRAME = re.compile(r"<!-- frame: (\S+) -->")
 ZENSICAL = [sys.executable, "-m", "zensical"]
 BUILD = [*ZENSICAL, "build", "--clean", "--strict"]

@@ -5,10 +5,10 @@ clients. A case comes from a seed, a scenario file or a replay token. A run uses
 socket, thread or file, and every random draw is derived from the seed and the purpose of the draw.
 So a case takes the same course on every machine, and a failure can always be replayed.
 
-`world` and `disks` replace the parts of `quorker_transport`. `runs` builds a cluster from them and
-drives it through two main phases. In the chaos phase, `faults` crashes members, cuts links and
-damages disks while `clients` send requests. In the recovery phase, all faults end, and the cluster
-must finish its work within a time limit.
+`world` has the simpy environment and the clocks. `network`, `disks` and `members` replace the parts
+of `quorker_transport`. `runs` builds a cluster from them and drives it through two main phases. In
+the chaos phase, `faults` crashes members, cuts links and damages disks while `clients` send
+requests. In the recovery phase, all faults end, and the cluster must finish its work in time.
 
 `oracles` watch each step and raise a violation as soon as a guarantee is broken. `model` is a
 second, simple implementation of the job store, against which every reply is compared. `mutants`
@@ -19,6 +19,8 @@ again while it records the cause of each event, to explain or draw a failure.
 
 `real` runs a case on the real members, clients and workers instead. `custom` runs users' own
 state machines and Apps, with their own workloads, oracles and faults.
+
+A contract in pyproject.toml orders these folders, and none imports from one above it.
 """
 
 from __future__ import annotations

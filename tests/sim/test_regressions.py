@@ -16,7 +16,7 @@ from quorker_core.raft import election
 from quorker_sim.cases.case import Case, DiskKnobs, Fault, FaultKind, Op, OpKind, Target, at_level
 from quorker_sim.cases.expansion import JOBS, LONG_JOBS, expand_plain
 from quorker_sim.cases.scenario import load
-from quorker_sim.members.host import Host
+from quorker_sim.members.host import MemberHost
 from quorker_sim.members.member_node import MemberNode
 from quorker_sim.mutants.cases import forwarded_reads
 from quorker_sim.mutants.mutant import always, around, before, bug, instead, planted
@@ -43,7 +43,7 @@ MISTAKES = {
     "grant-that-a-snapshot-skipped": [instead(Member, "_repeat_missed", always(None))],
     "leader-dies-between-sending-and-writing": [
         instead(JobOracles, "on_made", always(None)),
-        before(Host, "_persist", lambda node, record: made(node.jobs, record, node.world.kernel.now)),
+        before(MemberHost, "_persist", lambda node, record: made(node.jobs, record, node.world.kernel.now)),
     ],
 }
 """What was wrong, by the file that showed it, where a line or two bring it back."""

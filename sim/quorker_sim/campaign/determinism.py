@@ -27,7 +27,7 @@ HASH_SEEDS: Final = ("0", "1", "4711")
 VERSIONS: Final = ("3.11", "3.12", "3.13", "3.14")
 NEEDED: Final = ("quorker_core", "quorker_sim", "quorker_transport", "quorker", "trio", "simpy", "msgpack")
 CHILD: Final = "from quorker_sim.campaign.determinism import answer_stdin; answer_stdin()"
-UNRELATED_SEEDS: Final = 2  # run first in a child; they must change nothing
+UNRELATED_SEEDS: Final = 2  # a child runs these first, to show that runs share no state
 PROBE: Final = "import sys; assert sys.version_info >= (3, 11); import simpy, msgpack"
 
 
@@ -46,7 +46,7 @@ class Interpreter:
 
 
 @dataclass(frozen=True, slots=True)
-class Difference:
+class Divergence:
     """Describes the first event in which two runs of a case differ."""
 
     case: str
@@ -79,7 +79,7 @@ class _Listening(Trace):
         super().record(at_ns, what, node, a, b)
 
 
-def check(cases: Mapping[str, Case], places: Sequence[Interpreter]) -> list[Difference]:
+def check(cases: Mapping[str, Case], places: Sequence[Interpreter]) -> list[Divergence]:
     """Return how runs in the first interpreter differ from runs in the others. `cases` maps names
     to cases.
 
@@ -88,7 +88,7 @@ def check(cases: Mapping[str, Case], places: Sequence[Interpreter]) -> list[Diff
     wanted = places[0]
     tokens = [token_of(case) for case in cases.values()]
     runs = ask(wanted, {"cases": tokens})
-    differences: list[Difference] = []
+    differences: list[Divergence] = []
     for interpreter in places[1:]:
         others = ask(interpreter, {"cases": tokens})
         differences.extend(
@@ -196,7 +196,7 @@ def _left_behind(case: Case) -> dict[str, Any]:
 
 def _first_difference(
     case: tuple[str, str], places: tuple[Interpreter, Interpreter], runs: tuple[Any, Any]
-) -> Difference:
+) -> Divergence:
     pairs = zip(runs[0]["checkpoints"], runs[1]["checkpoints"], strict=False)
     equal = 0
     for one, other in pairs:
@@ -210,4 +210,4 @@ def _first_difference(
     while at < min(map(len, answers)) and answers[0][at] == answers[1][at]:
         at += 1
     events = [events[at] if at < len(events) else "(the run is over)" for events in answers]
-    return Difference(case[0], (places[0].name, places[1].name), first + at, (events[0], events[1]))
+    return Divergence(case[0], (places[0].name, places[1].name), first + at, (events[0], events[1]))

@@ -35,7 +35,7 @@ from quorker_sim.score.functions import function_probe
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-SPAWN: Final = get_context("spawn")  # a process inherits nothing
+SPAWN: Final = get_context("spawn")  # unlike a fork, a new process inherits no state
 CHUNKS: Final = {"short": 50, "churn": 50, "long": 2}
 CHUNK_OF_OTHERS: Final = 10
 AHEAD: Final = 2  # chunks queued for each process
@@ -147,7 +147,7 @@ class Campaign:
         with open_processes(self._plan.jobs, _begin, stop) as pool:
             waiting: set[Future[Totals]] = set()
             try:
-                with _on_interrupt(signal.SIG_IGN):  # new processes inherit this
+                with _on_interrupt(signal.SIG_IGN):  # the new processes then ignore Ctrl-C too
                     self._submit(pool, waiting)
                 self._collect(pool, waiting)
             finally:
@@ -256,13 +256,13 @@ def run_chunk(
 # ---------------------------------------------------------------------- processes and Ctrl-C
 
 
-def open_processes(count: int, begin: Callable[..., object] = tuple, *args: Any) -> ProcessPoolExecutor:
+def open_processes(count: int, begin: Callable[..., object] = tuple, *args: object) -> ProcessPoolExecutor:
     """Return a pool of `count` processes that each call `begin(*args)` first. They end with this
     process."""
     return ProcessPoolExecutor(count, SPAWN, _end_with_parent, (begin, args))
 
 
-def _end_with_parent(begin: Callable[..., object], args: tuple[Any, ...]) -> None:
+def _end_with_parent(begin: Callable[..., object], args: tuple[object, ...]) -> None:
     """Start a pool process that exits with its parent, because a killed parent cannot stop it."""
     parent = parent_process()
     assert parent is not None
@@ -331,7 +331,7 @@ def save_state(path: Path, totals: Totals) -> None:
         "version": STATE_VERSION,
         "sources": code_hash(),
         **asdict(totals),
-        "sometimes": totals.sometimes,  # `asdict` breaks counters
+        "sometimes": totals.sometimes,  # `asdict` would count the pairs of a Counter
     }
     fresh = path.with_name(f"{path.name}.new")
     fresh.write_text(json.dumps(document), encoding="utf-8")

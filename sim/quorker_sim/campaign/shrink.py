@@ -28,12 +28,12 @@ Run: TypeAlias = Callable[[Case], Report]
 RESEEDS: Final = 4
 FINE_RESEEDS: Final = 1  # milder cases change fewer random draws
 RUNS_MAX: Final = 800
-REFINED: Final = 4  # this share of the runs is kept for refining
-EVENTS_FACTOR: Final = 3  # longer runs fail in another way
+REFINED: Final = 4  # a quarter of the runs is reserved for refining
+EVENTS_FACTOR: Final = 3  # a candidate may have this many times the events of the first run
 EVENTS_MIN: Final = 2_000
 BUDGET_ORACLE: Final = "event budget"
 LISTS: Final = ("plan", "traps", "ops", "custom")
-STRIDE: Final = 2  # bits: durations shrink by a factor of four
+STRIDE: Final = 2  # in bits: each shorter duration is a quarter of the next
 SHIFTS: Final = (16, 8, 4, 2, 1)
 """To shrink a number, it is shifted right by each of these bit counts, the smallest result
 first."""
@@ -185,7 +185,7 @@ class _Shrinker:
         if candidate in self.tried:
             return False
         if not is_meaningful(candidate) and is_meaningful(self.case):
-            return False  # no scenario file may contain it
+            return False  # the result must be a valid scenario file
         for attempt in range(reseeds + 1):
             if self.runs >= self.runs_until:
                 return False

@@ -7,9 +7,10 @@ comments.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import KW_ONLY, dataclass, field, replace
 from enum import StrEnum
-from typing import Any, Final
+from typing import Final, TypeVar
 
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import NEWEST
@@ -466,6 +467,9 @@ def at_level(case: Case, level: int) -> Case:
     return case if case.jobs is None else replace(case, jobs=replace(case.jobs, supports=level))
 
 
-def by_time(items: Any) -> tuple[Any, ...]:
+TimedT = TypeVar("TimedT", Fault, Op, CustomStep)
+
+
+def by_time(items: Iterable[TimedT]) -> tuple[TimedT, ...]:
     """Return the faults or operations sorted by time."""
     return tuple(sorted(items, key=lambda item: item.at_ns))

@@ -96,7 +96,7 @@ def to_table(item: Any, form: bool = READABLE) -> Table:
     slots = _slots_for(item.__class__, kind, form)
     given = [slot for slot in slots if getattr(item, slot.attribute) != slot.default]
     if isinstance(item, Op) and given[-1].default is MISSING and given[-1] is not slots[-1]:
-        given.append(slots[-1])  # an operation without such a key would be number 1
+        given.append(slots[-1])  # without any such key, it would be read as `amount = 1`
     table = {slot.key: _write(getattr(item, slot.attribute), _unit(slot, kind, form), form) for slot in given}
     if isinstance(item, JobsKnobs):
         table |= {"supports": item.supports, "upgrades_to": item.upgrades_to}
@@ -122,7 +122,7 @@ def from_table(cls: type[T], table: object, where: str, form: bool = READABLE) -
     if not isinstance(table, Mapping):
         raise InvalidInput(f"{where}: {table!r} is not a table")
     given, kind = dict(cast("Mapping[str, Any]", table)), None
-    if cls is JobsKnobs and "housed" in given:  # its name in 0.1.0
+    if cls is JobsKnobs and "housed" in given:  # the key for `colocated` in 0.1.0
         given["colocated"] = given.pop("housed")
     if cls is Op and given.get("kind") in list(OpKind):
         kind = OpKind(given["kind"])

@@ -74,14 +74,14 @@ class Profile:
     slower: int = 1  # factor for heartbeats and elections
     mixed: bool = False  # clients use every feature in every run
     upgrades: bool = False  # members of two versions; in the end all are new, and the level rises
-    bursts: bool = False  # clients ask in bursts
-    tenant_ops_max: int = 0  # of each kind that uses tenants, order, debounce or rules
+    bursts: bool = False  # clients send their requests in bursts
+    tenant_ops_max: int = 0  # operations of each kind for tenants, order, debounce and rules
     aimed_ops_max: int = 0  # blended jobs and surveys; twice as many operations are chosen from the state
     drawn_ops_max: int = 0  # jobs and commands that are drawn from their declarations
     durable_ppm: int = 0  # share of the runs with those operations in which jobs may be durable
     real: bool = False  # the real members and clients run
-    actions: tuple[str, ...] = ()  # with these, the clients of the real stack run an App
-    drawn_as: str = ""  # its name when tests picked their seeds
+    actions: tuple[str, ...] = ()  # if there are any, the clients of the real stack run an App
+    drawn_as: str = ""  # a former name, which keeps the cases of old seeds
 
 
 SHORT: Final = Profile("short", (3, 3, 3, 3, 5, 2, 1), (300, 900), 16, 40, 200_000, steady_ppm=30_000)
@@ -148,7 +148,9 @@ AIMED: Final = replace(
     durable_ppm=250_000,
 )
 """Most of these runs have one member, so that their time goes into the rules of the job store."""
-PACED: Final = Profile("paced", (3,), (20_000, 60_000), 24, 160, 200_000, slower=8)  # as real clusters are
+PACED: Final = Profile(
+    "paced", (3,), (20_000, 60_000), 24, 160, 200_000, slower=8
+)  # at a real cluster's pace
 FILES: Final = Profile("files", (3, 3, 3, 5, 2, 1), (300, 900), 16, 40, 150_000, files_ppm=MILLION)
 UPGRADES: Final = Profile(
     "upgrades",

@@ -21,8 +21,8 @@ from quorker_sim.world.randomness import Stream
 
 K = OpKind
 WORD: Final = 1 << 16
-WORK_MS_MAX: Final = 400  # such jobs may outlast the chaos already
-APPENDS: Final = [*FILTERED.values()].index("AppendEntries")  # as the amount of a filter
+WORK_MS_MAX: Final = 400  # longer jobs would mostly end after the chaos
+APPENDS: Final = [*FILTERED.values()].index("AppendEntries")  # the amount of a filter for them
 
 
 def in_bursts(case: Case) -> Case:
@@ -112,7 +112,7 @@ def _handing_over(draw: Stream, case: Case, _: JobsKnobs) -> Case:
     end = Fault(min(at_ns + later_ns, case.chaos_ns), kind, draw.log_uniform(MS, case.chaos_ns), node=node)
     if case.voters > 2 and not case.spares and draw.chance(500_000):
         case = replace(case, dead_in_calm=1)
-        (node,) = Stream(case.seed, "calm").sample(case.nodes, 1)  # as `Phases` will draw it
+        (node,) = Stream(case.seed, "calm").sample(case.nodes, 1)  # the node that `Phases` keeps down
         at_ns = case.chaos_ns - draw.between(MS, 10 * MS)
         end = Fault(at_ns + 10 * US, FaultKind.CRASH, case.chaos_ns, node=node)
     return with_plan(case, [Fault(at_ns, FaultKind.TRANSFER, 0, Target.ANY, node), end])

@@ -16,7 +16,7 @@ from quorker_sim.world.randomness import Stream
 
 KnobsT = TypeVar("KnobsT", RaftKnobs, MachineKnobs, SizeKnobs)
 
-PROMPT_PPM: Final = 150_000  # of the runs without a job store, which these checks slow down most
+PROMPT_PPM: Final = 150_000  # the share of bare Raft runs with the slow checks of promptness
 PROMPT_JOBS_PPM: Final = 500_000
 SMALL: Final[dict[type[Any], dict[str, tuple[int, int]]]] = {
     RaftKnobs: {"max_inflight_bytes": (100, 4_000), "max_apply_bytes": (50, 2_000)},

@@ -48,12 +48,12 @@ def sections() -> Iterator[Section]:
         yield Section(key, _meaning(words), tuple(_rows_of_words(words)), ("WORD", "WITH", "MEANING"))
 
 
-def _record_in(kind: Any) -> type[Any] | None:
+def _record_in(kind: object) -> type | None:
     kinds = (kind, *get_args(kind))
     return next((each for each in kinds if isinstance(each, type) and is_dataclass(each)), None)
 
 
-def _meaning(cls: type[Any]) -> str:
+def _meaning(cls: type) -> str:
     return " ".join((cls.__doc__ or "").split())
 
 

@@ -32,7 +32,7 @@ from quorker_sim.world.kernel import MS
 
 SECTOR_BYTES: Final = 512
 ELECTIONS_IN_RECOVERY: Final = 5  # votes can split, and members have to catch up
-AFTER_CHAOS_NS: Final = 50 * MS  # seeds draw second jobs of a key up to this late
+AFTER_CHAOS_NS: Final = 50 * MS  # seeds may draw a duplicate job this long after the chaos
 OF_BARE_MEMBERS: Final = frozenset({OpKind.PROPOSE, OpKind.READ})
 K = OpKind
 OF_MEMBERSHIP: Final = real_stack.OF_MEMBERSHIP

@@ -75,7 +75,7 @@ SETTINGS: Final[dict[str, tuple[str, ...]]] = {
     ),
 }
 """Lists by section the settings for which real processes do not use their own values."""
-ELECTION_MS: Final = 400  # of real members with the profile "fast"
+ELECTION_MS: Final = 400  # the election timeout of real members with the profile "fast"
 CALM_NS: Final = 30 * SECOND
 
 

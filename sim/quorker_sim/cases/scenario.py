@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
 from enum import StrEnum
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Final, cast
 
 import tomli_w
 
@@ -33,7 +33,7 @@ REPEATED: Final = ("plan", "ops", "custom")
 SAYS_NOTHING: Final = frozenset({"name", "description", "seed", "seeds"})
 """Keys that do not change a run. A file with only these is a mistake."""
 REPEATS_MAX: Final = 10_000
-COPIES_MAX: Final = 100_000  # of all repetitions in one list
+COPIES_MAX: Final = 100_000  # the most items that `times` may add to one list
 SHIPPED: Final = Path(__file__).parents[1] / "scenarios"
 
 
@@ -172,7 +172,7 @@ def dump(scenario: Scenario) -> str:
     return tomli_w.dumps(dict(sorted(table.items(), key=_shape)), multiline_strings=True)
 
 
-def _shape(item: tuple[str, Any]) -> int:
+def _shape(item: tuple[str, object]) -> int:
     """Return a sort key that puts simple values first, then tables, then lists of tables, as TOML
     requires."""
     key, value = item
@@ -219,11 +219,11 @@ def unreached(scenario: Scenario, reports: list[Report]) -> list[str]:
 # ---------------------------------------------------------------------- repetition
 
 
-def _repeated(items: Any, where: str) -> list[Any]:
+def _repeated(items: object, where: str) -> list[object]:
     """Expands `every` and `times`, and sorts all items by time."""
     if not is_list(items):
         raise InvalidInput(f"{where}: {items!r} is not a list")
-    copies: list[Any] = []
+    copies: list[object] = []
     for number, item in enumerate(items):
         copies += _copies(item, f"{where}[{number}]")
         if len(copies) > len(items) + COPIES_MAX:
@@ -233,7 +233,7 @@ def _repeated(items: Any, where: str) -> list[Any]:
     return sorted(copies, key=_when)
 
 
-def _copies(item: Any, where: str) -> list[Any]:
+def _copies(item: object, where: str) -> list[object]:
     if not isinstance(item, dict) or not {"every", "times"} & item.keys():
         return [item]
     table = dict(cast("Table", item))
@@ -248,8 +248,8 @@ def _copies(item: Any, where: str) -> list[Any]:
     return [{**table, "at": duration_text(first + step * number)} for number in range(times)]
 
 
-def _when(item: Any) -> int:
+def _when(item: object) -> int:
     try:
         return duration_ns(cast("Table", item).get("at")) if isinstance(item, dict) else 0
     except BadValue:
-        return 0  # from_table reports it
+        return 0  # `from_table` reports the bad value later

@@ -24,7 +24,7 @@ MARK: Final = b"op"  # configuration entries begin otherwise
 SIZES: Final = (8, 8, 20, 100, 400)  # bytes of a payload
 
 
-class Workload:
+class RaftWorkload:
     """Performs each operation of a case in a simpy process, and keeps the fate of each payload."""
 
     def __init__(self, world: World, nodes: Mapping[NodeId, SimNode]) -> None:

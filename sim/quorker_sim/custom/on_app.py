@@ -125,7 +125,7 @@ class AppRun(RealCluster):
 
 
 class _AppWorkload:
-    """Implements the `Workload` of the real stack. It has no backups, and no oracles of its own."""
+    """Implements `RealWorkload`, without backups and without oracles of its own."""
 
     def __init__(self, run: AppRun) -> None:
         self._run = run

@@ -40,10 +40,10 @@ class DurableLog:
         self.state = state  # the state in the snapshot
         self.first = snapshot.index + 1
         self.entries: list[Entry] = []
-        self.votes: dict[int, int] = {}  # term -> candidate, ever
+        self.votes: dict[int, int] = {}  # every vote that this member has cast, by term
         self.lost: dict[int, int] = {}  # index -> term of damaged entries
-        self.is_damaged = False  # ever, in this run
-        self.level = 0  # that builds must support to open it; 0: any
+        self.is_damaged = False  # true once this disk has been damaged in the run
+        self.level = 0  # the level that a build needs to open this disk, or 0
 
     @property
     def last(self) -> int:
@@ -153,7 +153,7 @@ class LogDisk:
         self._draws = 0
         self.knobs = knobs
         self.durable = durable
-        self.supports = NEWEST  # the highest level that the build on it can apply
+        self.supports = NEWEST  # the highest level that the installed build can apply
         self.slowness = 1
         self.stalled = self.failing = False
         self._lane: deque[tuple[Persist, Any, int]] = deque()  # (record, snapshot state, issued at)
@@ -164,7 +164,7 @@ class LogDisk:
         self.on_flushed: Callable[[int], None] = _unowned
         self.on_failed: Callable[[Persist], None] = _unowned
         self.on_broken: Callable[[], None] = _unowned
-        self.full = False  # until it is healed
+        self.full = False  # true while the disk has no free space
 
     @property
     def is_low(self) -> bool:

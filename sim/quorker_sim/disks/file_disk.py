@@ -25,15 +25,15 @@ from quorker_core.raft.messages import DataLoss, HardState, SnapshotMeta
 from quorker_sim.cases.case import DiskKnobs
 from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem, Image
 from quorker_sim.disks.disk import DurableLog, LogDisk
-from quorker_sim.disks.storage_ledger import NO_SNAPSHOT, Held, Ledger, held_by
+from quorker_sim.disks.storage_ledger import NO_SNAPSHOT, Held, StorageLedger, held_by
 from quorker_sim.world.kernel import MS, Call, Kernel
 from quorker_sim.world.randomness import key, mix
 from quorker_sim.world.violation import Violation
 
 SEAL_AFTER_NS: Final = 50 * MS
-FULL_PAUSE_NS: Final = 5 * MS  # before a write without space is retried
-CHUNK_BYTES: Final = 700  # of a snapshot
-LOW_SEGMENTS: Final = 2  # with less space the disk is low
+FULL_PAUSE_NS: Final = 5 * MS  # the pause before a write to a full disk is retried
+CHUNK_BYTES: Final = 700  # the size of a snapshot's chunks
+LOW_SEGMENTS: Final = 2  # with room for fewer segments, the disk reports low space
 OPEN_FILES_MAX: Final = 4  # two state slots, the current segment and the next
 SERVED: Final = "corruption is never served"
 REDUNDANT: Final = "redundant copies are used"
@@ -80,13 +80,13 @@ class Trouble:
 
 
 @dataclass(frozen=True, slots=True)
-class Backup:
+class DiskCopy:
     """Holds a copy of a data directory, and the writes that its member had acknowledged at that
     time."""
 
     image: Image
     durable: DurableLog
-    acknowledged: Ledger
+    acknowledged: StorageLedger
     opened: tuple[bytes, int] = (b"", 0)
     doubtful: tuple[tuple[Persist, Any], ...] = ()
     doubtful_snapshot: tuple[SnapshotMeta, bytes] | None = None
@@ -111,7 +111,7 @@ class FileDisk(LogDisk):
         self.damaged_files: set[str] = set()  # empty if the whole directory was replaced
         self.storage: LogStorage | None = None
         self._found_damaged: Mapping[str, bytes] | None = None  # the files before the first recovery
-        self.happened: list[str] = []  # for coverage
+        self.happened: list[str] = []  # the rare situations that this disk has reached
         self.fs.before = self.trouble = Trouble(self.fs, self.happened)
         self._name = f"n{node_id}"
         self._file_key = key(seed, "disk files", node_id)
@@ -121,7 +121,7 @@ class FileDisk(LogDisk):
         self._settings = StorageSettings(segment_bytes, knobs.reserve_bytes, LOW_SEGMENTS * segment_bytes)
         self._node_id = node_id
         self._opened = (b"", 0)  # directory id, incarnation
-        self._acknowledged = Ledger()
+        self._acknowledged = StorageLedger()
         self._doubtful: list[tuple[Persist, Any]] = []  # records interrupted by a crash
         self._doubtful_snapshot: tuple[SnapshotMeta, bytes] | None = None
         self._healed = False
@@ -217,7 +217,9 @@ class FileDisk(LogDisk):
         if storage is None or storage.failure:
             return 0
         if self.trouble.calls_left is None:
-            self.trouble.calls_left = self._below(2 if self._below(2) else 10)  # a plain append has two calls
+            self.trouble.calls_left = self._below(
+                2 if self._below(2) else 10
+            )  # an append makes only two calls
         try:
             if count:
                 self._write_files(storage, self._group())
@@ -274,7 +276,7 @@ class FileDisk(LogDisk):
         if ledger is None and self._begins_anew(found, promised.forgotten):
             if self._has_substitute():
                 raise Violation(REDUNDANT, f"{self._name} discards its data after {self.damaged}")
-            ledger = Ledger(promised)
+            ledger = StorageLedger(promised)
             self.durable.put_back(DurableLog(promised, NO_SNAPSHOT, self._empty))
             self.happened.append("began anew")
         if ledger is None:
@@ -320,7 +322,7 @@ class FileDisk(LogDisk):
         if forgotten < min(marks):
             raise Violation("the mark survives", f"{self._name} forgot that it may have forgotten promises")
 
-    def _candidates(self) -> Iterator[Ledger]:
+    def _candidates(self) -> Iterator[StorageLedger]:
         """Yield the states that a recovery may find: what was acknowledged, and then that state
         with each unacknowledged record and snapshot."""
         bases = [self._acknowledged]
@@ -336,7 +338,7 @@ class FileDisk(LogDisk):
                 self._add_to_ledger(ledger, record, state)
                 yield ledger
 
-    def _explains(self, ledger: Ledger, found: Held) -> bool:
+    def _explains(self, ledger: StorageLedger, found: Held) -> bool:
         """Return whether the ledger matches what recovery found. A damaged disk may lose its newest
         snapshot and use the one before, with its log."""
         if found.snapshot != ledger.newest:
@@ -385,9 +387,9 @@ class FileDisk(LogDisk):
             if path.endswith((".wal", ".snap")) and content not in kept:
                 raise Violation("damage is left as it is", f"{self._name} lost {path} as it started")
 
-    def keep(self) -> Backup:
+    def keep(self) -> DiskCopy:
         """Return a backup of the directory as it is now."""
-        return Backup(
+        return DiskCopy(
             self.fs.image(),
             self.durable.image(),
             self._acknowledged.copy(),
@@ -396,10 +398,10 @@ class FileDisk(LogDisk):
             self._doubtful_snapshot,
         )
 
-    def nothing(self) -> Backup:
-        return Backup({}, DurableLog(HardState(), NO_SNAPSHOT, self._empty), Ledger())
+    def nothing(self) -> DiskCopy:
+        return DiskCopy({}, DurableLog(HardState(), NO_SNAPSHOT, self._empty), StorageLedger())
 
-    def put_back(self, backup: Backup, why: str) -> None:
+    def put_back(self, backup: DiskCopy, why: str) -> None:
         """Replace the data directory by a backup. The member must rejoin at its next start, as an
         operator would tell it to."""
         self.damaged = why
@@ -424,7 +426,7 @@ class FileDisk(LogDisk):
             writer.add(chunk)
         writer.finish()
 
-    def _add_to_ledger(self, ledger: Ledger, record: Persist, state: Any) -> None:
+    def _add_to_ledger(self, ledger: StorageLedger, record: Persist, state: Any) -> None:
         if record.snapshot is not None:
             ledger.received[record.snapshot] = self._encode(state)
         ledger.write(record)

@@ -24,7 +24,7 @@ class Held:
 
 
 @dataclass(slots=True)
-class Ledger:
+class StorageLedger:
     """Holds the hard state and the log entries that a storage has acknowledged. `snapshots` has the
     snapshots from which the log can be replayed."""
 
@@ -34,7 +34,7 @@ class Ledger:
     snapshots: dict[SnapshotMeta, bytes] = field(default_factory=lambda: {NO_SNAPSHOT: b""})
     received: dict[SnapshotMeta, bytes] = field(default_factory=dict[SnapshotMeta, bytes])
 
-    def copy(self) -> Ledger:
+    def copy(self) -> StorageLedger:
         return replace(
             self, entries=dict(self.entries), snapshots=dict(self.snapshots), received=dict(self.received)
         )

@@ -8,7 +8,7 @@ from typing import Any, Final
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import Entry
 from quorker_sim.disks.disk import DurableLog
-from quorker_sim.members.host import Host
+from quorker_sim.members.host import MemberHost
 from quorker_sim.members.replica_node import ReplicaNode
 
 DOWN: Final = "down"
@@ -63,7 +63,7 @@ class ClusterView:
     is_over: bool
 
 
-def view_of(host: Host) -> NodeView:
+def view_of(host: MemberHost) -> NodeView:
     """Return the current state of a member, read from its disk if the member is down."""
     if host.raft is None:
         return view_of_disk(host.id, host.disk.durable)

@@ -18,9 +18,9 @@ from quorker_core.raft.messages import DataLoss, HardState, NodeId, SnapshotMeta
 from quorker_sim.cases.case import Fault
 from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem
 from quorker_sim.disks.disk import DurableLog
-from quorker_sim.disks.file_disk import Backup, FileDisk
+from quorker_sim.disks.file_disk import DiskCopy, FileDisk
 from quorker_sim.faults.network import End, Faults, missed
-from quorker_sim.members.host import Host
+from quorker_sim.members.host import MemberHost
 from quorker_sim.members.world import World
 from quorker_sim.oracles.checks import FIRST, Violation, majorities_of
 from quorker_sim.stories.story import Kind
@@ -34,18 +34,18 @@ class LogDamage(Faults):
     """Damages disks of records. Fewer than half of each voter set may have lost data at the same
     time."""
 
-    def __init__(self, world: World, nodes: Mapping[NodeId, Host]) -> None:
+    def __init__(self, world: World, nodes: Mapping[NodeId, MemberHost]) -> None:
         super().__init__(world, nodes)
         self._empty = next(iter(nodes.values())).disk.durable.state if nodes else None
 
-    def lose_suffix(self, node: Host, fault: Fault) -> End | None:
+    def lose_suffix(self, node: MemberHost, fault: Fault) -> End | None:
         def lose(durable: DurableLog) -> None:
             durable.lose_from(durable.last + 1 - fault.amount)
             durable.forget(DataLoss.ENTRIES)
 
         return self._damage(node, fault, lose)
 
-    def spoil_snapshot(self, node: Host, fault: Fault) -> End | None:
+    def spoil_snapshot(self, node: MemberHost, fault: Fault) -> End | None:
         def spoil(durable: DurableLog) -> None:
             promised = durable.hard_state
             kept = HardState(promised.term, promised.voted_for)
@@ -54,14 +54,14 @@ class LogDamage(Faults):
 
         return self._damage(node, fault, spoil)
 
-    def wipe(self, node: Host, fault: Fault) -> End | None:
+    def wipe(self, node: MemberHost, fault: Fault) -> End | None:
         def wipe(durable: DurableLog) -> None:
             durable.put_back(DurableLog(HardState(), SnapshotMeta(), self._empty))
             durable.forget(DataLoss.HARD_STATE)
 
         return self._damage(node, fault, wipe)
 
-    def roll_back(self, node: Host, fault: Fault) -> End:
+    def roll_back(self, node: MemberHost, fault: Fault) -> End:
         image = node.disk.durable.image()
 
         def put_back(durable: DurableLog) -> None:
@@ -75,7 +75,7 @@ class LogDamage(Faults):
 
         return end
 
-    def _damage(self, node: Host, fault: Fault, spoil: Callable[[DurableLog], None]) -> End | None:
+    def _damage(self, node: MemberHost, fault: Fault, spoil: Callable[[DurableLog], None]) -> End | None:
         """Crash the member and then damage its disk. Damage under a running process is a different
         fault."""
         others = [other for other in self._nodes.values() if other is not node and _may_have_forgotten(other)]
@@ -94,7 +94,7 @@ class LogDamage(Faults):
         return min((len(voters) for each in known for voters in majorities_of(each) if voters), default=0)
 
 
-def _may_have_forgotten(node: Host) -> bool:
+def _may_have_forgotten(node: MemberHost) -> bool:
     is_marked = node.disk.durable.hard_state.forgotten is not DataLoss.NOTHING
     return is_marked or (node.raft is not None and node.raft.rejoining is not None)
 
@@ -103,40 +103,40 @@ class FileFaults(Faults):
     """Damages disks of files. Each member is damaged at most once, to keep the evidence, and is
     then listed in `damaged`."""
 
-    def __init__(self, world: World, nodes: Mapping[NodeId, Host]) -> None:
+    def __init__(self, world: World, nodes: Mapping[NodeId, MemberHost]) -> None:
         super().__init__(world, nodes)
         self._budget = 0 if world.case.spares else (world.case.voters - 1) // 2
         self.damaged: list[NodeId] = []
 
-    def file_error(self, node: Host, _: Fault) -> None:
+    def file_error(self, node: MemberHost, _: Fault) -> None:
         _files_of(node).trouble.failing_write = True
 
-    def file_full(self, node: Host, fault: Fault) -> End:
+    def file_full(self, node: MemberHost, fault: Fault) -> End:
         fs = _files_of(node).fs
         fs.capacity = fs.used_bytes + fault.amount
         return lambda: setattr(fs, "capacity", UNLIMITED)
 
-    def file_rot(self, node: Host, fault: Fault) -> End | None:
+    def file_rot(self, node: MemberHost, fault: Fault) -> End | None:
         return self._damage(node, fault, rot)
 
-    def file_misdirected(self, node: Host, fault: Fault) -> End | None:
+    def file_misdirected(self, node: MemberHost, fault: Fault) -> End | None:
         return self._damage(node, fault, misdirect)
 
-    def file_stale(self, node: Host, fault: Fault) -> End | None:
+    def file_stale(self, node: MemberHost, fault: Fault) -> End | None:
         return self._damage(node, fault, make_stale)
 
     lose_suffix = file_stale
 
-    def spoil_snapshot(self, node: Host, fault: Fault) -> End | None:
+    def spoil_snapshot(self, node: MemberHost, fault: Fault) -> End | None:
         return self._damage(node, fault, spoil_snapshot)
 
-    def wipe(self, node: Host, fault: Fault) -> End | None:
+    def wipe(self, node: MemberHost, fault: Fault) -> End | None:
         if not self._can_afford(node):
             return missed
         self._replace(node, _files_of(node).nothing(), fault, "wiped")
         return None
 
-    def roll_back(self, node: Host, fault: Fault) -> End:
+    def roll_back(self, node: MemberHost, fault: Fault) -> End:
         if not self._can_afford(node):
             return missed
         before = _files_of(node).keep()
@@ -160,7 +160,7 @@ class FileFaults(Faults):
         if not any(oracles.disks[node_id].holds(last.index, last.term) for node_id in whole):
             raise Violation("durability", f"index {last.index} is on none of the undamaged disks {whole}")
 
-    def _can_afford(self, node: Host) -> bool:
+    def _can_afford(self, node: MemberHost) -> bool:
         """Return whether the budget allows damaging this member, and count the member if it
         does."""
         if node.id in self.damaged or len(self.damaged) >= self._budget:
@@ -168,7 +168,9 @@ class FileFaults(Faults):
         self.damaged.append(node.id)
         return True
 
-    def _damage(self, node: Host, fault: Fault, act: Callable[[ForgetfulFileSystem, int], str]) -> End | None:
+    def _damage(
+        self, node: MemberHost, fault: Fault, act: Callable[[ForgetfulFileSystem, int], str]
+    ) -> End | None:
         disk = _files_of(node)
         if not self._can_afford(node):
             return missed
@@ -184,17 +186,17 @@ class FileFaults(Faults):
             node.crash(fault.for_ns)
         return None
 
-    def _replace(self, node: Host, backup: Backup, fault: Fault, what: str) -> None:
+    def _replace(self, node: MemberHost, backup: DiskCopy, fault: Fault, what: str) -> None:
         node.crash(fault.for_ns)
         _files_of(node).put_back(backup, what)
         self._record_damage(node, what)
 
-    def _record_damage(self, node: Host, what: str) -> None:
+    def _record_damage(self, node: MemberHost, what: str) -> None:
         self._world.note("disk damaged")
         node.observer.tell(Kind.NOTE, f"has a damaged disk: {what}")
 
 
-def _files_of(node: Host) -> FileDisk:
+def _files_of(node: MemberHost) -> FileDisk:
     assert isinstance(node.disk, FileDisk)
     return node.disk
 

@@ -12,7 +12,7 @@ from quorker_core.raft.roles import Leader
 from quorker_sim.cases.case import Fault, FaultKind, Target
 from quorker_sim.faults.damage import FileFaults, LogDamage
 from quorker_sim.faults.network import End, Faults, NetworkFaults, Strike, missed
-from quorker_sim.members.host import Host, leader_of
+from quorker_sim.members.host import MemberHost, leader_of
 from quorker_sim.members.world import World
 from quorker_sim.stories.story import NEMESIS, NOTHING, Kind
 from quorker_sim.stories.trace import What
@@ -38,7 +38,10 @@ class Nemesis:
     chaos phase."""
 
     def __init__(
-        self, world: World, nodes: Mapping[NodeId, Host], others: Mapping[FaultKind, Strike] | None = None
+        self,
+        world: World,
+        nodes: Mapping[NodeId, MemberHost],
+        others: Mapping[FaultKind, Strike] | None = None,
     ) -> None:
         """Prepare the faults. `others` has the functions that strike anything other than a
         member."""
@@ -89,7 +92,7 @@ class Nemesis:
             world.trace.story.fault_ends(event)
         end()
 
-    def _record(self, fault: Fault, node: Host) -> int:
+    def _record(self, fault: Fault, node: MemberHost) -> int:
         """Record that the fault begins, and return the number of its event in the story."""
         trace = self._world.trace
         trace.record(self._world.kernel.now, What.FAULT, node.id, len(fault.kind), fault.for_ns)
@@ -98,10 +101,12 @@ class Nemesis:
         amount = f", amount {fault.amount}" if fault.amount else ""
         whom = "" if fault.kind in OF_NO_MEMBER else f" on n{node.id}"
         text = f"{fault.kind}{whom} for {fault.for_ns / 1e6:.3f} ms{amount}"
-        about = {"fault": str(fault.kind), "node": node.id if whom else 0, "for_ns": fault.for_ns}
-        return trace.story.enter(NEMESIS, Kind.FAULT, text, **about)
+        target = node.id if whom else 0
+        return trace.story.enter(
+            NEMESIS, Kind.FAULT, text, fault=str(fault.kind), node=target, for_ns=fault.for_ns
+        )
 
-    def _strike(self, fault: Fault, node: Host) -> End | None:
+    def _strike(self, fault: Fault, node: MemberHost) -> End | None:
         """Begin the fault, and return the function that ends it, if it needs one."""
         strike = self._strikes.get(fault.kind)
         end = strike(node, fault) if strike is not None else missed
@@ -111,7 +116,7 @@ class Nemesis:
             self._world.note(f"fault {fault.kind}")
         return end
 
-    def _target(self, fault: Fault) -> Host:
+    def _target(self, fault: Fault) -> MemberHost:
         leader = leader_of(self._nodes)
         named = self._nodes[fault.node]
         if fault.target is Target.LEADER and leader is not None:
@@ -125,7 +130,7 @@ class HostFaults(Faults):
     """Injects the faults of processes, disks and clocks. Wall clocks can jump, but monotonic clocks
     cannot."""
 
-    def crash(self, node: Host, fault: Fault) -> End | None:
+    def crash(self, node: MemberHost, fault: Fault) -> End | None:
         if node.raft is None:
             return missed
         leader = leader_of(self._nodes)
@@ -135,21 +140,21 @@ class HostFaults(Faults):
         node.crash(fault.for_ns)
         return None
 
-    def stop(self, node: Host, fault: Fault) -> End | None:
+    def stop(self, node: MemberHost, fault: Fault) -> End | None:
         if node.raft is None:
             return missed
         node.stop(fault.for_ns)
         return None
 
-    def power_cut(self, _: Host, fault: Fault) -> None:
+    def power_cut(self, _: MemberHost, fault: Fault) -> None:
         for node in self._nodes.values():
             node.crash(fault.for_ns)
 
-    def pause(self, node: Host, _: Fault) -> End:
+    def pause(self, node: MemberHost, _: Fault) -> End:
         node.pause()
         return node.resume
 
-    def slow_node(self, node: Host, fault: Fault) -> End:
+    def slow_node(self, node: MemberHost, fault: Fault) -> End:
         """Slow a node down, so that each event takes it `amount` µs while other events wait."""
         event_ns = max(1, fault.amount) * 1_000
         slot_ns = max(event_ns, MS)
@@ -160,47 +165,47 @@ class HostFaults(Faults):
 
         return self._repeat(slot, node.resume)
 
-    def slow_applier(self, node: Host, fault: Fault) -> End:
+    def slow_applier(self, node: MemberHost, fault: Fault) -> End:
         node.apply_ns = fault.amount
         return lambda: setattr(node, "apply_ns", self._world.case.machine.apply_ns)
 
-    def transfer(self, node: Host, fault: Fault) -> None:
+    def transfer(self, node: MemberHost, fault: Fault) -> None:
         """Request a leadership transfer. Like an operator, this may address a member that does not
         lead."""
         addressed = self._nodes.get(fault.amount % (len(self._nodes) + 1)) or leader_of(self._nodes)
         if addressed is not None:
             addressed.ask(lambda raft: raft.transfer(node.id))
 
-    def campaign(self, node: Host, _: Fault) -> None:
+    def campaign(self, node: MemberHost, _: Fault) -> None:
         node.ask(lambda raft: raft.campaign())
 
-    def snapshot(self, node: Host, _: Fault) -> None:
+    def snapshot(self, node: MemberHost, _: Fault) -> None:
         node.ask(lambda _: node.save_snapshot())
 
     # ------------------------------------------------------------------ disks
 
-    def disk_stall(self, node: Host, _: Fault) -> End:
+    def disk_stall(self, node: MemberHost, _: Fault) -> End:
         node.disk.stall()
         return node.disk.resume
 
-    def disk_slow(self, node: Host, fault: Fault) -> End:
+    def disk_slow(self, node: MemberHost, fault: Fault) -> End:
         node.disk.slowness = fault.amount
         return lambda: setattr(node.disk, "slowness", 1)
 
-    def fsync_error(self, node: Host, _: Fault) -> None:
+    def fsync_error(self, node: MemberHost, _: Fault) -> None:
         node.disk.failing = True
 
     # ------------------------------------------------------------------ clocks
 
-    def clock_rate(self, node: Host, fault: Fault) -> None:
+    def clock_rate(self, node: MemberHost, fault: Fault) -> None:
         node.clock.set_rate(self._world.kernel.now, fault.amount)
 
-    def wall_jump(self, node: Host, fault: Fault) -> None:
+    def wall_jump(self, node: MemberHost, fault: Fault) -> None:
         node.clock.jump_wall(fault.amount)
 
     wall_step = wall_jump
 
-    def clock_wrong_for_good(self, node: Host, fault: Fault) -> End:
+    def clock_wrong_for_good(self, node: MemberHost, fault: Fault) -> End:
         nodes = list(self._nodes.values()) if fault.target is Target.ALL else [node]
 
         def jump(by_ms: int) -> None:
@@ -210,17 +215,17 @@ class HostFaults(Faults):
         jump(fault.amount)
         return lambda: jump(-fault.amount)
 
-    def wall_slew(self, node: Host, fault: Fault) -> End:
+    def wall_slew(self, node: MemberHost, fault: Fault) -> End:
         return self._slew(node, fault.amount)
 
-    def wall_freeze(self, node: Host, _: Fault) -> End:
+    def wall_freeze(self, node: MemberHost, _: Fault) -> End:
         return self._slew(node, STOPPED_PPM)
 
-    def _slew(self, node: Host, ppm: int) -> End:
+    def _slew(self, node: MemberHost, ppm: int) -> End:
         node.clock.set_wall_rate(self._world.kernel.now, ppm)
         return lambda: node.clock.set_wall_rate(self._world.kernel.now, 0)
 
-    def wall_strobe(self, node: Host, fault: Fault) -> End:
+    def wall_strobe(self, node: MemberHost, fault: Fault) -> End:
         """Make the node's wall clock jump forward and back by `amount` ms at random moments."""
         draw = Stream(self._world.case.seed, "strobe", fault.at_ns, fault.amount)
         ahead: list[int] = []

@@ -10,7 +10,7 @@ from simpy.events import ProcessGenerator
 
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Fault, FaultKind, Target
-from quorker_sim.members.host import Host, leader_of
+from quorker_sim.members.host import MemberHost, leader_of
 from quorker_sim.members.world import World
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.naming import FILTERED
@@ -18,7 +18,7 @@ from quorker_sim.world.randomness import Stream
 
 Pairs: TypeAlias = list[tuple[NodeId, NodeId]]
 End: TypeAlias = Callable[[], None]
-Strike: TypeAlias = Callable[[Host, Fault], End | None]
+Strike: TypeAlias = Callable[[MemberHost, Fault], End | None]
 """Begins a fault, and returns the function that ends it."""
 
 
@@ -30,7 +30,7 @@ class Faults:
     """Provides the base class for a group of faults. The method that is named after a kind of fault
     starts it."""
 
-    def __init__(self, world: World, nodes: Mapping[NodeId, Host]) -> None:
+    def __init__(self, world: World, nodes: Mapping[NodeId, MemberHost]) -> None:
         self._world = world
         self._nodes = nodes
 
@@ -64,26 +64,26 @@ class NetworkFaults(Faults):
 
     # ------------------------------------------------------------------ cuts
 
-    def isolate(self, node: Host, _: Fault) -> End:
+    def isolate(self, node: MemberHost, _: Fault) -> End:
         return self._cut(self._around(node))
 
-    def deaf(self, node: Host, _: Fault) -> End:
+    def deaf(self, node: MemberHost, _: Fault) -> End:
         return self._cut(self._to(node))
 
-    def mute(self, node: Host, _: Fault) -> End:
+    def mute(self, node: MemberHost, _: Fault) -> End:
         return self._cut(self._from(node))
 
-    def split(self, _: Host, fault: Fault) -> End:
+    def split(self, _: MemberHost, fault: Fault) -> End:
         return self._cut(self._across(fault, ()))
 
-    def bridge(self, node: Host, fault: Fault) -> End:
+    def bridge(self, node: MemberHost, fault: Fault) -> End:
         return self._cut(self._across(fault, (node.id,)))
 
-    def link(self, node: Host, fault: Fault) -> End:
+    def link(self, node: MemberHost, fault: Fault) -> End:
         other = self._other(fault)
         return missed if other == node.id else self._cut([(node.id, other)])
 
-    def ring(self, _: Host, fault: Fault) -> End:
+    def ring(self, _: MemberHost, fault: Fault) -> End:
         return self._cut(unseen(self._shuffled(fault)))
 
     def _cut(self, pairs: Pairs) -> End:
@@ -93,7 +93,7 @@ class NetworkFaults(Faults):
         network.cut(pairs)
         return lambda: network.cut(pairs, by=-1)
 
-    def flapping(self, node: Host, fault: Fault) -> End:
+    def flapping(self, node: MemberHost, fault: Fault) -> End:
         """Alternately isolate and reconnect the target, every `amount` ms. If the target is
         "leader", each isolation hits the leader of that moment."""
         cuts: list[End] = []
@@ -114,12 +114,12 @@ class NetworkFaults(Faults):
 
     # ------------------------------------------------------------------ what is held
 
-    def clog(self, node: Host, _: Fault) -> End:
+    def clog(self, node: MemberHost, _: Fault) -> End:
         pairs = self._around(node)
         self._world.network.clog(pairs)
         return lambda: self._world.network.unclog(pairs)
 
-    def swizzle(self, _: Host, fault: Fault) -> None:
+    def swizzle(self, _: MemberHost, fault: Fault) -> None:
         """Hold back the messages of half of the members from random moments on, and release the
         members in another order."""
         draw, kernel = self._draw(fault), self._world.kernel
@@ -139,7 +139,7 @@ class NetworkFaults(Faults):
 
     # ------------------------------------------------------------------ hardships
 
-    def filter(self, node: Host, fault: Fault) -> End:
+    def filter(self, node: MemberHost, fault: Fault) -> End:
         """Loses one kind of message on all links of the target."""
         kind = tuple(FILTERED)[fault.amount % len(FILTERED)]
         hardships = self._world.network.hardships(self._around(node))
@@ -151,7 +151,7 @@ class NetworkFaults(Faults):
         swallow(1)
         return lambda: swallow(-1)
 
-    def throttle(self, node: Host, fault: Fault) -> End:
+    def throttle(self, node: MemberHost, fault: Fault) -> End:
         """Limits the target's links to `amount` bytes per second."""
         hardships, width = self._world.network.hardships(self._around(node)), max(1, fault.amount)
         for hardship in hardships:
@@ -163,7 +163,7 @@ class NetworkFaults(Faults):
 
         return end
 
-    def slow_pair(self, node: Host, fault: Fault) -> End:
+    def slow_pair(self, node: MemberHost, fault: Fault) -> End:
         """Delays messages between two members by `amount` µs."""
         other = self._other(fault)
         if other == node.id:
@@ -177,7 +177,7 @@ class NetworkFaults(Faults):
         slow_down(fault.amount * 1_000)
         return lambda: slow_down(-fault.amount * 1_000)
 
-    def connection_reset(self, node: Host, _: Fault) -> None:
+    def connection_reset(self, node: MemberHost, _: Fault) -> None:
         """Break the node's connections in both directions, even within a message, and notify the
         senders."""
         self._world.network.reset(self._around(node))
@@ -188,13 +188,13 @@ class NetworkFaults(Faults):
 
     # ------------------------------------------------------------------ links
 
-    def _to(self, node: Host) -> Pairs:
+    def _to(self, node: MemberHost) -> Pairs:
         return [(other, node.id) for other in self._nodes if other != node.id]
 
-    def _from(self, node: Host) -> Pairs:
+    def _from(self, node: MemberHost) -> Pairs:
         return [(node.id, other) for other in self._nodes if other != node.id]
 
-    def _around(self, node: Host) -> Pairs:
+    def _around(self, node: MemberHost) -> Pairs:
         return self._to(node) + self._from(node)
 
     def _across(self, fault: Fault, spared: tuple[NodeId, ...]) -> Pairs:

@@ -30,10 +30,10 @@ NO_TIMER: Final = 1 << 62  # later than any deadline
 ANNOUNCING: Final = 1 << 62  # above any commit index
 AT_SENDING: Final = frozenset({Point.BEFORE_SEND, Point.AFTER_SEND, Point.VOTED})
 
-HostT = TypeVar("HostT", bound="Host")
+HostT = TypeVar("HostT", bound="MemberHost")
 
 
-class Host(ABC):
+class MemberHost(ABC):
     """Simulates a member's machine, with a clock and a disk. `raft` is the running member's core,
     or None while the member is down."""
 
@@ -232,7 +232,7 @@ class Host(ABC):
             self._received[message.snapshot] = state
             if self.reaches(Point.SNAPSHOT_RECEIVED):
                 return
-        now_ms = self.clock.monotonic_ms(self._kernel.now)  # as `observe`, without a call for each message
+        now_ms = self.clock.monotonic_ms(self._kernel.now)  # `observe`, inlined for speed
         if now_ms != self.now_ms:
             self.now_ms = now_ms
             self.observe_core(now_ms)
@@ -261,7 +261,7 @@ class Host(ABC):
         def ask(call: Call) -> None:
             if incarnation != self.incarnation:
                 return
-            if self.paused:  # a driver forgets nothing while it is frozen
+            if self.paused:  # a frozen process gets the input when it resumes
                 self.inbox.append(lambda: ask(call))
             else:
                 self.ask(question)
@@ -317,7 +317,7 @@ class Host(ABC):
                 perform[type(effect)](effect)
                 if self.raft is not raft:
                     return
-            again = self.work()  # nothing else is an input to the core
+            again = self.work()  # only this step can give the core new effects
             if self.raft is not raft:
                 return
             if not again and not (effects and self._is_lazy and _leader_must_apply(raft)):

@@ -28,7 +28,7 @@ from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import AFTER_APPLY, BEFORE_APPLY, JobsKnobs, MachineKnobs, Point
 from quorker_sim.disks.disk import LogDisk
-from quorker_sim.members.host import Host
+from quorker_sim.members.host import MemberHost
 from quorker_sim.members.membership import address_of
 from quorker_sim.members.world import World
 from quorker_sim.network.connection import SimConnection, SimQuery
@@ -46,7 +46,7 @@ from quorker_sim.world.naming import BETWEEN_MEMBERS
 from quorker_sim.world.randomness import Stream, key
 
 NEVER: Final = 1 << 40
-WEIGH_EVERY: Final = 16  # times that a member is quiet again
+WEIGH_EVERY: Final = 16  # memory is measured every 16th time that a member becomes idle
 
 
 class ColocatedClient(SessionOwner, Protocol):
@@ -62,13 +62,13 @@ class ColocatedClient(SessionOwner, Protocol):
     def resume(self) -> None: ...
 
 
-SHUTDOWN_POLL_NS: Final = 5 * MS  # between two checks of how far a member that stops is
-POLL_NS: Final = 20 * MS  # between two checks of how far a learner is
-CLAIM_EVERY: Final = 8  # entries; runs are short
-MAINTENANCE_MS: Final = 10  # as real members look for what is due
+SHUTDOWN_POLL_NS: Final = 5 * MS  # the interval at which a stopping member checks its progress
+POLL_NS: Final = 20 * MS  # the interval at which a leader checks its learners
+CLAIM_EVERY: Final = 8  # in entries, far fewer than on real members because runs are short
+MAINTENANCE_MS: Final = 10  # the interval at which a leader looks for due work
 
 
-class MemberNode(Host):
+class MemberNode(MemberHost):
     """Simulates a member. `replica` and `raft` exist while its process runs. Subclasses supply the
     store and check it."""
 
@@ -88,8 +88,8 @@ class MemberNode(Host):
         self._log_share = LogShare(world.case.machine.keep_entries)
         self._known_cuts: dict[
             NodeId, int
-        ] = {}  # peer -> how often the link had been cut when that was noticed
-        self._polls = 0  # for learners to promote; only the last one counts
+        ] = {}  # for each peer, the number of cuts of its link that were noticed
+        self._polls = 0  # counts the scheduled checks of learners; only the last one runs
         world.on_ended.append(self._on_member_ended)
 
     # ------------------------------------------------------------------ for subclasses
@@ -111,7 +111,7 @@ class MemberNode(Host):
     def check_restored(self, index: int, store: JobStore) -> None:
         """Check a store that was loaded from a snapshot."""
 
-    # ------------------------------------------------------------------ Host
+    # ------------------------------------------------------------------ MemberHost
 
     @property
     def applied_index(self) -> int:
@@ -272,7 +272,7 @@ class MemberNode(Host):
     def drain(self) -> Sequence[object]:
         led = self.replica.is_leader
         effects = self.member.drain()
-        raft = self.replica.raft  # it may have committed by applying what it was told to commit
+        raft = self.replica.raft  # applying an entry may have advanced its commit index
         self.world.oracles.after_step(self.id, raft, led or raft.role is Role.LEADER)
         return effects
 
@@ -280,7 +280,7 @@ class MemberNode(Host):
         deadline = self.member.next_deadline()
         if type(self.member) is WatchedMember:
             self.member.check_at_rest(self._waits, deadline)
-        return max(deadline, self.now_ms + 1)  # the real loop never spins either
+        return max(deadline, self.now_ms + 1)  # at least 1 ms ahead, as on a real member
 
     def observe_core(self, now_ms: int) -> None:
         """Pass both clocks to the core, as a real member does before it makes an entry."""
@@ -521,7 +521,7 @@ class MemberNode(Host):
             return
         self._saving = False
         size = self.world.case.machine.chunk_bytes
-        content = b"".join(effect.view.chunks(size))  # only now: the view must not have changed meanwhile
+        content = b"".join(effect.view.chunks(size))  # read late, to test that the view is frozen
         self.check_snapshot(effect.meta.index, content)
         saved = not self._snapshot_fails() and self.disk.save_snapshot(effect.meta, content)
         if self.raft is None or self.reaches(Point.SNAPSHOT_SAVED):

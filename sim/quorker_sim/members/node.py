@@ -1,6 +1,6 @@
 """Implements a bare Raft member, whose state machine is a digest of everything applied.
 
-Twin of `quorker_transport.member.node` as far as Raft goes. `replica_node` adds a job store.
+Twin of `quorker_transport.member.node` as far as Raft goes. `member_node` adds clients.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from quorker_core.raft.effects import Accepted, Apply, Dropped, InstallState, Le
 from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_sim.cases.case import AFTER_APPLY, BEFORE_APPLY, Point
 from quorker_sim.disks.disk import LogDisk
-from quorker_sim.members.host import Host
+from quorker_sim.members.host import MemberHost
 from quorker_sim.members.world import World
 from quorker_sim.oracles.checks import next_state
 from quorker_sim.oracles.prompt.raft import WatchedRaft
@@ -25,10 +25,10 @@ from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import Call, ignore
 
 APPLIED: Final = int(What.APPLIED)
-FEW_BYTES: Final = 200  # an append of so many carries one or two entries
+FEW_BYTES: Final = 200  # an append of this size carries one or two entries
 
 
-class SimNode(Host):
+class SimNode(MemberHost):
     """Simulates a Raft member without a job store. Its `state` is a digest of the entries up to
     `applied_index`."""
 
@@ -41,7 +41,7 @@ class SimNode(Host):
         self._applies: deque[Apply | InstallState] = deque()
         self._applying = self._saving = False
 
-    # ------------------------------------------------------------------ Host
+    # ------------------------------------------------------------------ MemberHost
 
     @property
     def applied_index(self) -> int:

@@ -25,7 +25,7 @@ from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import ignore
 from quorker_sim.world.randomness import Stream
 
-DIGEST_EVERY: Final = 8  # replicas are compared at indexes that this divides
+DIGEST_EVERY: Final = 8  # replicas are compared at every eighth index
 
 
 class ReplicaNode(MemberNode):
@@ -37,7 +37,7 @@ class ReplicaNode(MemberNode):
         super().__init__(world, node_id, clock, disk)
         self.jobs = jobs
         self._compared_index = 0
-        self._reign: Leadership | None = None  # while it leads
+        self._reign: Leadership | None = None  # None unless this member leads
 
     # ------------------------------------------------------------------ the store
 

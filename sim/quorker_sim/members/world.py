@@ -25,10 +25,10 @@ class World:
     oracles: Oracles
     traps: Traps
     elections: Elections = field(init=False)
-    calm: bool = False  # all faults have ended
-    running: set[NodeId] = field(default_factory=set[NodeId])  # members whose process is there
+    calm: bool = False  # true once all faults have ended
+    running: set[NodeId] = field(default_factory=set[NodeId])  # the members that are not down
     on_ended: list[Callable[[NodeId], None]] = field(default_factory=list[Callable[[NodeId], None]])
-    sometimes: dict[str, int] = field(default_factory=dict[str, int])  # how often, by `note`
+    sometimes: dict[str, int] = field(default_factory=dict[str, int])  # counts the calls of `note`
 
     def __post_init__(self) -> None:
         self.elections = Elections(self.oracles.leaders, self.note)

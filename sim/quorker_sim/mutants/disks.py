@@ -23,7 +23,7 @@ from quorker_core.raft import persistence
 from quorker_core.raft.messages import NOBODY, DataLoss, HardState
 from quorker_core.raft.persistence import PersistenceLane
 from quorker_sim.disks.disk import DurableLog, LogDisk
-from quorker_sim.members.host import Host
+from quorker_sim.members.host import MemberHost
 from quorker_sim.members.node import SimNode
 from quorker_sim.mutants import cases, staged
 from quorker_sim.mutants.mutant import after, always, around, before, bug, instead, keeping
@@ -129,7 +129,7 @@ PERSISTENCE: Final = (
         oracles=("durable before sent",), budget=10, case=staged.waking,
         known="etcd-io/raft, completions of an overwritten suffix"),
     bug("applied-before-durable", "Committed entries are applied before they are on this member's own disk.",
-        around(Host, "raft_config", lambda config, host: replace(config(host), apply_unstable=True)),
+        around(MemberHost, "raft_config", lambda config, host: replace(config(host), apply_unstable=True)),
         oracles=("apply only durable",), budget=30, known="etcd 14370"),
     bug("snapshots-are-newer-than-their-names", "A snapshot holds entries that came while it was written.",
         before(SimNode, "_snapshot_saved", _save_present_state),

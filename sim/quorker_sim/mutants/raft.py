@@ -38,7 +38,7 @@ from quorker_core.raft.quorum import UNBOUNDED, VoteResult
 from quorker_core.raft.roles import Candidate, Follower, Leader
 from quorker_core.raft.state import RaftState
 from quorker_sim.members import membership as simulated
-from quorker_sim.members.host import Host
+from quorker_sim.members.host import MemberHost
 from quorker_sim.mutants import cases, staged
 from quorker_sim.mutants.mutant import after, always, around, before, bug, instead, keeping
 from quorker_sim.oracles import checks
@@ -74,7 +74,7 @@ ELECTIONS: Final = (
         instead(checks, "PROMISES", {}),
         oracles=("commit on durable majority",), budget=30, known="PySyncObj 84"),
     bug("votes-are-asked-for-early", "A candidate asks for votes before its own is on disk.",
-        around(Host, "raft_config", lambda config, host: replace(config(host), early_vote_requests=True)),
+        around(MemberHost, "raft_config", lambda config, host: replace(config(host), early_vote_requests=True)),
         oracles=("durable before sent",), budget=30),
     bug("stale-votes-count", "A candidate counts votes that it was given in earlier terms.",
         around(election, "on_lower_term", lambda ignore, raft, message:
@@ -448,10 +448,10 @@ READS: Final = (
             confirm(raft, leader, peer, leader.reads.newest)),
         oracles=STALE, budget=300, case=cases.reading, known="etcd 20418"),
     bug("reads-rest-on-clocks", "A leader trusts clocks that stop and drift to tell that no other leads yet.",
-        around(Host, "raft_config", lambda config, host: replace(config(host), lease_reads=True, check_quorum=True)),
+        around(MemberHost, "raft_config", lambda config, host: replace(config(host), lease_reads=True, check_quorum=True)),
         oracles=STALE, budget=30, case=cases.reading, known="yugabyte 16, TiKV 964, hashicorp/raft 108"),
     bug("reads-are-numbered-anew", "A restarted member takes answers to its former life for its own.",
-        around(Host, "raft_config", lambda config, host: replace(config(host), incarnation=0)),
+        around(MemberHost, "raft_config", lambda config, host: replace(config(host), incarnation=0)),
         oracles=STALE, budget=60, case=cases.forwarded_reads),
 )  # fmt: skip
 

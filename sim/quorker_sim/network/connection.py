@@ -35,7 +35,7 @@ class SimQuery:
     min_index: int
 
     @property
-    def arguments(self) -> dict[str, Any]:
+    def arguments(self) -> dict[str, str]:
         return {"key" if self.name == "counter" else "job_id": self.about}
 
 
@@ -97,13 +97,13 @@ class SimConnection:
         self._key = key(world.case.seed, "line", number)
         self._sent = 0
         self._arrives_ns = [0, 0]
-        self._held: list[tuple[int, Act, tuple[Any, ...]]] = []
+        self._held: list[tuple[int, Act, tuple[object, ...]]] = []
 
-    def to_member(self, act: Act, *arguments: Any) -> None:
+    def to_member(self, act: Act, *arguments: object) -> None:
         """Calls `act(*arguments)` at the member, if connection and process still exist."""
         self._send(1, act, arguments)
 
-    def to_client(self, act: Act, *arguments: Any) -> None:
+    def to_client(self, act: Act, *arguments: object) -> None:
         self._send(0, act, arguments)
 
     def break_now(self) -> None:
@@ -126,7 +126,7 @@ class SimConnection:
         for each in held:
             self._move(*each)
 
-    def _send(self, end: int, act: Act, arguments: tuple[Any, ...]) -> None:
+    def _send(self, end: int, act: Act, arguments: tuple[object, ...]) -> None:
         story = self._world.trace.story
         if story is not None and self.up:
             member, client = f"n{self.member.id}", f"c{self.client.id}"
@@ -135,7 +135,7 @@ class SimConnection:
         else:
             self._move(end, act, arguments)
 
-    def _move(self, end: int, act: Act, arguments: tuple[Any, ...]) -> None:
+    def _move(self, end: int, act: Act, arguments: tuple[object, ...]) -> None:
         if not self.up:
             return
         if self.stalled:
@@ -153,7 +153,7 @@ class SimConnection:
     def _notify_broken(self, call: Call) -> None:
         self._happen(*call.payload)
 
-    def _happen(self, end: int, act: Act, arguments: tuple[Any, ...]) -> bool:
+    def _happen(self, end: int, act: Act, arguments: tuple[object, ...]) -> bool:
         """Call `act` at one end of the connection, now or when a frozen process resumes. Return
         False if the process has crashed."""
         process, incarnation = self._lives[end]

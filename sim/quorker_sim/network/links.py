@@ -14,11 +14,11 @@ from typing import Any, Final
 
 from quorker_sim.cases.case import NetworkKnobs
 from quorker_sim.network.wire import Wire, size_of
-from quorker_sim.world.kernel import SECOND, Call, Kernel
+from quorker_sim.world.kernel import SECOND, Call, Kernel, ignore
 from quorker_sim.world.randomness import LATENCIES, MILLION, key, latency_ns, mix
 
 KIND_SHIFT: Final = 50  # a message's name begins with its kind
-BURST_BYTES: Final = 16 << 10  # what a narrow link takes at once after a pause
+BURST_BYTES: Final = 16 << 10  # the bytes that an idle, narrow link accepts at once
 
 
 @dataclass(slots=True)
@@ -26,9 +26,9 @@ class Hardship:
     """Holds the faults that degrade a link without cutting it: message filters, delays and
     bandwidth limits."""
 
-    swallowed: dict[int, int] = field(default_factory=dict[int, int])  # kind -> faults that want it
+    swallowed: dict[int, int] = field(default_factory=dict[int, int])  # the number of filters for each kind
     slow_ns: int = 0
-    widths: list[int] = field(default_factory=list[int])  # bytes per second, of every limit that lies on it
+    widths: list[int] = field(default_factory=list[int])  # the active limits, in bytes per second
     queue_bytes: int = 0
     idle_at_ns: int = 0  # when everything sent so far has left
 
@@ -49,7 +49,7 @@ class Connection:
     """Describes a connection on a link. Its messages arrive until it breaks."""
 
     codec: Wire | None
-    torn: bool = False  # it ended in the middle of a message
+    torn: bool = False  # true if the connection broke within a message
 
 
 @dataclass(slots=True)
@@ -80,13 +80,13 @@ class Network:
         self.size_of: Callable[[Any], int] = size_of
         self._links: dict[tuple[int, int], Link] = {}
         self.lost = self.duplicated = self.torn = 0
-        self.on_duplicated: Callable[[int], None] = _ignore  # called with the name of what arrives twice
+        self.on_duplicated: Callable[[int], None] = ignore  # gets the name of each duplicated message
         self.set_knobs(knobs)
 
     def set_knobs(self, knobs: NetworkKnobs) -> None:
         self._table, self._median_ns = LATENCIES[knobs.latency], knobs.median_ns
         self.knobs = knobs
-        self._lost_below = -(-(knobs.loss_ppm << 20) // MILLION)  # of 20 bits
+        self._lost_below = -(-(knobs.loss_ppm << 20) // MILLION)  # the chance of a loss, scaled to 20 bits
         self._misbehaves = bool(knobs.duplicate_ppm or knobs.late_ppm)
         self._connects = knobs.wire_bytes
         self._is_plain = not (knobs.in_order or self._connects)
@@ -263,7 +263,3 @@ class Network:
         held, link.held = link.held, []
         for delay, payload in held:
             self._schedule(link, delay, payload, 1)
-
-
-def _ignore(_: int) -> None:
-    """Do nothing. This is the default callback."""

@@ -159,7 +159,7 @@ def across(
     story: Story,
     ends: tuple[str, str],
     act: Callable[..., None],
-    arguments: tuple[Any, ...],
+    arguments: tuple[object, ...],
     move: Callable[[Callable[..., None]], None],
 ) -> None:
     """Records a call over a client's connection as a message.
@@ -172,7 +172,7 @@ def across(
     number = story.add(source, Kind.SEND, f"-> {target} {words}", requested, to=target, **details)
     story.remember(asks(act.__name__, arguments), number)
 
-    def deliver(*given: Any) -> None:
+    def deliver(*given: object) -> None:
         released, story.cause = story.cause, number
         text = f"<- {source} {words}"
         story.begin(target, Kind.DELIVER, text, _released_by(released, number), sent=number, **details)

@@ -31,7 +31,7 @@ TRANSFER: Final = 1
 ORACLE: Final = "wire"
 
 
-def records_of(message: Any, state: Any) -> list[PeerMessage]:
+def records_of(message: object, state: object) -> list[PeerMessage]:
     """Return the wire protocol's records for a message. For a snapshot message, `state` is the
     snapshot's content."""
     match message:
@@ -66,11 +66,11 @@ class Wire:
         self._writer = FrameWriter(LIMITS.frame_peer_bytes)
         self._reader = FrameReader(LIMITS.frame_peer_bytes)
 
-    def write(self, item: tuple[Any, Any]) -> bytes:
+    def write(self, item: tuple[object, object]) -> bytes:
         """Return the bytes of this message."""
         return self._writer.join(self._encoder.encode(record) for record in records_of(*item))
 
-    def read(self, data: bytes, said: tuple[Any, Any], word: int) -> None:
+    def read(self, data: bytes, said: tuple[object, object], word: int) -> None:
         """Decode the bytes in chunks whose sizes the random number `word` decides, and compare the
         result with the sent message."""
         expected = records_of(*said)
@@ -81,7 +81,7 @@ class Wire:
         if received != expected:
             raise Violation(ORACLE, f"{expected} was heard as {received}")
 
-    def _received(self, data: bytes, word: int) -> list[Any]:
+    def _received(self, data: bytes, word: int) -> list[object]:
         frames: list[Frame] = []
         for chunk in pieces(data, word):
             frames += self._reader.feed(chunk)
@@ -94,7 +94,9 @@ class Wire:
         if len(self._reader.feed(torn)) >= whole:
             raise Violation(ORACLE, f"{len(torn)} of {len(data)} bytes pass for all of it")
         try:
-            self._reader.feed(bytes(byte ^ 0xFF for byte in data[len(torn) :]))  # not the rest of it
+            self._reader.feed(
+                bytes(byte ^ 0xFF for byte in data[len(torn) :])
+            )  # garbage instead of the missing bytes
         except ProtocolError:
             return
         raise Violation(ORACLE, "a frame was completed by bytes of another connection")
@@ -110,7 +112,7 @@ def pieces(data: bytes, word: int) -> Iterator[bytes]:
         yield data[start:end]
 
 
-def size_of(item: tuple[Any, Any]) -> int:
+def size_of(item: tuple[object, object]) -> int:
     """Return the approximate size of a message, without encoding it."""
     message, state = item
     if type(message) is InstallSnapshot:

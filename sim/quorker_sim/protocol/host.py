@@ -28,7 +28,7 @@ from quorker_sim.world.naming import BETWEEN_MEMBERS
 from quorker_sim.world.randomness import Stream
 
 CLIENT: Final = 0
-RESTART_NS: Final = 20 * MS  # after an error of the disk has ended a process
+RESTART_NS: Final = 20 * MS  # the delay of a restart after a disk error
 SYNCS: Final = frozenset({"fdatasync", "fsync_dir"})
 
 
@@ -57,7 +57,7 @@ class Host(ABC):
     def on_message(self, source: int, message: Any) -> None:
         """Handle a message from host `source`, where 0 is the client."""
 
-    def send(self, to: int, message: Any) -> None:
+    def send(self, to: int, message: object) -> None:
         """Sends a copy of `message`, such as a dataclass. It may get lost."""
         self.machine.send(self, to, message)
 
@@ -76,7 +76,7 @@ class Host(ABC):
         return self.machine.clock.wall_ms(self.machine.world.kernel.now)
 
 
-def send(world: World, source: int, to: int, message: Any) -> None:
+def send(world: World, source: int, to: int, message: object) -> None:
     """Send a copy of the message. Its fate on the network depends on its type, not on its
     contents."""
     name = BETWEEN_MEMBERS << KIND_SHIFT | crc32(type(message).__qualname__.encode())
@@ -191,7 +191,7 @@ class Machine:
 
     # ------------------------------------------------------------------ inputs
 
-    def deliver(self, source: int, message: Any) -> None:
+    def deliver(self, source: int, message: object) -> None:
         process = self.process
         if process is not None:
             self._happen(process, lambda: process.on_message(source, message))
@@ -231,13 +231,13 @@ class Machine:
         except Died:
             pass
         except OSError as error:
-            if type(error) is not OSError:  # such as a missing file: a bug
+            if type(error) is not OSError:  # a subclass, such as FileNotFoundError, is a bug
                 raise
             self.crash(RESTART_NS, power=False)
 
     # ------------------------------------------------------------------ what a process does
 
-    def send(self, process: Host, to: int, message: Any) -> None:
+    def send(self, process: Host, to: int, message: object) -> None:
         self._require(process)
         self._reach(Point.BEFORE_SEND)
         send(self.world, self.id, to, message)

@@ -86,7 +86,7 @@ class Service(ABC):
         """Return the true time since the start of the run."""
         return self.world.kernel.now // MS
 
-    def send(self, to: int, message: Any) -> None:
+    def send(self, to: int, message: object) -> None:
         """Sends a copy of `message` to a host."""
         send(self.world, CLIENT, to, message)
 
@@ -130,7 +130,7 @@ class ServiceRun(Phases[Any]):
         except Violation:
             raise
         except Exception as error:
-            raise _accusation(error) from error
+            raise _violation_of(error) from error
 
     def begin(self) -> None:
         self.service.begin()
@@ -203,7 +203,7 @@ def _refuse_others(kind: type[Service], case: Case) -> None:
             raise InvalidInput(f"{fault.kind} strikes only members of quorker; use {', '.join(FAULTS)}")
 
 
-def _accusation(error: Exception) -> Violation:
+def _violation_of(error: Exception) -> Violation:
     """Return a violation that is named after the protocol's last line in the traceback, so that
     shrinking preserves the failure at that line."""
     frames = extract_tb(error.__traceback__)

@@ -25,7 +25,7 @@ PATIENCE_MS: Final = 1_000
 
 
 class CommandWorkload:
-    """Implements `Workload` with the operations that simulated clients have too."""
+    """Implements `RealWorkload` with the operations that simulated clients have too."""
 
     def __init__(self, site: Site, clients: int) -> None:
         self._checks = Checks(site)

@@ -21,7 +21,7 @@ from quorker_sim.cases.case import ClockKnobs, JobsKnobs
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.devices import SECRET, Computer, Process, Site
 from quorker_sim.real.log import CommittedLog
-from quorker_sim.real.workload import Workload
+from quorker_sim.real.workload import RealWorkload
 from quorker_sim.stories.story import Kind
 from quorker_sim.world.clock import NodeClock
 from quorker_transport.client.client import Client, open_client
@@ -48,7 +48,7 @@ class Deployment:
     `members` lists the members that the committed log has, in the order of their ids.
     """
 
-    workload: Workload
+    workload: RealWorkload
 
     def __init__(self, site: Site, knobs: JobsKnobs) -> None:
         case = site.case

@@ -34,7 +34,7 @@ class Contents(NamedTuple):
     missing: int
 
 
-class Workload(Protocol):
+class RealWorkload(Protocol):
     """Performs the operations of a case in client processes, and judges what happens."""
 
     async def serve(self, number: int, process: Process, cluster: Client | Node) -> None:

@@ -14,7 +14,7 @@ from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import ClockKnobs, Fault, FaultKind, JobsKnobs, Op
 from quorker_sim.clients.session_client import Dialer, SessionClient
 from quorker_sim.faults.network import End, Strike, missed
-from quorker_sim.members.host import Host, leader_of
+from quorker_sim.members.host import MemberHost, leader_of
 from quorker_sim.members.member_node import MemberNode
 from quorker_sim.members.membership import CHANGES, planned
 from quorker_sim.runs.phases import Phases
@@ -99,7 +99,7 @@ class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
             FaultKind.WALL_JUMP: self._wall_jump,
         }
 
-    def _wall_jump(self, node: Host, fault: Fault) -> None:
+    def _wall_jump(self, node: MemberHost, fault: Fault) -> None:
         self._jump(node.clock, fault.amount)
 
     def _client(self, fault: Fault) -> ClientT:
@@ -107,38 +107,38 @@ class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
         clients = list(self.clients.values())
         return clients[max(fault.node % len(clients), min(self.knobs.colocated, len(clients) - 1))]
 
-    def _client_crash(self, _: Host, fault: Fault) -> End | None:
+    def _client_crash(self, _: MemberHost, fault: Fault) -> End | None:
         client = self._client(fault)
         if client.home is not None or not client.alive:
             return missed
         client.crash(fault.for_ns)
         return None
 
-    def _client_pause(self, _: Host, fault: Fault) -> End:
+    def _client_pause(self, _: MemberHost, fault: Fault) -> End:
         client = self._client(fault)
         if client.home is not None:
             return missed
         client.pause()
         return client.resume
 
-    def _client_clock_rate(self, _: Host, fault: Fault) -> End | None:
+    def _client_clock_rate(self, _: MemberHost, fault: Fault) -> End | None:
         client = self._client(fault)
         if client.home is not None:
             return missed
         client.clock.set_rate(self.world.kernel.now, fault.amount)
         return None
 
-    def _client_wall_jump(self, _: Host, fault: Fault) -> End | None:
+    def _client_wall_jump(self, _: MemberHost, fault: Fault) -> End | None:
         client = self._client(fault)
         if client.home is not None:
             return missed
         self._jump(client.clock, fault.amount)
         return None
 
-    def _line_reset(self, node: Host, _: Fault) -> None:
+    def _line_reset(self, node: MemberHost, _: Fault) -> None:
         cast("MemberNode", node).break_connections()
 
-    def _line_stall(self, node: Host, _: Fault) -> Callable[[], None]:
+    def _line_stall(self, node: MemberHost, _: Fault) -> Callable[[], None]:
         return cast("MemberNode", node).stall_connections()
 
     def _jump(self, clock: NodeClock, by_ms: int) -> None:

@@ -14,7 +14,7 @@ from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Case, FaultKind
 from quorker_sim.cases.report import Report
 from quorker_sim.cases.simulation_files import import_variable
-from quorker_sim.clients.workload import Workload
+from quorker_sim.clients.workload import RaftWorkload
 from quorker_sim.disks.disk import LogDisk
 from quorker_sim.faults.network import Strike
 from quorker_sim.members.node import SimNode
@@ -60,7 +60,7 @@ class Cluster(Phases[SimNode]):
         return {}
 
     def begin(self) -> None:
-        self.workload = Workload(self.world, self.nodes)
+        self.workload = RaftWorkload(self.world, self.nodes)
         self.workload.start()
 
     def recovery(self, core: list[NodeId]) -> Recovery:

@@ -42,7 +42,7 @@ from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 
 POLL_MS = 50
-JUDGED_NS: Final = 8_000 * MS  # how long clocks are right before they are set to the time that jobs wait for
+JUDGED_NS: Final = 8_000 * MS  # for this long, the recovery checks with true clocks that no job is late
 
 
 class JobsCluster(ClientCluster[ReplicaNode, SimClient]):
@@ -299,7 +299,7 @@ class JobsRecovery:
         if behind or any(node.replica.loading for node in members):
             return f"members {behind} are behind"
         learners = [node.id for node in members if node.id in leader.awaiting_vote]
-        if learners and not self._world.case.dead_in_calm:  # else there may be no majority with them
+        if learners and not self._world.case.dead_in_calm:  # a dead voter may prevent the promotion
             return f"votes of the learners {learners}"
         if not self._world.case.dead_in_calm and (owed := owed_raise(leader)):
             return owed
@@ -307,7 +307,7 @@ class JobsRecovery:
         if silent:
             return f"members {silent} still rejoin"
         owing = [node.id for node in members if node.owes_an_answer]
-        if owing and self._cluster.jobs.compares_entries:  # Other runs must end when they always did.
+        if owing and self._cluster.jobs.compares_entries:  # Other cases skip this, to keep their digests.
             return f"answers to callers that wait at {owing}"
         for node in members:
             weigh_at_rest(node.id, node.replica)
@@ -347,7 +347,7 @@ class JobsRecovery:
         if client is None:
             client = self._clients[node.id] = self._cluster.hire_probe(node)
             client.calm = True
-        process = node.id, client.incarnation  # an order ends with it
+        process = node.id, client.incarnation  # a probe's request ends with its process
         order = self._probes.get(process)
         if order is None or order.fate not in ("asked", "acknowledged"):
             self._probes[process] = client.probe()

@@ -29,7 +29,7 @@ from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS
 
 POLL_NS: Final = 50 * MS
-FIRST_PROBE: Final = 100  # the numbers of the clients that test the members
+FIRST_PROBE: Final = 100  # clients that only test the recovery have numbers above this
 
 
 class MachineCluster(ClientCluster[MachineNode, MachineClient]):

@@ -56,7 +56,7 @@ class Phases(ABC, Generic[HostT]):
     """Builds the nodes of one case and drives them through the phases of a run. Call `run` only
     once."""
 
-    empty_state: Any  # what the replicated machine is before anything was applied
+    empty_state: Any  # the snapshot's content before any entry is applied
     healthy_network = HEALTHY_NETWORK
 
     def __init__(self, case: Case, trace: Trace) -> None:

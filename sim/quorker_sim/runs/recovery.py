@@ -14,7 +14,7 @@ from simpy.events import ProcessGenerator
 
 from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.messages import NodeId
-from quorker_sim.clients.workload import Workload
+from quorker_sim.clients.workload import RaftWorkload
 from quorker_sim.members.host import leader_of
 from quorker_sim.members.node import SimNode
 from quorker_sim.members.world import World
@@ -38,7 +38,7 @@ class RaftRecovery:
     """Watches the recovery phase, until each participating member of `core` has recovered."""
 
     def __init__(
-        self, world: World, nodes: Mapping[NodeId, SimNode], core: list[NodeId], workload: Workload
+        self, world: World, nodes: Mapping[NodeId, SimNode], core: list[NodeId], workload: RaftWorkload
     ) -> None:
         self._world = world
         self._nodes = {node_id: nodes[node_id] for node_id in core}

@@ -18,19 +18,21 @@ from simpy.events import ProcessGenerator
 
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import NetworkKnobs
-from quorker_sim.members.host import Host, leader_of
+from quorker_sim.members.host import MemberHost, leader_of
 from quorker_sim.members.world import World
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.stories.story import NEMESIS, Kind
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 
-AWAY: Final = 4  # upper election timeouts
+AWAY: Final = 4  # This and the next three count the longest election timeouts.
 SETTLES: Final = 3
-HANDOVER: Final = 3  # the disk's limit and two election timeouts
+HANDOVER: Final = 3  # one to notice the stalled disk, and two to elect a successor
 SUCCESSION: Final = 12  # votes may split a few times
-EVEN: Final = NetworkKnobs(latency="constant", median_ns=3 * MS)  # all members learn at once
-WRITE: Final = 1 << 43  # a context that no workload uses
+EVEN: Final = NetworkKnobs(
+    latency="constant", median_ns=3 * MS
+)  # all members get each message at the same time
+WRITE: Final = 1 << 43  # the context of our own proposal, which no workload uses
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,10 +46,12 @@ class TermLeader:
 class Steadiness:
     """Runs the steady phase: one fault at a time, each followed by a check of its outcome."""
 
-    def __init__(self, world: World, nodes: Mapping[NodeId, Host]) -> None:
+    def __init__(self, world: World, nodes: Mapping[NodeId, MemberHost]) -> None:
         self._world = world
         self._nodes = nodes
-        self._upper_ns = 2 * world.case.raft.election_ms * MS * 11 // 10  # slow clocks included
+        self._upper_ns = (
+            2 * world.case.raft.election_ms * MS * 11 // 10
+        )  # allows for a clock that is 10% slow
         self._leadership = TermLeader(0, 0)
         self._late_ns = world.network.quiet_at_ns - world.kernel.now
 

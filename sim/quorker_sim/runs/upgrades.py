@@ -28,7 +28,7 @@ from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import Case, Fault, FaultKind
 from quorker_sim.disks.disk import LogDisk
 from quorker_sim.faults.network import End, Strike, missed
-from quorker_sim.members.host import Host
+from quorker_sim.members.host import MemberHost
 from quorker_sim.members.replica_node import ReplicaNode
 from quorker_sim.members.world import World
 from quorker_sim.oracles.job_checks import JobOracles
@@ -38,8 +38,8 @@ from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, Call
 
 RAISE_AFTER_MS: Final = 100
-HANDSHAKE_NS: Final = 10 * MS  # between two checks of which connections stand
-REFUSED_NS: Final = 20 * MS  # until the needed build is installed
+HANDSHAKE_NS: Final = 10 * MS  # the interval at which a member checks its connections
+REFUSED_NS: Final = 20 * MS  # the time to install a build that can open the disk
 
 
 def has_upgrades(case: Case) -> bool:
@@ -78,7 +78,7 @@ class UpgradableNode(ReplicaNode):
         self._parties, self._levels = builds.parties, builds.levels
         self._connected: dict[
             NodeId, tuple[int, int]
-        ] = {}  # its incarnation and what it supports, as announced here
+        ] = {}  # the incarnation and the level that each peer has announced
 
     def performers(self) -> dict[type, Callable[[Any], None]]:
         return {**super().performers(), LevelNeeded: self._need_level}
@@ -104,7 +104,7 @@ class UpgradableNode(ReplicaNode):
             state_machine=self.disk.level,
             supports=self.supports,
         )
-        if self.supports < self.newest:  # what was sent to the process before it may be of a higher level
+        if self.supports < self.newest:  # messages for the previous build may need a higher level
             self.world.network.reset([(other, self.id) for other in self.world.case.nodes])
         self.world.kernel.after(HANDSHAKE_NS, self._handshake, self.incarnation)
         return raft
@@ -225,7 +225,7 @@ class UpgradableNode(ReplicaNode):
 def strikes() -> dict[FaultKind, Strike]:
     """Return the faults that install another version on a member."""
 
-    def install(host: Host, fault: Fault) -> End | None:
+    def install(host: MemberHost, fault: Fault) -> End | None:
         node = cast("UpgradableNode", host)
         supports = node.newest if fault.kind is FaultKind.UPGRADE else node.oldest
         return None if node.install(supports, crash=fault.amount > 0) else missed

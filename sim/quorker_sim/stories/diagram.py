@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from quorker_sim.stories.explain import OF_THINGS, OUTLINE_MAX, PROBE, outlined, previous_events
 from quorker_sim.stories.spans import spans_of
-from quorker_sim.stories.story import LOG, NEMESIS, RUN, Event, Kind, Story
+from quorker_sim.stories.story import LOG, NEMESIS, RUN, Detail, Event, Kind, Story
 from quorker_sim.stories.subjects import subjects_of
 
 ASSETS: Final = "space_time"
@@ -38,7 +38,7 @@ def page_of(story: Story, title: str, subtitle: str = "") -> str:
     return re.sub("|".join(map(re.escape, parts)), lambda found: parts[found.group()], page)
 
 
-def _as_script(content: dict[str, Any]) -> str:
+def _as_script(content: Mapping[str, object]) -> str:
     """Return the content as JSON that cannot close a script element."""
     return json.dumps(content, separators=(",", ":"), ensure_ascii=False).replace("<", "\\u003c")
 
@@ -93,7 +93,7 @@ def _about_violation(story: Story) -> list[int]:
 
 def _columns(
     story: Story, lanes: list[str], kinds: list[str], messages: list[str], begin_ns: int
-) -> dict[str, list[Any]]:
+) -> dict[str, Sequence[object]]:
     events = story.events
     lane_at = {lane: position for position, lane in enumerate(lanes)}
     message_at = {message: position for position, message in enumerate(messages)}
@@ -113,7 +113,7 @@ def _columns(
     }
 
 
-def _details(event: Event) -> dict[str, Any]:
+def _details(event: Event) -> dict[str, Detail]:
     return {name: value for name, value in event.details.items() if name not in SHOWN_ELSEWHERE}
 
 
@@ -170,5 +170,5 @@ def _story(content: Mapping[str, Any], columns: Mapping[str, Sequence[Any]]) -> 
     return story
 
 
-def _detail(value: Any) -> Any:
+def _detail(value: object) -> Detail:
     return value if type(value) is int else str(value)

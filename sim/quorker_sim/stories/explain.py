@@ -40,11 +40,11 @@ ROUTINE: Final = frozenset({Kind.SEND, Kind.DELIVER, Kind.PERSIST, Kind.DURABLE,
 OUTLINED: Final = (RARE | OF_THINGS) - {Kind.CONFIG, Kind.SNAPSHOT}
 OUTLINE_MAX: Final = 60
 PROBE: Final = re.compile(r"c\d{3}")  # the lane of a client that only tests the recovery
-NAME: Final = re.compile(r"(?<![\w.])(?![nc]\d+\b)(?=\w*\d)\w{2,}")  # 000000000P002, 1048577; no member
-NAMING: Final = 3  # so many of the last direct causes say what the event is about
-COMMON: Final = 40  # a name in more events says nothing
+NAME: Final = re.compile(r"(?<![\w.])(?![nc]\d+\b)(?=\w*\d)\w{2,}")  # an id or a token, but no lane
+NAMING: Final = 3  # the number of direct causes whose names are followed
+COMMON: Final = 40  # names that occur in more events than this are ignored
 DIRECT_PART: Final = 2  # direct causes take up to half of the lines
-OTHER_PART: Final = 4  # and each other kind up to a quarter
+OTHER_PART: Final = 4  # each other group takes up to a quarter of the lines
 
 
 class NothingToExplain(ValueError):
@@ -75,7 +75,7 @@ def previous_events(story: Story) -> list[int]:
 def causal_past(story: Story, number: int) -> list[int]:
     """Return the numbers of the event and of all events that may have influenced it, in order."""
     if story[number].kind is Kind.VIOLATION and story[number].lane in (NEMESIS, RUN):
-        return list(range(1, number + 1))  # a promise of the whole cluster
+        return list(range(1, number + 1))  # any event may have broken a guarantee of the cluster
     before = previous_events(story)
     return sorted(_reached(number, lambda each: (*story[each].causes, before[each])))
 
@@ -121,7 +121,7 @@ def _life_of_subject(story: Story, number: int, past: Sequence[int], limit: int)
     """Return the first and the last events of `past` that name what event `number` names."""
     subjects = subjects_of(story[number].text)
     life = [each for each in past[:-1] if subjects and subjects.search(story[each].text)]
-    if len(life) > limit:  # the log carries a command to each member and disk
+    if len(life) > limit:  # leave out its copies between members and on disks
         life = [
             each for each in life if story[each].kind not in ROUTINE or story[each].lane[0] == "c"
         ] or life

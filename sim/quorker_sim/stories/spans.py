@@ -4,7 +4,7 @@ holds."""
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from quorker_sim.stories.story import Event, Kind, Story
 
@@ -71,7 +71,7 @@ class _Spans:
                 self._begin("hold", event, _held(event), _held(event))
             case Kind.LET_GO:
                 self._end(("hold", lane, _held(event)), event.at_ns)
-            case Kind.FAULT:  # without an end event, it lasts for its time
+            case Kind.FAULT:  # a fault without an end event lasts for its duration
                 span = self._begin("fault", event, event.number, event.text)
                 span.to_ns = event.at_ns + int(str(details.get("for_ns", self._end_ns)))
             case Kind.FAULT_END:
@@ -86,7 +86,7 @@ class _Spans:
         for key in list(self._lasting):
             self._end(key, self._end_ns)
 
-    def _begin(self, kind: str, event: Event, name: Any = "", text: str = "", term: int = 0) -> Span:
+    def _begin(self, kind: str, event: Event, name: object = "", text: str = "", term: int = 0) -> Span:
         """Begin a span, after ending an open span with the same key."""
         key = (kind, event.lane, str(name))
         self._end(key, event.at_ns)

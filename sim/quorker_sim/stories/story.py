@@ -11,16 +11,16 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import wraps
-from typing import Any, Final, ParamSpec, TypeAlias, TypeVar
+from typing import Final, ParamSpec, TypeAlias, TypeVar
 
 Detail: TypeAlias = int | str | list[str]
 P = ParamSpec("P")
 T = TypeVar("T")
 
-NOTHING: Final = 0  # the number of no event
+NOTHING: Final = 0  # stands for no event, because their numbers begin at 1
 NEMESIS: Final = "nemesis"
 RUN: Final = "run"
-LOG: Final = "log"  # decisions of the replicated state machine
+LOG: Final = "log"  # the lane of the replicated state machine's decisions
 
 
 class Kind(StrEnum):
@@ -111,14 +111,14 @@ class Story:
 
     # ------------------------------------------------------------------ recording
 
-    def add(self, lane: str, kind: Kind, text: str, causes: Iterable[int] = (), **details: Any) -> int:
+    def add(self, lane: str, kind: Kind, text: str, causes: Iterable[int] = (), **details: Detail) -> int:
         """Record an event and return its number. The event is caused by the current `cause` and by
         `causes`."""
         number = self.append(lane, kind, text, causes, **details)
         self.emit(number)
         return number
 
-    def append(self, lane: str, kind: Kind, text: str, causes: Iterable[int] = (), **details: Any) -> int:
+    def append(self, lane: str, kind: Kind, text: str, causes: Iterable[int] = (), **details: Detail) -> int:
         """Record an event whose text is not complete yet, without passing it to the sink."""
         if self._pending is not None:
             (waiting, why), self._pending = self._pending, None
@@ -134,15 +134,15 @@ class Story:
         self.also, self.taken = self.taken, ()
         self.cause = self.also[-1] if self.also else self.cause
 
-    def begin(self, lane: str, kind: Kind, text: str, causes: Iterable[int] = (), **details: Any) -> int:
+    def begin(self, lane: str, kind: Kind, text: str, causes: Iterable[int] = (), **details: Detail) -> int:
         """Record an event, make it the cause of the following events, and return its number."""
         self.cause = self.add(lane, kind, text, causes, **details)
         return self.cause
 
-    def enter(self, lane: str, kind: Kind, text: str, **details: Any) -> int:
+    def enter(self, lane: str, kind: Kind, text: str, **details: Detail) -> int:
         """Record an event that has no cause in the run, and that causes the next events."""
         self.follow(NOTHING)
-        return self.begin(lane, kind, text, **details)
+        return self.begin(lane, kind, text, (), **details)
 
     def follow(self, cause: int) -> None:
         """Make an earlier event the cause of the next events."""
@@ -161,7 +161,7 @@ class Story:
         def told(*arguments: P.args, **named: P.kwargs) -> T:
             before, self.cause, self._pending = self.cause, cause, None
             result = act(*arguments, **named)
-            self.cause, self._pending = before, None  # not after an exception: a violation follows from it
+            self.cause, self._pending = before, None  # skipped on an error, which keeps its cause
             return result
 
         return told
@@ -198,7 +198,7 @@ class Story:
         self._terms[lane], self._commits[lane] = term, commit_index
         self.started(lane, text, term=term)
 
-    def started(self, lane: str, text: str, **details: Any) -> None:
+    def started(self, lane: str, text: str, **details: Detail) -> None:
         """Record that a process starts, perhaps after a crash."""
         crashed = self._down.pop(lane, NOTHING)
         if not crashed:

@@ -39,7 +39,7 @@ class Forwarded:
 class Foreign:
     """Holds a message between the hosts of another protocol (see `quorker_sim.protocol`)."""
 
-    said: Any
+    said: object
 
 
 def lanes_named(text: str) -> list[str]:
@@ -85,7 +85,7 @@ def entry_words(entry: m.Entry) -> str:
         _, _, groups = _codec.unpackb(entry.data)
         return f"{entry.index}: {'; '.join(group_words(group) for group in groups)}"
     except REFUSALS:
-        return ""  # such as the first entry of a term
+        return ""  # the entry has no commands, like the first one of a term
 
 
 def _append(message: m.AppendEntries) -> str:
@@ -136,13 +136,13 @@ def message_words(message: Any) -> str:
     describe = _DESCRIPTIONS.get(kind)
     if describe is not None:
         return f"{kind.__name__} of term {message.term}: {describe(message)}"
-    if kind is Foreign:
+    if isinstance(message, Foreign):
         return repr(message.said)
     group = getattr(message, "group", None)
     return f"{kind.__name__}" + (f": {group_words(group)}" if isinstance(group, bytes) else "")
 
 
-def message_details(message: Any) -> dict[str, Any]:
+def message_details(message: object) -> dict[str, Any]:
     """Return the properties by which the diagram filters and colors a message."""
     if isinstance(message, Foreign):
         return {"message": type(message.said).__name__}
@@ -159,7 +159,7 @@ def group_words(group: bytes) -> str:
         session, _, commands = _codec.unpackb(group, strict_map_key=False)
         named = [_command_words(seq, wire) for seq, wire in commands]
     except (*REFUSALS, IndexError):
-        return f"{len(group)} bytes"  # from a hostile client
+        return f"{len(group)} bytes"  # a malformed group
     whose = f"session {session}" if session else _of_no_session(commands)
     return f"{whose}: {shortened(named)}"
 

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from heapq import heapify, heappop, heappush
 from inspect import unwrap
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import simpy
 from simpy.core import SimTime
@@ -108,7 +108,7 @@ class Kernel(simpy.Environment):
         except Exception:
             if not isinstance(event, simpy.Event) or event.ok or event.defused:
                 raise
-            error = _original(event.value)
+            error = _original(cast("BaseException", event.value))
             raise error from error.__cause__
 
 
@@ -116,7 +116,7 @@ def ignore(*_: object) -> None:
     """Do nothing. This is the default for callbacks."""
 
 
-def _original(error: Any) -> BaseException:
+def _original(error: BaseException) -> BaseException:
     """Return the error as it was first raised. simpy gives a copy to each process that waits."""
     cause = error.__cause__
-    return _original(cause) if type(cause) is type(error) and cause.args == error.args else error
+    return _original(cause) if isinstance(cause, type(error)) and cause.args == error.args else error

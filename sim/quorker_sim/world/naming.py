@@ -28,7 +28,7 @@ _ABOUT: Final[dict[type, tuple[int, Callable[[Any], int]]]] = {
 
 _HEADS: Final = {of: (kind << 50, about) for of, (kind, about) in _ABOUT.items()}
 NAMES: Final = {kind: of.__name__ for of, (kind, _) in _ABOUT.items()}
-BETWEEN_MEMBERS: Final = 20  # what members say to each other beside Raft
+BETWEEN_MEMBERS: Final = 20  # the kind of all messages between members that are not Raft's
 FILTERED: Final = {**NAMES, BETWEEN_MEMBERS: "between members"}
 """These are the names by which a filter fault selects a kind of message."""
 

@@ -19,7 +19,7 @@ from quorker_core.errors import EXIT_CORRUPT, CorruptionError
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, HardState, SnapshotMeta
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
-from quorker_sim.disks.storage_ledger import Held, Ledger, held_by
+from quorker_sim.disks.storage_ledger import Held, StorageLedger, held_by
 from tests.core.disk.witness import Witness
 
 Image = dict[str, bytes | None]
@@ -40,7 +40,7 @@ class Case:
     last_start: int  # where the last batch begins, in the newest segment
     last_end: int
     versions: list[Image]
-    ledger: Ledger
+    ledger: StorageLedger
 
     @property
     def segments(self) -> list[str]:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from quorker_core.disk.storage import LogStorage
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import Entry, HardState, SnapshotMeta
-from quorker_sim.disks.storage_ledger import Held, Ledger
+from quorker_sim.disks.storage_ledger import Held, StorageLedger
 
 
 class Witness:
@@ -15,9 +15,9 @@ class Witness:
 
     def __init__(self, storage: LogStorage) -> None:
         self.storage = storage
-        self.acknowledged = Ledger()
-        self.told = Ledger()
-        self.sealed = Ledger()  # acknowledged at the last seal
+        self.acknowledged = StorageLedger()
+        self.told = StorageLedger()
+        self.sealed = StorageLedger()  # acknowledged at the last seal
 
     def write(self, *batch: Persist) -> None:
         self.told = self.acknowledged.copy()

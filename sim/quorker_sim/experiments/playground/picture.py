@@ -14,7 +14,7 @@ from quorker_sim.experiments.playground.controls import SENTENCES
 from quorker_sim.experiments.playground.jobs import JobRow, commands_in
 from quorker_sim.experiments.playground.narration import Narration
 from quorker_sim.experiments.views import DOWN, NodeView, view_of
-from quorker_sim.members.host import Host, leader_of
+from quorker_sim.members.host import MemberHost, leader_of
 from quorker_sim.members.replica_node import ReplicaNode
 from quorker_sim.oracles.checks import has_quorum
 from quorker_sim.runs.phases import Phases
@@ -86,7 +86,7 @@ def _headline(cluster: Phases[Any], views: list[NodeView]) -> str:
     return f"Member {leader.id} leads term {leader.raft.term}."
 
 
-def _member(host: Host, view: NodeView, now_ns: int) -> Data:
+def _member(host: MemberHost, view: NodeView, now_ns: int) -> Data:
     """Describe a member. `timer` is the share of its election timeout that is left."""
     raft, timer = host.raft, 0.0
     if raft is not None and raft.leader != host.id and (deadline := raft.next_deadline()) is not None:
@@ -103,7 +103,7 @@ def _member(host: Host, view: NodeView, now_ns: int) -> Data:
     }
 
 
-def _state(host: Host, view: NodeView) -> str:
+def _state(host: MemberHost, view: NodeView) -> str:
     """Return Raft's variables of a member in words."""
     vote = f"Voted for member {view.voted_for}" if view.voted_for else "Has not voted"
     state = f"{vote} in term {view.term}. Committed up to index {view.commit_index}."
@@ -113,7 +113,7 @@ def _state(host: Host, view: NodeView) -> str:
     return f"{state} Has replicated to {', '.join(matches)}."
 
 
-def _running(host: Host, narration: Narration) -> list[str]:
+def _running(host: MemberHost, narration: Narration) -> list[str]:
     """Return the jobs that the member's worker believes to hold."""
     board = narration.board
     clients: list[Any] = host.colocated if isinstance(host, ReplicaNode) else []

@@ -1,4 +1,4 @@
-"""Implements `Workload` with an App in each client process."""
+"""Implements `RealWorkload` with an App in each client process."""
 
 from __future__ import annotations
 

@@ -42,7 +42,16 @@ async function loadIndex() {
   return loaded;
 }
 
-function find(loaded, query) {
+/** Return "time zone" for "timezone", if the manual has only the two words. */
+function splitCompound(loaded, word) {
+  const isKnown = (words) => loaded.search(words, { combineWith: "AND" }).length > 0;
+  if (isKnown(word)) return word;
+  const cuts = [...word].map((_, at) => [word.slice(0, at), word.slice(at)]).slice(3, -2);
+  return cuts.find((parts) => parts.every(termOf) && isKnown(parts.join(" ")))?.join(" ") ?? word;
+}
+
+function find(loaded, typed) {
+  const query = wordsOf(typed).map((word) => splitCompound(loaded, word)).join(" ");
   const options = {
     boost: { title: 2, page: 0.5 },
     boostDocument: (location) => (SECOND_CHOICE.test(location) ? 0.4 : 1),

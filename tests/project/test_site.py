@@ -64,7 +64,7 @@ async def test_search_answers_a_question_from_the_pages_for_users(script, tmp_pa
         async with open_chromium() as page:
             await page.visit(f"http://127.0.0.1:{server.server_port}/index.html")
             await page.press("/")
-            await page.call("Input.insertText", text="What is best for feeding my ducks?")
+            await page.call("Input.insertText", text="What is best for duckfeeding?")
             await page.wait_for("document.querySelectorAll('#search-dialog a').length")
             found = await page.run(
                 "[...document.querySelectorAll('#search-dialog a')].map(a => a.textContent)"

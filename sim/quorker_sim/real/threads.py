@@ -42,6 +42,13 @@ def is_simulated_thread() -> bool:
     return _queues.get(None) is not None and not trio.lowlevel.in_trio_run()
 
 
+def start_and_join(call: Callable[[], object]) -> None:
+    """Run `call` in a new thread, while the calling thread waits."""
+    thread = threading.Thread(target=call)
+    thread.start()
+    thread.join()
+
+
 def call_in_loop(start: Callable[[], Awaitable[T]]) -> T:
     """Let the loop await something for the calling thread of `run_in_thread`."""
     requests, answers = _queues.get()

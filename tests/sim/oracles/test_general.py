@@ -6,6 +6,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tenants.limiters import Limiters
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import planted
 from quorker_sim.oracles.checks import Violation
@@ -119,3 +120,36 @@ def test_checks_begin_at_any_store_and_wait_for_deferred_commands():
     log = Log(store, keeps_history=True)
     assert log.do(c.RequeueJob(finished)) is None
     log.checks.finish()
+
+
+def enqueue_for_two_tenants(log):
+    for tenant in "aaaab":
+        log.enqueue(start=c.StartRules(tenant=tenant))
+    log.complete_all()
+
+
+def start_two_jobs_of_a_tenant(log):
+    log.do(c.Subscribe(("default",), 2))
+    for _ in range(2):
+        log.enqueue(start=c.StartRules(tenant="a"))
+
+
+def enqueue_under_a_rate(log):
+    for _ in range(3):
+        log.enqueue(start=c.StartRules("key", rate=1, rate_ms=1000))
+    log.complete_all()
+
+
+def test_tenant_that_is_passed_too_often_is_rejected():
+    check(enqueue_for_two_tenants, "turns-are-not-counted", "tenants take turns [F1]")
+
+
+def test_slot_that_idles_beside_a_free_job_is_rejected():
+    check(start_two_jobs_of_a_tenant, "weights-are-limits", "no slot idles for fairness [F2]")
+
+
+def test_start_beyond_a_rate_is_rejected(monkeypatch):
+    enqueue_under_a_rate(Log())
+    monkeypatch.setattr(Limiters, "spend", lambda *_: None)
+    with pytest.raises(Violation, match="within its rate"):
+        enqueue_under_a_rate(Log())

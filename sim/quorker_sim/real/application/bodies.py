@@ -6,7 +6,7 @@ a replay that repeats a step or confuses two records sees another outcome than t
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from typing import Any, Final
@@ -30,13 +30,14 @@ from quorker import (
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, PROCESSING
 from quorker_sim.real.application.attempts import Attempt, Planned, attempt_of
 from quorker_sim.real.application.calls import SHARED, Call, Parcel, parcel_of
-from quorker_sim.real.application.timeline import require
+from quorker_sim.real.application.timeline import ENDED, require
 from quorker_sim.real.application.workflows import (
     CANCELLED,
     MATCHED,
     RECORDED,
     STEP_FAILED,
     TIMED_OUT,
+    WOKEN,
     Moment,
 )
 from quorker_sim.world.randomness import Stream
@@ -263,6 +264,16 @@ class Body:
     def _on_waited(self, path: str, ms: int) -> None:
         now = self._now()
         self._follow(lambda flow: flow.on_waited(path, ms, now))
+        records = self._ledger.store.steps.of(self._attempt.job_id).records.values()
+        is_recorded = any(each.delay_ms is not None and abs(each.delay_ms - ms) <= 1 for each in records)
+        self._require(is_recorded, WOKEN, f"has no record that waits {ms} ms, for {path}")
+
+    def _require(self, holds: object, oracle: str, problem: str) -> None:
+        """Check something about a run that still has its lease."""
+        attempt = self._attempt
+        if attempt.program.timeline.holds(attempt.job_id, attempt.token):
+            with attempt.program.process.judging():
+                require(holds, oracle, f"{attempt.job_id} {problem}")
 
     async def sleep(self, path: str, draw: Stream) -> str:
         if draw.below(5):
@@ -290,7 +301,16 @@ class Body:
         except WaitTimeout:
             self._on_waited(path, ms)
             return TIMED_OUT
-        return ready if isinstance(ready, str) else str(ready.id)
+        if isinstance(ready, str):
+            return ready
+        timeline = self._attempt.program.timeline
+        has_ended = (
+            ready.id in timeline.revived
+            or ready.id not in timeline.jobs
+            or timeline.jobs[ready.id].state in ENDED
+        )
+        self._require(has_ended, WOKEN, f"is told at {path} that {ready.id} has ended")
+        return str(ready.id)
 
     async def approval(self, _path: str, _: Stream) -> str:
         return await current_job.areceive(APPROVAL, str)
@@ -347,37 +367,29 @@ class Body:
     def _checked(self, job_id: str, result: Any) -> str:
         """Return the result of a child as text, after checking that the child has returned it."""
         timeline = self._attempt.program.timeline
+        if isinstance(result, JobFailed | JobCancelled) and job_id in timeline.jobs.keys() - timeline.revived:
+            states = [each.name for each in timeline.jobs[job_id].states]
+            is_true = (DELETED if isinstance(result, JobCancelled) else FAILED) in states
+            self._require(is_true, RECORDED, f"gets {result!r}, but {job_id} has been {states}")
         if isinstance(result, Exception):
-            self._check_error(job_id, result)
             return type(result).__name__
-        returned: Mapping[tuple[str, int], Any] = timeline.results
-        if timeline.holds(self._attempt.job_id, self._attempt.token):
-            with self._attempt.program.process.judging():
-                is_returned = any(each == job_id and value == result for (each, _), value in returned.items())
-                require(is_returned, RECORDED, f"{self._attempt.job_id} gets {result} from {job_id}")
+        is_returned = any(each == job_id and value == result for (each, _), value in timeline.results.items())
+        self._require(is_returned, RECORDED, f"gets {result} from {job_id}")
         return str(result.price)
-
-    def _check_error(self, job_id: str, error: Exception) -> None:
-        timeline = self._attempt.program.timeline
-        state = DELETED if isinstance(error, JobCancelled) else FAILED if isinstance(error, JobFailed) else ""
-        if (
-            state
-            and timeline.holds(self._attempt.job_id, self._attempt.token)
-            and job_id not in timeline.revived
-        ):
-            child = timeline.jobs[job_id]
-            with self._attempt.program.process.judging():
-                is_true = any(each.name == state for each in child.states)
-                require(
-                    is_true, RECORDED, f"{self._attempt.job_id} gets {error!r}, but {job_id} is {child.state}"
-                )
 
     # ------------------------------------------------------------------ the course of the job
 
     async def gather(self, path: str, _: Stream) -> str:
-        return " ".join(
-            await current_job.agather(*(self.branch(f"{path}.{at}", _IN_BRANCH, 3) for at in range(2)))
-        )
+        returned: dict[int, str] = {}
+
+        async def branch(at: int) -> str:
+            returned[at] = await self.branch(f"{path}.{at}", _IN_BRANCH, 3)
+            return returned[at]
+
+        results = await current_job.agather(branch(0), branch(1))
+        is_right = len(returned) == 2 and [*results] == [returned[0], returned[1]]
+        self._require(is_right, RECORDED, f"gathers {results} at {path}, but its branches return {returned}")
+        return " ".join(results)
 
     async def commit(self, path: str, _: Stream) -> str:
         self._follow(lambda flow: flow.on_committing(path))

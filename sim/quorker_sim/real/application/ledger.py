@@ -55,6 +55,7 @@ class Ledger:
             each.median_ns <= FAST_NS and each.latency != "heavy" for each in (case.network, case.disk)
         )
         self.timeline = Timeline(self.intents)
+        self.store = JobStore()  # after the newest entry
         self.era = 0
         self.level = 0
         self.executions = Counter[str]()  # of steps and undos, by their ids
@@ -75,6 +76,7 @@ class Ledger:
 
     def on_applied(self, store: JobStore, outcome: ApplyResult) -> None:
         """Record the jobs that the newest entry of `store` has changed."""
+        self.store = store
         changed: list[Job] = [
             store.jobs[job_id]
             for jobs in store.index.states.values()

@@ -11,7 +11,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from inspect import iscoroutinefunction
-from threading import Thread
 from typing import Any, Final, NamedTuple, cast
 
 import trio
@@ -25,7 +24,7 @@ from quorker_sim.real.application.calls import PAYLOAD_BYTES_MAX
 from quorker_sim.real.application.program import Program, this_program
 from quorker_sim.real.application.timeline import AS_DECLARED, require
 from quorker_sim.real.application.workflows import MATCHED
-from quorker_sim.real.threads import run_in_thread
+from quorker_sim.real.threads import run_in_thread, start_and_join
 from quorker_sim.world.randomness import Stream
 
 NO_CALL: Final = ""  # the first argument, which other tasks use for the name of their call
@@ -122,9 +121,7 @@ def catches_everything(_: str) -> bool:
 
 def uses_a_thread(_: str) -> int:
     results: list[int] = []
-    thread = Thread(target=lambda: results.append(_double(2)))
-    thread.start()
-    thread.join()
+    start_and_join(lambda: results.append(_double(2)))
     return double(results[0])
 
 

@@ -55,6 +55,7 @@ class Workflow:
     _began: dict[int, float] = field(default_factory=dict[int, float])  # in true seconds, for each restart
     _reached: dict[str, Moment] = field(default_factory=dict[str, Moment])
     _step_ids: dict[str, str] = field(default_factory=dict[str, str])
+    _used_ids: set[str] = field(default_factory=set[str])  # before the job ran anew
     _to_undo: list[str] = field(default_factory=list[str])
     _perhaps_committed: set[str] = field(default_factory=set[str])
     _committed: set[str] = field(default_factory=set[str])
@@ -69,6 +70,10 @@ class Workflow:
 
     def after_requeue(self, state: str) -> Workflow:
         """Return what is still known after the job has left this final state."""
+        if state == SUCCEEDED:
+            return Workflow(
+                self.job_id, is_first=False, _used_ids={*self._used_ids, *self._step_ids.values()}
+            )
         if state != QUARANTINED or STEP_FAILED in self.outcomes.values():
             return Workflow(self.job_id, is_first=False)
         self._step_ids, self._after_cancel = {}, None
@@ -146,6 +151,7 @@ class Workflow:
     def on_step(self, path: str, step_id: str, *, has_undo: bool) -> None:
         self._require(path not in self.outcomes, RECORDED, f"runs the step at {path} again")
         self._require(not self._has_undone, UNDONE, f"runs the step at {path} after an undo")
+        self._require(step_id not in self._used_ids, RECORDED, f"runs {path} anew with its former id")
         self._check_id(path, step_id)
         if has_undo and path not in self._to_undo:
             self._to_undo.append(path)

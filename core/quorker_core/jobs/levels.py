@@ -114,6 +114,7 @@ LEVEL_6: Final = replace(
     remembers_deleted_history=True,
     recalls_parents=True,
     deletes_children=True,
+    bounds_dispatch=True,
     weights=replace(MEASURED_WEIGHTS, debounced_row=350),
     has_exact_quotas=True,
     accepts_member_rows=True,

@@ -26,6 +26,7 @@ from quorker_core.jobs.options.tables import (
     UnresolvedParents,
 )
 from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.ordered import Line
 from quorker_core.jobs.records.sessions import Lease, LeaseKind
 from quorker_core.jobs.schedules.table import RecurringJobs
 from quorker_core.jobs.steps.table import Steps
@@ -113,8 +114,11 @@ class Tables(KernelStore):
         super().begin(index, outcome)
         self.queues.taken_in_turn = outcome.taken_in_turn
         self.prefetches: dict[int, PrefetchJobs] = {}  # by session
-        self.running_a_suspect: set[int] = set()  # the sessions that dispatch has found to run one
         self.not_on_disk = _NO_JOBS  # the jobs that a recall did not find
+        # Routing remembers these during dispatch, in which no worker gains a task or a slot.
+        self.running_a_suspect: set[int] = set()
+        self.fitting: dict[object, Line[int]] = {}
+        self.served: dict[tuple[str, str], bool] = {}
 
     def sizes(self) -> tuple[int, ...]:
         return self.state_bytes, len(self.jobs), len(self.leases), len(self.locks), len(self.sessions)

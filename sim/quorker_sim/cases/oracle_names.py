@@ -117,6 +117,7 @@ ORACLES: Final[dict[str, str]] = {
     "queries match the records": "each query answers what a scan of the store's records finds",
     "store invariant": "the store's derived data matches its records",
     "bounded memory [L6]": "queues and logs stay within their limits, and nothing waits in a healthy cluster",
+    "bounded work per entry": "dispatch and maintenance make a bounded number of operations in one entry",
     "bounded work between snapshots": "a snapshot begins when the log has grown enough, and not earlier without need",
     "every time to live ends": "without clients, every record with a time to live goes, and then maintenance stops",
     # for any feature

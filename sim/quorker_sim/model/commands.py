@@ -23,7 +23,7 @@ from quorker_sim.model.batches import (
 )
 from quorker_sim.model.collections import ModelCollections
 from quorker_sim.model.control import JOB_CHANGES, cancel_batch
-from quorker_sim.model.dispatch import give_slots, grant_job, take_next, what_forbids
+from quorker_sim.model.dispatch import allow_takes, give_slots, grant_job, take_next, what_forbids
 from quorker_sim.model.eviction import evict_for, evict_surplus, fits
 from quorker_sim.model.leases import complete, end_session, fail, postpone, release, report_refusal
 from quorker_sim.model.lifecycle import decide, enter, make_available
@@ -294,6 +294,7 @@ class ModelCommands:
         if session.name in state.paused_workers:
             return (0, ())
         taken: list[str] = []
+        allow_takes(state, command.limit)
         for name in [name for name in command.queues if name not in state.paused]:
             while len(taken) < command.limit and (job := take_next(state, name)) is not None:
                 actual = grants[len(taken)].job_id if len(taken) < len(grants) else ""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 
 from quorker_core.jobs.commands.catalogue import PrefetchJobs
@@ -14,14 +15,15 @@ from quorker_sim.model.limits import (
     is_behind,
     is_stopped,
 )
-from quorker_sim.model.state import RUNNABLE, ModelJob, ModelSession, ModelState
+from quorker_sim.model.state import RUNNABLE, ModelJob, ModelSession, ModelState, QueueEntry
 from quorker_sim.model.turns import are_turns_taken, next_in_turn
 
 
 def dispatch(state: ModelState) -> Iterator[tuple[ModelSession, ModelJob]]:
     """Yield the grants at the end of an entry. The caller checks each before it is applied."""
     resolve(state, state.chunk_size)
-    while (offer := next_offer(state)) is not None:
+    allow_takes(state)
+    while state.takes_left and (offer := next_offer(state)) is not None:
         session, queue = offer
         job = take_next(state, queue)
         if job is None:
@@ -49,7 +51,8 @@ def prefetch(
 ) -> Iterator[tuple[ModelSession, ModelJob]]:
     """Yield the grants beyond the slots of a session."""
     while (
-        not session.slots_by_queue
+        state.takes_left
+        and not session.slots_by_queue
         and 0 < session.slots <= len(session.dispatched) < session.slots + request.count
     ):
         queues = [
@@ -75,10 +78,22 @@ def can_prefetch_from(state: ModelState, queue: str, tasks: tuple[str, ...]) -> 
     return job.spec.task in tasks and not depends_on_start and not job.lost and len(job.spec.args) <= 32_768
 
 
+def allow_takes(state: ModelState, more: int = 0) -> None:
+    """From level 6 on, dispatch and each fetch remove a bounded number of queue entries."""
+    state.takes_left = 2 * state.chunk_size + more if state.level >= 6 else sys.maxsize
+
+
+def take_entry(state: ModelState, queue: str) -> QueueEntry | None:
+    entry = next_in_turn(state, queue) if state.takes_left else None
+    if entry is not None:
+        state.queues[queue].remove(entry)
+        state.takes_left -= 1
+    return entry
+
+
 def take_next(state: ModelState, queue: str) -> ModelJob | None:
     """Remove and return the first job that can run, dropping stale entries before it."""
-    while (entry := next_in_turn(state, queue)) is not None:
-        state.queues[queue].remove(entry)
+    while (entry := take_entry(state, queue)) is not None:
         job = state.jobs.get(entry[2])
         if job is None or job.state not in RUNNABLE or state.holder(job.id) is not None:
             continue

@@ -155,6 +155,7 @@ class ModelState:
         self.follows_clock = False  # the leader's, also backwards
         self.lost_max = LOST_MAX
         self.history_max = 50
+        self.takes_left = 0  # how many more queue entries may be removed
         self.chunk_size, self.grace_ms = (
             500,
             30_000,

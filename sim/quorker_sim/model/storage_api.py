@@ -10,13 +10,13 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorker_core.jobs.commands import catalogue as c
+from quorker_sim.model.dispatch import allow_takes, take_entry
 from quorker_sim.model.eviction import drop
 from quorker_sim.model.leases import pop_fetched, requeue_fetched, revoke
 from quorker_sim.model.lifecycle import add_history, add_queue_entry, expire_if_late, retention, set_state
 from quorker_sim.model.limits import count_start
 from quorker_sim.model.locks import expire_lock, pass_on
 from quorker_sim.model.state import ENDED, Fetched, ModelJob, ModelLock, ModelState
-from quorker_sim.model.turns import next_in_turn
 
 
 def perform_call(state: ModelState, op: Any, actual: Any, session: int) -> Any:
@@ -95,9 +95,9 @@ def _add_to_queue(state: ModelState, op: c.AddToQueue) -> None:
 
 
 def _fetch_next(state: ModelState, op: c.FetchNext) -> Any:
+    allow_takes(state)
     for name in [name for name in op.queues if name not in state.paused]:
-        while (entry := next_in_turn(state, name)) is not None:
-            state.queues[name].remove(entry)
+        while (entry := take_entry(state, name)) is not None:
             job = state.jobs.get(entry[2])
             if job is not None and not expire_if_late(state, job):
                 return job.id, name, _lend(state, job, name)

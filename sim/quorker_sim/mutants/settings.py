@@ -1,6 +1,6 @@
 """Defines planted bugs that need real settings, small sizes, or the checks of entries and bounds.
 
-All but two of them are searched for in the unchanged runs of a campaign.
+All but three of them are searched for in the unchanged runs of a campaign.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from typing import Any, Final
 from quorker_core.disk import storage_open
 from quorker_core.jobs import capacity
 from quorker_core.jobs.options.tables import StartDeadlines
+from quorker_core.jobs.records.limits import Limits
 from quorker_core.jobs.records.ordered import Numbered
 from quorker_core.jobs.storage_api.table import Collections
 from quorker_core.member.replica import Replica
@@ -26,6 +27,7 @@ from quorker_sim.mutants.jobs import DIFFERENT, MODEL
 from quorker_sim.mutants.mutant import always, around, bug, instead, keeping
 from quorker_sim.oracles.bounds import MEMORY, WORK
 from quorker_sim.oracles.expiry import EXPIRES
+from quorker_sim.oracles.work import BOUNDED
 from quorker_sim.world.kernel import MS
 
 
@@ -39,6 +41,12 @@ def ordinary_jobs(seed: int) -> Case:
 
 def small_store(seed: int) -> Case:
     return with_small_store(expand(seed, JOBS), 8_000)
+
+
+def small_pieces(seed: int) -> Case:
+    """Return a case without the reference model, which would report other grants first."""
+    case = small_store(seed)
+    return replace(case, jobs=case.jobs and replace(case.jobs, piece=1))
 
 
 def spoiled_snapshot(seed: int) -> Case:
@@ -82,6 +90,8 @@ SETTINGS: Final = (
     bug("store-ignores-its-bytes", "A store has room as long as it has few jobs.",
         instead(capacity, "has_capacity", lambda tables, jobs: len(tables.jobs) + jobs <= tables.limits.max_jobs),
         oracles=(MEMORY,), budget=10, case=small_store),
+    bug("dispatch-has-no-bound", "One entry grants as many jobs as there are free slots.",
+        instead(Limits, "dispatch_max", 10**9), oracles=(BOUNDED,), budget=20, case=small_pieces, known="quorker 0.3.0"),
     bug("snapshots-are-not-spaced", "A large store saves snapshots as often as a small one.",
         instead(Replica, "space_snapshots", always(None)), oracles=(WORK,), case=ordinary_jobs),
     bug("failed-snapshot-never-ends", "After a failed snapshot, a member believes that it is still saving.",

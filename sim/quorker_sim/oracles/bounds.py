@@ -15,7 +15,6 @@ from typing import Any, Final
 
 from quorker_core.jobs.commands.catalogue import EnqueueFollowUps
 from quorker_core.jobs.commands.outcome import Reply
-from quorker_core.jobs.store import JobStore
 from quorker_core.member import snapshot_plan
 from quorker_core.member.config import ReplicaConfig
 from quorker_core.member.log_time import batch_in
@@ -24,6 +23,7 @@ from quorker_core.raft.messages import Entry
 from quorker_sim.model.eviction import ENDED_JOBS_GO
 from quorker_sim.model.state import ENDED
 from quorker_sim.oracles.checks import FIRST, Violation
+from quorker_sim.oracles.work import MeteredStore
 
 WORK: Final = "bounded work between snapshots"
 MEMORY: Final = "bounded memory [L6]"
@@ -89,7 +89,7 @@ class LogBounds:
         return totals[last] - totals[after]
 
 
-class ByteLimitedStore(JobStore):
+class ByteLimitedStore(MeteredStore):
     """Checks the byte limit around each command. The reference model cannot, because it does not
     estimate the sizes of records."""
 

@@ -40,6 +40,7 @@ from quorker_sim.oracles.owed_jobs import OwedJobs
 from quorker_sim.oracles.punctual import Punctual
 from quorker_sim.oracles.schedules import Schedules
 from quorker_sim.oracles.store_invariants import WALL_FOLLOWS, require_invariants
+from quorker_sim.oracles.work import MeteredStore
 from quorker_sim.world.kernel import MS, ignore
 from quorker_sim.world.randomness import Stream
 
@@ -103,7 +104,7 @@ class JobOracles:
         model = ReferenceModel(raft.note, lost_max)
         self.model: ReferenceModel | None = model  # None there, too
         self.compares_entries = False
-        self.store = JobStore()
+        self.store = MeteredStore()
         self.store.history.assume_empty()
         self.general: GeneralChecks | None = None
         self._raised_order = 0  # Jobs from before the last raise have other weights.

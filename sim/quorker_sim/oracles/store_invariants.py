@@ -40,6 +40,9 @@ OF_ONE_APPLY: Final = frozenset(
         "taken_in_turn",
         "running_a_suspect",
         "prefetches",
+        "takes_left",
+        "fitting",
+        "served",
         "not_on_disk",
         "session",
         "sequence",
@@ -222,7 +225,8 @@ def _queues(store: Tables) -> Iterator[str]:
     if found != queued:
         yield f"the queues have {queued} entries, but {found} are found by job id"
     for queue in store.queues.values():
-        if queue.has_next and queue.ready and not queue.paused and store.tokens_left:
+        is_cut_short = queue.name in store.queues.to_dispatch and not (store.tokens_left and store.takes_left)
+        if queue.has_next and queue.ready and not queue.paused and not is_cut_short:
             yield f"queue {queue.name} has both jobs and ready sessions"
 
 

@@ -5,13 +5,15 @@ and goes to the end of these lines whenever it gets a job, so sessions take turn
 from the first of its queues that has a job, or as its `shares` say. A queue gives its most urgent
 job, oldest first.
 
-Whatever may allow a grant marks a queue in `to_dispatch`. After an entry, no queue has both a job
-that may start and a ready session, unless the entry has run out of tokens.
+Whatever may allow a grant marks a queue in `to_dispatch`. One entry takes a bounded number of jobs
+from the queues, because every member applies it on the thread that also sends heartbeats. The marks
+then stay, the leader proposes another entry, and that continues where this one has stopped.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from quorker_core.frozen import new_tuple
@@ -22,6 +24,7 @@ from quorker_core.jobs.kernel.state import Kernel
 from quorker_core.jobs.kernel.transitions import enter_all
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import PROCESSING, TAKEABLE
+from quorker_core.jobs.records.ordered import Line
 from quorker_core.jobs.records.sessions import BUSY_KINDS, Lease, LeaseKind, Session
 
 _DISPATCHED: Final = LeaseKind.DISPATCHED  # looked up for every grant
@@ -62,60 +65,64 @@ def _take_turn(kernel: Kernel, session: Session) -> None:
 
 
 def settle(kernel: Kernel) -> None:
-    """Grant jobs until no queue in `to_dispatch` has both a job and a ready session, or until the
-    log entry runs out of tokens."""
-    marked, queues = kernel.queues.to_dispatch, kernel.queues
-    while marked:
-        able = [queues[name] for name in marked if name in queues and _can_give(queues[name])]
-        if not able:
-            break
-        if not kernel.tokens_left:
-            return  # the next apply continues with these queues
-        if len(able) == 1:
-            _drain(kernel, able[0])
+    """Grant jobs until no marked queue has both a job and a ready session, or until this entry has
+    done enough."""
+    queues, marked = kernel.queues, dict[str, None]()
+    line = Line(partial(_first_turn, kernel))
+    while True:
+        marked |= queues.to_dispatch  # A grant can mark more queues.
+        line.add(queues.to_dispatch)
+        queues.to_dispatch = {}
+        if (name := line.first()) is None:
+            return
+        if not kernel.takes_left or not kernel.tokens_left:
+            queues.to_dispatch = marked
+            return
+        line.drop_first()
+        queue, has_rivals = queues[name], line.first() is not None
+        if has_rivals:
+            session = _first_ready(kernel, queue)
+            _give(kernel, session, _preferred(kernel, session), has_rivals=True)
         else:
-            _give_once(kernel, able)
-    marked.clear()
+            _drain(kernel, queue)
+        line.add([name])
 
 
-def _can_give(queue: Queue) -> bool:
-    return bool(queue.ready and not queue.paused and queue.has_next)
+def _first_turn(kernel: Kernel, name: str) -> int:
+    """Return the turn of a queue's first ready session, or 0 if the queue can grant no job."""
+    queue = kernel.queues.get(name)
+    if queue is None or not queue.ready or queue.paused or not queue.has_next:
+        return 0
+    return _first_ready(kernel, queue).turn
+
+
+def _first_ready(kernel: Kernel, queue: Queue) -> Session:
+    return kernel.sessions[next(iter(queue.ready))]
 
 
 def _drain(kernel: Kernel, queue: Queue) -> None:
     """Grant jobs from the only queue that has both jobs and ready sessions."""
-    sessions, ready = kernel.sessions, queue.ready
-    while (
-        ready
-        and queue.has_next
-        and _give(kernel, sessions[next(iter(ready))], queue, may_prefer_another=False)
-    ):
+    while queue.ready and _give(kernel, _first_ready(kernel, queue), queue, has_rivals=False):
         pass
 
 
-def _give_once(kernel: Kernel, able: list[Queue]) -> None:
-    """Grant one job to the session whose turn it is, from the queue that the session prefers."""
-    first_in_line = [kernel.sessions[next(iter(queue.ready))] for queue in able]
-    session = min(first_in_line, key=lambda each: each.turn)
-    _give(kernel, session, _preferred(kernel, session), may_prefer_another=True)
-
-
 def _preferred(kernel: Kernel, session: Session) -> Queue:
-    queues, shares = kernel.queues, session.shares
-    if shares is None:
-        return next(queues[name] for name in session.queues if _can_give(queues[name]))
-    ready = [name for name in session.queues if session.id in queues[name].ready and _can_give(queues[name])]
-    return queues[shares.choose(ready)]
+    """Return the queue from which a session takes its next job."""
+    own = map(kernel.queues.__getitem__, session.queues)
+    able = (queue for queue in own if session.id in queue.ready and not queue.paused and queue.has_next)
+    if session.shares is None:
+        return next(able)
+    return kernel.queues[session.shares.choose([queue.name for queue in able])]
 
 
-def _give(kernel: Kernel, session: Session, queue: Queue, *, may_prefer_another: bool) -> bool:
+def _give(kernel: Kernel, session: Session, queue: Queue, *, has_rivals: bool) -> bool:
     """Grant the next job of a queue, or several if nothing competes. Return False if there is no
     job."""
     job = take_next(kernel, queue)
     if job is None:
         return False
     if chosen := kernel.route(job, queue, session):
-        is_alone = len(queue.ready) == 1 and chosen.shares is None and not may_prefer_another
+        is_alone = len(queue.ready) == 1 and chosen.shares is None and not has_rivals
         followers = _take_followers(kernel, chosen, queue, job) if is_alone else []
         hand_over(kernel, chosen, queue.name, [job, *followers])
     return True
@@ -138,7 +145,7 @@ def hand_over(kernel: Kernel, session: Session, queue_name: str, jobs: Sequence[
 def _take_followers(kernel: Kernel, session: Session, queue: Queue, first: Job) -> list[Job]:
     """Take the jobs that this session would get right after `first`, to grant them together. Start
     rules end the run, because each start can change which job is next."""
-    most = min(session.slots - session.busy, kernel.tokens_left) - 1
+    most = min(session.slots - session.busy - 1, kernel.tokens_left - 1, kernel.takes_left)
     if most <= 0 or not queue.length or queue.limited or first.spec.start or first.lost:
         return []
     if not session.may_have(first.spec.task):
@@ -153,6 +160,7 @@ def _take_followers(kernel: Kernel, session: Session, queue: Queue, first: Job) 
         taken[job_id] = job
     del taken[first.id]
     kernel.queues.remove_head(queue, head[: len(taken)])
+    kernel.takes_left -= len(taken)
     return [*taken.values()]
 
 
@@ -162,18 +170,22 @@ def is_takeable(job: Job) -> bool:
 
 
 def take_next(kernel: Kernel, queue: Queue) -> Job | None:
-    """Take the next job that may run out of the queue; invalid entries are dropped on the way."""
-    jobs = kernel.jobs
-    while queue.has_next and kernel.tokens_left:
-        job_id = kernel.queues.pop_next(queue)
-        if job_id == NO_ENTRY:  # Spending tokens bounds how often this happens in one entry.
-            kernel.next_tokens(min(TOKENS_PER_EMPTY_POP, kernel.tokens_left))
-        job = jobs.get(job_id)
-        if job is None or not is_takeable(job):
-            continue
-        if job.spec.start is None or kernel.may_start(job, queue):
+    """Take the next job that may run out of a queue. Invalid entries are dropped on the way."""
+    while queue.has_next and kernel.takes_left and kernel.tokens_left:
+        job = _pop_job(kernel, queue)
+        if job and is_takeable(job) and (job.spec.start is None or kernel.may_start(job, queue)):
             return job
     return None
+
+
+def _pop_job(kernel: Kernel, queue: Queue) -> Job | None:
+    """Remove the next entry of a queue, and return its job if there is one."""
+    job_id = kernel.queues.pop_next(queue)
+    if job_id == NO_ENTRY:  # Spending tokens bounds how often this happens in one entry.
+        kernel.next_tokens(min(TOKENS_PER_EMPTY_POP, kernel.tokens_left))
+        return None
+    kernel.takes_left -= 1
+    return kernel.jobs.get(job_id)
 
 
 def grant(

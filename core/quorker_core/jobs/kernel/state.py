@@ -5,6 +5,7 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import Final, TypeVar
 
+from quorker_core.jobs.commands.bounds import INT64_MAX
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.kernel.hooks import Hooks
 from quorker_core.jobs.kernel.job_table import Jobs
@@ -57,6 +58,7 @@ class Kernel(Hooks):
         self.left_counts: dict[str, int] = {}  # how many jobs have left each final state
         self.failed_attempts: list[tuple[Job, str]] = []  # each job with the type of its error
         self.made_in: list[str] = []  # the queue of each new job
+        self.takes_left = 0  # how many more entries may be taken from the queues
         self._token = self._token_end = 0
 
     def create_tables(self) -> None:
@@ -99,6 +101,10 @@ class Kernel(Hooks):
         self.made_in = []
         self._token = self.epoch << 55 | index << 16
         self._token_end = self._token | ORDINALS_MAX
+
+    def allow_takes(self, more: int = 0) -> None:
+        """Let dispatch, or a command that fetches jobs, take a bounded number of queue entries."""
+        self.takes_left = self.limits.dispatch_max + more if self.at_level.bounds_dispatch else INT64_MAX
 
     @property
     def tokens_left(self) -> int:

@@ -70,6 +70,7 @@ class KernelStore(Kernel):
                 self._apply_group(group)
         try:
             self.before_dispatch()
+            self.allow_takes()
             if self.queues.to_dispatch:
                 settle(self)
             self.after_dispatch(former_order)

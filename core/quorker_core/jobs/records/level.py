@@ -41,6 +41,7 @@ class Level:
     separates_debounces: bool = False  # debounce respects order, tenants, expiry and other unique jobs
     remembers_deleted_history: bool = False  # a member that missed the deletion catches up on it
     recalls_parents: bool = False  # a requeued continuation brings its parent back from the history
+    bounds_dispatch: bool = False  # one entry takes a bounded number of jobs from the queues
     deletes_children: bool = False  # deleting a durable job cancels its children
 
     def add_limits(self, limits: Limits) -> Limits:

@@ -49,6 +49,12 @@ class Limits:
     untaken_ms: int = 0
 
     @property
+    def dispatch_max(self) -> int:
+        """Return how many jobs one log entry may take from the queues. By default, that is as many
+        as one command can enqueue."""
+        return 2 * self.piece
+
+    @property
     def states_max(self) -> int:
         """Return how many states a job remembers. `history_max` is the released name."""
         return self.history_max

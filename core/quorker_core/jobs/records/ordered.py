@@ -6,7 +6,7 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from heapq import merge
+from heapq import heappop, heappush, heapreplace, merge
 from itertools import accumulate, chain, islice, pairwise
 from operator import itemgetter
 from typing import Any, Final, Generic, Self, TypeVar, overload
@@ -15,6 +15,7 @@ BUCKET_ROWS_MAX: Final = 1024
 NUMBER_MIN: Final = -(2**63)
 
 ItemT = TypeVar("ItemT")
+KeyT = TypeVar("KeyT", int, str)
 RowT = TypeVar("RowT", bound=tuple[Any, ...])
 
 
@@ -439,3 +440,39 @@ class PackedRows(Numbered[bytes]):
 
     def _sealed(self, items: Sequence[bytes]) -> Sequence[bytes]:
         return Joined(items) if sum(map(len, items)) <= JOINED_BYTES_MAX else tuple(items)
+
+
+class Line(Generic[KeyT]):
+    """Finds the first of some keys whose turns change without notice.
+
+    `turn_of` returns the current turn of a key, or 0 if the key has left the line. A turn may only
+    grow, so it is enough to correct the key that seems to be first.
+    """
+
+    __slots__ = ("_heap", "_keys", "_turn_of")
+
+    def __init__(self, turn_of: Callable[[KeyT], int]) -> None:
+        self._turn_of = turn_of
+        self._heap: list[tuple[int, KeyT]] = []
+        self._keys: set[KeyT] = set()
+
+    def add(self, keys: Iterable[KeyT]) -> None:
+        for key in keys:
+            if key not in self._keys and (turn := self._turn_of(key)):
+                self._keys.add(key)
+                heappush(self._heap, (turn, key))
+
+    def first(self) -> KeyT | None:
+        while self._heap:
+            noted, key = self._heap[0]
+            turn = self._turn_of(key)
+            if turn == noted:
+                return key
+            if turn:
+                heapreplace(self._heap, (turn, key))
+            else:
+                self.drop_first()
+        return None
+
+    def drop_first(self) -> None:
+        self._keys.remove(heappop(self._heap)[1])

@@ -7,6 +7,7 @@ is lost unless the caller renews it.
 from __future__ import annotations
 
 from quorker_core.jobs.kernel.leases import free, lose, release, survives_loss
+from quorker_core.jobs.kernel.queue_table import NO_ENTRY
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.records.sessions import Lease, LeaseKind
@@ -22,12 +23,14 @@ def fetch_next(tables: Tables, call: calls.FetchNext) -> tuple[str, str, int] | 
         return None
     if session is not None and session.name in tables.paused_workers:
         return None
-    for name in call.queues:
-        queue = tables.queues.get(name)
-        while queue is not None and queue.has_next and not queue.paused and tables.tokens_left:
-            job = tables.jobs.get(tables.queues.pop_next(queue))
+    tables.allow_takes()
+    for queue in filter(None, map(tables.queues.get, call.queues)):
+        while queue.has_next and not queue.paused and tables.tokens_left and tables.takes_left:
+            job_id = tables.queues.pop_next(queue)
+            tables.takes_left -= job_id != NO_ENTRY
+            job = tables.jobs.get(job_id)
             if job is not None and (job.spec.start is None or tables.may_start(job, queue)):
-                return _fetch(tables, name, job)
+                return _fetch(tables, queue.name, job)
     return None
 
 

@@ -62,7 +62,7 @@ def _top_up(tables: Tables, session: Session, request: PrefetchJobs) -> None:
     total = min(session.slots + request.count, tables.limits.max_session_leases)
     tasks, shares = frozenset(request.tasks).difference(session.versions), session.shares
     own = [tables.queues[name] for name in session.queues if name in tables.queues]
-    while (count := min(total - session.busy, tables.tokens_left)) > 0:
+    while (count := min(total - session.busy, tables.tokens_left, tables.takes_left)) > 0:
         queues = [queue for queue in own if queue.has_next and not queue.paused]
         queues = queues if shares else queues[:1]  # With weights, any of them may be next.
         most = count if len(queues) == 1 else 1
@@ -95,6 +95,7 @@ def can_prefetch(job: Job, tasks: frozenset[str]) -> bool:
 
 def _grant(tables: Tables, session: Session, queue: FairQueue, jobs: Sequence[Job]) -> None:
     tables.queues.remove_head(queue, tables.queues.peek(queue, len(jobs)))
+    tables.takes_left -= len(jobs)
     grants = grant(tables, session, queue.name, jobs, LeaseKind.PREFETCHED)
     tables.outcome.notices += [new_tuple(Notice, (session.id, "job", each)) for each in grants]
     session.busy += len(jobs)
@@ -112,6 +113,7 @@ def fetch_jobs(tables: Tables, command: FetchJobs) -> Reply:
     is_paused = session.name in tables.paused_workers
     most = 0 if is_paused else min(command.limit, tables.limits.max_session_leases - len(session.leases))
     granted: list[Value] = []
+    tables.allow_takes(command.limit)
     for name in command.queues:
         queue = tables.queues.get(name)
         while queue is not None and len(granted) < most and not queue.paused:

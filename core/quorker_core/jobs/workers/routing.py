@@ -10,49 +10,84 @@ at a time. From then on, only the job that causes the deaths gets closer to quar
 
 from __future__ import annotations
 
-from itertools import chain
-from typing import Final
+from collections.abc import Callable
+from typing import Final, TypeAlias
 
 from quorker_core.jobs.kernel.queue_table import Queue
 from quorker_core.jobs.kernel.transitions import enter, forget_records, postpone
 from quorker_core.jobs.records.jobs import Job, StateData
 from quorker_core.jobs.records.lifecycle import NO_WORKER, QUARANTINED
+from quorker_core.jobs.records.ordered import Line
 from quorker_core.jobs.records.sessions import LeaseKind, Session
-from quorker_core.jobs.steps.lifecycle import has_version
 from quorker_core.jobs.tables import Tables
 
 ISOLATED: Final = "may have killed its worker, and waits until no other such job runs there"
 OFFERED_AGAIN_MS: Final = 1_000
 OFFERED_AGAIN_MS_MAX: Final = 30_000
 
+Fits: TypeAlias = Callable[[Tables, Session, str, int], bool]
+"""Says whether a session should get a job of this task and version."""
+
 
 def choose_session(tables: Tables, job: Job, queue: Queue, first_in_line: Session) -> Session | None:
     """Return the ready session that gets a job, or postpone the job and return None."""
-    if first_in_line.may_have(job.spec.task) and has_version(tables, first_in_line, job):
-        session: Session | None = first_in_line
-    elif tables.steps.is_durable(job.id):
-        session = _one_with_version(tables, queue, job)
-    else:
-        session = _one_with_task(tables, first_in_line, queue, job.spec.task)
+    task, version = job.spec.task, tables.steps.of(job.id).progress.version_needed
+    session: Session | None = first_in_line
+    if not _can_run(task, version, first_in_line):
+        session = _first_ready(tables, queue, _has_version if version else _has_task, task, version)
+    if session is None and not version and _has_busy_worker(tables, queue, task):
+        session = first_in_line  # Its worker will postpone the job.
     if session is None:
         defer(tables, job)
-    elif is_suspect(tables, job) and not (session := session_for_suspect(tables, session, queue, job)):
-        postpone_suspect(tables, job)
+    elif is_suspect(tables, job) and _runs_suspect(tables, session):
+        session = _first_ready(tables, queue, _has_no_suspect, task, version)
+        if session is None:
+            postpone_suspect(tables, job)
     return session
+
+
+def _first_ready(tables: Tables, queue: Queue, fits: Fits, task: str, version: int) -> Session | None:
+    """Return the first ready session of a queue that fits. Each session that does not fit is
+    examined only once in an entry, however many jobs ask."""
+
+    def turn_of(session_id: int) -> int:
+        session = tables.sessions[session_id]
+        return session.turn if session_id in queue.ready and fits(tables, session, task, version) else 0
+
+    key = queue.name, fits, task, version
+    if key not in tables.fitting:
+        tables.fitting[key] = Line(turn_of)
+        tables.fitting[key].add(queue.ready)
+    return tables.sessions.get(tables.fitting[key].first() or 0)
+
+
+def _can_run(task: str, version: int, session: Session) -> bool:
+    return session.may_have(task) and session.versions.get(task, 0) >= version
+
+
+def _has_task(tables: Tables, session: Session, task: str, version: int) -> bool:
+    return task in session.task_set
+
+
+def _has_version(tables: Tables, session: Session, task: str, version: int) -> bool:
+    return session.versions.get(task, 0) >= version
+
+
+def _has_no_suspect(tables: Tables, session: Session, task: str, version: int) -> bool:
+    return _can_run(task, version, session) and not _runs_suspect(tables, session)
+
+
+def _has_busy_worker(tables: Tables, queue: Queue, task: str) -> bool:
+    """Return whether any worker of a queue may have a task. Level 3 assumes so."""
+    if (queue.name, task) not in tables.served:
+        workers = (each for each in tables.sessions.values() if each.asked and queue.name in each.queues)
+        is_served = not tables.limits.untaken_ms or any(each.may_have(task) for each in workers)
+        tables.served[queue.name, task] = is_served
+    return tables.served[queue.name, task]
 
 
 def is_suspect(tables: Tables, job: Job) -> bool:
     return tables.at_level.isolates_suspects and job.lost >= max(1, tables.limits.max_lost_deliveries // 2)
-
-
-def session_for_suspect(tables: Tables, preferred: Session, queue: Queue, job: Job) -> Session | None:
-    """Return a ready session that can run the job and runs no other suspect, or None."""
-    ready = (tables.sessions[session_id] for session_id in queue.ready)
-    able = chain(
-        [preferred],
-        (each for each in ready if each.may_have(job.spec.task) and has_version(tables, each, job)),
-    )
-    return next((each for each in able if not _runs_suspect(tables, each)), None)
 
 
 def _runs_suspect(tables: Tables, session: Session) -> bool:
@@ -72,26 +107,6 @@ def postpone_suspect(tables: Tables, job: Job) -> None:
         job = forget_records(tables, job, 2)  # repeated offers would displace the real history
     tables.queues.remove_job(job)
     postpone(tables, job, ISOLATED, OFFERED_AGAIN_MS)
-
-
-def _one_with_task(tables: Tables, session: Session, queue: Queue, task: str) -> Session | None:
-    """Choose who gets a job whose task this session lacks, or return None if no worker of the queue
-    has the task.
-
-    The next ready session with the task is preferred. If only busy ones may have it, this session
-    gets the job, and its worker postpones it.
-    """
-    in_line = (tables.sessions[session_id] for session_id in queue.ready)
-    able = next((each for each in in_line if task in each.task_set), None)
-    if able is not None or not tables.limits.untaken_ms:
-        return able or session
-    takers = (each for each in tables.sessions.values() if each.asked and queue.name in each.queues)
-    return session if any(each.may_have(task) for each in takers) else None
-
-
-def _one_with_version(tables: Tables, queue: Queue, job: Job) -> Session | None:
-    in_line = (tables.sessions[session_id] for session_id in queue.ready)
-    return next((each for each in in_line if has_version(tables, each, job)), None)
 
 
 def defer(tables: Tables, job: Job) -> None:

@@ -131,7 +131,8 @@ class Starts:
 
     def _check_wait(self, job: Job, started: list[Job]) -> None:
         queue, rules = self._store.queues.get(job.spec.queue), job.spec.start or _NO_RULES
-        if queue and queue.ready:
+        is_left_for_later = not self._store.takes_left and job.spec.queue in self._store.queues.to_dispatch
+        if queue and queue.ready and not is_left_for_later:
             raise Violation(BUSY, f"{job.id} waits in {queue.name}, where a worker has a free slot")
         rivals = [
             each for each in started if each.spec.queue == job.spec.queue and each.id not in self._foreign

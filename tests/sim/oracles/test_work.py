@@ -1,0 +1,32 @@
+"""The oracle of bounded work rejects an entry that does too much."""
+
+from dataclasses import replace
+
+import pytest
+
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.batch import encode_entry, encode_group
+from quorker_core.jobs.levels import NEWEST
+from quorker_sim.oracles.checks import Violation
+from quorker_sim.oracles.work import BOUNDED, MeteredStore
+
+
+def grant_ten_jobs(*, bounds_dispatch):
+    def send(session, command):
+        index = store.applied_index + 1
+        return store.apply(
+            index, encode_entry(1, 1, [encode_group(session, 0, [(index, c.encode(command))])])
+        )
+
+    store = MeteredStore(level=NEWEST)
+    store.limits = replace(store.limits, piece=2)
+    store.at_level = replace(store.at_level, bounds_dispatch=bounds_dispatch)
+    send(send(0, c.OpenSession("worker", 1000)).replies[0][2][1], c.Subscribe(("default",), 10))
+    return send(0, c.EnqueueJobs((c.NewJob("task"),) * 10)).notices
+
+
+def test_entry_that_grants_too_many_jobs_is_rejected():
+    assert len(grant_ten_jobs(bounds_dispatch=True)) == 4
+    with pytest.raises(Violation, match="dispatch makes 29 operations") as raised:
+        grant_ten_jobs(bounds_dispatch=False)
+    assert raised.value.oracle == BOUNDED

@@ -172,7 +172,7 @@ def custom_cases(
     for name, most in counts.items():
         step = st.builds(CustomStep, _instants(chaos_ms), st.just(name), clients, numbers)
         steps += draw(st.lists(step, max_size=most))
-    lasting = st.builds(replace, faults(kinds, like.voters, chaos_ms), for_ns=_LONG_DURATIONS)
+    lasting = st.builds(_lasting, faults(kinds, like.voters, chaos_ms), _LONG_DURATIONS)
     case = Case(
         seed=draw(st.integers(0, SEED_MAX)),
         voters=like.voters,
@@ -187,6 +187,10 @@ def custom_cases(
         custom=by_time(steps),
     )
     return without_idle_faults(case)
+
+
+def _lasting(fault: Fault, for_ns: int) -> Fault:
+    return replace(fault, for_ns=for_ns)
 
 
 @st.composite

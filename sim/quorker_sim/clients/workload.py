@@ -11,7 +11,7 @@ from typing import Final
 from simpy.events import ProcessGenerator
 
 from quorker_core.raft.messages import NodeId
-from quorker_sim.cases.case import Op, OpKind
+from quorker_sim.cases.case import Op, OpKind, by_time
 from quorker_sim.members.host import leader_of
 from quorker_sim.members.membership import CHANGES
 from quorker_sim.members.node import SimNode
@@ -25,7 +25,7 @@ SIZES: Final = (8, 8, 20, 100, 400)  # bytes of a payload
 
 
 class RaftWorkload:
-    """Performs each operation of a case in a simpy process, and keeps the fate of each payload."""
+    """Performs the operations of a case as a simpy process, and keeps the fate of each payload."""
 
     def __init__(self, world: World, nodes: Mapping[NodeId, SimNode]) -> None:
         self._world = world
@@ -38,8 +38,14 @@ class RaftWorkload:
             node.on_dropped = self._on_dropped
 
     def start(self) -> None:
-        for op in self._world.case.ops:
-            self._world.kernel.process(self._perform(op))
+        self._world.kernel.process(self._perform_all())
+
+    def _perform_all(self) -> ProcessGenerator:
+        """Plan all timeouts first, so that an operation precedes later events of its instant."""
+        planned = [(self._world.kernel.until(op.at_ns), op) for op in by_time(self._world.case.ops)]
+        for moment, op in planned:
+            yield moment
+            self._perform(op)
 
     def propose(self, node: SimNode, count: int = 1) -> bytes | None:
         """Propose entries through `node`. Return the name of the last, or None if it is down."""
@@ -59,8 +65,7 @@ class RaftWorkload:
         node.read(self._contexts)
         return self._contexts
 
-    def _perform(self, op: Op) -> ProcessGenerator:
-        yield self._world.kernel.until(op.at_ns)
+    def _perform(self, op: Op) -> None:
         node = self._nodes[op.node] if op.node else leader_of(self._nodes)
         if node is None:
             return

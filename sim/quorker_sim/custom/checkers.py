@@ -36,7 +36,8 @@ class Linearizable(Oracle):
 
     def check(self, client: SimulatedClient) -> None:
         calls = [call for call in self.cluster.history if call.ok or (call.unknown and call.verb == "submit")]
-        model = _MachineModel(self._model or type(self.cluster.machine), calls)
+        machine: StateMachine = self.cluster.machine
+        model = _MachineModel(self._model or type(machine), calls)
         operations = [self._operation(number, call) for number, call in enumerate(calls)]
         judgement = judge(operations, model, steps_max=STEPS_MAX)
         if judgement.verdict is Verdict.UNKNOWN:
@@ -44,8 +45,10 @@ class Linearizable(Oracle):
                 f"no verdict on {len(calls)} calls after {STEPS_MAX} steps: pass `key`, or make fewer requests"
             )
         if judgement.verdict is Verdict.NOT_LINEARIZABLE:
-            stuck = [calls[each.argument] for each in judgement.stuck or judgement.conflict]
-            last = f"after {calls[judgement.placed[-1].argument]}" if judgement.placed else "at the start"
+            stuck = [calls[int(each.argument)] for each in judgement.stuck or judgement.conflict]
+            last = (
+                f"after {calls[int(judgement.placed[-1].argument)]}" if judgement.placed else "at the start"
+            )
             raise AssertionError(f"{last}, no order explains {_listed(call for call in stuck if call.ok)}")
 
     def _operation(self, number: int, call: ClientCall) -> Operation:
@@ -68,7 +71,7 @@ class _MachineModel:
         return _packed(self._machine().snapshot())
 
     def step(self, state: bytes, operation: Operation) -> Hashable | None:
-        call, machine = self._calls[operation.argument], self._machine()
+        call, machine = self._calls[int(operation.argument)], self._machine()
         machine.restore(unpack_value(state))
         with suppress(Rejected):
             perform = machine.apply if call.verb == "submit" else machine.read

@@ -8,7 +8,7 @@ from collections.abc import Callable, Generator, Iterable, Mapping
 from contextlib import contextmanager
 from copy import deepcopy
 from traceback import extract_tb
-from typing import Final, TypeAlias
+from typing import Final, TypeAlias, cast
 
 import simpy
 from simpy.events import ProcessGenerator
@@ -154,7 +154,7 @@ def _as_process(name: str, hook: Callable[..., object], *arguments: object) -> P
     with _blaming(name):
         course = hook(*arguments)
         if inspect.isgenerator(course):
-            yield from course
+            yield from cast("ProcessGenerator", course)
 
 
 @contextmanager

@@ -39,7 +39,7 @@ from quorker_sim.real.faults import Strike
 from quorker_sim.real.workload import Backup, Contents
 from quorker_sim.stories.story import NOTHING
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import SECOND, Kernel
+from quorker_sim.world.kernel import SECOND, Kernel, when_processed
 from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
@@ -91,7 +91,7 @@ class AppRun(RealCluster):
     async def finish(self, name: str, hooks: Callable[[], ProcessGenerator]) -> None:
         """Run one hook of all parts, and wait for its end."""
         ended = trio.Event()
-        self.post(lambda: self.kernel.process(hooks()).callbacks.append(lambda _: ended.set()))
+        self.post(lambda: when_processed(self.kernel.process(hooks()), ended.set))
         with trio.move_on_after(self.site.case.calm_ns / SECOND):
             await ended.wait()
         if not ended.is_set():

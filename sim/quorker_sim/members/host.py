@@ -312,7 +312,8 @@ class MemberHost(ABC):
             if self._catching_up:
                 return
             effects = self.drain()
-            observer.on_drained(raft)
+            if observer.has_story:  # saves a call for each event
+                observer.on_drained(raft)
             for effect in effects:
                 perform[type(effect)](effect)
                 if self.raft is not raft:

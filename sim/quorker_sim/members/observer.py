@@ -32,6 +32,7 @@ class Observer:
     def __init__(self, world: World, node_id: NodeId, disk: LogDisk) -> None:
         self._world, self._id, self._lane, self._disk = world, node_id, f"n{node_id}", disk
         self._oracles, self._trace, self._story = world.oracles, world.trace, world.trace.story
+        self.has_story = world.trace.story is not None
         self._seen = world.oracles.seen[node_id]
         self._thorough = world.case.thorough
         self._view: invariants.MemberView | None = None

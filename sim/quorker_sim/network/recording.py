@@ -6,6 +6,7 @@ They behave exactly like the ordinary ones, which all other runs use.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any, Self
 
 import simpy
@@ -16,7 +17,7 @@ from quorker_sim.cases.case import NetworkKnobs
 from quorker_sim.network.links import Network
 from quorker_sim.stories.story import NOTHING, Kind, Story
 from quorker_sim.stories.words import answered, asks, line_words, message_details, message_words
-from quorker_sim.world.kernel import Call, Kernel
+from quorker_sim.world.kernel import Call, Kernel, when_processed
 
 
 class RecordingKernel(Kernel):
@@ -34,8 +35,7 @@ class RecordingKernel(Kernel):
         super().after(delay_ns, self._story.within(function), payload, rank)
 
     def schedule(self, event: simpy.Event, priority: EventPriority = NORMAL, delay: SimTime = 0) -> None:
-        story, cause = self._story, self._story.cause
-        event.callbacks.insert(0, lambda _: story.follow(cause))
+        when_processed(event, partial(self._story.follow, self._story.cause))
         super().schedule(event, priority, delay)
 
     def step(self) -> None:

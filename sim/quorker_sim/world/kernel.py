@@ -92,7 +92,7 @@ class Kernel(simpy.Environment):
         for _ in range(events_max):
             event = queue[0][3]
             if type(event) is Call:
-                self.now = heappop(queue)[0]
+                self.now = heappop(queue)[0]  # pyright: ignore[reportIncompatibleMethodOverride]
                 event.callbacks[0](event)
                 continue
             self.step()
@@ -110,6 +110,11 @@ class Kernel(simpy.Environment):
                 raise
             error = _original(cast("BaseException", event.value))
             raise error from error.__cause__
+
+
+def when_processed(event: simpy.Event, act: Callable[[], None]) -> None:
+    """Call `act` when the event is processed, before any process that waits for it continues."""
+    event.callbacks.insert(0, lambda _: act())  # pyright: ignore[reportUnknownMemberType, reportUnknownLambdaType]
 
 
 def ignore(*_: object) -> None:

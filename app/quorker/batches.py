@@ -37,6 +37,7 @@ from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import CancelBatch, EnqueueBatch, NewJob
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
+from quorker_core.jobs.queries.rows import BatchRow
 from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_transport.machine import this_machine
 
@@ -352,11 +353,8 @@ def _counts(found: Mapping[str, Any]) -> BatchCounts:
     return BatchCounts(*[found[each.name] for each in fields(BatchCounts)])
 
 
-def batch_info(row: Mapping[str, Any]) -> BatchInfo:
-    """Return the public record for a batch in the store's list."""
-    return BatchInfo(
-        row["id"], row["name"], instant(row["created_wt"]), instant(row["completed_wt"]), _counts(row)
-    )
+def batch_info(row: BatchRow) -> BatchInfo:
+    return BatchInfo(row.id, row.name, instant(row.created_wt), instant(row.completed_wt), _counts(row))
 
 
 def read_members(batch_id: str, states: Sequence[str]) -> Operation[list[str]]:

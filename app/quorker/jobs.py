@@ -77,6 +77,7 @@ from quorker_core.jobs.commands.catalogue import (
     SignalJob,
 )
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
+from quorker_core.jobs.queries.rows import JobDetailRow, JobLogRow
 from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED, NO_WORKER, UNFINISHED
 from quorker_transport.machine import this_machine
 
@@ -350,12 +351,12 @@ def no_such_job(job_id: str) -> JobNotFound:
 
 
 def _blockers(job_id: str) -> Operation[list[Blocker]]:
-    return (yield from read_blockers((yield from read_job(job_id, "job_details"))))
+    return (yield from read_blockers(JobDetailRow.of((yield from read_job(job_id, "job_details")))))
 
 
-def _journal(job_id: str, after: int = 0) -> Operation[dict[str, Any]]:
+def _journal(job_id: str, after: int = 0) -> Operation[JobLogRow]:
     checked_option("log(after)", after, bounds.TOKEN)
-    return read_job(job_id, "job_journal", after=after)
+    return JobLogRow.of((yield from read_job(job_id, "job_journal", after=after)))
 
 
 def change_job(command: Change) -> Operation[bool]:

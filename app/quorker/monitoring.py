@@ -9,11 +9,11 @@ import builtins
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
-from typing import Any, Final, Literal, TypedDict, TypeVar, Unpack
+from typing import Final, Literal, TypedDict, TypeVar, Unpack
 
 from quorker.admin import audit, reads
 from quorker.admin.audit import AuditEntry
-from quorker.admin.rows import Row, worker_info
+from quorker.admin.rows import worker_info
 from quorker.admin.search import JobSearch, condition, search_page
 from quorker.admin.search_language import search_of, terms_of, value_of
 from quorker.batches import BatchInfo, batch_info
@@ -48,7 +48,7 @@ from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.queries.search import SAMPLE_MAX
 
 T = TypeVar("T")
-R = TypeVar("R", bound=Row)
+R = TypeVar("R")
 States = JobState | Sequence[JobState]
 Ended = Literal["succeeded", "failed", "deleted"]
 Unit = Literal["day", "hour"]
@@ -305,7 +305,7 @@ class Monitoring:
         wanted = _search(self._host.gateway().now_wt(), **known_options(method, search, SearchOptions))
         checked_option("limit", limit, _LIMIT)
         rows, following = yield from search_page(wanted, limit, after, self._names)
-        return Page(tuple([job_summary(row.reply) for row in rows]), following)
+        return Page(tuple(map(job_summary, rows)), following)
 
     def _names(self, task: str) -> Sequence[str]:
         registered = self._host.tasks.get(task)
@@ -362,7 +362,8 @@ def _bound(
 
 
 def _job(job_id: str) -> Operation[JobDetails]:
-    return job_details((yield from reads.job(job_id)).reply)
+    job = yield from reads.job(job_id)
+    return job_details(job, job.blockers)
 
 
 def _queues(first: int) -> Operation[list[QueueInfo]]:
@@ -371,7 +372,7 @@ def _queues(first: int) -> Operation[list[QueueInfo]]:
 
 
 def _task(name: str, sample: int) -> Operation[TaskStats]:
-    return task_stats((yield from reads.task_stats(name, sample)).reply)
+    return task_stats((yield from reads.task_stats(name, sample)))
 
 
 def _tasks() -> Operation[dict[str, int]]:
@@ -392,11 +393,11 @@ def _limit(limit: int) -> int:
     return checked_option("limit", limit, _LIMIT)
 
 
-def _page(convert: Callable[[Mapping[str, Any]], T], read: Operation[Page[R]]) -> Operation[Page[T]]:
-    return (yield from read).map(lambda row: convert(row.reply))
+def _page(convert: Callable[[R], T], read: Operation[Page[R]]) -> Operation[Page[T]]:
+    return (yield from read).map(convert)
 
 
-def _all(convert: Callable[[Mapping[str, Any]], T], read: Operation[Page[R]]) -> Operation[list[T]]:
+def _all(convert: Callable[[R], T], read: Operation[Page[R]]) -> Operation[list[T]]:
     return list((yield from _page(convert, read)))
 
 

@@ -153,7 +153,7 @@ Servers = Workers
 
 
 def _queues() -> Operation[list[QueueInfo]]:
-    return [queue_info(row.reply) for row in (yield from reads.queues())]
+    return [queue_info(row) for row in (yield from reads.queues())]
 
 
 def _workers() -> Operation[list[WorkerInfo]]:

@@ -2,16 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime, tzinfo
-from typing import Any, Final, Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from quorker.errors import BadPayload
 from quorker.retry import RETRY_NOT_ON, RETRY_ON, Retry
-from quorker.values.payload import DEPTH_MAX, call_values, decode_result, measure_depth
+from quorker.values.payload import DEPTH_MAX, UserValue, call_values, decode_result, measure_depth
 from quorker.values.references import reference_in
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
+from quorker_core.jobs.queries.rows import (
+    JobDetailRow,
+    JobLogRow,
+    JobRow,
+    LimitRow,
+    LockRow,
+    QueueRow,
+    RetryRow,
+    TaskStatsRow,
+)
 
 T = TypeVar("T")
 U = TypeVar("U")
@@ -25,22 +35,6 @@ def instant(wall_ms: int | None, zone: tzinfo = UTC) -> datetime | None:
     """Return a wall time as a datetime, or None for 0 and None. The store accepts times beyond the
     end of the calendar, which become its last day."""
     return datetime.fromtimestamp(min(max(0, wall_ms), LAST_INSTANT_MS) / 1000, zone) if wall_ms else None
-
-
-def from_reply(kind: type[T], row: Mapping[str, Any], zone: tzinfo = UTC, **given: Any) -> T:
-    """Return a record with the fields in `given`, and with its other fields taken from the reply by
-    name.
-
-    In a row, instants are milliseconds with a name that ends in `_wt`, and tuples are lists.
-    """
-    for name, annotation in kind.__annotations__.items():
-        if name in given:
-            continue
-        if annotation.startswith("datetime"):
-            given[name] = instant(row[f"{name}_wt"], zone)
-        else:
-            given[name] = tuple(row[name]) if annotation.startswith("tuple") else row[name]
-    return kind(**given)
 
 
 @record
@@ -83,7 +77,7 @@ class StateEntry:
     state: str
     reason: str
     at: datetime | None
-    data: Mapping[str, Any]
+    data: Mapping[str, UserValue]
     log_index: int
 
 
@@ -110,22 +104,30 @@ class JobSummary:
     deliveries: int
     tags: tuple[str, ...]
     error: tuple[str, str] | None
-    args: tuple[Any, ...] | None
-    kwargs: Mapping[str, Any] | None
+    args: tuple[UserValue, ...] | None
+    kwargs: Mapping[str, UserValue] | None
     tenant: str = ""
 
 
-def job_summary(row: Mapping[str, Any]) -> JobSummary:
+def job_summary(row: JobRow) -> JobSummary:
     args, kwargs = call_values(row)
-    return from_reply(
-        JobSummary,
-        row,
-        state=row["state"] or "",
-        changed=instant(row["state_wt"]),
-        error=row["error"] and tuple(row["error"]),
+    return JobSummary(
+        id=row.id,
+        task=row.task,
+        queue=row.queue,
+        priority=row.priority,
+        state=row.state or "",
+        reason=row.reason,
+        created=instant(row.created_wt),
+        changed=instant(row.state_wt),
+        due=instant(row.due_wt),
+        failures=row.failures,
+        deliveries=row.deliveries,
+        tags=tuple(row.tags),
+        error=(row.error[0], row.error[1]) if row.error else None,
         args=None if args is None else tuple(args),
         kwargs=kwargs,
-        tenant=row.get("tenant", ""),  # members before 0.3.0 do not send it
+        tenant=row.tenant,
     )
 
 
@@ -135,7 +137,7 @@ class Blocker:
 
     `code` is the stable name of its kind, and `subject` is the name or id of the thing. `summary`
     and `remedy` are sentences for people. `link` is the path of the dashboard page that shows the
-    thing, or "". `until` is when the blocker ends by itself, if that is known.
+    thing, or "". `until_wt` is `until` in milliseconds, or 0.
     """
 
     code: str
@@ -143,7 +145,12 @@ class Blocker:
     summary: str
     remedy: str
     link: str
-    until: datetime | None
+    until_wt: int
+
+    @property
+    def until(self) -> datetime | None:
+        """When the blocker ends by itself, if that is known."""
+        return instant(self.until_wt)
 
 
 @record
@@ -175,33 +182,41 @@ class JobDetails:
     limit_key: str
     waits_for_limit: bool
     parameters: Mapping[str, str | None]
-    result: Any
+    result: UserValue
     timeout: float | None
     retry: Retry
     blockers: tuple[Blocker, ...] = ()
 
 
-def job_details(found: Mapping[str, Any]) -> JobDetails:
-    """Convert the store's reply to the query `job_details` to a `JobDetails` record."""
-    lease, parent = found["lease"], found["parent"]
-    return from_reply(
-        JobDetails,
-        found,
-        summary=job_summary(found),
-        history=tuple([from_reply(StateEntry, each, state=each["name"]) for each in found["history"]]),
-        worker=lease["worker"] if lease else "",
-        token=lease["token"] if lease else 0,
-        parent=parent["id"] if parent else "",
-        parent_state=(parent["state"] or "") if parent else "",
-        batch=found["batch"] or "",
-        result=result_value(found["result"]),
-        timeout=found["timeout_ms"] / 1000 if found["timeout_ms"] else None,
-        retry=_retry(found["retry"], found["headers"]),
-        blockers=tuple([from_reply(Blocker, each) for each in found.get("blockers", ())]),
+def job_details(row: JobDetailRow, blockers: Sequence[Blocker] = ()) -> JobDetails:
+    lease, parent = row.lease, row.parent
+    history = [
+        StateEntry(each.name, each.reason, instant(each.at_wt), each.data, each.log_index)
+        for each in row.history
+    ]
+    return JobDetails(
+        summary=job_summary(row),
+        headers=row.headers,
+        history=tuple(history),
+        worker=lease.worker if lease else "",
+        token=lease.token if lease else 0,
+        parent=parent.id if parent else "",
+        continuations=tuple(row.continuations),
+        parent_state=(parent.state or "") if parent else "",
+        expires=instant(row.expires_wt),
+        batch=row.batch or "",
+        unique_key=row.unique_key,
+        limit_key=row.limit_key,
+        waits_for_limit=row.waits_for_limit,
+        parameters=row.parameters,
+        result=result_value(row.result),
+        timeout=row.timeout_ms / 1000 if row.timeout_ms else None,
+        retry=_retry(row.retry, row.headers),
+        blockers=tuple(blockers),
     )
 
 
-def result_value(packed: bytes | None) -> Any:
+def result_value(packed: bytes | None) -> UserValue:
     """Return the decoded result of a job. Return the raw bytes if another program wrote them in
     another format, or if the value is nested too deeply. A large result appears as a text with the
     size and path of its file."""
@@ -214,20 +229,20 @@ def result_value(packed: bytes | None) -> Any:
         return packed
 
 
-def _retry(policy: Mapping[str, Any] | None, headers: Mapping[str, str]) -> Retry:
+def _retry(policy: RetryRow | None, headers: Mapping[str, str]) -> Retry:
     if policy is None:
         return Retry()
-    base_ms, cap_ms = policy["base_ms"], policy["cap_ms"]
-    has_waits = bool(base_ms or policy["delays_ms"])
+    base_ms, cap_ms = policy.base_ms, policy.cap_ms
+    has_waits = bool(base_ms or policy.delays_ms)
     return Retry(
-        max=policy["attempts"],
+        max=policy.attempts,
         base=base_ms / 1000 if base_ms else None,
         cap=cap_ms / 1000 if cap_ms else None,
-        delays=tuple(delay / 1000 for delay in policy["delays_ms"]),
+        delays=tuple(delay / 1000 for delay in policy.delays_ms),
         on=tuple(headers.get(RETRY_ON, "").split()),
         not_on=tuple(headers.get(RETRY_NOT_ON, "").split()),
-        on_exceed=policy["on_exceed"],
-        jitter=policy["jitter"] if has_waits else None,
+        on_exceed=policy.on_exceed,
+        jitter=policy.jitter if has_waits else None,
     )
 
 
@@ -241,8 +256,9 @@ class FetchedJob:
     since: datetime | None
 
 
-def fetched_job(row: Mapping[str, Any]) -> FetchedJob:
-    return from_reply(FetchedJob, row["lease"], job=job_summary(row))
+def fetched_job(row: JobRow) -> FetchedJob:
+    assert row.lease is not None
+    return FetchedJob(job_summary(row), row.lease.worker, row.lease.token, instant(row.lease.since_wt))
 
 
 @record
@@ -255,9 +271,9 @@ class AwaitingJob:
     parent_state: str
 
 
-def awaiting_job(row: Mapping[str, Any]) -> AwaitingJob:
-    parent: Mapping[str, Any] = row["parent"] or {"id": "", "state": None}
-    return AwaitingJob(job_summary(row), parent["id"], parent["state"] or "")
+def awaiting_job(row: JobRow) -> AwaitingJob:
+    parent_id, state = (row.parent.id, row.parent.state) if row.parent else ("", None)
+    return AwaitingJob(job_summary(row), parent_id, state or "")
 
 
 # ---------------------------------------- progress and log lines
@@ -303,16 +319,17 @@ class JobLog:
         return "\n".join(line.text for line in self.lines)
 
 
-def job_progress(found: Mapping[str, Any]) -> Progress | None:
-    """Return the job's progress from a reply to the query `job_journal`, or None if the job has
-    reported none."""
-    progress = found["progress"]
-    return None if progress is None else from_reply(Progress, progress)
+def job_progress(log: JobLogRow) -> Progress | None:
+    """Return the job's progress, or None if the job has reported none."""
+    row = log.progress
+    return (
+        None if row is None else Progress(row.done, row.total, row.message, row.attempt, instant(row.at_wt))
+    )
 
 
-def job_log(found: Mapping[str, Any]) -> JobLog:
-    """Return the job's log lines from a reply to the query `job_journal`."""
-    return from_reply(JobLog, found, lines=tuple([from_reply(LogLine, line) for line in found["lines"]]))
+def job_log(log: JobLogRow) -> JobLog:
+    lines = [LogLine(row.number, row.text, row.attempt, instant(row.at_wt)) for row in log.lines]
+    return JobLog(tuple(lines), log.dropped)
 
 
 # ---------------------------------------- queues, locks, workers, tasks
@@ -334,15 +351,17 @@ class QueueInfo:
     waiting_since: datetime | None = None
 
 
-def queue_info(row: Mapping[str, Any]) -> QueueInfo:
-    return from_reply(
-        QueueInfo,
-        row,
-        waiting=row["length"],
-        running=row["fetched"],
-        paused_since=instant(row["paused_wt"]),
-        first=tuple([job_summary(job) for _, job in row["first"] if job is not None]),
-        waiting_since=instant(row.get("waiting_since_wt")),  # members of 0.1.0 do not send it
+def queue_info(row: QueueRow) -> QueueInfo:
+    return QueueInfo(
+        name=row.name,
+        waiting=row.length,
+        running=row.fetched,
+        paused=row.paused,
+        paused_since=instant(row.paused_wt),
+        reason=row.reason,
+        author=row.author,
+        first=tuple([job_summary(JobRow.of(job)) for _, job in row.first if job is not None]),
+        waiting_since=instant(row.waiting_since_wt),
     )
 
 
@@ -359,13 +378,14 @@ class LockInfo:
     waiting: int
 
 
-def lock_info(row: Mapping[str, Any]) -> LockInfo:
-    return from_reply(
-        LockInfo,
-        row,
-        name=row["resource"],
-        holder=row["worker"] or row["owner"],
-        since=instant(row["granted_wt"]),
+def lock_info(row: LockRow) -> LockInfo:
+    return LockInfo(
+        name=row.resource,
+        holder=row.worker or row.owner,
+        token=row.token,
+        since=instant(row.granted_wt),
+        expires=instant(row.expires_wt),
+        waiting=row.waiting,
     )
 
 
@@ -380,8 +400,8 @@ class LimitInfo:
     next_start: datetime | None
 
 
-def limit_info(row: Mapping[str, Any]) -> LimitInfo:
-    return from_reply(LimitInfo, row, running=row["holders"], next_start=instant(row["next_wt"]))
+def limit_info(row: LimitRow) -> LimitInfo:
+    return LimitInfo(row.key, running=row.holders, waiting=row.waiting, next_start=instant(row.next_wt))
 
 
 @record
@@ -432,9 +452,9 @@ class TaskStats:
     duration: Percentiles | None
 
 
-def task_stats(row: Mapping[str, Any]) -> TaskStats:
-    latency, duration = _percentiles(row["latency_ms"]), _percentiles(row["duration_ms"])
-    return from_reply(TaskStats, row, latency=latency, duration=duration)
+def task_stats(row: TaskStatsRow) -> TaskStats:
+    latency, duration = _percentiles(row.latency_ms), _percentiles(row.duration_ms)
+    return TaskStats(row.task, row.total, row.sampled, row.states, latency, duration)
 
 
 def _percentiles(found: Mapping[str, int] | None) -> Percentiles | None:

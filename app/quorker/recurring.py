@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from typing import Any, Final, NamedTuple, TypedDict
 
 from quorker.options import Misfire
-from quorker.records import from_reply, instant
+from quorker.records import instant
 from quorker.retry import MANAGED
 from quorker.runtime.late_imports import cron_rules
 from quorker.values.checks import Duration, checked_option, instant_ms, milliseconds
@@ -19,6 +19,7 @@ from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import NewJob, decode, encode
+from quorker_core.jobs.queries.rows import RecurringRow
 from quorker_core.jobs.schedules.commands import EVERY_MIN_MS, RECURRING_ID, SetDatedRecurring, SetRecurring
 
 logger = logging.getLogger("quorker.recurring")
@@ -217,71 +218,78 @@ class RecurringJob:
     has_ended: bool = False
 
 
-def recurring_job(row: Mapping[str, Any]) -> RecurringJob:
+def recurring_job(row: RecurringRow) -> RecurringJob:
     """Convert a row of the store to a `RecurringJob`."""
     zone = zone_of(row)
     args, kwargs = call_values(row)
-    return from_reply(
-        RecurringJob,
-        row,
-        zone,
-        tz=row["zone"],
-        every=timedelta(milliseconds=row["every_ms"]) if row["every_ms"] else None,
-        grace=timedelta(milliseconds=row["grace_ms"]),
+    return RecurringJob(
+        id=row.id,
+        cron=row.cron,
+        tz=row.zone,
+        every=timedelta(milliseconds=row.every_ms) if row.every_ms else None,
+        misfire=row.misfire,
+        grace=timedelta(milliseconds=row.grace_ms),
+        task=row.task,
         args=args,
         kwargs=kwargs,
-        next_slot=instant(row["next_wt"], zone),
-        last_job=row["last_job_id"] or None,
-        is_paused=row["paused"],
-        paused_at=instant(row["paused_wt"], zone),
+        queue=row.queue,
+        priority=row.priority,
+        created=instant(row.created_wt, zone) or datetime.fromtimestamp(0, zone),
+        next_slot=instant(row.next_wt, zone),
+        last_slot=instant(row.last_slot_wt, zone),
+        last_fired=instant(row.last_fired_wt, zone),
+        last_job=row.last_job_id or None,
+        fired=row.fired,
+        is_paused=row.paused,
+        paused_at=instant(row.paused_wt, zone),
+        reason=row.reason,
+        author=row.author,
+        error=row.error,
         managed_by=managing_app(row),
-        start_date=instant(row.get("start_wt"), zone),
-        end_date=instant(row.get("end_wt"), zone),
-        has_ended=row.get("ended", False),
+        start_date=instant(row.start_wt, zone),
+        end_date=instant(row.end_wt, zone),
+        has_ended=row.ended,
     )
 
 
-def coming_slots(row: Mapping[str, Any], count: int, now_wt: int) -> list[datetime]:
+def coming_slots(row: RecurringRow, count: int, now_wt: int) -> list[datetime]:
     """Return the next slots in the zone of the expression, up to the end date; none while it is
     paused or has an error.
 
     If the leader has not planned the next slot yet, they count from now.
     """
-    if row["paused"] or row["error"] or row.get("ended"):  # members of 0.2.0 know no dates
+    if row.paused or row.error or row.ended:
         return []
-    now_wt = max(now_wt, (row.get("start_wt") or 0) - 1)
+    now_wt = max(now_wt, (row.start_wt or 0) - 1)
     zone = zone_of(row)
-    planned: int | None = row["next_wt"]
-    if row["every_ms"]:
-        found = _intervals(planned or _first_interval(row, now_wt), row["every_ms"], count)
+    planned = row.next_wt
+    if row.every_ms:
+        found = _intervals(planned or _first_interval(row, now_wt), row.every_ms, count)
     elif planned is None:
-        found = cron_rules.slots(row["cron"], row["zone"], now_wt, bounds.INSTANT_MAX, count)
+        found = cron_rules.slots(row.cron, row.zone, now_wt, bounds.INSTANT_MAX, count)
     else:
-        found = [planned, *cron_rules.slots(row["cron"], row["zone"], planned, bounds.INSTANT_MAX, count - 1)]
-    return [
-        datetime.fromtimestamp(slot / 1000, zone) for slot in found if slot <= (row.get("end_wt") or slot)
-    ]
+        found = [planned, *cron_rules.slots(row.cron, row.zone, planned, bounds.INSTANT_MAX, count - 1)]
+    return [datetime.fromtimestamp(slot / 1000, zone) for slot in found if slot <= (row.end_wt or slot)]
 
 
-def _first_interval(row: Mapping[str, Any], now_wt: int) -> int:
-    anchor, every = row["anchor_wt"], row["every_ms"]
-    passed_ms = now_wt - anchor if row.get("start_wt") else max(0, now_wt - anchor)
-    first: int = anchor + (passed_ms // every + 1) * every
-    return first
+def _first_interval(row: RecurringRow, now_wt: int) -> int:
+    anchor, every = row.anchor_wt, row.every_ms
+    passed_ms = now_wt - anchor if row.start_wt else max(0, now_wt - anchor)
+    return anchor + (passed_ms // every + 1) * every
 
 
 def _intervals(first: int, every_ms: int, count: int) -> list[int]:
     return [first + number * every_ms for number in range(count)]
 
 
-def managing_app(row: Mapping[str, Any]) -> str:
+def managing_app(row: RecurringRow) -> str:
     """Return the app whose code declares a recurring job, or "" if it was made at run time."""
-    return str(row["headers"].get(MANAGED, ""))
+    return row.headers.get(MANAGED, "")
 
 
-def zone_of(row: Mapping[str, Any]) -> tzinfo:
+def zone_of(row: RecurringRow) -> tzinfo:
     """Return the time zone of a recurring job, or UTC if this machine does not know that zone."""
     try:
-        return cron_rules.zone_of(row["zone"])
+        return cron_rules.zone_of(row.zone)
     except cron_rules.BadSchedule:
         return UTC

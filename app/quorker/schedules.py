@@ -36,6 +36,7 @@ from quorker.tasks import AppHost
 from quorker.values.checks import checked_option, reason_and_author
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.queries.rows import RecurringRow
 from quorker_core.jobs.schedules.commands import (
     PauseRecurring,
     RemoveRecurring,
@@ -46,7 +47,6 @@ from quorker_core.jobs.schedules.commands import (
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Consistency
 
-Row: TypeAlias = dict[str, Any]
 Change: TypeAlias = PauseRecurring | TriggerRecurring
 
 NEXT_SLOTS: Final = 5
@@ -185,7 +185,7 @@ class Schedules:
     def _change(self, verb: str, command: Change) -> Operation[Any]:
         return _audited(verb, command.recurring_id, change_recurring(command, self._host.declared))
 
-    def _read(self, recurring_id: str) -> Operation[Row]:
+    def _read(self, recurring_id: str) -> Operation[RecurringRow]:
         return read_recurring(checked_id(recurring_id), self._host.declared)
 
 
@@ -258,7 +258,7 @@ def change_recurring(command: Change, declared: Mapping[str, Declaration]) -> Op
     return (yield Submit(command))
 
 
-def read_recurring(recurring_id: str, declared: Mapping[str, Declaration]) -> Operation[Row]:
+def read_recurring(recurring_id: str, declared: Mapping[str, Declaration]) -> Operation[RecurringRow]:
     """Return the row of a recurring job. Like `change_recurring`, it first stores a declared one if
     needed."""
     row = yield from find_recurring(recurring_id)
@@ -270,19 +270,19 @@ def read_recurring(recurring_id: str, declared: Mapping[str, Declaration]) -> Op
     return row
 
 
-def find_recurring(recurring_id: str) -> Operation[Row | None]:
+def find_recurring(recurring_id: str) -> Operation[RecurringRow | None]:
     """Return the row, or None if the cluster has no recurring job with this id."""
-    row: Row | None = yield from read_anywhere("recurring:get", {"id": recurring_id})
-    return row
+    reply = yield from read_anywhere("recurring:get", {"id": recurring_id})
+    return None if reply is None else RecurringRow.of(reply)
 
 
-def list_recurring(consistency: Consistency = "local") -> Operation[list[Row]]:
+def list_recurring(consistency: Consistency = "local") -> Operation[list[RecurringRow]]:
     """Return the rows of all recurring jobs, sorted by id."""
-    rows: list[Row] = []
+    rows: list[RecurringRow] = []
     while True:
-        args = {"after": rows[-1]["id"] if rows else "", "limit": PAGE_ROWS}
-        page: list[Row] = yield QueryRequest("recurring:list", args, consistency)
-        rows += page
+        args = {"after": rows[-1].id if rows else "", "limit": PAGE_ROWS}
+        page = yield QueryRequest("recurring:list", args, consistency)
+        rows += map(RecurringRow.of, page)
         if len(page) < PAGE_ROWS:
             return rows
 

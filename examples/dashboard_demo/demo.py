@@ -49,12 +49,12 @@ from quorker_core.errors import QuorkerError
 from quorker_jepsen_like.troubled_member import PROGRAM, WallClock
 
 HOURS: Final = 24
-JOB_SECONDS: Final = 60.0  # on a busy machine
+JOB_SECONDS: Final = 60.0  # A short job can take this long on a busy machine.
 KILL_SECONDS: Final = 60.0
 DOWN_SECONDS: Final = 10.0
 CATALOGUE_SECONDS: Final = 15.0
 MEMORY_JOBS: Final = 300  # Older finished jobs move to the history on disk.
-LATE_SECONDS: Final = 600  # how old the first jobs of the late queue are
+LATE_SECONDS: Final = 600  # The first jobs of the late queue are this old.
 WORKERS: Final = "payments=2,mail=2,images=2,newsletter=1,catalogue=1,reports=2,default=1"
 
 say: Final = partial(print, flush=True)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from random import Random
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -142,7 +142,7 @@ async def enqueue_album(name: str) -> None:
                 await resize_photo.using(batch=batch, after=largest).aenqueue(f"{photo}.jpg", width)
 
 
-def next_call(draw: Random) -> Callback[Any]:
+def next_call(draw: Random) -> Callback[object]:
     """A call of a short task, with arguments like those of a shop."""
     order = draw.randint(1000, 9999)
     match draw.choices(("charge", "receipt", "photo"), (3, 4, 2))[0]:

@@ -223,7 +223,7 @@ print(*sys.modules)
     not_needed = (
         *("trio", "cronsim", "pathlib", "quorker_transport.member", "quorker_transport.network"),
         *("quorker_core.raft", "quorker_core.member", "quorker_core.jobs.store"),
-        *("quorker_core.jobs.queries", "quorker_core.jobs.kernel", "quorker_core.jobs.records.jobs"),
+        *("quorker_core.jobs.queries.form", "quorker_core.jobs.kernel", "quorker_core.jobs.records.jobs"),
     )
     assert "quorker.tasks" in loaded.split()
     assert [name for name in loaded.split() if name.startswith(not_needed)] == []

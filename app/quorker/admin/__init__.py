@@ -8,17 +8,17 @@ Most functions are operations (see `quorker.client.operations`): generators that
 the store. That lets sync and async code share them. A front end that has a bare connection runs an
 operation with `await run(connection, operation)`.
 
-* `reads` sends the queries, and returns their replies as the typed records of `rows`. `records`
-  has the public form of these records, with datetimes instead of milliseconds.
-* `search_language` parses a search, `search` finds its jobs, `counts` counts them, and `events`
-  follows jobs as they change.
+* `reads` sends the queries, and returns their replies as typed rows. `rows` has the rows that
+  combine several replies, and their JSON form. `quorker.records` has the public form.
+* `search_language` parses a search, `search` finds and counts its jobs, and `events` follows jobs
+  as they change.
+* `member_reports` asks each member for its findings, events and timings.
 * `changes`, `bulk`, `editing`, `enqueueing` and `members` make changes. They take the name of the
   actor, and write to the trail in `audit`.
 * `rules` reads and changes the settings of tenants and limit keys.
 * `steps` reads the steps of durable jobs, signals these jobs and requeues them from a step.
 * `history` reads and changes the limits of the finished jobs on disk.
 * `backups` copies the store, and ends the pause of a restored cluster.
-* `restoring` undoes deletions, also for job handles.
 * `declared_tasks` knows the parameters and options of tasks in processes without their code.
 * `text` formats the values that more than one front end displays.
 """

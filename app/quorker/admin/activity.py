@@ -19,6 +19,7 @@ from typing import Final, Literal, TypeAlias
 from quorker.admin import reads
 from quorker.admin.reads import run
 from quorker_core.jobs.commands.bounds import INT64_MAX
+from quorker_core.jobs.queries.rows import ActivityPage
 from quorker_core.jobs.records.lifecycle import FAILED, SUCCEEDED
 from quorker_transport.connection import Connection
 
@@ -26,7 +27,7 @@ Subject: TypeAlias = tuple[Literal["all", "task", "queue"], str]
 """A subject selects the jobs that a chart counts: all jobs, one task, or one queue, as in
 `("queue", "mail")`."""
 ALL_JOBS: Final[Subject] = ("all", "")
-QUERIES_MAX: Final = 20  # for each state in one update
+QUERIES_MAX: Final = 20  # One update makes at most this many queries for each state.
 HOUR_MS: Final = 3_600_000
 DAY_MS: Final = 24 * HOUR_MS
 
@@ -142,7 +143,9 @@ class Activity:
         for state, known in self._counts.items():
             recent = _Count()
             used = await self._extend(recent, state, known.newest, QUERIES_MAX)
-            if recent.below is None:  # otherwise there is a gap, and older jobs are counted again
+            # The new count has reached the old one, so both are joined. Otherwise counting starts
+            # over.
+            if recent.below is None:
                 recent.below, recent.reached_wt = known.below, known.reached_wt
                 for at in [at for at in known.jobs if at >= self._starts.start]:
                     recent.jobs[at].update(known.jobs[at])
@@ -156,10 +159,10 @@ class Activity:
         used = 0
         while count.below is not None and used < queries_max:
             between = {"above": above, "below": count.below}
-            page = (await self._connection.query("activity", {**arguments, **between})).value
-            for at, task, queue, jobs in page["counts"]:
+            page = ActivityPage.of((await self._connection.query("activity", arguments | between)).value)
+            for at, task, queue, jobs in page.counts:
                 count.jobs[at].update({ALL_JOBS: jobs, ("task", task): jobs, ("queue", queue): jobs})
-            count.newest = max(count.newest, page["newest"])
-            count.below, count.reached_wt = page["next"], page["reached_wt"]
+            count.newest = max(count.newest, page.newest)
+            count.below, count.reached_wt = page.next, page.reached_wt
             used += 1
         return used

@@ -21,7 +21,8 @@ from quorker.records import Page, instant, unknown_page
 from quorker.values.checks import shortened
 from quorker_core.jobs.operators.audit import AUDIT_ENTRIES_MAX, AUDIT_KEY, ROUTINE_AUDIT_KEY
 
-_CURSOR: Final = re.compile("([0-9]{1,18})(?::([0-9]{1,18}))?")  # the offsets in the two lists
+# A cursor has the offsets in the operators' list and in the routine list.
+_CURSOR: Final = re.compile("([0-9]{1,18})(?::([0-9]{1,18}))?")
 
 
 @dataclass(frozen=True, slots=True)

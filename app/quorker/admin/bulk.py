@@ -7,24 +7,28 @@ long change is also recorded when it starts, because its process may not live to
 There are three ways to run a change. `change_jobs` reports the outcome for each job. `change_step`
 stops after a bounded time and returns a cursor, so an HTTP client can continue through any member.
 `change_matches` only counts, which makes it the fastest.
+
+The jobs of an ordered key are changed in `rounds`. A search finds the newest jobs first, and a
+restored or requeued job joins the end of its line, so changing them together would shuffle them.
+And deleting the first job of a line would start the second one before that is deleted too. Job ids
+sort in the order of enqueueing, and `keys` maps the ids of ordered jobs to their keys.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from itertools import zip_longest
 from typing import Final, TypeAlias
 from urllib.parse import urlencode
 
 import trio
 
-from quorker.admin import kinds
-from quorker.admin.changes import DELETE, RESTORE, ChangeResult, JobVerb, States
-from quorker.admin.ordered_changes import find_keys, keys_of, rounds
+from quorker.admin import kinds, reads
+from quorker.admin.changes import CANCEL, DELETE, RESTORE, ChangeResult, JobVerb, States
 from quorker.admin.reads import run
-from quorker.admin.rows import JobRow
 from quorker.admin.search import JobSearch, search_page, time_limit
 from quorker.admin.search_language import Moment, search_of
 from quorker.admin.text import count_text
@@ -36,6 +40,7 @@ from quorker.errors import JobNotFound
 from quorker.values.checks import Duration, checked_states, milliseconds
 from quorker_core.errors import InvalidInput, OperationError, QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import NOT_RECALLED, DeleteJob, DeleteJobs
+from quorker_core.jobs.queries.rows import JobRow
 from quorker_core.jobs.records.lifecycle import ENQUEUED, WAITING
 from quorker_transport.connection import Connection
 
@@ -100,7 +105,7 @@ async def _change_in_rounds(
     on_result: Callable[[ChangeResult], None],
 ) -> None:
     """Change jobs in the order that their keys need. A failure stops the changes of its key."""
-    failed: dict[str, str] = {}  # job ids by key
+    failed: dict[str, str] = {}  # Maps an ordered key to the job whose change has failed.
 
     def note(result: ChangeResult) -> None:
         if result.id in keys and _has_failed(result):
@@ -213,6 +218,35 @@ async def _record_results(
         entry = _record(actor, verb, len(ids), scope, note)
     with trio.CancelScope(shield=True):
         await run(connection, entry)
+
+
+# Ordered jobs -----------------------------------------------------------------------------------
+
+
+def keys_of(rows: Iterable[JobRow]) -> dict[str, str]:
+    """Return the key of each ordered job among these rows."""
+    return {row.id: row.limit_key for row in rows if row.ordered}
+
+
+def find_keys(ids: Iterable[str]) -> Operation[dict[str, str]]:
+    """Return the key of each ordered job among these ids."""
+    keys: dict[str, str] = {}
+    for job_id in ids:
+        if found := (yield from reads.find_job(job_id, "local")):
+            keys |= keys_of([found])
+    return keys
+
+
+def rounds(verb: JobVerb, ids: Sequence[str], keys: Mapping[str, str]) -> list[list[str]]:
+    """Split ids into rounds that must follow each other. The jobs of one round can be changed in
+    any order."""
+    lines: defaultdict[str, list[str]] = defaultdict(list)
+    for job_id in sorted(keys.keys() & ids):
+        lines[keys[job_id]].append(job_id)
+    by_place = [[each for each in place if each] for place in zip_longest(*lines.values())]
+    if verb in (DELETE, CANCEL):
+        by_place = [[each for place in by_place[1:] for each in place], *by_place[:1]]
+    return [*by_place, [each for each in ids if each not in keys]]
 
 
 # In steps ---------------------------------------------------------------------------------------
@@ -364,6 +398,7 @@ def _delete_page(expected: Mapping[str, States]) -> Operation[int]:
 def _restore_page(expected: Mapping[str, States]) -> Operation[int]:
     if restored := (yield from restore_jobs(expected)):
         return len(restored)
-    with suppress(JobNotFound):  # a single command raises if the cluster cannot restore at all
+    # Restore one job alone, which raises the reason if the cluster cannot restore at all.
+    with suppress(JobNotFound):
         return len(_changed_ids([(yield from RESTORE.apply(max(expected), RESTORE.states))]))
     return 0

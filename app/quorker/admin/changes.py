@@ -8,13 +8,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields
 from functools import partial
-from typing import Any, Final, Literal, TypeAlias
+from typing import Final, Literal, TypeAlias
 from urllib.parse import urlencode
 
 from quorker import batches, jobs
 from quorker.admin import kinds, reads
 from quorker.admin.kinds import Kind
-from quorker.admin.rows import BatchRow
 from quorker.admin.text import count_text
 from quorker.client.audit import audited
 from quorker.client.gateway import Submit
@@ -34,6 +33,8 @@ from quorker_core.jobs.commands.catalogue import (
     SetRangeInHash,
     SetServerPaused,
 )
+from quorker_core.jobs.commands.outcome import Value
+from quorker_core.jobs.queries.rows import BatchRow
 from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, QUARANTINED, SCHEDULED, UNFINISHED
 from quorker_core.jobs.records.limits import Limits, range_of
 from quorker_core.jobs.schedules.commands import PauseRecurring, RemoveRecurring, TriggerRecurring
@@ -52,10 +53,10 @@ class ChangeResult:
     ending: Ending
     why: str = ""
     error: QuorkerError | None = None
-    more: Mapping[str, Any] = field(default_factory=dict[str, Any])
-    also_changed: tuple[str, ...] = ()  # continuations that were restored with this job
+    more: Mapping[str, object] = field(default_factory=dict[str, object])
+    also_changed: tuple[str, ...] = ()  # These continuations were restored with the job.
 
-    def document(self) -> Mapping[str, Any]:
+    def document(self) -> Mapping[str, object]:
         return {"id": self.id, "ending": self.ending, "why": self.why, **self.more}
 
 
@@ -199,7 +200,7 @@ def page_of(kind: Kind, name: str) -> str:
     return f"{kind.path}?{urlencode({'name': name})}"
 
 
-def _submit(kind: Kind, name: str, command: Command) -> Operation[Any]:
+def _submit(kind: Kind, name: str, command: Command) -> Operation[Value]:
     try:
         return (yield Submit(command))
     except Rejected as refused:
@@ -211,11 +212,11 @@ def _submit(kind: Kind, name: str, command: Command) -> Operation[Any]:
 # The store --------------------------------------------------------------------------------------
 
 
-def submit_audited(actor: str, command: Command, what: str, path: str = "") -> Operation[Any]:
-    """Submit a command, write `what` to the audit trail, and return the command's result."""
+def submit_audited(actor: str, command: Command, what: str, path: str = "") -> Operation[None]:
+    """Submit a command, and write `what` to the audit trail."""
 
-    def submit() -> Operation[Any]:
-        return (yield Submit(command))
+    def submit() -> Operation[None]:
+        yield Submit(command)
 
     return audited(submit(), actor, what, path)
 

@@ -24,25 +24,28 @@ different recurring jobs. For the same reason, nothing is ever removed here.
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from hashlib import blake2b
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 from quorker.admin.declared_tasks import publish
 from quorker.client.lock_requests import submit_release
 from quorker.client.operations import ConnectionHost, run_operation
 from quorker.recurring import managing_app
 from quorker.runtime.late_imports import trio
-from quorker.schedules import Row, list_recurring, store_recurring
+from quorker.schedules import list_recurring, store_recurring
 from quorker.tasks import AppHost
 from quorker_core.errors import QuorkerError, Rejected
 from quorker_core.jobs.commands.catalogue import AcquireLock, AddToSet, RemoveFromSet, encode
+from quorker_core.jobs.commands.outcome import Value
+from quorker_core.jobs.queries.rows import RecurringRow
 from quorker_transport.connection import Connection, Consistency
 
 logger = logging.getLogger("quorker.recurring")
 
+LOCK_PREFIX: Final = "quorker:schedules:"
 CHECK_SECONDS: Final = 5.0
 RETRY_SECONDS: Final = 1.0
 VERSIONS_KEPT: Final = 20
@@ -61,9 +64,9 @@ async def declaring(app: AppHost, connection: Connection) -> AsyncGenerator[None
         nursery.cancel_scope.cancel()
 
 
-def vanished(rows: Iterable[Row], app: AppHost) -> list[str]:
+def vanished(rows: Iterable[RecurringRow], app: AppHost) -> list[str]:
     """Return the ids of the recurring jobs that the code of this app no longer declares."""
-    return [row["id"] for row in rows if managing_app(row) == app.name and row["id"] not in app.declared]
+    return [row.id for row in rows if managing_app(row) == app.name and row.id not in app.declared]
 
 
 async def _declare(app: AppHost, connection: Connection) -> None:
@@ -81,7 +84,7 @@ async def _declare(app: AppHost, connection: Connection) -> None:
         declarer.version.leave()
 
 
-async def _until_answered(step: Callable[[], Coroutine[Any, Any, None]]) -> None:
+async def _until_answered(step: Callable[[], Awaitable[None]]) -> None:
     """Repeat a step until the cluster answers. Every step is safe to repeat."""
     while True:
         try:
@@ -101,11 +104,11 @@ class Version:
 
     def __init__(self, app: AppHost, connection: Connection) -> None:
         self._connection = connection
-        self._key = f"quorker:schedules:{app.name}"
+        self._key = LOCK_PREFIX + app.name
         self._ids = sorted(app.declared)
         self._name = _fingerprint([encode(app.declared[each].command) for each in self._ids])
         self._entry = " ".join([self._name, *map(_fingerprint, self._ids)])
-        self._ticket = 0  # the token or ticket of the request for the lock
+        self._ticket = 0  # This is the lock's token, or the ticket of the wait for it.
 
     async def join(self) -> None:
         """Record that this version is running. A store that is too full for these records must not
@@ -168,7 +171,7 @@ class Version:
     def _lock(self, entry: str) -> str:
         return f"{self._key}:{entry.partition(' ')[0]}"
 
-    async def _query(self, name: str, **args: Any) -> Any:
+    async def _query(self, name: str, **args: object) -> Value:
         consistency: Consistency = "linearizable"  # a member that lags must not undo a deploy
         return (await self._connection.query(name, args, consistency=consistency)).value
 
@@ -181,7 +184,8 @@ class Declarer:
         self._app = app
         self._connection = connection
         self._unstored = set(app.declared)
-        self._own_revisions: dict[str, int] = {}  # by id: a revision that is known to match this code
+        # Maps the id of a recurring job to a revision that is known to match this code.
+        self._own_revisions: dict[str, int] = {}
         self._refused: set[str] = set()
 
     async def start(self) -> None:
@@ -222,15 +226,16 @@ class Declarer:
         """
         found: dict[str, int] = {}
         for recurring_id in [*self._app.declared]:
-            row = (await self._connection.query("recurring:get", {"id": recurring_id})).value
-            if row is None or row["error"] or managing_app(row) != self._app.name:
+            reply = (await self._connection.query("recurring:get", {"id": recurring_id})).value
+            row = None if reply is None else RecurringRow.of(reply)
+            if row is None or row.error or managing_app(row) != self._app.name:
                 continue
-            if row["revision"] != self._own_revisions.get(recurring_id):
-                found[recurring_id] = row["revision"]
+            if row.revision != self._own_revisions.get(recurring_id):
+                found[recurring_id] = row.revision
         return found
 
     async def _store_all(self, ids: set[str], revisions: dict[str, int]) -> None:
-        async with trio.open_nursery() as nursery:  # together, so that they share a log entry
+        async with trio.open_nursery() as nursery:  # Commands that are sent together share a log entry.
             for recurring_id in sorted(ids):
                 store = partial(self._store, recurring_id, revisions.get(recurring_id, 0))
                 nursery.start_soon(_until_answered, store)

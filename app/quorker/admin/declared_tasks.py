@@ -18,8 +18,9 @@ from dataclasses import asdict, dataclass, replace
 from functools import partial
 from inspect import Parameter, Signature
 from string import Formatter
-from typing import Any, Final
+from typing import Final
 
+from quorker.admin.parsing import Json
 from quorker.client.gateway import QueryRequest, Submit
 from quorker.client.operations import Operation
 from quorker.limits import ArgumentKey, Debounce, Limit, Ordered, Rate
@@ -36,7 +37,7 @@ logger = logging.getLogger("quorker.tasks")
 KEY: Final = "quorker:tasks"
 TASKS_AT_A_TIME: Final = 100
 _OPTION_NAMES: Final = {"unique_of": "unique", "tenant_of": "tenant", "debouncing": "debounce"}
-_RECORDS: Final[Mapping[str, Callable[..., Any]]] = {
+_RECORDS: Final[Mapping[str, Callable[..., object]]] = {
     each.__name__: each for each in (RetryPolicy, RetentionByEnd, Limit, Rate, Ordered, Debounce)
 }
 
@@ -52,7 +53,7 @@ class DeclaredTask:
     unknown: tuple[str, ...] = ()
     order: Ordered | None = None
 
-    def mismatch(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
+    def mismatch(self, args: Sequence[object], kwargs: Mapping[str, object]) -> str:
         """Return why the task cannot be called with these arguments, or "" if it can."""
         try:
             self.signature.bind(*args, **kwargs)
@@ -97,7 +98,7 @@ def parameter_names(task: str) -> Operation[list[str]]:
     return [each.name for each in positional(found.signature)] if found else []
 
 
-def check_arguments(task: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Operation[None]:
+def check_arguments(task: str, args: Sequence[object], kwargs: Mapping[str, object]) -> Operation[None]:
     """Raise `InvalidInput` if the task is known and cannot be called with these arguments."""
     found = yield from find_task(task)
     if found and (why := found.mismatch(args, kwargs)):
@@ -135,7 +136,7 @@ def _describe(task: RegisteredTask) -> str:
     return json.dumps({"parameters": parameters, "options": own, "unknown": unknown, **order})
 
 
-def _parse(name: str, found: Mapping[str, Any]) -> DeclaredTask:
+def _parse(name: str, found: Mapping[str, Json]) -> DeclaredTask:
     parameters = [
         Parameter(
             each["name"], getattr(Parameter, each["kind"]), default=each.get("default", Parameter.empty)
@@ -152,7 +153,7 @@ def _parse(name: str, found: Mapping[str, Any]) -> DeclaredTask:
     return DeclaredTask(name, Signature(parameters), JobSettings(**options), unknown, order)
 
 
-def _to_json(value: Any) -> Any:
+def _to_json(value: object) -> object:
     if isinstance(value, Rate):
         value = replace(value, per=in_seconds(value.per, "per"))
     if isinstance(value, Limit | Rate | Ordered | Debounce):
@@ -164,7 +165,7 @@ def _to_json(value: Any) -> Any:
     )
 
 
-def _from_json(value: Any) -> Any:
+def _from_json(value: Json) -> Json:
     if value.__class__ is dict:
         ((kind, values),) = value.items()
         return _RECORDS[kind](**{name: _from_json(each) for name, each in values.items()})
@@ -191,7 +192,7 @@ def _without_keys(
 ) -> tuple[JobSettings, tuple[str, ...]]:
     """Remove the options whose key cannot be computed. Return the remaining options and the names
     of the removed options."""
-    dropped: dict[str, Any] = {name: None for name, key in _keys(options).items() if not is_computable(key)}
+    dropped: dict[str, Json] = {name: None for name, key in _keys(options).items() if not is_computable(key)}
     remaining = options._replace(**dropped, is_key_removed=options.is_key_removed or "unique_of" in dropped)
     return remaining, tuple([_OPTION_NAMES.get(name, name) for name in dropped])
 

@@ -12,21 +12,21 @@ value, and that a stand-in which was moved or modified is refused.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final, TypeAlias, cast
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final, TypeAlias, cast
 
 from quorker.admin import kinds, reads
 from quorker.admin.changes import submit_audited
 from quorker.admin.declared_tasks import check_arguments
-from quorker.admin.rows import JobDetailRow
 from quorker.admin.text import jsonable
 from quorker.client.operations import Operation
-from quorker.values.hidden import SHOWN, without_hidden
+from quorker.values.hidden import SHOWN, hidden_in, shown_values, without_hidden
 from quorker.values.marks import marks_in, with_marks_again
 from quorker.values.payload import PAYLOAD_BYTES_MAX, encode_call, readable_call
 from quorker.values.references import reference_in
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import EditJob
+from quorker_core.jobs.queries.rows import JobDetailRow
 from quorker_core.jobs.records.lifecycle import FAILED, QUARANTINED, WAITING
 from quorker_transport.client.session_driver import LEVEL_HINT
 
@@ -45,7 +45,7 @@ class StoredArguments:
 
     def __init__(self, job: JobDetailRow) -> None:
         self._args, self._kwargs = readable_call(job.args)
-        self.shown_args, self.shown_kwargs = without_hidden(self._args, self._kwargs, job.hidden_arguments)
+        self.shown_args, self.shown_kwargs = without_hidden(self._args, self._kwargs, hidden_in(job))
         self._values = _by_position(self._args, self._kwargs)
         shown = _by_position(self.shown_args, self.shown_kwargs)
         self._hidden = {position for position, value in shown.items() if value is SHOWN}
@@ -57,8 +57,8 @@ class StoredArguments:
         return [_name(position) for position in self._inexact]
 
     def edited(
-        self, args: list[Any] | None, kwargs: dict[str, Any] | None
-    ) -> tuple[list[Any], dict[str, Any]]:
+        self, args: list[object] | None, kwargs: dict[str, object] | None
+    ) -> tuple[list[object], dict[str, object]]:
         """Return the positional and keyword arguments to store after an edit. `args` or `kwargs` is
         None if the request left that field out.
 
@@ -83,7 +83,7 @@ class StoredArguments:
             {name: self._value_to_store(name, value) for name, value in kwargs.items()},
         )
 
-    def _value_to_store(self, position: Position, value: Any) -> Any:
+    def _value_to_store(self, position: Position, value: object) -> object:
         if _text(value) == self._shown_texts.get(position):
             return self._values[position]
         for mark in marks_in(self._values.get(position)):
@@ -104,7 +104,7 @@ class StoredArguments:
         return value
 
 
-def _by_position(args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[Position, Any]:
+def _by_position(args: Sequence[object], kwargs: Mapping[str, object]) -> dict[Position, object]:
     return dict([*enumerate(args), *kwargs.items()])
 
 
@@ -112,16 +112,16 @@ def _name(position: Position) -> str:
     return f"args[{position}]" if isinstance(position, int) else position
 
 
-def _text(value: Any) -> str:
+def _text(value: object) -> str:
     """Return text by which JSON values are compared, because `==` confuses 1, 1.0 and true."""
     return json.dumps(value, sort_keys=True)
 
 
-def _parts(value: Any) -> Iterator[Any]:
+def _parts(value: object) -> Iterator[object]:
     """Yield a JSON value and every value inside it."""
     yield value
-    inside: Any = cast("dict[str, Any]", value).values() if isinstance(value, dict) else value
-    for each in inside if isinstance(value, (dict, list)) else ():
+    inside = cast("dict[str, object]", value).values() if isinstance(value, dict) else value
+    for each in cast("Iterable[object]", inside) if isinstance(value, (dict, list)) else ():
         yield from _parts(each)
 
 
@@ -138,10 +138,10 @@ def why_not(found: JobDetailRow) -> str:
         return f"it is {found.state}"
     if reference_in(found.args):
         return "its arguments are a large value in a file. Cancel the job and enqueue a new one"
-    args, kwargs = found.shown_arguments()
+    args, kwargs = shown_values(found)
     if args is None or kwargs is None:
         return "its arguments are in a format that the dashboard cannot read"
-    if not args and kwargs.keys() == MESSAGE_FIELDS and "message" in found.hidden_arguments:
+    if not args and kwargs.keys() == MESSAGE_FIELDS and "message" in hidden_in(found):
         return (
             "it is a message of Celery or Dramatiq, whose worker reads the arguments from the serialized "
             "message. Cancel the job and send the task again"
@@ -154,7 +154,7 @@ def not_editable(job_id: str, why: str) -> Rejected:
 
 
 def edit_job(
-    actor: str, job_id: str, args: list[Any] | None, kwargs: dict[str, Any] | None
+    actor: str, job_id: str, args: list[object] | None, kwargs: dict[str, object] | None
 ) -> Operation[None]:
     """Replace the arguments of a job. None stands for a field that the request does not have.
 
@@ -165,7 +165,8 @@ def edit_job(
         raise kinds.JOB.not_found([job_id])
     if why := why_not(job):
         raise not_editable(job_id, why)
-    encode_call(args or [], kwargs or {}, bytes_max=8 * PAYLOAD_BYTES_MAX)  # refuses too deep nesting
+    # This raises if the arguments are nested too deeply.
+    encode_call(args or [], kwargs or {}, bytes_max=8 * PAYLOAD_BYTES_MAX)
     call = StoredArguments(job).edited(args, kwargs)
     packed = encode_call(*map(with_marks_again, call), bytes_max=PAYLOAD_BYTES_MAX)
     yield from check_arguments(job.task, *call)

@@ -7,11 +7,11 @@ import inspect
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from quorker.admin import reads
 from quorker.admin.declared_tasks import DeclaredTask, find_task
-from quorker.admin.parsing import suggestion
+from quorker.admin.parsing import Json, suggestion
 from quorker.client import audit
 from quorker.client.gateway import QueryRequest, Submit
 from quorker.client.operations import Operation
@@ -41,9 +41,9 @@ class JobRequest:
     are plain text, not format strings. An option whose value is None is ignored."""
 
     task: str
-    args: Sequence[Any]
-    kwargs: Mapping[str, Any]
-    options: Mapping[str, Any]
+    args: Sequence[object]
+    kwargs: Mapping[str, object]
+    options: Mapping[str, Json]
 
 
 def new_job(request: JobRequest, task: RegisteredTask | DeclaredTask | None = None) -> NewJob:
@@ -65,7 +65,7 @@ def new_job(request: JobRequest, task: RegisteredTask | DeclaredTask | None = No
     return _also_hiding(job, hide, task.signature) if hide else job
 
 
-def _read_options(options: Mapping[str, Any], order: Ordered | None) -> dict[str, Any]:
+def _read_options(options: Mapping[str, Json], order: Ordered | None) -> dict[str, Json]:
     """Return the fields of `JobSettings` for a request. `order` is that of the task."""
     given = {name: value for name, value in options.items() if value is not None}
     if "retries" in given:
@@ -165,7 +165,8 @@ def submit_prepared(actor: str, jobs: Sequence[NewJob], is_idempotent: bool) -> 
     """
     if is_idempotent:
         jobs = [job._replace(unique_ms=IDEMPOTENCY_SECONDS * 1000) for job in jobs]
-    for job in jobs if is_idempotent and len(jobs) > 1 else ():  # before the other jobs are stored
+    # Check the keys first, so that a conflict stores none of the jobs.
+    for job in jobs if is_idempotent and len(jobs) > 1 else ():
         if holder := (yield QueryRequest("unique_key_holder", {"key": job.unique_key})):
             yield from _check_same_call(holder, job)
     if any(job.unique_key for job in jobs):
@@ -189,5 +190,5 @@ def submit_prepared(actor: str, jobs: Sequence[NewJob], is_idempotent: bool) -> 
 def _check_same_call(job_id: str, job: NewJob) -> Operation[None]:
     found = yield from reads.find_job(job_id, "local")
     call = {"args": job.args, "args_size": len(job.args)}
-    if found is not None and (found.task, call_values(found.reply)) != (job.task, call_values(call)):
+    if found is not None and (found.task, call_values(found)) != (job.task, call_values(call)):
         raise Rejected("key_taken", f"{job.unique_key!r} is the key of job {job_id}, which is another call")

@@ -8,15 +8,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any, Final
+from typing import Final
 
-from quorker.admin.rows import JobRow
 from quorker.client.operations import PAGE_ROWS
 from quorker_core.errors import InvalidInput
+from quorker_core.jobs.queries.rows import JobPage, JobRow
 from quorker_core.jobs.records.lifecycle import STATES
 from quorker_transport.connection import Connection
 
-PAGES_MAX: Final = 20  # of one state, in one read
+PAGES_MAX: Final = 20  # One read takes at most this many pages of each state.
 _CURSOR: Final = re.compile(rf"\d{{1,19}}(?:-\d{{1,19}}){{{len(STATES) - 1}}}")
 
 
@@ -30,7 +30,7 @@ class JobChanges:
     def __init__(self, connection: Connection, seen: Mapping[str, int]) -> None:
         self._connection = connection
         self._seen = dict(seen)
-        self._index: int = 0  # of the log, up to which all is read
+        self._index: int = 0  # All changes up to this log index have been read.
 
     @classmethod
     async def from_now(cls, connection: Connection, states: Sequence[str] = STATES) -> JobChanges:
@@ -57,7 +57,8 @@ class JobChanges:
         if index == self._index:
             return None
         rows: list[JobRow] = []
-        seen: dict[str, int] = {}  # adopted at the end, so that a failed read skips no change
+        # The position advances only at the end, so that a failed read skips no change.
+        seen: dict[str, int] = {}
         is_whole = True
         for state, after in self._seen.items():
             found, seen[state], is_last = await _since(self._connection, state, after)
@@ -67,19 +68,18 @@ class JobChanges:
         return sorted(rows, key=lambda row: row.state_wt)
 
 
-async def _page(connection: Connection, state: str, **given: Any) -> Mapping[str, Any]:
+async def _page(connection: Connection, state: str, **given: object) -> JobPage:
     """Return a page of the jobs in a state. If the page is full, its field `next` has the sequence
     number of the last job's state change."""
     args = {"state": state, "count": PAGE_ROWS, "newest_first": False, **given}
-    page: Mapping[str, Any] = (await connection.query("jobs_by_state", args)).value
-    return page
+    return JobPage.of((await connection.query("jobs_by_state", args)).value)
 
 
 async def _newest(connection: Connection, state: str) -> int:
     """Return the sequence number of the latest change into a state, or 0 if the state has no
     jobs."""
     page = await _page(connection, state, after=None, count=1, newest_first=True)
-    return int(page["next"] or 0)
+    return page.next or 0
 
 
 async def _since(connection: Connection, state: str, after: int) -> tuple[list[JobRow], int, bool]:
@@ -88,11 +88,11 @@ async def _since(connection: Connection, state: str, after: int) -> tuple[list[J
     found: list[JobRow] = []
     for _ in range(PAGES_MAX):
         page = await _page(connection, state, after=after)
-        found += map(JobRow.of, page["rows"])
-        if page["next"] is None:
-            shown = {row["id"] for row in page["rows"]}
+        found += page.rows
+        if page.next is None:
+            shown = {row.id for row in page.rows}
             return found, await _last_number(connection, state, after, shown), True
-        after = page["next"]
+        after = page.next
     return found, after, False
 
 
@@ -102,9 +102,9 @@ async def _last_number(connection: Connection, state: str, after: int, shown: Co
     count = len(shown)
     while count:
         page = await _page(connection, state, after=after, count=count)
-        rows = page["rows"]
-        still = next((index for index, row in enumerate(rows) if row["id"] not in shown), len(rows))
-        if page["next"] is not None and still == count:
-            return int(page["next"])
+        rows = page.rows
+        still = next((index for index, row in enumerate(rows) if row.id not in shown), len(rows))
+        if page.next is not None and still == count:
+            return page.next
         count = still
     return after

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from quorker.admin import kinds, reads
 from quorker.admin.changes import check_limits, submit_audited
-from quorker.admin.rows import Row
 from quorker.admin.rules import settings_text
 from quorker.client.gateway import QueryRequest
 from quorker.client.operations import Operation
@@ -18,43 +15,16 @@ from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.history.queries import STATUS_QUERY
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import ConfigureHistory, SetRetention
+from quorker_core.jobs.queries.rows import HistoryStatusRow, RetentionRow
 
 PATH: Final = "/store/history"
 HIGHEST: Final = {"memory_jobs": 10**9, "max_bytes": 2**60, "keep_ms": bounds.DURATION_MAX}
 
 
-@dataclass(frozen=True, kw_only=True)
-class RetentionRow(Row):
-    """Holds the retention of a queue or task. 0 means that the cluster's limit applies."""
-
-    scope: str
-    name: str
-    keep_ms: int
-    max_bytes: int
-
-
-@dataclass(frozen=True, kw_only=True)
-class HistoryRow(Row):
-    """Describes the history of one member, and the limits of the cluster."""
-
-    member: int
-    jobs: int
-    bytes: int
-    max_bytes: int
-    memory_jobs: int
-    gaps: Sequence[Sequence[int]]
-    rules: tuple[RetentionRow, ...]
-
-    @property
-    def missing(self) -> int:
-        """The highest number of jobs that the gaps can stand for."""
-        return sum(stop - start for start, stop in self.gaps)
-
-
-def status() -> Operation[HistoryRow]:
+def status() -> Operation[HistoryStatusRow]:
     """Return the history of the connected member. Raises `Rejected` if it cannot have one."""
     try:
-        return HistoryRow.of((yield QueryRequest(STATUS_QUERY, {})))
+        return HistoryStatusRow.of((yield QueryRequest(STATUS_QUERY, {})))
     except (InvalidInput, Rejected) as error:
         why = "this store has no history on disk, which needs members of quorker 0.3.0 or later"
         raise Rejected("no_history", why) from error

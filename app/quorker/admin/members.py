@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Final, Protocol, runtime_checkable
 
 import trio
 
 from quorker.admin.reads import run
-from quorker.admin.rows import Row
 from quorker.client import audit
 from quorker.client.gateway import OpensClients
 from quorker_core.errors import QuorkerError, Rejected, Unknown
+from quorker_core.jobs.queries.rows import ReplyRow
 from quorker_core.member.changes import Action, MemberChange
 from quorker_transport.connection import Connection, Status
 from quorker_transport.member.membership import check_change
@@ -34,8 +33,7 @@ WORDS: Final = {
 }
 
 
-@dataclass(frozen=True, kw_only=True)
-class MemberRow(Row):
+class MemberRow(ReplyRow):
     """Describes a member as it appears in the status of the member that was asked. `behind` counts
     its missing log entries, and is None if that number is unknown."""
 
@@ -52,15 +50,13 @@ def member_rows(found: Status) -> list[MemberRow]:
     is None if unknown."""
     behind = {**dict(found.followers), found.leader: 0}
     return [
-        MemberRow.of(
-            {
-                "id": node,
-                "address": address,
-                "role": "leader" if node == found.leader else "voter" if node in found.members else "learner",
-                "awaits_vote": node in found.awaiting_vote,
-                "connected": node == found.node_id or node in found.connected,
-                "behind": behind.get(node),
-            }
+        MemberRow(
+            id=node,
+            address=address,
+            role="leader" if node == found.leader else "voter" if node in found.members else "learner",
+            awaits_vote=node in found.awaiting_vote,
+            connected=node == found.node_id or node in found.connected,
+            behind=behind.get(node),
         )
         for node, address in found.addresses
     ]
@@ -93,7 +89,7 @@ async def change_member(connection: Connection, actor: str, change: MemberChange
         raise Rejected("no_members", "a store in memory has no members to change")
     what = f"{WORDS[change.action]} member {change.node_id}" + (change.address and f" at {change.address}")
     is_own = change.action is Action.REMOVE and (await connection.status()).node_id == change.node_id
-    if is_own:  # afterwards, this connection may have no member left to write to
+    if is_own:  # Record the change first, because afterwards this connection may have no member.
         await run(connection, audit.write(actor, f"{what} (requested)", "/cluster"))
     try:
         await connection.change_member(change)

@@ -6,11 +6,13 @@ import json
 import math
 from collections.abc import Iterable
 from difflib import get_close_matches
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 from quorker_core.errors import InvalidInput
 
 T = TypeVar("T")
+Json: TypeAlias = Any
+"""A value that was parsed from JSON or TOML, and whose shape has not been checked yet."""
 
 NAMES_SHOWN: Final = 10
 
@@ -24,7 +26,7 @@ def suggestion(name: str, known: Iterable[str]) -> str:
     return f"Known: {', '.join(names[:NAMES_SHOWN]) or 'none'}" + (f" and {left} more" if left > 0 else "")
 
 
-def argument(text: str) -> Any:
+def argument(text: str) -> Json:
     """Parse text as JSON, or return the text itself if it is not valid JSON. Raises `InvalidInput`
     if the value is nested too deeply."""
     try:
@@ -45,7 +47,7 @@ def without_duplicates(pairs: Iterable[tuple[str, T]]) -> dict[str, T]:
     return found
 
 
-def exact_json(text: str | bytes) -> Any:
+def exact_json(text: str | bytes) -> Json:
     """Parse JSON like `json.loads`, but raise `InvalidInput` where that would silently drop a
     duplicate key or turn a number into infinity."""
     return json.loads(text, object_pairs_hook=without_duplicates, parse_float=_finite_float)

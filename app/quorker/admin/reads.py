@@ -10,26 +10,11 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from quorker.admin import kinds
-from quorker.admin.rows import (
-    BatchJobRow,
-    BatchRow,
-    JobDetailRow,
-    JobLogRow,
-    JobRow,
-    LimitJobsRow,
-    LimitRow,
-    LimitRuleRow,
-    LockRow,
-    QueueRow,
-    RecurringRow,
-    StoreLimitsRow,
-    TaskRow,
-    TaskStatsRow,
-    WorkerRow,
-)
+from quorker.admin.declared_schedules import LOCK_PREFIX
+from quorker.admin.rows import JobView, LimitView, QueueView, StoreLimitsRow, WorkerRow
 from quorker.admin.text import duration_text
 from quorker.client.blockers import read_blockers
 from quorker.client.gateway import QueryRequest
@@ -40,6 +25,30 @@ from quorker.schedules import find_recurring, list_recurring
 from quorker.values.checks import checked_option
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.commands.outcome import Value
+from quorker_core.jobs.queries.rows import (
+    AnnouncementRow,
+    BatchJobRow,
+    BatchPage,
+    BatchRow,
+    Fields,
+    JobDetailRow,
+    JobEntry,
+    JobLogRow,
+    JobPage,
+    JobRow,
+    LimitJobsRow,
+    LimitRow,
+    LimitRuleRow,
+    LockRow,
+    RecurringRow,
+    ResultRow,
+    SessionRow,
+    StateRow,
+    StoredJobRow,
+    TaskRow,
+    TaskStatsRow,
+)
 from quorker_core.jobs.queries.search import SAMPLE_MAX
 from quorker_core.jobs.records.lifecycle import AWAITING, QUARANTINED, UNFINISHED
 from quorker_transport.connection import Connection, Consistency, Status
@@ -90,11 +99,12 @@ def page_from(start: int, items: Sequence[T], limit: int | None) -> Page[T]:
 
 def by_rank(
     query: str,
-    convert: Callable[[Any], T],
+    convert: Callable[[Value], T],
     limit: int | None,
     after: str,
     at_a_time: int = PAGE_ROWS,
-    **args: Any,
+    /,
+    **args: object,
 ) -> Operation[Page[T]]:
     """Return a page from a query that is paged by offset, with `start` and `count`. A row can be
     missed if the list changes meanwhile.
@@ -111,11 +121,11 @@ def by_rank(
     return page_from(start, found, limit)
 
 
-def _job_entries(query: str, limit: int | None, after: str, **args: Any) -> Operation[Page[JobRow]]:
+def _job_entries(query: str, limit: int | None, after: str, **args: object) -> Operation[Page[JobRow]]:
     """Return a page of jobs from a query whose rows are pairs of id and job. Expired jobs are left
     out."""
 
-    def job_of(entry: tuple[str, Mapping[str, Any] | None]) -> JobRow | None:
+    def job_of(entry: JobEntry) -> JobRow | None:
         _, job = entry
         return None if job is None else JobRow.of(job)
 
@@ -123,7 +133,7 @@ def _job_entries(query: str, limit: int | None, after: str, **args: Any) -> Oper
     return Page(tuple([job for job in page if job is not None]), page.after)
 
 
-def _if_supported(query: str, **args: Any) -> Operation[Any]:
+def _if_supported(query: str, **args: object) -> Operation[Value]:
     """Return the reply to a query, or None from an older member, which refuses it."""
     try:
         return (yield QueryRequest(query, args))
@@ -141,19 +151,14 @@ def find_job(job_id: str, consistency: Consistency = "linearizable") -> Operatio
     return None if found is None else JobDetailRow.of(found)
 
 
-def job(job_id: str, consistency: Consistency = "local") -> Operation[JobDetailRow]:
+def job(job_id: str, consistency: Consistency = "local") -> Operation[JobView]:
     """Return a job with its progress, log and blockers. Raises `JobNotFound`, but only once the
     leader has confirmed that the job is missing."""
     found = (yield from find_job(job_id, consistency)) or (yield from find_job(job_id))
     if found is None:
         raise kinds.JOB.not_found([job_id])
-    log = (yield from job_log(job_id)).reply
-    blockers = [
-        {name: getattr(each, name) for name in ("code", "subject", "summary", "remedy", "link")}
-        | {"until_wt": round(each.until.timestamp() * 1000) if each.until else 0}
-        for each in (yield from read_blockers(found.reply))
-    ]
-    return JobDetailRow.of(found.reply, progress=log["progress"], log=log["lines"], blockers=blockers)
+    log, blockers = (yield from job_log(job_id)), (yield from read_blockers(found))
+    return JobView(**found, progress=log.progress, log=log.lines, blockers=blockers)
 
 
 def job_log(job_id: str, after: int = 0) -> Operation[JobLogRow]:
@@ -164,13 +169,13 @@ def job_log(job_id: str, after: int = 0) -> Operation[JobLogRow]:
 def job_state(job_id: str) -> Operation[str]:
     """Return the state of a job, or "" if the job is not stored."""
     found = (yield QueryRequest("state", {"job_id": job_id})) if job_id else None
-    return str(found["name"]) if found else ""
+    return StateRow.of(found).name if found else ""
 
 
 def with_all_arguments(row: JobRow) -> Operation[JobRow]:
     """Return the row with its complete arguments, unless the job has expired meanwhile."""
     found = None if row.has_all_arguments else (yield QueryRequest("job", {"job_id": row.id}))
-    return JobRow.of(row.reply, args=found["args"]) if found else row
+    return JobRow.of(row, args=StoredJobRow.of(found).args) if found else row
 
 
 def results(job_ids: Sequence[str]) -> Operation[list[bytes | None]]:
@@ -179,7 +184,7 @@ def results(job_ids: Sequence[str]) -> Operation[list[bytes | None]]:
     rows = yield from _if_supported("job_results", job_ids=job_ids)
     if rows is None:
         rows = [(yield QueryRequest("job", {"job_id": job_ids[0]}))]
-    return [row and row["result"] for row in rows]
+    return [ResultRow.of(row).result if row else None for row in rows]
 
 
 def enqueued_jobs(queue: str, limit: int | None = None, after: str = "") -> Operation[Page[JobRow]]:
@@ -218,7 +223,7 @@ def awaiting_jobs(limit: int | None = None, after: str = "") -> Operation[Page[J
 # Queues and workers -----------------------------------------------------------------------------
 
 
-def queues(limit: int | None = None, after: str = "", first: int = 0) -> Operation[Page[QueueRow]]:
+def queues(limit: int | None = None, after: str = "", first: int = 0) -> Operation[Page[QueueView]]:
     """Return a page of the queues, sorted by name. `first` is the number of waiting jobs to include
     with each queue."""
     slots = defaultdict[str, list[int]](list)
@@ -226,9 +231,9 @@ def queues(limit: int | None = None, after: str = "", first: int = 0) -> Operati
         for name in worker.queues:
             slots[name].append(worker.slots_by_queue.get(name, worker.slots))
 
-    def queue_of(row: Mapping[str, Any]) -> QueueRow:
+    def queue_of(row: Fields) -> QueueView:
         of_workers = slots.get(row["name"], ())
-        return QueueRow.of(row, workers=len(of_workers), slots=sum(of_workers))
+        return QueueView.of(row, workers=len(of_workers), slots=sum(of_workers))
 
     at_a_time = min(QUEUES_AT_A_TIME, PAGE_ROWS // (first + 1))
     return (yield from by_rank("queues", queue_of, limit, after, at_a_time, first=first))
@@ -247,33 +252,43 @@ def workers(
     return page_from(start, [row for row in found if row.slots or with_clients][start:], limit)
 
 
-def _announced_workers() -> Operation[list[Mapping[str, Any]]]:
+def _announced_workers() -> Operation[list[AnnouncementRow]]:
     """Return the workers of the storage API. Members before 0.3.0 cannot page this list."""
     try:
-        return (yield from all_rows(lambda row: row, "servers"))
+        return (yield from all_rows(AnnouncementRow.of, "servers"))
     except (InvalidInput, Rejected):
-        return list((yield QueryRequest("servers", {})))
+        return [*map(AnnouncementRow.of, (yield QueryRequest("servers", {})))]
 
 
-def _worker_of_session(row: Mapping[str, Any]) -> WorkerRow:
-    same = ("name", "queues", "slots", "locks", "weights", "slots_by_queue", "pause", "tasks")
-    return WorkerRow.of(
-        {name: row[name] for name in same},
-        session=row["id"],
-        busy=row["leases"],
-        since_wt=row["opened_wt"],
-        heard_ms_ago=max(0, row["ttl_ms"] - row["expires_in_ms"]),
+def _worker_of_session(reply: Fields) -> WorkerRow:
+    row = SessionRow.of(reply)
+    return WorkerRow(
+        name=row.name,
+        queues=row.queues,
+        slots=row.slots,
+        locks=row.locks,
+        weights=row.weights,
+        slots_by_queue=row.slots_by_queue,
+        pause=row.pause,
+        tasks=row.tasks,
+        session=row.id,
+        busy=row.leases,
+        since_wt=row.opened_wt,
+        heard_ms_ago=max(0, row.ttl_ms - row.expires_in_ms),
     )
 
 
-def _worker_of_storage_api(row: Mapping[str, Any], now_lt: int) -> WorkerRow:
-    return WorkerRow.of(
-        dict.fromkeys(("session", "busy", "locks", "pause")),
-        name=row["server_id"],
-        queues=row["queues"],
-        slots=row["worker_count"],
-        since_wt=row["started_wt"],
-        heard_ms_ago=max(0, now_lt - row["heartbeat_lt"]),
+def _worker_of_storage_api(row: AnnouncementRow, now_lt: int) -> WorkerRow:
+    return WorkerRow(
+        session=None,
+        busy=None,
+        locks=None,
+        pause=None,
+        name=row.server_id,
+        queues=row.queues,
+        slots=row.worker_count,
+        since_wt=row.started_wt,
+        heard_ms_ago=max(0, now_lt - row.heartbeat_lt),
         weights={},
         slots_by_queue={},
         tasks=[],
@@ -294,8 +309,9 @@ def jobs_of_worker(worker: WorkerRow) -> Operation[list[JobRow]]:
 
 def batches(limit: int, after: str = "") -> Operation[Page[BatchRow]]:
     """Return the batches, the newest first. The last page can be empty."""
-    page = yield QueryRequest("batches", {"count": limit, "after": position(after) if after else None})
-    return Page(tuple(map(BatchRow.of, page["rows"])), "" if page["next"] is None else str(page["next"]))
+    args = {"count": limit, "after": position(after) if after else None}
+    page = BatchPage.of((yield QueryRequest("batches", args)))
+    return Page(tuple(page.rows), "" if page.next is None else str(page.next))
 
 
 def batch(batch_id: str, consistency: Consistency = "linearizable") -> Operation[BatchRow]:
@@ -321,9 +337,9 @@ def jobs_of_batch(
     args = {"batch_id": _batch_id(batch_id), "count": PAGE_ROWS, "newest_first": False}
     cursor: int | None = 0
     while cursor is not None and (limit is None or len(found) <= start + limit):
-        page: Mapping[str, Any] = yield QueryRequest("jobs_by_batch", {**args, "after": cursor})
-        found += [JobRow.of(row) for row in page["rows"] if not states or row["state"] in states]
-        cursor = page["next"]
+        page = JobPage.of((yield QueryRequest("jobs_by_batch", {**args, "after": cursor})))
+        found += [row for row in page.rows if not states or row.state in states]
+        cursor = page.next
     return page_from(start, found[start:], limit)
 
 
@@ -339,7 +355,7 @@ def recurring_jobs(
 ) -> Operation[Page[RecurringRow]]:
     """Return a page of the recurring jobs, sorted by id."""
     start = position(after)
-    return page_from(start, (yield from list_recurring(consistency))[start:], limit).map(RecurringRow.of)
+    return page_from(start, (yield from list_recurring(consistency))[start:], limit)
 
 
 def recurring_job(recurring_id: str) -> Operation[RecurringRow]:
@@ -348,7 +364,7 @@ def recurring_job(recurring_id: str) -> Operation[RecurringRow]:
     found = yield from find_recurring(recurring_id)
     if found is None:
         raise kinds.RECURRING.not_found([recurring_id])
-    return RecurringRow.of(found)
+    return found
 
 
 # Locks and limits -------------------------------------------------------------------------------
@@ -359,12 +375,17 @@ def locks(limit: int | None = None, after: str = "") -> Operation[Page[LockRow]]
     return by_rank("locks", LockRow.of, limit, after)
 
 
-def limits(limit: int | None = None, after: str = "") -> Operation[Page[LimitRow]]:
+def is_internal(lock: LockRow) -> bool:
+    """Return whether quorker holds this lock itself, to mark the running version of an app."""
+    return lock.resource.startswith(LOCK_PREFIX)
+
+
+def limits(limit: int | None = None, after: str = "") -> Operation[Page[LimitView]]:
     """Return the limit keys that are in use, by name."""
     now_lt = (yield QueryRequest("clock", {}))["lt"]
 
-    def limit_of(row: Mapping[str, Any]) -> LimitRow:
-        return LimitRow.of(row, next_start_in_ms=max(0, row["next_lt"] - now_lt))
+    def limit_of(row: Fields) -> LimitView:
+        return LimitView.of(row, next_start_in_ms=max(0, row["next_lt"] - now_lt))
 
     return (yield from by_rank("limits", limit_of, limit, after))
 
@@ -372,7 +393,7 @@ def limits(limit: int | None = None, after: str = "") -> Operation[Page[LimitRow
 def limit(key: str) -> Operation[LimitRow | None]:
     """Return a limit key, or None if it is not in use."""
     found = yield from _if_supported("limit", key=key)
-    return None if found is None else LimitRow.of(found, next_start_in_ms=0)
+    return None if found is None else LimitRow.of(found)
 
 
 def limit_rules(limit: int, after: str = "") -> Operation[dict[str, LimitRuleRow]]:

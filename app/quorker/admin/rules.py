@@ -7,27 +7,28 @@ because they would expect `concurrency=0` to stop the jobs and not to remove the
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
-from typing import Any, Final, TypeVar
+from dataclasses import replace
+from typing import Final, TypeVar
 
 from quorker.admin import reads
 from quorker.admin.changes import page_of
 from quorker.admin.kinds import Kind
-from quorker.admin.rows import Row
 from quorker.client.audit import audited
 from quorker.client.gateway import QueryRequest, Submit
 from quorker.client.operations import Operation
 from quorker.limits import TENANT_NAME, read_rate
 from quorker.records import Page
 from quorker.values.checks import UNIT_MS, checked_option, milliseconds
+from quorker.values.payload import UserValue
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.queries.rows import Fields, HeldKeyRow, ReplyRow, RuleRow, RuleUseRow, TenantRow
 from quorker_core.jobs.tenants.commands import RULE_KIND, SetRule
 
 T = TypeVar("T")
 
 
-def _key_or_group(name: Any) -> str:
+def _key_or_group(name: object) -> str:
     key = bounds.KEY(name)
     if "*" in key.partition("/")[0] or key.endswith("/*"):
         bounds.refuse("name", "cannot be a pattern: the name of a task or group stands for all its keys")
@@ -41,7 +42,7 @@ SETTINGS: Final = {
     LIMIT: ("concurrency", "rate", "burst", "paused"),
 }
 _IN_STORE: Final[Mapping[Kind, RULE_KIND]] = {TENANT: "tenant", LIMIT: "limit"}
-_CHECKS: Final[Mapping[str, bounds.Check[Any]]] = {
+_CHECKS: Final[Mapping[str, bounds.Check[UserValue]]] = {
     "weight": bounds.WEIGHT,
     "concurrency": bounds.whole("concurrency", 1, bounds.START_LIMIT_MAX),
     "waiting_max": bounds.whole("waiting_max", 1, bounds.INT64_MAX),
@@ -49,13 +50,13 @@ _CHECKS: Final[Mapping[str, bounds.Check[Any]]] = {
 }
 
 
-@dataclass(frozen=True, kw_only=True)
-class TenantRow(Row):
+class TenantView(ReplyRow):
     """A tenant with the settings that apply to it. `waiting` counts its jobs that have never
     started."""
 
     name: str
     waiting: int
+    unfinished: int
     running: int
     waiting_since_wt: int
     weight: int
@@ -68,8 +69,7 @@ class TenantRow(Row):
         return self.waiting_max is not None and self.waiting >= self.waiting_max
 
 
-@dataclass(frozen=True, kw_only=True)
-class RuleRow(Row):
+class RuleView(ReplyRow):
     """The rule of a limit key or of a group of keys."""
 
     name: str
@@ -79,31 +79,21 @@ class RuleRow(Row):
     paused: bool
 
 
-@dataclass(frozen=True, kw_only=True)
-class HeldKeyRow(Row):
-    """An ordered key whose first job has failed or is quarantined."""
-
-    key: str
-    job_id: str
-    state: str
-    waiting: int
-
-
 # Reading ----------------------------------------------------------------------------------------
 
 
-def tenants(limit: int | None = None, after: str = "") -> Operation[Page[TenantRow]]:
+def tenants(limit: int | None = None, after: str = "") -> Operation[Page[TenantView]]:
     """Return the tenants that have unfinished jobs or a rule, by name."""
     return _page("tenants", _tenant_row, limit, after)
 
 
-def tenant(name: str) -> Operation[TenantRow]:
+def tenant(name: str) -> Operation[TenantView]:
     """Return a tenant. One that the store does not know has no jobs and the default settings."""
     TENANT.checked([name])
     return _tenant_row((yield QueryRequest("tenant", {"name": name})))
 
 
-def limit_rules(limit: int | None = None, after: str = "") -> Operation[Page[RuleRow]]:
+def limit_rules(limit: int | None = None, after: str = "") -> Operation[Page[RuleView]]:
     """Return the rules of limit keys and groups, by name."""
     return _page("rules", _rule_row, limit, after, kind="limit")
 
@@ -113,16 +103,17 @@ def held_keys(limit: int | None = None, after: str = "") -> Operation[Page[HeldK
     return _page("held_keys", HeldKeyRow.of, limit, after)
 
 
-def own_settings(kind: Kind, name: str) -> Operation[dict[str, Any]]:
+def own_settings(kind: Kind, name: str) -> Operation[dict[str, object]]:
     """Return the settings that the rule of this name has, without any defaults."""
     kind.checked([name])
-    found = yield QueryRequest("rule", {"kind": _IN_STORE[kind], "name": name})
-    return _settings(kind, found["rule"])
+    rule = (yield from _rule_use(kind, name)).rule
+    written = {**rule, "rate": _rate_text(rule)} if rule else {}
+    return {each: written[each] for each in SETTINGS[kind] if written.get(each)}
 
 
 def why_unused(kind: Kind, name: str) -> Operation[str]:
     """Return a warning if a limit rule of this name reaches no job now, or else ""."""
-    if kind is TENANT or (yield QueryRequest("rule", {"kind": "limit", "name": name}))["is_used"]:
+    if kind is TENANT or (yield from _rule_use(kind, name)).is_used:
         return ""
     return (
         f"no job is waiting or running under the limit {name!r}. Check the name: rules apply only to "
@@ -130,40 +121,53 @@ def why_unused(kind: Kind, name: str) -> Operation[str]:
     )
 
 
+def _rule_use(kind: Kind, name: str) -> Operation[RuleUseRow]:
+    return RuleUseRow.of((yield QueryRequest("rule", {"kind": _IN_STORE[kind], "name": name})))
+
+
 def _page(
-    query: str, convert: Callable[[Any], T], limit: int | None, after: str, **args: Any
+    query: str, convert: Callable[[Fields], T], limit: int | None, after: str, **args: object
 ) -> Operation[Page[T]]:
     reads.position(after)
     try:
         return (yield from reads.by_rank(query, convert, limit, after, **args))
-    except (InvalidInput, Rejected):  # members before 0.3.0 have neither the query nor such rows
+    except (InvalidInput, Rejected):  # Members before 0.3.0 have neither the query nor such rows.
         return Page((), "")
 
 
-def _tenant_row(reply: Mapping[str, Any]) -> TenantRow:
-    fields = {name: value for name, value in reply.items() if name != "rule"}
-    limits = {name: reply[name] or None for name in ("concurrency", "waiting_max")}
-    return TenantRow.of(fields | limits, has_rule=reply["rule"] is not None)
+def _tenant_row(reply: Fields) -> TenantView:
+    row = TenantRow.of(reply)
+    return TenantView(
+        name=row.name,
+        waiting=row.waiting,
+        unfinished=row.unfinished,
+        running=row.running,
+        concurrency=row.concurrency or None,
+        waiting_max=row.waiting_max or None,
+        weight=row.weight,
+        waiting_since_wt=row.waiting_since_wt,
+        has_rule=row.rule is not None,
+    )
 
 
-def _rule_row(reply: Mapping[str, Any]) -> RuleRow:
-    unset = {"name": reply["name"], **dict.fromkeys(SETTINGS[LIMIT]), "paused": False}
-    return RuleRow.of(unset | _settings(LIMIT, reply))
+def _rule_row(reply: Fields) -> RuleView:
+    row = RuleRow.of(reply)
+    burst, rate = row.burst or None, _rate_text(row)
+    return RuleView(
+        name=row.name, concurrency=row.concurrency or None, rate=rate, burst=burst, paused=row.paused
+    )
 
 
-def _settings(kind: Kind, rule: Mapping[str, Any] | None) -> dict[str, Any]:
-    """Return the settings of a stored rule as users write them."""
-    if rule is None:
-        return {}
-    found = {name: rule[name] for name in SETTINGS[kind] if rule[name]}
-    if "rate" in found:
-        unit = next(each for each in ("d", "h", "m", "s", "ms") if rule["rate_ms"] % UNIT_MS[each] == 0)
-        count = rule["rate_ms"] // UNIT_MS[unit]
-        found["rate"] = f"{rule['rate']}/{count if count > 1 else ''}{unit}"
-    return found
+def _rate_text(rule: RuleRow) -> str | None:
+    """Return the rate of a rule as users write it, or None if the rule has none."""
+    if not rule.rate:
+        return None
+    unit = next(each for each in ("d", "h", "m", "s", "ms") if rule.rate_ms % UNIT_MS[each] == 0)
+    count = rule.rate_ms // UNIT_MS[unit]
+    return f"{rule.rate}/{count if count > 1 else ''}{unit}"
 
 
-def settings_text(settings: Mapping[str, Any]) -> str:
+def settings_text(settings: Mapping[str, object]) -> str:
     """Return text such as `weight=3, concurrency=20`."""
     return ", ".join(f"{name}={value}" for name, value in settings.items())
 
@@ -171,7 +175,7 @@ def settings_text(settings: Mapping[str, Any]) -> str:
 # Changing ---------------------------------------------------------------------------------------
 
 
-def set_rule(actor: str, kind: Kind, name: str, settings: Mapping[str, Any]) -> Operation[bool]:
+def set_rule(actor: str, kind: Kind, name: str, settings: Mapping[str, UserValue]) -> Operation[bool]:
     """Change some `SETTINGS` of a rule, and return whether the rule changed. Raises `InvalidInput`
     at once, and changes nothing, if any value is wrong."""
     kind.checked([name])
@@ -179,8 +183,8 @@ def set_rule(actor: str, kind: Kind, name: str, settings: Mapping[str, Any]) -> 
         raise InvalidInput(f"no setting was given: give at least one of {', '.join(SETTINGS[kind])}")
     fields = {
         each: checked_option(each, settings[each], _CHECKS[each]) for each in _CHECKS if each in settings
-    }
-    command = SetRule(_IN_STORE[kind], name, **fields, **_rate_fields(settings))
+    } | _rate_fields(settings)
+    command = SetRule(_IN_STORE[kind], name, **fields)
     what = f"Set: {kind.noun} {name} ({settings_text(settings)})"
     return audited(_submit(command), actor, what, page_of(kind, name), is_change=bool)
 
@@ -192,7 +196,7 @@ def reset_rule(actor: str, kind: Kind, name: str) -> Operation[bool]:
     return audited(change, actor, f"Reset: {kind.noun} {name}", page_of(kind, name), is_change=bool)
 
 
-def _rate_fields(settings: Mapping[str, Any]) -> dict[str, Any]:
+def _rate_fields(settings: Mapping[str, UserValue]) -> dict[str, UserValue]:
     if "rate" not in settings:
         if "burst" in settings:
             raise InvalidInput("a burst goes with a rate: give both")

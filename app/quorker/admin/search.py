@@ -1,4 +1,4 @@
-"""Searches jobs by several properties, including their arguments.
+"""Searches and counts jobs by several properties, including their arguments.
 
 One query examines a bounded number of jobs and returns a cursor, so no search can stall a member.
 The query is repeated until the page is full. The store knows neither exclusions nor lists of
@@ -8,21 +8,23 @@ values, and sees arguments only as bytes, so this module filters the jobs that t
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 import trio
 
 from quorker.admin import reads
 from quorker.admin.declared_tasks import parameter_names
-from quorker.admin.rows import JobRow
 from quorker.client.gateway import QueryRequest
 from quorker.client.operations import Operation
 from quorker.records import unknown_page
-from quorker.values.payload import DEPTH_MAX, encode_result
-from quorker_core.errors import InvalidInput
+from quorker.values.hidden import shown_values
+from quorker.values.payload import DEPTH_MAX, UserValue, encode_result
+from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.queries.rows import JobRow, SearchPage
 from quorker_core.jobs.queries.search import (
     CHANGED,
     CREATED,
@@ -64,13 +66,13 @@ class Condition:
         packed = encode_result(value, bytes_max=1 << 20) if is_sure else b""
         return packed if len(packed) <= NEEDLE_BYTES_MAX else b""
 
-    def is_met(self, args: Sequence[Any], kwargs: Mapping[str, Any], names: Sequence[str]) -> bool:
+    def is_met(self, args: Sequence[object], kwargs: Mapping[str, object], names: Sequence[str]) -> bool:
         found = self._root(args, kwargs, names)
         for step in self.steps:
             found = _step_into(found, step)
         return _is_equal(found, self.value)
 
-    def _root(self, args: Sequence[Any], kwargs: Mapping[str, Any], names: Sequence[str]) -> Any:
+    def _root(self, args: Sequence[object], kwargs: Mapping[str, object], names: Sequence[str]) -> object:
         if self.root in kwargs:
             return kwargs[self.root]
         if self.root in names and names.index(self.root) < len(args):
@@ -78,7 +80,7 @@ class Condition:
         return args if self.root == "args" else _ABSENT
 
 
-def _step_into(value: Any, step: PathStep) -> Any:
+def _step_into(value: UserValue, step: PathStep) -> object:
     if isinstance(step, int):
         return value[step] if _is_a(list, value) and step < len(value) else _ABSENT
     return value.get(step, _ABSENT) if _is_a(dict, value) else _ABSENT
@@ -88,7 +90,7 @@ def _is_a(kind: type | tuple[type, ...], value: object) -> bool:
     return isinstance(value, kind)
 
 
-def _is_equal(found: Any, value: Any) -> bool:
+def _is_equal(found: UserValue, value: UserValue) -> bool:
     """Compare two values as the store's bytes would: 1, 1.0 and true differ, at any depth."""
     if _is_a(dict, value) and _is_a(dict, found):
         return found.keys() == value.keys() and all(_is_equal(found[key], value[key]) for key in found)
@@ -148,7 +150,7 @@ class JobSearch:
     changed_until: int | None = None
     where: tuple[Condition, ...] = ()
     filters: tuple[Filter, ...] = ()
-    text: str = field(default="", compare=False)  # as the user wrote it, for the audit trail
+    text: str = field(default="", compare=False)  # The audit trail quotes what the user wrote.
 
     @property
     def is_filtered_here(self) -> bool:
@@ -166,7 +168,7 @@ class JobSearch:
         until = wall_ms + 1 if self.changed_until is None else min(wall_ms + 1, self.changed_until)
         return replace(self, changed_until=until)
 
-    def query_args(self) -> dict[str, Any]:
+    def query_args(self) -> dict[str, object]:
         """Return this search as the arguments of the store's query `search_jobs`."""
         needles = [needle for each in self.where if (needle := each.needle())]
         return {
@@ -220,8 +222,7 @@ def reached_wt(search: JobSearch, after: str) -> Operation[int]:
     """Return how far back in time a search has got at the cursor `after`, as a wall time in
     milliseconds, or 0 if that is unknown."""
     args = {**search.query_args(), "count": 1, "examine": 1, "after": _read_cursor(after)}
-    reached: int = (yield QueryRequest("search_jobs", args)).get("reached_wt", 0)  # 0.1.0 has none
-    return reached
+    return SearchPage.of((yield QueryRequest("search_jobs", args))).reached_wt
 
 
 class _Scanner:
@@ -242,14 +243,15 @@ class _Scanner:
         """
         count = min(wanted + self._rejected, ROWS_MAX)
         while True:
-            page = yield QueryRequest("search_jobs", {**self._args, "count": count, "after": cursor})
+            args = {**self._args, "count": count, "after": cursor}
+            page = SearchPage.of((yield QueryRequest("search_jobs", args)))
             matches: dict[int, JobRow] = {}
-            for number, row in enumerate(map(JobRow.of, page["rows"]), 1):
+            for number, row in enumerate(page.rows, 1):
                 if not self._search.is_filtered_here or (yield from self._is_match(row)):
                     matches[number] = row  # noqa: PERF403  # a comprehension cannot yield
             if len(matches) <= wanted:
-                self._rejected += len(page["rows"]) - len(matches)
-                return [*matches.values()], page["next"] and (page["next"][0], page["next"][1])
+                self._rejected += len(page.rows) - len(matches)
+                return [*matches.values()], page.next and (page.next[0], page.next[1])
             count = [*matches][wanted - 1]
 
     def _is_match(self, row: JobRow) -> Operation[bool]:
@@ -257,9 +259,8 @@ class _Scanner:
             return False
         if not self._search.where:
             return True
-        args, kwargs = (
-            yield from reads.with_all_arguments(row)
-        ).shown_arguments()  # hidden values never match
+        # Hidden arguments are masked here, so that a search cannot be used to guess them.
+        args, kwargs = shown_values((yield from reads.with_all_arguments(row)))
         if args is None or kwargs is None:
             return False
         if row.task not in self._names:
@@ -278,3 +279,60 @@ def _read_cursor(text: str) -> tuple[str, int] | None:
     if found is None:
         raise unknown_page(text)
     return found[1], int(found[2])
+
+
+# Counting ---------------------------------------------------------------------------------------
+
+
+VALUES_OF_ROW: Final[Mapping[str, Callable[[JobRow], Sequence[str]]]] = {
+    "state": lambda row: (row.state or "",),
+    "task": lambda row: (row.task,),
+    "queue": lambda row: (row.queue,),
+    "tag": lambda row: row.tags,
+    "error": lambda row: (row.error or ())[:1],
+}
+
+
+@dataclass(frozen=True, slots=True)
+class JobCounts:
+    """The numbers of matching jobs, by property and value. Rare values may be missing.
+    `is_complete` is false if the time ran out before all jobs were examined."""
+
+    by: Mapping[str, Counter[str]]
+    is_complete: bool
+
+    @property
+    def total(self) -> int:
+        return self.by["state"].total()
+
+
+def count_jobs(search: JobSearch, is_over: Callable[[], bool], *also_by: str) -> Operation[JobCounts]:
+    """Count the matching jobs by state and by each property in `also_by`. Counting begins with the
+    newest jobs, and stops early when `is_over()` returns true."""
+    found: dict[str, Counter[str]] = {name: Counter() for name in ("state", *also_by)}
+    if search.is_filtered_here:
+        return (yield from _count_rows(search, is_over, found))
+    query_args, after = {**search.query_args(), "count_by": tuple(found)}, None
+    while True:
+        try:
+            page = SearchPage.of((yield QueryRequest("search_jobs", {**query_args, "after": after})))
+        except (InvalidInput, Rejected):  # Members of 0.1.0 cannot count.
+            return (yield from _count_rows(search, is_over, found))
+        for name, counts in page.counts.items():
+            found[name].update(counts)
+        after = page.next
+        if after is None or is_over():
+            return JobCounts(found, after is None)
+
+
+def _count_rows(
+    search: JobSearch, is_over: Callable[[], bool], found: Mapping[str, Counter[str]]
+) -> Operation[JobCounts]:
+    after = ""
+    while True:
+        rows, after = yield from search_page(search, ROWS_MAX, after, is_over=is_over)
+        for row in rows:
+            for name, counter in found.items():
+                counter.update(VALUES_OF_ROW[name](row))
+        if not after or is_over():
+            return JobCounts(found, not after)

@@ -124,7 +124,7 @@ def _states(terms: Sequence[tuple[str, str]]) -> tuple[str, ...]:
         for term in ("state", "-state")
     )
     states = tuple([each for each in dict.fromkeys(wanted or STATES) if each not in excluded])
-    if not states:  # to the store, no state means every state
+    if not states:  # The store would take an empty list for all states.
         raise InvalidInput("-state excludes every state of this search, so no job can match")
     return states if wanted or excluded else ()
 

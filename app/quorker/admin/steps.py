@@ -5,13 +5,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
 
 from quorker import jobs
 from quorker.admin import kinds, reads
 from quorker.admin.changes import ChangeResult
 from quorker.admin.parsing import suggestion
-from quorker.admin.rows import Row
 from quorker.admin.text import count_text, instant_text, value_text
 from quorker.client import audit
 from quorker.client.gateway import QueryRequest
@@ -21,12 +19,12 @@ from quorker.records import Page, result_value
 from quorker.values.failure import error_line
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import RequeueJob
+from quorker_core.jobs.queries.rows import CountedPage, ReplyRow, StepPage
 from quorker_core.jobs.steps.commands import StepRecord
 from quorker_core.replay import UNDO
 
 
-@dataclass(frozen=True, kw_only=True)
-class StepRow(Row):
+class StepRow(ReplyRow):
     """A recorded call of a durable job; see `StepRecord`. `value` is the result of a step or the
     value of a signal. `error` and `trace` describe the latest try of a step that has not
     succeeded. `state` is "abandoned" for a wait whose job has finished or is being undone."""
@@ -41,7 +39,7 @@ class StepRow(Row):
     due_wt: int
     jobs: Sequence[str]
     signals: Sequence[str]
-    value: Any
+    value: object
     error: str
     trace: str
 
@@ -101,48 +99,49 @@ def history(job_id: str, limit: int | None = None, after: str = "") -> Operation
         count = PAGE_ROWS if limit is None else min(PAGE_ROWS, limit - len(rows))
         try:
             reply = yield from read_anywhere("job_steps", {"job_id": job_id, "start": start, "count": count})
-        except (InvalidInput, Rejected):  # members before 0.3.0 have no durable jobs
+        except (InvalidInput, Rejected):  # Members before 0.3.0 have no durable jobs.
             return StepHistory(steps=Page((), ""), unread={})
         if reply is None:
             raise kinds.JOB.not_found([job_id])
-        rows += [_step_row(stored_record(row), reply["abandoned"]) for row in reply["rows"]]
-        start += len(reply["rows"])
-        if start >= reply["total"] or len(rows) == limit:
+        page = StepPage.of(reply)
+        rows += [_step_row(stored_record(row), page.abandoned) for row in page.rows]
+        start += len(page.rows)
+        if start >= page.total or len(rows) == limit:
             break
     return StepHistory(
-        steps=Page(tuple(rows), str(start) if start < reply["total"] else ""),
-        unread=(yield from _unread(job_id, reply["unread"])),
-        **{name: reply[name] for name in ("total", "version", "closing", "committed")},
+        steps=Page(tuple(rows), str(start) if start < page.total else ""),
+        unread=(yield from _unread(job_id, page.unread)),
+        total=page.total,
+        version=page.version,
+        closing=page.closing,
+        committed=page.committed,
     )
 
 
 def _unread(job_id: str, total: int) -> Operation[dict[str, int]]:
     names = Counter[str]()
     while names.total() < total:
-        page = yield QueryRequest(
+        reply = yield QueryRequest(
             "job_signals", {"job_id": job_id, "start": names.total(), "count": PAGE_ROWS}
         )
-        if not page or not page["rows"]:  # the job has received some meanwhile
-            break
-        names.update(row["name"] for row in page["rows"])
+        if not reply or not (signals := CountedPage.of(reply).rows):
+            break  # The job has received some of its signals meanwhile.
+        names.update(each["name"] for each in signals)
     return dict(names)
 
 
 def _step_row(step: StepRecord, abandoned: Sequence[str]) -> StepRow:
-    same = (
-        "place",
-        "kind",
-        "tries",
-        "ran_ms",
-        "started_wt",
-        "ended_wt",
-        "due_wt",
-        "jobs",
-        "signals",
-    )
     failure = failure_of(step)
-    return StepRow.of(
-        {name: getattr(step, name) for name in same},
+    return StepRow(
+        place=step.place,
+        kind=step.kind,
+        tries=step.tries,
+        ran_ms=step.ran_ms,
+        started_wt=step.started_wt,
+        ended_wt=step.ended_wt,
+        due_wt=step.due_wt,
+        jobs=step.jobs,
+        signals=step.signals,
         state="abandoned" if step.place in abandoned else step.state,
         value=result_value(step.value) if has_value(step) else None,
         error=error_line(failure.kind, failure.message) if failure else "",
@@ -172,7 +171,7 @@ def requeue_from(actor: str, job_id: str, place: str) -> Operation[ChangeResult]
 
 
 def signal(
-    actor: str, job_id: str, name: str, value: Any, unique: str | None = None, *, is_routine: bool = False
+    actor: str, job_id: str, name: str, value: object, unique: str | None = None, *, is_routine: bool = False
 ) -> Operation[None]:
     """Send a signal. Its value is not written to the audit trail. Raises `Rejected` if the job
     takes no more signals."""

@@ -7,21 +7,15 @@ import math
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import fields, is_dataclass
-from typing import Any, Final, cast
+from typing import Final, cast
 
-from quorker.admin.rows import (
-    CallRow,
-    JobDetailRow,
-    LockRow,
-    ProgressRow,
-    RecurringRow,
-    RetryRow,
-    Row,
-    WorkerRow,
-)
-from quorker.records import instant
+from quorker.admin.rows import JobView, WorkerRow, json_fields
+from quorker.records import instant, result_value
+from quorker.recurring import zone_of
 from quorker.values.checks import shortened
+from quorker.values.hidden import shown_values
 from quorker.values.printable import with_joiners
+from quorker_core.jobs.queries.rows import CallRow, LockRow, ProgressRow, RecurringRow, ReplyRow, RetryRow
 from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
 from quorker_core.jobs.schedules.cron import BadSchedule, explain
 from quorker_transport.clock import wall_ms
@@ -38,18 +32,17 @@ def json_text(value: object, indent: int | None = None, is_ascii: bool = False) 
     return _UNSEEN.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
 
 
-def jsonable(value: Any) -> Any:
+def jsonable(value: object) -> object:
     """Convert a value to JSON's types. Bytes become `{"bytes": hex}`, and infinities become
     text."""
-    if isinstance(value, Row):
-        return jsonable(value.document())
+    if isinstance(value, ReplyRow):
+        return jsonable(json_fields(value))
     if is_dataclass(value):
         return {each.name: jsonable(getattr(value, each.name)) for each in fields(value)}
     if isinstance(value, Mapping):
-        items: Mapping[Any, Any] = value  # pyright: ignore[reportUnknownVariableType]  # narrowed to Unknown
-        return {str(key): jsonable(item) for key, item in items.items()}
+        return {str(key): jsonable(item) for key, item in cast("Mapping[object, object]", value).items()}
     if isinstance(value, (list, tuple)):
-        return [jsonable(item) for item in cast("Sequence[Any]", value)]
+        return [jsonable(item) for item in cast("Sequence[object]", value)]
     if isinstance(value, bytes):
         return {"bytes": value.hex()}
     if isinstance(value, float) and not math.isfinite(value):
@@ -100,21 +93,21 @@ def row_call(row: CallRow) -> str:
 
 def call_text(row: CallRow) -> str:
     """Return the call of a job as Python would write it: `send_welcome(42, subject='x')`."""
-    args, kwargs = row.shown_arguments()
+    args, kwargs = shown_values(row)
     if args is None or kwargs is None:
         return f"{row.task}(<{row.args_size} bytes that cannot be shown>)"
     shown = [*map(value_text, args)] + [f"{name}={value_text(value)}" for name, value in kwargs.items()]
     return f"{row.task}({', '.join(shown)})"
 
 
-def detail_fields(job: JobDetailRow) -> dict[str, str]:
+def detail_fields(job: JobView) -> dict[str, str]:
     """Return what is known of a job besides its history and log, as text."""
     lease, parent, reason = job.lease, job.parent, job.reason
     return {
         "job": job.id,
         "call": call_text(job),
         "state": (job.state or "none") + (reason and f" ({reason})"),
-        "result": "" if job.result is None else value_text(job.shown_result()),
+        "result": "" if job.result is None else value_text(result_value(job.result)),
         "queue": f"{job.queue}, priority {job.priority}",
         "attempts": f"{job.failures} failed, {job.deliveries} started",
         "retries": retries_text(job.retry),
@@ -169,6 +162,8 @@ def _recurring_text(headers: Mapping[str, str]) -> str:
 
 
 # Workers, locks and recurring jobs --------------------------------------------------------------
+
+
 def queue_shares(row: WorkerRow) -> str:
     """Return the queues of a worker, each with its slots or weight if it has one."""
     shares = {**row.weights, **row.slots_by_queue}
@@ -197,5 +192,5 @@ def in_words(row: RecurringRow) -> str:
 
 def zoned_text(row: RecurringRow, at_wt: int | None) -> str:
     """Return a time in the zone of a recurring job, or "" for none."""
-    at = instant(at_wt, row.time_zone)
+    at = instant(at_wt, zone_of(row))
     return at.isoformat(" ", "seconds") if at else ""

@@ -19,7 +19,7 @@ from typing import Final
 from quorker.runtime.exiting import exit_despite_threads
 from quorker_core.errors import EXIT_REFUSED, EXIT_USAGE
 
-THREADS_SECONDS: Final = 5.0  # as for a task that ignores its cancellation
+THREADS_SECONDS: Final = 5.0  # Threads get as long to end as a task that ignores its cancellation.
 EXIT_SECONDS_MAX: Final = 15.0
 _RUNNING_TASKS: Final = ("worker", "node")
 
@@ -30,7 +30,7 @@ def main(arguments: Sequence[str] | None = None, *, is_program: bool = False) ->
     if importlib.util.find_spec("cyclopts") is None:
         print('quorker: the command line needs an extra: pip install "quorker[cli]"', file=sys.stderr)
         return EXIT_USAGE
-    from quorker.cli.program import run  # late: it needs the extra
+    from quorker.cli.program import run  # This import fails without the `cli` extra.
 
     words, code = sys.argv[1:] if arguments is None else arguments, EXIT_REFUSED
     try:

@@ -7,7 +7,7 @@ from collections import deque
 from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import trio
 from cyclopts import App as Program
@@ -17,12 +17,13 @@ from quorker.admin.reads import run
 from quorker.admin.text import count_text, instant_text
 from quorker.cli.backup_streams import FileOrDash, is_standard_output, open_input, open_output, read_input
 from quorker.cli.options import ClientOptions, client_program
-from quorker.cli.output import Fields, print_note, print_one, print_result
+from quorker.cli.output import print_note, print_one, print_result
 from quorker.cli.status import jobs_text
 from quorker.cli.values import option, read_members
 from quorker_core.errors import InvalidInput
 from quorker_core.history.archive import Archive
 from quorker_core.history.ranges import union
+from quorker_core.jobs.queries.monitoring import state_counts, statistics
 from quorker_core.member.backup import PIECE_BYTES, Backup, BackupEncoder
 from quorker_core.member.restore import (
     clock_position,
@@ -154,32 +155,26 @@ def show(file: FileOrDash, *, client: ClientOptions = ClientOptions()) -> None:
     origin, store, size, on_disk, missing = read_input(file)
     if missing:
         _warn(_lack_text(missing))
-    counts: Any = store.query("statistics", {})
-    stored: Any = store.query("state_counts", {})
     document = {
         "cluster": origin.cluster,
         "made_wt": origin.made_wt,
         "epoch": store.epoch,
         "index": store.applied_index,
-        "jobs": counts,
+        "jobs": statistics(store),
         "history_jobs": on_disk,
         "bytes": size,
     }
-    print_one(client.output, document, partial(_fields, stored))
-
-
-def _fields(stored: dict[str, int], found: Fields) -> Fields:
-    on_disk = found["history_jobs"]
     history = {"history": "left out" if on_disk is None else count_text(on_disk, "finished job")}
-    return {
-        "cluster": found["cluster"],
-        "made": instant_text(found["made_wt"], " UTC"),
-        "epoch": found["epoch"],
-        "log index": found["index"],
-        "jobs": jobs_text(stored),
+    fields = {
+        "cluster": origin.cluster,
+        "made": instant_text(origin.made_wt, " UTC"),
+        "epoch": store.epoch,
+        "log index": store.applied_index,
+        "jobs": jobs_text(state_counts(store)),
         **(history if on_disk != 0 else {}),
-        "size": f"{found['bytes'] / 2**20:.1f} MiB",
+        "size": f"{size / 2**20:.1f} MiB",
     }
+    print_one(client.output, document, lambda _: fields)
 
 
 restore_program = Program(name="restore")
@@ -220,7 +215,8 @@ def restore(
         raise InvalidInput(f"--members does not name member {id}, which will use {data}")
     with open_input(file) as (source, _):
         origin, now_wt, founder = source.origin, wall_ms(), min(addresses, default=id)
-        first = first_position(source.store, origin.made_wt, now_wt, epoch)  # checks --epoch on every member
+        # This also checks --epoch, so every member must do it.
+        first = first_position(source.store, origin.made_wt, now_wt, epoch)
         if id == founder:
             _choose_history(source, history)
             if paused:

@@ -7,7 +7,6 @@ from typing import Annotated, Final
 
 from quorker.admin import changes, kinds, reads
 from quorker.admin.reads import run
-from quorker.admin.rows import BatchRow
 from quorker.admin.text import count_text, duration_text, instant_text
 from quorker.cli.jobs import JOBS
 from quorker.cli.options import ChangeOptions, ClientOptions, PageOptions, client_program
@@ -16,6 +15,7 @@ from quorker.cli.resources import Resource, is_confirmed, print_page, read
 from quorker.cli.values import StateOption, option
 from quorker.values.checks import checked_option, checked_states
 from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.queries.rows import BatchRow
 from quorker_core.jobs.records.lifecycle import UNFINISHED
 
 BATCHES: Final = Resource[BatchRow](

@@ -4,21 +4,13 @@ thresholds."""
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from typing import Final, Literal, TypeAlias
 
 from quorker.admin.text import count_text
-from quorker.cli.output import Columns, Fields, Format, print_note, print_rows
+from quorker.cli.output import Columns, Format, print_note, print_rows
 
 Result: TypeAlias = Literal["ok", "warning", "error"]
-
-COLUMNS: Final[Columns[Fields]] = {
-    "RESULT": lambda row: row["result"],
-    "CHECK": lambda row: row["check"],
-    "FOUND": lambda row: (
-        row["found"] + (row["remedy"] and f": {row['remedy']}") + (row["code"] and f" [{row['code']}]")
-    ),
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +23,13 @@ class CheckResult:
     found: str
     remedy: str = ""
     code: str = ""
+
+
+COLUMNS: Final[Columns[CheckResult]] = {
+    "RESULT": lambda row: row.result,
+    "CHECK": lambda row: row.check,
+    "FOUND": lambda row: row.found + (row.remedy and f": {row.remedy}") + (row.code and f" [{row.code}]"),
+}
 
 
 def judged(
@@ -48,7 +47,7 @@ def judged(
 
 def print_results(output: Format, checks: Sequence[CheckResult]) -> bool:
     """Print the results of the checks and a summary. Return whether any check found an error."""
-    print_rows(output, [*map(asdict, checks)], COLUMNS)
+    print_rows(output, checks, COLUMNS)
     results = [each.result for each in checks]
     errors, warnings = results.count("error"), results.count("warning")
     if errors or warnings:

@@ -10,18 +10,9 @@ from quorker.admin import audit, changes, kinds, reads
 from quorker.admin.audit import AuditEntry
 from quorker.admin.bulk import change_matches, waiting_search
 from quorker.admin.changes import DELETE
-from quorker.admin.counts import count_jobs
 from quorker.admin.reads import run
-from quorker.admin.rows import (
-    JobRow,
-    LockRow,
-    QueueRow,
-    StoreLimitsRow,
-    TaskRow,
-    TaskStatsRow,
-    WorkerRow,
-)
-from quorker.admin.search import search_page
+from quorker.admin.rows import QueueView, StoreLimitsRow, WorkerRow
+from quorker.admin.search import count_jobs, search_page
 from quorker.admin.text import age_text, count_text, duration_text, instant_text, lock_end, queue_shares
 from quorker.cli.jobs import EVERYTHING, JOBS
 from quorker.cli.options import ChangeOptions, ClientOptions, PageOptions, client_program
@@ -41,9 +32,10 @@ from quorker.values.checks import checked_option, milliseconds
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.capacity import LEAST_RETENTION
 from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.queries.rows import JobRow, LockRow, TaskRow, TaskStatsRow
 from quorker_core.jobs.queries.search import SAMPLE_MAX
 
-QUEUES: Final = Resource[QueueRow](
+QUEUES: Final = Resource[QueueView](
     kinds.QUEUE,
     {
         "QUEUE": lambda row: row.name,

@@ -18,7 +18,7 @@ from typing import Final
 
 import trio
 
-from quorker.admin.health import findings_of
+from quorker.admin.member_reports import findings_of
 from quorker.cli.check_results import CheckResult, judged
 from quorker.cli.machine_checks import GIB
 from quorker.cli.options import ClientOptions
@@ -94,7 +94,8 @@ async def check_cluster(client: ClientOptions, addresses: Sequence[str]) -> list
 
     async with trio.open_nursery() as nursery:
         for node, address in known.addresses:
-            is_sole = len(known.addresses) == 1  # it may listen where it is not known
+            # A sole member may not know its own address, so the given address is used.
+            is_sole = len(known.addresses) == 1
             nursery.start_soon(probe, node, address or (addresses[0] if is_sole else ""))
     members = [probes[node] for node in sorted(probes)]
     return list(judge_cluster(known, members, is_kubernetes=IN_KUBERNETES in os.environ))
@@ -114,7 +115,8 @@ async def _probe(client: ClientOptions, node: int, address: str) -> Probe:
         return Probe(node, address, why=f"no answer within {ANSWER_SECONDS:g} s", hosts=hosts)
     except QuorkerError as error:
         return Probe(node, address, why=str(error).removesuffix(START_ONE), hosts=hosts)
-    _, ahead_ms, status = min(samples, key=itemgetter(0))  # its clock is the surest
+    # The fastest answer gives the most exact reading of the clock.
+    _, ahead_ms, status = min(samples, key=itemgetter(0))
     usual_ms = median(sample[0] for sample in samples)
     return Probe(
         node, address, status, "", hosts, usual_ms, ahead_ms if status.wall_ms else None, tuple(findings)
@@ -176,7 +178,8 @@ def judge_cluster(known: Status, members: Sequence[Probe], *, is_kubernetes: boo
     if any(status.leader and status.version == VERSION for status in reported.values()):
         yield from _merged("store", _results("store", findings), "it has capacity for new jobs")
         yield from _merged("jobs", _results("jobs", findings), "none is stuck")
-    else:  # no finding may only mean that no member has checked
+    else:
+        # Do not report "ok": findings may be missing only because no member has checked.
         yield from (*_results("store", findings), *_results("jobs", findings))
 
 

@@ -13,13 +13,13 @@ import tomllib
 from collections.abc import Iterable, Mapping
 from dataclasses import fields
 from pathlib import Path
-from typing import Any, Final, cast, get_type_hints
+from typing import Final, cast, get_type_hints
 
 from cyclopts import App as Program
 from cyclopts import ArgumentCollection
 from cyclopts.config import Dict
 
-from quorker.admin.parsing import suggestion
+from quorker.admin.parsing import Json, suggestion
 from quorker.runtime.home import expand_home
 from quorker_core.errors import ConfigurationError
 from quorker_core.text_files import decode_text
@@ -47,7 +47,7 @@ class Table:
     """Sets the options that are in `[name]` of the file, unless the command line or the environment
     has set them."""
 
-    def __init__(self, name: str, options: type[Any]) -> None:
+    def __init__(self, name: str, options: type) -> None:
         self.name = name
         hints = get_type_hints(options, include_extras=True)
         self.keys = ("app", *(_key_of(each.name, hints[each.name]) for each in fields(options)))
@@ -63,15 +63,15 @@ class Table:
             values = {command: values}
         Dict(data=values, source=str(path), allow_unknown=True)(app, commands, arguments)
 
-    def _settings(self, path: Path) -> Mapping[str, Any]:
+    def _settings(self, path: Path) -> Mapping[str, object]:
         """Return the settings of this table. Raises `ConfigurationError` for a misspelt name."""
         document = _read(path)
         _refuse_unknown(path, "table", document, TABLES)
         table = document.get(self.name, {})
         if not isinstance(table, dict):
             raise ConfigurationError(f"{path}: {self.name} must be a table: write [{self.name}]")
-        settings: dict[str, Any] = {}
-        for written, value in cast("dict[str, Any]", table).items():
+        settings: dict[str, object] = {}
+        for written, value in cast("dict[str, object]", table).items():
             key = written.replace("-", "_")
             if key in settings:
                 logger.warning("%s: [%s] sets %s twice: only %s is used", path, self.name, key, written)
@@ -80,7 +80,7 @@ class Table:
         _refuse_unknown(path, f"key in [{self.name}]", settings, known)
         return settings
 
-    def _option_value(self, path: Path, key: str, value: Any) -> Any:
+    def _option_value(self, path: Path, key: str, value: Json) -> object:
         """Return the value as the command line would give it, with paths relative to the file.
 
         Return None for a value of the wrong shape. For a path, raise `ConfigurationError` instead,
@@ -88,7 +88,7 @@ class Table:
         """
         is_table, is_list = isinstance(value, dict), isinstance(value, list)
         is_pairs = is_table and key in PAIRS
-        items: list[Any] = [*value.values()] if is_pairs else value if is_list else [value]
+        items: list[object] = [*value.values()] if is_pairs else value if is_list else [value]
         if value == {} or any(isinstance(each, dict | list) for each in items):
             forms = "a value, a list of values or a table of values" if key in PAIRS else "a value"
             mistake = f"{path}: {key} in [{self.name}] is {value!r}: write {forms}"
@@ -123,7 +123,7 @@ def _file_of(arguments: ArgumentCollection) -> Path | None:
     return expand_home(given[-1].value) if given else _find_file()
 
 
-def _resolve(file: Path, key: str, value: Any) -> Any:
+def _resolve(file: Path, key: str, value: object) -> object:
     if not isinstance(value, str):
         return value
     if key in ADDRESSES:
@@ -131,13 +131,9 @@ def _resolve(file: Path, key: str, value: Any) -> Any:
     return str(expand_home(value, file.parent)) if key in PATHS else value
 
 
-def _key_of(name: str, hint: Any) -> str:
+def _key_of(name: str, hint: object) -> str:
     """Return the key of an option: its name on the command line, with underscores."""
-    written = (
-        [next(iter(each.name)) for each in hint.__metadata__ if each.name]
-        if hasattr(hint, "__metadata__")
-        else []
-    )
+    written: list[str] = [next(iter(each.name)) for each in getattr(hint, "__metadata__", ()) if each.name]
     return written[0].removeprefix("--").replace("-", "_") if written else name
 
 
@@ -157,10 +153,11 @@ def _find_file() -> Path | None:
     except FileNotFoundError:
         return None
     candidates = (each / FILE_NAME for each in (directory, *directory.parents))
-    return next((path for path in candidates if os.path.exists(path)), None)  # Path.exists may raise
+    # Unlike `Path.exists`, `os.path.exists` does not raise for an unreadable directory.
+    return next((path for path in candidates if os.path.exists(path)), None)
 
 
-def _read(path: Path) -> Mapping[str, Any]:
+def _read(path: Path) -> Mapping[str, Json]:
     try:
         return tomllib.loads(decode_text(path.read_bytes()))
     except UnicodeDecodeError as error:

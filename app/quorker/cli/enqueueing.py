@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 import trio
 from cyclopts import Parameter
@@ -116,7 +116,7 @@ async def enqueue(
         print_note(f"did not check that a worker has task {task!r}: --app MODULE:app does")
 
 
-def job_request(task: str, args: list[Any], kwargs: dict[str, Any], job: EnqueueOptions) -> JobRequest:
+def job_request(task: str, args: list[object], kwargs: dict[str, object], job: EnqueueOptions) -> JobRequest:
     options = {
         "queue": job.queue,
         "priority": job.priority,
@@ -182,7 +182,7 @@ def _due_here(new: NewJob) -> int:
 
 
 async def _print_result(connection: Connection, job_id: str, client: ClientOptions, wait: float) -> None:
-    handle: JobHandle[Any] = JobHandle(job_id, ConnectionHost(connection))
+    handle: JobHandle[object] = JobHandle(job_id, ConnectionHost(connection))
     try:
         value = await handle.aresult(wait)
     except QuorkerError as error:

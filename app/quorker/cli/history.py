@@ -14,13 +14,14 @@ from quorker.cli.values import DurationOption, option
 from quorker.client.operations import Operation
 from quorker.values.checks import milliseconds
 from quorker_core.errors import InvalidInput
+from quorker_core.jobs.queries.rows import HistoryStatusRow, RetentionRow
 
 LIMIT_MAX: Final = 10**9
 
 history_program = client_program("history", "Show and limit the finished jobs on disk.")
 
 
-def _fields(found: history.HistoryRow) -> Fields:
+def _fields(found: HistoryStatusRow) -> Fields:
     return {
         "member": found.member,
         "jobs on disk": found.jobs,
@@ -31,7 +32,7 @@ def _fields(found: history.HistoryRow) -> Fields:
     }
 
 
-def _rule_text(rule: history.RetentionRow) -> str:
+def _rule_text(rule: RetentionRow) -> str:
     limits = [f"kept {duration_text(rule.keep_ms)}"] if rule.keep_ms else []
     limits += [f"at most {rule.max_bytes >> 20} MiB"] if rule.max_bytes else []
     return f"{rule.scope} {rule.name}: {', '.join(limits)}"

@@ -12,11 +12,10 @@ import trio
 from cyclopts import Parameter
 
 from quorker.admin import kinds, reads
-from quorker.admin.bulk import change_jobs, found_states
+from quorker.admin.bulk import change_jobs, found_states, keys_of
 from quorker.admin.changes import CANCEL, DELETE, REQUEUE, RESTORE, JobVerb, States
-from quorker.admin.ordered_changes import keys_of
 from quorker.admin.reads import run
-from quorker.admin.rows import JobDetailRow, JobRow, LogLineRow
+from quorker.admin.rows import JobView
 from quorker.admin.search import JobSearch, search_page
 from quorker.admin.search_language import search_of, terms_of, value_of
 from quorker.admin.text import detail_fields, duration_text, instant_text, row_call
@@ -28,6 +27,7 @@ from quorker.cli.resources import Resource, change_and_report, is_confirmed, not
 from quorker.cli.steps import list_steps, requeue_from, signal
 from quorker.cli.values import DurationOption, StateOption, option
 from quorker_core.errors import InvalidInput, QuorkerError
+from quorker_core.jobs.queries.rows import JobRow, LogLineRow
 from quorker_core.jobs.records.lifecycle import ENDED, STATES
 from quorker_transport.clock import wall_ms
 
@@ -74,7 +74,8 @@ class Filters:
 class SearchFilters(Filters):
     """Adds the options that select jobs by arguments, errors and age."""
 
-    state: StateOption = ()  # again: inherited annotations are evaluated with the names of this module
+    # This field is repeated, because inherited annotations are evaluated in this module.
+    state: StateOption = ()
     tag: Annotated[str | None, option("One of the job's tags.")] = None
     tenant: Annotated[str | None, option("Name of the tenant.")] = None
     error: Annotated[str | None, option("Part of the last error's type or message.")] = None
@@ -156,7 +157,7 @@ async def list_jobs(
         print_note(f"more jobs match: continue with --after {rest}")
 
 
-def print_details(found: JobDetailRow) -> None:
+def print_details(found: JobView) -> None:
     print_fields(detail_fields(found))
     if found.blockers:
         print("why it is not running")
@@ -199,7 +200,8 @@ def _line_text(line: LogLineRow) -> str:
 @job_program.command
 async def show(*ids: str, client: ClientOptions = ClientOptions()) -> None:
     """Show everything about jobs: call, why they wait, history, result or error, and log."""
-    await show_each(client, JOBS, ids, partial(reads.job, consistency="linearizable"), print_details)
+    resource: Resource[JobView] = JOBS
+    await show_each(client, resource, ids, partial(reads.job, consistency="linearizable"), print_details)
 
 
 @job_program.command(name="log")

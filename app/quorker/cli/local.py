@@ -55,7 +55,7 @@ async def dev(app: str, *, options: DevOptions = DevOptions()) -> None:
     Data is kept in .quorker/dev-1, or dev-3 for three members. Ctrl-C stops. In production use
     `quorker node`.
     """
-    from quorker.members.dev_server import DevMembers, DevServer  # late: the others do not need it
+    from quorker.members.dev_server import DevMembers, DevServer  # Only this command needs it.
 
     if not 1 <= options.nodes <= NODES_MAX:
         raise InvalidInput(f"--nodes is {options.nodes}: give 1 to {NODES_MAX}")

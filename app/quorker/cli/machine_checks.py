@@ -14,7 +14,7 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Final, cast
 
 from quorker.cli.check_results import CheckResult, judged
 from quorker_core.errors import InvalidInput
@@ -26,8 +26,8 @@ from quorker_transport.network.endpoint import parse_endpoint
 
 WRITES: Final = 200
 WRITE_BYTES: Final = 4096
-FILES_SPARE: Final = 128  # beside the connections that a member accepts
-FILES_MIN: Final = 1_024  # with fewer, a few hundred clients and jobs wait for each other
+FILES_SPARE: Final = 128  # A member needs this many files besides its connections.
+FILES_MIN: Final = 1_024  # With fewer open files, a few hundred clients and jobs must wait for each other.
 GIB: Final = 2**30
 COPY_ON_WRITE: Final = ("btrfs", "zfs", "bcachefs")
 UNSAFE_FILE_SYSTEMS: Final = {
@@ -63,7 +63,7 @@ def check_machine(data: Path, secret: Path | None) -> Iterator[CheckResult]:
     yield from check_authentication(terms)
 
 
-def _member(data: Path) -> tuple[int | None, Mapping[str, Any]]:
+def _member(data: Path) -> tuple[int | None, Mapping[str, object]]:
     """Return the process id of the member that uses a data directory (None if it is not running),
     and the settings with which that member last started."""
     try:
@@ -76,7 +76,7 @@ def _member(data: Path) -> tuple[int | None, Mapping[str, Any]]:
         terms = json.loads(line)
     except ValueError:
         terms = {}
-    return process, cast("Mapping[str, Any]", terms) if isinstance(terms, dict) else {}
+    return process, cast("Mapping[str, object]", terms) if isinstance(terms, dict) else {}
 
 
 def sync_times(directory: Path) -> list[float]:
@@ -85,7 +85,8 @@ def sync_times(directory: Path) -> list[float]:
     seconds: list[float] = []
     with tempfile.TemporaryFile(dir=directory) as file:
         number, block = file.fileno(), bytes(WRITE_BYTES)
-        os.pwrite(number, bytes(WRITES * WRITE_BYTES), 0)  # as a member reserves the space of its log
+        # Write the space in advance, as a member does for its log.
+        os.pwrite(number, bytes(WRITES * WRITE_BYTES), 0)
         os.fsync(number)
         for place in range(WRITES):
             began = time.perf_counter()
@@ -189,7 +190,7 @@ def check_secret(path: Path) -> CheckResult:
     return CheckResult("ok", "secret", f"{path} is private")
 
 
-def check_authentication(terms: Mapping[str, Any]) -> Iterator[CheckResult]:
+def check_authentication(terms: Mapping[str, object]) -> Iterator[CheckResult]:
     """Report an error if the member was last started open to everyone."""
     if not terms.get("insecure_no_auth") or terms.get("secret") or terms.get("tls"):
         return

@@ -118,7 +118,8 @@ async def _change(change: MemberChange, client: ClientOptions, wait: float = 0.0
     try:
         async with client.connect(writes=True) as connection:
             await change_member(connection, client.actor, change)
-            if change.action is not Action.REMOVE:  # the removed one may be the member that we ask
+            # A removed member may be the one that this command is connected to.
+            if change.action is not Action.REMOVE:
                 row = await read_back(
                     f"member {node} is {done}", lambda: _row_of(connection, node, wait), wait
                 )

@@ -132,7 +132,7 @@ class ClientOptions:
             observer=not writes,
             no_listener_seconds=DESERTED_SECONDS if self.timeout is None else math.inf,
             wait=wait,
-            warns=wait,  # else `keep_connecting` does
+            warns=wait,  # Without `wait`, `keep_connecting` prints the warning.
         )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from time import monotonic
-from typing import Any, Literal, TypeAlias, TypeVar
+from typing import Literal, TypeAlias, TypeVar
 
 from quorker.admin.text import json_text
 from quorker.values.printable import printable
@@ -13,7 +13,7 @@ from quorker_core.errors import abridged
 
 Format: TypeAlias = Literal["table", "json", "jsonl"]
 T = TypeVar("T")
-Fields: TypeAlias = Mapping[str, Any]
+Fields: TypeAlias = Mapping[str, object]
 Columns: TypeAlias = Mapping[str, Callable[[T], object]]
 """The headings of a table, each with the function that makes its cell from a row."""
 

@@ -6,7 +6,7 @@ import logging
 import os
 import sys
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final, Literal, cast
+from typing import TYPE_CHECKING, Final, Literal, cast
 
 from cyclopts import App as Program
 from cyclopts import CycloptsError, Group, Parameter
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from rich.console import Console, ConsoleOptions
 
 OTHER: Final = "Other"
-EXIT_PIPE: Final = 141  # as a shell shows a program that SIGPIPE ended
+EXIT_PIPE: Final = 141  # A shell reports this code for a program that SIGPIPE has ended.
 
 
 def default_text(value: object) -> str | None:
@@ -42,7 +42,7 @@ def default_text(value: object) -> str | None:
 def _print_commands(console: Console, options: ConsoleOptions, panel: HelpPanel) -> None:
     """Print the list of commands in the help, under the headings of `COMMANDS`."""
     from cyclopts.help import DefaultFormatter
-    from rich.console import Group as Lines  # late: only the help needs rich
+    from rich.console import Group as Lines  # Only the help needs this slow import.
     from rich.panel import Panel
     from rich.table import Column, Table
 
@@ -195,14 +195,13 @@ def run(arguments: Sequence[str]) -> int:
         from quorker.telemetry.task_logging import FORMAT
 
         logging.basicConfig(format=FORMAT, level=logging.WARNING)
-    stdout: Any = sys.stdout
-    if hasattr(stdout, "reconfigure"):
-        stdout.reconfigure(errors="backslashreplace")  # an ASCII locale must not end a command
+    if reconfigure := getattr(sys.stdout, "reconfigure", None):
+        reconfigure(errors="backslashreplace")  # An ASCII locale must not end a command.
     arguments = [each.encode(errors="surrogateescape").decode(errors="surrogateescape") for each in arguments]
     return exit_code_of(lambda: program(arguments, exit_on_error=False, print_error=False, backend="trio"))
 
 
-def exit_code_of(act: Callable[[], Any]) -> int:
+def exit_code_of(act: Callable[[], object]) -> int:
     """Run a command and return its exit code. An expected error becomes one line on stderr, and any
     other exception is raised again."""
     try:
@@ -225,7 +224,7 @@ def failure_code(raised: BaseException) -> int | None:
 
     from quorker.values.failure import sole_member
 
-    error = sole_member(raised)  # nurseries wrap errors, also Ctrl-C
+    error = sole_member(raised)  # Nurseries wrap errors in groups, including Ctrl-C.
     match error:
         case KeyboardInterrupt():
             return EXIT_INTERRUPTED
@@ -233,7 +232,8 @@ def failure_code(raised: BaseException) -> int | None:
             return _fail(str(error), error.exit_code)
         case trio.TooSlowError():
             return _fail("no answer in time", EXIT_TIMEOUT)
-        case BrokenPipeError() | SystemExit(__context__=BrokenPipeError()):  # the latter: in a help page
+        # While the help is printed, a broken pipe arrives as `SystemExit`.
+        case BrokenPipeError() | SystemExit(__context__=BrokenPipeError()):
             return _end_of_pipe()
         case OSError():
             return _fail(str(error), EXIT_REFUSED)

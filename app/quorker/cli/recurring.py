@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Sequence
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
 from operator import itemgetter
@@ -12,11 +13,9 @@ from typing import Annotated, Final
 from cyclopts import Parameter
 
 from quorker.admin import changes, kinds, reads
-from quorker.admin.counts import count_jobs
 from quorker.admin.declared_schedules import vanished
 from quorker.admin.reads import run
-from quorker.admin.rows import RecurringRow
-from quorker.admin.search import JobSearch
+from quorker.admin.search import JobSearch, count_jobs
 from quorker.admin.text import (
     call_text,
     count_text,
@@ -29,7 +28,7 @@ from quorker.admin.text import (
 )
 from quorker.application import load_app
 from quorker.cli.options import AppOption, ChangeOptions, ClientOptions, client_program
-from quorker.cli.output import Columns, Fields, print_fields, print_note, print_rows
+from quorker.cli.output import Columns, print_fields, print_note, print_rows
 from quorker.cli.resources import (
     Names,
     Resource,
@@ -45,10 +44,11 @@ from quorker.cli.values import option
 from quorker.client.operations import Operation
 from quorker.errors import RecurringNotFound
 from quorker.records import Page
-from quorker.recurring import read_timing
+from quorker.recurring import coming_slots, managing_app, read_timing
 from quorker.values.checks import checked_option
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.queries.rows import RecurringRow
 from quorker_core.jobs.records.lifecycle import ENQUEUED, SCHEDULED
 from quorker_core.jobs.schedules.cron import mistakes, slots, zone_of
 from quorker_transport.clock import wall_ms
@@ -110,7 +110,7 @@ async def show(*ids: str, client: ClientOptions = ClientOptions()) -> None:
 
 
 def _print_one(row: RecurringRow) -> None:
-    manager = row.manager
+    manager = managing_app(row)
     print_fields(
         {
             "recurring": row.id,
@@ -167,18 +167,20 @@ async def show_next(
     else:
         found = await _slots_of_stored(recurring_id, limit, client)
     now_wt = wall_ms()
-    rows = [
-        {"id": recurring_id, "slot": _slot_text(slot), "slot_wt": round(slot.timestamp() * 1000)}
-        for slot in found
-    ]
-    columns: Columns[Fields] = {
-        "SLOT": itemgetter("slot"),
-        "UTC": lambda each: _slot_text(
-            datetime.fromtimestamp(each["slot_wt"] / 1000, UTC).replace(tzinfo=None)
-        ),
-        "IN": lambda each: duration_text(max(0, each["slot_wt"] - now_wt)),
+    rows = [_Slot(recurring_id, _slot_text(slot), round(slot.timestamp() * 1000)) for slot in found]
+    columns: Columns[_Slot] = {
+        "SLOT": lambda each: each.slot,
+        "UTC": lambda each: _slot_text(datetime.fromtimestamp(each.slot_wt / 1000, UTC).replace(tzinfo=None)),
+        "IN": lambda each: duration_text(max(0, each.slot_wt - now_wt)),
     }
     print_rows(client.output, rows, columns)
+
+
+@dataclass(frozen=True, slots=True)
+class _Slot:
+    id: str | None
+    slot: str
+    slot_wt: int
 
 
 def _slots_of_expression(cron: str | None, tz: str | None, count: int) -> list[datetime]:
@@ -192,7 +194,7 @@ def _slots_of_expression(cron: str | None, tz: str | None, count: int) -> list[d
 async def _slots_of_stored(recurring_id: str, count: int, client: ClientOptions) -> list[datetime]:
     kinds.RECURRING.checked([recurring_id])
     row = await read(client, reads.recurring_job(recurring_id))
-    if found := row.next_slots(count, wall_ms()):
+    if found := coming_slots(row, count, wall_ms()):
         return found
     why = f"has an error: {row.error}" if row.error else "is paused"
     if not row.error and not row.paused:
@@ -261,7 +263,7 @@ async def prune(*, app: AppOption = None, client: ChangeOptions = ChangeOptions(
         raise InvalidInput("give --app MODULE:app, or set QUORKER_APP")
     loaded = load_app(app)
     found = await read(client, _read_current())
-    gone = vanished([dict(row.reply) for row in found], loaded)
+    gone = vanished(found, loaded)
     rows = [row for row in found if row.id in gone]
     if is_confirmed(client, RECURRING, "remove", rows):
         await _remove(client, [row.id for row in rows])
@@ -279,7 +281,8 @@ async def _report_waiting_jobs(client: ClientOptions, tasks: set[str]) -> None:
         return
     async with client.connect() as connection:
         counts = {task: await _count_waiting(connection, task) for task in sorted(tasks)}
-    report = print if client.output == "table" else print_note  # keeps JSON output valid
+    # Notes go to stderr, so that JSON output stays valid.
+    report = print if client.output == "table" else print_note
     for task, count in counts.items():
         if count:
             report(

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from functools import partial
-from typing import Annotated, Any, Final, Generic, TypeAlias, TypeVar
+from typing import Annotated, Final, Generic, TypeAlias, TypeVar
 
 import trio
 from cyclopts import App as Program
@@ -30,6 +30,7 @@ from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_transport.connection import Connection
 
 T = TypeVar("T")
+T_contra = TypeVar("T_contra", contravariant=True)
 Read: TypeAlias = Callable[[int | None, str], Operation[Page[T]]]
 
 PREVIEW_ROWS: Final = 20
@@ -37,17 +38,17 @@ READ_BACK_SECONDS: Final = 2.0
 
 
 @dataclass(frozen=True)
-class Resource(Generic[T]):
+class Resource(Generic[T_contra]):
     """Pairs a kind of object, such as jobs or queues, with the columns of its table. The first
     column is the object's name."""
 
     kind: Kind
-    columns: Columns[T]
+    columns: Columns[T_contra]
 
-    def name_of(self, row: T) -> str:
+    def name_of(self, row: T_contra) -> str:
         return str(next(iter(self.columns.values()))(row))
 
-    def print(self, rows: Sequence[T], output: Format) -> None:
+    def print(self, rows: Sequence[T_contra], output: Format) -> None:
         print_rows(output, rows, self.columns)
 
 
@@ -105,7 +106,7 @@ def add_list_command(program: Program, name: str, read_page: Read[T], columns: C
 
 async def show_each(
     client: ClientOptions,
-    resource: Resource[Any],
+    resource: Resource[T],
     ids: Sequence[str],
     read_one: Callable[[str], Operation[T]],
     print_one: Callable[[T], None],

@@ -7,13 +7,14 @@ from typing import Annotated, Final, TypeAlias
 from quorker.admin import reads, rules
 from quorker.admin.kinds import Kind
 from quorker.admin.reads import run
-from quorker.admin.rows import LimitRow
-from quorker.admin.rules import HeldKeyRow, RuleRow, TenantRow
+from quorker.admin.rows import LimitView
+from quorker.admin.rules import RuleView, TenantView
 from quorker.admin.text import age_text, duration_text
 from quorker.cli.options import ClientOptions, client_program
 from quorker.cli.output import Columns, print_note, print_one, print_result
 from quorker.cli.resources import add_list_command, read, read_back
 from quorker.cli.values import option
+from quorker_core.jobs.queries.rows import HeldKeyRow
 
 TenantName: TypeAlias = Annotated[str, option("Name of the tenant, or '*' for the defaults of all tenants.")]
 LimitName: TypeAlias = Annotated[
@@ -48,7 +49,7 @@ def _or_dash(value: object) -> object:
 
 # Tenants ----------------------------------------------------------------------------------------
 
-TENANT_COLUMNS: Final[Columns[TenantRow]] = {
+TENANT_COLUMNS: Final[Columns[TenantView]] = {
     "TENANT": lambda row: row.name,
     "WAITING": lambda row: row.waiting,
     "RUNNING": lambda row: row.running,
@@ -100,19 +101,19 @@ async def reset_tenant(name: TenantName, /, *, client: ClientOptions = ClientOpt
 # Limits -----------------------------------------------------------------------------------------
 
 
-def _next_start(row: LimitRow) -> str:
+def _next_start(row: LimitView) -> str:
     if row.paused or row.held_by:
         return "paused" if row.paused else f"held by {row.held_by}"
     return f"in {duration_text(row.next_start_in_ms)}" if row.next_start_in_ms else "now"
 
 
-LIMIT_COLUMNS: Final[Columns[LimitRow]] = {
+LIMIT_COLUMNS: Final[Columns[LimitView]] = {
     "KEY": lambda row: row.key,
     "RUNNING": lambda row: row.holders,
     "WAITING": lambda row: row.waiting,
     "NEXT START": _next_start,
 }
-RULE_COLUMNS: Final[Columns[RuleRow]] = {
+RULE_COLUMNS: Final[Columns[RuleView]] = {
     "NAME": lambda row: row.name,
     "CONCURRENCY": lambda row: _or_dash(row.concurrency),
     "RATE": lambda row: _or_dash(row.rate),

@@ -52,7 +52,7 @@ async def serve(run: Callable[[list[OpenConnection]], Awaitable[None]]) -> None:
 def _exit_code(error: BaseException) -> int:
     """Report an error that nothing else reports, and return its exit code."""
     code = failure_code(error)
-    if code is None:  # a bug
+    if code is None:  # An error without an exit code is a bug.
         traceback.print_exception(error)
         return EXIT_REFUSED
     return code

@@ -8,9 +8,9 @@ from dataclasses import asdict
 from typing import Final
 
 from quorker.admin import reads
-from quorker.admin.health import read_findings
+from quorker.admin.member_reports import read_findings
 from quorker.admin.reads import run
-from quorker.admin.rows import QueueRow
+from quorker.admin.rows import QueueView
 from quorker.admin.text import age_text
 from quorker.cli.options import ClientOptions, client_program
 from quorker.cli.output import (
@@ -58,7 +58,7 @@ async def status(*, client: ClientOptions = ClientOptions()) -> int:
         document = {
             "member": asdict(found),
             "jobs": counts,
-            "queues": [row.reply for row in queues],
+            "queues": [dict(row) for row in queues],
             "untaken_tasks": untaken,
             "stored_jobs": {name: stored.get(name.capitalize(), 0) for name in COUNTS_SHOWN},
             "findings": [asdict(each) for each in findings],
@@ -106,7 +106,7 @@ def _spare_voters(found: Status, findings: Sequence[Finding]) -> int:
 
 
 def print_status(
-    found: Status, stored: Mapping[str, int], queues: Sequence[QueueRow], findings: Sequence[Finding]
+    found: Status, stored: Mapping[str, int], queues: Sequence[QueueView], findings: Sequence[Finding]
 ) -> None:
     age_ms, spare = found.leader_contact_age_ms, _spare_voters(found, findings)
     rejoining = (

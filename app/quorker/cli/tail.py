@@ -10,7 +10,6 @@ from typing import Annotated, Final
 import trio
 
 from quorker.admin.events import JobChanges
-from quorker.admin.rows import JobRow
 from quorker.admin.text import instant_text, row_call
 from quorker.cli.jobs import Filters
 from quorker.cli.options import ClientOptions, client_program
@@ -18,6 +17,7 @@ from quorker.cli.output import Format, print_note, print_result
 from quorker.cli.resources import note_staleness
 from quorker.cli.values import AS_DURATION, option
 from quorker_core.errors import InvalidInput
+from quorker_core.jobs.queries.rows import JobRow
 from quorker_core.jobs.records.lifecycle import STATES
 from quorker_transport.connection import Connection
 
@@ -41,8 +41,8 @@ async def tail(
     A job that changes several times between two queries appears once, in its last state: `quorker
     job show` prints its history. -o json prints one document a line, like jsonl.
     """
-    which.search(now_wt=0)  # refuses wrong filters before connecting
-    if not INTERVAL_MIN <= interval <= INTERVAL_MAX:  # also false for nan
+    which.search(now_wt=0)  # Refuse wrong filters before connecting.
+    if not INTERVAL_MIN <= interval <= INTERVAL_MAX:  # This also refuses nan.
         raise InvalidInput(f"--interval is {interval:g}: give {INTERVAL_MIN:g} to {INTERVAL_MAX:g} seconds")
     if limit is not None and limit < 1:
         raise InvalidInput(f"--limit is {limit}: give at least 1")

@@ -20,19 +20,20 @@ from quorker.admin.parsing import argument, exact_json
 from quorker.cli.output import print_note
 from quorker.values.conversion import is_convertible
 from quorker.values.hints import UNIONS, is_object, item_types, positional
+from quorker.values.payload import UserValue
 from quorker_core.errors import InvalidInput, abridged
 
 _CONSTANTS: Final = {"True": True, "False": False, "None": None}
 _BROKEN_JSON: Final = re.compile(r'\s*[\[{]+\s*"')
-_SCALARS: Final[Mapping[Any, tuple[type, ...]]] = {
+_SCALARS: Final[Mapping[object, tuple[type, ...]]] = {
     **{kind: (kind,) for kind in (bool, int, str, bytes, NoneType)},
     float: (float, int),
 }
 
 
 def read_call(
-    words: Sequence[str], keywords: Sequence[str], function: Callable[..., Any] | None
-) -> tuple[list[Any], dict[str, Any]]:
+    words: Sequence[str], keywords: Sequence[str], function: Callable[..., object] | None
+) -> tuple[list[object], dict[str, object]]:
     """Parse command line words into a task's positional and keyword arguments. `function` is the
     task's function, or None if the app was not loaded. Raises `InvalidInput`."""
     named = _split_keywords(keywords)
@@ -41,7 +42,7 @@ def read_call(
     rest, others = by_kind.get(inspect.Parameter.VAR_POSITIONAL), by_kind.get(inspect.Parameter.VAR_KEYWORD)
     by_index = dict(enumerate(positional(signature)))
 
-    def read(word: str, parameter: inspect.Parameter | None, name: str) -> Any:
+    def read(word: str, parameter: inspect.Parameter | None, name: str) -> object:
         wanted = Any if function is None or parameter is None else _annotation_of(parameter, function)
         try:
             return _read_word(word, wanted, name)
@@ -71,7 +72,7 @@ def _split_keywords(texts: Sequence[str]) -> dict[str, str]:
     return found
 
 
-def _annotation_of(parameter: inspect.Parameter, function: Callable[..., Any]) -> Any:
+def _annotation_of(parameter: inspect.Parameter, function: Callable[..., object]) -> object:
     """Return the resolved annotation of one parameter. Each is resolved alone, because another may
     name a type that only type checkers import."""
     if parameter.annotation is parameter.empty:
@@ -84,7 +85,7 @@ def _annotation_of(parameter: inspect.Parameter, function: Callable[..., Any]) -
         return Any
 
 
-def _read_word(word: str, wanted: Any, name: str) -> Any:
+def _read_word(word: str, wanted: object, name: str) -> object:
     """Return the reading that fits the annotation. Raises `InvalidInput` if there is a doubt."""
     is_text = _fits(word, wanted)
     if is_text and any(map(is_object, _options(wanted))) and str not in _options(wanted):
@@ -92,7 +93,7 @@ def _read_word(word: str, wanted: Any, name: str) -> Any:
     try:
         value = exact_json(word)
     except InvalidInput as error:
-        if any(option not in (str, NoneType) for option in _options(wanted)):
+        if any(option is not str and option is not NoneType for option in _options(wanted)):
             raise InvalidInput(f"argument {name}: {error}") from None
     except RecursionError:
         raise InvalidInput(f"argument {name}: {word[:20]!r}... is nested too deeply for JSON") from None
@@ -115,10 +116,10 @@ def _read_word(word: str, wanted: Any, name: str) -> Any:
     )
 
 
-def _refuse_almost_json(word: str, wanted: Any, name: str) -> None:
+def _refuse_almost_json(word: str, wanted: object, name: str) -> None:
     """Raise `InvalidInput` for text that was most likely meant to be another value."""
     try:
-        meant: Any = _CONSTANTS[word] if word in _CONSTANTS else _python_container(word)
+        meant: object = _CONSTANTS[word] if word in _CONSTANTS else _python_container(word)
     except (ValueError, TypeError, SyntaxError, RecursionError, MemoryError):
         if not _BROKEN_JSON.match(word):
             return
@@ -130,30 +131,31 @@ def _refuse_almost_json(word: str, wanted: Any, name: str) -> None:
         )
 
 
-def _python_container(word: str) -> Any:
+def _python_container(word: str) -> object:
     if not word.startswith(("[", "{")):
         raise ValueError(word)
     return ast.literal_eval(word)
 
 
-def _options(wanted: Any) -> list[Any]:
+def _options(wanted: object) -> list[object]:
     """Return the types that an annotation allows. Unions are flattened, and `Annotated`, `NewType`
     and type aliases are unwrapped."""
     if get_origin(wanted) in UNIONS:
         return [option for part in get_args(wanted) for option in _options(part)]
     if get_origin(wanted) is Annotated:
         return _options(get_args(wanted)[0])
-    inner = getattr(wanted, "__supertype__", None) or getattr(wanted, "__value__", None)  # NewType, `type`
+    # These attributes unwrap a `NewType` and an alias of the `type` statement.
+    inner = getattr(wanted, "__supertype__", None) or getattr(wanted, "__value__", None)
     return _options(inner) if inner is not None else [NoneType if wanted is None else wanted]
 
 
-def _fits(value: Any, wanted: Any) -> bool:
+def _fits(value: object, wanted: object) -> bool:
     return any(_fits_option(value, option) for option in _options(wanted))
 
 
-def _fits_option(value: Any, wanted: Any) -> bool:
+def _fits_option(value: UserValue, wanted: object) -> bool:
     """Return whether a primitive value has this type. An unknown type accepts every value."""
-    kind: Any = get_origin(wanted) or wanted
+    kind: object = get_origin(wanted) or wanted
     parts, given = get_args(wanted), value.__class__
     if kind is Literal:
         return any(given is type(part) and value == part for part in parts)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 import trio
 
@@ -27,7 +27,7 @@ upgrade_program = client_program(
 )
 
 
-def _document(found: Status) -> dict[str, Any]:
+def _document(found: Status) -> dict[str, object]:
     known = dict(found.supports)
     return {
         "level": found.level,

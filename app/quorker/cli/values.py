@@ -51,7 +51,7 @@ def duration(kind: object, tokens: Sequence[Token]) -> Duration:
         raise InvalidInput(
             f"the duration {tokens[0].value[:20]}... is too long: write at most {DURATION_DIGITS_MAX} digits"
         )
-    if not seconds >= 0:  # also true for nan
+    if not seconds >= 0:  # This also refuses nan.
         raise _no_duration(tokens[0].value)
     return seconds
 
@@ -83,7 +83,7 @@ def instant(kind: object, tokens: Sequence[Token]) -> datetime:
 def waiting_time(given: float, option: str, lowest: float = 0.0) -> float:
     """Return the seconds that a command may wait. Raises `InvalidInput` if they are out of
     range."""
-    if not lowest <= given <= WAIT_SECONDS_MAX:  # also false for nan
+    if not lowest <= given <= WAIT_SECONDS_MAX:  # This also refuses nan.
         raise InvalidInput(f"{option} is {given}: give {lowest:g} to {WAIT_SECONDS_MAX:.0f} seconds")
     return given
 

@@ -161,7 +161,7 @@ async def _run_worker(app: App, options: WorkerOptions, opened: list[OpenConnect
         nursery.start_soon(_print_when_connected, cast("Client", connection.connection), cluster, ready)
         if options.exit_when_empty:
             nursery.start_soon(_stop_when_empty, connection, plan.queues or app.task_queues, stop)
-        notify_ready()  # not when it is connected: members may start later
+        notify_ready()  # Report the start before connecting, because the members may start later.
         await stop.wait()
         nursery.cancel_scope.cancel()
         report_waiting(connection, options.shutdown_timeout)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from typing import Final
 from urllib.parse import quote
 
 from quorker.client.gateway import QueryRequest
@@ -15,7 +15,7 @@ from quorker.client.operations import Operation
 from quorker.records import Blocker, instant
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
-from quorker_core.jobs.queries.rows import BlockerRow
+from quorker_core.jobs.queries.rows import BlockerRow, JobDetailRow, StateRow
 from quorker_core.jobs.records.lifecycle import AWAITING, FAILURES, QUARANTINED, WAITING
 
 _QUEUE: Final = "/queues?name={subject}"
@@ -135,43 +135,42 @@ _AFTER_FAILURE: Final = {
 _AWAITED: Final = {"success": "the success", "failure": "the failure", "deleted": "the deletion"}
 
 
-def read_blockers(job: Mapping[str, Any]) -> Operation[list[Blocker]]:
-    """Return what keeps a job from running. `job` is a reply to the query `job_details`."""
-    if job["state"] not in (*WAITING, QUARANTINED, None):
+def read_blockers(job: JobDetailRow) -> Operation[list[Blocker]]:
+    """Return what keeps a job from running."""
+    if job.state not in (*WAITING, QUARANTINED, None):
         return []
     try:
-        rows = yield QueryRequest("job_blockers", {"job_id": job["id"]})
+        rows = yield QueryRequest("job_blockers", {"job_id": job.id})
     except (InvalidInput, Rejected):  # Members before 0.4.0 do not know the query.
-        return [_in_words(job, each) for each in _seen_in_details(job)] or [_unknown(job)]
+        first = (yield QueryRequest("state", {"job_id": job.behind})) if job.behind else None
+        seen = _seen_in_details(job, StateRow.of(first).name if first else "")
+        return [_in_words(job, each) for each in seen] or [_unknown(job)]
     facts = map(BlockerRow.of, rows or ())
     return [_in_words(job, each) if each.code in _TEXTS else _unknown(job) for each in facts]
 
 
-def _seen_in_details(job: Mapping[str, Any]) -> Iterator[BlockerRow]:
-    """Yield the blockers that the details of a job state outright."""
-    parent = job["parent"]
-    if job["state"] == QUARANTINED:
+def _seen_in_details(job: JobDetailRow, state_of_first: str) -> Iterator[BlockerRow]:
+    """Yield the blockers that the details of a job state outright. `state_of_first` is the state of
+    the first job of its ordered key."""
+    parent = job.parent
+    if job.state == QUARANTINED:
         yield BlockerRow(code="quarantined")
-    if job["due_wt"]:
+    if job.due_wt:
+        yield BlockerRow(code="retry" if job.failures else "delay", number=job.failures, until_wt=job.due_wt)
+    if job.state == AWAITING and parent and BATCH_REFERENCE not in parent.id:
         yield BlockerRow(
-            code="retry" if job["failures"] else "delay", number=job["failures"], until_wt=job["due_wt"]
+            code="parent", subject=parent.id, state=parent.state or "", detail=str(job.data.get("on"))
         )
-    if job["state"] == AWAITING and parent and BATCH_REFERENCE not in parent["id"]:
-        yield BlockerRow(
-            code="parent", subject=parent["id"], state=parent["state"] or "", detail=job["data"].get("on", "")
-        )
-    if job.get("behind"):
-        yield BlockerRow(
-            code="ordered", subject=job["behind"], state="unfinished or failed", detail=job["limit_key"]
-        )
+    if job.behind:
+        yield BlockerRow(code="ordered", subject=job.behind, state=state_of_first, detail=job.limit_key)
 
 
-def _unknown(job: Mapping[str, Any]) -> Blocker:
+def _unknown(job: JobDetailRow) -> Blocker:
     summary, remedy, link = _TEXTS["unknown"]
-    return Blocker("unknown", "", summary, remedy, link.format(queue=quote(job["queue"], safe="")), None)
+    return Blocker("unknown", "", summary, remedy, link.format(queue=quote(job.queue, safe="")), 0)
 
 
-def _in_words(job: Mapping[str, Any], facts: BlockerRow) -> Blocker:
+def _in_words(job: JobDetailRow, facts: BlockerRow) -> Blocker:
     summary, remedy, link = _TEXTS[facts.code]
     subject, until = facts.subject.removeprefix(BATCH_REFERENCE), instant(facts.until_wt)
     is_batch = facts.code == "batch" or (facts.code == "child" and subject != facts.subject)
@@ -184,7 +183,7 @@ def _in_words(job: Mapping[str, Any], facts: BlockerRow) -> Blocker:
             "detail": facts.detail,
             "number": facts.number,
             "limit": facts.limit,
-            "task": job["task"],
+            "task": job.task,
             "state": facts.state or "no longer stored",
             "child": f"{'batch' if is_batch else 'job'} {subject}",
             "awaited": _AWAITED.get(facts.detail, "the end"),
@@ -195,7 +194,7 @@ def _in_words(job: Mapping[str, Any], facts: BlockerRow) -> Blocker:
         }
     )
     remedy = remedy.format(
-        job=job["id"], subject=shlex.quote(subject), paused=shlex.quote(facts.detail), higher=facts.limit + 1
+        job=job.id, subject=shlex.quote(subject), paused=shlex.quote(facts.detail), higher=facts.limit + 1
     )
     link = ("/batches/{subject}" if is_batch else link).format(subject=quote(subject, safe=""))
-    return Blocker(facts.code, subject, summary, remedy, link, until)
+    return Blocker(facts.code, subject, summary, remedy, link, facts.until_wt)

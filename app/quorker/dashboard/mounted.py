@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from functools import partial
 from inspect import isawaitable
-from typing import Any, Final, Literal, TypeAlias
+from typing import Final, Literal, TypeAlias, TypeVar
 
 from anyio.from_thread import BlockingPortal
 from starlette.authentication import BaseUser
@@ -27,6 +27,7 @@ from quorker.errors import NotConnected
 from quorker_core.errors import InvalidInput
 
 Role: TypeAlias = Literal["read", "act", "administer"]
+T = TypeVar("T")
 Allowed: TypeAlias = Role | tuple[Role, str] | None
 """An `allow` function returns a role, a pair of role and user name, or None to refuse the
 request."""
@@ -99,7 +100,7 @@ class Sites:
         return site
 
 
-async def _call(portal: BlockingPortal, function: Callable[..., Awaitable[Any]], *args: object) -> Any:
+async def _call(portal: BlockingPortal, function: Callable[..., Awaitable[T]], *args: object) -> T:
     """Call a function of the web server from the event loop of the connection."""
     future = portal.start_task_soon(function, *args)
     try:

@@ -20,8 +20,8 @@ from quorker_transport.connection import Connection
 from quorker_transport.network.endpoint import Endpoint
 from quorker_transport.network.sockets import open_tcp
 
-GRACE_SECONDS: Final = 0.5  # an open page asks again anyway
-IDLE_SECONDS: Final = 5.0  # also for the headers of a request to arrive
+GRACE_SECONDS: Final = 0.5  # Stopping need not wait long, because an open page repeats its request.
+IDLE_SECONDS: Final = 5.0  # This also limits the time for the headers of a request.
 
 
 def check_listen(

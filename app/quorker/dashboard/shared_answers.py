@@ -16,9 +16,10 @@ LIVE: Final = "x-live"
 """`live.js` sends this header when it refreshes a page. In the response, the header has the seconds
 until the next refresh. Requests without it are never cached, so users see at once what a button
 did."""
-PAUSE_SECONDS: Final = 2.0  # of a page between two updates, if few are open
-UPDATES_PER_SECOND: Final = 20  # of all open pages together, so that they cannot slow down the jobs
-FRESH_SHARE: Final = 0.5  # of the pause for which an answer is shared
+PAUSE_SECONDS: Final = 2.0  # A page waits this long between updates, if few pages are open.
+# This limit is for all open pages together, so that they cannot slow down the jobs.
+UPDATES_PER_SECOND: Final = 20
+FRESH_SHARE: Final = 0.5  # An answer is shared for this part of the pause.
 Key: TypeAlias = tuple[object, ...]
 
 

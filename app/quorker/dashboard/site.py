@@ -20,7 +20,6 @@ from quorker.dashboard.pages import (
     backups,
     batches,
     faults,
-    history,
     job_changes,
     jobs,
     logs,
@@ -43,15 +42,14 @@ from quorker_transport.connection import Connection
 ROUTES: Final = (
     *overview.ROUTES,
     *jobs.ROUTES,
-    *steps.ROUTES,  # before job_changes, which takes any action
+    *steps.ROUTES,  # These come first, because `job_changes` matches any action.
     *job_changes.ROUTES,
     *recurring.ROUTES,
     *batches.ROUTES,
     *workers.ROUTES,
     *rules.ROUTES,
     *store.ROUTES,
-    *history.ROUTES,
-    *backups.ROUTES,  # before members, which takes any step
+    *backups.ROUTES,  # These come first, because `members` matches any step.
     *members.ROUTES,
     *faults.ROUTES,
     *logs.ROUTES,

@@ -10,16 +10,15 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 import trio
 
 from quorker.admin import reads
 from quorker.admin.activity import Activity, Window
-from quorker.admin.counts import JobCounts, count_jobs
-from quorker.admin.health import ANSWER_SECONDS, read_findings
-from quorker.admin.member_reports import Report, read_reports
-from quorker.admin.rows import QueueRow, TaskStatsRow
+from quorker.admin.member_reports import ANSWER_SECONDS, Report, read_findings, read_reports
+from quorker.admin.rows import QueueView
+from quorker.admin.search import JobCounts, count_jobs
 from quorker.admin.search_language import current_moment, current_search
 from quorker.client.gateway import OpensClients, QueryRequest, Request, Submit
 from quorker.client.operations import ConnectionHost, Operation, run_operation, run_operation_sync
@@ -27,6 +26,8 @@ from quorker.dashboard.pages.quorum import quorum_of
 from quorker.records import Page
 from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, EnqueueUnique
+from quorker_core.jobs.commands.outcome import Value
+from quorker_core.jobs.queries.rows import TaskStatsRow
 from quorker_core.member.findings import NO_LEADER, Finding
 from quorker_transport.connection import Connection, Status
 from quorker_transport.member.health import status_findings
@@ -92,12 +93,12 @@ def _gives_up_early(request: Request) -> bool:
 class _Gateway(ConnectionHost):
     """Performs the requests of an operation, which may run in a thread."""
 
-    async def request(self, request: Request) -> Any:
+    async def request(self, request: Request) -> Value:
         if _gives_up_early(request):
             await _require_majority(self.connection)
         return await super().request(request)
 
-    def request_blocking(self, request: Any) -> Any:
+    def request_blocking(self, request: Request) -> Value:
         return trio.from_thread.run(self.request, request)
 
 
@@ -116,7 +117,7 @@ class Sources:
         self.findings = Cache[None, list[Finding]](
             lambda _: read_findings(connection, clients), FRESH_SECONDS
         )
-        self.queues = Cache[None, Page[QueueRow]](lambda _: self.run(reads.queues()), COUNTS_FRESH_SECONDS)
+        self.queues = Cache[None, Page[QueueView]](lambda _: self.run(reads.queues()), COUNTS_FRESH_SECONDS)
         self.internal_locks = Cache(self._count_internal_locks, FRESH_SECONDS)
         self.activity = Cache(self._update_activity, FRESH_SECONDS)
         self.counts = Cache(self._count, COUNTS_FRESH_SECONDS)
@@ -176,7 +177,7 @@ class Sources:
 
     async def _count_internal_locks(self, _: None) -> int:
         """Count the internal locks among the oldest ones. Apps take them when they start."""
-        return sum(row.is_internal for row in await self.run(reads.locks(LOCKS_EXAMINED)))
+        return sum(map(reads.is_internal, await self.run(reads.locks(LOCKS_EXAMINED))))
 
     async def _read_task_stats(self, task: str) -> TaskStatsRow:
         return await self.run(reads.task_stats(task, TASK_SAMPLE))

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Final, TypeAlias
 
 import trio
-from starlette.types import Message, Receive, Send
+from starlette.types import Message, Receive, Scope, Send
 
 from quorker.application import App
 from quorker.client.gateway import CrossLoopRequest, LoopGateway, RunThere
@@ -43,7 +43,7 @@ class SyncRequest:
     read: Callable[[int], bytes]
     user: str = ""
 
-    def scope(self) -> dict[str, Any]:
+    def scope(self) -> Scope:
         """Return the request as ASGI describes it."""
         headers = [(name.lower().encode("latin-1"), text.encode("latin-1")) for name, text in self.headers]
         return {
@@ -102,7 +102,7 @@ class SyncDashboard:
         self._sites = Sites(app)
         self._allow = allow
 
-    def answer(self, request: Any, incoming: SyncRequest) -> tuple[int, dict[str, str], Body | bytes]:
+    def answer(self, request: object, incoming: SyncRequest) -> tuple[int, dict[str, str], Body | bytes]:
         """Return the status, headers and body of the response. `request` is passed to `allow`."""
         scope = incoming.scope()
         refusal = (

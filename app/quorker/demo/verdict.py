@@ -9,10 +9,11 @@ from itertools import pairwise
 from typing import Any, Final, NamedTuple, TypeAlias, cast
 
 from quorker.demo.ledger import Execution
+from quorker_core.jobs.queries.rows import Fields
 
 NO_REASON: Final = "for no visible reason"
 
-JobRecord: TypeAlias = Mapping[str, Any]
+JobRecord: TypeAlias = Fields
 """A job as the query `job_details` returns it."""
 
 
@@ -49,7 +50,7 @@ class DemoVerdict:
     def lines(self) -> list[str]:
         """Return the lines of a table with all counts. A count that is split by reason has one line
         for each reason."""
-        rows: dict[str, Any] = {}
+        rows: dict[str, object] = {}
         for each in fields(self):
             value = getattr(self, each.name)
             if isinstance(value, Mapping):
@@ -152,5 +153,5 @@ def _state(record: JobRecord | None) -> str:
     return "" if record is None else str(record["state"])
 
 
-def _token(entry: Mapping[str, Any]) -> Any:
+def _token(entry: Fields) -> object:
     return entry["data"].get("token")

@@ -11,7 +11,7 @@ from trio.testing import MockClock
 
 from quorker.client.gateway import async_library, refuse_blocking
 from quorker.options import known_options
-from quorker.records import from_reply
+from quorker.records import instant
 from quorker.retry import own_headers
 from quorker.tasks import AppHost, result_limit
 from quorker.testing.draining import Draining, DrainPlan
@@ -22,6 +22,7 @@ from quorker.values.folders import load
 from quorker.values.payload import decode_call, decode_result
 from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.frozen import record
+from quorker_core.jobs.queries.rows import JobDetailRow
 from quorker_core.jobs.records.lifecycle import SUCCEEDED
 from quorker_core.jobs.schedules.commands import SetRecurring
 from quorker_transport.member.memory import MemoryConnection, MemoryStore
@@ -249,18 +250,29 @@ class JobRow:
     history: tuple[str, ...]
 
 
-def _job_row(details: dict[str, Any]) -> JobRow:
+def _job_row(reply: dict[str, Any]) -> JobRow:
     """Convert the store's reply to the query `job_details` to a `JobRow`."""
-    args, kwargs = decode_call(load(details["args"])) if details["args"] else ([], {})
+    job = JobDetailRow.of(reply)
+    args, kwargs = decode_call(load(job.args)) if job.args else ([], {})
     # The failure that caused a retry is in the history, before the next state.
-    failures = [state["data"] for state in details["history"] if "error_type" in state["data"]]
-    return from_reply(
-        JobRow,
-        {"message": "", "trace": "", "error_type": "", **details, **(failures[0] if failures else {})},
+    failure = next((state.data for state in job.history if "error_type" in state.data), dict[str, str]())
+    return JobRow(
+        id=job.id,
+        task=job.task,
         args=tuple(args),
         kwargs=kwargs,
-        state=details["state"] or "",
-        result=decode_result(load(details["result"] or b"")) if details["state"] == SUCCEEDED else None,
-        headers=own_headers(tuple(details["headers"].items())),
-        history=tuple([state["name"] for state in reversed(details["history"])]),
+        queue=job.queue,
+        priority=job.priority,
+        state=job.state or "",
+        reason=job.reason,
+        failures=job.failures,
+        error_type=str(failure.get("error_type", "")),
+        message=str(failure.get("message", "")),
+        trace=str(failure.get("trace", "")),
+        result=decode_result(load(job.result or b"")) if job.state == SUCCEEDED else None,
+        headers=own_headers(tuple(job.headers.items())),
+        tags=tuple(job.tags),
+        created=instant(job.created_wt) or datetime.fromtimestamp(0, UTC),
+        due=instant(job.due_wt),
+        history=tuple([state.name for state in reversed(job.history)]),
     )

@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Collection, Mapping, Sequence, Sized
 from dataclasses import fields, is_dataclass
 from itertools import chain
-from typing import Any, Final, NoReturn, cast
+from typing import Any, Final, NoReturn, TypeAlias, cast
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
@@ -19,6 +19,9 @@ from quorker.values.references import LargeValue, reference_in
 from quorker_core.jobs.commands.bounds import WIDE_PAYLOAD_MAX
 
 _codec: Any = msgpack
+UserValue: TypeAlias = Any
+"""An argument, result or signal of a job. Only the user's code knows its type."""
+
 PAYLOAD_BYTES_MAX: Final = 64 * 1024
 DEPTH_MAX: Final = 100
 _LEVELS_MAX: Final = DEPTH_MAX + 3  # with the lists of the call itself

@@ -7,16 +7,16 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from typing import Any, Final, TypeAlias
+from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.batch import BadEntry, decode_entry, decode_group, decode_numbered
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import Command, EnqueueJobs, Transaction, decode
+from quorker_core.jobs.queries.rows import LogEntryRow
 from quorker_core.raft.log import RaftLog
 from quorker_core.raft.messages import CONFIG_KINDS, LEVEL, Entry
 
-Row: TypeAlias = dict[str, Any]
 ROWS_MAX: Final = 100
 COMMANDS_MAX: Final = 8  # of one entry
 DECODED_BYTES_MAX: Final = 1 << 18  # of one answer, so that the member is not delayed
@@ -25,7 +25,7 @@ ABOUT: Final = ("job_id", "batch_id", "recurring_id", "queue", "resource", "key"
 """A command's description includes the first of these fields that the command has."""
 
 
-def log_rows(log: RaftLog, asked: Mapping[str, object]) -> list[Row]:
+def log_rows(log: RaftLog, asked: Mapping[str, object]) -> list[LogEntryRow]:
     """Describe the `count` entries `before` an index (0 for the end) that a client requests, newest
     first.
 
@@ -37,13 +37,13 @@ def log_rows(log: RaftLog, asked: Mapping[str, object]) -> list[Row]:
         raise InvalidInput("the log is read by before, an index, and count: give two whole numbers")
     end = min(before or log.last_index + 1, log.last_index + 1)
     entries = log.entries(max(log.first_index, end - min(count, ROWS_MAX)), end)
-    rows, left = list[Row](), DECODED_BYTES_MAX
+    rows, left = list[LogEntryRow](), DECODED_BYTES_MAX
     for entry in reversed(entries):
         left -= len(entry.data)
         at_wt, commands = _read(entry) if left >= 0 else (0, ["not decoded, as it is too large"])
         size = len(entry.data)
         rows.append(
-            {"index": entry.index, "term": entry.term, "at_wt": at_wt, "commands": commands, "size": size}
+            LogEntryRow(index=entry.index, term=entry.term, at_wt=at_wt, commands=commands, size=size)
         )
     return rows
 

@@ -14,9 +14,9 @@ from quorker.cli.program import program
 from quorker.client import blockers
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.queries.catalogue import QUERIES
-from quorker_core.jobs.queries.rows import BlockerCode, BlockerRow
+from quorker_core.jobs.queries.rows import BlockerCode, BlockerRow, JobDetailRow
 
-JOB = {"id": "J1", "task": "send", "queue": "mail"}
+JOB = JobDetailRow(id="J1", task="send", queue="mail")
 
 
 async def blockers_of(connection, job_id):
@@ -66,6 +66,7 @@ async def test_member_without_the_query_still_gives_what_the_details_say(memory,
     ids = await connection.submit(c.EnqueueJobs(jobs))
     found = [[each.code for each in await blockers_of(connection, job_id)] for job_id in ids]
     assert found == [["unknown"], ["ordered"], ["delay"], ["parent"]]
+    assert (await blockers_of(connection, ids[1]))[0].summary.endswith("and is Enqueued.")
 
 
 @pytest.mark.trio

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorker.admin.counts import count_jobs
-from quorker.admin.search import JobSearch, condition
+from quorker.admin.search import JobSearch, condition, count_jobs
 from quorker.values.payload import encode_call
 from quorker_core.errors import Rejected
 from quorker_core.jobs.commands.batch import encode_entry, encode_group

@@ -14,10 +14,8 @@ from quorker import Retry
 from quorker.admin import events
 from quorker.admin.bulk import change_all, change_one
 from quorker.admin.changes import CANCEL, DELETE, REQUEUE, ChangeResult, JobVerb
-from quorker.admin.counts import count_jobs
 from quorker.admin.reads import run
-from quorker.admin.rows import JobRow, RetryRow
-from quorker.admin.search import JobSearch, search_page
+from quorker.admin.search import JobSearch, count_jobs, search_page
 from quorker.admin.search_language import read_search
 from quorker.admin.text import retries_text
 from quorker.cli.jobs import EVERYTHING, Filters, SearchFilters
@@ -34,6 +32,7 @@ from quorker_core.jobs.commands.catalogue import (
     NewJob,
     RequeueJob,
 )
+from quorker_core.jobs.queries.rows import JobRow, RetryRow
 from quorker_transport.member.memory import MemoryConnection, MemoryStore
 
 pytestmark = pytest.mark.trio

@@ -45,4 +45,4 @@ async def test_odd_arguments_results_and_times_are_printed(memory, capsys, packe
         printed = capsys.readouterr().out
         assert "9999-12-30" in printed
         assert printed.replace("\n", "").isprintable()
-        assert json.loads(json_text(row, 2))["id"] == job_details(row.reply).summary.id == job_id
+        assert json.loads(json_text(row, 2))["id"] == job_details(row).summary.id == job_id

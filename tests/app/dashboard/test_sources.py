@@ -6,11 +6,12 @@ import pytest
 import trio
 
 from quorker.admin import reads
-from quorker.admin.rows import CallRow, QueueRow
+from quorker.admin.rows import QueueView
 from quorker.client.gateway import QueryRequest
 from quorker.dashboard.api import jobs, streams
 from quorker.dashboard.routing import Quota
 from quorker.dashboard.sources import Cache
+from quorker.values import hidden
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_core.jobs.queries import search
 from quorker_jepsen_like.waiting import poll
@@ -36,9 +37,9 @@ async def test_concurrent_viewers_share_a_read_until_it_expires(autojump_clock):
 
 @pytest.mark.trio
 async def test_large_arguments_are_decoded_outside_the_event_loop(shop, open_embedded, monkeypatch):
-    threads, decode = [], CallRow.shown_arguments
+    threads, decode = [], hidden.call_values
     monkeypatch.setattr(
-        CallRow, "shown_arguments", lambda row: threads.append(threading.get_ident()) or decode(row)
+        hidden, "call_values", lambda row: threads.append(threading.get_ident()) or decode(row)
     )
     async with open_embedded() as (browser, _):
         job = f"/jobs/{(await shop.tasks['welcome'].aenqueue(1, 'x' * 5000)).id}"
@@ -103,10 +104,12 @@ async def test_long_requests_beyond_their_quota_are_refused_and_pages_still_work
 
 @pytest.mark.trio
 async def test_long_list_is_converted_between_its_queries(open_embedded, monkeypatch):
-    steps, convert = [], QueueRow.of
+    steps, convert = [], QueueView.of
     monkeypatch.setattr(reads, "PAGE_ROWS", 2)
     monkeypatch.setattr(reads, "QueryRequest", lambda *args: steps.append(args[0]) or QueryRequest(*args))
-    monkeypatch.setattr(QueueRow, "of", lambda row, **more: steps.append(row["name"]) or convert(row, **more))
+    monkeypatch.setattr(
+        QueueView, "of", lambda row, **more: steps.append(row["name"]) or convert(row, **more)
+    )
     async with open_embedded() as (browser, connection):
         await connection.submit(EnqueueJobs(tuple(NewJob("send", queue=name) for name in "abc")))
         await browser.get("/api/v1/queues")

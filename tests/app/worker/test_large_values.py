@@ -9,6 +9,7 @@ import pytest
 from quorker import App, Retry, current_job
 from quorker.admin.editing import edit_job
 from quorker.admin.reads import find_job
+from quorker.admin.rows import json_fields
 from quorker.cli.backups import restore
 from quorker.client.gateway import QueryRequest, Submit
 from quorker.client.operations import run_sync
@@ -255,8 +256,8 @@ def test_front_ends_show_the_size_and_refuse_edits(app, task, jobs):
         run_sync(app, "", edit_job("ann", job.id, ["x"], None))
     jobs.drain()
     row = run_sync(app, "", find_job(job.id))
-    assert row.shown_arguments()[0][0].startswith("<100,008 bytes in ")
-    assert row.shown_result().startswith("<200,005 bytes in ")
+    assert json_fields(row)["args"][0].startswith("<100,008 bytes in ")
+    assert json_fields(row)["result"].startswith("<200,005 bytes in ")
 
 
 def test_bad_input_is_refused(app, task):

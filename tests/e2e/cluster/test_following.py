@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 import trio
 
-from quorker.admin.rows import JobRow
 from quorker.cli.jobs import Filters
 from quorker.cli.tail import follow
+from quorker_core.jobs.queries.rows import JobRow
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection

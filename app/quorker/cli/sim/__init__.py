@@ -6,7 +6,7 @@ This module works without the `sim` extra; the others are only loaded for a comm
 from __future__ import annotations
 
 import importlib.util
-from typing import Annotated, Any
+from typing import Annotated
 
 from cyclopts import App as Program
 from cyclopts import Parameter
@@ -24,6 +24,6 @@ def register(program: Program) -> None:
         program.command("quorker.cli.sim.program:sim_program", name="sim", help=HELP)
 
 
-def missing(*_: Annotated[Any, Parameter(allow_leading_hyphen=True)]) -> int:
+def missing(*_: Annotated[str, Parameter(allow_leading_hyphen=True)]) -> int:
     """Run, replay and search simulated clusters. Needs `pip install "quorker[sim]"`."""
     raise ConfigurationError('the simulator needs an extra: pip install "quorker[sim]"')

@@ -9,7 +9,7 @@ from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 from cyclopts import Parameter
 
@@ -33,7 +33,7 @@ from quorker_sim.cases.replay import replay_line, seed_line
 from quorker_sim.cases.units import duration_text
 from quorker_sim.score.functions import EXCUSES, function_probe
 
-SEEDS: Final = 1000  # of each profile, when neither --seeds nor --time is given
+SEEDS: Final = 1000  # Each profile runs this many seeds unless --seeds or --time is given.
 LINE_EVERY_S: Final = 10.0
 REDRAW_EVERY_S: Final = 0.2
 JOBS_MAX: Final = 256
@@ -139,7 +139,7 @@ class ResultKeeper:
             with self._noting(folder):
                 self.files.append(write_failure(folder, failure))
         if state is not None:
-            self.unwritten.pop(state, None)  # each state is complete
+            self.unwritten.pop(state, None)  # A newer state replaces the unwritten one.
             with self._noting(state):
                 save_state(state, totals)
         self.progress.show(totals)
@@ -157,7 +157,7 @@ class ProgressLine:
     line every 10 s."""
 
     def __init__(
-        self, is_terminal: bool, plan: Plan, done_before: int, write: Callable[[str], Any] | None = None
+        self, is_terminal: bool, plan: Plan, done_before: int, write: Callable[[str], object] | None = None
     ) -> None:
         self._is_terminal = is_terminal
         self._wanted = None if plan.seeds is None else plan.seeds * len(plan.profiles)
@@ -181,7 +181,7 @@ class ProgressLine:
             self._write("\r\x1b[K")
 
 
-def _document(plan: Plan, totals: Totals, missing: dict[str, str]) -> dict[str, Any]:
+def _document(plan: Plan, totals: Totals, missing: dict[str, str]) -> dict[str, object]:
     return {
         "profiles": plan.profiles,
         "runs": totals.runs,

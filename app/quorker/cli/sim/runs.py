@@ -9,12 +9,12 @@ from __future__ import annotations
 import sys
 import traceback
 from collections import Counter
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 from cyclopts import Parameter
 
@@ -178,7 +178,7 @@ def run_traced(case: Case, *, trace: bool, output: Format) -> Report:
     return run_case(case, partial(print, file=stream) if trace else None)
 
 
-def document_of(judged: Judged) -> dict[str, Any]:
+def document_of(judged: Judged) -> dict[str, object]:
     report = judged.report
     violation = report.violation
     return {
@@ -195,7 +195,7 @@ def document_of(judged: Judged) -> dict[str, Any]:
     }
 
 
-def print_documents(runs: Sequence[Judged], about: dict[str, Any], output: Format) -> None:
+def print_documents(runs: Sequence[Judged], about: Mapping[str, object], output: Format) -> None:
     """Print the runs as one JSON document, or as one line each followed by the summary `about`."""
     rows = [document_of(each) for each in runs]
     for document in [{**about, "runs": rows}] if output == "json" else [*rows, about]:

@@ -22,7 +22,7 @@ from quorker.admin.changes import CANCEL, DELETE, RESTORE
 from quorker.admin.kinds import Kind
 from quorker.admin.search_language import NAMES
 from quorker.dashboard import backup_download
-from quorker.dashboard.api import jobs, resources, steps, streams
+from quorker.dashboard.api import jobs, resources, streams
 from quorker.dashboard.api.responses import error_response, json_response, to_json
 from quorker.dashboard.api.schemas import (
     DURATION,
@@ -170,11 +170,11 @@ ENDPOINTS: Final = (
              "Delete a job in any state."),
     Endpoint("GET /jobs/{job_id}/result", "readResult", jobs.result, "Result",
              "Wait for the result of a job.", [WAIT]),
-    Endpoint("POST /jobs/{job_id}/requeue", "requeueJob", steps.requeue, "Changed",
+    Endpoint("POST /jobs/{job_id}/requeue", "requeueJob", jobs.requeue, "Changed",
              "Run a job again, with all its attempts.", [FROM_STEP]),
-    Endpoint("GET /jobs/{job_id}/steps", "readSteps", steps.read, "Steps",
+    Endpoint("GET /jobs/{job_id}/steps", "readSteps", jobs.read_steps, "Steps",
              "Read the steps, waits and children of a durable job.", PAGE),
-    Endpoint("POST /jobs/{job_id}/signals/{name:path}", "signalJob", steps.signal, "Signalled",
+    Endpoint("POST /jobs/{job_id}/signals/{name:path}", "signalJob", jobs.signal, "Signalled",
              "Send a signal to a durable job.", [SIGNAL_KEY], ("SignalValue", {"approved": True})),
     Endpoint("POST /jobs/{job_id}/edit", "editJob", jobs.edit, "Changed",
              "Replace the arguments of a job.", body=("NewArguments", {"args": [42], "kwargs": {}})),

@@ -1,4 +1,4 @@
-"""Defines the handlers that enqueue, find and change jobs."""
+"""Defines the handlers that enqueue, find, signal and change jobs."""
 
 from __future__ import annotations
 
@@ -6,13 +6,12 @@ from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from datetime import datetime
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from starlette.responses import Response
 
-from quorker.admin import bulk, changes, kinds, reads
-from quorker.admin.changes import JobVerb
-from quorker.admin.counts import count_jobs
+from quorker.admin import bulk, changes, kinds, reads, steps
+from quorker.admin.changes import REQUEUE, JobVerb
 from quorker.admin.declared_tasks import find_task
 from quorker.admin.editing import edit_job
 from quorker.admin.enqueueing import (
@@ -24,10 +23,12 @@ from quorker.admin.enqueueing import (
     prepare_jobs,
     submit_prepared,
 )
-from quorker.admin.search import JobSearch, search_page, time_limit
+from quorker.admin.parsing import Json
+from quorker.admin.search import JobSearch, count_jobs, search_page, time_limit
 from quorker.admin.search_language import current_moment, current_search, read_moment, read_search
 from quorker.client.operations import ConnectionHost
-from quorker.dashboard.api.parsing import field_value, fields_of, read_limit, read_object
+from quorker.dashboard.api.parsing import field_value, fields_of, read_json, read_limit, read_object
+from quorker.dashboard.api.resources import ROWS
 from quorker.dashboard.api.responses import document, json_response
 from quorker.dashboard.api.schemas import (
     JOB_CALL,
@@ -88,7 +89,7 @@ async def enqueue_many(request: SiteRequest) -> object:
     return {"ids": ids, **notes}
 
 
-def _remedy(fields: Mapping[str, Any]) -> str | None:
+def _remedy(fields: Mapping[str, Json]) -> str | None:
     """Return the advice for a task that no worker has, or None if the request allows such tasks."""
     return None if field_value(fields, "unchecked", bool, "true or false") else 'Send "unchecked": true'
 
@@ -110,7 +111,7 @@ async def _submit(
     return ids, {"warnings": sorted(warnings)} if warnings else {}
 
 
-def _job_request(fields: Mapping[str, Any], key: str | None) -> JobRequest:
+def _job_request(fields: Mapping[str, Json], key: str | None) -> JobRequest:
     options = {name: value for name, value in fields.items() if name in JOB_OPTIONS}
     if key is not None and options.keys() & {"unique", "debounce"}:
         raise InvalidInput("Idempotency-Key becomes the unique key: send it without unique and debounce")
@@ -124,7 +125,7 @@ def _job_request(fields: Mapping[str, Any], key: str | None) -> JobRequest:
     )
 
 
-def _instant(value: Any) -> datetime:
+def _instant(value: Json) -> datetime:
     try:
         found = datetime.fromisoformat(value)
     except (TypeError, ValueError):
@@ -167,9 +168,9 @@ async def result(request: SiteRequest) -> object:
     (job_id,) = kinds.JOB.checked([request.path_params["job_id"]])
     text = request.parameter("wait") or "0"
     seconds = parse_duration(text)
-    if seconds is None or not 0 <= seconds <= WAIT_SECONDS_MAX:  # also false for nan
+    if seconds is None or not 0 <= seconds <= WAIT_SECONDS_MAX:  # This also refuses nan.
         raise InvalidInput(f"wait is {text!r}: give 0 to {WAIT_SECONDS_MAX} seconds, as in 20 or 500ms")
-    handle: JobHandle[Any] = JobHandle(job_id, ConnectionHost(request.connection))
+    handle: JobHandle[object] = JobHandle(job_id, ConnectionHost(request.connection))
     try:
         with WAITING_CALLERS.held_by(request) if seconds else nullcontext():
             value = await handle.aresult(seconds)
@@ -218,10 +219,37 @@ async def change_matching(action: Action, request: SiteRequest) -> object:
     return {"changed": step.changed, "left_alone": step.left_alone, "error": step.error, "next": following}
 
 
-async def _check_at_most(request: SiteRequest, fields: Mapping[str, Any], wanted: JobSearch) -> None:
+async def _check_at_most(request: SiteRequest, fields: Mapping[str, Json], wanted: JobSearch) -> None:
     if "at_most" not in fields:
         raise InvalidInput("at_most is missing: write how many jobs you expect at most")
     at_most = field_value(fields, "at_most", int, "how many jobs you expect at most")
     total = (await request.run(count_jobs(wanted, is_over=lambda: False))).total
     if total > at_most:
         raise Rejected("too_many", f"{total} jobs match, and at_most is {at_most}: nothing was changed")
+
+
+# Durable jobs -----------------------------------------------------------------------------------
+
+
+async def read_steps(request: SiteRequest) -> object:
+    job_id, limit = request.path_params["job_id"], read_limit(request) or ROWS
+    found = await request.sources.run_in_thread(steps.history(job_id, limit, request.parameter("after")))
+    rows = [*map(document, found.steps)]
+    return {"steps": rows, "unread_signals": found.unread, "next": found.steps.after}
+
+
+async def signal(request: SiteRequest) -> object:
+    job_id, name = request.path_params["job_id"], request.path_params["name"]
+    value, key = await read_json(request, if_empty=b"null"), request.headers.get("idempotency-key")
+    await request.sources.run_in_thread(
+        steps.signal(request.actor, job_id, name, value, key, is_routine=True)
+    )
+    return {"id": job_id, "signal": name}
+
+
+async def requeue(request: SiteRequest) -> object:
+    if "from_step" not in request.query_params:
+        return await change(REQUEUE, request)
+    job_id = request.path_params["job_id"]
+    await request.run(steps.requeue_from(request.actor, job_id, request.parameter("from_step")))
+    return {"id": job_id, "changed": True}

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
-from typing import Any, Final, cast
+from typing import Final, cast
 
-from quorker.admin.parsing import exact_json, suggestion
+from quorker.admin.parsing import Json, exact_json, suggestion
 from quorker.dashboard.api.schemas import LIMIT_MAX, Schema
 from quorker.dashboard.forms import read_body, whole_number
 from quorker.dashboard.routing import SiteRequest
@@ -19,7 +19,7 @@ BODY_BYTES_MAX: Final = 4 * PAYLOAD_BYTES_MAX  # arguments are longer in JSON th
 
 async def read_object(
     request: SiteRequest, schema: Schema, what: str, bytes_max: int = BODY_BYTES_MAX
-) -> Mapping[str, Any]:
+) -> Mapping[str, Json]:
     """Parse the request body as a JSON object, and return its fields that are not null. Raises
     `InvalidInput` for a field that `schema` does not have."""
     return fields_of(await read_json(request, bytes_max), schema, what)
@@ -31,7 +31,7 @@ async def read_numbers(request: SiteRequest, schema: Schema, what: str) -> dict[
     return {name: field_value(fields, name, int, "a whole number") for name in fields}
 
 
-async def read_json(request: SiteRequest, bytes_max: int = BODY_BYTES_MAX, if_empty: bytes = b"") -> Any:
+async def read_json(request: SiteRequest, bytes_max: int = BODY_BYTES_MAX, if_empty: bytes = b"") -> Json:
     """Parse the request body as any JSON value. `if_empty` stands for a missing body."""
     body = await read_body(request, bytes_max, "body") or if_empty
     try:
@@ -44,19 +44,19 @@ async def read_json(request: SiteRequest, bytes_max: int = BODY_BYTES_MAX, if_em
         raise InvalidInput("the body is nested too deeply") from None
 
 
-def fields_of(value: Any, schema: Schema, what: str, where: str = "the body") -> Mapping[str, Any]:
+def fields_of(value: object, schema: Schema, what: str, where: str = "the body") -> Mapping[str, Json]:
     """Return the fields of a JSON object that are not null. A field must be in the schema."""
     known = list(schema["properties"])
     if not isinstance(value, dict):
         raise InvalidInput(f'{where} is no JSON object: write {{"{known[0]}": ...}}')
-    fields = cast("dict[str, Any]", value)
+    fields = cast("dict[str, Json]", value)
     for name in fields:
         if name not in known:
             raise InvalidInput(f"{what} has no field {name[:100]!r}. {suggestion(name[:100], known)}")
     return {name: each for name, each in fields.items() if each is not None}
 
 
-def field_value(fields: Mapping[str, Any], name: str, kind: type[Any], advice: str) -> Any:
+def field_value(fields: Mapping[str, Json], name: str, kind: type, advice: str) -> Json:
     """Return a field of this type, or the empty value of the type if the field is missing."""
     value = fields.get(name, kind())
     if type(value) is not kind:

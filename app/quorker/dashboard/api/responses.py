@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 import json
-from typing import Any
 
 from starlette.responses import Response
 
-from quorker.admin.rows import Row
+from quorker.admin.rows import json_fields
 from quorker.admin.text import jsonable
 from quorker.records import instant
+from quorker_core.jobs.queries.rows import ReplyRow
 
 
-def document(row: Row) -> dict[str, Any]:
+def document(row: ReplyRow) -> dict[str, object]:
     """Return the JSON fields of a row. Each time in milliseconds, such as `created_wt`, is repeated
     in ISO 8601 under a name such as `created_at`."""
-    fields = row.document()
-    times = {
-        name.removesuffix("_wt"): instant(value) for name, value in fields.items() if name.endswith("_wt")
-    }
+    fields = json_fields(row)
+    times = {name.removesuffix("_wt"): instant(row[name]) for name in fields if name.endswith("_wt")}
     return {
         **fields,
         **{f"{name}_at": at.isoformat(timespec="milliseconds") if at else None for name, at in times.items()},

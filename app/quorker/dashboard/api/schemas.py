@@ -1,22 +1,47 @@
-"""Defines the JSON schemas of the bodies of requests and responses."""
+"""Defines the JSON schemas of the bodies of requests and responses.
+
+The schema of a row names the fields that the API promises, and takes their types from the row.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import fields
-from typing import Any, Final, TypeAlias
+from collections.abc import Mapping, Sequence
+from types import UnionType
+from typing import Final, Literal, TypeAlias, get_args, get_origin, get_type_hints
 
-from quorker.admin.rows import StoreLimitsRow
+from quorker.admin.audit import AuditEntry
+from quorker.admin.member_reports import ReportedWorkerRow
+from quorker.admin.members import MemberRow
+from quorker.admin.parsing import Json
+from quorker.admin.rows import LimitView, QueueView, StoreLimitsRow
+from quorker.admin.rules import RuleView, TenantView
+from quorker.admin.steps import StepRow
+from quorker.records import Blocker
 from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX
+from quorker_core.jobs.queries.rows import (
+    BatchRow,
+    CallbackRow,
+    HeldKeyRow,
+    HistoryStatusRow,
+    JobRow,
+    LockRow,
+    RecurringRow,
+    RetentionRow,
+    StateRow,
+    TaskRow,
+    TaskStatsRow,
+)
 from quorker_core.jobs.records.lifecycle import STATES
+from quorker_core.member.findings import Finding
 
-Schema: TypeAlias = dict[str, Any]
+Schema: TypeAlias = dict[str, Json]
 
 LIMIT_MAX: Final = 500
 WAIT_SECONDS_MAX: Final = 30
 TEXT: Final[Schema] = {"type": "string"}
 WHOLE: Final[Schema] = {"type": "integer", "minimum": 0}
 FLAG: Final[Schema] = {"type": "boolean"}
+_SCALARS: Final[Mapping[object, Schema]] = {str: TEXT, int: WHOLE, bool: FLAG}
 DURATION: Final[Schema] = {"type": ["number", "string"], "minimum": 0}
 
 
@@ -55,9 +80,28 @@ def _page(**rows: Schema) -> Schema:
     return _object(**rows, next={**TEXT, "description": "`after` of the next page, empty at the end."})
 
 
-def _page_of(rows: str, /, **properties: Schema) -> Schema:
-    """Return the schema of a page whose field `rows` lists objects with these properties."""
-    return _page(**{rows: _list(_object(**properties))})
+def _row(kind: type, names: str, **others: Schema) -> Schema:
+    """Return the schema of the named fields of a row or dataclass. `others` has the schemas of
+    fields that the API adds or changes. A name that ends in `_at` is a time in ISO 8601."""
+    hints = get_type_hints(kind)
+
+    def of_field(name: str) -> Schema:
+        return TIME if name.endswith("_at") else _of_type(hints[name])
+
+    return _object(**{name: others[name] if name in others else of_field(name) for name in names.split()})
+
+
+def _of_type(hint: object) -> Schema:
+    origin, parts = get_origin(hint), get_args(hint)
+    if origin is Literal:
+        return {"enum": list(parts)}
+    if origin is UnionType:
+        return _or_null(_of_type(parts[0]))
+    if origin is Sequence:
+        return _list(_of_type(parts[0]))
+    if origin is Mapping:
+        return {"type": "object", "additionalProperties": _of_type(parts[1])}
+    return _SCALARS[hint]
 
 
 WHOLE_OR_NULL: Final = _or_null(WHOLE)
@@ -99,22 +143,30 @@ MATCHING: Final = _request(
     at_most={**WHOLE, "description": "Change nothing if more jobs match. Needed in the first call."},
     after={**TEXT, "description": "`next` of the call before."},
 )
-STORE_LIMITS: Final = {each.name: WHOLE for each in fields(StoreLimitsRow) if each.name != "reply"}
+STORE_LIMITS: Final = dict.fromkeys(get_type_hints(StoreLimitsRow), WHOLE)
 NEW_STORE_LIMITS: Final = _request((), **STORE_LIMITS)
-JOB: Final = _object(
-    id=TEXT,
-    task=TEXT,
-    queue=TEXT,
+JOB: Final = _row(
+    JobRow,
+    "id task queue state args kwargs priority created_wt created_at state_at due_at failures tags",
     state=_or_null({"enum": list(STATES)}),
     args=_or_null(_list({})),
     kwargs=_or_null({"type": "object"}),
     priority={"type": "integer"},
-    created_wt=WHOLE,
-    created_at=TIME,
-    state_at=TIME,
-    due_at=TIME,
-    failures=WHOLE,
-    tags=_list(TEXT),
+)
+STEP: Final = _row(
+    StepRow,
+    "place kind state error trace started_at ended_at due_at tries value jobs signals",
+    value={"description": "The result of a step, or the value of a signal."},
+)
+QUEUE: Final = _row(
+    QueueView,
+    "name waiting running workers length fetched paused servers slots",
+    waiting=WHOLE,
+    running=WHOLE,
+    servers=WHOLE,
+)
+RECURRING: Final = _row(
+    RecurringRow, "id task when cron zone next_wt paused start_wt end_wt ended", when=TEXT
 )
 SCHEMAS: Final[Schema] = {
     "Error": _object(error=_object(code=TEXT, message=TEXT)),
@@ -128,13 +180,11 @@ SCHEMAS: Final[Schema] = {
         "allOf": [
             reference("Job"),
             _object(
-                result={},
-                history=_list(_object(name=TEXT, at_wt=WHOLE)),
-                blockers=_list(reference("Blocker")),
+                result={}, history=_list(_row(StateRow, "name at_wt")), blockers=_list(reference("Blocker"))
             ),
         ]
     },
-    "Blocker": _object(code=TEXT, subject=TEXT, summary=TEXT, remedy=TEXT, link=TEXT, until_wt=WHOLE),
+    "Blocker": _row(Blocker, "code subject summary remedy link until_wt"),
     "Jobs": _page(jobs=_list(reference("Job"))),
     "Result": _object(
         id=TEXT,
@@ -142,19 +192,7 @@ SCHEMAS: Final[Schema] = {
         result={"description": "What the task returned."},
         message={**TEXT, "description": "Why there is no result."},
     ),
-    "Steps": _page(
-        steps=_list(
-            _object(
-                **dict.fromkeys(("place", "kind", "state", "error", "trace"), TEXT),
-                **dict.fromkeys(("started_at", "ended_at", "due_at"), TIME),
-                tries=WHOLE,
-                value={"description": "The result of a step, or the value of a signal."},
-                jobs=_list(TEXT),
-                signals=_list(TEXT),
-            )
-        ),
-        unread_signals=NUMBERS,
-    ),
+    "Steps": _page(steps=_list(STEP), unread_signals=NUMBERS),
     "SignalValue": {"description": "Any JSON value. `current_job.receive` returns it.", "properties": {}},
     "Signalled": _object(id=TEXT, signal=TEXT),
     "Changed": _object(id=TEXT, changed=FLAG),
@@ -171,110 +209,52 @@ SCHEMAS: Final[Schema] = {
         next={**TEXT, "description": "`after` of the next call, empty at the end."},
     ),
     "MemberChanged": _object(id=WHOLE, changed=FLAG),
-    "Queues": _page_of(
-        "queues",
-        name=TEXT,
-        waiting=WHOLE,
-        running=WHOLE,
-        workers=WHOLE,
-        length=WHOLE,
-        fetched=WHOLE,
-        paused=FLAG,
-        servers=WHOLE,
-        slots=WHOLE,
-    ),
-    "Recurring": _page_of(
-        "recurring",
-        id=TEXT,
-        task=TEXT,
-        when=TEXT,
-        cron=TEXT,
-        zone=TEXT,
-        next_wt=WHOLE_OR_NULL,
-        paused=FLAG,
-        start_wt=WHOLE_OR_NULL,
-        end_wt=WHOLE_OR_NULL,
-        ended=FLAG,
-    ),
-    "Batch": _object(
-        id=TEXT,
-        name=TEXT,
+    "Queues": _page(queues=_list(QUEUE)),
+    "Recurring": _page(recurring=_list(RECURRING)),
+    "Batch": _row(
+        BatchRow,
+        "id name state total pending succeeded failed deleted quarantined callbacks",
         state={"enum": ["Pending", "Succeeded", "Failed"]},
-        **dict.fromkeys(("total", "pending", "succeeded", "failed", "deleted", "quarantined"), WHOLE),
-        callbacks=_list(_object(id=TEXT, on=TEXT, state=_or_null(TEXT))),
+        callbacks=_list(_row(CallbackRow, "id on state")),
     ),
-    "Workers": _page_of(
-        "workers",
-        name=TEXT,
-        queues=_list(TEXT),
-        slots=WHOLE,
-        busy=WHOLE_OR_NULL,
-        member=WHOLE_OR_NULL,
-        version=_or_null(TEXT),
-        memory_mib=WHOLE_OR_NULL,
+    "Workers": _page(
+        workers=_list(_row(ReportedWorkerRow, "name queues slots busy member version memory_mib"))
     ),
-    "Limits": _page_of("limits", key=TEXT, running=WHOLE, waiting=WHOLE, next_start_in_ms=WHOLE),
+    "Limits": _page(limits=_list(_row(LimitView, "key running waiting next_start_in_ms", running=WHOLE))),
     "LimitSettings": _request(
         (), concurrency=WHOLE, rate={**TEXT, "description": "10/s, 1/30s."}, burst=WHOLE, paused=FLAG
     ),
     "RuleSet": _with_warnings(id=TEXT, changed=FLAG),
-    "LimitRules": _page_of(
-        "rules",
-        name=TEXT,
-        concurrency=WHOLE_OR_NULL,
-        rate=_or_null(TEXT),
-        burst=WHOLE_OR_NULL,
-        paused=FLAG,
-    ),
-    "HeldKeys": _page_of("keys", key=TEXT, job_id=TEXT, waiting=WHOLE),
+    "LimitRules": _page(rules=_list(_row(RuleView, "name concurrency rate burst paused"))),
+    "HeldKeys": _page(keys=_list(_row(HeldKeyRow, "key job_id waiting"))),
     "TenantSettings": _request((), weight=WHOLE, concurrency=WHOLE, waiting_max=WHOLE),
-    "Tenant": _object(
-        name=TEXT,
-        waiting=WHOLE,
-        running=WHOLE,
-        waiting_since_at=TIME,
-        weight=WHOLE,
-        concurrency=WHOLE_OR_NULL,
-        waiting_max=WHOLE_OR_NULL,
-        has_rule=FLAG,
+    "Tenant": _row(
+        TenantView, "name waiting running waiting_since_at weight concurrency waiting_max has_rule"
     ),
     "Tenants": _page(tenants=_list(reference("Tenant"))),
-    "Locks": _page_of("locks", resource=TEXT, worker=TEXT, token=WHOLE, granted_wt=WHOLE, waiting=WHOLE),
-    "Batches": _page_of("batches", id=TEXT, name=TEXT, state=TEXT, total=WHOLE, pending=WHOLE),
-    "Tasks": _page_of("tasks", task=TEXT, jobs=WHOLE),
-    "Task": _object(
-        task=TEXT,
-        total=WHOLE,
-        sampled=WHOLE,
-        states=NUMBERS,
-        latency_ms=_or_null(NUMBERS),
-        duration_ms=_or_null(NUMBERS),
-    ),
-    "Audit": _page_of("entries", at_wt=WHOLE, user=TEXT, what=TEXT),
+    "Locks": _page(locks=_list(_row(LockRow, "resource worker token granted_wt waiting"))),
+    "Batches": _page(batches=_list(_row(BatchRow, "id name state total pending"))),
+    "Tasks": _page(tasks=_list(_row(TaskRow, "task jobs"))),
+    "Task": _row(TaskStatsRow, "task total sampled states latency_ms duration_ms"),
+    "Audit": _page(entries=_list(_row(AuditEntry, "at_wt user what"))),
     "NewStoreLimits": NEW_STORE_LIMITS,
     "Store": _object(jobs=WHOLE, state_bytes=WHOLE, limits=_object(**STORE_LIMITS)),
-    "History": _object(
-        **dict.fromkeys(("member", "jobs", "bytes", "missing", "max_bytes", "memory_jobs"), WHOLE)
-    ),
+    "History": _row(HistoryStatusRow, "member jobs bytes missing max_bytes memory_jobs", missing=WHOLE),
     "NewHistoryLimits": _request(
         (), max_bytes={**WHOLE, "description": "0 deletes the history and turns it off."}, memory_jobs=WHOLE
     ),
     "Retention": _request((), keep_ms=WHOLE, max_bytes=WHOLE),
-    "RetentionRules": _page_of("rules", scope=TEXT, name=TEXT, keep_ms=WHOLE, max_bytes=WHOLE),
+    "RetentionRules": _page(rules=_list(_row(RetentionRow, "scope name keep_ms max_bytes"))),
     "Resumed": _object(queues=_list(TEXT), schedules=_list(TEXT)),
     "Health": _object(
         ok={**FLAG, "description": "True if there are no findings."},
-        findings=_list(
-            _object(
-                code=TEXT, severity={"enum": ["error", "warning"]}, subject=TEXT, summary=TEXT, remedy=TEXT
-            )
-        ),
+        findings=_list(_row(Finding, "code severity subject summary remedy")),
     ),
     "Cluster": _object(
         leader=WHOLE_OR_NULL,
         term=WHOLE,
         survives=TEXT,
-        members=_list(_object(id=WHOLE, address=TEXT, role=TEXT, connected=FLAG)),
+        members=_list(_row(MemberRow, "id address role connected")),
         jobs=NUMBERS,
     ),
 }

@@ -17,7 +17,6 @@ from starlette.types import Receive, Scope, Send
 
 from quorker.admin import reads
 from quorker.admin.events import JobChanges
-from quorker.admin.rows import JobRow
 from quorker.admin.search import JobSearch, search_page
 from quorker.admin.search_language import current_search, search_of
 from quorker.admin.text import instant_text, json_text
@@ -25,15 +24,17 @@ from quorker.dashboard.api.responses import document, to_json
 from quorker.dashboard.routing import Quota, SiteRequest
 from quorker.dashboard.sources import Sources
 from quorker.records import result_value
+from quorker.values.hidden import shown_values
 from quorker.values.printable import printable
 from quorker_core.errors import QuorkerError
+from quorker_core.jobs.queries.rows import JobRow
 
 INTERVAL_SECONDS: Final = 1.0
 SILENT_SECONDS: Final = 15.0  # after this time, an empty event shows that the connection still works
 EVENT_STREAMS: Final = Quota("event streams", 100)
 EXPORTS: Final = Quota("exports", 16)
 ROWS_AT_A_TIME: Final = 100
-CHUNK_BYTES: Final = 256 * 1024  # of arguments
+CHUNK_BYTES: Final = 256 * 1024  # One chunk of an export has about this many bytes of arguments.
 COLUMNS: Final = (
     *("id", "state", "task", "args", "kwargs", "queue", "priority", "tags"),
     *("created (UTC)", "changed (UTC)", "failures", "error", "message", "tenant", "result"),
@@ -87,7 +88,7 @@ async def _events(sources: Sources, changes: JobChanges, wanted: JobSearch) -> A
     while True:
         try:
             rows = await changes.read()
-        except QuorkerError:  # the connection moves to another member
+        except QuorkerError:  # The connection is moving to another member.
             rows = None
         texts = await sources.compute(partial(_event_texts, rows, wanted)) if rows else []
         if texts:
@@ -178,7 +179,7 @@ def _csv_text(rows: Iterable[Sequence[object]]) -> str:
 
 
 def _cells(job: JobRow, result: bytes | None) -> list[object]:
-    args, kwargs = job.shown_arguments()
+    args, kwargs = shown_values(job)
     cells = (
         *(job.id, printable(job.state or ""), job.task, json_text(args), json_text(kwargs)),
         *(job.queue, job.priority, printable(", ".join(job.tags))),

@@ -9,8 +9,8 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Final
 
-from quorker.admin.rows import HistoryRow
 from quorker.values.failure import error_line
+from quorker_core.jobs.queries.rows import StateRow
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, PROCESSING, QUARANTINED, STATES, SUCCEEDED
 
 FRAME: Final = re.compile(r'^  File "(.*?)", line \d+', re.MULTILINE)
@@ -35,11 +35,12 @@ class HistoryStep:
     trace: str = ""
 
 
-def steps_of(history: Sequence[HistoryRow], deliveries: int) -> list[HistoryStep]:
+def steps_of(history: Sequence[StateRow], deliveries: int) -> list[HistoryStep]:
     """Return the steps of a job, the newest first. `deliveries` counts all attempts, including
     those that the history no longer has."""
     steps: list[HistoryStep] = []
-    attempt = max(deliveries, sum(each.name == PROCESSING for each in history))  # for the storage API
+    # The storage API sets the state Processing without counting a delivery.
+    attempt = max(deliveries, sum(each.name == PROCESSING for each in history))
     for index, entry in enumerate(history):
         # Other records, such as "Acknowledged" of the Celery broker, do not end an attempt.
         after = next((each for each in reversed(history[:index]) if each.name in STATES), None)
@@ -54,7 +55,7 @@ def steps_of(history: Sequence[HistoryRow], deliveries: int) -> list[HistoryStep
     return steps
 
 
-def _attempt(entry: HistoryRow, after: HistoryRow | None, number: int, lasted_ms: int | None) -> HistoryStep:
+def _attempt(entry: StateRow, after: StateRow | None, number: int, lasted_ms: int | None) -> HistoryStep:
     ending = after if after is not None and after.name in ENDINGS else None
     data = {name: str(value or "") for name, value in ending.data.items()} if ending else {}
     is_error = bool(data.get("error_type"))
@@ -63,7 +64,7 @@ def _attempt(entry: HistoryRow, after: HistoryRow | None, number: int, lasted_ms
         at_wt=entry.at_wt,
         lasted_ms=lasted_ms,
         attempt=number,
-        worker=entry.data.get("worker", ""),
+        worker=str(entry.data.get("worker") or ""),
         about=error_line(data["error_type"], data.get("message", ""))
         if is_error
         else (after or entry).reason,

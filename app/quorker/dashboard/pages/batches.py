@@ -13,12 +13,12 @@ from typing import Final
 from starlette.responses import Response
 
 from quorker.admin import changes, reads
-from quorker.admin.rows import BatchJobRow, BatchRow
 from quorker.admin.text import count_text, row_call
 from quorker.dashboard.forms import whole_number
 from quorker.dashboard.pages.rendering import page, redirect
 from quorker.dashboard.routing import SiteRequest, route
 from quorker.values.checks import shortened
+from quorker_core.jobs.queries.rows import BatchJobRow, BatchRow
 
 BATCHES_SHOWN: Final = 50
 JOBS_SHOWN: Final = 100
@@ -120,7 +120,8 @@ def _placed(jobs: Sequence[BatchJobRow], width: int) -> Iterator[Node]:
     for job in jobs:
         children[job.parent_id if job.parent_id in known else ""].append(job)
     line = -1
-    left: list[tuple[BatchJobRow, int, Node | None, bool]]  # the next one is the last
+    # This is a stack of (job, column, parent's node, whether it is a first child).
+    left: list[tuple[BatchJobRow, int, Node | None, bool]]
     left = [(job, 0, None, False) for job in reversed(children[""])]
     while left:
         job, column, parent, is_first = left.pop()

@@ -12,7 +12,7 @@ from quorker.dashboard.routing import SiteRequest
 from quorker_core.errors import InvalidInput
 
 HEIGHT: Final = 120  # pixels
-BAR_HEIGHT_MIN: Final = 1.5  # so that one failure is visible beside many successes
+BAR_HEIGHT_MIN: Final = 1.5  # One failure must be visible beside many successes.
 
 
 @dataclass(frozen=True, slots=True)

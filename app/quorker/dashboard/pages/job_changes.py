@@ -9,17 +9,16 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
 from quorker.admin import bulk, changes, kinds, reads
 from quorker.admin.changes import REQUEUE, RESTORE
-from quorker.admin.counts import count_jobs
 from quorker.admin.editing import StoredArguments, edit_job, not_editable, why_not
-from quorker.admin.parsing import exact_json
-from quorker.admin.search import time_limit
+from quorker.admin.parsing import Json, exact_json
+from quorker.admin.search import count_jobs, time_limit
 from quorker.admin.search_language import current_moment, read_moment, read_search
 from quorker.admin.text import json_text
 from quorker.dashboard.forms import read_form, whole_number
@@ -52,7 +51,8 @@ async def change_one(request: SiteRequest) -> Response:
     """Change a job, and return to its page. Raises `JobNotFound`."""
     action, job_id = _action(request), request.path_params["job_id"]
     result = await request.run(changes.change_job(request.actor, action.verb, job_id, action.states))
-    if action.verb is RESTORE and result.ending == "skipped":  # the reason names the remedy
+    # Show the reason as an error, because it names the remedy.
+    if action.verb is RESTORE and result.ending == "skipped":
         raise Rejected("wrong_state", f"job {job_id} was not restored: {result.why}")
     done = request.path_params["action"] if result.ending == "changed" else "unchanged"
     return redirect(request, f"/jobs/{job_id}", done=done)
@@ -117,7 +117,7 @@ def _visible_json(text: str) -> str:
     return "\n".join([printable(line, json.dumps) for line in lines])
 
 
-def _parse(text: str | None, kind: type[Any]) -> Any:
+def _parse(text: str | None, kind: type) -> Json:
     """Parse a field of the form. A missing field is None, and a cleared field is empty."""
     if text is None:
         return None
@@ -205,7 +205,7 @@ def _number(form: Mapping[str, str], name: str) -> int:
 
 
 ROUTES: Final = (
-    route("/jobs/*/{action}", get=confirm_many, post=change_many),  # no id has a star
+    route("/jobs/*/{action}", get=confirm_many, post=change_many),  # No job has the id "*".
     route("/jobs/{job_id}/edit", get=show_editor, post=edit),
     route("/jobs/{job_id}/{action}", get=confirm_one, post=change_one),
 )

@@ -11,7 +11,6 @@ from starlette.responses import Response
 
 from quorker.admin import kinds, reads, steps
 from quorker.admin.editing import why_not
-from quorker.admin.rows import JobRow
 from quorker.admin.search import reached_wt, search_page, time_limit
 from quorker.admin.search_language import current_search, search_in_errors, value_of, with_term
 from quorker.dashboard.job_actions import ACTIONS, RESULTS, actions_for
@@ -21,6 +20,7 @@ from quorker.dashboard.pages.steps import TimeAxis, last_try_wt
 from quorker.dashboard.routing import SiteRequest, route
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.bounds import ERROR_TYPE_CHARS_MAX
+from quorker_core.jobs.queries.rows import JobRow
 from quorker_core.jobs.records.lifecycle import AWAITING, ENDED, FAILED, QUARANTINED, SCHEDULED
 from quorker_transport.clock import wall_ms
 

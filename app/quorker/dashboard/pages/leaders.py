@@ -6,10 +6,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from quorker.admin.member_reports import MemberEvent, Report
+from quorker.admin.member_reports import Report
 from quorker.admin.text import duration_text
+from quorker_transport.member.history import Event
 
-LABEL_SHARE: Final = 6.0  # percent of the width that the text in a bar needs
+LABEL_SHARE: Final = 6.0  # A bar needs this percentage of the width to show its label.
 PHONE_LABEL_SHARE: Final = 20.0
 STALLS: Final = {"pause": "did not run for", "slow write": "stalled: one write took"}
 
@@ -48,37 +49,35 @@ class Bar:
 
 def leaderships(reports: Mapping[int, Report]) -> list[Leadership]:
     """Return the known leaderships, the oldest first. A leader's own report takes precedence."""
-    by_term: dict[int, tuple[bool, int, MemberEvent]] = {}
+    by_term: dict[int, tuple[bool, int, Event]] = {}
     for node, report in reports.items():
         for event in report.events:
-            if event["kind"] == "leader":
-                better = event["node"] != node, event["at_wt"], event
-                by_term[event["term"]] = min(
-                    by_term.get(event["term"], better), better, key=lambda each: each[:2]
-                )
+            if event.kind == "leader":
+                better = event.node != node, event.at_wt, event
+                by_term[event.term] = min(by_term.get(event.term, better), better, key=lambda each: each[:2])
     found = list[Leadership]()
     former_term = 0
     for term, (_, _, event) in sorted(by_term.items()):
-        former = found[-1].node if found else event["other"]
-        if former != event["node"]:  # else it was elected again, for example after it had restarted
+        former = found[-1].node if found else event.other
+        if former != event.node:  # A leader that is elected again, as after a restart, is no change.
             events = reports[former].events if former in reports else ()
             cause = _cause(former, former_term, event, events) if former else ""
-            found.append(Leadership(event["node"], term, event["at_wt"], former, event["lasted_ms"], cause))
+            found.append(Leadership(event.node, term, event.at_wt, former, event.lasted_ms, cause))
         former_term = term
     return found
 
 
-def _cause(former: int, former_term: int, event: MemberEvent, of_former: Iterable[MemberEvent]) -> str:
+def _cause(former: int, former_term: int, event: Event, of_former: Iterable[Event]) -> str:
     """Return why the former leader lost its role. `of_former` has that member's own events."""
-    who, why = f"Member {former}", event["why"]
-    silent_wt = event["at_wt"] - event["lasted_ms"]
+    who, why = f"Member {former}", event.why
+    silent_wt = event.at_wt - event.lasted_ms
     stepped_down = ""
     for each in of_former:
-        began_wt = each["at_wt"] - each["lasted_ms"]
-        if each["kind"] in STALLS and began_wt <= event["at_wt"] and silent_wt <= each["at_wt"]:
-            return f"{who} {STALLS[each['kind']]} {duration_text(each['lasted_ms'])}"
-        if each["kind"] == "role" and each["why"] and former_term <= each["term"] <= event["term"]:
-            stepped_down = f"{who} gave up the lead: {each['why']}"
+        began_wt = each.at_wt - each.lasted_ms
+        if each.kind in STALLS and began_wt <= event.at_wt and silent_wt <= each.at_wt:
+            return f"{who} {STALLS[each.kind]} {duration_text(each.lasted_ms)}"
+        if each.kind == "role" and each.why and former_term <= each.term <= event.term:
+            stepped_down = f"{who} gave up the lead: {each.why}"
     if why in ("handed over", "") and stepped_down:
         return stepped_down
     if why in ("handed over", "connected, but silent"):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
@@ -21,11 +21,12 @@ from quorker.dashboard.routing import SiteRequest, route
 from quorker_core.member.changes import MemberChange
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Status
+from quorker_transport.member.history import Event
 from quorker_transport.network.reachability import out_of_reach
 
 SNAPSHOTS: Final = 6
 SLOW_MS: Final = 5.0
-SLOW_TIMES: Final = 3  # as slow as the fastest member
+SLOW_TIMES: Final = 3  # A disk is slow if it takes this many times as long as the fastest one.
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,9 +41,9 @@ class MemberLine:
     points: str
 
     @property
-    def snapshot(self) -> Mapping[str, Any] | None:
+    def snapshot(self) -> Event | None:
         events = self.report.events if self.report else ()
-        return next((event for event in reversed(events) if event["kind"] == "snapshot"), None)
+        return next((event for event in reversed(events) if event.kind == "snapshot"), None)
 
 
 async def show(request: SiteRequest) -> Response:
@@ -129,15 +130,15 @@ def _points(values: Sequence[float | None]) -> str:
     return " ".join(f"{index},{15 - 14 * value / most:.1f}" for index, value in known)
 
 
-def _snapshots(reports: Mapping[int, Report]) -> list[tuple[int, Mapping[str, Any]]]:
+def _snapshots(reports: Mapping[int, Report]) -> list[tuple[int, Event]]:
     """Return the latest snapshot events, each with its member, the newest first."""
     found = [
         (node, event)
         for node, report in reports.items()
         for event in report.events
-        if event["kind"] == "snapshot"
+        if event.kind == "snapshot"
     ]
-    return sorted(found, key=lambda each: -each[1]["at_wt"])[:SNAPSHOTS]
+    return sorted(found, key=lambda each: -each[1].at_wt)[:SNAPSHOTS]
 
 
 ROUTES: Final = (route("/cluster", get=show), route("/cluster/{step}", get=confirm, post=change))

@@ -12,7 +12,7 @@ from starlette.responses import Response
 
 from quorker.admin import kinds, reads
 from quorker.admin.activity import ALL_JOBS
-from quorker.admin.rows import QueueRow
+from quorker.admin.rows import QueueView
 from quorker.admin.search import JobSearch, search_page
 from quorker.admin.search_language import with_term
 from quorker.dashboard.pages.charts import BY_MINUTE, Chart, read_chart, read_charts
@@ -24,7 +24,7 @@ from quorker.dashboard.sources import TASK_SAMPLE
 from quorker_core.member.findings import Finding
 
 QUEUES_SHOWN: Final = 10
-FINDINGS_SHOWN: Final = 3  # of each kind
+FINDINGS_SHOWN: Final = 3  # The overview shows this many findings of each kind.
 FAILURES_SHOWN: Final = 5
 JOBS_SHOWN: Final = 10
 WORKERS_SHOWN: Final = 20
@@ -66,7 +66,7 @@ async def queues(request: SiteRequest) -> Response:
     return await page(request, "queues.html", queues=shown, last_hour=last_hour)
 
 
-async def _queue(request: SiteRequest, name: str, rows: Sequence[QueueRow]) -> Response:
+async def _queue(request: SiteRequest, name: str, rows: Sequence[QueueView]) -> Response:
     """Show one queue. `rows` is empty if the store has forgotten the queue because it was idle."""
     kinds.QUEUE.checked([name])
     workers = [row for row in await request.run(reads.workers()) if name in row.queues]
@@ -127,7 +127,7 @@ def _finding_groups(findings: Sequence[Finding]) -> list[tuple[Sequence[Finding]
     ]
 
 
-async def _queues_by_lateness(request: SiteRequest) -> list[QueueRow]:
+async def _queues_by_lateness(request: SiteRequest) -> list[QueueView]:
     """Return the queues with the longest wait first, and the paused queues last."""
     rows = await request.run(reads.queues())
     return sorted(rows, key=lambda row: (row.paused, row.waiting_since_wt or math.inf, row.name))

@@ -14,13 +14,14 @@ from starlette.responses import Response
 
 from quorker.admin import changes, reads
 from quorker.admin.activity import HOUR_MS
-from quorker.admin.rows import JobRow, RecurringRow
 from quorker.admin.search import JobSearch, search_page
 from quorker.dashboard.forms import read_form
 from quorker.dashboard.pages.pausing import RECURRING_PAUSING
 from quorker.dashboard.pages.rendering import one_page, page, redirect
 from quorker.dashboard.pages.timetable import axis_start, clock_warning, day_ticks, schedule_words
 from quorker.dashboard.routing import SiteRequest, route
+from quorker.recurring import coming_slots, managing_app
+from quorker_core.jobs.queries.rows import JobRow, RecurringRow
 from quorker_core.jobs.records.lifecycle import FAILED, SUCCEEDED
 from quorker_core.jobs.schedules.cron import mistakes
 from quorker_transport.clock import wall_ms
@@ -85,7 +86,7 @@ async def confirm_removal(request: SiteRequest) -> Response:
     """Ask for confirmation before a recurring job is removed. Raises `RecurringNotFound`."""
     row = await request.run(reads.recurring_job(request.parameter("name")))
     return await page(
-        request, "remove_recurring.html", row=row, words=schedule_words(row), manager=row.manager
+        request, "remove_recurring.html", row=row, words=schedule_words(row), manager=managing_app(row)
     )
 
 
@@ -107,7 +108,7 @@ def _result(request: SiteRequest, chosen: RecurringRow | None) -> str:
 
 async def _details(request: SiteRequest, row: RecurringRow, now_wt: int) -> Details:
     jobs, _ = await request.run(search_page(JobSearch(task=row.task), LAST_JOBS))
-    next_runs_wt = [round(slot.timestamp() * 1000) for slot in row.next_slots(NEXT_RUNS, now_wt)]
+    next_runs_wt = [round(slot.timestamp() * 1000) for slot in coming_slots(row, NEXT_RUNS, now_wt)]
     return Details(mistakes(row.cron), next_runs_wt, clock_warning(row, now_wt), _runs(jobs))
 
 

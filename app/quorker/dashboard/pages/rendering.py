@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 from urllib.parse import quote, urlencode
@@ -12,7 +12,7 @@ from markupsafe import Markup, escape
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from quorker.admin import reads
-from quorker.admin.rows import QueueRow
+from quorker.admin.rows import QueueView
 from quorker.admin.text import (
     age_text,
     call_text,
@@ -30,6 +30,7 @@ from quorker.dashboard.pages.quorum import quorum_of, survives
 from quorker.dashboard.proxies import root_of, route_path
 from quorker.dashboard.routing import SiteRequest
 from quorker.records import Page, instant
+from quorker.recurring import managing_app
 from quorker.values.checks import shortened
 from quorker.values.printable import printable, with_joiners
 from quorker_core.jobs.records.lifecycle import STATES
@@ -38,10 +39,10 @@ from quorker_transport.clock import wall_ms
 
 T = TypeVar("T")
 
-ROWS: Final = 100  # on one page of a list
+ROWS: Final = 100  # A page of a list has this many rows.
 
 
-def _shown(value: Any) -> Any:
+def _shown(value: object) -> object:
     """Escape control and bidirectional characters, which could reorder the page around them."""
     if isinstance(value, str) and not isinstance(value, Markup):
         return printable(value)
@@ -74,7 +75,7 @@ def _sentence(text: str) -> Markup:
     )
 
 
-def is_late(queue: QueueRow) -> bool:
+def is_late(queue: QueueView) -> bool:
     """Return whether a job has waited too long in a queue that is not paused."""
     return queue.waiting_since_wt > 0 and not queue.paused and wall_ms() - queue.waiting_since_wt > LATE_MS
 
@@ -88,7 +89,7 @@ TEMPLATES: Final = Environment(
     lstrip_blocks=True,
 )
 
-FILTERS: Final[dict[str, Any]] = {
+FILTERS: Final[dict[str, Callable[..., str]]] = {
     "age": age_text,
     "count": _count,
     "duration": duration_text,
@@ -102,12 +103,12 @@ FILTERS: Final[dict[str, Any]] = {
     "shortened": shortened,
     "until": _until,
 }
-FUNCTIONS: Final[dict[str, Any]] = {
-    each.__name__: each for each in (call_text, dates_text, detail_fields, is_late, lock_end, queue_shares)
-}
-DEFAULTS: Final[dict[str, Any]] = {"states": STATES, "q": "", "result": "", "stale": ""}
+GLOBALS: Final[dict[str, Any]] = {
+    each.__name__: each
+    for each in (call_text, dates_text, detail_fields, is_late, lock_end, managing_app, queue_shares)
+} | {"states": STATES, "q": "", "result": "", "stale": ""}
 TEMPLATES.filters.update(FILTERS)
-TEMPLATES.globals.update(FUNCTIONS | DEFAULTS)
+TEMPLATES.globals.update(GLOBALS)
 
 
 def address(root: str, path: str, **query: object) -> str:
@@ -122,7 +123,7 @@ def redirect(request: SiteRequest, path: str, **query: object) -> Response:
     return RedirectResponse(address(root_of(request), path, **query), 303)
 
 
-async def page(request: SiteRequest, template: str, status_code: int = 200, **context: Any) -> Response:
+async def page(request: SiteRequest, template: str, status_code: int = 200, **context: object) -> Response:
     """Render a template with the navigation, which shows counts and the state of the cluster."""
     status = await request.connection.status()
     frame = {
@@ -139,7 +140,9 @@ async def page(request: SiteRequest, template: str, status_code: int = 200, **co
     return await bare_page(request, template, status_code, **frame | context)
 
 
-async def bare_page(request: SiteRequest, template: str, status_code: int = 200, **context: Any) -> Response:
+async def bare_page(
+    request: SiteRequest, template: str, status_code: int = 200, **context: object
+) -> Response:
     """Render a template without asking the cluster. Its links are made by `link(path, **query)`."""
     context |= {
         "link": partial(address, root_of(request)),

@@ -18,7 +18,7 @@ from quorker.dashboard.pages.rendering import page, redirect
 from quorker.dashboard.routing import SiteRequest, route, status_of
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 
-NARROWEST: Final = 0.8  # percent, so that a step of a millisecond is visible
+NARROWEST: Final = 0.8  # Every bar has at least this percentage of the width, so that it is visible.
 LONGEST_WAIT_MS_MIN: Final = 1000
 
 

@@ -7,16 +7,18 @@ from datetime import datetime, timedelta
 from functools import lru_cache
 from typing import Final
 
-from quorker.admin.rows import RecurringRow
 from quorker.admin.text import exact_duration_text, in_words
+from quorker.recurring import coming_slots, zone_of
+from quorker_core.jobs.queries.rows import RecurringRow
 from quorker_core.jobs.schedules.cron import BadSchedule, next_clock_change, slots
 
 MINUTE_MS: Final = 60_000
 HOUR_MS: Final = 60 * MINUTE_MS
 DAY_MS: Final = 24 * HOUR_MS
-APART_MS: Final = 10 * MINUTE_MS  # of ticks, which would touch otherwise
+APART_MS: Final = 10 * MINUTE_MS  # Ticks that are closer than this would touch.
 YEAR_MS: Final = 366 * DAY_MS
-EACH_MINUTES: Final = re.compile(r"\*/(2|3|4|5|6|10|12|15|20|30)( \*){4}")  # those that divide an hour
+# Only intervals that divide an hour are regular.
+EACH_MINUTES: Final = re.compile(r"\*/(2|3|4|5|6|10|12|15|20|30)( \*){4}")
 
 
 def schedule_words(row: RecurringRow) -> str:
@@ -38,14 +40,14 @@ def day_ticks(row: RecurringRow, now_wt: int) -> list[int]:
     if row.paused or row.error:
         return []
     if row.every_ms:
-        coming = row.next_slots(1, now_wt)
+        coming = coming_slots(row, 1, now_wt)
         first = round(coming[0].timestamp() * 1000) if coming else start + DAY_MS
         step = row.every_ms * -(-APART_MS // row.every_ms)
         found = tuple(range(first, start + DAY_MS, step))
     else:
         try:
             found = _cron_ticks(row.cron, row.zone, start)
-        except BadSchedule:  # a zone that only other machines know
+        except BadSchedule:  # This machine does not know the time zone.
             return []
     begin_wt, end_wt = max(now_wt, row.start_wt or 0), row.end_wt or start + DAY_MS
     return [(slot - start) // MINUTE_MS for slot in found if begin_wt <= slot <= end_wt]
@@ -72,7 +74,7 @@ def clock_warning(row: RecurringRow, now_wt: int) -> tuple[datetime, str] | None
     try:
         while change := next_clock_change(row.zone, after, until_wt):
             if text := _effect(row, *change):
-                return datetime.fromtimestamp(change[0] / 1000, row.time_zone), text
+                return datetime.fromtimestamp(change[0] / 1000, zone_of(row)), text
             after = change[0]
     except BadSchedule:
         pass
@@ -81,7 +83,7 @@ def clock_warning(row: RecurringRow, now_wt: int) -> tuple[datetime, str] | None
 
 def _effect(row: RecurringRow, at_wt: int, forward_ms: int) -> str:
     """Describe what happens to the runs in the hour that a clock change skips or repeats."""
-    zone = row.time_zone
+    zone = zone_of(row)
     before = datetime.fromtimestamp(at_wt / 1000 - 1, zone).replace(tzinfo=None) + timedelta(seconds=1)
     shown_wt = round((before - datetime(1970, 1, 1)).total_seconds() * 1000)
     begin_wt = shown_wt if forward_ms > 0 else shown_wt + forward_ms

@@ -57,7 +57,7 @@ async def locks(request: SiteRequest) -> Response:
     """Show who holds each lock, and who waits for it."""
     rows = await request.run(reads.locks(ROWS, request.parameter("start")))
     processes = await request.run(reads.workers(with_clients=True)) if rows else ()
-    own = Page(tuple([row for row in rows if not row.is_internal]), rows.after)
+    own = Page(tuple([row for row in rows if not reads.is_internal(row)]), rows.after)
     return await page(request, "locks.html", rows=own, processes={row.session: row for row in processes})
 
 

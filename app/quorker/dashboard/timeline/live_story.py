@@ -4,11 +4,12 @@ events."""
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from quorker.admin.member_reports import MemberEvent, Report
+from quorker.admin.member_reports import Report
 from quorker.admin.text import duration_text
 from quorker_sim.stories.story import NEMESIS, RUN, Event, Kind, Story
+from quorker_transport.member.history import Event as MemberEvent
 
 NS: Final = 1_000_000
 
@@ -18,7 +19,7 @@ class _Entry(NamedTuple):
     lane: str
     kind: Kind
     text: str
-    details: Mapping[str, Any]
+    details: Mapping[str, str | int]
 
 
 def live_story(reports: Mapping[int, Report], now_wt: int) -> Story:
@@ -40,27 +41,27 @@ def live_story(reports: Mapping[int, Report], now_wt: int) -> Story:
 
 
 def _entries_of(node: int, event: MemberEvent) -> Iterator[_Entry]:
-    at_wt, lane, lasted_ms = event["at_wt"], f"n{node}", event["lasted_ms"]
+    at_wt, lane, lasted_ms = event.at_wt, f"n{node}", event.lasted_ms
 
-    def entry(kind: Kind, text: str, before_ms: int = 0, **details: Any) -> _Entry:
+    def entry(kind: Kind, text: str, before_ms: int = 0, **details: str | int) -> _Entry:
         return _Entry(at_wt - before_ms, lane, kind, text, details)
 
-    match event["kind"]:
+    match event.kind:
         case "start":
             yield entry(Kind.START, "starts", term=0)
         case "role":
-            why = f": {event['why']}" if event["why"] else ""
-            text = f"becomes {event['text']} in term {event['term']}{why}"
-            yield entry(Kind.ROLE, text, role=event["text"], term=event["term"])
+            why = f": {event.why}" if event.why else ""
+            text = f"becomes {event.text} in term {event.term}{why}"
+            yield entry(Kind.ROLE, text, role=event.text, term=event.term)
         case "pause":
             yield entry(Kind.PAUSE, f"does not run for {duration_text(lasted_ms)}", lasted_ms)
             yield entry(Kind.RESUME, "runs again")
         case "slow write":
             yield entry(Kind.NOTE, f"needs {duration_text(lasted_ms)} for one write", slow=1)
         case "snapshot":
-            yield entry(Kind.SNAPSHOT, f"saves the snapshot to {event['index']}")
+            yield entry(Kind.SNAPSHOT, f"saves the snapshot to {event.index}")
         case "members":
-            yield entry(Kind.CONFIG, f"has voters {event['text']} since {event['index']}")
+            yield entry(Kind.CONFIG, f"has voters {event.text} since {event.index}")
         case _:
             pass
 
@@ -87,10 +88,10 @@ def _losses(report: Report, now_wt: int) -> Iterator[tuple[int, int, int]]:
     to that peer."""
     lost: dict[int, int] = {}
     for event in report.events:
-        if event["kind"] == "lost":
-            lost.setdefault(event["node"], event["at_wt"])
-        elif event["kind"] == "connected" and event["node"] in lost:
-            yield event["node"], lost.pop(event["node"]), event["at_wt"]
+        if event.kind == "lost":
+            lost.setdefault(event.node, event.at_wt)
+        elif event.kind == "connected" and event.node in lost:
+            yield event.node, lost.pop(event.node), event.at_wt
     for peer, from_wt in lost.items():
         yield peer, from_wt, now_wt
 
@@ -100,23 +101,23 @@ def _start_after(report: Report | None, at_wt: int, now_wt: int) -> int:
     it does not answer."""
     if report is None:
         return now_wt
-    started = [event["at_wt"] for event in report.events if event["kind"] == "start"]
+    started = [event.at_wt for event in report.events if event.kind == "start"]
     return started[0] if started and started[0] >= at_wt else 0
 
 
 def _forgotten_leaders(reports: Mapping[int, Report]) -> Iterator[_Entry]:
     """Yield the elections of members that have restarted since, as other members remember them."""
     known = {
-        (node, event["term"])
+        (node, event.term)
         for node, report in reports.items()
         for event in report.events
-        if event["kind"] == "role" and event["text"] == "leader"
+        if event.kind == "role" and event.text == "leader"
     }
     for report in reports.values():
         for event in report.events:
-            leader = event["node"], event["term"]
-            if event["kind"] == "leader" and leader not in known:
+            leader = event.node, event.term
+            if event.kind == "leader" and leader not in known:
                 known.add(leader)
-                text = f"becomes leader in term {event['term']}"
-                about = {"role": "leader", "term": event["term"]}
-                yield _Entry(event["at_wt"], f"n{event['node']}", Kind.ROLE, text, about)
+                text = f"becomes leader in term {event.term}"
+                about: dict[str, str | int] = {"role": "leader", "term": event.term}
+                yield _Entry(event.at_wt, f"n{event.node}", Kind.ROLE, text, about)

@@ -16,10 +16,10 @@ from quorker_sim.stories.explain import RARE, chosen
 from quorker_sim.stories.spans import Span, spans_of
 from quorker_sim.stories.story import NEMESIS, RUN, Event, Kind, Story
 
-CHARS_PER_PERCENT: Final = 1.6  # of text in a bar, on a wide screen
+CHARS_PER_PERCENT: Final = 1.6  # This many characters fit into one percent of a wide screen.
 EVENTS_SHOWN: Final = 60
 LANES_MAX: Final = 40
-BARS_MAX: Final = 500  # in one lane
+BARS_MAX: Final = 500  # A lane shows at most this many bars.
 TEXT_CHARS_MAX: Final = 300
 ROWS_MAX: Final = 4
 ROW_HEIGHT: Final = 20
@@ -43,7 +43,7 @@ class Bar:
 
     @property
     def has_label(self) -> bool:
-        return len(self.text) + 2 <= self.width * CHARS_PER_PERCENT  # with a margin on each side
+        return len(self.text) + 2 <= self.width * CHARS_PER_PERCENT  # The label needs a margin on each side.
 
     @property
     def y(self) -> int:

@@ -36,7 +36,7 @@ async def picture_in(files: Mapping[str, bytes]) -> Picture:
     names = ", ".join(files)
     if len(files) > 1 and not all(data.startswith(MAGIC) for data in files.values()):
         raise InvalidInput(f"cannot join {names}: give one simulated run, or recordings of members")
-    with trio.move_on_after(REPLAY_SECONDS):  # which also ends the process
+    with trio.move_on_after(REPLAY_SECONDS):  # The timeout also ends the replaying process.
         child = await trio.run_process(
             [sys.executable, "-P", "-m", __name__],
             stdin=msgpack.encode(list(files.values())),

@@ -115,7 +115,7 @@ def job_details(tables: Tables, job_id: AnyJobId) -> JobDetailRow | None:
         return None
     lease = tables.leases.get(found.token)
     return JobDetailRow(
-        **summary(found) | {"args": found.spec.args},
+        **JobRow.of(summary(found), args=found.spec.args),
         timeout_ms=found.spec.timeout_ms,
         headers=dict(found.spec.headers),
         unique_key=found.spec.unique_key,

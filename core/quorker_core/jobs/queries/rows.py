@@ -14,7 +14,6 @@ Clients import this module at startup, so it must not import the store.
 
 from __future__ import annotations
 
-import builtins
 from collections.abc import Mapping, Sequence
 from functools import cache, partial
 from inspect import get_annotations
@@ -23,6 +22,9 @@ from typing import Any, Literal, Self, TypeAlias, cast, dataclass_transform, get
 
 Fields: TypeAlias = Mapping[str, Any]
 """A msgpack map as it has arrived, before it is turned into a row."""
+
+Packed: TypeAlias = bytes
+"""Values in msgpack. Rows that have a field named `bytes` need this other name of the type."""
 
 StateFields: TypeAlias = Mapping[str, str | int | None]
 """The data of a job's state. `StateRecord` lists the keys of each state."""
@@ -299,7 +301,7 @@ class StepPage(ReplyRow):
     abandoned: Sequence[str]
     total: int
     task: str
-    args: builtins.bytes
+    args: Packed
     bytes: int
     unread: int
     version: int
@@ -588,3 +590,46 @@ class ActivityPage(ReplyRow):
     newest: int
     next: int | None
     reached_wt: int
+
+
+# Queries that a member answers instead of its store ---------------------------------------------
+
+
+class RetentionRow(ReplyRow):
+    """Holds the retention of a queue or task. 0 means that the cluster's limit applies."""
+
+    scope: str
+    name: str
+    keep_ms: int
+    max_bytes: int
+
+
+class HistoryStatusRow(ReplyRow):
+    """Describes the history of one member, and the limits of the cluster. Finished jobs are
+    numbered up to `last`. `gaps` has the ranges above `forgotten` that this member lacks."""
+
+    member: int
+    members: Sequence[int]
+    jobs: int
+    bytes: int
+    max_bytes: int
+    memory_jobs: int
+    last: int
+    forgotten: int
+    gaps: Sequence[Sequence[int]]
+    rules: Sequence[RetentionRow]
+
+    @property
+    def missing(self) -> int:
+        """The highest number of jobs that the gaps can stand for."""
+        return sum(stop - start for start, stop in self.gaps)
+
+
+class LogEntryRow(ReplyRow):
+    """An entry of the Raft log, with its commands in words."""
+
+    index: int
+    term: int
+    at_wt: int
+    commands: Sequence[str]
+    size: int

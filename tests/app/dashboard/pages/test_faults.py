@@ -14,6 +14,7 @@ from quorker.dashboard.timeline.picture import BARS_MAX, LANES_MAX, picture_of
 from quorker_jepsen_like.waiting import poll
 from quorker_sim.stories.diagram import page_of, read_story
 from quorker_sim.stories.story import NEMESIS, Kind, Story
+from quorker_transport.member.history import Event
 from tests.support.local_cluster import local_cluster
 
 OWN = {"Sec-Fetch-Site": "same-origin"}
@@ -35,15 +36,7 @@ def small_story():
 
 
 def test_roles_are_drawn_until_now_even_if_nothing_has_happened_lately():
-    elected = {
-        "kind": "role",
-        "at_wt": 1000,
-        "lasted_ms": 0,
-        "text": "leader",
-        "term": 2,
-        "why": "",
-        "node": 1,
-    }
+    elected = Event(1000, "role", term=2, text="leader")
     story = live_story({1: Report(SimpleNamespace(node_id=1), events=[elected])}, now_wt=9000)
     (lane,) = picture_of(story, 5000 * NS, 9000 * NS).lanes
     assert [(bar.kind, bar.start, bar.width) for bar in lane.bars] == [("leader", 0, 100)]

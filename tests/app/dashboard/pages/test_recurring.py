@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-from dataclasses import fields
 from datetime import UTC, datetime
+from typing import get_type_hints
 
 import pytest
 
-from quorker.admin.rows import RecurringRow
 from quorker.dashboard.pages.timetable import DAY_MS, clock_warning, day_ticks
+from quorker_core.jobs.queries.rows import RecurringRow
 from quorker_jepsen_like.waiting import poll
 
 NOON = round(datetime(2026, 12, 14, 12, 30, tzinfo=UTC).timestamp() * 1000)
 
 
 def row(cron="", zone="UTC", **more):
-    return RecurringRow.of(
-        dict.fromkeys(each.name for each in fields(RecurringRow)[1:]), cron=cron, zone=zone, **more
-    )
+    return RecurringRow.of(dict.fromkeys(get_type_hints(RecurringRow)), cron=cron, zone=zone, **more)
 
 
 @pytest.fixture

@@ -88,7 +88,8 @@ def test_replies_match_their_declarations():
         for name, arguments in {name + str(each): (name, each) for name, each in questions(store)}.values():
             assert fits(store.query(name, arguments), get_type_hints(QUERIES[name].answer)["return"], seen)
     declared = {each for each in vars(rows).values() if isinstance(each, type) and issubclass(each, ReplyRow)}
-    assert declared - seen == {ReplyRow, rows.CallRow}
+    of_members = {rows.HistoryStatusRow, rows.RetentionRow, rows.LogEntryRow}
+    assert declared - seen - of_members == {ReplyRow, rows.CallRow}
 
 
 def test_row_travels_as_a_map_and_keeps_what_other_versions_send():

@@ -110,7 +110,7 @@ class Bench:
 
     def _status(self) -> dict[str, Any]:
         replica = self.node.replica
-        snapshots = cast("Any", self.node.driver.disk).snapshots
+        snapshots = self.node.disk.snapshots
         return {
             "node": self.node.node_id,
             "leader": replica.raft.leader,

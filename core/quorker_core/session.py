@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import Enum
 from itertools import accumulate
+from math import ceil
 from typing import Any, Final
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
@@ -101,6 +102,7 @@ class ClientSession:
     _renewed_ms: int = 0
     _used_ms: int = 0  # the last command of a caller
     _closing_group: bytes | None = None  # of a session that was idle; if it is lost, the session expires
+    _first_deadline_ms: int = 0  # no outstanding command has an earlier deadline
     _retry_at_ms: int = 0
     _overtaking_retry_at_ms: int = 0
     _refused: str = ""  # the last reason for which a group was refused
@@ -129,6 +131,8 @@ class ClientSession:
         pending = Pending(seq, body, deadline_ms, resolve, command.OP)
         if type(command) is not KeepAlive:
             self._used_ms = now_ms
+        if not self._outstanding or deadline_ms < self._first_deadline_ms:
+            self._first_deadline_ms = deadline_ms
         self._next_seq = seq + 1
         self._outstanding[seq] = pending
         self._unsent.append(pending)
@@ -308,22 +312,33 @@ class ClientSession:
         """Give up commands past their deadline, repeat unanswered ones, and renew the session when
         it is due."""
         self.now_ms = now_ms
-        over = [pending for pending in self._outstanding.values() if pending.deadline_ms <= now_ms]
-        for pending in over:
-            self._settle(pending, _gave_up(pending))
-        if over:  # or they would pile up while no member can be reached
-            self._unsent = deque(pending for pending in self._unsent if pending.seq in self._outstanding)
+        if self._outstanding and now_ms >= self._first_deadline_ms:
+            self._give_up_overdue()
         if self.state is SessionState.OPENING:
             if 0 <= self._opened_sent_ms <= now_ms - self.config.retransmit_ms:
                 self._opened_sent_ms = -1
             return
         if self.state is not SessionState.OPEN:
             return
-        oldest = next(iter(self._outstanding.values()), None)
-        if oldest is not None and 0 <= oldest.last_sent_ms <= now_ms - self.config.retransmit_ms:
+        if self._outstanding and now_ms >= self._resend_at_ms():
             self.on_route_changed()
         if now_ms >= self._renewed_ms + self.config.ttl_ms * RENEW_SHARE and not self._will_renew():
             self._renew()
+
+    def _resend_at_ms(self) -> int:
+        """Return when the oldest command counts as lost, or a later time if it waits to be sent."""
+        oldest, retransmit_ms = next(iter(self._outstanding.values())), self.config.retransmit_ms
+        at_ms = oldest.last_sent_ms + retransmit_ms
+        is_waiting = oldest.last_sent_ms < 0 or (self.now_ms >= at_ms and oldest in self._unsent)
+        return self.now_ms + retransmit_ms if is_waiting else at_ms
+
+    def _give_up_overdue(self) -> None:
+        over = [pending for pending in self._outstanding.values() if pending.deadline_ms <= self.now_ms]
+        for pending in over:
+            self._settle(pending, _gave_up(pending))
+        if over:  # or they would pile up while no member can be reached
+            self._unsent = deque(pending for pending in self._unsent if pending.seq in self._outstanding)
+        self._first_deadline_ms = min((each.deadline_ms for each in self._outstanding.values()), default=0)
 
     def _renew(self) -> None:
         self.submit(KeepAlive(), self.now_ms, self.now_ms + self.config.ttl_ms, self._on_renewed)
@@ -351,14 +366,27 @@ class ClientSession:
         return bool(self._outstanding)
 
     def next_deadline(self) -> int:
-        """Return the time in ms at which `tick` has something to do. It is never far away, so
-        callers may poll."""
-        renew = self._renewed_ms + int(self.config.ttl_ms * RENEW_SHARE)
-        if not self._outstanding:
-            return renew if self.state is SessionState.OPEN else self.now_ms + self.config.retransmit_ms
-        oldest = next(iter(self._outstanding.values()))
-        resend = max(oldest.last_sent_ms, self._retry_at_ms, 0) + self.config.retransmit_ms
-        return min(oldest.deadline_ms, resend)
+        """Return the time in ms before which `tick` and `take_group` have nothing new to do.
+
+        It is at most `retransmit_ms` away, so a command that is sent later needs no earlier timer,
+        unless its own deadline is that near.
+        """
+        now_ms, retransmit_ms = self.now_ms, self.config.retransmit_ms
+        times = [now_ms + retransmit_ms]
+        if self._outstanding:
+            times.append(self._first_deadline_ms)
+        if now_ms < self._retry_at_ms:
+            times += (at for at in (self._retry_at_ms, self._overtaking_retry_at_ms) if now_ms < at)
+        if self.state is SessionState.OPENING and self._opened_sent_ms >= 0:
+            times.append(self._opened_sent_ms + retransmit_ms)
+        if self.state is not SessionState.OPEN:
+            return min(times)
+        if self._outstanding:
+            times.append(self._resend_at_ms())
+        renew_ms = self._renewed_ms + ceil(self.config.ttl_ms * RENEW_SHARE)
+        if now_ms < renew_ms or not self._will_renew():
+            times.append(renew_ms)
+        return min(times)
 
     # ------------------------------------------------------------------ bookkeeping
 

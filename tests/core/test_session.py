@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
+from random import Random
 from typing import Any
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 import pytest
 
 from quorker_core.errors import Busy, InvalidInput, NotApplied, OutOfSpace, QuorkerError, Rejected, Unknown
+from quorker_core.jobs.commands.batch import decode_group
 from quorker_core.jobs.commands.catalogue import (
     CloseSession,
     CompleteJob,
@@ -15,6 +18,7 @@ from quorker_core.jobs.commands.catalogue import (
     InsertToList,
     KeepAlive,
     OpenSession,
+    RemoveHash,
     ReplaceSessions,
     Subscribe,
     encode,
@@ -442,3 +446,40 @@ def test_command_behind_a_renewal_keeps_the_session_open() -> None:
     submit(session)
     session.on_reply(renewal, (0, False))
     assert session.state is SessionState.OPEN
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_nothing_is_due_before_the_next_deadline(seed):
+    """A driver that sleeps until the deadline does the same as one that ticks each millisecond."""
+
+    def run(*, sleeps):
+        draw, events, ticks = Random(seed), [], 0
+        session, due_ms, sent = ClientSession(SessionConfig("c", 1_000, 150), 1), 0, []
+        session.open(0)
+        for now in range(3_000):
+            has_input = draw.random() < 0.02
+            if not sleeps or now >= due_ms:
+                ticks += 1
+                session.tick(now)
+            elif not has_input:
+                continue
+            session.now_ms = now
+            match draw.randrange(4) if has_input else None:
+                case 0:
+                    note = partial(lambda at, *_: events.append((at, session.now_ms)), now)
+                    session.submit(RemoveHash("key"), now, now + draw.randrange(1, 500), note)
+                case 1 if sent:
+                    session.on_refused([sent.pop()], 50)
+                case 2 if sent:
+                    session.on_reply(sent.pop(), (0, None))
+                case 3:
+                    session.on_opened(7)
+            while group := session.take_group():
+                events.append((now, group))
+                sent += [seq for seq, _ in decode_group(group).commands]
+            due_ms = session.next_deadline()
+        return events, ticks
+
+    (slept, ticks), (polled, _) = run(sleeps=True), run(sleeps=False)
+    assert slept == polled
+    assert ticks < 200

@@ -23,8 +23,8 @@ from quorker_sim.mutants.mutant import always, around, before, bug, instead, pla
 from quorker_sim.oracles.checks import Oracles
 from quorker_sim.oracles.job_checks import JobOracles
 from quorker_sim.oracles.owed_jobs import OwedJobs
+from quorker_sim.runs.client_cluster import ClientCluster
 from quorker_sim.runs.cluster import run_case
-from quorker_sim.runs.jobs_cluster import JobsRecovery
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import MILLION
 
@@ -38,7 +38,7 @@ MISTAKES = {
     "new-leader-stamps-a-corrected-time": [
         instead(MemberNode, "observe_core", lambda node, now_ms: node.replica.observe_time(now_ms))
     ],
-    "removed-member-unseats-leaders": [instead(JobsRecovery, "_stop_removed", always(None))],
+    "removed-member-unseats-leaders": [instead(ClientCluster, "_stop_removed", always(None))],
     "voter-that-never-heard-of-its-leader": [instead(election, "_would_request_vote", always(True))],
     "grant-that-a-snapshot-skipped": [instead(Member, "_repeat_missed", always(None))],
     "leader-dies-between-sending-and-writing": [

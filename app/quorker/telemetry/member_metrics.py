@@ -59,7 +59,7 @@ def _raft(node: Node) -> Iterator[Sample]:
     yield Sample(m.IS_LEADER, node.is_leader)
     yield Sample(m.CONNECTED, raft.leader != NOBODY)
     yield Sample(m.LEADER_CHANGES, node.replica.leader_changes)
-    yield Sample(m.COMMIT, driver.commit_seconds)
+    yield Sample(m.COMMIT, driver.commit_timer.seconds)
     yield Sample(m.APPLY_LAG, max(0, raft.commit_index - node.replica.store_index))
     for peer in node.membership.members:
         if peer != node.node_id:
@@ -72,7 +72,7 @@ def _raft(node: Node) -> Iterator[Sample]:
 
 def _machine(node: Node) -> Iterator[Sample]:
     yield Sample(m.BUILD, 1, (VERSION, str(node.replica.store.level)))
-    yield Sample(m.FSYNC, node.driver.fsync_seconds)
+    yield Sample(m.FSYNC, node.driver.writer.fsync_seconds)
     yield Sample(m.SNAPSHOT, node.snapshots.save_seconds)
     yield Sample(m.DISK_FREE, node.disk.free_bytes)
     yield Sample(m.CONNECTIONS, node.listener.counts.peers + node.listener.counts.clients)

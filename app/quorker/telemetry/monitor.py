@@ -28,7 +28,7 @@ from quorker_transport.member.node import Node
 
 log = logging.getLogger("quorker.http")
 
-TICK_SECONDS: Final = 0.1
+TICK_SECONDS: Final = 0.5  # between two samples of the loop's delay; each wakes an idle process
 TAKE_OVER_SECONDS: Final = 1.0
 
 

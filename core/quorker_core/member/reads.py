@@ -134,9 +134,13 @@ class Waits:
 
     def age_ms(self, now_ms: int) -> int:
         """Return how old an answer may be. Requests a new read if the last one is too old."""
+        self.refresh(now_ms)
+        return self._freshness.age_ms(self._replica.store_index, now_ms)
+
+    def refresh(self, now_ms: int) -> None:
+        """Request a new read if the last one is too old."""
         if self._freshness.is_stale(now_ms):
             self.request_at_ms = 0
-        return self._freshness.age_ms(self._replica.store_index, now_ms)
 
     def ask(self) -> None:
         """Request one read from Raft for all waits that need one."""

@@ -11,15 +11,16 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import NOBODY, NodeId
 
 SILENT_MS: Final = 3_000
-STEP_MS_MAX: Final = 250  # a pause of this process does not count against the others
+STEP_MS_MAX: Final = 1_250  # a longer step is a pause of this process, not of the others
 
 
 class Silence:
-    """Tracks how long each peer has been silent. `by_peer` has the milliseconds since its last
-    message; set a peer to 0 when a message arrives."""
+    """Tracks how long each peer has been silent. Set `heard_ms` when a message arrives, and call
+    `tick` once a second."""
 
     def __init__(self, raft: Raft) -> None:
-        self.by_peer: dict[NodeId, int] = {}
+        self.heard_ms: dict[NodeId, int] = {}  # since the last tick
+        self._silent_ms: dict[NodeId, int] = {}
         self._raft = raft
         self._ticked_ms = raft.now
 
@@ -34,10 +35,12 @@ class Silence:
             expected = (raft.leader,)
         else:  # nobody requests the vote of a learner
             expected = raft.conf_state.voters if raft.node_id in raft.conf_state.voters else ()
-        self.by_peer = {peer: self.by_peer.get(peer, 0) + step_ms for peer in expected}
+        silent_ms = {peer: self._silent_ms.get(peer, 0) + step_ms for peer in expected}
+        heard = {peer: min(step_ms, now_ms - at_ms) for peer, at_ms in self.heard_ms.items()}
+        self._silent_ms, self.heard_ms = silent_ms | heard, {}
 
     def describe(self, peer: NodeId) -> str:
         """Return how long the peer has been silent, or "" if that is not unusual."""
-        silent_ms = self.by_peer.get(peer, 0)
+        silent_ms = 0 if peer in self.heard_ms else self._silent_ms.get(peer, 0)
         is_silent = silent_ms >= max(SILENT_MS, 3 * self._raft.config.election_timeout)
         return f"connected, but silent for {silent_ms // 1000} s" if is_silent else ""

@@ -88,7 +88,7 @@ class SnapshotPlan:
             return True
         # An entry takes about as long to replay as a job, so single jobs count twice.
         moved = self._replica.store.history.last - self._last_record
-        if moved + min(entries, moved) >= MOVED_JOBS_MAX and moved >= len(self._replica.store.jobs):
+        if moved and moved + min(entries, moved) >= MOVED_JOBS_MAX and moved >= len(self._replica.store.jobs):
             return True
         if not self._replica.has_space and self._has_shrunk():
             return True

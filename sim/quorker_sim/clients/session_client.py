@@ -27,7 +27,6 @@ from quorker_sim.world.randomness import Stream, key
 
 TICK_MS_MIN: Final = 5
 TICK_MS_MAX: Final = 250
-RETRY_TICK_MS: Final = 20
 DIAL_AGAIN_NS: Final = 30 * MS
 
 
@@ -283,7 +282,7 @@ class SessionClient(ABC):
         wait = self.session.next_deadline() - now
         if self._has_leases:
             wait = min(wait, self.session.lease_deadline_ms - now)
-        wait = min(max(wait, TICK_MS_MIN), RETRY_TICK_MS if self.session.has_unsent else TICK_MS_MAX)
+        wait = min(max(wait, TICK_MS_MIN), TICK_MS_MAX)
         due_ns = self.clock.true_ns(now + wait)
         self._world.kernel.after(max(due_ns - self._world.kernel.now, 0), self._timer, self._ticks)
 

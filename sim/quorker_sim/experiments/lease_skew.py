@@ -29,7 +29,7 @@ from quorker_sim.cases.case import (
     RaftKnobs,
     Target,
 )
-from quorker_sim.members.replica_node import ReplicaNode
+from quorker_sim.members.member_node import MemberNode
 from quorker_sim.members.world import World
 from quorker_sim.mutants.mutant import around
 from quorker_sim.network.connection import SimConnection
@@ -165,7 +165,7 @@ def submitter_time() -> Generator[None]:
     the leader's clock decides when the lease has expired."""
     stamps: dict[tuple[int, int], int] = {}
 
-    def on_submit(submit: Any, self: ReplicaNode, connection: SimConnection, group: bytes) -> None:
+    def on_submit(submit: Any, self: MemberNode, connection: SimConnection, group: bytes) -> None:
         session_id, seqs = group_names(group)
         wall_ms = self.clock.wall_ms(self.world.kernel.now) - EPOCH_MS
         for seq in seqs:
@@ -186,7 +186,7 @@ def submitter_time() -> Generator[None]:
         return max(lt, self.wall_ms - EPOCH_MS), wt
 
     with ExitStack() as undo:
-        around(ReplicaNode, "on_submit", on_submit).apply(undo)
+        around(MemberNode, "on_submit", on_submit).apply(undo)
         around(JobStore, "_apply_session_commands", apply_commands).apply(undo)
         around(Replica, "_latest_stamp", latest_stamp).apply(undo)
         yield

@@ -306,11 +306,14 @@ class MemberNode(MemberHost):
     def deliver(self, item: tuple[Any, Any]) -> None:
         message, _ = item
         if type(message) is Forwarded:
-            self._do(lambda: self.replica.submit(message.group, message.origin))
+            self._do(lambda: self.on_forwarded(message))
         elif type(message) is ProposeRefused:
             self._do(lambda: self.member.on_refused(message))
         else:
             super().deliver(item)
+
+    def on_forwarded(self, message: Forwarded) -> None:
+        self.replica.submit(message.group, message.origin)
 
     def _do(self, act: Callable[[], None]) -> None:
         """Gives the core an input now, or when the process resumes."""

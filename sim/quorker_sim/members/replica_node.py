@@ -13,6 +13,7 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.effects import Persist, Role, RoleChanged
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_core.raft.roles import Leader
+from quorker_core.wire.records import session_of
 from quorker_sim.disks.disk import LogDisk
 from quorker_sim.members.member_node import MemberNode
 from quorker_sim.members.world import World
@@ -21,6 +22,7 @@ from quorker_sim.oracles.job_checks import JobOracles
 from quorker_sim.oracles.late_ends import Leadership
 from quorker_sim.oracles.queries import SURVEY, Survey
 from quorker_sim.stories.trace import What
+from quorker_sim.stories.words import Forwarded
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import ignore
 from quorker_sim.world.randomness import Stream
@@ -79,6 +81,10 @@ class ReplicaNode(MemberNode):
             if self.world.case.thorough:
                 self.jobs.check_invariants(self.id, self.replica.store)
         return has_more
+
+    def on_forwarded(self, message: Forwarded) -> None:
+        self.jobs.absent.on_forwarded(self.replica, session_of(message.group))
+        super().on_forwarded(message)
 
     def lose(self, peer: NodeId) -> None:
         self.jobs.absent.on_member_gone(self.replica, peer, self.world.kernel.now)

@@ -19,6 +19,7 @@ RECEIVER: Final = "quorker_transport.client.session_driver.JobReceiver"
 SESSION: Final = "quorker_transport.client.session_driver.SessionDriver"
 WORKER: Final = "quorker.worker.worker.Worker"
 DRIVER: Final = "quorker_transport.member.driver.Driver"
+WRITER: Final = "quorker_transport.member.log_writer.LogWriter"
 
 LOST: Final = "acknowledged is not lost [J1]"
 STALE: Final = ("linearizable read [C4]", "reads never go back [C4]", LOST)
@@ -44,9 +45,9 @@ def _after_the_backup(backup: Any, *_: Any) -> restore.Position:
     return restore.Position(backup.epoch, backup.applied_index + 1)
 
 
-def _write_without_sync(write: Any, driver: Any) -> Any:
-    with patch.object(driver.disk._files, "fdatasync", always(None)):
-        return write(driver)
+def _write_without_sync(write: Any, writer: Any) -> Any:
+    with patch.object(writer.disk._files, "fdatasync", always(None)):
+        return write(writer)
 
 
 def _lose_without_subscribing(on_lost: Any, driver: Any, reason: str) -> None:
@@ -65,12 +66,12 @@ def _keep_last_success(reports: Any) -> None:
 # fmt: off
 REAL_STACK: Final = (
     bug("real-driver-skips-fsync", "The driver reports writes as durable without an fsync.",
-        around(DRIVER, "_write", _write_without_sync), oracles=FORGOTTEN, case=real),
+        around(WRITER, "write", _write_without_sync), oracles=FORGOTTEN, case=real),
     bug("real-driver-sends-no-snapshot", "The driver drops the snapshots that followers need.",
         around(DRIVER, "_send", lambda send, driver, effect: isinstance(effect.message, InstallSnapshot) or send(driver, effect)),
         oracles=("liveness",), case=real),
     bug("real-driver-drops-a-late-write", "Writes that queue up behind a late one count as written with it.",
-        around(DRIVER, "_on_written", lambda written, driver, _, began: written(driver, driver._unwritten[:], began)),
+        around(WRITER, "_on_written", lambda written, writer, _, began: written(writer, writer.unwritten[:], began)),
         oracles=FORGOTTEN, budget=60, case=real),
     bug("real-client-mixes-up-callers", "The callers of joined enqueues get each other's job ids.",
         before(ENQUEUES, "_submit", lambda _, calls: calls.callers.reverse()), oracles=(LOST,), case=real),

@@ -52,6 +52,11 @@ class AbsentSessions:
                 self._gone[session_id] = (now_ns, replica.raft.term, 0)
                 self._ways[session_id] = replica, peer
 
+    def on_forwarded(self, replica: Replica, session_id: int) -> None:
+        """Record that a session has reached the leader again, perhaps through the same member."""
+        if session_id in self._gone and self._ways[session_id][0] is replica:
+            del self._gone[session_id]
+
     def _came_another_way(self, session_id: int) -> bool:
         """Return whether the session has reached the leader by another route. It then counts as
         connected, even if its commands were refused."""

@@ -31,13 +31,12 @@ from quorker_sim.real.checks import Checks
 from quorker_sim.real.devices import SECRET, Process
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection
-from quorker_transport.member.driver import TICK_MS_MAX
 
 TASKS: Final = ("task", "tick", "tock", POISON)
 FAILURES: Final = 0.1  # the share of attempts that fail, of jobs that are retried soon
 GRACE_SECONDS: Final = 0.1  # for running jobs, when the worker shuts down
 RESTART_SECONDS: Final = 0.04
-NOTICE_SECONDS: Final = 2 * TICK_MS_MAX / 1000  # until a process must have noticed a deadline
+NOTICE_SECONDS: Final = 0.05  # until a process must have noticed a deadline
 
 
 async def _work(seconds: float) -> None:

@@ -44,7 +44,7 @@ async def main():
             waiting.connect((host, int(port)))
             for _ in range(200):
                 await node.submit(EnqueueJobs((NewJob("noop", bytes(2000)),)))
-            print("segments", node.driver.disk.segment > 3)
+            print("segments", node.disk.segment > 3)
             for each in taken:
                 os.close(each)
             async with open_client([node.address]) as client:

@@ -91,7 +91,7 @@ class Operator:
 def operator(capsys, caplog, monkeypatch):
     at_once = {code: replace(kind, log_after_seconds=0) for code, kind in KINDS.items()}
     monkeypatch.setattr(status_log, "KINDS", at_once)
-    monkeypatch.setattr("quorker_transport.member.node.FINDINGS_MS", 50)
+    monkeypatch.setattr("quorker_transport.member.driver.CHECKS_MS", 50)
     monkeypatch.setattr(RealFileSystem, "free_bytes", lambda _: 1 << 40)
     return Operator(capsys, caplog)
 

@@ -113,7 +113,7 @@ async def test_error_of_a_background_task_ends_the_member(
     async def use() -> None:
         async with open_node(replace(QUICK, data_dir=tmp_path / "alone")) as node:
             await enqueue(node)
-            monkeypatch.setattr(node.driver.disk, "write", fail)
+            monkeypatch.setattr(node.disk, "write", fail)
             await enqueue(node)
 
     with pytest.raises(StorageFailed, match="gone"):

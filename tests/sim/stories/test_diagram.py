@@ -252,7 +252,7 @@ def test_script_runs_over_a_whole_story(jobs: Story, address: str) -> None:
 @pytest.mark.parametrize("begin", [0.2, 0.5, 0.8])
 def test_script_paints_every_event(jobs: Story, begin: float) -> None:
     """Zoomed in, so that no event hides another."""
-    found = shown_in_node(page_of(jobs, "one run"), f"#order,from={begin},to={begin + 0.004}")
+    found = shown_in_node(page_of(jobs, "one run"), f"#order,from={begin},to={begin + 0.005}")
     assert found["seen"] > 40
     assert found["missing"] == []
 

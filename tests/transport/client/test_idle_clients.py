@@ -47,7 +47,6 @@ async def test_quiet_client_does_not_take_its_member_for_silent(monkeypatch: pyt
 
 async def test_idle_client_leaves_a_member_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client_module, "STUCK_MS", 250)
-    monkeypatch.setattr(client_module, "PAUSE_TIMER_MS", 100)
     async with cluster(2) as members, open_client(members.addresses) as client:
         await trio.sleep(0.5)
         reached(members, client).mood = Mood.DEAF

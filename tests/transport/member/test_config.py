@@ -45,7 +45,7 @@ def test_unstable_values_are_refused(tmp_path, settings, refused):
 
 
 def test_heartbeats_follow_the_election_timeout(tmp_path):
-    assert NodeConfig(data_dir=tmp_path, election_timeout=2).timing == Timing(2_000, 200, 10_000, 2_000)
+    assert NodeConfig(data_dir=tmp_path, election_timeout=2).timing == Timing(2_000, 400, 10_000, 2_000)
     for profile, seconds in (("default", 1), ("fast", 0.4)):
         named = NodeConfig(data_dir=tmp_path, profile=profile)
         assert NodeConfig(data_dir=tmp_path, profile=profile, election_timeout=seconds).timing == named.timing

@@ -14,12 +14,15 @@ from quorker_core.jobs.commands.batch import encode_group
 from quorker_core.jobs.commands.catalogue import OpenSession, encode
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.member import ClientMessage, Member, Replies
+from quorker_core.member.reads import NEVER
 from quorker_core.member.replica import Replica, ReplicaConfig
 from quorker_core.raft.config import DurableState, RaftConfig
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, HardState, SnapshotMeta
+from quorker_transport import alarm
 from quorker_transport.directory.disk_thread import DiskThread
 from quorker_transport.member import driver as driver_module
+from quorker_transport.member import log_writer, pacing
 from quorker_transport.member.driver import Driver
 
 pytestmark = pytest.mark.trio
@@ -64,6 +67,9 @@ class Owner(Elsewhere):
     def __init__(self) -> None:
         self.replies = 0
 
+    def next_deadline(self) -> int:
+        return NEVER
+
     def take_answered(self) -> bool:
         return False
 
@@ -81,7 +87,8 @@ def now_ms() -> int:
 @pytest.fixture
 async def driver(monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery) -> Driver:
     """The running driver of a single leader. Time is real unless the test has a MockClock."""
-    monkeypatch.setattr(driver_module, "monotonic_ms", now_ms)
+    for module in (alarm, driver_module, log_writer, pacing):
+        monkeypatch.setattr(module, "monotonic_ms", now_ms)
     monkeypatch.setattr(driver_module, "wall_ms", now_ms)
     replica = Replica.start(ReplicaConfig(RaftConfig(1)), ALONE, JobStore(), now_ms(), now_ms())
     nowhere: Any = Elsewhere()
@@ -109,7 +116,7 @@ async def test_single_member_continues_when_the_disk_has_space_again(
 ) -> None:
     """While all its writes wait, a replica has no effects, and a driver that waited for the
     next effect never tried the disk again. Only the clock can wake it."""
-    disk, owner = driver.disk, driver.owner
+    disk, owner = driver.writer.disk, driver.owner
     assert isinstance(disk, Disk)
     assert isinstance(owner, Owner)
     disk.is_full = True
@@ -125,7 +132,7 @@ async def test_full_disk_is_retried_at_most_ten_times_a_second(
     driver: Driver, autojump_clock: trio.testing.MockClock
 ) -> None:
     """Each attempt makes, fills and removes a file."""
-    disk = driver.disk
+    disk = driver.writer.disk
     assert isinstance(disk, Disk)
     disk.is_full = True
     disk.tried_ms.clear()

@@ -62,6 +62,7 @@ from quorker_core.wire.requests import (
     Wait,
     WireRecord,
 )
+from quorker_transport.alarm import Alarm
 from quorker_transport.client.answers import error_of_read, grant_in, status_in
 from quorker_transport.client.following import follow_members, start_at_leader
 from quorker_transport.client.route import Route
@@ -81,10 +82,6 @@ MEMBER_SHARE_MS: Final = 900  # per second of timeout: the member gives up first
 REASON_SECONDS: Final = 0.5  # for a member to name those that it cannot reach
 IDLE_SECONDS: Final = 30.0  # then the session is closed, because each renewal is an entry of the log
 STUCK_MS: Final = 3_000  # without an answer to an open request: try another member
-PAUSE_TIMER_MS: Final = 1_000  # without a question or an answer
-TICK_MS_MIN: Final = 5
-TICK_MS_MAX: Final = 250
-RETRY_TICK_MS: Final = 20
 VALUE_ELEMENTS_MAX: Final = requests.REPLY_ELEMENTS_MAX
 
 OnBroadcast: TypeAlias = Callable[[str, bytes], None]
@@ -121,12 +118,11 @@ class Client:
         self._epoch: int | None = 0  # the restore epoch of its members
         self._missing, self._missing_known, self._missing_until = "", trio.Event(), 0.0
         self._woken = trio.Event()
-        self._rearmed = trio.Event()  # a deadline moved forward
+        self._alarm = Alarm()
         self._next_request = 1
         self._requests: dict[int, _OpenRequest] = {}
         self._listening: dict[OnBroadcast, tuple[str, ...]] = {}  # to these prefixes of topics
         self._received_ms = 0
-        self._is_timer_paused = False  # nothing is due until somebody asks
 
     # ------------------------------------------------------------------ Connection
 
@@ -156,7 +152,10 @@ class Client:
             return False
         now = self._received_ms = monotonic_ms()
         seconds = self.default_timeout if timeout is None else timeout
-        session.submit(command, now, now + int(seconds * 1000), self.driver.counted(command, resolve))
+        deadline_ms = now + int(seconds * 1000)
+        if deadline_ms < self._alarm.at_ms:  # only the event loop can set the alarm
+            return False
+        session.submit(command, now, deadline_ms, self.driver.counted(command, resolve))
         if group := session.take_group():  # else the timer sends it
             self._next_request += 1
             self.route.send_from_thread(Submit(self._next_request - 1, group), loop)
@@ -325,6 +324,7 @@ class Client:
         self._start_silence_timer()
         pending = self._requests[number] = _OpenRequest(make(number))
         self._send(pending)
+        self._alarm.set(self._received_ms + STUCK_MS)
         try:
             with trio.move_on_after(seconds):
                 await pending.done.wait()
@@ -346,8 +346,6 @@ class Client:
         """Start to measure how long the member is silent."""
         if not self._is_waiting:
             self._received_ms = monotonic_ms()
-            if self._is_timer_paused:
-                self._rearmed.set()
 
     @property
     def _is_waiting(self) -> bool:
@@ -421,27 +419,26 @@ class Client:
         while self.route.has_capacity and (group := session.take_group()):
             self.route.send(kind(self._next_request, group))
             self._next_request += 1
+        self._set_alarm()
+
+    def _set_alarm(self) -> None:
+        """Set the alarm to the next deadline. A client without a session or a request has none."""
+        if self._is_waiting:
+            self._alarm.set(self._received_ms + STUCK_MS)
+        if self.driver.session.state is not SessionState.CLOSED:
+            self._alarm.set(self.driver.next_deadline())
 
     async def _run_timer(self) -> None:
-        session = self.driver.session
         while True:
-            now = monotonic_ms()
-            wait_ms = min(max(session.next_deadline() - now, TICK_MS_MIN), TICK_MS_MAX)
-            if 0 <= (lease_ms := session.lease_deadline_ms - now) < wait_ms:  # jobs must stop then
-                wait_ms = max(1, lease_ms)
-            is_idle = session.state is SessionState.CLOSED and not self._is_waiting
-            self._is_timer_paused = is_idle and now > self._received_ms + PAUSE_TIMER_MS
-            seconds = (min(wait_ms, RETRY_TICK_MS) if session.has_unsent else wait_ms) / 1000
-            with trio.move_on_after(math.inf if self._is_timer_paused else seconds):
-                await self._rearmed.wait()
-                self._rearmed = trio.Event()
-                await trio.sleep(TICK_MS_MIN / 1000)
+            await self._alarm.wait()
             now = monotonic_ms()
             self._start_silence_timer()
             self.driver.tick(now)
-            self._flush()
-            if self._is_waiting and now - self._received_ms >= STUCK_MS:
+            is_stuck = self._is_waiting and now - self._received_ms >= STUCK_MS
+            if is_stuck:
                 self._received_ms = now
+            self._flush()
+            if is_stuck:
                 self.route.give_up()
 
     # ------------------------------------------------------------------ from the route
@@ -485,7 +482,7 @@ class Client:
                 case Unsupported(kind):
                     self._on_unsupported(kind)
                 case Notice() if grants and record.kind != "job":  # it may cancel one of them
-                    self._on_grants(grants)
+                    self.driver.on_grants(grants)
                     grants = self._on_notice(record)
                 case Notice():
                     grants += self._on_notice(record)
@@ -494,13 +491,8 @@ class Client:
                 case _:
                     raise ProtocolError(f"a member sent {type(record).__name__}, which answers nothing")
         if grants:
-            self._on_grants(grants)
-
-    def _on_grants(self, grants: list[JobGrant]) -> None:
-        session = self.driver.session
-        if session.lease_deadline_ms - session.now_ms < TICK_MS_MAX:  # the timer may sleep longer
-            self._rearmed.set()
-        self.driver.on_grants(grants)
+            self.driver.on_grants(grants)
+        self._set_alarm()
 
     def _saw(self, index: int, *, is_read: bool = False) -> None:
         """Record an answer as of this log index. A member that is cut off still answers reads, so
@@ -546,7 +538,6 @@ class Client:
             session.on_refused((), failed.retry_after_ms)
         session.on_route_changed()
         self._woken.set()
-        self._rearmed.set()
 
     def _on_unsupported(self, kind: int) -> None:
         why = "this member runs an older version of quorker, which cannot do this: ask another member"
@@ -558,7 +549,6 @@ class Client:
         session = self.driver.session
         if refused.session == session.session_id or session.nonce in refused.seqs:
             session.on_refused(refused.seqs, refused.retry_after_ms, refused.reason, refused.leader)
-            self._rearmed.set()
 
     def _on_notice(self, notice: Notice) -> list[JobGrant]:
         """Handle a notice from the store. A granted job is returned instead, so that the caller can

@@ -44,6 +44,7 @@ log = logging.getLogger("quorker.transport.session")
 
 OUTCOME_DEADLINE_MS: Final = 24 * 3600 * 1000  # the outcome of a job is kept until the session ends
 REDECLARE_MS: Final = 5000  # between offers of durable tasks to a cluster whose level is too low
+WORKING_MS: Final = 250  # the longest sleep while jobs run: timers stop while the machine is suspended
 NONCE_BITS: Final = 62
 LEVEL_HINT: Final = "the cluster is at a level without this: `quorker upgrade status` says what it waits for"
 _CLOSED: Final = SessionState.CLOSED  # members of an enum are slow to look up
@@ -258,6 +259,18 @@ class SessionDriver:
     def on_cancel(self, token: int, reason: str) -> None:
         if self.worker is not None:
             self.worker.on_cancel_notice(token, reason)
+
+    def next_deadline(self) -> int:
+        """Return when `tick` has something to do."""
+        session, worker = self.session, self.worker
+        due_ms = session.next_deadline()
+        if worker is None:
+            return due_ms
+        if worker.running:
+            due_ms = min(due_ms, session.now_ms + WORKING_MS)
+        if session.now_ms < (lease_ms := session.lease_deadline_ms) < due_ms:
+            due_ms = lease_ms
+        return min(due_ms, worker.redeclare_at_ms or due_ms)
 
     def tick(self, now_ms: int) -> None:
         self.flush_coalesced()

@@ -38,8 +38,8 @@ class Timing:
 
 TIMINGS: Final[Mapping[Profile, Timing]] = MappingProxyType(
     {
-        "default": Timing(election_ms=1_000, heartbeat_ms=100, session_ttl_ms=10_000, retransmit_ms=2_000),
-        "fast": Timing(election_ms=400, heartbeat_ms=60, session_ttl_ms=5_000, retransmit_ms=1_000),
+        "default": Timing(election_ms=1_000, heartbeat_ms=200, session_ttl_ms=10_000, retransmit_ms=2_000),
+        "fast": Timing(election_ms=400, heartbeat_ms=80, session_ttl_ms=5_000, retransmit_ms=1_000),
     }
 )
 
@@ -50,7 +50,8 @@ saves a snapshot or runs on a busy machine."""
 ELECTIONS_PER_SESSION: Final = 5
 """A session must outlast this many election timeouts, so that a new leader renews the sessions of
 workers before they have to stop their jobs."""
-HEARTBEAT_MS_MIN: Final = 60
+HEARTBEATS_PER_ELECTION: Final = 5
+"""Heartbeats are most of what an idle cluster costs. TCP loses none, so a few are enough."""
 SNAPSHOT_MIB: Final = (4, 256)
 ENTRIES_PER_MIB: Final = 1_250
 SNAPSHOT_BYTES: Final = 16 << 20
@@ -126,7 +127,7 @@ class NodeConfig:
         if self.election_timeout is None:
             return timing
         election_ms = round(1000 * self.election_timeout)
-        return replace(timing, election_ms=election_ms, heartbeat_ms=max(HEARTBEAT_MS_MIN, election_ms // 10))
+        return replace(timing, election_ms=election_ms, heartbeat_ms=election_ms // HEARTBEATS_PER_ELECTION)
 
     @property
     def snapshot_limits(self) -> tuple[int, int]:

@@ -4,7 +4,8 @@ A member whose history fails passes reads on to the others. If it leads, it also
 disk, because its own copy may be the only one.
 
 A member copies from another one as an ordinary client that only reads. Until the first job has
-left memory, this module uses no file, thread or connection.
+left memory, this module uses no file, thread or connection. Its tasks sleep until `check` finds
+work for them.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ from quorker_core.jobs.commands.catalogue import Command, ConfigureHistory, Expi
 from quorker_core.jobs.history.commands import PAUSE_LEVEL
 from quorker_core.jobs.history.table import HistoryState
 from quorker_core.jobs.queries import catalogue
+from quorker_core.jobs.records.finished import Record
 from quorker_core.member.findings import HISTORY_GAP, Finding
 from quorker_core.member.replica import Replica
 from quorker_core.wire.records import pack
@@ -114,6 +116,7 @@ class HistoryService:
         self._free_bytes = free_bytes
         self._turn = trio.Lock()
         self._in_use = threading.Lock()  # held by the thread, which outlives a cancelled caller
+        self._sleepers: dict[trio.Event, Callable[[], object]] = {}  # with what each waits for
         self._has_looked = self._is_closed = self._has_logged_bug = False
 
     @property
@@ -275,22 +278,52 @@ class HistoryService:
 
     # ------------------------------------------------------------------ in the background
 
+    def add(self, records: Sequence[Record]) -> None:
+        self.archive.add(records)
+        self.check()
+
+    def check(self) -> None:
+        """Wake the tasks that have work. Call this once a second."""
+        for woken, has_work in self._sleepers.items():
+            if not woken.is_set() and has_work():
+                woken.set()
+
+    async def _sleep_until(self, has_work: Callable[[], object]) -> None:
+        """Sleep until `has_work` is true, and at least so long that records share a transaction."""
+        await trio.sleep(WRITE_SECONDS)
+        while not has_work():
+            woken = trio.Event()
+            self._sleepers[woken] = has_work
+            await woken.wait()
+            del self._sleepers[woken]
+
+    @property
+    def _progress(self) -> object:
+        """Return a value that changes when the retention must be enforced again, or 0 if there is
+        no history."""
+        store = self._replica.store
+        return store.history.last and (store.applied_index, self.archive.covered)
+
     async def run(self) -> None:
         """Write new records and enforce the retention, until cancelled."""
         done: object = None
         erase_at = 0.0
+
+        def must_erase() -> bool:
+            return bool(self._progress) and self.archive.has_removed and trio.current_time() >= erase_at
+
+        def must_trim() -> bool:
+            return bool(self._progress) and (self._progress != done or self.archive.is_behind)
+
         try:
             while True:
-                store = self._replica.store
-                now = store.history.last and (store.applied_index, self.archive.covered)
-                del store  # a snapshot may replace it
-                if now and self.archive.has_removed and trio.current_time() >= erase_at:
+                now = self._progress
+                if must_erase():
                     await self.sync()
                     erase_at = trio.current_time() + ERASE_SECONDS
-                is_due = now and (now != done or self.archive.is_behind)
-                if not is_due or not await self._trim():
+                if not must_trim() or not await self._trim():
                     done = now
-                    await trio.sleep(WRITE_SECONDS)
+                    await self._sleep_until(lambda: must_erase() or must_trim())
         finally:
             if self._has_looked or self._replica.store.history.last:
                 with trio.CancelScope(shield=True), suppress(NotApplied):
@@ -320,13 +353,15 @@ class HistoryService:
     async def lead(self, wake_driver: Callable[[], None]) -> None:
         """Send the commands that a leader's history needs, until cancelled."""
         while True:
-            await trio.sleep(WRITE_SECONDS)
-            if self._replica.is_leader and (command := self._due_command()):
+            await self._sleep_until(self._due_command)
+            if command := self._due_command():
                 self._replica.submit(encode_group(0, 0, [(0, encode(command))]), self._config.node_id)
                 wake_driver()
 
     def _due_command(self) -> Command | None:
         replica, store = self._replica, self._replica.store
+        if not replica.is_leader:
+            return None
         must_pause = not replica.has_space or self.archive.is_behind
         if must_pause != store.history.is_paused and store.level >= PAUSE_LEVEL:
             return ConfigureHistory(paused=must_pause)
@@ -338,15 +373,12 @@ class HistoryService:
     async def repair(self) -> None:
         """Fill gaps from the other members, until cancelled."""
         while True:
-            await trio.sleep(WRITE_SECONDS)
-            addresses = (
-                [*self._peers().values()]
-                if self._has_looked and self._replica.has_space and self.gaps
-                else []
+            await self._sleep_until(
+                lambda: self._has_looked and self._replica.has_space and self.gaps and self._peers()
             )
-            for address in addresses:
+            for address in self._peers().values():
                 await self._fill_from(address)
-            if addresses and self.gaps:
+            if self.gaps:
                 await trio.sleep(REPAIR_SECONDS)
 
     async def _fill_from(self, address: str) -> None:

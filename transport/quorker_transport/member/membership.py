@@ -27,6 +27,7 @@ from quorker_core.member.reads import Wait
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_core.wire.records import INT_MAX
 from quorker_core.wire.roster import Roster
+from quorker_transport.clock import monotonic_ms, wall_ms
 from quorker_transport.member.config import NODE_ID_MAX, NodeConfig
 from quorker_transport.member.driver import Driver
 from quorker_transport.network.address_book import AddressBook
@@ -249,6 +250,7 @@ class Membership:
         if asked.action is Action.ADD:
             self._check_reach(asked.address)
         is_out.set()
+        replica.tick(monotonic_ms(), wall_ms())  # for the stamp of the entry
         index, term = replica.change_members(made.change, made.group), self._raft.term
         driver.wake()
         if not index:

@@ -26,7 +26,7 @@ from quorker_core.member.divergence import Contradicted
 from quorker_core.member.findings import FINDINGS_QUERY, Finding, merge_findings
 from quorker_core.member.log_rows import log_rows
 from quorker_core.member.member import ClientMessage, Member, Notices, Replies, RouteChanged
-from quorker_core.member.reads import Wait
+from quorker_core.member.reads import NEVER, Wait
 from quorker_core.member.replica import Replica
 from quorker_core.member.silence import Silence
 from quorker_core.member.store_health import QueueRotation, store_findings
@@ -44,10 +44,11 @@ from quorker_transport.directory.snapshots import SnapshotMover
 from quorker_transport.machine import this_machine
 from quorker_transport.member import history, workers
 from quorker_transport.member.config import NodeConfig
-from quorker_transport.member.driver import Client, Driver
+from quorker_transport.member.driver import Driver
 from quorker_transport.member.health import member_findings
 from quorker_transport.member.job_history import HistoryService
 from quorker_transport.member.membership import Membership
+from quorker_transport.member.pacing import DEFER_MS, Client
 from quorker_transport.member.recalls import RecallService
 from quorker_transport.network.listener import Listener
 from quorker_transport.network.peers import PeerLinks
@@ -61,7 +62,6 @@ VERSION: Final = version("quorker")
 LOG_QUERY: Final = "log_entries"
 KEPT_MAX: Final = 8  # groups that wait for an entry; more are worth one
 AGREEMENT_MS: Final = 5 * 60_000
-FINDINGS_MS: Final = 1_000  # between two checks for the log
 _KIND, _PAYLOAD = itemgetter(1), itemgetter(2)
 
 
@@ -91,17 +91,18 @@ class Node:
             session, self.wake, config.default_timeout, self.out_of_reach, lambda: replica.store.level
         )
         self.job_history = HistoryService(config, replica, self._peer_addresses, lambda: self.disk.free_bytes)
-        self.member.on_records = self.job_history.archive.add
+        self.member.on_records = self.job_history.add
         self.recalls = RecallService(replica, self.job_history, self.wake)
         self.member.on_deferred = self.recalls.add
         self._workers = workers.Workers()
         self._answered = False
         self._kept: list[tuple[Client, bytes]] = []
+        self._kept_until_ms = NEVER
         self.silence = Silence(replica.raft)
         self._status_log = StatusLog(config.node_id)
         self._has_failed_check = False
         self._queue_rotation = QueueRotation()
-        self._findings_at_ms = self._contradicted_ms = 0
+        self._contradicted_ms = 0
 
     def wake(self) -> None:
         self.driver.wake()
@@ -132,6 +133,8 @@ class Node:
         await trio.lowlevel.cancel_shielded_checkpoint()  # a series of queries must not stall the member
         if consistency == "linearizable":
             await self.wait_linearizable()
+        elif self.driver.follows:
+            await self.driver.catch_up()
         return await self.query_with_history(name, args)
 
     async def query_with_history(self, name: str, args: dict[str, Any]) -> QueryResult:
@@ -180,6 +183,8 @@ class Node:
 
     async def wait_finished(self, job_id: str, timeout: float) -> None:
         with trio.fail_after(timeout):
+            if self.driver.follows:
+                await self.driver.catch_up()
             await self.driver.wait(Wait(job_id=job_id))
 
     def lend_slot(self, queue: str) -> AbstractContextManager[None]:
@@ -281,7 +286,7 @@ class Node:
         """
         trips = [(peer, self.links.rtt_ms(peer)) for peer in self.driver.connected]
         return {
-            **self.driver.history.read(self.driver.fsync_seconds),
+            **self.driver.history.read(self.driver.writer.fsync_seconds),
             "round_trip_ms": [trip for trip in trips if trip[1] is not None],
             "session": self.session_id,
             "workers": [
@@ -315,17 +320,25 @@ class Node:
 
     # ------------------------------------------------------------------ commands of clients
 
-    def submit_group(self, client: Client, group: bytes, *, may_wait: bool) -> None:
-        """Submit a client's commands. With `may_wait`, they may wait to share a later entry."""
+    def submit_group(self, client: Client, group: bytes, *, may_wait: bool, is_alone: bool) -> None:
+        """Submit a client's commands. With `may_wait`, they may wait to share a later entry.
+        `is_alone` says that no other request arrived with them."""
         self._kept.append((client, group))
-        if not may_wait or not self.is_leader or len(self._kept) > KEPT_MAX:
-            self.submit_kept()
+        if may_wait and self.is_leader and len(self._kept) <= KEPT_MAX:
+            self._kept_until_ms = min(self._kept_until_ms, monotonic_ms() + DEFER_MS)
+            self.driver.alarm.set(self._kept_until_ms)
+            return
+        self.submit_kept()
+        if is_alone:
+            self.driver.pump_for(client)
+        else:
+            self.wake()
 
     def submit_kept(self) -> None:
-        kept, self._kept = self._kept, []
+        """Pass the waiting commands to the member. The caller must start a pump."""
+        kept, self._kept, self._kept_until_ms = self._kept, [], NEVER
         for client, group in kept:
             self.member.submit(client, group)
-        self.wake()
 
     # ------------------------------------------------------------------ the session of this process
 
@@ -344,19 +357,29 @@ class Node:
         answered, self._answered = self._answered, False
         return answered
 
+    def next_deadline(self) -> int:
+        return min(self.own.next_deadline(), self._kept_until_ms)
+
     def tick(self, now_ms: int) -> None:
         self.own.tick(now_ms)
+        if self._kept:
+            self.submit_kept()
+
+    def check(self, now_ms: int) -> None:
         self.snapshots.tick(now_ms)
-        self.submit_kept()
+        self.job_history.check()
         raft = self.replica.raft
         if len(raft.configuration.members()) > 1:  # else it elects itself at each start
             self._status_log.on_leader(raft.leader, raft.term)
             self.silence.tick(now_ms)
-        if now_ms >= self._findings_at_ms:
-            self._findings_at_ms = now_ms + FINDINGS_MS
-            if self.contradiction:
-                self._end_contradiction(now_ms)
-            self._status_log.on_findings(self.findings(of_jobs=self.is_leader), now_ms)
+        if self.contradiction:
+            self._end_contradiction(now_ms)
+        self._status_log.on_findings(self.findings(of_jobs=self.is_leader), now_ms)
+
+    def on_finished(self, job_ids: Sequence[str]) -> None:
+        if log.isEnabledFor(logging.DEBUG):
+            for job in filter(None, map(self.replica.store.jobs.get, job_ids)):
+                log.debug("job %s of task %r is %r", job.id, job.spec.task, job.state)
 
     def deliver(self, message: ClientMessage) -> None:
         """Pass a reply, notice, refusal or change of leader to the session of this process."""
@@ -367,6 +390,7 @@ class Node:
             case Notices():
                 self._on_notices(message.notices)
             case ProposeRefused():
+                session.now_ms = monotonic_ms()
                 session.on_refused(message.seqs, message.retry_after_ms, message.reason, message.leader)
             case RouteChanged():
                 session.on_route_changed()

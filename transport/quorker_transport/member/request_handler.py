@@ -20,7 +20,14 @@ from quorker_core.member.changes import Action, MemberChange
 from quorker_core.member.member import ClientMessage, Notices, Replies, RouteChanged
 from quorker_core.member.reads import UNKNOWN, Wait
 from quorker_core.member.restore import is_placeholder
-from quorker_core.raft.messages import NOBODY, AppendEntries, AppendResponse, ForwardRead, NodeId
+from quorker_core.raft.messages import (
+    NOBODY,
+    AppendEntries,
+    AppendResponse,
+    ForwardRead,
+    HeartbeatResponse,
+    NodeId,
+)
 from quorker_core.wire import requests
 from quorker_core.wire.handshake import Refusal
 from quorker_core.wire.records import pack, unpack
@@ -63,6 +70,7 @@ ROUTE_CHANGED: Final = "LEADER_CHANGED"
 COPY_LOST: Final = "the connection to the member that made the copy ended: begin again"
 NOTICES_MAX: Final = 4096  # that wait for one connection, which is closed beyond that
 UNANSWERED_MAX: Final = 1024  # queries and waits of one connection
+RESPONSES: Final = (AppendResponse, HeartbeatResponse)  # they often leave the leader nothing to do
 
 Start = Callable[[Callable[[], Awaitable[None]]], None]
 Copy = tuple[int, Iterator[bytes]]  # a log index, and the chunks that were not sent yet
@@ -110,7 +118,7 @@ class RequestHandler:
     def on_peer_messages(self, peer: NodeId, messages: list[PeerMessage]) -> None:
         replica = self._node.replica
         replica.observe_time(monotonic_ms())
-        self._node.silence.by_peer[peer] = 0
+        self._node.silence.heard_ms[peer] = replica.now_ms
         for message in messages:
             if type(message) is AppendEntries or type(message) is AppendResponse:  # nearly all
                 replica.receive(message)
@@ -118,7 +126,7 @@ class RequestHandler:
             match message:
                 case Propose():
                     if not all(map(is_renewal, message.groups)):
-                        self._node.driver.announce_eagerly(peer)
+                        self._node.driver.eager_followers.add(peer)
                     self._node.submit_kept()
                     for group in message.groups:
                         replica.submit(group, peer)
@@ -131,14 +139,14 @@ class RequestHandler:
                 case SnapshotResult():
                     self.mover.sender.on_result(message)
                 case ForwardRead():
-                    self._node.driver.announce_eagerly(peer)
+                    self._node.driver.eager_followers.add(peer)
                     replica.receive(message)
                 case RelayedBroadcast():
                     self._broadcasts.deliver(message)
                 case _:
                     replica.receive(message)
         last = messages[-1]
-        if type(last) is not AppendResponse or len(messages) > 1 or replica.raft.needs_drain:
+        if type(last) not in RESPONSES or len(messages) > 1 or replica.raft.needs_drain:
             self._node.driver.pump_now(has_entries=type(last) is AppendEntries and bool(last.entries))
 
     # ------------------------------------------------------------------ clients
@@ -155,7 +163,7 @@ class RequestHandler:
 
     def on_client_requests(self, client: ClientLink, requests: list[ClientRequest]) -> None:
         for request in requests if client in self._clients else ():
-            self._clients[client].on_request(request)
+            self._clients[client].on_request(request, is_alone=len(requests) == 1)
 
     async def wait_sent(self) -> None:
         """Wait until the kernel has taken all replies to clients."""
@@ -186,11 +194,13 @@ class ConnectedClient:
 
     # ------------------------------------------------------------------ requests
 
-    def on_request(self, request: ClientRequest) -> None:
+    def on_request(self, request: ClientRequest, *, is_alone: bool = False) -> None:
         match request:
             case Submit():  # the frequent ones take nothing apart, which is slow
                 self._last_submit = request.request
-                self._node.submit_group(self, request.group, may_wait=type(request) is SubmitLater)
+                self._node.submit_group(
+                    self, request.group, may_wait=type(request) is SubmitLater, is_alone=is_alone
+                )
             case Attach(session):
                 self._node.member.attach(self, session)
                 self._node.wake()
@@ -247,6 +257,8 @@ class ConnectedClient:
     async def _query(self, query: Query) -> Answer:
         node, seconds = self._node, query.timeout_ms / 1000
         with trio.move_on_after(seconds):
+            if node.driver.follows and not query.linearizable:
+                await node.driver.catch_up()
             await node.driver.wait(Wait(query.min_index, is_linearizable=query.linearizable))
             while self._link.is_behind:
                 await self._link.wait_sent()
@@ -328,6 +340,8 @@ class ConnectedClient:
 
     async def _wait(self, wait: requests.Wait) -> Answer:
         with trio.fail_after(wait.timeout_ms / 1000):
+            if self._node.driver.follows:
+                await self._node.driver.catch_up()
             await self._node.driver.wait(Wait(wait.min_index, wait.job_id))
         return self._done(wait.request)
 
@@ -337,6 +351,7 @@ class ConnectedClient:
     def close(self) -> None:
         self._node.submit_kept()
         self._node.member.detach(self)
+        self._node.wake()
         self._end_history_copy()
         self._notices.clear()
         self._broadcasts.listen(self._link, ())

@@ -345,7 +345,7 @@ class _Prepared:
             sync_history=node.job_history.sync,
         )
         node.driver = Driver(node.member, self.disk, self.links, self.handler.mover, node)
-        node.own.wake, node.own.on_alone = node.driver.wake, node.driver.pump_for_caller
+        node.own.wake, node.own.on_alone = node.driver.wake, partial(node.driver.pump_for, node)
         node.on_vote_restored = self.on_vote_restored
         node.on_level_needed = self.on_level_needed
         self.listener = node.listener = Listener(

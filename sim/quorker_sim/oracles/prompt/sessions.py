@@ -206,10 +206,15 @@ class WatchedSession(ClientSession):
         if self.state is OPENING:
             self._must_open = self._must_open or self._openings_ms[-1] <= overdue_ms
         elif self.state is OPEN and oldest and oldest.sent_ms and oldest.sent_ms[-1] <= overdue_ms:
-            self._expect_all()
+            self._expect_resend()
         if self._needs_renewal and not self._can_be_renewed:
             raise self._broken("does not renew its session")
         self._check_timer(oldest)
+
+    def _expect_resend(self) -> None:
+        """Expect all commands again, unless the oldest already waits to be sent."""
+        if next(iter(self._requests)) not in self._due:
+            self._expect_all()
 
     @property
     def _can_be_renewed(self) -> bool:
@@ -222,6 +227,6 @@ class WatchedSession(ClientSession):
         if oldest is not None:
             latest = min(latest, oldest.deadline_ms)
         elif self.state is OPEN:
-            latest = self._confirmed_ms + self.config.ttl_ms // 3
+            latest = self._confirmed_ms + (self.config.ttl_ms + 2) // 3
         if self.next_deadline() > latest or (self._due and not self.has_unsent):
             raise self._broken(f"sleeps until {self.next_deadline()}, although work is due earlier")

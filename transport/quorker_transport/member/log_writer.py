@@ -1,0 +1,217 @@
+"""Makes a member's log durable, and looks after its disk.
+
+All pending writes share one fsync. They normally block the event loop, which is faster than a
+thread. While the disk is busy with a snapshot they run in a thread, and the member continues
+without them (decision 16). A write that finds the disk full had no effect, and is tried again. Any
+other disk error ends the member.
+
+A seal proves to a later recovery that the writes before it were durable (guarantee D3). It costs
+two more fsyncs, so all writes of one second share it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple, Protocol
+
+import trio
+
+from quorker_core.counts import FAST, Histogram
+from quorker_core.disk.filesystem import DiskFull
+from quorker_core.member.disk_trouble import SLOW_WRITE_MS
+from quorker_core.member.member import Member
+from quorker_core.member.reads import NEVER
+from quorker_core.raft.effects import Persist
+from quorker_transport.clock import monotonic_ms
+from quorker_transport.directory.disk_thread import DiskCall, DiskThread
+from quorker_transport.machine import this_machine
+from quorker_transport.member.history import History
+from quorker_transport.member.replay_watch import DigestDisk
+from quorker_transport.threads import in_thread
+
+SEAL_WITHIN_MS: Final = 1_000  # after the first write that the last seal does not cover
+FULL_DISK_PAUSE_SECONDS: Final = 1.0
+FULL_DISK_RETRY_MS: Final = 100
+
+
+class LogDisk(DigestDisk, Protocol):
+    """The part of the disk that holds the log."""
+
+    def write(self, batch: Sequence[Persist]) -> None: ...
+
+    def seal(self) -> None: ...
+
+    def need_level(self, level: int) -> None: ...
+
+    @property
+    def wants_prepare(self) -> bool: ...
+
+    def prepare(self) -> None: ...
+
+    @property
+    def is_low(self) -> bool: ...
+
+    @property
+    def segment(self) -> int: ...
+
+
+class LateWrite(NamedTuple):
+    """Describes a write that a thread has not finished yet."""
+
+    call: DiskCall[None]
+    writes: list[Persist]
+    began: float
+
+
+class LogWriter:
+    """Writes the records in `unwritten` when `write` is called. `on_durable` gets the records of
+    each fsync before the replica hears of it."""
+
+    def __init__(
+        self,
+        member: Member[Any],
+        disk: LogDisk,
+        disk_thread: DiskThread,
+        history: History,
+        on_durable: Callable[[list[Persist]], None],
+    ) -> None:
+        self.disk = disk
+        self.unwritten: list[Persist] = []
+        self.late: LateWrite | None = None
+        self.written_ms = 0
+        self.last_fsync_ms = 0.0
+        self.fsync_seconds = Histogram(FAST)
+        self._member, self._replica = member, member.replica
+        self._disk_thread = disk_thread
+        self._history = history
+        self._on_durable = on_durable
+        self._seal_at_ms = NEVER
+        self._full_since_ms = self._retry_at_ms = 0
+        self._segment = 0
+        self._is_preparing = False
+
+    def write(self) -> bool:
+        """Make all writes durable with one fsync. Return False if nothing has changed for the
+        replica, because the write is late or the disk was full a moment ago."""
+        now_ms, disk_thread = self._replica.now_ms, self._disk_thread
+        if now_ms < self._retry_at_ms:
+            return False
+        call, writes, began = self.late or (None, self.unwritten[:], this_machine().perf_counter())
+        if call is None and disk_thread.is_needed(now_ms):
+            call = disk_thread.begin(self.disk.write, writes)
+        if call is not None and not call.is_over():
+            self.late = LateWrite(call, writes, began)
+            self._replica.disk_latency(round((this_machine().perf_counter() - began) * 1000))
+            return False
+        self.late = None
+        try:
+            if call is None:
+                self.disk.write(writes)
+            else:
+                call.result()
+        except DiskFull:
+            self._on_disk_full()
+        else:
+            self._on_written(writes, began)
+        return True
+
+    def _on_written(self, writes: list[Persist], began: float) -> None:
+        took = this_machine().perf_counter() - began
+        self._on_durable(writes)
+        del self.unwritten[: len(writes)]
+        self.fsync_seconds.add(took)
+        self.last_fsync_ms = took * 1000
+        if self.last_fsync_ms >= SLOW_WRITE_MS:
+            self._on_slow_write(round(self.last_fsync_ms))
+        if self.disk.segment != self._segment:  # a fast writer can fill a disk between two checks
+            self._segment = self.disk.segment
+            self.check_space()
+        self.written_ms, self._full_since_ms = self._replica.now_ms, 0
+        if self._seal_at_ms == NEVER:
+            self._seal_at_ms = self.written_ms + SEAL_WITHIN_MS
+        self._replica.persisted(writes[-1].seq)
+
+    def _on_slow_write(self, took_ms: int) -> None:
+        self._member.on_slow_write(took_ms, monotonic_ms())
+        self._history.on_slow_write(took_ms)
+
+    def _on_disk_full(self) -> None:
+        """Retry the write later, as it had no effect. A leader steps down if this lasts."""
+        now_ms = self._replica.now_ms
+        self._full_since_ms = self._full_since_ms or now_ms
+        self._retry_at_ms = now_ms + FULL_DISK_RETRY_MS
+        self._replica.disk_latency(now_ms - self._full_since_ms)
+        self.check_space()
+
+    def need_level(self, level: int) -> None:
+        with self._disk_thread.turn:
+            self.disk.need_level(level)
+
+    def check_space(self) -> None:
+        is_low = self.disk.is_low
+        if is_low == self._replica.has_space:
+            self._replica.disk_space(low=is_low)
+
+    # ------------------------------------------------------------------ in the background
+
+    def next_deadline(self) -> int:
+        """Return when `tick` or `write` has something to do."""
+        if self.late is not None:
+            return NEVER  # The driver polls.
+        if not self._is_preparing and self.disk.wants_prepare:
+            return 0
+        if self.unwritten:
+            return min(self._seal_at_ms, self._retry_at_ms)
+        if not self._replica.has_space:  # The replica frees space step by step.
+            return min(self._seal_at_ms, self._replica.now_ms + FULL_DISK_RETRY_MS)
+        return self._seal_at_ms
+
+    def tick(self, now_ms: int, nursery: trio.Nursery) -> None:
+        """Seal the log and allocate its next file, if that is due."""
+        if now_ms >= self._seal_at_ms and self.late is None:
+            self._seal_at_ms = NEVER
+            if self._disk_thread.is_needed(now_ms):
+                nursery.start_soon(self._disk_thread.run, self.disk.seal)
+            else:
+                self._seal_on_loop()
+        if not self._is_preparing and self.disk.wants_prepare:
+            self._is_preparing = True
+            nursery.start_soon(self._prepare_segment)
+        if not self._replica.has_space:
+            self.check_space()
+
+    def _seal_on_loop(self) -> None:
+        began_ms = monotonic_ms()
+        self.disk.seal()
+        if (took_ms := monotonic_ms() - began_ms) >= SLOW_WRITE_MS:
+            self._on_slow_write(took_ms)
+
+    async def _prepare_segment(self) -> None:
+        """Allocate the next log file in a thread, as zeroing it takes too long for the loop."""
+        try:
+            await in_thread(self.disk.prepare)
+        except DiskFull:
+            await trio.sleep(FULL_DISK_PAUSE_SECONDS)
+        self._is_preparing = False
+        self.check_space()
+
+
+class CommitTimer:
+    """Measures the time from a leader's write to its commit, for one write at a time."""
+
+    def __init__(self, member: Member[Any]) -> None:
+        self.seconds = Histogram(FAST)
+        self.index = 0  # the last entry of the timed write, 0 for none
+        self._replica = member.replica
+        self._began = 0.0
+
+    def start(self) -> None:
+        self.index, self._began = self._replica.raft.last_index, this_machine().perf_counter()
+
+    def check(self) -> None:
+        """Record the time if the write is committed, or drop it if this member no longer leads."""
+        if not self._replica.is_leader:
+            self.index = 0
+        elif self._replica.raft.commit_index >= self.index:
+            self.seconds.add(this_machine().perf_counter() - self._began)
+            self.index = 0

@@ -1,0 +1,112 @@
+"""Decides what a member does at once and what can wait, to save wake-ups (decision 13).
+
+Nothing here affects safety. To Raft, a postponed message or apply looks like a slow network or a
+slow machine.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from operator import attrgetter
+from typing import Final, Protocol
+
+from quorker_core.jobs.commands.outcome import Notice
+from quorker_core.member.member import ClientMessage, Notices, Replies, SendToClient
+from quorker_core.member.replica import Replica
+from quorker_core.raft.log import entries_bytes
+from quorker_core.raft.messages import NOBODY, Entry, NodeId
+from quorker_transport.alarm import Alarm
+from quorker_transport.clock import monotonic_ms
+
+DEFER_MS: Final = 25
+DEFERRED_BYTES: Final = 6_000  # more would delay the next append
+EAGER_MS: Final = 250  # for so long after a call, its caller is likely to wait for another commit
+PAUSE_MS: Final = 5  # without a message to a client: nobody is about to send a next command
+_SESSION: Final = attrgetter("session")
+
+
+class Client(Protocol):
+    """Owns sessions: a connection, or the callers in this process."""
+
+    def deliver(self, message: ClientMessage) -> None: ...
+
+
+class EagerFollowers:
+    """Lets a leader announce each commit at once to the followers whose clients wait. Other
+    followers learn of it with the next append or heartbeat."""
+
+    def __init__(self, replica: Replica) -> None:
+        self.until_ms: dict[NodeId, int] = {}
+        self._replica = replica
+
+    def add(self, peer: NodeId) -> None:
+        if peer not in (NOBODY, self._replica.node_id):
+            # A follower whose caller keeps waiting renews this once in each heartbeat interval.
+            lasts_ms = EAGER_MS + self._replica.config.raft.heartbeat_interval
+            self.until_ms[peer] = self._replica.now_ms + lasts_ms
+
+    def on_notices(self, notices: list[Notice]) -> None:
+        """Add the followers whose clients get a job or a lock through these notices."""
+        connected_through = self._replica.connected_through
+        if connected_through:
+            for session_id in set(map(_SESSION, notices)):
+                self.add(connected_through.get(session_id, NOBODY))
+
+    def announce(self) -> None:
+        for peer, until_ms in [*self.until_ms.items()]:
+            if until_ms > self._replica.now_ms:
+                self._replica.announce_commit(peer)
+            else:
+                del self.until_ms[peer]
+
+
+class DeferredApplies:
+    """Lets a busy follower apply several entries together, which takes half the time. It does so
+    only while none of its clients waits for a commit."""
+
+    def __init__(self, alarm: Alarm) -> None:
+        self.eager_until_ms = 0
+        self.size = 0  # bytes written since the last apply
+        self._alarm = alarm
+
+    def on_client_waits(self, now_ms: int) -> None:
+        self.eager_until_ms = now_ms + EAGER_MS
+
+    def defer(self, entries: Sequence[Entry], now_ms: int) -> bool:
+        """Return whether applying can wait after a write of these entries."""
+        if now_ms + DEFER_MS < self._alarm.at_ms:
+            self._alarm.set(now_ms + DEFER_MS)
+        self.size += entries_bytes(entries)
+        return self.size < DEFERRED_BYTES
+
+
+class Outbox:
+    """Collects the messages to clients until a round of the driver has sent those to members."""
+
+    def __init__(self, deferred: DeferredApplies) -> None:
+        self.messages: list[SendToClient[Client]] = []
+        self._deferred = deferred
+        self._sent_ms = 0
+        self._only_caller: Client | None = None  # who got the last messages, if they were one reply
+
+    def deliver(self, now_ms: int) -> None:
+        """Deliver the messages. Notices normally follow replies. After a pause they go first,
+        because no caller is then waiting to send its next command."""
+        messages, before_ms, self._sent_ms = self.messages, self._sent_ms, now_ms
+        if type(messages[-1].message) is Notices:
+            self._deferred.on_client_waits(now_ms)
+        first, last = messages[0], messages[-1].client
+        is_one_reply = (
+            len(messages) == 1 and type(first.message) is Replies and len(first.message.replies) == 1
+        )
+        self._only_caller = last if is_one_reply else None
+        if first.client is not last and self._sent_ms > before_ms + PAUSE_MS:
+            messages.sort(key=lambda effect: effect.client is not last)
+        for effect in messages:
+            effect.client.deliver(effect.message)
+        messages.clear()
+
+    def expects_only(self, caller: Client, fsync_ms: float) -> bool:
+        """Return whether no other caller is likely to send a command that could share a log entry
+        with that of `caller`. A pump that wrote has delivered an fsync after it began."""
+        return caller is self._only_caller or monotonic_ms() > self._sent_ms + fsync_ms + PAUSE_MS

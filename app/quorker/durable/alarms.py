@@ -60,7 +60,8 @@ async def watch_timeouts(branch: Branch, place: str, due_wt: int = 0) -> None:
     run = branch.run
     if not run.code.is_async or run.only_replays or run.gateway is None or run.report is not None:
         return
-    seconds = await seconds_to_timeout(branch.coroutine)
+    with branch.uninterrupted(place):
+        seconds = await seconds_to_timeout(branch.coroutine)
     is_new = (alarm := f"timeout@{place}") not in run.records
     if seconds * 1000 > DURATION_MAX or (is_new and 0 < due_wt <= run.now_wt() + seconds * 1000):
         return
@@ -70,5 +71,7 @@ async def watch_timeouts(branch: Branch, place: str, due_wt: int = 0) -> None:
     )
     if is_new:
         run.warn(f"{branch.line()}: {problem}. The job is quarantined if it still waits in {seconds:.0f} s")
-    if (await _alarm(run, alarm, math.ceil(seconds * 1000))).state != "waiting":
+    with branch.uninterrupted(place):
+        record = await _alarm(run, alarm, math.ceil(seconds * 1000))
+    if record.state != "waiting":
         branch.misuse(problem)

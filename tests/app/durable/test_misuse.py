@@ -15,7 +15,7 @@ import pytest
 import trio
 
 from quorker import Retry, current_job
-from quorker.durable import branch, threads
+from quorker.durable import alarms, branch, threads
 
 
 @pytest.fixture
@@ -404,6 +404,26 @@ def test_job_stops_in_a_sleep_that_is_longer_than_the_timeout_around_it(app, sto
     flow.enqueue()
     store.run(61)
     assert "sleep#1 waits inside asyncio.timeout" in reason(store)
+
+
+@pytest.mark.parametrize("slow", ["seconds_to_timeout", "_alarm"])
+def test_job_stops_when_a_timeout_fires_while_its_wait_begins(app, store, monkeypatch, slow):
+    scope = trio.CancelScope()
+
+    async def outlast_the_timeout(*_):
+        scope.cancel()
+        await trio.sleep_forever()
+
+    @app.task(durable=True, runs_in="trio")
+    async def flow():
+        scope.deadline = trio.current_time() + 60
+        with scope:
+            await current_job.asleep(100)
+
+    monkeypatch.setattr(alarms, slow, outlast_the_timeout)
+    flow.enqueue()
+    store.run()
+    assert "the body has cancelled sleep#1" in reason(store)
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "trio"])

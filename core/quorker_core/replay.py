@@ -145,7 +145,7 @@ class Matcher:
         removed, a later one can make up the number. That shows only if such a call has moved among
         the other calls, or is `changed` in what is no argument, such as its duration.
         """
-        found, turns = [], {place: turn for turn, place in enumerate(self._in_order)}
+        found, turns = list[str](), {place: turn for turn, place in enumerate(self._in_order)}
         for calls in self._recorded.values():
             reached = [call for call in dict.fromkeys(calls) if call in turns]
             moved = {*changed, *_overtaken(reached, turns)}

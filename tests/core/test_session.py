@@ -24,6 +24,7 @@ from quorker_core.jobs.commands.catalogue import (
     encode,
 )
 from quorker_core.jobs.commands.new_job import JobGrant
+from quorker_core.running_jobs import SEEN_MAX, RunningJobs
 from quorker_core.session import (
     COMMAND_BYTES_MAX,
     GROUP_COMMANDS_MAX,
@@ -33,7 +34,6 @@ from quorker_core.session import (
     SessionState,
 )
 from quorker_core.session_terms import GROUP_BYTES_MAX
-from quorker_core.worker import SEEN_MAX, Worker
 
 codec: Any = msgpack
 TTL_MS = 9_000
@@ -296,7 +296,7 @@ def grant(token: int) -> JobGrant:
 
 
 def test_grant_received_twice_runs_once() -> None:
-    worker = Worker()
+    worker = RunningJobs()
     assert [each.token for each in worker.on_granted([grant(5), grant(7)])] == [5, 7]
     assert worker.on_granted([grant(5), grant(7)]) == []
     assert worker.on_finished(5)
@@ -308,13 +308,13 @@ def test_grant_received_twice_runs_once() -> None:
 def test_grant_received_after_a_newer_one_is_started() -> None:
     """A member that installs a snapshot delivers skipped grants after newer ones. The
     worker ignored tokens below its highest, so an open session held a job that it never ran."""
-    worker = Worker()
+    worker = RunningJobs()
     assert [each.token for each in worker.on_granted([grant(7)])] == [7]
     assert [each.token for each in worker.on_granted([grant(5), grant(7), grant(5)])] == [5]
 
 
 def test_worker_remembers_a_bounded_number_of_grants() -> None:
-    worker = Worker()
+    worker = RunningJobs()
     for token in range(1, SEEN_MAX + 3):
         worker.on_granted([grant(token)])
         worker.on_finished(token)

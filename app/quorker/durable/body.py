@@ -195,13 +195,13 @@ class Body:
     async def _once(self, name: str, make: Callable[[], Any], expected: bytes | None = None) -> Any:
         """Return a recorded value. If there is none, `make` returns it packed, or awaits it."""
         record = self.branch.find(place := self.branch.reach(name), b"")
-        if record is None:
-            self.branch.require_live()
-            self._run.require_room(place)
-            with self.branch.uninterrupted(place):
+        with self.branch.uninterrupted(place):
+            if record is None:
+                self.branch.require_live()
+                self._run.require_room(place)
                 value = await self._run.fitted(await made if inspect.iscoroutine(made := make()) else made)
                 record = await self._run.write(StepRecord(place, value=value, tries=1))
-        packed = await self._run.read_file(record.value)
+            packed = await self._run.read_file(record.value)
         if expected is not None and packed != expected:
             self._run.changed.append(place)
         return decode_result(packed)
@@ -290,7 +290,8 @@ class Body:
         if end.state != SUCCEEDED:
             details = {"reason": end.reason, "data": dict(end.data)}
             return recorded(error_of(job_id, end.state, details) if end.state else no_such_job(job_id))
-        packed = await self._run.read_file(end.result)
+        with self.branch.uninterrupted(place):
+            packed = await self._run.read_file(end.result)
         try:
             return read(end.task, decode_result(packed))
         except BadPayload as error:
@@ -344,7 +345,8 @@ class Body:
                 endings[number] = await run_branch(body, (lambda: given) if self.is_async else given)
 
         if self.is_async:
-            await concurrently([partial(run_one, number) for number in range(len(branches))])
+            with self.branch.uninterrupted(place):
+                await concurrently([partial(run_one, number) for number in range(len(branches))])
         else:
             for number in range(len(branches)):
                 await run_one(number)
@@ -364,7 +366,8 @@ class Body:
         self.branch.require_caught_up("restarts")
         self.branch.require_live()
         if len(packed) > code.bytes_max:
-            packed = await self._run.write_file("arguments", self._run.grant.task, packed)
+            with self.branch.uninterrupted("restart"):
+                packed = await self._run.write_file("arguments", self._run.grant.task, packed)
         self._run.end("restart", args=packed)
 
     def _refuse_branch(self, method: str) -> None:

@@ -73,14 +73,14 @@ class Branch:
         """Return the record of a call that the store decides. `new` is written if the call has no
         record. It has the call's name instead of a place."""
         record = self.find(place := self.reach(new.place, new.digest), new.digest)
-        if record is None:
-            self.require_live()
-            self.run.require_room(place)
-            with self.uninterrupted(place):
+        with self.uninterrupted(place):
+            if record is None:
+                self.require_live()
+                self.run.require_room(place)
                 record = await self.run.write(new._replace(place=place), command)
-        elif record.delay_ms != new.delay_ms or (new.delay_ms is None and record.due_wt != new.due_wt):
-            self.run.changed.append(place)
-        await self.run.let_others_run()
+            elif record.delay_ms != new.delay_ms or (new.delay_ms is None and record.due_wt != new.due_wt):
+                self.run.changed.append(place)
+            await self.run.let_others_run()
         return record
 
     def ended(self, record: StepRecord) -> StepRecord:
@@ -158,8 +158,8 @@ class Branch:
 
     @contextmanager
     def uninterrupted(self, place: str) -> Generator[None]:
-        """Note if a new call is cancelled. The body must not continue then, because a replay would
-        not be cancelled at this point."""
+        """Note if a call is cancelled. The body must not continue then, because another run would
+        not be cancelled at this point. Every `await` of a recorded call belongs in this block."""
         try:
             yield
         except (Exception, Suspended):

@@ -61,12 +61,12 @@ async def call_step(
                 return await _keyed_result(branch, call)
             return await _result_in_turn(branch, call)
     record = branch.find(place, digest)
-    while record is None or record.state == "due":
-        branch.require_live()
-        with branch.uninterrupted(place):
+    with branch.uninterrupted(place):
+        while record is None or record.state == "due":
+            branch.require_live()
             record = await try_step(run, call, record)
-    await run.let_others_run()
-    return await result_of(branch, call, record)
+        await run.let_others_run()
+        return await result_of(branch, call, record)
 
 
 async def _keyed_result(branch: Branch, call: StepCall, order: KeyOrder | None = None) -> Any:

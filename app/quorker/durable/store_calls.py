@@ -97,7 +97,8 @@ class RecordingGateway:
             return job_ids
         run, (name, compared) = self._branch.run, self._describe(command)
         if isinstance(command, EnqueueUnique | EnqueueBatch) and self._branch.is_live and run.gateway:
-            command = await run.read(_with_stored_arguments(command))
+            with self._branch.uninterrupted(name):
+                command = await run.read(_with_stored_arguments(command))
         record = await self._branch.record(StepRecord(name, "command", digest_of(compared)), command)
         if run.closing and isinstance(command, EnqueueUnique | EnqueueBatch):
             self._note_purpose(record.place, command.jobs)

@@ -29,7 +29,7 @@ TEXT: Final = "text/plain; charset=utf-8"
 
 
 @dataclass(frozen=True, slots=True)
-class Page:
+class HttpAnswer:
     """An HTTP response. The text of an error is one line that says why."""
 
     text: str
@@ -37,7 +37,7 @@ class Page:
     content_type: str = TEXT
 
 
-Pages: TypeAlias = Mapping[str, Callable[[], Page | Awaitable[Page]]]
+Pages: TypeAlias = Mapping[str, Callable[[], HttpAnswer | Awaitable[HttpAnswer]]]
 """Maps each URL path to the function that answers it."""
 
 
@@ -113,21 +113,21 @@ async def _receive(stream: trio.SocketStream, http: h11.Connection) -> h11.Reque
             return request
 
 
-async def _page_for(request: h11.Request, pages: Pages) -> Page:
+async def _page_for(request: h11.Request, pages: Pages) -> HttpAnswer:
     path = request.target.partition(b"?")[0].decode("ascii")
     if path not in pages:
-        return Page(f"there is no such page: use {', '.join(pages)}\n", 404)
+        return HttpAnswer(f"there is no such page: use {', '.join(pages)}\n", 404)
     if request.method not in (b"GET", b"HEAD"):
-        return Page("this page can only be read: use GET\n", 405)
+        return HttpAnswer("this page can only be read: use GET\n", 405)
     try:
         page = pages[path]()
-        return page if isinstance(page, Page) else await page
+        return page if isinstance(page, HttpAnswer) else await page
     except Exception:
         log.exception("the page %s failed", path)
-        return Page("this page failed: the log of the process says why\n", 500)
+        return HttpAnswer("this page failed: the log of the process says why\n", 500)
 
 
-async def _send(stream: trio.SocketStream, http: h11.Connection, page: Page, *, has_body: bool) -> None:
+async def _send(stream: trio.SocketStream, http: h11.Connection, page: HttpAnswer, *, has_body: bool) -> None:
     body = page.text.encode()
     headers = [
         ("Content-Type", page.content_type),
@@ -144,7 +144,7 @@ async def _refuse(stream: trio.SocketStream, http: h11.Connection, error: h11.Re
     answer."""
     if http.our_state in (h11.IDLE, h11.SEND_RESPONSE):
         with suppress(trio.BrokenResourceError):
-            await _send(stream, http, Page(f"{error}\n", error.error_status_hint), has_body=True)
+            await _send(stream, http, HttpAnswer(f"{error}\n", error.error_status_hint), has_body=True)
             await stream.send_eof()
             while await stream.receive_some(READ_BYTES):
                 pass

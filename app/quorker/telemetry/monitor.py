@@ -13,7 +13,7 @@ from typing import Final
 import trio
 
 from quorker.telemetry.health import why_client_not_ready, why_member_not_ready
-from quorker.telemetry.http_server import Page, Pages, serve_http
+from quorker.telemetry.http_server import HttpAnswer, Pages, serve_http
 from quorker.telemetry.member_metrics import member_samples
 from quorker.telemetry.messaging import WorkerCounts
 from quorker.telemetry.metrics import LOOP_DELAY, Registry, Sample
@@ -109,19 +109,19 @@ class Monitor:
     def watch_worker(self, counts: WorkerCounts, slots: int, busy: Callable[[], int]) -> None:
         self.registry.sources["worker"] = lambda: worker_samples(counts, slots, busy())
 
-    def _livez(self) -> Page:
-        return Page("ok\n")
+    def _livez(self) -> HttpAnswer:
+        return HttpAnswer("ok\n")
 
-    def _readyz(self) -> Page:
+    def _readyz(self) -> HttpAnswer:
         """Answer the readiness probe. A member that refuses new jobs stays ready, because workers
         and operators must reach it to finish or delete jobs."""
         if why := self._why_not_ready():
-            return Page(f"not ready: {why}\n", 503)
-        return Page("".join(f"degraded: {finding}\n" for finding in self._errors()) or "ok\n")
+            return HttpAnswer(f"not ready: {why}\n", 503)
+        return HttpAnswer("".join(f"degraded: {finding}\n" for finding in self._errors()) or "ok\n")
 
-    async def _metrics(self) -> Page:
+    async def _metrics(self) -> HttpAnswer:
         async with self._scraping:
-            return Page(await run_in_turns(exposition(self.registry)), content_type=CONTENT_TYPE)
+            return HttpAnswer(await run_in_turns(exposition(self.registry)), content_type=CONTENT_TYPE)
 
     def _loop_samples(self) -> Iterator[Sample]:
         yield Sample(LOOP_DELAY, self._loop_delay)

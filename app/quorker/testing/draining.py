@@ -35,7 +35,7 @@ from quorker.testing.stepped_loop import (
 from quorker.values.folders import load
 from quorker.values.payload import decode_call
 from quorker.values.typed_values import packed_result, typed_arguments
-from quorker.worker.backlog import GrantedJob, Run
+from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done
 from quorker.worker.worker import Worker, durable_versions, serve_jobs
 from quorker_core.errors import QuorkerError
@@ -220,7 +220,7 @@ class InlineExecutor:
         indicate an endless loop."""
         self._attempts.clear()
 
-    async def run(self, task: RegisteredTask, job: GrantedJob, _run: Run | None) -> Done:
+    async def run(self, task: RegisteredTask, job: GrantedJob, _run: PrefetchRun | None) -> Done:
         """Run one attempt. Raises what the function raises."""
         await self._count(task.name)
         enter_job(job.context)

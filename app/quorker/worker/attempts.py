@@ -40,7 +40,7 @@ from quorker.tasks import AppHost, RegisteredTask, result_limit
 from quorker.values.failure import RECORDED, Failure, qualified_name, raised_failure, timed_out
 from quorker.values.printable import printable
 from quorker.values.references import MARK
-from quorker.worker.backlog import GrantedJob, Run
+from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done
 from quorker.worker.executor import RunsAttempts, load_arguments
 from quorker.worker.large_values import store_result
@@ -82,7 +82,7 @@ class Attempts:
         task: RegisteredTask | None,
         chain: FilterChain,
         scope: ReusedScope,
-        run: Run | None,
+        run: PrefetchRun | None,
     ) -> Ended:
         """Run the task within its timeout. A stopped job ends as a failure too, see `decide`.
 

@@ -129,7 +129,7 @@ def _is_similar(one: JobGrant, other: JobGrant) -> bool:
     return one.task == other.task and one.timeout_ms == other.timeout_ms
 
 
-class Run:
+class PrefetchRun:
     """The jobs that follow the current job in its slot, because its worker process has received
     them in the same message. The pool extends a run and cuts it short."""
 

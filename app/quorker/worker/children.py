@@ -27,7 +27,7 @@ from quorker.context import Notes
 from quorker.runtime.importing import Postponed
 from quorker.telemetry.task_logging import task_log_options
 from quorker.values.failure import Failure, failure_from_wire, timed_out
-from quorker.worker.backlog import Run
+from quorker.worker.backlog import PrefetchRun
 from quorker.worker.child_protocol import DISMISS_SECONDS, ChildCall, PipeFrameReader, pack_frame
 from quorker.worker.fork_server import ForkedProcess, request_fork
 from quorker.worker.interpreter import python_executable
@@ -90,7 +90,7 @@ class ChildOrder:
     jobs."""
 
     timeout_at: float = math.inf  # on trio's clock
-    run: Run | None = None
+    run: PrefetchRun | None = None
     start_by: float = 0.0  # on the clock that all processes share, `now()`
     may_start_more: bool = True  # It is false once the pipe has been read after `start_by`.
     is_overdue: bool = False  # It is true once the pipe has been read after `timeout_at`.

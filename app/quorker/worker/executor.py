@@ -22,7 +22,7 @@ from quorker.values.failure import Failure, qualified_name
 from quorker.values.payload import NO_RESULT, decode_call
 from quorker.values.references import MARK
 from quorker.values.typed_values import packed_result, typed_arguments
-from quorker.worker.backlog import GrantedJob, Run
+from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.child_protocol import IS_SHUTTING_DOWN, ChildCall
 from quorker.worker.children import AnswerRequest, Done
 from quorker.worker.loops import AsyncioLoop, watch_steps
@@ -44,7 +44,7 @@ class RunsAttempts(Protocol):
         """Return the function that runs the asyncio hooks of filters, or None to run them on
         trio."""
 
-    async def run(self, task: RegisteredTask, job: GrantedJob, run: Run | None, /) -> Done | Failure:
+    async def run(self, task: RegisteredTask, job: GrantedJob, run: PrefetchRun | None, /) -> Done | Failure:
         """Run one attempt. If `run` is given, the executor may add prefetched jobs to it, which
         then follow in the same worker process."""
         ...
@@ -73,7 +73,7 @@ class Executor:
         # needs.
         self._threads = trio.CapacityLimiter(math.inf)
 
-    async def run(self, task: RegisteredTask, job: GrantedJob, run: Run | None) -> Done | Failure:
+    async def run(self, task: RegisteredTask, job: GrantedJob, run: PrefetchRun | None) -> Done | Failure:
         """Run one attempt. It sets `current_job`, so call it with the job's own context."""
         runs_in = task.runs_in
         if runs_in == "process":
@@ -108,7 +108,7 @@ class Executor:
         )
 
     async def _body_in_process(
-        self, task: RegisteredTask, job: GrantedJob, run: Run | None, watch: StepWatch, lost: Lost
+        self, task: RegisteredTask, job: GrantedJob, run: PrefetchRun | None, watch: StepWatch, lost: Lost
     ) -> Done | Failure:
         def on_notes(notes: Notes | StepNote) -> None:
             watch.note_of_process(notes) if isinstance(notes, StepNote) else _add_notes(job, notes)

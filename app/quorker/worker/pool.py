@@ -30,7 +30,7 @@ from quorker.options import ProcessLimits
 from quorker.runtime.importing import CodeChanged, ModuleLocation, Postponed, is_unfinished_change
 from quorker.values.failure import Failure, error_line, qualified_name, timed_out
 from quorker.worker.app_loading import AppSetup
-from quorker.worker.backlog import Run
+from quorker.worker.backlog import PrefetchRun
 from quorker.worker.child_protocol import ChildCall, pack_frame
 from quorker.worker.children import AnswerRequest, Child, ChildOrder, Done, NoOutcome, OnNotes
 from quorker.worker.databases import SharedConnections
@@ -112,7 +112,7 @@ class ChildPool:
         preload: Preload | None,
     ) -> None:
         self.starter = ProcessStarter(describe_app, preload)
-        self._in_run: dict[Run | None, Child] = {}
+        self._in_run: dict[PrefetchRun | None, Child] = {}
         self._describe_app = describe_app
         self._limits = limits
         self._watchdog = watchdog
@@ -126,7 +126,11 @@ class ChildPool:
         self.ended: Counter[str] = Counter()  # processes, by reason
 
     async def run(
-        self, call: ChildCall, answer_request: AnswerRequest, on_notes: OnNotes, run: Run | None = None
+        self,
+        call: ChildCall,
+        answer_request: AnswerRequest,
+        on_notes: OnNotes,
+        run: PrefetchRun | None = None,
     ) -> Done | Failure:
         """Run one attempt. Cancelling this call kills the process, even if it is in C code.
 
@@ -157,7 +161,12 @@ class ChildPool:
         return outcome
 
     async def _hand_over(
-        self, child: Child, call: ChildCall, answer_request: AnswerRequest, on_notes: OnNotes, run: Run | None
+        self,
+        child: Child,
+        call: ChildCall,
+        answer_request: AnswerRequest,
+        on_notes: OnNotes,
+        run: PrefetchRun | None,
     ) -> Failure | None:
         """Send the job and those that can follow it. Return a failure if the import fails.
 
@@ -197,7 +206,7 @@ class ChildPool:
         await child.kill()
         return timed_out(JobGrant(*call.grant).task, call.timeout)
 
-    def _after_job(self, child: Child, outcome: Done | Failure | None, run: Run | None) -> None:
+    def _after_job(self, child: Child, outcome: Done | Failure | None, run: PrefetchRun | None) -> None:
         """Keep the process for the rest of its run, return it to the pool, or replace it."""
         child.jobs += outcome is not None
         if run is not None and run.following:
@@ -215,7 +224,7 @@ class ChildPool:
         else:
             self._give(child)
 
-    async def _kill(self, child: Child, run: Run | None) -> None:
+    async def _kill(self, child: Child, run: PrefetchRun | None) -> None:
         self._watchdog.unwatch(child.group)
         self._remove("stopped")
         await child.kill()

@@ -27,7 +27,7 @@ from quorker.values.printable import printable
 from quorker.worker.app_loading import describe_app
 from quorker.worker.asyncio_filters import with_asyncio_hooks
 from quorker.worker.attempts import Attempts, stop_running
-from quorker.worker.backlog import Backlog, GrantedJob, RecentJobs, Run
+from quorker.worker.backlog import Backlog, GrantedJob, PrefetchRun, RecentJobs
 from quorker.worker.children import Done
 from quorker.worker.executor import Executor, RunsAttempts
 from quorker.worker.hook_tasks import open_hook_tasks
@@ -313,14 +313,14 @@ class Worker:
 
     async def _runner(self) -> None:
         """Run jobs of the backlog, one at a time, until the worker ends."""
-        scope, run = ReusedScope(), Run(self._backlog, self._on_put_back)
+        scope, run = ReusedScope(), PrefetchRun(self._backlog, self._on_put_back)
         with closing(scope):
             while True:
                 self._waking_runners -= 1
                 await self._run_startable_jobs(scope, run)
                 await self._idle_runners.park()
 
-    async def _run_startable_jobs(self, scope: ReusedScope, run: Run) -> None:
+    async def _run_startable_jobs(self, scope: ReusedScope, run: PrefetchRun) -> None:
         while (job := self._backlog.take(now := self._clock.monotonic())) is not None:
             self._turn_ends = self._turn_ends or now + TURN_SECONDS
             name = job.grant.task
@@ -359,7 +359,7 @@ class Worker:
         task: RegisteredTask | None,
         chain: FilterChain,
         scope: ReusedScope,
-        run: Run | None,
+        run: PrefetchRun | None,
     ) -> None:
         """Take a job through the steps of one attempt."""
         grant, attempts = job.grant, self._attempts

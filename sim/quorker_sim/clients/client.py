@@ -16,8 +16,8 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_group
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import Cancelled, LockGrant, Notice
+from quorker_core.running_jobs import RunningJobs
 from quorker_core.session import SessionState
-from quorker_core.worker import Worker
 from quorker_sim.cases.case import QUEUES, Op, OpKind
 from quorker_sim.clients.aimed_requests import AimedRequests
 from quorker_sim.clients.drawn_requests import DrawnRequests
@@ -60,7 +60,7 @@ class SimClient(SessionClient, OrderingClient):
         super().__init__(number, clock, dialer, home)
         world = dialer.world
         self.oracles = jobs
-        self.worker: Worker
+        self.worker: RunningJobs
         self.known_jobs: list[str] = []
         self.takes_jobs = False
         self.declares_tasks = False
@@ -87,7 +87,7 @@ class SimClient(SessionClient, OrderingClient):
     def start(self) -> None:
         self.takes_jobs = not 0 <= self._knobs.clients - self.id < self._knobs.visitors
         self._leaving = self._ends = False
-        self.worker, self._completed = Worker(), []
+        self.worker, self._completed = RunningJobs(), []
         self.idle_ms = 0 if self.takes_jobs else IDLE_MS
         super().start()
 

@@ -28,7 +28,7 @@ from quorker.options import WorkerSettings
 from quorker.tasks import RegisteredTask, Task, result_limit
 from quorker.testing.stepped_loop import SteppedAsyncioLoop, SteppedLoop, open_stepped_loop
 from quorker.values.failure import Failure
-from quorker.worker.backlog import GrantedJob, Run
+from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done as Returned
 from quorker.worker.executor import Executor
 from quorker.worker.worker import serve_jobs
@@ -110,7 +110,9 @@ class _Narrator:
         self._executor, self._process = executor, process
         self.run_on_asyncio = executor.run_on_asyncio
 
-    async def run(self, task: RegisteredTask, job: GrantedJob, run: Run | None, /) -> Returned | Failure:
+    async def run(
+        self, task: RegisteredTask, job: GrantedJob, run: PrefetchRun | None, /
+    ) -> Returned | Failure:
         attempt = f"{task.name} as job {job.grant.job_id}"
         self._tell(f"starts {attempt}")
         try:

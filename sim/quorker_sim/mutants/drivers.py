@@ -24,11 +24,11 @@ from quorker_core.member.replica import Replica
 from quorker_core.member.snapshot_plan import SnapshotPlan
 from quorker_core.raft.effects import DropReason, RoleChanged
 from quorker_core.raft.messages import Entry, Heartbeat, NodeId, VoteResponse
+from quorker_core.running_jobs import RunningJobs
 from quorker_core.session import ClientSession, SessionState
 from quorker_core.wire import raft_codec
 from quorker_core.wire.frames import HEADER_BYTES, FrameReader
 from quorker_core.wire.raft_codec import RaftEncoder
-from quorker_core.worker import Worker
 from quorker_sim.clients.client import SimClient
 from quorker_sim.clients.session_client import SessionClient
 from quorker_sim.members.member_node import MemberNode
@@ -268,7 +268,7 @@ def _date_last_copy(session: Any, seq: int, _: Any) -> None:
         pending.first_sent_ms = pending.last_sent_ms
 
 
-def _start_again(worker: Worker, grants: Iterable[JobGrant]) -> list[JobGrant]:
+def _start_again(worker: RunningJobs, grants: Iterable[JobGrant]) -> list[JobGrant]:
     started = list(grants)
     worker.running.update((grant.token, grant) for grant in started)
     return started
@@ -324,7 +324,7 @@ CLIENT: Final = (
         oracles=OVERLAP, budget=40, case=cases.cut_off,
         known="Hangfire.Raft: lost locks are not reported to the holder"),
     bug("jobs-outlive-their-session", "Jobs keep running when the session is lost.",
-        instead(Worker, "give_up", always([])), oracles=OVERLAP, case=cases.cut_off),
+        instead(RunningJobs, "give_up", always([])), oracles=OVERLAP, case=cases.cut_off),
     bug("old-grants-are-started", "A member that catches up starts jobs that others hold by now.",
         instead(SimClient, "may_have_expired", property(always(False))),
         oracles=OVERLAP, budget=150, case=cases.cut_off),
@@ -334,9 +334,9 @@ CLIENT: Final = (
     bug("leases-count-from-the-last-repeat", "A lease counts from the last copy of a request.",
         before(ClientSession, "on_reply", _date_last_copy), oracles=OVERLAP, budget=450, case=cases.cut_off),
     bug("grants-are-started-twice", "A grant that arrives twice is started twice.",
-        instead(Worker, "on_granted", _start_again), oracles=("started once",), case=cases.busy),
+        instead(RunningJobs, "on_granted", _start_again), oracles=("started once",), case=cases.busy),
     bug("late-grants-are-dropped", "A grant that comes after a newer one is taken for a repeated one.",
-        around(Worker, "on_granted", lambda begin, worker, grants:
+        around(RunningJobs, "on_granted", lambda begin, worker, grants:
             begin(worker, [grant for grant in grants if grant.token > max(worker._seen, default=0)])),
         oracles=("liveness",), budget=40, case=cases.stalling),
     bug("idle-sessions-close-with-their-locks", "An idle session is closed although it holds a lock.",

@@ -19,7 +19,7 @@ from quorker.client.lock_requests import Hold, LockRequest, hold_lock, why_lost
 from quorker.options import WorkerSettings
 from quorker.tasks import RegisteredTask
 from quorker.values.failure import Failure
-from quorker.worker.backlog import GrantedJob, Run
+from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done
 from quorker.worker.worker import serve_jobs
 from quorker_core.errors import QuorkerError
@@ -83,7 +83,7 @@ class Holder:
         async with serve_jobs(LoopGateway(self._connection, tasks, self), _app(), self, settings):
             yield
 
-    async def run(self, task: RegisteredTask, job: GrantedJob, _: Run | None, /) -> Done | Failure:
+    async def run(self, task: RegisteredTask, job: GrantedJob, _: PrefetchRun | None, /) -> Done | Failure:
         process, grant, is_calm = self._process, job.grant, self._process.site.is_calm
         if grant.task == POISON and self.id > self._knobs.colocated and not is_calm:
             process.restart_seconds = RESTART_SECONDS

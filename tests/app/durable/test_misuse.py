@@ -395,6 +395,20 @@ def test_job_stops_when_a_timeout_around_its_wait_would_fire(app, store, loop, l
     assert "timeout=" in store.jobs()[1].reason
 
 
+def test_timeout_that_fires_only_in_a_replay_stops_the_job(app, store, send, calls, monkeypatch):
+    monkeypatch.setattr("quorker.durable.run.CALLS_PER_TURN", 1)
+
+    @app.task(durable=True, runs_in="trio")
+    async def flow():
+        with trio.move_on_after(0 if calls else 60):
+            await send(1)
+        await current_job.asleep(1)
+
+    flow.enqueue()
+    store.run(2)
+    assert "the body has cancelled send#1" in reason(store)
+
+
 def test_job_stops_in_a_sleep_that_is_longer_than_the_timeout_around_it(app, store):
     @app.task(durable=True, runs_in="asyncio")
     async def flow():

@@ -9,16 +9,16 @@ import pytest
 import trio
 
 from quorker.telemetry import http_server
-from quorker.telemetry.http_server import CONNECTIONS_MAX, Page, serve_http
+from quorker.telemetry.http_server import CONNECTIONS_MAX, HttpAnswer, serve_http
 
 
-def broken() -> Page:
+def broken() -> HttpAnswer:
     raise ZeroDivisionError
 
 
 @asynccontextmanager
 async def server() -> AsyncGenerator[int]:
-    async with serve_http("127.0.0.1:0", {"/a": lambda: Page("A"), "/broken": broken}) as bound:
+    async with serve_http("127.0.0.1:0", {"/a": lambda: HttpAnswer("A"), "/broken": broken}) as bound:
         yield int(bound.rpartition(":")[2])
 
 

@@ -9,7 +9,7 @@ import trio
 
 from quorker.options import ProcessLimits
 from quorker.values.payload import decode_result, encode_call
-from quorker.worker.backlog import Backlog, GrantedJob, Run
+from quorker.worker.backlog import Backlog, GrantedJob, PrefetchRun
 from quorker.worker.child_protocol import ChildCall
 from quorker.worker.children import Done
 from quorker.worker.pool import open_child_pool
@@ -27,7 +27,7 @@ class Slot:
         self.file = folder / "starts"
         self.file.touch()
         self.backlog = Backlog(1)
-        self.run = Run(self.backlog, lambda: None)
+        self.run = PrefetchRun(self.backlog, lambda: None)
         self.outcomes, self.lines = [], []
         for number, action in enumerate(actions):
             args = encode_call((str(self.file), number, action), {}, bytes_max=1000)

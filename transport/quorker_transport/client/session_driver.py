@@ -31,9 +31,9 @@ from quorker_core.jobs.commands.catalogue import (
     decode,
     encode,
 )
+from quorker_core.running_jobs import RunningJobs
 from quorker_core.session import ClientSession, SessionConfig, SessionState
 from quorker_core.session_terms import Resolve
-from quorker_core.worker import Worker
 from quorker_transport.client.coalescing import Completions, Enqueues, OnAnswer, SendCounts, Sender
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import LENT_MAX, OnRefused
@@ -323,7 +323,7 @@ class WorkerSession(Sender, Protocol):
 
 class JobReceiver:
     """Receives a worker's jobs and reports their outcomes. It implements `WorkerHandle` by running
-    `quorker_core.worker.Worker` on trio."""
+    `RunningJobs` on trio."""
 
     def __init__(
         self,
@@ -344,7 +344,7 @@ class JobReceiver:
         self._durable = dict(durable)
         self.redeclare_at_ms = 0  # It is set while the cluster's level is too low for durable tasks.
         self._on_cancel = on_cancel
-        self._worker = Worker()
+        self._worker = RunningJobs()
         self._completions = Completions(driver, self._on_answered)
         self._lent: Counter[str] = Counter()  # slots of jobs that wait for other jobs, by queue
         self._arrived: list[JobGrant] = []

@@ -17,7 +17,7 @@ from quorker.values.failure import Failure, timed_out
 from quorker.values.folders import load
 from quorker.values.payload import decode_call
 from quorker.values.typed_values import packed_result, typed_arguments
-from quorker.worker.backlog import GrantedJob, Run
+from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done
 
 
@@ -39,7 +39,7 @@ class GreenletExecutor:
         self._process = process
         self._result_bytes_max = result_bytes_max
 
-    async def run(self, task: RegisteredTask, job: GrantedJob, _run: Run | None) -> Done | Failure:
+    async def run(self, task: RegisteredTask, job: GrantedJob, _run: PrefetchRun | None) -> Done | Failure:
         """Run one attempt. Raises what the function raises."""
         grant = job.grant
         enter_job(job.context)

@@ -18,7 +18,7 @@ SEEN_MAX: Final = 4096  # four times what one session may hold at once
 
 
 @dataclass(slots=True)
-class Worker:
+class RunningJobs:
     """Tracks the jobs of one session that run in this process, by token."""
 
     running: dict[int, JobGrant] = field(default_factory=dict[int, JobGrant])

@@ -52,6 +52,8 @@ def pages(address: str) -> Iterator[tuple[str, str]]:
     yield "overview", "/"
     yield "jobs", "/jobs?q=" + quote("state:failed queue:payments")
     yield "failed-job", "/jobs/" + first("jobs", q="state:failed task:charge_card")
+    yield "waiting-job", "/jobs/" + first("jobs", q="task:fulfil_order")
+    yield "tenants", "/tenants"
     yield "tasks", "/tasks"
     yield "task", "/tasks?name=charge_card&by=hour"
     yield "queue", "/queues?name=catalogue"

@@ -36,7 +36,7 @@ MODULES: Final = {
     "quorker.hidden": "quorker.values.hidden",
     "quorker.jepsen_like": "quorker_jepsen_like",
     "quorker.job_changes": "quorker.admin.events",
-    "quorker.job_counts": "quorker.admin.counts",
+    "quorker.job_counts": "quorker.admin.search",
     "quorker.job_facts": "quorker.records",
     "quorker.job_search": "quorker.admin.search",
     "quorker.late_imports": "quorker.runtime.late_imports",

@@ -40,6 +40,7 @@ from quorker_core.jobs.commands.catalogue import Command, ConfigureHistory, Expi
 from quorker_core.jobs.history.commands import PAUSE_LEVEL
 from quorker_core.jobs.history.table import HistoryState
 from quorker_core.jobs.queries import catalogue
+from quorker_core.jobs.queries.rows import HistoryStatusRow, RetentionRow
 from quorker_core.jobs.records.finished import Record
 from quorker_core.member.findings import HISTORY_GAP, Finding
 from quorker_core.member.replica import Replica
@@ -210,24 +211,24 @@ class HistoryService:
             except (InvalidInput, Rejected):  # Members of 0.3.0 lack this query, and pass nothing on.
                 return (await ask(name, args)).value
 
-    async def _status(self) -> dict[str, Any]:
+    async def _status(self) -> HistoryStatusRow:
         state = self._replica.store.history
         groups = await self._perform(lambda archive: archive.database.groups()) if state.last else []
-        return {
-            "member": self._config.node_id,
-            "members": sorted(self._replica.raft.configuration.members()),
-            "jobs": sum(group.jobs for group in groups if group.state),
-            "bytes": sum(group.size for group in groups),
-            "max_bytes": state.max_bytes,
-            "memory_jobs": state.memory_jobs,
-            "last": state.last,
-            "forgotten": state.forgotten,
-            "gaps": list(self.gaps[:GAPS_MAX]),
-            "rules": [
-                {"scope": scope, "name": name, **rule._asdict()}
+        return HistoryStatusRow(
+            member=self._config.node_id,
+            members=sorted(self._replica.raft.configuration.members()),
+            jobs=sum(group.jobs for group in groups if group.state),
+            bytes=sum(group.size for group in groups),
+            max_bytes=state.max_bytes,
+            memory_jobs=state.memory_jobs,
+            last=state.last,
+            forgotten=state.forgotten,
+            gaps=list(self.gaps[:GAPS_MAX]),
+            rules=[
+                RetentionRow(scope=scope, name=name, **rule._asdict())
                 for (scope, name), rule in state.rules.items()
             ],
-        }
+        )
 
     async def _ask_member(self, given: Any) -> Any:
         """Pass a query on to another member, whose disk may have room for older jobs."""

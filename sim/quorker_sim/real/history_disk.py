@@ -31,7 +31,7 @@ class HistoryDisk(SqliteDatabase):
     def __init__(self, directory: Path) -> None:
         super().__init__(directory / FILE)
         directory.mkdir(exist_ok=True)
-        self.is_full = False
+        self.is_full = self._is_failing = False
         self.made_after = 0  # Records up to this number may be copies from other members.
         self._directory = directory
         self._has_power = True
@@ -40,8 +40,8 @@ class HistoryDisk(SqliteDatabase):
     @contextmanager
     def _connected(self) -> Generator[sqlite3.Connection]:
         try:
-            if not self._has_power:
-                raise HistoryUnavailable("the process is dead")
+            if not self._has_power or self._is_failing:
+                raise HistoryUnavailable("disk I/O error")
             with super()._connected() as connection:
                 yield connection
         except HistoryUnavailable as error:  # Members send this text, so it must not vary.
@@ -56,6 +56,11 @@ class HistoryDisk(SqliteDatabase):
         self.is_full = True
         await trio.sleep(seconds)
         self.is_full = False
+
+    async def fail_for(self, seconds: float) -> None:
+        self._is_failing = self._was_damaged = True
+        await trio.sleep(seconds)
+        self._is_failing = False
 
     def cut_power(self, *, keeps_unsynced: bool) -> Ranges:
         """Leave the files as a crash would. SQLite syncs its write-ahead log only at a checkpoint,

@@ -165,6 +165,7 @@ class Actions:
                 job, self._draw.choice((*SIGNALS, *SIGNALS, APPROVAL)), f"{self._name} {number}"
             )
             await audit.read_published(self._program, job)
+            await self._program.connection.query("job_blockers", {"job_id": job.id})
         if not self._draw.below(3):
             await self._pause(500)
             await self._cancel(job)

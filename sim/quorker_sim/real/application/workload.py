@@ -127,7 +127,7 @@ class AppWorkload:
         self._probed: set[_Served] = set()
         self._draw = Stream(self._site.case.seed, "audit")
         self._recipes = RecipeJobs()
-        self._count = self._token_max = 0
+        self._count = self._token_max = self._damages = 0
         self._is_helping = False
 
     async def serve(self, number: int, process: Process, cluster: Client | Node) -> None:
@@ -198,15 +198,32 @@ class AppWorkload:
         self._operator.restore(choice)
 
     def _damage_history(self, draw: Stream) -> None:
-        self._ledger.may_have_gaps = True
-        disk = self._deployment.processes[draw.choice(self._deployment.members)].history
-        match draw.below(5):
+        self._ledger.may_have_gaps, self._damages = True, self._damages + 1
+        name, seconds = draw.choice(self._deployment.members), draw.between(300, 900) / 1000
+        disk = self._deployment.processes[name].history
+        match draw.below(6):
             case 0 | 1:
-                self._site.nursery.start_soon(disk.fill_for, draw.between(300, 900) / 1000)
-            case 2 | 3:
+                self._site.nursery.start_soon(disk.fill_for, seconds)
+            case 2:
+                self._site.nursery.start_soon(disk.fail_for, seconds)
+            case 3 | 4:
                 disk.damage_record(draw.below(1 << 16))
             case _:
                 disk.damage_file()
+        self._operator.plan(partial(self._read_at_damaged, name, draw))
+
+    async def _read_at_damaged(self, name: str, draw: Stream) -> None:
+        """Read jobs on disk. If nothing else has failed, the other members supply what this one
+        lacks, once it has noticed the damage."""
+        ledger = self._ledger
+        with suppress(QuorkerError):
+            async with self._operator.connect(name) as client:
+                for job_id in draw.sample(ledger.timeline.calls_on_disk(), 4):
+                    ask = partial(client.query, "job", {"job_id": job_id}, consistency="linearizable")
+                    is_found = (await ask()).value or (await ask()).value
+                    is_alone = ledger.intents.is_quiet and self._damages == 1 < len(self._deployment.members)
+                    may_be_gone = not is_alone or not ledger.timeline.must_exist(job_id)
+                    require(is_found or may_be_gone, KEPT, f"the damaged {name} does not find {job_id}")
 
     # ------------------------------------------------------------------ the log and backups
 

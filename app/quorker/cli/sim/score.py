@@ -86,7 +86,7 @@ def _print_summary(generated: int, results: list[Result], output: Output) -> Non
 def lines(
     *,
     profile: Annotated[str, option("Profiles, separated by commas.")] = PROFILES_OF_LINES,
-    seeds: Annotated[int, option(f"Seeds of each profile; {RAFT_RUNS} times more without a job store.")] = 8,
+    seeds: Annotated[int, option(f"Seeds of each profile; {RAFT_RUNS} times more without a job store.")] = 10,
     missed: Annotated[bool, option("Also list the lines that no run executes.", negative="")] = False,
     jobs: Annotated[int, option("Number of processes. 0: one for each core.")] = 0,
     output: Output = "table",

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final
 
-from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.kernel.store import KernelStore
 from quorker_core.member.replica import Replica
 from quorker_core.session_terms import LEASE_SHARE
 from quorker_core.wire.records import group_names
@@ -172,7 +172,9 @@ def submitter_time() -> Generator[None]:
             stamps.setdefault((session_id, seq), wall_ms)
         submit(self, connection, group)
 
-    def apply_commands(renew: Any, self: JobStore, session_id: int, acked_below: int, numbered: Any) -> None:
+    def apply_commands(
+        renew: Any, self: KernelStore, session_id: int, acked_below: int, numbered: Any
+    ) -> None:
         session = self.sessions.get(session_id)
         before = None if session is None else session.expires_lt
         renew(self, session_id, acked_below, numbered)
@@ -187,6 +189,6 @@ def submitter_time() -> Generator[None]:
 
     with ExitStack() as undo:
         around(MemberNode, "on_submit", on_submit).apply(undo)
-        around(JobStore, "_apply_session_commands", apply_commands).apply(undo)
+        around(KernelStore, "_apply_session_commands", apply_commands).apply(undo)
         around(Replica, "_latest_stamp", latest_stamp).apply(undo)
         yield

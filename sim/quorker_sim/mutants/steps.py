@@ -72,7 +72,7 @@ DURABLE_JOBS: Final = (
         case=with_bodies),
     bug("newest-signal-comes-first", "A new signal goes to the front of the mailbox.",
         around(Steps, "add_signal", lambda add, table, job_id, signal: add(table, job_id, signal, as_oldest=True)),
-        oracles=(RECEIVED,), case=durable),
+        oracles=(RECEIVED, "store invariant"), case=durable),
     bug("completion-ignores-the-cancel", "A job that was cancelled during its last run succeeds.",
         around(lifecycle, "divert_end", _divert_only(failures=True)), oracles=(CANCELLED,), budget=30, case=durable),
     bug("failure-skips-the-undos", "A job that fails for good ends without a closing run.",

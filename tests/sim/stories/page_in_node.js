@@ -62,9 +62,11 @@ const LOOK = `
   while (frames.length) frames.shift()();
   const { painted } = document.getElementById("lanes").brush, near = [-1, 0, 1], missing = [];
   const [first, last] = eventsInView(view);
+  // Lanes such as those of the probes are hidden, and so are the messages to and from them.
+  const unseen = new Set(story.arrows.filter(({ from, to }) => !view.lanes[from] || !view.lanes[to]).flatMap(({ sent, arrival }) => [sent, arrival]));
   for (let event = first; event < last; event++) {
     const kind = story.kinds[story.events.kind[event]], sort = EVENT_CLASSES[looks.eventClass[story.events.kind[event]]];
-    if (sort.shape === "bar" || kind === "persist") continue;
+    if (sort.shape === "bar" || kind === "persist" || unseen.has(event)) continue;
     const x = xOfEvent(view, event), y = yOfEvent(view, looks, story, event);
     if (!near.some((right) => near.some((down) => painted.has(cellOf(x, y, right, down))))) missing.push(event + 1);
   }

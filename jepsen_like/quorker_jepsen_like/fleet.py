@@ -16,7 +16,7 @@ from typing import Final
 
 import trio
 
-from quorker.demo.verdict import DemoVerdict, counted
+from quorker.demo.verdict import RunVerdict, counted
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_jepsen_like.processes import ProcessCluster
@@ -31,7 +31,7 @@ JOB: Final = EnqueueJobs((NewJob("deliver", b"", "nobody"),))
 
 
 @dataclass(frozen=True, slots=True)
-class FleetVerdict(DemoVerdict):
+class FleetVerdict(RunVerdict):
     clients: int = counted("clients")
     connected: float = counted("seconds until all were connected")
     back: float = counted("seconds until all had enqueued a job after the leader's end")

@@ -20,7 +20,7 @@ import trio
 from quorker.application import App
 from quorker.demo.ledger import read_ledger
 from quorker.demo.story import wait_settled
-from quorker.demo.verdict import DemoVerdict, Kill, counted, judge
+from quorker.demo.verdict import Kill, RunVerdict, counted, judge
 from quorker_core.errors import NotApplied, Unknown
 from quorker_jepsen_like.enqueues import CallOutcomes, judge_calls, read_jobs
 from quorker_jepsen_like.processes import ProcessCluster
@@ -41,7 +41,7 @@ WORK_SECONDS: Final = (0.0, 0.6)
 
 
 @dataclass(frozen=True, slots=True)
-class KillVerdict(DemoVerdict):
+class KillVerdict(RunVerdict):
     kills: int = counted("kills")
     acknowledged: int = counted("acknowledged")
     unknown: int = counted("outcome unknown to the client")

@@ -21,7 +21,7 @@ import trio
 from quorker.application import App
 from quorker.demo.ledger import read_ledger
 from quorker.demo.story import wait_settled
-from quorker.demo.verdict import DemoVerdict, counted
+from quorker.demo.verdict import RunVerdict, counted
 from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
 from quorker_jepsen_like.enqueues import read_jobs
 from quorker_jepsen_like.processes import ProcessCluster
@@ -52,7 +52,7 @@ class Span(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class SlotVerdict(DemoVerdict):
+class SlotVerdict(RunVerdict):
     kills: int = counted("leaders killed")
     expected: int = counted("slots")
     made: int = counted("jobs made")

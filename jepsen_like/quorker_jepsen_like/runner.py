@@ -27,12 +27,12 @@ from typing import Protocol, TypeAlias, TypeVar
 
 import trio
 
-from quorker.demo.verdict import DemoVerdict
+from quorker.demo.verdict import RunVerdict
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED
 from quorker_jepsen_like.processes import ProcessCluster, running
 
-V = TypeVar("V", bound=DemoVerdict)
-V_co = TypeVar("V_co", bound=DemoVerdict, covariant=True)
+V = TypeVar("V", bound=RunVerdict)
+V_co = TypeVar("V_co", bound=RunVerdict, covariant=True)
 Say: TypeAlias = Callable[[str], None]
 
 
@@ -85,7 +85,7 @@ async def report_plan(make: Callable[[Path], Plan[V]], seed: int, say: Say) -> V
     return verdict
 
 
-def exit_code_of(run: Callable[..., Awaitable[DemoVerdict]], *arguments: object) -> int:
+def exit_code_of(run: Callable[..., Awaitable[RunVerdict]], *arguments: object) -> int:
     """Call `run` with these arguments, print its output, and return 0 if its verdict is good."""
     verdict = trio.run(partial(run, *arguments, partial(print, flush=True)))
     return EXIT_OK if verdict.is_good else EXIT_REFUSED

@@ -30,7 +30,7 @@ def counted(meaning: str, *, wrong: bool = False) -> Any:
 
 
 @dataclass(frozen=True, slots=True)
-class DemoVerdict:
+class RunVerdict:
     """This base class holds the outcome of a run as counts, which subclasses declare with
     `counted`."""
 
@@ -61,7 +61,7 @@ class DemoVerdict:
 
 
 @dataclass(frozen=True, slots=True)
-class DemoResult(DemoVerdict):
+class DemoResult(RunVerdict):
     """Counts what happened to the jobs of the demo. A job that ran more than once may be counted
     under several reasons."""
 

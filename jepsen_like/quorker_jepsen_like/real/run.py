@@ -23,7 +23,7 @@ import trio
 
 from quorker.demo.ledger import Execution, read_ledger
 from quorker.demo.story import wait_settled
-from quorker.demo.verdict import DemoVerdict, JobRecord, completions, counted, is_lost, is_stuck
+from quorker.demo.verdict import JobRecord, RunVerdict, completions, counted, is_lost, is_stuck
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_jepsen_like.enqueues import judge_calls, read_jobs
 from quorker_jepsen_like.real.case import CHAOS_SECONDS_MAX, left_out, pace_of, require_possible
@@ -34,8 +34,8 @@ from quorker_sim.cases.case import Op, OpKind
 from quorker_sim.cases.scenario import Scenario, load, shipped
 from quorker_sim.linearizability import search as linearizability
 from quorker_sim.linearizability.histories import Line, Operation, operations, write_history
-from quorker_sim.linearizability.search import DemoVerdict as Order
 from quorker_sim.linearizability.search import FencedLock, Judgement, TextMap
+from quorker_sim.linearizability.search import Verdict as Order
 from quorker_transport.client.client import open_client
 
 OF_LOCKS: Final = frozenset({"acquire", "release"})
@@ -43,7 +43,7 @@ OF_REGISTERS: Final = frozenset({"put", "get"})
 
 
 @dataclass(frozen=True, slots=True)
-class RealVerdict(DemoVerdict):
+class RealVerdict(RunVerdict):
     acknowledged: int = counted("acknowledged")
     unknown: int = counted("outcome unknown to the client")
     refused: int = counted("refused")

@@ -66,7 +66,7 @@ NOT_COMPARED: Final = frozenset(
         "priorities",  # may have empty levels
         *("queue", "_rules", "_tenants"),  # back references
         "recent",  # members pack jobs at different times
-        "restorable_numbers",
+        "numbers_end",
         *("sets", "lists", "hashes", "counters", "servers"),  # the digest covers them
         "_next_due",
         "miscounts",  # level 5 keeps them, as it was released

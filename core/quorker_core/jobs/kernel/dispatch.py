@@ -93,7 +93,7 @@ def _first_turn(kernel: Kernel, name: str) -> int:
     queue = kernel.queues.get(name)
     if queue is None or not queue.ready or queue.paused or not queue.has_next:
         return 0
-    return _first_ready(kernel, queue).turn
+    return kernel.sessions[next(iter(queue.ready))].turn
 
 
 def _first_ready(kernel: Kernel, queue: Queue) -> Session:

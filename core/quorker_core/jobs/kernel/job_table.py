@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import merge
+from itertools import repeat
 from operator import attrgetter
 from typing import Final, TypeAlias
 
@@ -36,17 +37,19 @@ class Jobs(JobMap, Table):
         self.row_names: frozenset[str] = frozenset()
         self._queues = queues
         self._pack_above = RECENT_MAX
-        self.restorable_numbers = range(0)  # that the next generated id in a snapshot can have
+        self.numbers_end = 0  # above the numbers of all generated ids in the snapshot that is loaded
+        self._last_number = 0
+        self._restored: list[Job] = []
         self._restored_bodies: dict[str, bytes] = {}
         self._row_cache: dict[str, tuple[object, Row]] | None = None
 
     def add(self, jobs: Sequence[Job], *, is_named: bool = False) -> None:
-        """Add jobs with the same options. `is_named` says that a caller chose their ids."""
+        """Add jobs. `is_named` says that a caller chose their ids."""
         self._insert({job.id: job for job in jobs}, is_named=is_named)
         self._bytes += sum(map(_SIZE, jobs))
         self.index.add(jobs)
-        if jobs[0].spec.start or jobs[0].spec.parent_id:
-            for job in jobs:
+        for job in jobs:
+            if job.spec.start or job.spec.parent_id:
                 self.follow(job.spec, None, job)
 
     def with_row(self, job_id: str) -> tuple[Job, Row]:
@@ -84,7 +87,6 @@ class Jobs(JobMap, Table):
         """Index the recent changes, and pack all jobs that do not run."""
         self.index.update()
         self._pack(self._restored_bodies)
-        self._restored_bodies.clear()
         self._pack_above = len(self.recent) + RECENT_MAX
 
     def size(self) -> int:
@@ -102,11 +104,10 @@ class Jobs(JobMap, Table):
 
     def freeze(self) -> FrozenRows:
         jobs, names = self.frozen_jobs(), self.row_names
-        return lambda: (self._cached_row(stored, names) for stored in jobs())
+        return lambda: map(_row if self._row_cache is None else self._cached_row, jobs(), repeat(names))
 
     def _cached_row(self, stored: Job | PackedJob, names: frozenset[str]) -> Row:
-        if self._row_cache is None:
-            return _row(stored, names)
+        assert self._row_cache is not None
         source, row = self._row_cache.get(stored.id, (None, ()))
         if source != (stored, names):
             row = _row(stored, names)
@@ -121,30 +122,43 @@ class Jobs(JobMap, Table):
         }
 
     def _read_full(self, *fields: object) -> None:
-        self._restore(job_formats.from_full_row(fields))
+        self._read_unpacked(job_formats.from_full_row(fields))
 
     def _read_short(self, *fields: object) -> None:
-        self._restore(job_formats.from_short_row(fields))
+        self._read_unpacked(job_formats.from_short_row(fields))
 
-    def _read_packed(self, job_id: str, options: Row, created: int, body: bytes) -> None:
+    def _read_unpacked(self, job: Job) -> None:
+        job_id = self._queues.claim_first_entry(job.id, job.created, job.spec.queue, job.spec.priority)
+        self._restore(job._replace(id=job_id))
+
+    def _read_packed(self, job_id: str, row: Row, created: int, body: bytes) -> None:
+        options = job_formats.options_from_row(row)
+        queue, priority = job_formats.queue_and_priority(options)
+        job_id = self._queues.claim_first_entry(job_id, created, queue, priority)
         self._restored_bodies[job_id] = body
-        self._restore(job_formats.unpack_job(job_id, job_formats.options_from_row(options), created, body))
+        self._restore(job_formats.unpack_job(job_id, options, created, body))
 
     def _restore(self, job: Job) -> None:
-        """Add a job of a snapshot. An id counts as generated if its number is in sequence."""
-        number = number_of(job.id)
-        is_generated = number in self.restorable_numbers
-        require(is_generated or job.id not in self, "a job twice")
-        if is_generated:
-            self.restorable_numbers = range(number + 1, self.restorable_numbers.stop)
-        job_id = self._queues.claim_first_entry(job)
-        if job_id is not job.id:
-            job = job._replace(id=job_id)
-        self.add([job], is_named=not is_generated)
+        """Collect a job of a snapshot. An id counts as generated if its number is in sequence."""
+        if self._last_number < (number := number_of(job.id)) < self.numbers_end:
+            self._last_number = number
+            self._restored.append(job)
+            if len(self._restored) >= RECENT_MAX:
+                self.end_rows()
+            return
+        self.end_rows()
+        require(job.id not in self, "a job twice")
+        self.add([job], is_named=True)
+
+    def end_rows(self) -> None:
+        """Add the collected jobs of a snapshot, which is faster than adding each."""
+        self.add(self._restored)
+        self._restored = []
         self.pack_if_due()
 
     def finish_restore(self) -> None:
         self.pack()
+        self._restored_bodies.clear()
 
     def problems(self) -> Iterator[str]:
         for job in self.values():
@@ -161,8 +175,8 @@ class Jobs(JobMap, Table):
 def _row(stored: Job | PackedJob, names: frozenset[str]) -> Row:
     """Return the most compact row that the level has for a job."""
     if "PACKED_JOB" in names:
-        packed = as_packed(stored)
-        return PACKED_JOB_ROW, packed.id, job_formats.options_row(packed.options), packed.created, packed.body
+        job_id, options, created, body = as_packed(stored)
+        return PACKED_JOB_ROW, job_id, job_formats.options_row(options), created, body
     job = as_job(stored)
     short = job_formats.short_row(job) if "PLAIN_JOB" in names else None
     return (JOB_ROW, *job_formats.full_row(job)) if short is None else (PLAIN_JOB_ROW, *short)

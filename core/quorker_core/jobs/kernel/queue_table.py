@@ -156,13 +156,13 @@ class Queues(dict[str, QueueT], Table):
 
     def entries_of(self, job: Job) -> tuple[QueueEntry, ...]:
         tracked = self.tracked.get(job.id, ())
-        return (_first_entry(job), *tracked) if self._id_at_first_entry(job) else tracked
+        has_first = self._id_at(job.spec.queue, job.spec.priority, job.created + 1) == job.id
+        return (_first_entry(job), *tracked) if has_first else tracked
 
-    def _id_at_first_entry(self, job: Job) -> str | None:
-        queue = self.get(job.spec.queue)
-        level = queue.levels.get(job.spec.priority) if queue else None
-        found = None if level is None else level.back.get(job.created + 1)
-        return found if found == job.id else None
+    def _id_at(self, name: str, priority: int, position: int) -> str | None:
+        queue = self.get(name)
+        level = queue.levels.get(priority) if queue else None
+        return None if level is None else level.back.get(position)
 
     # --- adding entries ---
 
@@ -286,13 +286,14 @@ class Queues(dict[str, QueueT], Table):
         level.back.extend([*appended], [*appended.values()])
         self._count(self[name], len(entries))
 
-    def claim_first_entry(self, job: Job) -> str:
-        """Note during a restore that this job's first entry needs no tracking. Return the job's id,
+    def claim_first_entry(self, job_id: str, created: int, name: str, priority: int) -> str:
+        """Note during a restore that a job's first entry needs no tracking. Return the job's id,
         as the string that the queue holds if it has one, so that all tables share that string."""
-        job_id = self._id_at_first_entry(job)
-        if job_id:
-            self._claimed[job.spec.queue, job.spec.priority].append(job.created + 1)
-        return job_id or job.id
+        found = self._id_at(name, priority, created + 1)
+        if found != job_id:
+            return job_id
+        self._claimed[name, priority].append(created + 1)
+        return found
 
     def finish_restore(self) -> None:
         for queue in self.values():

@@ -88,17 +88,21 @@ def take(kernel: Kernel) -> SnapshotView:
 def load(kernel: Kernel, chunks: Iterable[bytes], levels: Mapping[int, Level]) -> None:
     """Fill empty tables from the chunks of a snapshot. After `BadSnapshot`, discard the tables."""
     readers = {kind: read for table in kernel.all_tables for kind, read in table.readers().items()}
-    rows, has_ended = 0, False
+    rows, has_ended, kind = 0, False, END_ROW
     try:
         for row in _verified(chunks):
-            require(not has_ended, "a row after the last")
+            if has_ended:
+                raise ValueError("a row after the last")
+            if rows and row[0] != kind:
+                kernel.jobs.end_rows()  # Rows of other kinds may refer to the jobs.
+                kind = row[0]
             if rows == 0:
                 _restore_head(kernel, *read_head(row, levels))
-            elif has_ended := row[0] == END_ROW:
+            elif has_ended := kind == END_ROW:
                 _, to_dispatch, *kernel.ages = row
                 kernel.queues.to_dispatch = dict.fromkeys(to_dispatch)
             else:
-                readers[row[0]](*row[1:])
+                readers[kind](*row[1:])
             rows += 1
         require(has_ended, "the last row is missing")
         for table in kernel.all_tables:
@@ -117,7 +121,7 @@ def _restore_head(kernel: Kernel, level: int, fields: Row) -> None:
     require(type(digest) is bytes, "chain")
     kernel.chain = digest
     kernel.limits = Limits.from_values(limits)
-    kernel.jobs.restorable_numbers = range(1, kernel.first_future_token)
+    kernel.jobs.numbers_end = kernel.first_future_token
 
 
 def read_head(found: Any, levels: Mapping[int, Level]) -> tuple[int, Row]:

@@ -7,7 +7,7 @@ level 4 has a short row for a job without options. Changing an encoding needs a 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from functools import lru_cache
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
@@ -84,6 +84,7 @@ _IN_BODY: Final = tuple(
 )
 
 shared_options: Final = _picker(_SHARED, NewJob._fields)
+queue_and_priority: Final = _picker(("queue", "priority"), _SHARED)
 _own_options: Final = _picker(_OWN, NewJob._fields)
 _body_fields: Final = _picker(_IN_BODY, Job._fields)
 _in_spec_order: Final = _picker(NewJob._fields, _SHARED + _OWN)
@@ -118,17 +119,26 @@ def options_from_row(row: Row) -> Row:
     return shared_options(with_records(NewJob(**dict(zip(_SHARED, row, strict=False)))))
 
 
-def pack_bodies(jobs: Iterable[Job]) -> Iterator[bytes]:
+def pack_bodies(jobs: Iterable[Job]) -> list[bytes]:
     """Encode each job without its id, its `created` and its shared options."""
-    pack = _codec.Packer().pack
+    pack, bodies = _codec.Packer().pack, list[bytes]()
+    last: Job | None = None
+    encoded: Row = ()
     for job in jobs:
-        rows: list[Row] = []
-        for record in job.states:
-            keys, values = zip(*record.data) if record.data else _NO_DATA  # noqa: B905  see `unpack_job`
-            layout = record.name, keys
-            number = _LAYOUT_NUMBERS.get(layout, layout)
-            rows.append((number, record.reason, record.at_wt - job.created_wt, record.log_index, values))
-        yield pack((_own_options(job.spec), _body_fields(job), _encode_current(job), rows))
+        # Jobs that were enqueued together share their states until they start.
+        if last is None or job.current is not last.current or job.states is not last.states:
+            last, encoded = job, _encode_states(job)
+        bodies.append(pack((_own_options(job.spec), _body_fields(job), encoded[0], encoded[1])))
+    return bodies
+
+
+def _encode_states(job: Job) -> Row:
+    rows: list[Row] = []
+    for name, reason, at_wt, data, log_index in job.states:
+        keys, values = zip(*data) if data else _NO_DATA  # noqa: B905  see `unpack_job`
+        layout = name, keys
+        rows.append((_LAYOUT_NUMBERS.get(layout, layout), reason, at_wt - job.created_wt, log_index, values))
+    return _encode_current(job), rows
 
 
 _START: Final = _OWN.index("start")

@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
+from quorker_core.frozen import new_tuple
 from quorker_core.jobs.records.job_formats import (
     options_from_row,
     options_row,
@@ -50,7 +51,7 @@ def as_job(stored: Job | PackedJob) -> Job:
 def as_packed(stored: Job | PackedJob) -> PackedJob:
     if isinstance(stored, PackedJob):
         return stored
-    return PackedJob(stored.id, shared_options(stored.spec), stored.created, next(pack_bodies([stored])))
+    return PackedJob(stored.id, shared_options(stored.spec), stored.created, pack_bodies([stored])[0])
 
 
 class JobMap(MutableMapping[str, Job]):
@@ -111,7 +112,7 @@ class JobMap(MutableMapping[str, Job]):
     def stored(self, job_id: str) -> Job | PackedJob:
         """Return an existing job in the form in which it is stored."""
         data = None if job_id in self.recent else self._numbered.get(number_of(job_id))
-        return self[job_id] if data is None else PackedJob._make(self._open(job_id, data))
+        return self[job_id] if data is None else self._open(job_id, data)
 
     def state_of(self, job_id: str) -> str | None:
         """Return the state of a job, or None if there is no such job."""
@@ -145,9 +146,7 @@ class JobMap(MutableMapping[str, Job]):
         recent, numbered, named = self.recent.copy(), self._numbered.copy(), self._named.copy()
 
         def visible(rows: Iterable[tuple[str, bytes]]) -> Iterator[Job | PackedJob]:
-            return (
-                PackedJob._make(self._open(job_id, data)) for job_id, data in rows if job_id not in recent
-            )
+            return (self._open(job_id, data) for job_id, data in rows if job_id not in recent)
 
         return lambda: merge(
             sorted(recent.values(), key=_CREATED),
@@ -170,11 +169,11 @@ class JobMap(MutableMapping[str, Job]):
         if is_named:
             self._named.update(dict.fromkeys(jobs, b""))
 
-    def _pack(self, known_bodies: Mapping[str, bytes]) -> None:
+    def _pack(self, known_bodies: dict[str, bytes]) -> None:
         """Encode the recent jobs that are not running. `known_bodies` is either empty or has the
-        encoded body of each of these jobs."""
+        encoded body of each of these jobs, which is removed from it."""
         jobs = sorted(filterfalse(_TOKEN, self.recent.values()), key=_CREATED)
-        bodies = [known_bodies[job.id] for job in jobs] if known_bodies else pack_bodies(jobs)
+        bodies = [known_bodies.pop(job.id) for job in jobs] if known_bodies else pack_bodies(jobs)
         pack = _codec.Packer().pack
         numbered: dict[int, bytes] = {}
         for job, body in zip(jobs, bodies, strict=True):
@@ -197,8 +196,8 @@ class JobMap(MutableMapping[str, Job]):
         self._option_sets.append(options)
         return number
 
-    def _open(self, job_id: str, data: bytes) -> tuple[str, Row, int, bytes]:
-        """Return the fields of a `PackedJob`."""
+    def _open(self, job_id: str, data: bytes) -> PackedJob:
         reference, created, body = _codec.unpackb(data, use_list=False)
         options = self._option_sets[reference] if type(reference) is int else options_from_row(reference)
-        return job_id, options, created, body
+        packed: PackedJob = new_tuple(PackedJob, (job_id, options, created, body))
+        return packed

@@ -164,4 +164,4 @@ def _with_due_lt(job: Job, old: StateRecord, due_lt: int) -> Job:
     """Return the job with a due log time in its current state. Its size does not change."""
     new = old._replace(data=(*old.data, ("due_lt", due_lt)))
     states = tuple([new if record is old else record for record in job.states])
-    return job._replace(current=new, states=states)
+    return replace(job, current=new, states=states)

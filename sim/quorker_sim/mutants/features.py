@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any, Final
 
 from quorker_core.jobs.commands import catalogue as c
@@ -31,7 +32,7 @@ def features(seed: int) -> Case:
 
 def _lower_deliveries_on_a_copy(begin_run: Any, tables: Tables, session: Session, job: Job) -> Job:
     if job.is_woken:
-        return job._replace(deliveries=job.deliveries - 1)
+        return replace(job, deliveries=job.deliveries - 1)
     begun: Job = begin_run(tables, session, job)
     return begun
 

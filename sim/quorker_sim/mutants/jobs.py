@@ -206,7 +206,7 @@ STORE: Final = (
         oracles=("not before it is due [T6]", *MODEL), budget=100, case=cases.busy),
     bug("failures-are-not-in-snapshots", "A store restored from a snapshot does not know past failures.",
         _restored(lambda store: [store.jobs], lambda jobs:
-            jobs.update({job_id: job._replace(failures=0) for job_id, job in jobs.items()})),
+            jobs.update({job_id: replace(job, failures=0) for job_id, job in jobs.items()})),
         oracles=(*DIFFERENT, *MODEL), case=cases.busy_at_level_3),
     bug("snapshots-are-not-copies", "A snapshot is encoded while the store continues.",
         around(JobStore, "snapshot", _view_later),
@@ -247,7 +247,7 @@ def _fetch_missing(tables: Tables, command: c.FetchNext) -> Any:
 def _return_ended(take_back: Any, tables: Tables, lease: Lease, reason: str, *, lost: bool = False) -> None:
     take_back(tables, lease, reason, lost=lost)
     if not lost and (job := tables.jobs.get(lease.job_id)) and job.state in ENDED:
-        tables.jobs.change(job, job._replace(expires_lt=0))
+        tables.jobs.change(job, replace(job, expires_lt=0))
         tables.return_to_queue(lease.queue, job.spec.priority, job.id)
 
 

@@ -122,7 +122,7 @@ def row_lines(rules: Level) -> Iterator[str]:
 
 
 def is_record(value: Any) -> bool:
-    return isinstance(value, type) and bool(getattr(value, "_fields", ()))
+    return value is records.Job or (isinstance(value, type) and bool(getattr(value, "_fields", ())))
 
 
 def shape_of(record: Any, count: int | None = None) -> str:

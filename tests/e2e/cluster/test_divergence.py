@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -23,7 +24,7 @@ async def test_member_with_a_diverging_state_stops_and_says_why(tmp_path: Path, 
         (job_id,) = await enqueue(cluster[2])
         await cluster.wait_equal()
         jobs = cluster[damaged].replica.store.jobs
-        jobs[job_id] = jobs[job_id]._replace(current=None)
+        jobs[job_id] = replace(jobs[job_id], current=None)
         await cluster[2].submit(DeleteJob(job_id, ("Enqueued",)))
         for _ in range(CLAIM_WITHIN):
             await count_up(cluster[2])

@@ -114,7 +114,7 @@ def test_store_that_ends_up_different_is_rejected(pair, what):
         case "job":
             del store.jobs[one]
         case "state":
-            store.jobs[one] = store.jobs[one]._replace(failures=1)
+            store.jobs[one] = replace(store.jobs[one], failures=1)
         case "queue":
             store.queues.remove_job(store.jobs[two])
         case "counter":

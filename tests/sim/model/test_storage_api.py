@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from quorker_core.jobs.commands import catalogue as c
@@ -106,11 +108,11 @@ def test_store_that_ends_up_different_is_rejected(pair, what):
     pair.model.compare(pair.store)
     store, job = pair.store, pair.store.jobs["j"]
     if what == "parameter":
-        store.jobs["j"] = job._replace(parameters=(("p", "2"),))
+        store.jobs["j"] = replace(job, parameters=(("p", "2"),))
     elif what == "history":
-        store.jobs["j"] = job._replace(states=())
+        store.jobs["j"] = replace(job, states=())
     elif what == "expiry":
-        store.jobs["j"] = job._replace(expires_lt=0)
+        store.jobs["j"] = replace(job, expires_lt=0)
     elif what == "lease":
         store.leases.remove(store.leases[token])
     else:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
 from heapq import merge
 from itertools import repeat
 from operator import attrgetter
@@ -64,7 +65,9 @@ class Jobs(JobMap, Table):
         """Replace a job. Counts and indexes subtract `old`, so it must be the stored job."""
         self.recent[new.id] = new
         self._bytes += new.size - old.size
-        self.index.change(old, new)
+        self.index.changed.setdefault(new.id, old)
+        if old.due_wt or new.due_wt or old.expires_lt or new.expires_lt:
+            self.index.change(old, new)
         if new.spec.start or new.spec.parent_id:
             self.follow(new.spec, old, new)
 
@@ -129,7 +132,7 @@ class Jobs(JobMap, Table):
 
     def _read_unpacked(self, job: Job) -> None:
         job_id = self._queues.claim_first_entry(job.id, job.created, job.spec.queue, job.spec.priority)
-        self._restore(job._replace(id=job_id))
+        self._restore(replace(job, id=job_id))
 
     def _read_packed(self, job_id: str, row: Row, created: int, body: bytes) -> None:
         options = job_formats.options_from_row(row)
@@ -229,7 +232,7 @@ class JobIndex:
                 self._expire(job)
 
     def change(self, old: Job, new: Job) -> None:
-        self.changed.setdefault(new.id, old)
+        """Follow a job that waits for a time, or did so."""
         if old.due_wt and new.order != old.order:
             self._schedule(old, _REMOVE)
         if new.due_wt and new.order != old.order:

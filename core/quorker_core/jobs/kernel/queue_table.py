@@ -248,7 +248,7 @@ class Queues(dict[str, QueueT], Table):
 
     def size(self) -> int:
         entries = self.total_length * self.weights.queue_entry + len(self.tracked) * self.weights.tracked_job
-        return len(self) * QUEUE_BYTES + entries
+        return self.names.size * QUEUE_BYTES + entries
 
     def freeze(self) -> FrozenRows:
         heads, levels = self._freeze_heads(), self._freeze_levels()

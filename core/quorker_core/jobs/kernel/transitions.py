@@ -7,6 +7,7 @@ Functions take many jobs at once, because a worker is granted and completes many
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from itertools import repeat
 from operator import attrgetter
 from typing import Final
@@ -134,29 +135,20 @@ def enter_all(
             StateRecord, (name, reason, kernel.wt, own_data, kernel.applied_index)
         )
         record_size = record_size or state_size(kernel.jobs.weights, record)
-        states, size = (*job.states, record), job.size + record_size
-        if len(states) > states_max:
-            states, size = _newest(kernel, states, size)
-        if result or job.result:
-            size += len(result or b"") - len(job.result or b"")
-        new = Job(  # `_replace` takes three times as long
-            id=job.id,
-            spec=job.spec,
-            created=job.created,
-            created_wt=job.created_wt,
-            current=record,
-            states=states,
-            order=order,
-            failures=job.failures if failures == KEEP else failures,
-            deliveries=job.deliveries + (token > 0),
-            lost=job.lost if lost == KEEP else lost,
-            token=token,
-            due_wt=due_wt,
-            expires_lt=expiry_of(kernel, job.spec, name) if has_ended else 0,
-            result=result,
-            parameters=job.parameters,
-            size=size,
-        )
+        new = job.copy()
+        new.current, new.states, new.size = record, (*job.states, record), job.size + record_size
+        if len(new.states) > states_max:
+            new.states, new.size = _newest(kernel, new.states, new.size)
+        new.order, new.token, new.due_wt = order, token, due_wt
+        new.deliveries += token > 0
+        new.expires_lt = expiry_of(kernel, job.spec, name) if has_ended else 0
+        if failures != KEEP:
+            new.failures = failures
+        if lost != KEEP:
+            new.lost = lost
+        if result is not job.result:
+            new.result = result
+            new.size += len(result or b"") - len(job.result or b"")
         kernel.jobs.change(job, new)
         changed.append(new)
         if before in FINAL:
@@ -205,7 +197,7 @@ def _own_ttl_ms(retention: int | RetentionByEnd, name: str) -> int:
 def add_record(kernel: Kernel, job: Job, record: StateRecord) -> Job:
     """Add a record to a job's states without changing its current state."""
     states, size = with_state(kernel, job, record)
-    new = job._replace(states=states, size=size)
+    new = replace(job, states=states, size=size)
     kernel.jobs.change(job, new)
     return new
 
@@ -213,7 +205,7 @@ def add_record(kernel: Kernel, job: Job, record: StateRecord) -> Job:
 def replace_call(kernel: Kernel, job: Job, call: NewJob) -> Job:
     """Give a job the arguments and headers of `call`. The caller checks the capacity."""
     spec, weights = job.spec._replace(args=call.args, headers=call.headers), kernel.jobs.weights
-    new = job._replace(spec=spec, size=job.size + spec_size(weights, spec) - spec_size(weights, job.spec))
+    new = replace(job, spec=spec, size=job.size + spec_size(weights, spec) - spec_size(weights, job.spec))
     kernel.jobs.change(job, new)
     return new
 
@@ -221,6 +213,6 @@ def replace_call(kernel: Kernel, job: Job, call: NewJob) -> Job:
 def forget_records(kernel: Kernel, job: Job, count: int) -> Job:
     """Remove the last `count` records from a job's states."""
     size = job.size - sum(state_size(kernel.jobs.weights, old) for old in job.states[-count:])
-    new = job._replace(states=job.states[:-count], size=size)
+    new = replace(job, states=job.states[:-count], size=size)
     kernel.jobs.change(job, new)
     return new

@@ -6,6 +6,7 @@ to that state and keeps its attempts. A job that was running is enqueued again.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import islice
 from typing import Final
 
@@ -48,7 +49,7 @@ def restore_job(tables: Tables, command: RestoreJob) -> Reply:
     if tables.steps.of(job.id).progress.closing == "cancel":
         return _not_restorable(job, "was cancelled, so its steps may have been undone")
     former = job.states[-2]
-    if job._replace(current=former).is_parked:  # A replay finds out what it still waits for.
+    if replace(job, current=former).is_parked:  # A replay finds out what it still waits for.
         former = former._replace(name=ENQUEUED)
     refusal = _check_former_state(tables, job, former) or _check_key_and_queue(tables, job, former)
     if refusal is not None:

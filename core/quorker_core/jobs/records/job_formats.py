@@ -8,8 +8,9 @@ level 4 has a short row for a job without options. Changing an encoding needs a 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from dataclasses import fields
 from functools import lru_cache
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import Any, Final, NamedTuple
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
@@ -79,16 +80,17 @@ def _picker(names: Iterable[str], among: tuple[str, ...]) -> Callable[[Row], Row
 _OWN: Final = ("args", "delay_ms", "at_wt", "unique_key", "parent_id", "headers", "tags", "batch_id", "start")
 """The fields of `NewJob` that often differ between the jobs of a task. All others are shared."""
 _SHARED: Final = tuple(name for name in NewJob._fields if name not in _OWN)
+_JOB_FIELDS: Final = tuple(each.name for each in fields(Job))
 _IN_BODY: Final = tuple(
-    name for name in Job._fields if name not in ("id", "spec", "created", "current", "states")
+    name for name in _JOB_FIELDS if name not in ("id", "spec", "created", "current", "states")
 )
 
 shared_options: Final = _picker(_SHARED, NewJob._fields)
 queue_and_priority: Final = _picker(("queue", "priority"), _SHARED)
 _own_options: Final = _picker(_OWN, NewJob._fields)
-_body_fields: Final = _picker(_IN_BODY, Job._fields)
+_body_fields: Final = attrgetter(*_IN_BODY)
 _in_spec_order: Final = _picker(NewJob._fields, _SHARED + _OWN)
-_in_job_order: Final = _picker(Job._fields, ("id", "spec", "created", "current", "states", *_IN_BODY))
+_in_job_order: Final = _picker(_JOB_FIELDS, ("id", "spec", "created", "current", "states", *_IN_BODY))
 
 _LAYOUTS: Final[tuple[tuple[str, tuple[str, ...]], ...]] = (
     (ENQUEUED, ()),
@@ -147,7 +149,7 @@ _CREATED_WT: Final = _IN_BODY.index("created_wt")
 
 def unpack_job(job_id: str, options: Row, created: int, body: bytes) -> Job:
     """Return the job whose body `pack_bodies` encoded."""
-    own, fields, current, rows = _codec.unpackb(body, use_list=False)
+    own, others, current, rows = _codec.unpackb(body, use_list=False)
     if own[_START] is not None:
         own = (*own[:_START], StartRules(*own[_START]), *own[_START + 1 :])
     spec: NewJob = new_tuple(NewJob, _in_spec_order(options + own))
@@ -155,26 +157,23 @@ def unpack_job(job_id: str, options: Row, created: int, body: bytes) -> Job:
     for layout, reason, after_ms, log_index, values in rows:
         name, keys = _LAYOUTS[layout] if type(layout) is int else layout
         data = tuple(zip(keys, values)) if keys else ()  # noqa: B905  a keyword doubles the time
-        states += (new_tuple(StateRecord, (name, reason, fields[_CREATED_WT] + after_ms, data, log_index)),)
-    job: Job = new_tuple(
-        Job, _in_job_order((job_id, spec, created, _decode_current(current, states), states, *fields))
-    )
-    return job
+        states += (new_tuple(StateRecord, (name, reason, others[_CREATED_WT] + after_ms, data, log_index)),)
+    return Job(*_in_job_order((job_id, spec, created, _decode_current(current, states), states, *others)))
 
 
 # --- the rows of levels 3 and 4 ---
 
 
 def full_row(job: Job) -> Row:
-    encoded: dict[str, Any] = {"spec": spec_row(job.spec, "batch_id"), "current": _encode_current(job)}
-    return job._replace(**encoded)
+    encoded = {"spec": spec_row(job.spec, "batch_id"), "current": _encode_current(job)}
+    return tuple([encoded.get(name, getattr(job, name)) for name in _JOB_FIELDS])
 
 
 def from_full_row(row: Row) -> Job:
-    stored = Job(*row)
-    states = tuple([new_tuple(StateRecord, record) for record in stored.states])
-    current = _decode_current(stored.current, states)
-    return stored._replace(spec=with_records(NewJob(*stored.spec)), current=current, states=states)
+    job = Job(*row)
+    job.spec, job.states = with_records(NewJob(*job.spec)), tuple(map(StateRecord._make, job.states))
+    job.current = _decode_current(job.current, job.states)
+    return job
 
 
 class _ShortRow(NamedTuple):
@@ -213,8 +212,8 @@ def short_row(job: Job) -> Row | None:
     return row if from_short_row(row) == job else None
 
 
-def from_short_row(fields: Row) -> Job:
-    row = _ShortRow(*fields)
+def from_short_row(stored: Row) -> Job:
+    row = _ShortRow(*stored)
     spec = NewJob(*row.call)
     states = [StateRecord(ENQUEUED, "", row.created_wt, (), index_of(row.number))]
     if row.token:

@@ -1,12 +1,13 @@
 """Defines the record of a job, its size and its id.
 
-These records are immutable and replaced on change, so a copy of a table is a consistent
+These records are replaced instead of changed, so a copy of a table is a consistent
 snapshot. `order` and `created` come from a running number that rises with every change.
 `*_lt` is log time, `*_wt` wall time, both in milliseconds; 0 means "none".
 """
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final, NamedTuple, TypeAlias
 
@@ -44,12 +45,16 @@ class StateRecord(NamedTuple):
 States: TypeAlias = tuple[StateRecord, ...]
 
 
-class Job(NamedTuple):
+@dataclass(slots=True)
+class Job:
     """Holds one job. `current` is None until a state is set, and need not be last in `states`.
 
     `order` is the running number of the last state change, so that the jobs of a state can be
     listed by time. `failures` counts failed attempts, `deliveries` counts grants, and `lost` counts
     deliveries whose worker vanished. `token` identifies the lease of a running job.
+
+    Never change a job that is in the store, because snapshots and indexes share it. Change a
+    `copy`, and store that.
     """
 
     id: str
@@ -68,6 +73,27 @@ class Job(NamedTuple):
     result: bytes | None = None
     parameters: Pairs = ()
     size: int = FIRST_WEIGHTS.job
+
+    def copy(self) -> Job:
+        """Return a copy, in a quarter of the time that the constructor takes with keywords."""
+        new = object.__new__(Job)
+        new.id = self.id
+        new.spec = self.spec
+        new.created = self.created
+        new.created_wt = self.created_wt
+        new.current = self.current
+        new.states = self.states
+        new.order = self.order
+        new.failures = self.failures
+        new.deliveries = self.deliveries
+        new.lost = self.lost
+        new.token = self.token
+        new.due_wt = self.due_wt
+        new.expires_lt = self.expires_lt
+        new.result = self.result
+        new.parameters = self.parameters
+        new.size = self.size
+        return new
 
     @property
     def state(self) -> str:

@@ -166,46 +166,6 @@ class Timers(OrderedRows[tuple[int, str]]):
         return [key for instant, key in self.page(0, limit) if instant <= now]
 
 
-class ExpiryIndex:
-    """Records when each (kind, key) expires, in ms of log time, sorted by instant, kind and key."""
-
-    __slots__ = ("_rows", "instants")
-
-    def __init__(self) -> None:
-        self.instants: dict[tuple[int, str], int] = {}
-        self._rows: OrderedRows[tuple[int, int, str]] = OrderedRows()
-
-    def get(self, kind: int, key: str) -> int | None:
-        return self.instants.get((kind, key))
-
-    def set(self, kind: int, key: str, at_lt: int) -> None:
-        old = self.instants.get((kind, key))
-        if old == at_lt:
-            return
-        if old is not None:
-            self._rows.remove((old, kind, key))
-        self.instants[kind, key] = at_lt
-        self._rows.add((at_lt, kind, key))
-
-    def clear(self, kind: int, key: str) -> None:
-        old = self.instants.pop((kind, key), None)
-        if old is not None:
-            self._rows.remove((old, kind, key))
-
-    def next_due(self) -> int | None:
-        first = self._rows.head
-        return first[0] if first else None
-
-    def due(self, lt: int, limit: int) -> list[tuple[int, str]]:
-        """Return up to `limit` (kind, key) pairs that have expired at log time `lt`, earliest
-        first. The cost depends on `limit`, not on the number of keys."""
-        return [(kind, key) for at, kind, key in self._rows.page(0, limit) if at <= lt]
-
-    def freeze(self) -> dict[tuple[int, str], int]:
-        """Return a copy of the expiry times by (kind, key), for a snapshot."""
-        return self.instants.copy()
-
-
 CHUNK_ITEMS_MAX: Final = 512
 RESEAL_EVERY: Final = 32
 

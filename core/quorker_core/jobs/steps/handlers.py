@@ -6,6 +6,7 @@ that it records. So whichever run writes a place first decides what every later 
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any, Final
 
 from quorker_core.jobs.batches.handlers import cancel_batch, enqueue_batch
@@ -211,7 +212,7 @@ def _end(tables: Tables, job: Job, command: c.EndRun) -> Job:
     if command.how == "restart":
         begin_generation(tables, job, 0, version_min=tables.steps[job.id].progress.version)
         job = replace_call(tables, job, job.spec._replace(args=command.args))
-        tables.jobs.change(job, job := job._replace(deliveries=1))
+        tables.jobs.change(job, job := replace(job, deliveries=1))
         return requeue(tables, job, "restarted itself", failures=0, lost=0)  # A loop must not starve others.
     failure = tables.steps[job.id].progress.failure
     return fail_for_good(tables, job, failure) if failure else enter(tables, job, DELETED, "cancelled")

@@ -7,6 +7,7 @@ is granted once more, so that a worker can undo its steps. Only that run can end
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from quorker_core.jobs.commands.new_job import StepsGrant
 from quorker_core.jobs.commands.outcome import Reply, rejected
@@ -35,7 +36,7 @@ def begin_run(tables: Tables, session: Session, job: Job) -> Job:
         tables.steps.set_progress(job.id, version=version)
     if job.is_woken:
         note_wake_up(tables, job)
-        tables.jobs.change(job, job := job._replace(deliveries=job.deliveries - 1))
+        tables.jobs.change(job, job := replace(job, deliveries=job.deliveries - 1))
     return job
 
 
@@ -49,7 +50,7 @@ def steps_grant(tables: Tables, job: Job) -> StepsGrant:
 def reset_attempts(tables: Tables, job: Job) -> Job:
     """Give a job that has made progress all its attempts back. It must not be scheduled."""
     if job.failures or job.lost:
-        tables.jobs.change(job, job := job._replace(failures=0, lost=0))
+        tables.jobs.change(job, job := replace(job, failures=0, lost=0))
     return job
 
 

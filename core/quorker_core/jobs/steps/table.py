@@ -202,7 +202,7 @@ class Steps(dict[str, DurableJob], Table):
     # --- size, snapshots and invariants ---
 
     def size(self) -> int:
-        return self._bytes + len(self) * DURABLE_JOB_BYTES
+        return self._bytes + len(self) * DURABLE_JOB_BYTES if self else 0
 
     def bytes_of(self, job_id: str) -> int:
         """Return one job's part of `size`."""

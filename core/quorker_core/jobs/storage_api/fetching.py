@@ -6,6 +6,8 @@ is lost unless the caller renews it.
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from quorker_core.jobs.kernel.leases import free, lose, release, survives_loss
 from quorker_core.jobs.kernel.queue_table import NO_ENTRY
 from quorker_core.jobs.records.jobs import Job
@@ -58,7 +60,7 @@ def take_back(tables: Tables, lease: Lease, reason: str, *, lost: bool) -> None:
     job = tables.jobs.get(lease.job_id)
     if job is None or job.state in ENDED or (lost and not survives_loss(tables, job, reason)):
         return
-    tables.jobs.change(job, job._replace(lost=job.lost + lost, expires_lt=0))
+    tables.jobs.change(job, replace(job, lost=job.lost + lost, expires_lt=0))
     tables.return_to_queue(lease.queue, job.spec.priority, job.id)
 
 

@@ -8,6 +8,7 @@ must be undone. Calls may set any state: `lifecycle.TRANSITIONS` does not apply 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import Any, Final, TypeAlias, assert_never
 
 from quorker_core.jobs.capacity import (
@@ -126,7 +127,7 @@ def create_job(tables: Tables, call: calls.CreateJob) -> str:
     parameters = tuple(dict(call.parameters).items())
     size = job.size + sum(_parameter_bytes(tables, name, value) for name, value in parameters)
     expires_lt = max(1, tables.lt + call.expire_in_ms)
-    tables.jobs.change(job, job._replace(parameters=parameters, size=size, expires_lt=expires_lt))
+    tables.jobs.change(job, replace(job, parameters=parameters, size=size, expires_lt=expires_lt))
     return job_id
 
 
@@ -147,7 +148,7 @@ def set_job_parameter(tables: Tables, call: calls.SetJobParameter) -> bool:
         return False
     parameters[call.name] = call.value
     size += _parameter_bytes(tables, call.name, call.value)
-    tables.jobs.change(job, job._replace(parameters=tuple(parameters.items()), size=size))
+    tables.jobs.change(job, replace(job, parameters=tuple(parameters.items()), size=size))
     return True
 
 
@@ -169,7 +170,8 @@ def _set_state(tables: Tables, job: Job, record: StateRecord) -> None:
     The job's lease has been revoked unless the new state is Processing.
     """
     states, size = with_state(tables, job, record)
-    new = job._replace(
+    new = replace(
+        job,
         current=record,
         states=states,
         order=tables.next_order(),
@@ -218,7 +220,7 @@ def _set_expiry(tables: Tables, job_id: str, expires_lt: int) -> bool:
     job = tables.jobs.get(job_id)
     if job is None:
         return False
-    tables.jobs.change(job, job._replace(expires_lt=expires_lt))
+    tables.jobs.change(job, replace(job, expires_lt=expires_lt))
     return True
 
 

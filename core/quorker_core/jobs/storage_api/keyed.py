@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final, Generic, TypeVar
 
-from quorker_core.jobs.records.ordered import ExpiryIndex, OrderedRows
+from quorker_core.jobs.records.ordered import OrderedRows
 
 KEY_BYTES: Final = 300  # estimates of what a key, an item and an item of a set need beside text
 ITEM_BYTES: Final = 120
@@ -32,6 +32,46 @@ KIND_LIST: Final = 1
 KIND_HASH: Final = 2
 KIND_COUNTER: Final = 3
 KIND_SERVER: Final = 4
+
+
+class ExpiryIndex:
+    """Records when each (kind, key) expires, in ms of log time, sorted by instant, kind and key."""
+
+    __slots__ = ("instants", "rows")
+
+    def __init__(self) -> None:
+        self.instants: dict[tuple[int, str], int] = {}
+        self.rows: OrderedRows[tuple[int, int, str]] = OrderedRows()
+
+    def get(self, kind: int, key: str) -> int | None:
+        return self.instants.get((kind, key))
+
+    def set(self, kind: int, key: str, at_lt: int) -> None:
+        old = self.instants.get((kind, key))
+        if old == at_lt:
+            return
+        if old is not None:
+            self.rows.remove((old, kind, key))
+        self.instants[kind, key] = at_lt
+        self.rows.add((at_lt, kind, key))
+
+    def clear(self, kind: int, key: str) -> None:
+        old = self.instants.pop((kind, key), None)
+        if old is not None:
+            self.rows.remove((old, kind, key))
+
+    def next_due(self) -> int | None:
+        first = self.rows.head
+        return first[0] if first else None
+
+    def due(self, lt: int, limit: int) -> list[tuple[int, str]]:
+        """Return up to `limit` (kind, key) pairs that have expired at log time `lt`, earliest
+        first. The cost depends on `limit`, not on the number of keys."""
+        return [(kind, key) for at, kind, key in self.rows.page(0, limit) if at <= lt]
+
+    def freeze(self) -> dict[tuple[int, str], int]:
+        """Return a copy of the expiry times by (kind, key), for a snapshot."""
+        return self.instants.copy()
 
 
 class Usage:
@@ -387,8 +427,10 @@ class Counters:
 
         A counter without expiry is removed at 0. A key that once got an expiry keeps one.
         """
-        value = min(max(self._values.get(key, 0) + delta, COUNTER_MIN), COUNTER_MAX)
-        current = self._expiry.get(KIND_COUNTER, key)
+        value = self._values.get(key, 0) + delta
+        if not COUNTER_MIN <= value <= COUNTER_MAX:
+            value = COUNTER_MAX if value > 0 else COUNTER_MIN
+        current = self._expiry.instants.get((KIND_COUNTER, key))
         if expires_lt is not None and (current is None or expires_lt > current):
             self._expiry.set(KIND_COUNTER, key, expires_lt)
             current = expires_lt

@@ -15,7 +15,7 @@ from quorker_core.jobs.kernel.job_table import Jobs
 from quorker_core.jobs.kernel.queue_table import Queue, Queues
 from quorker_core.jobs.kernel.session_table import Leases, Sessions
 from quorker_core.jobs.listings import Listings
-from quorker_core.jobs.records.ordered import ExpiryIndex, OrderedRows
+from quorker_core.jobs.records.ordered import OrderedRows
 from quorker_core.jobs.records.sessions import Lease
 from quorker_core.jobs.records.table import SEGMENT_ITEMS, FrozenRows, RowReaders, Table
 from quorker_core.jobs.storage_api.keyed import (
@@ -27,6 +27,7 @@ from quorker_core.jobs.storage_api.keyed import (
     KIND_SERVER,
     KIND_SET,
     Counters,
+    ExpiryIndex,
     Hashes,
     HashRow,
     ListRow,
@@ -56,7 +57,7 @@ class Collections(Table):
 
     def size(self) -> int:
         """Return an estimate of the memory in use, a function of the content alone."""
-        return self._usage.bytes + EXPIRY_BYTES * len(self._expiry.instants)
+        return self._usage.bytes + EXPIRY_BYTES * self._expiry.rows.size
 
     def next_expiry(self) -> int | None:
         """Return the earliest expiry (ms of log time), or None."""

@@ -7,7 +7,8 @@ from bisect import insort
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorker_core.jobs.records.ordered import BUCKET_ROWS_MAX, ExpiryIndex, OrderedRows
+from quorker_core.jobs.records.ordered import BUCKET_ROWS_MAX, OrderedRows
+from quorker_core.jobs.storage_api.keyed import ExpiryIndex
 
 
 @given(st.lists(st.tuples(st.booleans(), st.integers(0, 40)), max_size=200))

@@ -7,7 +7,14 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, TypeVar
 
-from quorker_core.history.database import Database, HistoryDamaged, HistoryUnavailable, Hit, Scan, size_of
+from quorker_core.history.database import (
+    Database,
+    HistoryDamaged,
+    HistoryUnavailable,
+    Hit,
+    RecordScan,
+    size_of,
+)
 from quorker_core.history.ranges import Ranges, contains, union, without
 from quorker_core.jobs.commands.bounds import INT64_MAX
 from quorker_core.jobs.history.table import RetentionRule
@@ -139,7 +146,7 @@ class Archive:
         """Remove the records up to number `last`. Later ones are written only after this call, so
         the whole database can go, which takes no time even if it is large."""
         has_later = without(self.covered, [(1, last + 1)])
-        if not has_later or self.database.scan(Scan("number", 1, below=last + 1)):
+        if not has_later or self.database.scan(RecordScan("number", 1, below=last + 1)):
             self.database.clear()
             self.covered, self.has_removed = (), True
         if without(((1, last + 1),), self.covered):
@@ -213,7 +220,7 @@ class Archive:
 
     def find(self, job_ids: Sequence[str]) -> Found:
         """Return as many records of these jobs as fit into one message, in order of number."""
-        stored = self.database.scan(Scan("number", COPY_RECORDS + 1, descending=True, job_ids=job_ids))
+        stored = self.database.scan(RecordScan("number", COPY_RECORDS + 1, descending=True, job_ids=job_ids))
         wanted, replaced = {*job_ids}, {record.replaces for record in self._stuck.values()}
         stuck = {number: record for number, record in self._stuck.items() if record.job_id in wanted}
         queued = (Hit(number, number, size_of(record)) for number, record in stuck.items())
@@ -229,7 +236,7 @@ class Archive:
         if not available:
             return Copy((), ())
         start, stop = available[0]
-        found = self.database.scan(Scan("number", COPY_RECORDS + 1, above=start - 1, below=stop))
+        found = self.database.scan(RecordScan("number", COPY_RECORDS + 1, above=start - 1, below=stop))
         hits = up_to_bytes(found[:COPY_RECORDS], COPY_BYTES)
         part = ((start, found[len(hits)].number if len(hits) < len(found) else stop),)
         records = self.read(hits)
@@ -240,24 +247,26 @@ class Archive:
         """Remove some records that have expired or exceed a limit, the oldest first. Return whether
         more may be left."""
         database = self.database
-        if expired := database.scan(Scan("expires_lt", REMOVED_MAX, below=lt + 1)):
+        if expired := database.scan(RecordScan("expires_lt", REMOVED_MAX, below=lt + 1)):
             self._write((), [hit.number for hit in expired], self.covered)
         groups, has_more = database.groups(), len(expired) == REMOVED_MAX
         for (scope, name), rule in rules.items():
             own = [group for group in groups if rule.max_bytes and getattr(group, scope) == name]
             if (surplus := sum(group.size for group in own) - rule.max_bytes) > 0:
-                oldest = database.scan(Scan("changed", REMOVED_MAX, groups=[group.id for group in own]))
+                oldest = database.scan(RecordScan("changed", REMOVED_MAX, groups=[group.id for group in own]))
                 self._write((), [hit.number for hit in up_to_bytes(oldest, surplus)], self.covered)
                 groups, has_more = (
                     database.groups(),
                     has_more or 0 < sum(hit.size for hit in oldest) < surplus,
                 )
         surplus = sum(group.size for group in groups) - max_bytes
-        if surplus > 0 and (hits := up_to_bytes(database.scan(Scan("number", REMOVED_MAX)), surplus)):
+        if surplus > 0 and (hits := up_to_bytes(database.scan(RecordScan("number", REMOVED_MAX)), surplus)):
             older = 1, hits[-1].number  # what is missing before it would not fit either
             self._write((), [hit.number for hit in hits], union([older, *self.covered]))
             has_more |= len(hits) == REMOVED_MAX
-        self.next_expiry_lt = next((hit.position for hit in database.scan(Scan("expires_lt", 1))), INT64_MAX)
+        self.next_expiry_lt = next(
+            (hit.position for hit in database.scan(RecordScan("expires_lt", 1))), INT64_MAX
+        )
         return has_more
 
 

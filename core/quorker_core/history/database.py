@@ -31,7 +31,7 @@ class Group(NamedTuple):
     size: int
 
 
-class Scan(NamedTuple):
+class RecordScan(NamedTuple):
     """Selects up to `limit` records, sorted by the field `by`, which is between `above` and
     `below` (both exclusive). `groups` has ids of groups, or is None for all."""
 
@@ -65,7 +65,7 @@ class Database(Protocol):
         """Atomically add records, then remove records by number, and store the ranges."""
         ...
 
-    def scan(self, scan: Scan) -> list[Hit]: ...
+    def scan(self, scan: RecordScan) -> list[Hit]: ...
 
     def read(self, numbers: Sequence[int]) -> list[Record]:
         """Return those of the records that exist and are not damaged, in order of number."""

@@ -14,7 +14,7 @@ from itertools import islice
 from typing import Any, Final, TypeAlias
 
 from quorker_core.history.archive import Archive, up_to_bytes
-from quorker_core.history.database import Group, Hit, Scan
+from quorker_core.history.database import Group, Hit, RecordScan
 from quorker_core.jobs.commands.bounds import INT64_MAX
 from quorker_core.jobs.history.moving import decode_record, load_record
 from quorker_core.jobs.queries import catalogue, search
@@ -167,7 +167,7 @@ def _page(tables: Tables, name: str, args: Fields) -> Read | None:
     label = {"tag": tag_label(value), "batch_id": batch_label(value)}.get(field, "")
     after, by = args["after"], CHANGED if field == "state" else CREATED
     start = args["start"] if after is None else 0
-    scan = Scan(by, page_end(start, args["count"]), args["newest_first"], label=label)
+    scan = RecordScan(by, page_end(start, args["count"]), args["newest_first"], label=label)
     if after is not None:
         scan = scan._replace(below=after) if scan.descending else scan._replace(above=after)
     timeline, jobs = timeline.copy(), tables.jobs.frozen_map()
@@ -202,7 +202,7 @@ def _search(tables: Tables, name: str, args: Fields) -> Read | None:
     limit = min(args["examine"], args["count"] if is_exact else EXAMINED_MAX)
     known, floor = _candidates(tables, islice(search.candidates(tables, wanted, by, below), limit))
     until_wt = min(filter(None, (wanted.created_until, wanted.changed_until)), default=None)
-    scan = Scan(
+    scan = RecordScan(
         by, limit, True, below=below, label=wanted.tag and tag_label(wanted.tag), created_before_wt=until_wt
     )
     loaded = _empty_like(tables)
@@ -249,7 +249,7 @@ def _task_figures(tables: Tables, name: str, args: Fields) -> Read:
 
     def read(archive: Archive) -> Any:
         groups = [group for group in _groups(archive) if group.task == args["task"]]
-        scan = Scan(CREATED, args["sample"] - len(known), True, groups=[group.id for group in groups])
+        scan = RecordScan(CREATED, args["sample"] - len(known), True, groups=[group.id for group in groups])
         hits = up_to_bytes(archive.database.scan(scan), EXAMINED_BYTES_MAX)
         _add(
             loaded, _jobs_at(archive, sorted({*known, *(hit.position for hit in hits)}), known, hits, CREATED)

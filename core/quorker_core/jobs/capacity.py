@@ -56,7 +56,7 @@ class _Result(NamedTuple):
 def has_capacity(tables: Tables, jobs: int) -> bool:
     """Return whether this many new jobs fit without an eviction."""
     limits = tables.limits
-    return len(tables.jobs) + jobs <= limits.max_jobs and tables.state_bytes < limits.max_state_bytes
+    return tables.jobs.count + jobs <= limits.max_jobs and tables.state_bytes < limits.max_state_bytes
 
 
 def check_capacity(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> Reply | None:
@@ -212,7 +212,7 @@ def note_age(tables: Tables, lt: int, former_lt: int) -> None:
     minimum retention old, so jobs that ended up to its number may be evicted."""
     least_ms, ages = least_retention_ms(tables), tables.ages
     if not least_ms:
-        ages.clear()
+        tables.ages = []
         return
     if not ages or lt - ages[-1][0] > least_ms // AGES:
         ages.append((former_lt, tables.order))

@@ -13,14 +13,14 @@ from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.debounce.table import DebouncedJobs
 from quorker_core.jobs.history.table import HistoryState
 from quorker_core.jobs.kernel.job_table import Jobs
-from quorker_core.jobs.kernel.queue_table import Queue, Queues
+from quorker_core.jobs.kernel.queue_table import Queue, QueueTable
 from quorker_core.jobs.kernel.session_table import PausedWorkers, Sessions
 from quorker_core.jobs.kernel.store import KernelStore
 from quorker_core.jobs.listings import Listings
 from quorker_core.jobs.locks.table import Locks
 from quorker_core.jobs.options.tables import (
     Continuations,
-    JobLogs,
+    JobLogTable,
     StartDeadlines,
     UniqueKeys,
     UnresolvedParents,
@@ -46,7 +46,7 @@ class FollowedJobs(Jobs):
     index: Listings  # pyright: ignore[reportIncompatibleVariableOverride]  # never replaced
 
     def __init__(self, queues: FairQueues) -> None:
-        super().__init__(cast(Queues[Queue], queues), Listings)
+        super().__init__(cast(QueueTable[Queue], queues), Listings)
         self._fair_queues = queues
         self.continuations = Continuations(self.index)
         self.debounced = DebouncedJobs()
@@ -68,7 +68,7 @@ class FollowedLeases(RenewedLeases):
     """Tells features about each lease that begins or ends."""
 
     def __init__(self, queues: FairQueues, jobs: FollowedJobs, sessions: Sessions) -> None:
-        super().__init__(cast(Queues[Queue], queues), jobs, sessions)
+        super().__init__(cast(QueueTable[Queue], queues), jobs, sessions)
         self._fair_queues, self._listings = queues, jobs.index
 
     def follow(self, lease: Lease, change: int) -> None:
@@ -96,14 +96,14 @@ class Tables(KernelStore):
         self.continuations = add(self.jobs.continuations)
         self.debounced = add(self.jobs.debounced)
         self.paused_workers = add(PausedWorkers())
-        self.sessions = add(Sessions(cast(Queues[Queue], self.queues), self.paused_workers))
+        self.sessions = add(Sessions(cast(QueueTable[Queue], self.queues), self.paused_workers))
         self.leases = add(FollowedLeases(self.queues, self.jobs, self.sessions))
         add(TurnRows(self.queues, self.run_rules))
         self.locks = add(Locks(self.sessions))
         self.unique_keys = add(UniqueKeys())
         self.collections = add(Collections())
         self.batches = add(Batches(self.jobs))
-        self.job_logs = add(JobLogs(self.jobs))
+        self.job_logs = add(JobLogTable(self.jobs))
         self.steps = self.watched = add(Steps(self.jobs, self.jobs.index))
         self.start_by = add(StartDeadlines(self.jobs))
         self.unresolved = add(UnresolvedParents())
@@ -121,7 +121,7 @@ class Tables(KernelStore):
         self.served: dict[tuple[str, str], bool] = {}
 
     def sizes(self) -> tuple[int, ...]:
-        return self.state_bytes, len(self.jobs), len(self.leases), len(self.locks), len(self.sessions)
+        return self.state_bytes, self.jobs.count, len(self.leases), len(self.locks), len(self.sessions)
 
     def remove_job(self, job: Job) -> int:
         """Remove a job with all that belongs to it, and return how many queue entries it had."""

@@ -10,7 +10,7 @@ from typing import Any, Final
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.kernel import leases, snapshot
 from quorker_core.jobs.locks import handlers as locks
-from quorker_core.jobs.locks.table import Lock
+from quorker_core.jobs.locks.table import LockState
 from quorker_core.jobs.options import enqueue as enqueue_options
 from quorker_core.jobs.storage_api import fetching
 from quorker_core.jobs.store import JobStore
@@ -24,7 +24,7 @@ from quorker_sim.mutants.jobs import DIFFERENT, FENCED, MODEL
 from quorker_sim.mutants.mutant import COMMAND_HANDLERS, around, before, bug, instead
 
 
-def _serve_third_first(_: Tables, lock: Lock) -> None:
+def _serve_third_first(_: Tables, lock: LockState) -> None:
     if len(lock.waiters) >= 3:
         lock.waiters = dict(reversed(lock.waiters.items()))
 

@@ -19,7 +19,7 @@ from quorker_core.jobs.commands.new_job import StartRules
 from quorker_core.jobs.commands.outcome import Reply, done
 from quorker_core.jobs.kernel import dispatch, enqueue, leases, sessions, transitions
 from quorker_core.jobs.kernel import store as job_store
-from quorker_core.jobs.kernel.queue_table import Queues
+from quorker_core.jobs.kernel.queue_table import QueueTable
 from quorker_core.jobs.kernel.session_table import Leases
 from quorker_core.jobs.kernel.state import Kernel
 from quorker_core.jobs.kernel.store import KernelStore
@@ -179,7 +179,7 @@ STORE: Final = (
         instead(leases, "offer_slots", always(None)),
         oracles=(*UNFINISHED, *MODEL), case=cases.busy, known="NATS 4736 and 7680, stuck consumers"),
     bug("new-jobs-wake-nobody", "A job that comes into a queue wakes no worker.",
-        keeping(Queues, "add_new", "to_dispatch", lambda queues: dict(queues)),
+        keeping(QueueTable, "add_new", "to_dispatch", lambda queues: dict(queues)),
         oracles=(*UNFINISHED, *MODEL), case=cases.busy),
     bug("scheduled-jobs-never-start", "The leader does not see that scheduled jobs are due.",
         instead(maintenance, "next_start", always(None)),
@@ -198,7 +198,7 @@ STORE: Final = (
         oracles=("one job per key", *MODEL), budget=100, case=cases.busy,
         known="sidekiq-unique-jobs: locks that are left behind"),
     bug("deleted-jobs-run", "A deleted job stays in its queue, and runs anyway.",
-        instead(Queues, "remove_job", always(0)), instead(dispatch, "take_next", _take_deleted),
+        instead(QueueTable, "remove_job", always(0)), instead(dispatch, "take_next", _take_deleted),
         oracles=("entries make sense", *MODEL, "not too late [J23]"),  # it may have been deleted as too late
         budget=250, case=cases.busy, known="a queue and a record that are changed apart"),
     bug("deleted-jobs-stay-in-the-queue", "A deleted job keeps its place, and has two when it is requeued.",
@@ -224,7 +224,7 @@ STORE: Final = (
     bug("results-that-are-needed-make-room", "A full store evicts a job whose result its continuation may read.",
         instead(option_tables, "_reads_parent", always(False)), oracles=(*EVICTION, *MODEL), case=cases.crowded),
     bug("first-entries-are-not-found", "The queue entry that a job got when it was created cannot be removed.",
-        instead(Queues, "entries_of", lambda queues, job: queues.tracked.get(job.id, ())),
+        instead(QueueTable, "entries_of", lambda queues, job: queues.tracked.get(job.id, ())),
         oracles=("entries make sense", *UNFINISHED, *MODEL), budget=40, case=cases.editing),
     bug("running-jobs-are-edited", "A job gets other arguments while a worker runs it with its old ones.",
         instead(control, "WAITING", STATES), oracles=MODEL, case=cases.editing),

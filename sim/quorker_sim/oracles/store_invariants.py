@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from quorker_core.jobs.kernel.queue_table import PriorityLevel
 from quorker_core.jobs.listings import Listings
-from quorker_core.jobs.locks.table import Lock
+from quorker_core.jobs.locks.table import LockState
 from quorker_core.jobs.records.jobs import Job, QueueEntry
 from quorker_core.jobs.records.lifecycle import ENDED, is_hopeless, is_met
 from quorker_core.jobs.records.ordered import OrderedRows, Timeline, Timers
@@ -22,9 +22,9 @@ from quorker_core.jobs.records.sessions import Session, Shares
 from quorker_core.jobs.records.table import Table
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables import Tables
-from quorker_core.jobs.tenants.counts import Tenant, Tenants
+from quorker_core.jobs.tenants.counts import Tenant, TenantCounts
 from quorker_core.jobs.tenants.limiters import FairQueue, Limiter, Limiters, LimitQueue
-from quorker_core.jobs.tenants.turns import Lane, Turns
+from quorker_core.jobs.tenants.turns import TurnLane, Turns
 from quorker_sim.oracles.checks import Violation
 
 WALL_FOLLOWS: Final = 4  # the first level at which the wall time of a store may go back
@@ -172,8 +172,8 @@ FORMS: Final[dict[type[Any], Callable[[Any], Any]]] = {
     Retention: _with_head,
     PriorityLevel: lambda level: [*level.front.items(), *level.back],
     Listings: lambda index: {name: _contents(getattr(index, name)) for name in INDEXES},
-    **dict.fromkeys((Limiters, Limiter, LimitQueue, FairQueue, Session, Shares, Lock), _of_object),
-    **dict.fromkeys((Tenants, Tenant, Turns, Lane), _of_object),
+    **dict.fromkeys((Limiters, Limiter, LimitQueue, FairQueue, Session, Shares, LockState), _of_object),
+    **dict.fromkeys((TenantCounts, Tenant, Turns, TurnLane), _of_object),
 }
 
 

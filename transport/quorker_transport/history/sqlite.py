@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, Final
 from zlib import crc32
 
-from quorker_core.history.database import Group, HistoryDamaged, HistoryUnavailable, Hit, Scan, size_of
+from quorker_core.history.database import Group, HistoryDamaged, HistoryUnavailable, Hit, RecordScan, size_of
 from quorker_core.history.ranges import Ranges
 from quorker_core.jobs.records.finished import Record
 from quorker_core.member.backup import Origin
@@ -124,7 +124,7 @@ class SqliteDatabase:
                 connection.execute(f"DELETE FROM records WHERE number IN {_LIST}", (json.dumps(removed),))
                 connection.execute("DELETE FROM job_groups WHERE jobs = 0")
 
-    def scan(self, scan: Scan) -> list[Hit]:
+    def scan(self, scan: RecordScan) -> list[Hit]:
         assert scan.by in Record._fields
         source = "records" if scan.by == "number" else f"records INDEXED BY by_{scan.by}"
         if scan.job_ids is not None:

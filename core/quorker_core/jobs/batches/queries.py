@@ -8,7 +8,7 @@ from typing import Annotated, Final, TypeAlias
 
 from quorker_core.jobs.batches.table import JobBatch
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.queries.form import Page, query
+from quorker_core.jobs.queries.form import PageChoice, query
 from quorker_core.jobs.queries.jobs import page_by_creation, summary
 from quorker_core.jobs.queries.rows import BatchJobRow, BatchPage, BatchPart, BatchRow, CallbackRow, JobPage
 from quorker_core.jobs.records.ordered import Timeline
@@ -52,7 +52,7 @@ def _callback_fields(tables: Tables, job_id: str) -> CallbackRow:
     return CallbackRow(id=job_id, task=job.spec.task, on=job.spec.on, state=job.state)
 
 
-def batches(tables: Tables, page: Page) -> BatchPage:
+def batches(tables: Tables, page: PageChoice) -> BatchPage:
     """Return a page of batches, in order of creation."""
     found = [tables.batches[batch_id] for batch_id in page.ids_in(tables.batches.by_creation)]
     is_full = found and len(found) == page.rows
@@ -63,7 +63,7 @@ def batches(tables: Tables, page: Page) -> BatchPage:
     )
 
 
-def jobs_by_batch(tables: Tables, batch_id: AnyBatchId, page: Page) -> JobPage:
+def jobs_by_batch(tables: Tables, batch_id: AnyBatchId, page: PageChoice) -> JobPage:
     """Return a page of the batch's jobs that are still stored, in order of creation."""
     return page_by_creation(tables, tables.index.batches.get(batch_id), page)
 
@@ -73,7 +73,9 @@ def batch_graph(
 ) -> list[BatchJobRow]:
     """Return the first `count` members in order of creation, then at most as many jobs that wait
     for one of them, then the callbacks: each with its `parent_id` and its `part` in the graph."""
-    members = Page(count=count, newest_first=False).ids_in(tables.index.batches.get(batch_id) or Timeline())
+    members = PageChoice(count=count, newest_first=False).ids_in(
+        tables.index.batches.get(batch_id) or Timeline()
+    )
     known = set(members)
     children = (child for member in members for child in tables.continuations.children.get(member, ()))
     others = islice((child for child in children if child not in known), count)

@@ -70,9 +70,10 @@ def settle(kernel: Kernel) -> None:
     queues, marked = kernel.queues, dict[str, None]()
     line = Line(partial(_first_turn, kernel))
     while True:
-        marked |= queues.to_dispatch  # A grant can mark more queues.
-        line.add(queues.to_dispatch)
-        queues.to_dispatch = {}
+        if queues.to_dispatch:  # A grant can mark more queues.
+            marked |= queues.to_dispatch
+            line.add(queues.to_dispatch)
+            queues.to_dispatch = {}
         if (name := line.first()) is None:
             return
         if not kernel.takes_left or not kernel.tokens_left:

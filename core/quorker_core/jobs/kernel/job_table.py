@@ -10,7 +10,7 @@ from operator import attrgetter
 from typing import Final, TypeAlias
 
 from quorker_core.jobs.commands.new_job import NewJob
-from quorker_core.jobs.kernel.queue_table import Queue, Queues
+from quorker_core.jobs.kernel.queue_table import Queue, QueueTable
 from quorker_core.jobs.records import job_formats
 from quorker_core.jobs.records.job_map import JobMap, PackedJob, as_job, as_packed
 from quorker_core.jobs.records.jobs import Job, number_of
@@ -32,7 +32,7 @@ class Jobs(JobMap, Table):
     """Holds the jobs by id, and their `index`. `row_names` names the optional kinds of snapshot
     rows that the store's level supports."""
 
-    def __init__(self, queues: Queues[Queue], index_type: type[JobIndex] | None = None) -> None:
+    def __init__(self, queues: QueueTable[Queue], index_type: type[JobIndex] | None = None) -> None:
         super().__init__()
         self.index = (index_type or JobIndex)(self._lookup())
         self.row_names: frozenset[str] = frozenset()

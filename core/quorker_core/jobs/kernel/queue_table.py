@@ -118,7 +118,7 @@ def _first_entry(job: Job) -> QueueEntry:
     return QueueEntry(job.spec.queue, job.spec.priority, job.created + 1)
 
 
-class Queues(dict[str, QueueT], Table):
+class QueueTable(dict[str, QueueT], Table):
     """Holds queues by name. `to_dispatch` names those in which a job may have become able to
     start. `names` keeps all names sorted, so that reading a page needs no sort."""
 

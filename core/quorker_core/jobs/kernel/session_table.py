@@ -8,7 +8,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 from quorker_core.jobs.kernel.job_table import Jobs
-from quorker_core.jobs.kernel.queue_table import Queue, Queues
+from quorker_core.jobs.kernel.queue_table import Queue, QueueTable
 from quorker_core.jobs.records.ordered import OrderedRows
 from quorker_core.jobs.records.sessions import (
     BUSY_KINDS,
@@ -47,7 +47,7 @@ class PausedWorkers(dict[str, ServerPause], Table):
 class Sessions(dict[int, Session], Table):
     """Holds sessions by id. `by_nonce` and `by_name` find their ids."""
 
-    def __init__(self, queues: Queues[Queue], paused: PausedWorkers) -> None:
+    def __init__(self, queues: QueueTable[Queue], paused: PausedWorkers) -> None:
         self._queues = queues
         self._paused = paused
         self.by_nonce: dict[int, int] = {}
@@ -167,7 +167,7 @@ def _session_rows(session: Session) -> Iterator[Row]:
 class Leases(dict[int, Lease], Table):
     """Holds leases by token. `deadlines` has (deadline_lt, token) for the jobs with a timeout."""
 
-    def __init__(self, queues: Queues[Queue], jobs: Jobs, sessions: Sessions) -> None:
+    def __init__(self, queues: QueueTable[Queue], jobs: Jobs, sessions: Sessions) -> None:
         self._queues = queues
         self._jobs = jobs
         self._sessions = sessions

@@ -9,7 +9,7 @@ from quorker_core.jobs.commands.bounds import INT64_MAX
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.kernel.hooks import Hooks
 from quorker_core.jobs.kernel.job_table import Jobs
-from quorker_core.jobs.kernel.queue_table import Queue, Queues
+from quorker_core.jobs.kernel.queue_table import Queue, QueueTable
 from quorker_core.jobs.kernel.session_table import Leases, PausedWorkers, Sessions
 from quorker_core.jobs.records.jobs import Job, QueueEntry, job_ids_of
 from quorker_core.jobs.records.level import Level
@@ -63,7 +63,7 @@ class Kernel(Hooks):
 
     def create_tables(self) -> None:
         """Create the tables in the order of a snapshot. A table may refer to those before it."""
-        self.queues = self.add_table(Queues(Queue))
+        self.queues = self.add_table(QueueTable(Queue))
         self.jobs = self.add_table(Jobs(self.queues))
         self.paused_workers = self.add_table(PausedWorkers())
         self.sessions = self.add_table(Sessions(self.queues, self.paused_workers))

@@ -170,7 +170,7 @@ class KernelStore(Kernel):
 
     def sizes(self) -> tuple[int, ...]:
         """Return the counts that are part of the chain."""
-        return self.state_bytes, len(self.jobs), len(self.leases), len(self.sessions)
+        return self.state_bytes, self.jobs.count, len(self.leases), len(self.sessions)
 
 
 def _forget_replies(session: Session, acked_below: int) -> None:

@@ -12,7 +12,7 @@ from typing import Final
 from quorker_core.jobs.commands.catalogue import AcquireLock, ReleaseLock, TryLock, Unlock
 from quorker_core.jobs.commands.outcome import YES, LockGrant, Notice, Reply, done, rejected
 from quorker_core.jobs.kernel.handlers import handles
-from quorker_core.jobs.locks.table import Lock, Waiter
+from quorker_core.jobs.locks.table import LockState, Waiter
 from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.tables import Tables
 
@@ -46,13 +46,13 @@ def acquire_lock(tables: Tables, command: AcquireLock) -> Reply:
 def _take(tables: Tables, command: AcquireLock, session: Session | None) -> Reply:
     if len(tables.locks) >= tables.limits.max_locks:
         return rejected("store_full", f"there are {len(tables.locks)} locks")
-    lock = Lock(command.resource)
+    lock = LockState(command.resource)
     tables.locks.add(lock)
     _hold(tables, lock, session, command.ttl_ms, 0)
     return done(("granted", lock.token))
 
 
-def _hold(tables: Tables, lock: Lock, session: Session | None, ttl_ms: int, ticket: int) -> None:
+def _hold(tables: Tables, lock: LockState, session: Session | None, ttl_ms: int, ticket: int) -> None:
     lock.token = tables.next_token()
     lock.ticket = ticket
     lock.owner = ""
@@ -63,7 +63,7 @@ def _hold(tables: Tables, lock: Lock, session: Session | None, ttl_ms: int, tick
         session.locks[lock.token] = lock.resource
 
 
-def current_lock(tables: Tables, resource: str) -> Lock | None:
+def current_lock(tables: Tables, resource: str) -> LockState | None:
     """Return a lock, after passing it to its next waiter if it has expired."""
     lock = tables.locks.get(resource)
     if lock is not None and lock.expires_lt and lock.expires_lt <= tables.lt:
@@ -88,7 +88,7 @@ def release_lock(tables: Tables, command: ReleaseLock) -> Reply:
     return YES
 
 
-def pass_on(tables: Tables, lock: Lock) -> None:
+def pass_on(tables: Tables, lock: LockState) -> None:
     """Give a lock to its first waiter, or remove it if nobody waits."""
     _unbind(tables, lock)
     if not lock.waiters:
@@ -106,7 +106,7 @@ def pass_on(tables: Tables, lock: Lock) -> None:
     tables.outcome.notices.append(Notice(session.id, "lock", granted))
 
 
-def _unbind(tables: Tables, lock: Lock) -> None:
+def _unbind(tables: Tables, lock: LockState) -> None:
     session = tables.sessions.get(lock.session)
     if session is not None:
         session.locks.pop(lock.token, None)
@@ -132,7 +132,7 @@ def try_lock(tables: Tables, command: TryLock) -> int:
     if lock is None:
         if len(tables.locks) >= tables.limits.max_locks:
             return 0
-        lock = Lock(command.resource)
+        lock = LockState(command.resource)
         tables.locks.add(lock)
         _hold(tables, lock, None, max(1, command.lease_ms), 0)
         lock.owner = command.owner

@@ -22,7 +22,7 @@ class Waiter(NamedTuple):
     ttl_ms: int
 
 
-class Lock:
+class LockState:
     """Describes a lock that is held. `owner` is empty unless a storage API call took it.
     `expires_lt` is 0 if the lock ends with its session. `ticket` is that of the waiter that got it,
     or 0."""
@@ -36,24 +36,24 @@ class Lock:
         self.waiters: dict[int, Waiter] = {}
 
 
-class Locks(dict[str, Lock], Table):
+class Locks(dict[str, LockState], Table):
     """Maps each locked resource to its lock."""
 
     def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions
         self.expiry = Timers()
 
-    def add(self, lock: Lock) -> None:
+    def add(self, lock: LockState) -> None:
         self[lock.resource] = lock
         self._bytes += LOCK_BYTES + len(lock.resource)
         self.expiry.move(lock.resource, 0, lock.expires_lt)
 
-    def remove(self, lock: Lock) -> None:
+    def remove(self, lock: LockState) -> None:
         del self[lock.resource]
         self._bytes -= LOCK_BYTES + len(lock.resource)
         self.set_expiry(lock, 0)
 
-    def set_expiry(self, lock: Lock, expires_lt: int) -> None:
+    def set_expiry(self, lock: LockState, expires_lt: int) -> None:
         """Let a lock expire at a log time, or never with 0."""
         self.expiry.move(lock.resource, lock.expires_lt, expires_lt)
         lock.expires_lt = expires_lt
@@ -70,7 +70,7 @@ class Locks(dict[str, Lock], Table):
         return {LOCK_ROW: self._read}
 
     def _read(self, *fields: Any) -> None:
-        lock = Lock("")
+        lock = LockState("")
         (waiters,) = fill(lock, _LOCK_FIELDS, fields)
         self.add(lock)
         if lock.session and not lock.expires_lt:

@@ -30,6 +30,8 @@ def count_ended(tables: Tables) -> None:
     counters, ended, left = tables.collections.counters, tables.ended_counts, tables.left_counts
     day, hour = bucket_names(tables.wt // HOUR_MS)
     for state, key in COUNTED.items():
+        if state not in ended and state not in left:
+            continue
         entered = ended.get(state, 0)
         change = entered - left.get(state, 0)
         if change:

@@ -69,7 +69,7 @@ class UniqueKeys(dict[str, UniqueKey], Table):
         return {UNIQUE_KEY_ROW: self.add}
 
 
-class JobLogs(dict[str, Journal], Table):
+class JobLogTable(dict[str, Journal], Table):
     """Holds the progress and the log lines that tasks have reported, by job id."""
 
     def __init__(self, jobs: Jobs) -> None:

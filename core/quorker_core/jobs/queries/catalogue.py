@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from quorker_core.jobs.batches import queries as batches
 from quorker_core.jobs.queries import activity, blockers, form, jobs, monitoring, search
-from quorker_core.jobs.queries.form import Query, QueryError
+from quorker_core.jobs.queries.form import DeclaredQuery, QueryError
 from quorker_core.jobs.schedules import queries as recurring
 from quorker_core.jobs.steps import queries as steps
 from quorker_core.jobs.storage_api import queries as collections
@@ -15,7 +15,7 @@ from quorker_core.jobs.tenants import queries as tenants
 
 __all__ = ["QUERIES", "QueryError", "check", "run"]
 
-QUERIES: Final[dict[str, Query]] = {
+QUERIES: Final[dict[str, DeclaredQuery]] = {
     **activity.QUERIES,
     **collections.QUERIES,
     **jobs.QUERIES,
@@ -40,7 +40,7 @@ def check(name: object, arguments: object) -> None:
     form.checked_arguments(_query(name), arguments)
 
 
-def _query(name: object) -> Query:
+def _query(name: object) -> DeclaredQuery:
     query = QUERIES.get(name) if isinstance(name, str) else None
     if query is None:
         raise QueryError(f"query: {str(name)[:100]!r} is not known here")

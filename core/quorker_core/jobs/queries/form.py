@@ -38,7 +38,7 @@ AnyQueue: TypeAlias = Annotated[str, bounds.text("queue name", 1, bounds.WIDE_QU
 
 
 @dataclass(frozen=True, slots=True)
-class Page:
+class PageChoice:
     """Selects a page by rank (`start`), which changes may shift, or by cursor (`after`, the
     previous page's `next`)."""
 
@@ -70,43 +70,43 @@ class Argument(NamedTuple):
     default: Any
 
 
-class Query(NamedTuple):
+class DeclaredQuery(NamedTuple):
     """Holds the function that answers a query, and the query's arguments. If `has_page` is true,
-    the last four arguments are passed to the function as one `Page`."""
+    the last four arguments are passed to the function as one `PageChoice`."""
 
     answer: Callable[..., Any]
     arguments: Mapping[str, Argument]
     has_page: bool
 
 
-def query(answer: Callable[..., Any]) -> Query:
-    """Return a `Query` whose arguments, checks and defaults come from the signature of `answer`."""
+def query(answer: Callable[..., Any]) -> DeclaredQuery:
+    """Declare a query, whose arguments, checks and defaults come from the signature of `answer`."""
     hints = get_type_hints(answer, include_extras=True)
     _, *parameters = signature(answer).parameters.values()
-    has_page = bool(parameters) and hints[parameters[-1].name] is Page
+    has_page = bool(parameters) and hints[parameters[-1].name] is PageChoice
     arguments = {
         each.name: Argument(hints[each.name].__metadata__[0], each.default)
         for each in (parameters[:-1] if has_page else parameters)
     }
     if has_page:
-        types = get_type_hints(Page, include_extras=True)
+        types = get_type_hints(PageChoice, include_extras=True)
         arguments |= {
-            each.name: Argument(types[each.name].__metadata__[0], each.default) for each in fields(Page)
+            each.name: Argument(types[each.name].__metadata__[0], each.default) for each in fields(PageChoice)
         }
-    return Query(answer, arguments, has_page)
+    return DeclaredQuery(answer, arguments, has_page)
 
 
-def run(tables: Tables, declared: Query, given: object) -> Any:
+def run(tables: Tables, declared: DeclaredQuery, given: object) -> Any:
     """Return the value of a query. Raises `QueryError` for wrong arguments, and nothing else."""
     values = checked_arguments(declared, given)
     return (
-        declared.answer(tables, *values[:-4], Page(*values[-4:]))
+        declared.answer(tables, *values[:-4], PageChoice(*values[-4:]))
         if declared.has_page
         else declared.answer(tables, *values)
     )
 
 
-def checked_arguments(declared: Query, given: Any) -> list[Any]:
+def checked_arguments(declared: DeclaredQuery, given: Any) -> list[Any]:
     """Check the untrusted arguments in `given`, and return their values in the declared order.
     Raises `QueryError`."""
     if not _is_dict(given):

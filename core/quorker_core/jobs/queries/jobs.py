@@ -15,7 +15,7 @@ from quorker_core.jobs.commands.bounds import Key, Name, QueueNames, StateName, 
 from quorker_core.jobs.commands.job_log import EMPTY
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
 from quorker_core.jobs.commands.wire_form import Wire, to_wire
-from quorker_core.jobs.queries.form import AnyJobId, AnyQueue, Count, Page, Start, page_end, query
+from quorker_core.jobs.queries.form import AnyJobId, AnyQueue, Count, PageChoice, Start, page_end, query
 from quorker_core.jobs.queries.rows import (
     JobDetailRow,
     JobEntry,
@@ -248,7 +248,7 @@ def _parent_fields(tables: Tables, of: Job) -> ParentRow | None:
 # Pages
 
 
-def jobs_by_state(tables: Tables, state: StateName, page: Page) -> JobPage:
+def jobs_by_state(tables: Tables, state: StateName, page: PageChoice) -> JobPage:
     """Return a page of jobs, in the order in which they entered the state."""
     found = _page(tables, tables.index.states.get(state), page, by_state=True)
     if state == AWAITING:
@@ -257,21 +257,21 @@ def jobs_by_state(tables: Tables, state: StateName, page: Page) -> JobPage:
     return found
 
 
-def jobs_by_task(tables: Tables, task: TaskName, page: Page) -> JobPage:
+def jobs_by_task(tables: Tables, task: TaskName, page: PageChoice) -> JobPage:
     """Return a page of the jobs of a task, in order of creation."""
     return page_by_creation(tables, tables.index.tasks.get(task), page)
 
 
-def jobs_by_tag(tables: Tables, tag: Annotated[str, bounds.text("tag", 1, 64)], page: Page) -> JobPage:
+def jobs_by_tag(tables: Tables, tag: Annotated[str, bounds.text("tag", 1, 64)], page: PageChoice) -> JobPage:
     """Return a page of the jobs with a tag, in order of creation."""
     return page_by_creation(tables, tables.index.tags.get(tag), page)
 
 
-def page_by_creation(tables: Tables, timeline: Timeline | None, page: Page) -> JobPage:
+def page_by_creation(tables: Tables, timeline: Timeline | None, page: PageChoice) -> JobPage:
     return _page(tables, timeline, page, by_state=False)
 
 
-def _page(tables: Tables, timeline: Timeline | None, page: Page, by_state: bool) -> JobPage:
+def _page(tables: Tables, timeline: Timeline | None, page: PageChoice, by_state: bool) -> JobPage:
     if timeline is None:
         return JobPage(rows=[], total=0, next=None)
     jobs = [tables.jobs[job_id] for job_id in page.ids_in(timeline)]

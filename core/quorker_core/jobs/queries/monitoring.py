@@ -17,7 +17,7 @@ from quorker_core.jobs.capacity import (
 )
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import Key, TaskName, Token
-from quorker_core.jobs.locks.table import Lock
+from quorker_core.jobs.locks.table import LockState
 from quorker_core.jobs.queries.form import AnyQueue, Count, Start, page_end, query
 from quorker_core.jobs.queries.jobs import enqueued_jobs, scheduled_count, wall_time_at
 from quorker_core.jobs.queries.rows import (
@@ -235,7 +235,7 @@ def lock_ticket(tables: Tables, resource: Key, ticket: Token) -> TicketRow:
     return TicketRow(token=found.token if found.ticket == ticket else 0, waiting=ticket in found.waiters)
 
 
-def _lock_fields(tables: Tables, of: Lock) -> LockRow:
+def _lock_fields(tables: Tables, of: LockState) -> LockRow:
     holder = tables.sessions.get(of.session)
     return LockRow(
         resource=of.resource,

@@ -68,7 +68,7 @@ class JobMap(MutableMapping[str, Job]):
         self._named: dict[str, bytes] = {}
         self._option_sets: list[Row] = []  # only grows, so frozen copies can share it
         self._option_numbers: dict[Row, int] = {}
-        self._count = 0
+        self.count = 0
 
     def get(self, job_id: str) -> Job | None:  # type: ignore[override]  # no caller needs a default
         job = self.recent.get(job_id)
@@ -96,7 +96,7 @@ class JobMap(MutableMapping[str, Job]):
             and not was_recent
         ):
             raise KeyError(job_id)
-        self._count -= 1
+        self.count -= 1
 
     def __contains__(self, job_id: object) -> bool:
         if job_id in self.recent or job_id in self._named:
@@ -107,7 +107,7 @@ class JobMap(MutableMapping[str, Job]):
         return (stored.id for stored in self.frozen_jobs()())
 
     def __len__(self) -> int:
-        return self._count
+        return self.count
 
     def stored(self, job_id: str) -> Job | PackedJob:
         """Return an existing job in the form in which it is stored."""
@@ -138,7 +138,7 @@ class JobMap(MutableMapping[str, Job]):
             self._numbered.copy(),
             self._named.copy(),
         )
-        other._option_sets, other._count = self._option_sets, self._count
+        other._option_sets, other.count = self._option_sets, self.count
         return other
 
     def frozen_jobs(self) -> Callable[[], Iterator[Job | PackedJob]]:
@@ -165,7 +165,7 @@ class JobMap(MutableMapping[str, Job]):
 
     def _insert(self, jobs: Mapping[str, Job], *, is_named: bool) -> None:
         self.recent.update(jobs)
-        self._count += len(jobs)
+        self.count += len(jobs)
         if is_named:
             self._named.update(dict.fromkeys(jobs, b""))
 

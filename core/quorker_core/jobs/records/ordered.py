@@ -412,7 +412,7 @@ class Line(Generic[KeyT]):
     __slots__ = ("_heap", "_keys", "_turn_of")
 
     def __init__(self, turn_of: Callable[[KeyT], int]) -> None:
-        self._turn_of = turn_of
+        self._turn_of: Callable[[KeyT], int] = turn_of
         self._heap: list[tuple[int, KeyT]] = []
         self._keys: set[KeyT] = set()
 

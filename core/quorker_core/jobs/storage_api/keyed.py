@@ -74,7 +74,7 @@ class ExpiryIndex:
         return self.instants.copy()
 
 
-class Usage:
+class UsedBytes:
     """Counts the estimated bytes that all collections use, which depend only on their contents."""
 
     __slots__ = ("bytes",)
@@ -156,7 +156,7 @@ class KeyedTable(Generic[RowT]):
     row_type: type[RowT]
     __slots__ = ("_expiry", "_rows", "_usage", "_version")
 
-    def __init__(self, expiry: ExpiryIndex, usage: Usage) -> None:
+    def __init__(self, expiry: ExpiryIndex, usage: UsedBytes) -> None:
         self._rows: dict[str, RowT] = {}
         self._expiry = expiry
         self._usage = usage
@@ -366,7 +366,7 @@ class Hashes(KeyedTable[HashRow]):
     row_type = HashRow
     __slots__ = ("_stored_lt", "evictable")
 
-    def __init__(self, expiry: ExpiryIndex, usage: Usage) -> None:
+    def __init__(self, expiry: ExpiryIndex, usage: UsedBytes) -> None:
         super().__init__(expiry, usage)
         self.evictable = OrderedRows[tuple[int, str]]()  # when each result was stored, and its key
         self._stored_lt: dict[str, int] = {}
@@ -413,7 +413,7 @@ class Counters:
     kind: Final = KIND_COUNTER
     __slots__ = ("_expiry", "_usage", "_values")
 
-    def __init__(self, expiry: ExpiryIndex, usage: Usage) -> None:
+    def __init__(self, expiry: ExpiryIndex, usage: UsedBytes) -> None:
         self._values: dict[str, int] = {}
         self._expiry = expiry
         self._usage = usage

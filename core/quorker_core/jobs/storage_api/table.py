@@ -12,7 +12,7 @@ from math import isnan
 from typing import Any, Final, NamedTuple, TypeAlias, cast
 
 from quorker_core.jobs.kernel.job_table import Jobs
-from quorker_core.jobs.kernel.queue_table import Queue, Queues
+from quorker_core.jobs.kernel.queue_table import Queue, QueueTable
 from quorker_core.jobs.kernel.session_table import Leases, Sessions
 from quorker_core.jobs.listings import Listings
 from quorker_core.jobs.records.ordered import OrderedRows
@@ -34,7 +34,7 @@ from quorker_core.jobs.storage_api.keyed import (
     Lists,
     SetRow,
     Sets,
-    Usage,
+    UsedBytes,
 )
 
 COLLECTION_ROW: Final = 8
@@ -46,7 +46,7 @@ class Collections(Table):
 
     def __init__(self) -> None:
         self._expiry = ExpiryIndex()
-        self._usage = Usage()
+        self._usage = UsedBytes()
         self._restored_rows: list[object] = []
         self.sets = Sets(self._expiry, self._usage)
         self.lists = Lists(self._expiry, self._usage)
@@ -131,7 +131,7 @@ class Servers:
 
     __slots__ = ("_ids", "_rows", "_usage")
 
-    def __init__(self, usage: Usage) -> None:
+    def __init__(self, usage: UsedBytes) -> None:
         self._rows: dict[str, ServerRow] = {}
         self._ids: OrderedRows[tuple[str]] = OrderedRows()
         self._usage = usage
@@ -336,7 +336,7 @@ def _require(condition: bool, why: str) -> None:
 class RenewedLeases(Leases):
     """Adds `fetched`, the tokens of these leases in the order of their last renewal."""
 
-    def __init__(self, queues: Queues[Queue], jobs: Jobs, sessions: Sessions) -> None:
+    def __init__(self, queues: QueueTable[Queue], jobs: Jobs, sessions: Sessions) -> None:
         super().__init__(queues, jobs, sessions)
         self.fetched: dict[int, None] = {}
 

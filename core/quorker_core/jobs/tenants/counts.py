@@ -14,7 +14,7 @@ from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED
 from quorker_core.jobs.records.ordered import OrderedRows, Timeline
 from quorker_core.jobs.tenants.rule_table import Rule, RunRules
-from quorker_core.jobs.tenants.turns import OfferT, Place, Share, Turns
+from quorker_core.jobs.tenants.turns import OfferT, PartyShare, Place, Turns
 
 TENANT_BYTES: Final = 1000
 LANE_BYTES: Final = 700
@@ -46,7 +46,7 @@ class Tenant:
         return 0 < self.rule.concurrency <= self.running
 
 
-class Tenants:
+class TenantCounts:
     """Holds the tenants by name. `running` counts leases by tenant and place. Turns use these local
     counts, so that a start need not rerank its tenant in every other place."""
 
@@ -108,10 +108,12 @@ class Tenants:
         if count := self.running.pop((name, place), 0) + change:
             self.running[name, place] = count
 
-    def share(self, name: str, place: Place) -> Share:
+    def share(self, name: str, place: Place) -> PartyShare:
         running, tenant = self.running.get((name, place), 0), self.by_name.get(name)
         return (
-            Share(running) if tenant is None else Share(running, tenant.rule.weight or 1, tenant.is_blocked)
+            PartyShare(running)
+            if tenant is None
+            else PartyShare(running, tenant.rule.weight or 1, tenant.is_blocked)
         )
 
     def add_offer(self, turns: Turns[OfferT], name: str, offer: OfferT) -> None:

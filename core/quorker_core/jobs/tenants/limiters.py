@@ -19,9 +19,9 @@ from quorker_core.jobs.commands.new_job import StartRules
 from quorker_core.jobs.kernel.queue_table import Queue
 from quorker_core.jobs.records.copy_on_write import Views
 from quorker_core.jobs.records.ordered import OrderedRows, Timers
-from quorker_core.jobs.tenants.counts import Tenants
+from quorker_core.jobs.tenants.counts import TenantCounts
 from quorker_core.jobs.tenants.rule_table import Rule, RunRules
-from quorker_core.jobs.tenants.turns import NO_TENANT, Offer, Party, Place, Share, Turns
+from quorker_core.jobs.tenants.turns import NO_TENANT, Offer, Party, PartyShare, Place, Turns
 
 LIMITER_BYTES: Final = 600
 LIMIT_QUEUE_BYTES: Final = 700
@@ -143,7 +143,7 @@ class Limiters:
     `views` must be told before a limiter changes in anything that `Limiter.copy` copies.
     """
 
-    def __init__(self, rules: RunRules, tenants: Tenants) -> None:
+    def __init__(self, rules: RunRules, tenants: TenantCounts) -> None:
         self._rules = rules
         self._tenants = tenants
         self.by_key: dict[str, Limiter] = {}
@@ -260,8 +260,8 @@ class Limiters:
         """Offer the next job of a limit queue to dispatch, if its key allows a start."""
         queue, turns = limit_queue.queue, limit_queue.turns
         if turns:
-            turns.set_share(NO_TENANT, Share(limiter.holders - limiter.tenant_holders))
-            queue.turns.set_share(("", limiter.key), Share(limiter.holders))
+            turns.set_share(NO_TENANT, PartyShare(limiter.holders - limiter.tenant_holders))
+            queue.turns.set_share(("", limiter.key), PartyShare(limiter.holders))
         row = turns.first() if turns else limit_queue.rows.head
         offer, party = None, NO_TENANT
         job = limit_queue.entries[row[1]] if row else None
@@ -281,7 +281,7 @@ class Limiters:
         if tenant:
             self._tenants.add_offer(queue.turns, tenant, offer)
         elif shared_key:
-            queue.turns.add(party, offer, Share(self.by_key[shared_key].holders))
+            queue.turns.add(party, offer, PartyShare(self.by_key[shared_key].holders))
         else:
             queue.open_limits.add(offer)
         self.opened[queue.name] = None

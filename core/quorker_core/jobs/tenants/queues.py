@@ -11,16 +11,16 @@ from itertools import chain
 from typing import Final
 
 from quorker_core.jobs.commands.new_job import StartRules
-from quorker_core.jobs.kernel.queue_table import NO_ENTRY, Queues
+from quorker_core.jobs.kernel.queue_table import NO_ENTRY, QueueTable
 from quorker_core.jobs.records.jobs import Job, QueueEntry
 from quorker_core.jobs.records.sessions import Lease
 from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, segments, without_defaults
 from quorker_core.jobs.tenants.commands import RULE_KIND
-from quorker_core.jobs.tenants.counts import Tenant, Tenants
+from quorker_core.jobs.tenants.counts import Tenant, TenantCounts
 from quorker_core.jobs.tenants.limiters import FairQueue, LimitedJob, Limiters
 from quorker_core.jobs.tenants.ordered_keys import OrderedKeys
 from quorker_core.jobs.tenants.rule_table import Rule, RunRules
-from quorker_core.jobs.tenants.turns import NO_TENANT, Offer, Place, Rank, Share, rank_of
+from quorker_core.jobs.tenants.turns import NO_TENANT, Offer, PartyShare, Place, Rank, rank_of
 
 LIMITER_ROW: Final = 20
 LIMIT_QUEUE_ROW: Final = 21
@@ -28,14 +28,14 @@ TENANT_ENTRIES_ROW: Final = 133
 LANE_ENTRY_BYTES: Final = 60
 
 
-class FairQueues(Queues[FairQueue]):
+class FairQueues(QueueTable[FairQueue]):
     """Adds limit keys, ordered keys and the turns of tenants to the kernel's queues."""
 
     def __init__(self, rules: RunRules, ordered_keys: OrderedKeys) -> None:
         super().__init__(FairQueue)
         self._rules = rules
         self._ordered_keys = ordered_keys
-        self.tenants = Tenants(rules)
+        self.tenants = TenantCounts(rules)
         self.limiters = Limiters(rules, self.tenants)
         self.taken_in_turn: list[str] = []  # of the current `ApplyResult`
         self._in_lanes = 0  # entries with a tenant and no limit key
@@ -309,7 +309,7 @@ def _rank_without_tenant(queue: FairQueue) -> Rank | None:
     if offer is None and queue.length == queue.limited:
         return None
     urgency, position = offer[:2] if offer else _head_rank(queue)
-    share = Share(len(queue.fetched) - queue.tenant_leases)
+    share = PartyShare(len(queue.fetched) - queue.tenant_leases)
     return rank_of(NO_TENANT, urgency, position, queue.turns.outside_served, share)
 
 

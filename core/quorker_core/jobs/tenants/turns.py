@@ -28,7 +28,7 @@ Rank: TypeAlias = tuple[int, int, int, int, Party]
 NO_TENANT: Final[Party] = ("", "")
 
 
-class Share(NamedTuple):
+class PartyShare(NamedTuple):
     """Says what a party uses and may use. It is blocked while it is at its concurrency limit."""
 
     running: int
@@ -36,19 +36,19 @@ class Share(NamedTuple):
     is_blocked: bool = False
 
 
-class Lane(Generic[OfferT]):
+class TurnLane(Generic[OfferT]):
     """Holds the offers of one party. `served` is the virtual time of its last turn."""
 
     __slots__ = ("offers", "rank", "served", "share")
 
-    def __init__(self, served: int, share: Share) -> None:
+    def __init__(self, served: int, share: PartyShare) -> None:
         self.offers: OrderedRows[OfferT] = OrderedRows()
         self.served = served
         self.share = share
         self.rank: Rank | None = None
 
 
-def rank_of(party: Party, urgency: int, position: int, served: int, share: Share) -> Rank:
+def rank_of(party: Party, urgency: int, position: int, served: int, share: PartyShare) -> Rank:
     return urgency, share.running // share.weight, served + STRIDE // share.weight, position, party
 
 
@@ -64,12 +64,12 @@ class Turns(Generic[OfferT]):
     def __init__(self, place: Place) -> None:
         self.place = place
         self.now = self.outside_served = 0
-        self.lanes: dict[Party, Lane[OfferT]] = {}
+        self.lanes: dict[Party, TurnLane[OfferT]] = {}
         self.ranks: OrderedRows[Rank] = OrderedRows()
 
-    def add(self, party: Party, offer: OfferT, share: Share) -> None:
+    def add(self, party: Party, offer: OfferT, share: PartyShare) -> None:
         if party not in self.lanes:
-            self.lanes[party] = Lane(self.now, share)
+            self.lanes[party] = TurnLane(self.now, share)
         self.lanes[party].offers.add(offer)
         self._rerank(party)
 
@@ -80,7 +80,7 @@ class Turns(Generic[OfferT]):
         if not offers:
             del self.lanes[party]
 
-    def set_share(self, party: Party, share: Share) -> None:
+    def set_share(self, party: Party, share: PartyShare) -> None:
         if party in self.lanes:
             self.lanes[party].share = share
             self._rerank(party)

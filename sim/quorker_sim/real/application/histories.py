@@ -17,7 +17,7 @@ from quorker.admin import history
 from quorker.admin.reads import run
 from quorker_core.history import reads
 from quorker_core.history.archive import Archive
-from quorker_core.history.database import Scan, size_of
+from quorker_core.history.database import RecordScan, size_of
 from quorker_core.jobs.history.moving import load_record
 from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, SUCCEEDED
@@ -36,7 +36,7 @@ Ask = Callable[[str, dict[str, Any]], Any]
 
 def _records(node: Node) -> list[Record]:
     database = node.job_history.archive.database
-    return [*database.read([hit.number for hit in database.scan(Scan("number", 1 << 20))])]
+    return [*database.read([hit.number for hit in database.scan(RecordScan("number", 1 << 20))])]
 
 
 def check_history(node: Node, timeline: Timeline, draw: Stream) -> None:

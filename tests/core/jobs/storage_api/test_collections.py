@@ -19,7 +19,7 @@ from quorker_core.jobs.storage_api.keyed import (
     KIND_LIST,
     KIND_SERVER,
     KIND_SET,
-    Usage,
+    UsedBytes,
 )
 from quorker_core.jobs.storage_api.table import SEGMENT_CHARS, Collections, ServerRow, Servers, read_rows
 
@@ -239,7 +239,7 @@ def server(name: str, heartbeat_lt: int = 0) -> ServerRow:
 
 
 def test_heartbeat_updates_a_known_server_and_never_goes_back() -> None:
-    servers = Servers(Usage())
+    servers = Servers(UsedBytes())
     servers.announce(server("a"))
     assert servers.heartbeat("a", 10, 2_000)
     assert servers.heartbeat("a", 5, 1_500)
@@ -249,7 +249,7 @@ def test_heartbeat_updates_a_known_server_and_never_goes_back() -> None:
 
 
 def test_servers_time_out_strictly_before_the_cutoff() -> None:
-    servers = Servers(Usage())
+    servers = Servers(UsedBytes())
     for name, instant in [("at", 100), ("before", 99), ("long before", 0), ("after", 101)]:
         servers.announce(server(name, instant))
     assert servers.remove_timed_out(100) == 2
@@ -257,7 +257,7 @@ def test_servers_time_out_strictly_before_the_cutoff() -> None:
 
 
 def test_second_announcement_replaces_the_first() -> None:
-    servers = Servers(Usage())
+    servers = Servers(UsedBytes())
     servers.announce(server("a"))
     again = ServerRow("a", 9, ("other",), 5_000, 70, 5_000)
     servers.announce(again)
@@ -265,7 +265,7 @@ def test_second_announcement_replaces_the_first() -> None:
 
 
 def test_removing_a_server_keeps_the_others() -> None:
-    servers = Servers(Usage())
+    servers = Servers(UsedBytes())
     servers.announce(server("a"))
     servers.announce(server("b"))
     assert servers.remove("a")

@@ -17,6 +17,9 @@ from quorker_core.raft.roles import Leader
 SNAPSHOTS_HELD_BACK: Final = 5  # a slow follower delays trimming the log by at most this many
 FULL_DISK_SHARE: Final = 8  # a nearly full disk needs snapshots this many times as often
 MOVED_JOBS_MAX: Final = 20_000  # between two snapshots: small jobs take little log, but long to replay
+CHANGES_MAX: Final = 300_000
+"""A snapshot is due after this many changes of the store, which take about 5 s to replay."""
+ENTRY_CHANGES: Final = 8  # Replaying an entry takes as long as this many changes.
 MARKS_KEPT: Final = 4  # in `keep_bytes` of log
 MARKS_HELD_BACK: Final = 16 * MARKS_KEPT  # for a follower that lags or is down
 
@@ -46,6 +49,7 @@ class SnapshotPlan:
         self._unmarked_bytes = 0
         self._retry_at_ms = 0
         self._last_record = replica.store.history.last  # at the last snapshot
+        self._last_order = replica.store.order  # likewise
         self._store_bytes = deque([replica.store.state_bytes], maxlen=KEPT)  # at the last snapshots
 
     def on_applied(self, entries: int, size: int) -> None:
@@ -90,6 +94,8 @@ class SnapshotPlan:
         moved = self._replica.store.history.last - self._last_record
         if moved and moved + min(entries, moved) >= MOVED_JOBS_MAX and moved >= len(self._replica.store.jobs):
             return True
+        if self._replica.store.order - self._last_order + ENTRY_CHANGES * entries >= CHANGES_MAX:
+            return True
         if not self._replica.has_space and self._has_shrunk():
             return True
         if not self._replica.has_space:  # the next snapshot also frees the log since the one before the last
@@ -105,6 +111,7 @@ class SnapshotPlan:
 
     def on_begun(self, index: int) -> None:
         self._last_record = self._replica.store.history.last
+        self._last_order = self._replica.store.order
         self._store_bytes.append(self._replica.store.state_bytes)
         self.index = index
         self._bytes_before, self._bytes = self._bytes, 0

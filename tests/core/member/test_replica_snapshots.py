@@ -205,3 +205,13 @@ def test_no_snapshot_is_taken_while_an_installed_one_is_written(
         replica.persisted(seq)
     small.advance(3_000)
     assert replica.store.digest() == small.replicas[1].store.digest()
+
+
+def test_log_that_is_long_to_replay_gets_a_snapshot_however_small_it_is(cluster, monkeypatch):
+    monkeypatch.setattr("quorker_core.member.snapshot_plan.CHANGES_MAX", 1000)
+    cluster.replicas[1].snapshots.log_bytes_min = 1 << 30
+    indexes = []
+    for _ in range(5):
+        cluster.submit(1, EnqueueJobs((NewJob("t"),) * 300))  # 600 changes
+        indexes.append(cluster.replicas[1].snapshots.index)
+    assert indexes[0] < indexes[1] == indexes[2] < indexes[3] == indexes[4]

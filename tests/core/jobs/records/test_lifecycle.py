@@ -62,7 +62,7 @@ def test_custom_state_may_be_left_for_any_state() -> None:
 def test_illegal_transition_raises_an_assertion_error() -> None:
     lone = LoneStore()
     (job_id,) = lone.enqueue(NewJob("t"))
-    with pytest.raises(AssertionError, match="not in the table"):
+    with pytest.raises(AssertionError, match="Enqueued cannot become Succeeded"):
         enter(lone.store, lone.job(job_id), SUCCEEDED)
 
 

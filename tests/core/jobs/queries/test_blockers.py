@@ -197,6 +197,10 @@ class Scene:
         """Remove one blocker after the other, until the job has started or ended."""
         for _ in range(60):
             job, found = self.lone.job(job_id), blockers(self.lone, job_id)
+            if job.state == "Quarantined":  # `complete` has ended a run that had to undo steps.
+                assert found == [BlockerRow(code="quarantined")]
+                assert job.current.reason == "its steps could not be undone"
+                return
             assert bool(found) == (job.state in ("Enqueued", "Scheduled", "Awaiting")), job
             if not found:
                 return

@@ -29,6 +29,7 @@ NEEDED: Final = ("quorker_core", "quorker_sim", "quorker_transport", "quorker", 
 CHILD: Final = "from quorker_sim.campaign.determinism import answer_stdin; answer_stdin()"
 UNRELATED_SEEDS: Final = 2  # a child runs these first, to show that runs share no state
 PROBE: Final = "import sys; assert sys.version_info >= (3, 11); import simpy, msgpack"
+APP_PROBE: Final = "import quorker_sim.real.application.workload"  # It needs compiled packages.
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +82,7 @@ class _Listening(Trace):
 
 def check(cases: Mapping[str, Case], places: Sequence[Interpreter]) -> list[Divergence]:
     """Return how runs in the first interpreter differ from runs in the others. `cases` maps names
-    to cases.
+    to cases. An interpreter that lacks the dependencies of an App skips the cases with one.
 
     Raises `ChildFailed` if an interpreter cannot run them.
     """
@@ -90,10 +91,16 @@ def check(cases: Mapping[str, Case], places: Sequence[Interpreter]) -> list[Dive
     runs = ask(wanted, {"cases": tokens})
     differences: list[Divergence] = []
     for interpreter in places[1:]:
-        others = ask(interpreter, {"cases": tokens})
+        has_app = interpreter.python == sys.executable or _can_run(interpreter.python, APP_PROBE)
+        able = [
+            (name, token, run)
+            for (name, case), token, run in zip(cases.items(), tokens, runs, strict=True)
+            if has_app or not case.application
+        ]
+        others = ask(interpreter, {"cases": [token for _, token, _ in able]}) if able else []
         differences.extend(
             _first_difference((name, token), (wanted, interpreter), (one, other))
-            for name, token, one, other in zip(cases, tokens, runs, others, strict=True)
+            for (name, token, one), other in zip(able, others, strict=True)
             if one != other
         )
     return differences
@@ -131,9 +138,9 @@ def _candidates(version: str) -> Iterator[str]:
         yield str(folder / "bin" / "python")
 
 
-def _can_run(python: str) -> bool:
+def _can_run(python: str, code: str = PROBE) -> bool:
     try:
-        probe = subprocess.run([python, "-c", PROBE], env=_environment("0"), capture_output=True, check=False)
+        probe = subprocess.run([python, "-c", code], env=_environment("0"), capture_output=True, check=False)
     except OSError:
         return False
     return probe.returncode == 0

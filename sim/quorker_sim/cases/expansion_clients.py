@@ -220,6 +220,8 @@ def with_drawn_operations(case: Case, most: int, durable_ppm: int) -> Case:
     ]
     rules = _draw_ops(draw, replace(case, chaos_ns=case.chaos_ns // 4), (K.SET_RULE,), draw.below(5))
     case = replace(case, events_max=case.events_max + 2_000 * len(ops))
+    if draw.chance(400_000):  # Some drawn jobs then kill their workers, and are soon quarantined.
+        case = _with_jobs(case, max_lost_deliveries=draw.between(1, 2))
     return _with_backlog(_with_ops(case, [*ops, *rules]))
 
 

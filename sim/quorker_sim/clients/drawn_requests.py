@@ -18,12 +18,13 @@ from typing import Any, Final
 
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.commands.bounds import BadCommand
+from quorker_core.jobs.commands.bounds import ALL_TENANTS, BadCommand
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.tenants.handlers import SETTINGS
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
 from quorker_sim.clients.declarations import Field, build, fields_of, job_options, options_of
-from quorker_sim.clients.drawn_values import DURABLE, RULE_NAMES, WAIT_MS_MAX, Values
+from quorker_sim.clients.drawn_values import DURABLE, RULE_NAMES, TENANTS, WAIT_MS_MAX, Values
+from quorker_sim.clients.ordering import POISON
 from quorker_sim.clients.requests import OUTCOME_MS, Made, Requester, Requests
 from quorker_sim.oracles.general.calls import enqueued_by
 from quorker_sim.oracles.job_checks import EDITED, name_in
@@ -33,6 +34,7 @@ KINDS: Final = 4
 LENDINGS: Final = 5
 LEND_EVERY_MS: Final = 15
 NEWEST_OPTIONS: Final = 4
+POISON_PPM: Final = 100_000
 TRIES_MAX: Final = 10  # to draw a command whose fields fit together
 NOT_DRAWN: Final[dict[str, tuple[type[c.Command], ...]]] = {
     "Members send them.": (
@@ -57,6 +59,7 @@ NEEDS: Final = {
     "on": "parent_id",
     "unique_ms": "unique_key",
     "timeout_ms": "retry.base_ms",  # The default delay of a retry is longer than a run.
+    "retry.on_exceed": "retry.attempts",
     "retry.cap_ms": "retry.base_ms",
     "start.debounce_max_ms": "start.debounce",
     "start.debounce": "unique_key",
@@ -77,6 +80,8 @@ def completed(options: Iterable[str]) -> set[str]:
     found = set(options)
     while missing := {NEEDS[name] for name in found if name in NEEDS} - found:
         found |= missing
+    if "start.debounce_max_ms" in found:
+        found.add("delay_ms")
     if "start.rate" in found:
         found.add("start.key")
     if "start.key" in found and found.isdisjoint(("start.rate", "start.ordered")):
@@ -112,6 +117,7 @@ class Swarm:
             if self._is_on(kind.__name__) and self.level >= kind.LEVEL
             if uses_storage_api or not issubclass(kind, c.StorageCall | c.Transaction)
         ]
+        self.has_poison = knobs.max_lost_deliveries <= 2
         self.durable_kind = draw.below(KINDS) if knobs.durable_jobs else None
 
     def _is_on(self, name: str) -> bool:
@@ -177,13 +183,27 @@ class DrawnRequests(Requests):
         self.jobs(op, "start.tenant")
 
     def ordered(self, op: Op) -> None:
-        self.jobs(op, "start.ordered")
+        """Enqueue ordered jobs. Half of the series soon run out of attempts."""
+        self.jobs(op, "start.ordered", *["retry.attempts"] * (op.draw % 2))
 
     def debounce(self, op: Op) -> None:
-        self.jobs(op, "start.debounce")
+        """Enqueue debounced jobs. Most series have a delay, which makes their calls meet."""
+        self.jobs(op, *("start.debounce", "delay_ms", "start.debounce_max_ms")[: min(3, 1 + op.draw % 4)])
 
     def set_rule(self, op: Op) -> None:
-        self._send(c.SetRule, self.draw(op, "set rule"))
+        """Set a rule. Mostly, commands with several jobs that it governs then press against it."""
+        draw = self.draw(op, "set rule")
+        rule = self._send(c.SetRule, draw)
+        for position in range(draw.below(4)) if isinstance(rule, c.SetRule) and not rule.reset else ():
+            self.client.later(5 + position * draw.choice((0, 10)), partial(self._press_against, rule, draw))
+
+    def _press_against(self, rule: Any, draw: Stream) -> None:
+        if rule.kind == "tenant":
+            rules = c.StartRules(tenant=draw.choice(TENANTS) if rule.name == ALL_TENANTS else rule.name)
+        else:
+            rules = c.StartRules(f"{rule.name.partition('/')[0]}/pressed", limit=2)
+        made = [self.drawn_job(draw, 0) for _ in range(draw.between(1, 4))]
+        self.enqueue(*((job._replace(start=rules), order) for job, order in made))
 
     def command(self, op: Op) -> None:
         """Send up to three commands about one job, with short pauses. A command with more fields
@@ -217,11 +237,12 @@ class DrawnRequests(Requests):
         named, order = self.client.new_job(Op(0, OpKind.ENQUEUE if job.retry else OpKind.SEND, 0))
         order.shared, order.brief = bool(job.unique_key), bool(job.retention_ms)
         is_durable = swarm.durable_kind is not None and (kind == swarm.durable_kind or draw.chance(100_000))
-        return job._replace(task=DURABLE if is_durable else job.task, args=named.args), order
+        task = POISON if swarm.has_poison and draw.chance(POISON_PPM) else job.task
+        return job._replace(task=DURABLE if is_durable else task, args=named.args), order
 
     # ------------------------------------------------------------------ commands
 
-    def _send(self, kind: type[c.Command], draw: Stream, job: Job | None = None) -> None:
+    def _send(self, kind: type[c.Command], draw: Stream, job: Job | None = None) -> c.Command | None:
         made: list[Made] = []
 
         def on_answer(value: Any, error: QuorkerError | None) -> None:
@@ -230,6 +251,7 @@ class DrawnRequests(Requests):
 
         if command := self.drawn_command(kind, draw, job, made):
             self.submit(command, on_answer)
+        return command
 
     def drawn_command(
         self, kind: type[c.Command], draw: Stream, job: Job | None, made: list[Made]

@@ -34,7 +34,7 @@ POOLS: Final[Mapping[str, Sequence[Any]]] = {
     "NewJob.start.rate_ms": (20, 60),
     "NewJob.start.burst": (2, 3),
     "CreateJob.args": (b"contract",),
-    "SetRule.waiting_max": (0, 1, 2, 3, 4, 6),
+    "SetRule.waiting_max": (0, 1, 2, 2, 3, 4, 6),
     "SetRule.rate_ms": (20, 60),
     "SetRetention.scope": ("queue", "task"),
     "SetRetention.name": (*QUEUES, "task", DURABLE),

@@ -153,3 +153,12 @@ def test_start_beyond_a_rate_is_rejected(monkeypatch):
     monkeypatch.setattr(Limiters, "spend", lambda *_: None)
     with pytest.raises(Violation, match="within its rate"):
         enqueue_under_a_rate(Log())
+
+
+def exceed_a_quota_in_one_command(log):
+    log.do(c.SetRule("tenant", "a", waiting_max=2))
+    log.do(c.EnqueueJobs(3 * (c.NewJob("task", start=c.StartRules(tenant="a")),)))
+
+
+def test_jobs_beyond_a_quota_are_rejected():
+    check(exceed_a_quota_in_one_command, "quotas-are-ignored", "rules hold at once [F5]")

@@ -54,9 +54,9 @@ class GeneralChecks:
         accepted = [*self.calls.accepted(data, outcome)]
         self.calls.on_entry(accepted, outcome, first_token)
         self._steps.on_entry(accepted, outcome)
-        self._starts.on_entry(accepted, outcome)
         if self._reloaded is not None:
             self._reloaded.follow(index, data, outcome)
+        self._starts.on_entry(accepted, outcome)
         if self._on_disk is not None and not self._on_disk.follow(index, data, outcome):
             self._on_disk = None
         if not self._draw.below(max(self._reload_every, len(self.store.jobs) // 2)):

@@ -17,16 +17,19 @@ from typing import Final
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import UNTIL_START
 from quorker_core.jobs.commands.outcome import ApplyResult
-from quorker_core.jobs.records.jobs import WOKEN, Job
-from quorker_core.jobs.records.lifecycle import ENQUEUED
+from quorker_core.jobs.records.jobs import WOKEN, Job, number_of
+from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED
 from quorker_core.jobs.store import JobStore
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.oracles.general.calls import Accepted
+from quorker_sim.oracles.general.calls import Accepted, enqueued_by
 
 LIMITED: Final = "within its limit [J21]"
 PACED: Final = "within its rate [J22]"
 TURNS: Final = "tenants take turns [F1]"
 BUSY: Final = "no slot idles for fairness [F2]"
+AT_ONCE: Final = "rules hold at once [F5]"
+EXACT_QUOTAS: Final = 6  # Earlier levels miscount woken jobs.
+_ADD_NO_OTHER_JOBS: Final = (c.EnqueueJobs, c.EnqueueBatch, c.KeepAlive, c.CompleteJob, c.CompleteJobs)
 _NO_RULES: Final = c.StartRules()
 
 
@@ -36,6 +39,7 @@ class Starts:
     def __init__(self, store: JobStore, foreign: Container[str]) -> None:
         self._store = store
         self._foreign = foreign
+        self._first_token = store.first_future_token  # of the next entry
         self._paces: dict[str, tuple[object, int]] = {}  # by key: its rate, and until when it is spent
         self._rules_by_key = defaultdict[str, set[tuple[str, int, int]]](set)  # tenants, limits, rates
         self._passed: dict[str, Counter[str]] = {}  # by the id of a free job: the starts of each tenant
@@ -45,6 +49,9 @@ class Starts:
         if any(isinstance(command, c.SetRule) for command, _ in accepted):
             self._paces.clear()
             self._passed.clear()
+            self._first_token = store.first_future_token
+        else:
+            self._check_quotas(accepted)
         grants = [notice.payload for notice in outcome.notices if isinstance(notice.payload, c.JobGrant)]
         if any(isinstance(command, c.LendPlace) and value for command, value in accepted):
             grants.clear()  # One of them is beyond its limit and out of turn, on purpose.
@@ -58,6 +65,28 @@ class Starts:
         self._passed = {job.id: self._passed.get(job.id, Counter()) for job in free}
         for job in free:
             self._check_wait(job, started)
+
+    def _check_quotas(self, accepted: Accepted) -> None:
+        """Check the tenants that have got new jobs. Other commands may add waiting jobs freely."""
+        store, first_token, self._first_token = self._store, self._first_token, self._store.first_future_token
+        if not store.run_rules or store.level < EXACT_QUOTAS:
+            return
+        if not all(isinstance(command, _ADD_NO_OTHER_JOBS) for command, _ in accepted):
+            return
+        new = [
+            spec
+            for each in accepted
+            for spec, job_id in enqueued_by(*each)
+            if number_of(job_id) >= first_token
+        ]
+        for tenant in sorted({spec.start.tenant for spec in new if spec.start} - {""}):
+            quota = store.run_rules.effective("tenant", tenant).waiting_max
+            own = (job for job in store.jobs.values() if job.spec.start and job.spec.start.tenant == tenant)
+            waiting = [job.id for job in own if not job.deliveries and job.state not in ENDED]
+            if 0 < quota < len(waiting):
+                raise Violation(
+                    AT_ONCE, f"tenant {tenant} has the waiting jobs {waiting}, and a quota of {quota}"
+                )
 
     def _rules(self, job: Job) -> c.StartRules:
         rules = job.spec.start or _NO_RULES

@@ -264,7 +264,7 @@ class StepRecords:
             self._orphans.pop(job.id, None)
         elif job.current and job.current.reason == "deleted by hand" and ledger.state not in _FINISHED:
             children: list[str] = []
-            for record in ledger.records.values():
+            for record in (each for each in ledger.records.values() if not each.place.startswith(UNDO)):
                 children = [] if record.kind == "commit" else [*children, *record.children]
             is_certain = not ledger.ended_by and self._level >= 6 and KEEPS_CHILDREN not in ledger.records
             self._orphans[job.id] = children if is_certain else []

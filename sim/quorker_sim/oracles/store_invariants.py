@@ -150,7 +150,7 @@ def _of_table(table: Any) -> dict[str, Any]:
 
 
 def _of_object(record: Any) -> dict[str, Any]:
-    names = _slots_of(record.__class__) or vars(record)
+    names: list[str] = _slots_of(record.__class__) or [*vars(record)]
     return {name: _contents(getattr(record, name)) for name in names if name not in NOT_COMPARED}
 
 

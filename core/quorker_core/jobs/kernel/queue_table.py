@@ -290,7 +290,7 @@ class QueueTable(dict[str, QueueT], Table):
         """Note during a restore that a job's first entry needs no tracking. Return the job's id,
         as the string that the queue holds if it has one, so that all tables share that string."""
         found = self._id_at(name, priority, created + 1)
-        if found != job_id:
+        if found is None or found != job_id:
             return job_id
         self._claimed[name, priority].append(created + 1)
         return found

@@ -160,7 +160,7 @@ def _of_scheduled_job(tables: Tables, job: Job) -> list[BlockerRow]:
     missing = [*_missing_worker(tables, job, queue_name, _workers_of(tables, queue_name))]
     if missing and reason == NO_WORKER:
         return [*missing, *_earlier_job(tables, job)]
-    code = _DELAYS.get(reason, "retry" if job.failures else "delay")
+    code: BlockerCode = _DELAYS.get(reason) or ("retry" if job.failures else "delay")
     delay = BlockerRow(code=code, number=job.failures, until_wt=job.due_wt)
     return [delay, *missing, *_earlier_job(tables, job)]
 

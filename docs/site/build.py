@@ -8,10 +8,12 @@ search, and the page of the playground says what is missing.
 """
 
 import argparse
+import json
 import re
 import shutil
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 from runpy import run_path
 
@@ -29,6 +31,7 @@ SEARCH_LIBRARIES = {
     "minisearch.js": NPM / "minisearch/dist/es/index.js",
     "stemmer.js": NPM / "stemmer/index.js",
 }
+INDEX_TERMS = DOCS / "site/index_terms.toml"
 PLAYGROUND = run_path(str(DOCS / "make_playground.py"))
 NO_PLAYGROUND = "**This site was built without the npm package Pyodide, which the playground needs.**"
 NOT_SEARCHED = {"project/CHANGELOG.md", "simulation.md", "reading-guide.md"}  # old versions, and internals
@@ -63,7 +66,7 @@ def write_pages() -> None:
 
 
 def write_other_files() -> None:
-    unused = shutil.ignore_patterns("*.md", "*.py", "__pycache__", "runtime", "search.html")
+    unused = shutil.ignore_patterns("*.md", "*.py", "__pycache__", "runtime", "search.html", INDEX_TERMS.name)
     shutil.copytree(DOCS, PAGES, ignore=unused)
     timeline = page_of(run("partition-leader", seed=3).check().story, "partition-leader", "seed 3")
     (PAGES / "partition-leader.html").write_text(timeline, encoding="utf-8")
@@ -73,10 +76,20 @@ def write_other_files() -> None:
         PLAYGROUND["add_runtime"](PAGES / "playground")
 
 
-def add_search(source: Path) -> None:
+def terms_by_location(file: Path) -> dict[str, str]:
+    """Return the index terms of each section, by the address under which search.json lists it."""
+    return {
+        f"{page.removesuffix('.md')}.html#{anchor}".removesuffix("#top"): terms
+        for page, sections in tomllib.loads(file.read_text(encoding="utf-8")).items()
+        for anchor, terms in sections.items()
+    }
+
+
+def add_search(source: Path, index_terms: Path) -> None:
     (source / "theme/partials").mkdir(parents=True)
     if all(library.exists() for library in SEARCH_LIBRARIES.values()):
         shutil.copy(DOCS / "site/search.html", source / "theme/partials")
+        (source / "pages/site/index_terms.json").write_text(json.dumps(terms_by_location(index_terms)))
         for name, library in SEARCH_LIBRARIES.items():
             shutil.copy(library, source / "pages/site" / name)
 
@@ -95,7 +108,7 @@ def main() -> None:
     address = parser.parse_args().serve
     shutil.rmtree(SOURCE, ignore_errors=True)
     write_other_files()
-    add_search(SOURCE)
+    add_search(SOURCE, INDEX_TERMS)
     write_pages()
     if address:
         serve(address)

@@ -2,6 +2,7 @@
 //
 // The theme's own search finds only sections that contain every word of the query, and knows no
 // word forms. So it cannot answer a question such as "how do I rerun failed jobs?".
+// A section is also found by its index terms, the readers' own words in index_terms.toml.
 import MiniSearch from "./minisearch.js";
 import { stemmer } from "./stemmer.js";
 
@@ -9,10 +10,12 @@ const SITE = new URL("..", import.meta.url);
 const RESULTS_MAX = 10;
 const EXCERPT_WORDS = 28;
 const FILLERS = new Set(
-  `a an and are as at be by can could do does for from get has have how i if in into is it its make me my of on or
-   quorker s should so that the their them there this to use want way we what when where which will with you your`.split(/\s+/),
+  `a about am an and any are aren as at be been being but by can could d did didn do does doesn don for from get
+   had has have he her his how i if in into is isn it its just let ll m make may me might must my need of on or
+   our please possible quorker s she should so some somebody someone something t than that the their them then
+   there these they this those to us use ve want was way we were what when where which why will with won would
+   you your`.split(/\s+/),
 );
-// Readers who ask a question look for a guide, so these pages rank lower.
 const SECOND_CHOICE = /^(reference|project\/notebooks)/;
 
 const dialog = document.getElementById("search-dialog");
@@ -22,19 +25,21 @@ let index;
 const wordsOf = (text) => text.match(/[\p{L}\p{N}]+/gu) ?? [];
 const termOf = (word) => (FILLERS.has(word.toLowerCase()) ? null : stemmer(word));
 const textOf = (html) => new DOMParser().parseFromString(html.replaceAll("><", "> <"), "text/html").body.textContent;
+const fetchJson = async (path) => (await fetch(new URL(path, SITE))).json();
 
 async function loadIndex() {
-  const { items } = await (await fetch(new URL("search.json", SITE))).json();
+  const [{ items }, indexTerms] = await Promise.all(["search.json", "site/index_terms.json"].map(fetchJson));
   const sections = items.map(({ location, title, text, path }) => ({
     id: location,
     title: textOf(title),
     text: textOf(text),
+    indexTerms: indexTerms[location] ?? "",
     page: path.at(-1) ?? "",
     path: path.join(" › "),
   }));
   const loaded = new MiniSearch({
-    fields: ["title", "text", "page"],
-    storeFields: ["title", "text", "path"],
+    fields: ["title", "indexTerms", "text", "page"],
+    storeFields: ["title", "indexTerms", "text", "path"],
     tokenize: wordsOf,
     processTerm: termOf,
   });
@@ -50,11 +55,17 @@ function splitCompound(loaded, word) {
   return cuts.find((parts) => parts.every(termOf) && isKnown(parts.join(" ")))?.join(" ") ?? word;
 }
 
+/** Readers who ask a question look for a guide, and most often for a section that has index terms. */
+function weightOf(location, { indexTerms }) {
+  if (SECOND_CHOICE.test(location)) return 0.4;
+  return indexTerms ? 1 : 0.6;
+}
+
 function find(loaded, typed) {
   const query = wordsOf(typed).map((word) => splitCompound(loaded, word)).join(" ");
   const options = {
-    boost: { title: 2, page: 0.5 },
-    boostDocument: (location) => (SECOND_CHOICE.test(location) ? 0.4 : 1),
+    boost: { title: 2, indexTerms: 2, page: 0.5 },
+    boostDocument: (location, _, section) => weightOf(location, section),
     prefix: (term, position, terms) => position === terms.length - 1 && term.length > 2, // it may be half typed
   };
   const found = loaded.search(query, options);

@@ -6,6 +6,7 @@ import runpy
 import shutil
 import subprocess
 import threading
+import tomllib
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -13,13 +14,25 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 CONFIGURATION = (ROOT / "mkdocs.yml").read_text()
+NAVIGATION = set(re.findall(r"[\w./-]+\.md$", CONFIGURATION, re.MULTILINE))
 FOR_CONTRIBUTORS = ("architecture.md", "benchmarks.md", "chaos.md", "contributing.md", "decisions/")
 
 
 def test_every_page_for_users_is_in_the_navigation():
     pages = [page.relative_to(ROOT / "docs").as_posix() for page in (ROOT / "docs").rglob("*.md")]
-    listed = set(re.findall(r"[\w./-]+\.md$", CONFIGURATION, re.MULTILINE))
-    assert [page for page in pages if (page in listed) == page.startswith(FOR_CONTRIBUTORS)] == []
+    assert [page for page in pages if (page in NAVIGATION) == page.startswith(FOR_CONTRIBUTORS)] == []
+
+
+def anchors_of(page):
+    text = re.sub(r"(?ms)^```.*?^```$", "", (ROOT / "docs" / page).read_text())
+    headings = re.findall(r"^##+ (.*)", text.lower(), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading).replace(" ", "-") for heading in headings}
+
+
+def test_index_terms_name_sections_that_can_be_searched(script):
+    terms = tomllib.loads(script["INDEX_TERMS"].read_text())
+    assert set(terms) - (NAVIGATION - script["NOT_SEARCHED"]) == set()
+    assert [(page, key) for page in terms for key in set(terms[page]) - anchors_of(page) - {"top"}] == []
 
 
 @pytest.fixture
@@ -32,7 +45,8 @@ def build(script, folder, pages):
     """Build a site with our configuration, in whose navigation only index.md is."""
     source = folder / "dist/site-source"
     shutil.copytree(ROOT / "docs/site", source / "pages/site")
-    script["add_search"](source)
+    (folder / "terms.toml").write_text('["index.md"]\ntop = "poultry"\ngeese = "hissing"\n')
+    script["add_search"](source, folder / "terms.toml")
     for name, text in pages.items():
         (source / "pages" / name).write_text(script["page_for_theme"](name, text, ["index.md"]))
     (folder / "mkdocs.yml").write_text(CONFIGURATION.partition("  - mkdocstrings:")[0])
@@ -72,6 +86,10 @@ async def test_search_answers_a_question_from_the_pages_for_users(script, tmp_pa
             assert ["Feed a duck" in found[0], "Type <b>" in found[1], len(found)] == [True, True, 2]
             await page.press("Enter")
             await page.wait_for("location.hash == '#feed-a-duck' && !document.querySelector('dialog').open")
+            await page.press("/")
+            await page.call("Input.insertText", text="poultry hisses")
+            titles = "[...document.querySelectorAll('#search-dialog b')].map(b => b.textContent)"
+            await page.wait_for(f"{titles}.sort().join() == 'Birds,Geese'")
             assert page.errors == []
         server.shutdown()
 
@@ -88,7 +106,5 @@ async def test_search_answers_a_question_from_the_pages_for_users(script, tmp_pa
 )
 def test_anchors_that_alerts_and_manifests_name_exist(page, anchors):
     """Users keep the copies of these files that came with a release."""
-    text = (ROOT / "docs" / page).read_text()
-    headings = re.findall(r"^#+ (.*)", text.lower().replace(",", ""), re.MULTILINE)
-    present = {heading.replace(" ", "-") for heading in headings} | set(re.findall(r'<a id="(.*?)">', text))
+    present = anchors_of(page) | set(re.findall(r'<a id="(.*?)">', (ROOT / "docs" / page).read_text()))
     assert set(anchors.split()) - present == set()

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from inspect import isabstract, isclass, iscoroutinefunction
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 
 from quorker_core.errors import ConfigurationError, InvalidInput, Rejected
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
@@ -127,11 +127,13 @@ class HostedMachine(Table):
 class MachineStore(JobStore):
     """Applies log entries to a state machine. `store_type` returns the subclass for one machine."""
 
-    host: ClassVar[Callable[[], HostedMachine]]
+    @staticmethod
+    def host() -> HostedMachine:
+        raise NotImplementedError
 
     def __init__(self, limits: Limits | None = None, epoch: int = 0, level: int = FIRST_LEVEL) -> None:
         super().__init__(limits, epoch, level)
-        self.hosted = self.add_table(type(self).host())
+        self.hosted = self.add_table(self.host())
 
     def perform(self, seq: int, wire: Any) -> Reply:
         match wire:
@@ -171,7 +173,9 @@ def store_type(make_host: Callable[[], HostedMachine]) -> type[MachineStore]:
     """Return the class of stores whose machine `make_host` creates."""
 
     class Store(MachineStore):
-        host = make_host
+        @staticmethod
+        def host() -> HostedMachine:
+            return make_host()
 
     return Store
 

@@ -27,7 +27,8 @@ class Outcome(NamedTuple):
 
     @property
     def result(self) -> Any:
-        return self.reply[1:] if self.reply[0] else unpack_value(self.reply[1])
+        packed: Any = self.reply[1]
+        return self.reply[1:] if self.reply[0] else unpack_value(packed)
 
     def equals(self, other: Outcome) -> bool:
         return self.reply == other.reply and _is_same_state(self.saved, other.saved)

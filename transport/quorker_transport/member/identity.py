@@ -73,7 +73,7 @@ def _announced_in(cluster_id: bytes, entry: Entry) -> Iterator[PeerIdentity]:
 
 def _is_hash_write(wire: object) -> bool:
     match wire:
-        case [SetRangeInHash.OP, *_]:
+        case [SetRangeInHash.OP, *_]:  # pyright: ignore[reportUnknownVariableType]  # any list
             return True
         case _:
             return False

@@ -124,7 +124,7 @@ class Includable(Protocol):
     def add_to(self, app: App) -> None: ...
 
 
-class App(WorkerHooks, AppConnections, DeclaresSteps):
+class App(AppConnections, WorkerHooks, DeclaresSteps):
     """An App holds the tasks of an application, and sends its calls to the cluster.
 
     Args:
@@ -159,7 +159,7 @@ class App(WorkerHooks, AppConnections, DeclaresSteps):
             )
         self._runs_in: RunsIn | None = runs_in
         self.name = checked_option("App(name)", name, bounds.text("name", 1, 64))
-        super().__init__(self.name, LoopChoice(runs_in if runs_in in ("asyncio", "trio") else None))
+        WorkerHooks.__init__(self, self.name, LoopChoice(runs_in if runs_in in ("asyncio", "trio") else None))
         AppConnections.__init__(self)
         self.payload_bytes_max = checked_option(
             "App(payload_bytes_max)", payload_bytes_max, bounds.whole("bytes", 1, bounds.WIDE_PAYLOAD_MAX)

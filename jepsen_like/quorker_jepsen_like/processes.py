@@ -127,10 +127,9 @@ async def process_cluster(
 @asynccontextmanager
 async def running(cluster: C, *, start: bool = True) -> AsyncGenerator[C]:
     """Start the cluster's members, and stop them when the block ends."""
-    async with cluster.network():
-        try:
-            if start:
-                await cluster.start_all()
-            yield cluster
-        finally:
-            await cluster.stop_all()
+    try:
+        if start:
+            await cluster.start_all()
+        yield cluster
+    finally:
+        await cluster.stop_all()

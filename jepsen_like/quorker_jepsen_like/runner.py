@@ -57,7 +57,7 @@ class Plan(Protocol[V_co]):
 
 async def run_plan(plan: Plan[V]) -> V:
     """Return the verdict. Raises `NotReached` if the members do not recover from the faults."""
-    async with running(plan.cluster) as cluster:
+    async with plan.cluster.network(), running(plan.cluster) as cluster:
         await cluster.wait_leader()
         healed = trio.Event()
         async with trio.open_nursery() as clients:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
@@ -94,9 +94,12 @@ class LinkedCluster(ProcessCluster):
         return max(found)[1] if found else None
 
 
-def linked_cluster(directory: Path, count: int) -> AbstractAsyncContextManager[LinkedCluster]:
+@asynccontextmanager
+async def linked_cluster(directory: Path, count: int) -> AsyncGenerator[LinkedCluster]:
     """Start members with links between them, and stop both when the block ends."""
-    return running(LinkedCluster(directory, count))
+    cluster = LinkedCluster(directory, count)
+    async with cluster.network(), running(cluster):
+        yield cluster
 
 
 class RealNemesis:

@@ -237,6 +237,7 @@ def test_scheduled_jobs_are_released_in_order_and_in_chunks() -> None:
     assert [lone.state(each) for each in ids].count("Enqueued") == 10
     lone.maintain()
     lone.worker(slots=35)
+    lone.maintain()  # One entry grants only some of the jobs.
     assert [grant.job_id for grant in lone.take_grants()] == list(reversed(ids))
 
 
@@ -245,6 +246,7 @@ def test_sessions_expire_in_chunks() -> None:
     for number in range(10):
         lone.worker(slots=2, name=f"w{number}", ttl_ms=1000)
     lone.enqueue(*[NewJob("t")] * 20)
+    lone.maintain()  # One entry grants only some of the jobs.
     lone.advance(1000)
     ((_, ids),) = lone.store.due(lone.lt, lone.wt)
     assert 1 <= len(ids) <= 4

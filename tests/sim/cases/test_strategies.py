@@ -96,6 +96,8 @@ OTHERS: Final = {
     "restores",
     "application",
     "prompt",
+    "simulation",
+    "custom",
 }
 T = TypeVar("T")
 

@@ -33,6 +33,7 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import JobGrant, NewJob, RetryPolicy, StartRules
 from quorker_core.jobs.records.job_formats import full_row
+from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.limits import Limits
 from quorker_core.jobs.records.sessions import Lease, lease_row
 from tests.support.lone_store import FIRST_WT, LoneStore
@@ -482,7 +483,7 @@ def test_jobs_without_limits_add_nothing_to_the_wire_form(lone: LoneStore) -> No
     lone.do(FetchJobs(("default",), 1), session)
     (job,) = [job for job in lone.store.jobs.values() if job.spec.task == "plain"]
     (lease,) = lone.store.leases.values()
-    assert len(full_row(job).spec) == NewJob._fields.index("start")
+    assert len(Job(*full_row(job)).spec) == NewJob._fields.index("start")
     assert len(lease_row(lease)) == 1 + Lease._fields.index("limit_key")
 
 

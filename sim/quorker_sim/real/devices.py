@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import math
 from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -27,6 +27,7 @@ from quorker_sim.cases.case import Case, DiskKnobs, NetworkKnobs
 from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem, Image
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.history_disk import HistoryDisk
+from quorker_sim.real.wiretap import Description, Wiretap
 from quorker_sim.stories.story import NOTHING, Kind
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.world.clock import NodeClock
@@ -37,6 +38,7 @@ from quorker_transport.network.stream import ConnectionLost
 
 T = TypeVar("T")
 Link: TypeAlias = tuple[str, str]  # the names of a sender and a receiver
+Sent: TypeAlias = tuple[int, Description]  # a message, with the event that sent it
 SECRET: Final = b"the secret of every simulated cluster"
 UPTIME_MS: Final = 1_000_000  # no real monotonic clock begins at 0
 RETRANSMIT_SECONDS: Final = 0.1
@@ -370,7 +372,8 @@ class Socket(trio.abc.Stream):
         self.process = process
         self.other: Socket
         self._site = process.site
-        self._inbox = deque[tuple[float, bytes, int]]()  # when due, what, and the event that sent it
+        self._inbox = deque[tuple[float, bytes, Sequence[Sent]]]()  # when due, what, and its messages
+        self._wiretap = None if self._site.trace.story is None else Wiretap()
         self._waiting = trio.CancelScope()  # of the receiver; its deadline is the next arrival
         self._busy_until = 0.0
         self._is_closed = False
@@ -382,9 +385,9 @@ class Socket(trio.abc.Stream):
             self._is_closed = True
             self.process.sockets.remove(self)
             self._waiting.cancel()
-            self.other.arrive(b"", NOTHING)
+            self.other.arrive(b"", ())
 
-    def arrive(self, data: bytes, sent: int) -> None:
+    def arrive(self, data: bytes, sent: Sequence[Sent]) -> None:
         site = self._site
         delay, per_byte = site.delays.get((self.other.process.name, self.process.name), (0, 0))
         self._busy_until = max(self._busy_until, site.seconds()) + per_byte * len(data)
@@ -398,18 +401,26 @@ class Socket(trio.abc.Stream):
     def write_some(self, data: bytes) -> int:
         if self._is_closed:
             raise ConnectionLost("connection reset")
-        site, process, to = self._site, self.process, self.other.process.name
+        site, process = self._site, self.process
         process.on_io()
         if process.draw.random() < PARTIAL_WRITES:
             data = data[: process.draw.randint(0, len(data))]
         if data:
             site.trace.record(site.now_ns(), What.DELIVERED, 0, len(data), crc32(data))
-            self.other.arrive(
-                bytes(data), site.tell(process.name, Kind.SEND, f"-> {to} {len(data)} bytes", to=to)
-            )
+            self.other.arrive(bytes(data), self._tell_sent(data))
         if site.trace.events > site.case.events_max:
             site.fail(Violation("event budget", f"{site.case.events_max} packets by {site.now_ns()} ns"))
         return len(data)
+
+    def _tell_sent(self, data: bytes) -> Sequence[Sent]:
+        """Add the messages in `data` to the story, if there is one."""
+        if self._wiretap is None:
+            return ()
+        lane, to = self.process.name, self.other.process.name
+        return [
+            (self._site.tell(lane, Kind.SEND, f"-> {to} {text}", to=to, **details), (text, details))
+            for text, details in self._wiretap.describe(bytes(data))
+        ]
 
     async def write_all(self, data: bytes) -> None:
         await trio.lowlevel.checkpoint()
@@ -419,10 +430,11 @@ class Socket(trio.abc.Stream):
     def read_some(self) -> bytes:
         received, source = b"", self.other.process.name
         while self._is_readable() and self._inbox[0][1]:
-            _, data, sent = self._inbox.popleft()
-            self._site.tell(
-                self.process.name, Kind.DELIVER, f"<- {source} {len(data)} bytes", sent, sent=sent
-            )
+            _, data, messages = self._inbox.popleft()
+            for sent, (text, details) in messages:
+                self._site.tell(
+                    self.process.name, Kind.DELIVER, f"<- {source} {text}", sent, sent=sent, **details
+                )
             received += data
         return received
 
@@ -451,7 +463,7 @@ class Socket(trio.abc.Stream):
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         data = await self.receive()
         if max_bytes is not None and len(data) > max_bytes:
-            self._inbox.appendleft((0, data[max_bytes:], NOTHING))
+            self._inbox.appendleft((0, data[max_bytes:], ()))
         return data[:max_bytes]
 
     async def wait_send_all_might_not_block(self) -> None:

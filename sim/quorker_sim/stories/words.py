@@ -229,7 +229,11 @@ def machine_reply_words(reply: Any) -> str:
 def _query_words(query: Any) -> str:
     packed = getattr(query, "query", None)
     asked = f"{query.name} {query.about}" if packed is None else value_words(unpack_value(packed))
-    return f"{asked} as read {query.number}{'' if query.linearizable else ', locally'}"
+    return read_words(asked, query.number, query.linearizable)
+
+
+def read_words(asked: str, number: int, linearizable: bool) -> str:
+    return f"{asked} as read {number}{'' if linearizable else ', locally'}"
 
 
 def _result_words(reply: Any, otherwise: Callable[[Any], str]) -> str:

@@ -93,6 +93,23 @@ def test_task_that_is_not_idempotent_is_found_and_its_fix_passes():
     assert len(charges) == 1
 
 
+def test_story_shows_the_contents_of_messages():
+    careless = Simulation(app, CarelessOrders, KillWorkers, charged_once, faults=[])
+    run = with_steps(careless, (1_000, "CarelessOrders"), (1_300, "KillWorkers"))
+    told = "\n".join(event.text for event in run.story.events)
+    for expected in (
+        r"-> n\d RequestVote of term \d+: vote for me",
+        r"<- n\d AppendEntries of term \d+: entries \d+ \(\d+: session \d+: EnqueueJobs? \d+",
+        r"<- c\d request: session \d+: EnqueueJobs? \d+",
+        r"<- n\d opened: session \d+",
+        r"<- n\d reply: done to \d+ of session \d+",
+        r"<- n\d notice: job \w+ is yours by \d+",
+    ):
+        assert re.search(expected, told), expected
+    assert not re.search("unreadable|in a frame of kind|differs from the first run", told)
+    assert re.search(r"<- n\d notice: job \w+ is yours", run.explain())
+
+
 def test_tasks_and_callers_of_every_kind_run_in_virtual_time_and_repeat():
     async def order_and_wait(order):
         return await (await nap.aenqueue(order)).aresult(5)

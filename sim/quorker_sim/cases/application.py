@@ -40,7 +40,7 @@ WORKFLOWS: Final = (
 )
 STEPS: Final = (*8 * ("workflow",), "recipe", "change", "change")
 HISTORY: Final = (
-    *2 * ("burst", "batch", "recall", "back-up", "read", "search", "damage-history"),
+    *2 * ("burst", "batch", "recall", "back-up", "read", "search", "damage-history", "copy-member"),
     "enqueue", "chain", "workflow", "change", "bulk", "retain", "restore",
 )  # fmt: skip
 KINDS: Final = (*FAULTS, *3 * (*LIKELY_FAULTS, F.DISK_STALL, F.CLIENT_CRASH, F.CLIENT_PAUSE, F.STOP))

@@ -27,6 +27,7 @@ RECORDS_MAX: Final = 10  # of one job
 ENDS_PPM: Final = 200_000  # after each record
 INTERRUPTED_PPM: Final = 90_000
 DELETED_PPM: Final = 60_000
+REQUEUED_PPM: Final = 150_000  # after a run
 CANCELLED_PPM: Final = 150_000  # just before a report
 
 
@@ -160,5 +161,8 @@ class DurableClient(SimClient):
             self.submit(c.CancelJob(grant.job_id), PATIENCE_MS)
         elif not self.calm and isinstance(report, c.EndRun) and self._draw.chance(DELETED_PPM):
             self._send_later(20, c.DeleteJob(grant.job_id))
+        if not self.calm and self._draw.chance(REQUEUED_PPM):
+            places = ["", *self.oracles.current_store().steps.of(grant.job_id).records]
+            self._send_later(60, c.RequeueJob(grant.job_id, from_step=self._draw.choice(places)))
         if self.worker.on_finished(grant.token):
             self.submit(report, OUTCOME_MS)

@@ -12,6 +12,7 @@ from quorker_core.history.backups import HistoryCopy
 from quorker_core.history.ranges import Ranges
 from quorker_core.jobs.history import recall
 from quorker_core.jobs.records.finished import Record
+from quorker_core.member import changes
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import HISTORY, PRODUCT, WORKFLOWS, expand
 from quorker_sim.mutants.mutant import always, around, before, bug, instead
@@ -124,5 +125,8 @@ OF_THE_APP: Final = (
     bug("follower-drops-a-change-of-members", "A follower acknowledges a change that it has not passed on.",
         instead("quorker_transport.member.membership.Membership", "_pass_on", _do_nothing), oracles=("members change as asked",),
         budget=40, case=of_product),
+    bug("removal-leaves-no-majority", "A healthy member can be removed while another one of three is down.",
+        instead(changes, "_has_majority", always(answer=True)), oracles=("members change as asked",), budget=40,
+        case=of_product),
 )
 # fmt: on

@@ -50,6 +50,13 @@ def _only_if_recorded(calls_to_undo: Any, run: Any) -> list[Any]:
     return [call for call in calls_to_undo(run) if call.place in run.records]
 
 
+def _take_the_newest(take: Any, table: Steps, job_id: str, name: str) -> Any:
+    table[job_id] = table[job_id]._replace(mailbox=table[job_id].mailbox[::-1])
+    signal = take(table, job_id, name)
+    table[job_id] = table[job_id]._replace(mailbox=table[job_id].mailbox[::-1])
+    return signal
+
+
 def _divert_only(*, failures: bool) -> Any:
     def divert(original: Any, tables: Tables, job: Any, failure: Any = ()) -> Any:
         return original(tables, job, failure) if bool(failure) == failures else ""
@@ -70,8 +77,8 @@ DURABLE_JOBS: Final = (
     bug("timeouts-are-not-recorded", "A worker decides by itself that a receive has timed out.",
         around("quorker.durable.branch.Branch", "ended", _time_out_locally), oracles=(WOKEN, RECEIVED, RECORDED),
         case=with_bodies),
-    bug("newest-signal-comes-first", "A new signal goes to the front of the mailbox.",
-        around(Steps, "add_signal", lambda add, table, job_id, signal: add(table, job_id, signal, as_oldest=True)),
+    bug("newest-signal-comes-first", "A receive takes the newest signal of its name.",
+        around(Steps, "take_signal", _take_the_newest),
         oracles=(RECEIVED, "store invariant"), case=durable),
     bug("completion-ignores-the-cancel", "A job that was cancelled during its last run succeeds.",
         around(lifecycle, "divert_end", _divert_only(failures=True)), oracles=(CANCELLED,), budget=30, case=durable),

@@ -27,9 +27,10 @@ from quorker_transport.machine import REAL, running_on
 from quorker_transport.member.backup import new_file, open_stopped_member, write_directory
 
 
-def _check_contents(deployment: Deployment, source: Backup) -> Contents:
+def _check_contents(deployment: Deployment, source: Backup, name: str) -> Contents:
     """Judge a copy like any backup, unless it has entries that are not committed."""
     contents = restore_history(source, deployment.site.scratch / "backup")
+    contents = contents._replace(own_after=deployment.processes[name].history.made_after)
     if deployment.log.has_state(source.store):
         deployment.workload.on_backup(workload.Backup(b"", source.store.applied_index, []), contents)
     return contents
@@ -55,13 +56,13 @@ async def check_stale_backup(deployment: Deployment, name: str, client: Client) 
         content.extend(data)
 
     await back_up(client, receive, lambda _: None, stale=True)
-    index = _check_contents(deployment, open_bytes(bytes(content))).store.applied_index
+    index = _check_contents(deployment, open_bytes(bytes(content)), f"n{before.node_id}").store.applied_index
     if index < least and not process.is_dead:
         raise Violation(LOST, f"a stale backup ends at {index}, but its member had the entry {least}")
 
 
 def check_copied_files(deployment: Deployment, name: str) -> None:
-    """Copy a member's files as `kill -9` would leave them, back the copy up, and restore it. All of
+    """Copy a member's files as a crash would leave them, back the copy up, and restore it. All of
     that uses the real file system, and none of it affects the run."""
     node, process = deployment.nodes.get(name), deployment.processes[name]
     if node is None or node.replica.loading is not None:
@@ -74,7 +75,8 @@ def check_copied_files(deployment: Deployment, name: str) -> None:
                 content
             )
         if (history := (deployment.site.scratch / name / FILE).parent).exists():
-            shutil.copytree(history, (stopped / FILE).parent)
+            unsynced = shutil.ignore_patterns("*-wal", "*-shm") if deployment.site.now_ns() % 2 else None
+            shutil.copytree(history, (stopped / FILE).parent, ignore=unsynced)
         if not [*describe_storage(Directory(process.files.image()), entries=True)]:
             raise Violation(LOST, f"`quorker wal` shows nothing of the files of {name}")
         try:
@@ -84,7 +86,7 @@ def check_copied_files(deployment: Deployment, name: str) -> None:
                 raise
             return
         with open_stopped_member(stopped, "default") as source:
-            _check_contents(deployment, source)
+            _check_contents(deployment, source, name)
         with open_stopped_member(restored, "default") as source:
             if missing := jobs.difference(source.store.jobs, _jobs_on_disk(source)):
                 raise Violation(LOST, f"the restored files of {name} lack {sorted(missing)}")

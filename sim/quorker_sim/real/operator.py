@@ -169,6 +169,33 @@ class Operator:
                 async with self.connect(writes=True) as client:
                     await client.change_member(change)
                 raise Violation(AS_ASKED, f"{change} is accepted by the members {self._deployment.members}")
+        if len(voters_asked_for(self._deployment)) == len(self._deployment.members) == 3 and draw.below(3):
+            leader = self._deployment.leader
+            followers = [
+                name for name in self._deployment.members if not leader or name != f"n{leader.node_id}"
+            ]
+            await self._remove_while_one_is_down(*draw.sample(followers, 2))
+
+    async def _remove_while_one_is_down(self, down: str, healthy: str) -> None:
+        """Turn one follower of three members off. No leader may then begin to remove another one."""
+        deployment, node = self._deployment, int(healthy[1:])
+        deployment.retire(down)
+        await trio.sleep(POLL_SECONDS)
+        process, running = deployment.processes[down], deployment.nodes.values()
+        if all(
+            int(down[1:]) not in each.driver.connected and len(each.membership.members) == 3
+            for each in running
+        ):
+            with suppress(OperationError):
+                async with self.connect(writes=True) as client:
+                    await client.change_member(MemberChange(Action.REMOVE, node))
+            has_begun = any(len(each.membership.members) == 2 for each in deployment.nodes.values())
+            if has_begun and deployment.processes[down] is process:
+                raise Violation(
+                    AS_ASKED, f"{healthy} is removed while {down} is down, so no majority is left"
+                )
+        deployment.computers[down].is_retired = False
+        deployment.start(down)
 
     async def _wait_for_votes(self) -> None:
         while (leader := self._deployment.leader) is None or leader.membership.awaiting_vote:  # noqa: ASYNC110

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple, Protocol
@@ -27,11 +28,13 @@ class Backup:
 
 
 class Contents(NamedTuple):
-    """Holds what a backup has. Its history reports that it lacks `missing` records."""
+    """Holds what a backup has. Its history reports that it lacks `missing` records. None of them
+    may have a number above `own_after`, because the member has made those from its own log."""
 
     store: JobStore
     records: list[Record]
     missing: int
+    own_after: float = math.inf
 
 
 class RealWorkload(Protocol):

@@ -79,11 +79,10 @@ class Sent:
 @pytest.mark.slow
 def test_some_run_sends_every_command() -> None:
     sent = Sent()
-    real = RealCluster(using("burst", *5 * ["read"], "recall"), Trace())
+    real = RealCluster(using("burst", *5 * ["read"], "recall", "schedule", "storage-api", "retain"), Trace())
     real.run()
     sent.take(real.deployment.log.entries)
-    seeds = ((durable(seed), expand(seed, LONG_JOBS)) for seed in range(RUNS_MAX))
-    for case in chain.from_iterable(seeds):
+    for case in chain(map(durable, range(4)), (expand(seed, LONG_JOBS) for seed in range(RUNS_MAX))):
         cluster = JobsCluster(replace(case, dead_in_calm=0), Trace())
         cluster.run()
         sent.take(cluster.world.oracles.committed)

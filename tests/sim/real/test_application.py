@@ -150,6 +150,12 @@ def test_history_that_a_snapshot_does_not_sync_is_rejected():
 
 
 @pytest.mark.slow
+def test_removal_that_leaves_no_majority_is_rejected():
+    case = using(*3 * ["hand-over"], voters=3)
+    assert first_violation("removal-leaves-no-majority", case) == "members change as asked"
+
+
+@pytest.mark.slow
 def test_change_of_members_that_is_only_acknowledged_is_rejected():
     case = using("read", voters=3, spares=1, ops=[Op(1_100 * MS, OpKind.ADD_MEMBER, 4)])
     assert first_violation("follower-drops-a-change-of-members", case) == "members change as asked"

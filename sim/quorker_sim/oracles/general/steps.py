@@ -50,7 +50,7 @@ class Ledger:
     has_progressed: bool = False  # It has a new record in this entry.
     was_restarted: bool = False
     was_deleted: bool = False
-    was_rewound: bool = False
+    is_out_of_order: bool = False  # Several requeues in one entry have returned its signals.
     version: int = 0  # of the worker that has written its first record
 
     def require(self, holds: object, oracle: str, problem: str) -> None:
@@ -179,10 +179,19 @@ class StepRecords:
         is_from_step = isinstance(command, c.RequeueJob) and command.from_step
         if ledger.state in _FINISHED or is_from_step or not is_certain:
             ledger.is_cancelled = False
-        for place, record in before.items():
-            if place not in kept and (record.kind, record.state) == ("receive", "done"):
-                ledger.received.remove((record.signals[0], record.value))
-                ledger.was_rewound = True
+        dropped_records = (each for place, each in before.items() if place not in kept)
+        returned = [
+            (each.signals[0], each.value)
+            for each in dropped_records
+            if (each.kind, each.state) == ("receive", "done")
+        ]
+        unread = [*ledger.sent]
+        for signal in ledger.received:
+            unread.remove(signal)
+        for signal in returned:
+            ledger.received.remove(signal)
+        ledger.sent = [*ledger.received, *returned, *unread]
+        ledger.is_out_of_order |= bool(returned and others)
         return kept
 
     def _on_changed(self, ledger: Ledger, old: StepRecord | None, new: StepRecord) -> None:
@@ -234,7 +243,7 @@ class StepRecords:
                 for signals in (ledger.sent, ledger.received, unread)
             )
             is_in_order = sorted(sent[: len(taken)]) == sorted(taken) and sent[len(taken) :] == left
-            if ledger.was_rewound:  # Returned signals have the order of their records.
+            if ledger.is_out_of_order:
                 is_in_order = sorted(sent) == sorted(taken + left)
             ledger.require(is_in_order, RECEIVED, f"was sent {sent}, has received {taken}, and lists {left}")
 

@@ -254,6 +254,12 @@ class AppWorkload:
             0 if ledger.intents.is_quiet and not ledger.may_have_gaps and backup.content else contents.missing
         )
         require(len(lost) <= reported, LOST, f"{name} lacks {lost}")
+        own = [
+            each
+            for each in lost
+            if each in timeline.on_disk and timeline.on_disk[each].number > contents.own_after
+        ]
+        require(not own or ledger.may_have_gaps, LOST, f"{name} lacks {own}, which are in its log")
         facts.append(
             (position_of(store), lambda timeline: timeline.excuse(lacking if contents.missing else ()))
         )

@@ -23,6 +23,7 @@ from quorker_sim.oracles.job_checks import EDITED, name_in
 from quorker_sim.world.kernel import MS
 
 OUTDATED: Final = 2  # the client that runs an older version of the task
+NAMES: Final = (*SIGNALS, *2 * SIGNALS[:1])  # Signals of one name should often meet.
 RECORDS_MAX: Final = 10  # of one job
 ENDS_PPM: Final = 200_000  # after each record
 INTERRUPTED_PPM: Final = 90_000
@@ -81,9 +82,9 @@ class DurableClient(SimClient):
         self._beliefs.hold(grant.job_id, grant.token, self)
         self._executing[grant.token] = grant
         self._narrate(f"continues {grant.job_id} by {grant.token}")
-        for _ in range(0 if self.calm else self._draw.below(3)):
+        for _ in range(0 if self.calm else self._draw.below(4)):
             value, key = b"%d" % self._draw.below(1 << 32), self._draw.choice(("", "", "key"))
-            self._send_later(200, c.SignalJob(grant.job_id, self._draw.choice(SIGNALS), value, key))
+            self._send_later(100, c.SignalJob(grant.job_id, self._draw.choice(NAMES), value, key))
         self._continue(grant, None, None)
 
     def _continue(self, grant: c.JobGrant, _: Any, error: QuorkerError | None) -> None:
@@ -125,7 +126,7 @@ class DurableClient(SimClient):
             kind = draw.choice([*ENCLOSABLE.values()]) if draw.below(4) else c.EnqueueJobs
             if command := requests.drawn_command(kind, draw, requests.some_job(draw), []):
                 return write(new("command"), command)
-        delay_ms, signals = draw.log_uniform(1, 200), (draw.choice(SIGNALS),)
+        delay_ms, signals = draw.log_uniform(1, 200), (draw.choice(NAMES),)
         children = tuple(child for each in records.values() for child in each.children)
         choices = [
             new(state=draw.choice(("done", "done", "failed", "waiting")), tries=1, delay_ms=delay_ms),
@@ -161,8 +162,12 @@ class DurableClient(SimClient):
             self.submit(c.CancelJob(grant.job_id), PATIENCE_MS)
         elif not self.calm and isinstance(report, c.EndRun) and self._draw.chance(DELETED_PPM):
             self._send_later(20, c.DeleteJob(grant.job_id))
-        if not self.calm and self._draw.chance(REQUEUED_PPM):
-            places = ["", *self.oracles.current_store().steps.of(grant.job_id).records]
-            self._send_later(60, c.RequeueJob(grant.job_id, from_step=self._draw.choice(places)))
+        records = self.oracles.current_store().steps.of(grant.job_id).records
+        received = [
+            place for place, each in records.items() if (each.kind, each.state) == ("receive", "done")
+        ]
+        if not self.calm and self._draw.chance(REQUEUED_PPM * (3 if received else 1)):
+            place = self._draw.choice(self._draw.choice((["", *records], received or [""])))
+            self._send_later(20, c.RequeueJob(grant.job_id, from_step=place))
         if self.worker.on_finished(grant.token):
             self.submit(report, OUTCOME_MS)

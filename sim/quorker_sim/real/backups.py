@@ -16,6 +16,7 @@ from quorker_core.disk.storage import StorageSettings
 from quorker_core.errors import QuorkerError
 from quorker_core.history.archive import Archive, Copy
 from quorker_core.history.backups import parts_of
+from quorker_core.history.ranges import contains
 from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.store import JobStore
 from quorker_core.member import restore
@@ -60,6 +61,8 @@ def restore_history(source: Source, path: Path) -> Contents:
     path.parent.mkdir(exist_ok=True)
     with new_database(path) as database:
         source.restore_history(archive := Archive(database))
+        if lost := [each.number for each in source.replayed if not contains(archive.covered, each.number)]:
+            raise Violation(LOST, f"a restored history lacks the records {lost}, which its log has made")
         records = [record for part in parts_of(archive) for record in part.records if record.job_id]
         return Contents(source.store, records, source.count_missing(archive.covered))
 

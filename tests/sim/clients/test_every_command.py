@@ -79,7 +79,7 @@ class Sent:
 @pytest.mark.slow
 def test_some_run_sends_every_command() -> None:
     sent = Sent()
-    real = RealCluster(using("burst", *5 * ["read"], "recall", "schedule", "storage-api", "retain"), Trace())
+    real = RealCluster(using("burst", *5 * ["read"], "recall", "schedule", "storage-api"), Trace())
     real.run()
     sent.take(real.deployment.log.entries)
     for case in chain(map(durable, range(4)), (expand(seed, LONG_JOBS) for seed in range(RUNS_MAX))):

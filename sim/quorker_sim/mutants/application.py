@@ -55,6 +55,10 @@ def _one_more_attempt(policy: Any, retry: Any) -> Any:
     return policy(replace(retry, max=retry.max + 1))
 
 
+def _reverse_held(worker: Any) -> None:
+    vars(worker)["_backlog"].held.reverse()
+
+
 def _forget_undos(run: Any) -> None:
     run.to_undo.clear()
     run.records = {place: record._replace(has_undo=False) for place, record in run.records.items()}
@@ -104,6 +108,9 @@ OF_THE_APP: Final = (
         oracles=("readers get what was stored", "tasks get what was sent", RECORDED), case=of_product),
     bug("worker-ignores-timeouts", "A worker lets a task run beyond its timeout.",
         instead("quorker.worker.attempts", "timeout_seconds", always(None)), oracles=("workers keep their bounds",), case=of_product),
+    bug("prefetched-jobs-return-reversed", "A worker returns the oldest of its held jobs first.",
+        before("quorker.worker.worker.Worker", "_release_held", _reverse_held), oracles=("workers keep their bounds",),
+        budget=80, case=of_history),
     bug("body-skips-its-undos", "A closing run ends without calling the undos.",
         before("quorker.durable.runner", "close", _forget_undos), oracles=(UNDONE,), case=of_workflows),
     bug("body-undoes-before-its-children-end", "A closing run does not deal with the children of its job.",

@@ -177,7 +177,7 @@ class Operator:
             await self._remove_while_one_is_down(*draw.sample(followers, 2))
 
     async def _remove_while_one_is_down(self, down: str, healthy: str) -> None:
-        """Turn one follower of three members off. No leader may then begin to remove another one."""
+        """Turn a follower of three members off. No leader may then remove another member."""
         deployment, node = self._deployment, int(healthy[1:])
         deployment.retire(down)
         await trio.sleep(POLL_SECONDS)

@@ -156,6 +156,13 @@ def test_removal_that_leaves_no_majority_is_rejected():
 
 
 @pytest.mark.slow
+def test_prefetched_jobs_that_return_in_another_order_are_rejected():
+    case = using("burst", "burst", jobs=JobsKnobs(clients=1, colocated=0, slots=1))
+    assert run_case(case).violation is None
+    assert first_violation("prefetched-jobs-return-reversed", case) == "workers keep their bounds"
+
+
+@pytest.mark.slow
 def test_change_of_members_that_is_only_acknowledged_is_rejected():
     case = using("read", voters=3, spares=1, ops=[Op(1_100 * MS, OpKind.ADD_MEMBER, 4)])
     assert first_violation("follower-drops-a-change-of-members", case) == "members change as asked"

@@ -7,6 +7,7 @@ a replay that repeats a step or confuses two records sees another outcome than t
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from typing import Any, Final
@@ -21,6 +22,7 @@ from quorker import (
     JobHandle,
     JobNotFound,
     JobPending,
+    QuorkerError,
     Retry,
     Step,
     StepFailed,
@@ -40,6 +42,7 @@ from quorker_sim.real.application.workflows import (
     WOKEN,
     Moment,
 )
+from quorker_sim.real.deployment import RESTART_SECONDS
 from quorker_sim.world.randomness import Stream
 
 SIGNALS: Final = ("left", "right")
@@ -49,6 +52,7 @@ NOT_FOR_CHILDREN: Final = (*SHARED, "ordered", "at", "enqueue_timeout")
 STEP_SECONDS: Final = 0.15
 LATE_SECONDS: Final = 0.3  # until the store must have noticed a deadline, if nothing fails
 NOTICE_TURNS: Final = 15  # of a tenth of a second, until a step must have noticed a cancel
+FATAL_EVERY: Final = 16  # steps
 STAGE: Final = "stage"
 STEP_RETRY: Final = Retry(max=1, delays=[0.02])
 _SIMPLE: Final = ("step", "step", "step", "sleep", "receive", "receive", "wait_any")
@@ -79,7 +83,23 @@ async def _act(path: str, failures: int, work_ms: int, detail: Any, *, has_undo:
     attempt, step_id = _attempt.get(), current_job.step_id
     await attempt.program.live()
     attempt.follow(lambda flow: flow.on_step(path, step_id, has_undo=has_undo))
+    if has_undo and not crc32(f"{attempt.call.name} {path}".encode()) % FATAL_EVERY:
+        await _cancel_and_die(attempt, step_id)
     return parcel_of(f"{path} {await _execute('step', failures, work_ms)}", is_large=attempt.call.is_large)
+
+
+async def _cancel_and_die(attempt: Attempt, step_id: str) -> None:
+    """Cancel the job and lose the worker, so that a step which has no record must be undone."""
+    program, ledger = attempt.program, attempt.program.ledger
+    is_allowed = ledger.site.case.plan and not ledger.site.is_calm and program.process.name.startswith("c")
+    if is_allowed and not ledger.executions[f"death {step_id}"]:
+        ledger.executions[f"death {step_id}"] += 1
+        ledger.intents.cancelled.add(attempt.job_id)
+        with suppress(QuorkerError):
+            await program.app.job(attempt.job_id).acancel()
+        program.process.restart_seconds = RESTART_SECONDS
+        program.process.kill()
+        await program.live()
 
 
 async def _watch_for_cancel(path: str, *, cancels: bool) -> None:

@@ -11,7 +11,9 @@ from quorker_core.jobs.history.moving import decode_record
 from quorker_core.jobs.kernel.state import INDEX_MAX
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
+from quorker_sim.cases.case import OpKind
 from quorker_sim.real.application.calls import Features
+from quorker_sim.real.application.prefetches import Prefetches
 from quorker_sim.real.application.timeline import (
     AS_DECLARED,
     IN_BOUNDS,
@@ -63,6 +65,9 @@ class Ledger:
         self.returned_at: dict[int, float] = {}  # the true time at which a task returned, by token
         self.may_have_gaps = bool(case.spares and case.plan)  # that no member can fill
         self._is_limited = False  # A size limit may remove jobs from the history.
+        self._prefetches = Prefetches(
+            {f"{host}{op.node}" for op in case.ops if op.kind is OpKind.CLOSE for host in "cn"}
+        )
         self._facts: Facts = []
         self._order = self._lt = self._wt = 0
 
@@ -92,6 +97,8 @@ class Ledger:
             self._check_delay(job)
             self._check_tries(store, job)
         self.record(lambda timeline: timeline.on_applied(applied))
+        if self.intents.is_quiet:
+            self._prefetches.on_applied(self.timeline, changed, outcome, self.intents.moved)
         was_limited, self._is_limited = self._is_limited, store.history.max_bytes < UNLIMITED_BYTES
         if was_limited or self._is_limited:
             self.record(lambda timeline: timeline.excuse([*timeline.on_disk]))

@@ -204,6 +204,9 @@ class DrawnRequests(Requests):
             rules = c.StartRules(f"{rule.name.partition('/')[0]}/pressed", limit=2)
         made = [self.drawn_job(draw, 0) for _ in range(draw.between(1, 4))]
         self.enqueue(*((job._replace(start=rules), order) for job, order in made))
+        for tenant in (rules.tenant, "rival") if rule.weight else ():  # Weights need a contest.
+            made = [self.drawn_job(draw, 0) for _ in range(5)]
+            self.enqueue(*((job._replace(start=c.StartRules(tenant=tenant)), order) for job, order in made))
 
     def command(self, op: Op) -> None:
         """Send up to three commands about one job, with short pauses. A command with more fields

@@ -169,7 +169,7 @@ class SessionClient(ABC):
     def now_ms(self) -> int:
         return self.clock.monotonic_ms(self._world.kernel.now)
 
-    def later(self, wait_ms: int, act: Callable[[], None]) -> None:
+    def later(self, wait_ms: int, act: Callable[[], object]) -> None:
         """Call `act` after `wait_ms`, unless the process has crashed by then. A frozen process
         makes the call when it resumes."""
 

@@ -42,7 +42,7 @@ async def _send_then_record(write: Any, run: Any, record: c.StepRecord, command:
 
 
 def _time_out_locally(ended: Any, branch: Any, record: c.StepRecord) -> Any:
-    is_late = record.kind == "receive" and record.state == "waiting"
+    is_late = record.kind == "receive" and record.state == "waiting" and record.delay_ms is not None
     return ended(branch, record._replace(state="timed_out") if is_late else record)
 
 

@@ -123,6 +123,10 @@ async def take_backup(deployment: Deployment, client: Client) -> Backup:
             LOST, f"{saved} describes a backup as of {backup.index} that lacks {contents.missing}"
         )
     deployment.workload.on_backup(backup, contents)
+    founder = open_bytes(backup.content)
+    restore.pause_all(founder.store)
+    founder.begin_anew(restore.first_position(founder.store, 0, 0, founder.store.epoch + 1))
+    _check_founder(contents.store, founder.store, is_paused=True)
     _check_damage_is_noticed(backup.content, Stream(len(content), "damage"))
     return backup
 

@@ -105,7 +105,7 @@ class RealClient(OrderingClient):
     def note(self, what: str) -> None:
         self._process.site.note(what)
 
-    def later(self, wait_ms: int, act: Callable[[], None]) -> None:
+    def later(self, wait_ms: int, act: Callable[[], object]) -> None:
         async def act_later() -> None:
             await trio.sleep(wait_ms / 1000)
             act()

@@ -6,6 +6,7 @@ import math
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
+from itertools import permutations
 from typing import Final
 
 import trio
@@ -21,7 +22,7 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.backups import restore_cluster, take_backup
 from quorker_sim.real.copies import check_copied_files, check_stale_backup
 from quorker_sim.real.deployment import Deployment, address_of
-from quorker_sim.real.devices import SECRET, Computer, Process
+from quorker_sim.real.devices import SECRET, Computer, Process, Site
 from quorker_sim.real.member_changes import (
     AS_ASKED,
     check_refusal,
@@ -37,9 +38,15 @@ from quorker_transport.client.client import Client, open_client
 
 PATIENCE_SECONDS: Final = 0.6
 BACKUP_SECONDS: Final = 0.6  # between two backups
+CUT_SECONDS: Final = 1.2  # longer than an election
 POLL_SECONDS: Final = 0.1
 LATE_SECONDS: Final = 0.5  # until a new member starts, or a removed one must have stopped
 TEMPORARY: Final = ("change_under_way", "cannot_hand_over", "history_not_copied")
+
+
+def is_cut_off(site: Site) -> bool:
+    """Return whether the leader is isolated during the change that begins now."""
+    return bool(site.case.plan and site.now_ns() % 2)
 
 
 class Operator:
@@ -133,6 +140,8 @@ class Operator:
         if not draw.below(3):
             await self._move(int(draw.choice(self._deployment.members)[1:]))
         await self._ask_the_impossible(draw)
+        if self._site.case.application:
+            await self.back_up()
 
     async def _add(self, node: int, *, stays_learner: bool, is_late: bool) -> None:
         """Add a member. If it starts late, it must get no vote until then."""
@@ -214,6 +223,8 @@ class Operator:
     async def _change(self, change: MemberChange) -> None:
         """Repeat a change until it is made or refused for good."""
         self._tell(f"asks for {change}")
+        if (leader := self._deployment.leader) is not None and is_cut_off(self._site):
+            await self._ask_a_leader_that_is_cut_off(f"n{leader.node_id}", change)
         while True:
             try:
                 async with self.connect(writes=True) as client:
@@ -228,6 +239,30 @@ class Operator:
             else:
                 self._check_made(change)
                 return
+
+    async def _ask_a_leader_that_is_cut_off(self, name: str, change: MemberChange) -> None:
+        """Isolate the leader as it writes the change, so that the entry is overwritten."""
+        process, replica = self._deployment.processes[name], self._deployment.nodes[name].replica
+        links = [link for link in permutations(self._deployment.members, 2) if name in link]
+        is_asking = True
+
+        async def heal() -> None:
+            await trio.sleep(CUT_SECONDS)
+            self._site.cuts.subtract(links)
+
+        def cut() -> None:
+            if is_asking and replica.is_changing_members:
+                self._site.cuts.update(links)
+                self._site.nursery.start_soon(heal)
+            elif is_asking:
+                process.before_call["pwrite"] = cut
+
+        process.before_call.setdefault("pwrite", cut)
+        with suppress(OperationError):
+            async with self.connect(name, writes=True) as client:
+                await client.change_member(change, timeout=2 * CUT_SECONDS)
+            self._check_made(change)
+        is_asking = False
 
     def _check_made(self, change: MemberChange) -> None:
         if not is_made(self._deployment, change):

@@ -163,6 +163,16 @@ def test_prefetched_jobs_that_return_in_another_order_are_rejected():
 
 
 @pytest.mark.slow
+def test_overwritten_change_is_not_acknowledged_after_a_snapshot_has_replaced_it(monkeypatch):
+    monkeypatch.setattr("quorker_sim.real.operator.is_cut_off", lambda _: True)
+    case = using(
+        "read", *6 * ["enqueue"], voters=3, spares=1, every_ms=200, machine=MachineKnobs(snapshot_every=5, keep_entries=0),
+        ops=[Op(1_100 * MS, OpKind.ADD_MEMBER, 4)],
+    )  # fmt: skip
+    assert [run_case(replace(case, seed=seed)).violation for seed in range(2)] == [None, None]
+
+
+@pytest.mark.slow
 def test_change_of_members_that_is_only_acknowledged_is_rejected():
     case = using("read", voters=3, spares=1, ops=[Op(1_100 * MS, OpKind.ADD_MEMBER, 4)])
     assert first_violation("follower-drops-a-change-of-members", case) == "members change as asked"

@@ -256,7 +256,10 @@ class Membership:
         if not index:
             raise NotApplied("the leader is handing over or overloaded: nothing was changed, try again")
         await driver.wait(Wait(index))
-        if self._raft.log.term_at(index) not in (term, None):
+        found = self._raft.log.term_at(index)
+        if found is None and self._raft.term != term:  # A snapshot hides which entry was committed.
+            raise Unknown("the leader changed meanwhile: check `quorker member ls` before you repeat it")
+        if found not in (term, None):
             raise NotApplied("the leader changed meanwhile: nothing was changed, try again")
 
     def _check_reach(self, address: str) -> None:

@@ -20,7 +20,7 @@ from quorker_sim.real.application.program import Program
 from quorker_sim.real.application.timeline import KEPT, RIGHT, require
 from quorker_sim.world.randomness import Stream
 
-TRIM_MS: Final = 1_000  # until members have removed an expired job
+TRIM_MS: Final = 1_500  # until members have removed an expired job
 SEARCHES: Final[tuple[dict[str, str], ...]] = (
     *({"state": state} for state in (SUCCEEDED, DELETED, FAILED)),
     *({"task": task} for task in (*PLAIN_TASKS, DURABLE_TASKS[0])),

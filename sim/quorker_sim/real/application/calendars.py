@@ -26,7 +26,9 @@ EXPRESSIONS: Final[Mapping[str, Callable[[datetime], bool]]] = {
 async def check_calendar(program: Program, name: str, draw: Stream) -> None:
     schedules, expression, zone = program.app.schedules, draw.choice([*EXPRESSIONS]), draw.choice(ZONES)
     call = program.prepare(Call(name, "plain"), headers={HEADER: name})
-    await schedules.aset(name, call, cron=expression, tz=draw.choice((zone, ZoneInfo(zone))), misfire="skip")
+    await schedules.aset(
+        name, call, cron=expression, tz=zone if draw.below(2) else ZoneInfo(zone), misfire="skip"
+    )
     slots = await schedules.anext(name, 60)
     wrong = [each for each in slots if not EXPRESSIONS[expression](each.astimezone(ZoneInfo(zone)))]
     wrong += [later for first, later in pairwise(slots) if later.astimezone(UTC) <= first.astimezone(UTC)]

@@ -29,7 +29,8 @@ from quorker_sim.real.application.timeline import KEPT, Timeline, require
 from quorker_sim.world.randomness import Stream
 from quorker_transport.member.node import Node
 
-TRIM_SECONDS: Final = 0.7  # until a member has enforced a limit
+APPLY_SECONDS: Final = 0.1  # A member that takes longer to apply a limit is not judged.
+TRIM_SECONDS: Final = 1.5  # until a member, which looks once a second, has enforced a limit
 QUERIES_MAX: Final = 30
 Ask = Callable[[str, dict[str, Any]], Any]
 
@@ -138,6 +139,9 @@ async def check_size_limit(program: Program, nodes: Sequence[Node], draw: Stream
         if scope
         else history.set_limits("audit", max_bytes=most),
     )
+    index = program.ledger.store.applied_index
+    await trio.sleep(APPLY_SECONDS)
+    before = {node: records for node, records in before.items() if node.replica.store.applied_index >= index}
     await trio.sleep(TRIM_SECONDS)
     for node, records in before.items() if last == program.timeline.last_record else ():
         limited = sorted(filter(is_limited, records), key=lambda each: each.changed if scope else each.number)

@@ -249,7 +249,8 @@ class AppWorkload:
         require(contents.missing or not outdated, LOST, f"{name} has outdated records of {outdated}")
         on_disk = {record.job_id for record in contents.records}
         lacking = [job_id for job_id in timeline.jobs if job_id not in store.jobs and job_id not in on_disk]
-        lost = [*filter(timeline.must_exist, lacking)]
+        trimmed = [*ledger.timeline.excused.intersection(lacking)]  # by a limit that was set meanwhile
+        lost = [job_id for job_id in lacking if timeline.must_exist(job_id) and job_id not in trimmed]
         reported = (
             0 if ledger.intents.is_quiet and not ledger.may_have_gaps and backup.content else contents.missing
         )
@@ -261,7 +262,7 @@ class AppWorkload:
         ]
         require(not own or ledger.may_have_gaps, LOST, f"{name} lacks {own}, which are in its log")
         facts.append(
-            (position_of(store), lambda timeline: timeline.excuse(lacking if contents.missing else ()))
+            (position_of(store), lambda timeline: timeline.excuse(lacking if contents.missing else trimmed))
         )
         self._backups[backup] = ledger.era, facts, store
 

@@ -22,7 +22,7 @@ def _pairs(call: Call, spec: NewJob) -> Iterator[tuple[str, object, object]]:
     wait, at_most = (0.1, 0.25) if isinstance(debounce, Debounce) else (debounce, 0)
     ordered, rate = options.get("ordered"), options.get("rate")
     yield "priority", spec.priority, options.get("priority", 0)
-    yield "retry", (retry.attempts, retry.on_exceed), (call.retry.max, call.retry.on_exceed)
+    yield "on_exceed", retry.on_exceed, call.retry.on_exceed
     yield "tenant", start.tenant or None, call.tenant
     yield "ordered", start.ordered, ordered.on_failure if ordered else ""
     yield "rate", start.rate and (start.interval_us, start.burst), (25_000, rate.burst) if rate else 0

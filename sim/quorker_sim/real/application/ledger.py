@@ -56,6 +56,8 @@ class Ledger:
         self.intents.is_fast = all(
             each.median_ns <= FAST_NS and each.latency != "heavy" for each in (case.network, case.disk)
         )
+        if case.voters == 1 and case.jobs and case.jobs.colocated:
+            self.intents.is_fast = False  # Commits that cause no I/O are observed late.
         self.timeline = Timeline(self.intents)
         self.store = JobStore()  # after the newest entry
         self.era = 0

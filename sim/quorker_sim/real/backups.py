@@ -23,6 +23,7 @@ from quorker_core.member import restore
 from quorker_core.member.backup import Backup as Source
 from quorker_core.member.backup import open_backup, read_backup
 from quorker_core.member.changes import table_in
+from quorker_core.member.restore import CLOCK_ORIGIN_WT
 from quorker_core.wire.handshake import cluster_id_of
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.deployment import DATA_DIR, Deployment, address_of
@@ -127,6 +128,12 @@ async def take_backup(deployment: Deployment, client: Client) -> Backup:
     restore.pause_all(founder.store)
     founder.begin_anew(restore.first_position(founder.store, 0, 0, founder.store.epoch + 1))
     _check_founder(contents.store, founder.store, is_paused=True)
+    first, second = (
+        restore.first_position(contents.store, CLOCK_ORIGIN_WT, CLOCK_ORIGIN_WT + ms)
+        for ms in (60_000, 61_000)
+    )
+    if second <= first:
+        raise Violation("tokens grow [C6]", f"two restores of one backup begin at {first} and {second}")
     _check_damage_is_noticed(backup.content, Stream(len(content), "damage"))
     return backup
 

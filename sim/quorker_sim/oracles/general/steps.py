@@ -211,7 +211,7 @@ class StepRecords:
 
     def _check_ready(self, ledger: Ledger, record: StepRecord) -> None:
         """Check that a wait for any of several things names one that has happened."""
-        at = _codec.unpackb(record.value)
+        at: int = _codec.unpackb(record.value)
         name = (*record.jobs, *record.signals)[at]
         if at < len(record.jobs):
             is_ready = self.store.jobs.state_of(name) in (None, *_FINISHED) or self._was_moved(name)

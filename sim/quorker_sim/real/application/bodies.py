@@ -403,10 +403,18 @@ class Body:
         returned: dict[int, str] = {}
 
         async def branch(at: int) -> str:
-            returned[at] = await self.branch(f"{path}.{at}", _IN_BRANCH, 3)
+            try:
+                returned[at] = await self.branch(f"{path}.{at}", _IN_BRANCH, 3)
+            except StepFailed:
+                returned[at] = STEP_FAILED
+                raise
             return returned[at]
 
-        results = await current_job.agather(branch(0), branch(1))
+        try:
+            results = await current_job.agather(branch(0), branch(1))
+        except StepFailed:
+            self._require(len(returned) == 2, RECORDED, f"leaves {path} before both branches have ended")
+            raise
         is_right = len(returned) == 2 and [*results] == [returned[0], returned[1]]
         self._require(is_right, RECORDED, f"gathers {results} at {path}, but its branches return {returned}")
         return " ".join(results)

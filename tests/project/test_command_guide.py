@@ -137,6 +137,8 @@ class Session:
         self.background.append(process)
         assert process.stdout is not None
         lines = (line for line in iter(process.stdout.readline, "") if ABOUT_PEERS not in line)
+        # `quorker dev` relays a member's log and its output separately, so their order varies.
+        lines = (line for line in lines if not re.match(r"n\d \| \S+ \S+ INFO ", line))
         self.compare(command, "".join(next(lines, "") for _ in printed.splitlines()), printed)
 
     def popen(self, command: str) -> subprocess.Popen[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 from functools import partial
 from pathlib import Path
@@ -10,7 +11,7 @@ import pytest
 
 from quorker.cli import main
 from quorker.cli.sim import runs as sim_runs
-from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE, InvalidInput
+from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
 from quorker_sim.campaign.shrink import shrink as smallest
 from quorker_sim.cases.case import Case
@@ -118,10 +119,10 @@ def test_full_disk_does_not_hide_the_command_that_repeats_it(
 ) -> None:
     del hasty
 
-    def write_nothing(path: Path, _: str) -> None:
-        raise InvalidInput(f"{path} cannot be written")
+    def write_nothing(*_: object, **__: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(sim_runs, "write_page", write_nothing)
+    monkeypatch.setattr(sim_runs, "save", write_nothing)
     line = ["sim", "shrink", "--seed", "3", "--runs", "2", "--to", str(tmp_path / "x")]
     assert main(line) == EXIT_USAGE
     told = capsys.readouterr().out

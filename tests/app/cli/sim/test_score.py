@@ -46,7 +46,7 @@ def test_campaign_fails_for_functions_that_never_ran_and_have_no_excuse(capsys, 
     assert main(["sim", "fuzz", *options]) == 1
     lines = capsys.readouterr().out.splitlines()
     missing = [line.removeprefix("never ran: ") for line in lines if line.startswith("never ran: ")]
-    assert "jobs/store.py:JobStore.apply" in missing
+    assert "jobs/kernel/store.py:KernelStore.apply" in missing
     assert "raft/log.py:RaftLog.term_at" not in missing
     assert function_probe().unexcused(function_probe().names) == []
     for pattern, reason in excuses().items():

@@ -130,7 +130,9 @@ class Actions:
         on: Any = self._draw.choice(("success", "success", "failure", "any", "deleted"))
         tasks = (*PLAIN_TASKS, "workflow")
         if self._draw.below(2) and (parent := self._job()):
-            await self._enqueue(self._call(tasks, after=parent.id, on=on))
+            unique = {"unique": OPTIONS["unique"](self._draw)} if self._draw.below(2) else {}
+            with audit.finding(self._program, parent.id):
+                await self._enqueue(self._call(tasks, after=parent.id, on=on, **unique))
             return
         first, second = self._call(tasks, SHARED), self._follower(on, tasks)
         chain = self._program.prepare(first).then(self._program.prepare(second), on)

@@ -10,7 +10,7 @@ from collections.abc import Collection, Generator
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
-from quorker import JobCancelled, JobFailed, JobHandle, JobNotFound, JobPending
+from quorker import JobCancelled, JobFailed, JobHandle, JobNotFound, JobPending, Rejected
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, SUCCEEDED
 from quorker_sim.cases.case import QUEUES
@@ -62,7 +62,9 @@ def finding(program: Program, job_id: str) -> Generator[None]:
     is_known = job_id in program.timeline.jobs
     try:
         yield
-    except JobNotFound:
+    except (JobNotFound, Rejected) as error:
+        if not isinstance(error, JobNotFound) and error.reason != "not_found":
+            raise
         may_be_gone = era != ledger.era or ledger.may_have_gaps or not is_known
         require(may_be_gone or not program.timeline.must_exist(job_id), KEPT, f"{job_id} is not found")
 

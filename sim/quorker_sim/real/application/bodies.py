@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from datetime import UTC, datetime
 from typing import Any, Final
 from zlib import crc32
@@ -98,7 +98,7 @@ async def _cancel_and_die(attempt: Attempt, step_id: str) -> None:
         with suppress(QuorkerError):
             await program.app.job(attempt.job_id).acancel()
         program.process.restart_seconds = RESTART_SECONDS
-        program.process.kill()
+        Context().run(program.process.kill)  # or the next process would inherit this job
         await program.live()
 
 

@@ -181,7 +181,7 @@ def set_rule(actor: str, kind: Kind, name: str, settings: Mapping[str, UserValue
     kind.checked([name])
     if not settings:
         raise InvalidInput(f"no setting was given: give at least one of {', '.join(SETTINGS[kind])}")
-    fields = {
+    fields: dict[str, UserValue] = {
         each: checked_option(each, settings[each], _CHECKS[each]) for each in _CHECKS if each in settings
     } | _rate_fields(settings)
     command = SetRule(_IN_STORE[kind], name, **fields)

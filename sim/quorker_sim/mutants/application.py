@@ -56,7 +56,8 @@ def _one_more_attempt(policy: Any, retry: Any) -> Any:
 
 
 def _reverse_held(worker: Any) -> None:
-    vars(worker)["_backlog"].held.reverse()
+    attributes: dict[str, Any] = worker.__dict__
+    attributes["_backlog"].held.reverse()
 
 
 def _forget_undos(run: Any) -> None:

@@ -19,7 +19,7 @@ WITHOUT_A_BUG_MAX: Final = 3  # only ever lower
 SOURCES: Final = {
     path: path.read_text()
     for path in (ROOT / "sim/quorker_sim").rglob("*.py")
-    if path.parent.name != "mutants" and path.name != "names.py"
+    if path.parent.name != "mutants" and path.name != "oracle_names.py"
 }
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 from dataclasses import replace
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -296,6 +297,10 @@ def oracles_in(path: Path) -> set[str]:
         for node in tree.body
         if isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Name)
     }
+    for node in tree.body:
+        if isinstance(node, ast.ImportFrom) and node.module.startswith("quorker_sim."):
+            values = {name.name: getattr(import_module(node.module), name.name, None) for name in node.names}
+            constants |= {name: ast.Constant(text) for name, text in values.items() if isinstance(text, str)}
     calls = [node for node in ast.walk(tree) if isinstance(node, ast.Call)]
     given = [
         call.args[0] for call in calls if isinstance(call.func, ast.Name) and call.func.id == "Violation"

@@ -8,7 +8,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.levels import NEWEST
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.oracles.work import BOUNDED, MeteredStore
+from quorker_sim.oracles.work import MeteredStore
 
 
 def grant_ten_jobs(*, bounds_dispatch):
@@ -29,4 +29,4 @@ def test_entry_that_grants_too_many_jobs_is_rejected():
     assert len(grant_ten_jobs(bounds_dispatch=True)) == 4
     with pytest.raises(Violation, match="dispatch makes 29 operations") as raised:
         grant_ten_jobs(bounds_dispatch=False)
-    assert raised.value.oracle == BOUNDED
+    assert raised.value.oracle == "bounded work per entry"

@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from quorker.client.operations import run_sync
-from quorker.durable.checking import Verdict, check_job, read_unfinished
+from quorker.durable.checking import JobCheck, check_job, read_unfinished
 from tests.e2e.upgrades import sleeping_workflows
 from tests.e2e.upgrades.sleeping_workflows import app
 
@@ -19,7 +19,7 @@ def test_jobs_of_0_3_continue(tmp_path, python_of_0_3):
     (tmp_path / "retries.fixed").touch()
     with app.node(tmp_path / "data"):
         jobs = {name: app.job(job_id) for name, job_id in ids.items()}
-        assert [check_job(app, job) for job in run_sync(app, "", read_unfinished(app))] == [Verdict("")] * 9
+        assert [check_job(app, job) for job in run_sync(app, "", read_unfinished(app))] == [JobCheck("")] * 9
         assert jobs["cancelled"].cancel()
         for job in jobs.values():
             job.signal("go")

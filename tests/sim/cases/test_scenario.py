@@ -309,11 +309,10 @@ def oracles_in(path: Path) -> set[str]:
     names = {str(name.value) for name in named if isinstance(name, ast.Constant)}
     returned = [each for node in ast.walk(tree) if isinstance(node, ast.Return) for each in ast.walk(node)]
     names |= {each.value for each in returned if isinstance(each, ast.Constant) and each.value in ORACLES}
-    if all(isinstance(name, ast.Constant) for name in named):
-        return names
     texts = {node.value for node in ast.walk(tree) if isinstance(node, ast.Constant)}
-    chosen = {oracle for oracle in ORACLES if oracle in texts}
-    assert chosen, f"{path.name}: an oracle has a name"
+    chosen = {oracle for oracle in ORACLES if given and oracle in texts}
+    is_named = all(isinstance(name, ast.Constant) for name in named)
+    assert chosen or is_named, f"{path.name}: an oracle has a name"
     return names | chosen
 
 

@@ -16,7 +16,7 @@ from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS, SECOND
 
 BUGS = {
-    "but its parts are": (AIMED, instead(transitions, "_spec_bytes", always(0))),
+    "but its parts are": (AIMED, instead(transitions, "spec_size", always(0))),
     "but the deadlines are": (AIMED, instead(JobStore, "next_due", always((0, None)))),
     "has acknowledged everything": (SHORT, instead(Progress, "become_replicate", always(None))),
     "the counted and the sent bytes": (SHORT, instead(replication, "payload_bytes", always(0))),

@@ -189,7 +189,8 @@ async def test_browser_draws_steps_requeues_and_signals(saga, open_dashboard, op
     async with open_dashboard() as browser, open_chromium() as page:
         job = await saga.start()
         await page.visit(f"{browser.base_url}/jobs/{job.id}")
-        bars = "[...document.querySelectorAll('.span rect')].filter(bar => bar.getBBox().width)"
+        # A slow machine can make the wait long enough to be drawn with a break.
+        bars = "[...document.querySelectorAll('.span rect:not(.break)')].filter(bar => bar.getBBox().width)"
         assert await page.run(f"{bars}.map(bar => bar.classList[0])") == [
             "tries",
             "ran",

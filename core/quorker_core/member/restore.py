@@ -31,7 +31,7 @@ from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.kernel.sessions import end_session
 from quorker_core.jobs.kernel.state import EPOCH_MAX, INDEX_MAX
 from quorker_core.jobs.operators.control import set_queue_paused
-from quorker_core.jobs.records.lifecycle import AWAITING, SCHEDULED
+from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.restore_keys import LARGE_VALUES_KEY, RESTORE_KEY
 from quorker_core.jobs.schedules.handlers import pause_recurring
 from quorker_core.jobs.store import JobStore
@@ -128,8 +128,7 @@ def pause_all(store: JobStore) -> None:
     reason = "restored with --paused"
     names = {*store.queues, *(schedule.job.queue for schedule in store.recurring.values())}
     names.update(name for session in store.sessions.values() for name in session.queues)
-    for state in (SCHEDULED, AWAITING):
-        names.update(store.jobs[job_id].spec.queue for _, job_id in store.index.states[state])
+    names.update(job.spec.queue for job in store.jobs.values() if job.state not in ENDED)
     for name in sorted(names):
         if not store.queues.ensure(name).paused:
             set_queue_paused(store, SetQueuePaused(name, paused=True, reason=reason, author=PAUSED_BY))

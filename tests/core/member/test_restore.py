@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from quorker_core.errors import InvalidInput
-from quorker_core.jobs.commands.catalogue import CompleteJob, EnqueueJobs, FetchJobs, OpenSession
+from quorker_core.jobs.commands.catalogue import CompleteJob, EnqueueJobs, FetchJobs, OpenSession, SetJobState
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.restore import (
@@ -20,6 +20,7 @@ from quorker_core.member.restore import (
     first_position,
     is_placeholder,
     mark_of,
+    pause_all,
     placeholder_for,
 )
 from quorker_core.wire.handshake import PeerIdentity
@@ -115,3 +116,12 @@ EMPTY = PeerIdentity(restore_epoch=None)
 )
 def test_only_members_of_one_restore_share_a_log(one, other, may_connect):
     assert (one.can_share_log(other), other.can_share_log(one)) == (may_connect, may_connect)
+
+
+def test_pause_covers_the_queue_of_an_unfinished_job_in_any_state():
+    lone = LoneStore()
+    (job_id,) = lone.enqueue(NewJob("task", queue="mail", delay_ms=1000))
+    lone.do(SetJobState(job_id, "Archived", "", ()))
+    assert "mail" not in lone.store.queues
+    pause_all(lone.store)
+    assert lone.store.queues["mail"].paused

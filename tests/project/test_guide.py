@@ -17,7 +17,9 @@ PAGES = {
     *(f"recipes/{path.name}" for path in DOCS.glob("recipes/*.md")),
 }  # fmt: skip
 RUN_ELSEWHERE = {
+    "simulation-tutorial.md",
     "state-machines.md",
+    "your-own-simulation.md",
     "celery.md", "cli.md", "django.md", "dramatiq.md", "tutorial.md", "frameworks.md", "simulation.md",
 }  # fmt: skip
 

@@ -11,8 +11,8 @@ import msgpack
 
 from quorker.core.jobs.commands.new_job import grant_to_wire
 from quorker.core.jobs.store import JobStore
-from quorker.core.jobs.tables.limits import Limits
 
+Limits = type(JobStore().limits)  # Its module differs between versions.
 LATER_MS = (0, 10_000, 40 * 24 * 3600 * 1000)
 
 

@@ -19,7 +19,9 @@ def test_jobs_of_0_3_continue(tmp_path, python_of_0_3):
     (tmp_path / "retries.fixed").touch()
     with app.node(tmp_path / "data"):
         jobs = {name: app.job(job_id) for name, job_id in ids.items()}
-        assert [check_job(app, job) for job in run_sync(app, "", read_unfinished(app))] == [JobCheck("")] * 9
+        assert [check_job(app, job) for job in run_sync(app, "", read_unfinished(app))] == [
+            JobCheck("", [], [])
+        ] * 9
         assert jobs["cancelled"].cancel()
         for job in jobs.values():
             job.signal("go")

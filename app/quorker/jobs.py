@@ -331,6 +331,10 @@ class JobHandle(Generic[R_co]):
         return make_jobs((call_of(call, self.host).following(self.id, on),), self.host.filters_for)
 
 
+AnyHandle: TypeAlias = JobHandle[Any]
+"""The handle of a job whose task, and so the type of its result, is not known here."""
+
+
 # ---------------------------------------- requests to the store
 
 

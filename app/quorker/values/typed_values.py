@@ -16,6 +16,7 @@ from types import NoneType
 from typing import Any, Final, NamedTuple, TypeAlias, get_type_hints
 
 from quorker.errors import BadPayload, ResultNotStored
+from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.conversion import rivals, to_data, to_type, warn_once
 from quorker.values.failure import qualified_name
 from quorker.values.hints import UNIONS, is_object, leaves, positional, split, type_name, with_tuples
@@ -24,8 +25,7 @@ from quorker.values.marks import Marked
 from quorker.values.payload import PAYLOAD_BYTES_MAX, PRIMITIVE_TYPES, encode_result, measure_depth
 from quorker_core.errors import ConfigurationError, QuorkerError
 
-Function: TypeAlias = Callable[..., Any]
-Arguments: TypeAlias = tuple[Sequence[Any], Mapping[str, Any]]
+Arguments: TypeAlias = tuple[Args, Kwargs]
 _UNITS: Final[dict[type[Any], str]] = {
     str: "characters",
     bytes: "bytes",
@@ -54,27 +54,27 @@ class _Types(NamedTuple):
 _NO_OBJECTS: Final = _Types((), None, {}, None, None)
 
 
-def takes_objects(function: Function) -> bool:
+def takes_objects(function: UserFunction) -> bool:
     """Return whether an annotation names more than primitive data."""
     types = _types_of(function)
     return any(not isinstance(each, (_Tuples, NoneType)) for each in types.names.values())
 
 
 def primitive_arguments(
-    function: Function, args: Sequence[Any], kwargs: Mapping[str, Any], bytes_max: int = 0
+    function: UserFunction, args: Sequence[Any], kwargs: Mapping[str, Any], bytes_max: int = 0
 ) -> Arguments:
     """Return the arguments with objects as primitive data. Raises `BadPayload`."""
     return _converted(_types_of(function), args, kwargs, partial(_to_primitive, bytes_max=bytes_max))
 
 
-def typed_arguments(function: Function, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Arguments:
+def typed_arguments(function: UserFunction, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Arguments:
     """Return the arguments converted to the annotated types of the function. Raises
     `BadPayload`."""
     types = _types_of(function)
     return (args, kwargs) if types is _NO_OBJECTS else _converted(types, args, kwargs, _to_type)
 
 
-def packed_result(function: Function, value: Any, bytes_max: int, of: str = "job") -> bytes:
+def packed_result(function: UserFunction, value: Any, bytes_max: int, of: str = "job") -> bytes:
     """Return the bytes of the result of a job or step. Raises `ResultNotStored`, which nothing
     retries, because the work is done."""
     try:
@@ -95,7 +95,7 @@ def _kind_and_size(value: Any) -> str:
 
 
 @lru_cache(_FUNCTIONS_MAX)
-def require_storable_result(function: Function) -> None:
+def require_storable_result(function: UserFunction) -> None:
     """Raise `BadPayload` if the function is annotated to return what can never be stored."""
     try:
         wanted = get_type_hints(function).get("return")
@@ -134,7 +134,7 @@ def _may_be_stored(kind: type[Any]) -> bool:
     )
 
 
-def primitive_result(function: Function, value: Any, bytes_max: int = 0) -> Any:
+def primitive_result(function: UserFunction, value: Any, bytes_max: int = 0) -> Any:
     """Return the result as primitive data, if the annotation names an object. Raises
     `ConfigurationError` for a coroutine."""
     require_no_coroutine(value)
@@ -142,7 +142,7 @@ def primitive_result(function: Function, value: Any, bytes_max: int = 0) -> Any:
     return value if wanted is None else _to_primitive(value, wanted, "result", bytes_max)
 
 
-def typed_result(function: Function, value: Any) -> Any:
+def typed_result(function: UserFunction, value: Any) -> Any:
     """Return the result converted to the annotated type of the function. Raises `BadPayload`."""
     wanted = _types_of(function).result
     return value if wanted is None else _to_type(value, wanted, "result")
@@ -201,7 +201,7 @@ def _converted(
 
 
 @lru_cache(_FUNCTIONS_MAX)
-def _types_of(function: Function) -> _Types:
+def _types_of(function: UserFunction) -> _Types:
     """Return the types to convert, or `_NO_OBJECTS` itself if there are none. Annotations that
     cannot be resolved are ignored."""
     try:

@@ -1,0 +1,15 @@
+"""Names the types that only the user's code knows. Other code writes a real type, or `object`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, TypeAlias
+
+UserFunction: TypeAlias = Callable[..., Any]
+"""A function of the user, such as a task, a step or a hook. It may be an `async def`."""
+Args: TypeAlias = Sequence[Any]
+"""The positional arguments of a call of such a function."""
+Kwargs: TypeAlias = Mapping[str, Any]
+"""The keyword arguments of a call of such a function."""
+Annotation: TypeAlias = Any
+"""A class or another type annotation in the user's code, such as `Order` or `list[int] | None`."""

@@ -132,7 +132,8 @@ class Deployment:
 
     def kill(self, *names: str) -> None:
         for name in names:
-            self.processes[name].kill()
+            if name in self.processes:
+                self.processes[name].kill()
 
     def retire(self, name: str) -> None:
         """Turn the computer of a member off, so that no fault starts it again."""

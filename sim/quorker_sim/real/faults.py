@@ -45,6 +45,8 @@ class Strike:
         site, fault = self._site, self._fault
         await trio.sleep_until(fault.at_ns / SECOND)
         name = self._target()
+        if name not in self._deployment.processes:  # a member can be added before it starts
+            return
         self._process = self._deployment.processes[name]
         node = 0 if fault.kind in OF_NO_MEMBER else int(name[1:])
         text = f"{fault.kind} on {name}" if node or fault.kind in OF_CLIENTS else str(fault.kind)

@@ -20,6 +20,7 @@ import trio
 from quorker_core.errors import NotApplied
 from quorker_core.jobs.commands.catalogue import STRICT_ORDER, Command, SlotAllocation
 from quorker_core.jobs.commands.outcome import Notice, Reply
+from quorker_core.jobs.queries.rows import MemberReportRow
 from quorker_core.member.changes import Action, MemberChange
 from quorker_core.member.clocks import clock_differences
 from quorker_core.member.divergence import Contradicted
@@ -280,20 +281,17 @@ class Node:
             self._has_failed_check = True
             return []
 
-    def _history(self) -> dict[str, Any]:
-        """Return the answer to the history query. `round_trip_ms` has (node, ms) for each connected
-        member, and `workers` has (session, version, MiB) for this process and the connected ones.
-        """
+    def _history(self) -> MemberReportRow:
         trips = [(peer, self.links.rtt_ms(peer)) for peer in self.driver.connected]
-        return {
+        return MemberReportRow(
             **self.driver.history.read(self.driver.writer.fsync_seconds),
-            "round_trip_ms": [trip for trip in trips if trip[1] is not None],
-            "session": self.session_id,
-            "workers": [
+            round_trip_ms=[(peer, ms) for peer, ms in trips if ms is not None],
+            session=self.session_id,
+            workers=[
                 (self.session_id, VERSION, 0.0 if this_machine().devices else resident_mib(os.getpid())),
                 *self._workers.read(self.replica.store.sessions),
             ],
-        }
+        )
 
     def on_snapshot_saved(self, meta: SnapshotMeta, size: int, took_ms: int) -> None:
         self.driver.history.add("snapshot", index=meta.index, size=size, lasted_ms=took_ms)

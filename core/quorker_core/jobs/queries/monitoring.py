@@ -22,11 +22,13 @@ from quorker_core.jobs.queries.form import AnyQueue, Count, Start, page_end, que
 from quorker_core.jobs.queries.jobs import enqueued_jobs, scheduled_count, wall_time_at
 from quorker_core.jobs.queries.rows import (
     AnnouncementRow,
+    ClockRow,
     LimitRow,
     LockRow,
     PauseRow,
     QueueRow,
     SessionRow,
+    StoreSizesRow,
     TicketRow,
 )
 from quorker_core.jobs.records.jobs import could_start_wt
@@ -277,9 +279,9 @@ def _limit_fields(tables: Tables, of: Limiter) -> LimitRow:
     )
 
 
-def clock(tables: Tables) -> dict[str, int]:
+def clock(tables: Tables) -> ClockRow:
     """Return log time and wall time of the last applied entry, in ms, and the restore epoch."""
-    return {"lt": tables.lt, "wt": tables.wt, "epoch": tables.epoch}
+    return ClockRow(lt=tables.lt, wt=tables.wt, epoch=tables.epoch)
 
 
 def store_limits(tables: Tables) -> dict[str, int]:
@@ -290,9 +292,9 @@ def store_limits(tables: Tables) -> dict[str, int]:
     return known | ({LEAST_RETENTION: least_ms} if least_ms else {})
 
 
-def health(tables: Tables) -> dict[str, int]:
+def health(tables: Tables) -> StoreSizesRow:
     """Return the sizes of the tables with their limits, and the store's position in the log."""
-    return {
+    sizes = {
         "applied_index": tables.applied_index,
         **clock(tables),
         **_size(tables, "jobs"),
@@ -308,6 +310,7 @@ def health(tables: Tables) -> dict[str, int]:
         "failed_evicted": tables.collections.counters.value(FAILED_EVICTED),
         "failed_evicted_recently": tables.collections.counters.value(FAILED_EVICTED_RECENTLY),
     }
+    return StoreSizesRow.of(sizes)
 
 
 def _size(tables: Tables, name: str) -> dict[str, int]:

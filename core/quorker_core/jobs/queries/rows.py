@@ -310,6 +310,14 @@ class StepPage(ReplyRow):
     committed: bool
 
 
+class SignalRow(ReplyRow):
+    """A signal that its job has not received yet."""
+
+    name: str
+    value: bytes
+    sent_wt: int
+
+
 # Batches and recurring jobs ---------------------------------------------------------------------
 
 
@@ -592,6 +600,41 @@ class ActivityPage(ReplyRow):
     reached_wt: int
 
 
+# The store --------------------------------------------------------------------------------------
+
+
+class ClockRow(ReplyRow):
+    """The log time and the wall time of the last applied entry, and the restore epoch."""
+
+    lt: int
+    wt: int
+    epoch: int
+
+
+class StoreSizesRow(ClockRow):
+    """The sizes of the store's tables with their limits, and the store's position in the log."""
+
+    applied_index: int
+    jobs: int
+    jobs_max: int
+    state_bytes: int
+    state_bytes_max: int
+    sessions: int
+    sessions_max: int
+    queues: int
+    queues_max: int
+    locks: int
+    locks_max: int
+    leases: int
+    unique_keys: int
+    recurring: int
+    recurring_max: int
+    batches: int
+    batches_max: int
+    failed_evicted: int
+    failed_evicted_recently: int
+
+
 # Queries that a member answers instead of its store ---------------------------------------------
 
 
@@ -633,3 +676,16 @@ class LogEntryRow(ReplyRow):
     at_wt: int
     commands: Sequence[str]
     size: int
+
+
+class MemberReportRow(ReplyRow):
+    """Holds what only a member itself knows. `fsync_ms` has the 99th percentile of each minute,
+    `round_trip_ms` has (member, ms) for each connected member, and `workers` has (session, version,
+    MiB) for the member's own process and the connected ones."""
+
+    events: Sequence[Fields] = ()
+    fsync_ms: Sequence[float | None] = ()
+    fsync_hour_ms: float | None = None
+    round_trip_ms: Sequence[tuple[int, int]] = ()
+    session: int = 0
+    workers: Sequence[tuple[int, str, float]] = ()

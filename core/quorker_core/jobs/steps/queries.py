@@ -7,7 +7,7 @@ from itertools import islice
 from typing import Final, TypeVar
 
 from quorker_core.jobs.queries.form import PAGE_ROWS_MAX, AnyJobId, Count, Start, page_end, query
-from quorker_core.jobs.queries.rows import CountedPage, StepPage
+from quorker_core.jobs.queries.rows import CountedPage, SignalRow, StepPage
 from quorker_core.jobs.steps.commands import StepRecord
 from quorker_core.jobs.steps.table import Signal
 from quorker_core.jobs.tables import Tables
@@ -56,7 +56,8 @@ def job_signals(
     if job_id not in tables.jobs:
         return None
     mailbox = tables.steps.of(job_id).mailbox
-    return CountedPage(rows=[each._asdict() for each in _page(mailbox, start, count)], total=len(mailbox))
+    rows = [SignalRow.of(each._asdict()) for each in _page(mailbox, start, count)]
+    return CountedPage(rows=rows, total=len(mailbox))
 
 
 QUERIES: Final = {each.__name__: query(each) for each in (job_steps, job_signals)}

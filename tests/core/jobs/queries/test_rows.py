@@ -47,7 +47,8 @@ def stores():
     lone.do(c.SetRule("tenant", "acme", weight=2))
     lone.worker()
     rules = c.StartRules("line", tenant="acme", ordered="hold")
-    first, _ = lone.enqueue(*[c.NewJob("task", start=rules)] * 2)
+    first, second = lone.enqueue(*[c.NewJob("task", start=rules)] * 2)
+    lone.do(c.SignalJob(second, "paid"))
     lone.do(c.WriteJournal(first, lone.job(first).token, (1, 2, "half"), ("line",)))
     lone.do(c.FailJob(first, lone.job(first).token, "Error", "why", "", final=True))
     lone.do(c.EnqueueBatch("batch", (c.NewJob("task"),), (c.NewJob("callback"),)))
@@ -88,7 +89,7 @@ def test_replies_match_their_declarations():
         for name, arguments in {name + str(each): (name, each) for name, each in questions(store)}.values():
             assert fits(store.query(name, arguments), get_type_hints(QUERIES[name].answer)["return"], seen)
     declared = {each for each in vars(rows).values() if isinstance(each, type) and issubclass(each, ReplyRow)}
-    of_members = {rows.HistoryStatusRow, rows.RetentionRow, rows.LogEntryRow}
+    of_members = {rows.HistoryStatusRow, rows.RetentionRow, rows.LogEntryRow, rows.MemberReportRow}
     assert declared - seen - of_members == {ReplyRow, rows.CallRow}
 
 

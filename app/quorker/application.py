@@ -23,7 +23,7 @@ from typing import (
 
 from quorker.batches import Batch, BatchHandle, Callbacks
 from quorker.client.app_connections import AppConnections
-from quorker.client.bulk_enqueue import enqueue_calls
+from quorker.client.enqueueing import enqueue_calls
 from quorker.client.lock_requests import LockRequest
 from quorker.client.operations import Operation, run_async, run_sync
 from quorker.connection_context import (
@@ -57,7 +57,7 @@ from quorker.recurring import Declaration, TimingOptions, declaration, read_timi
 from quorker.results import JobError, ids_of, read_results
 from quorker.rules import Limits, Tenants
 from quorker.runtime.app_origin import note_registration
-from quorker.runtime.django_support import registered_django_task
+from quorker.runtime.frameworks import registered_django_task
 from quorker.runtime.hints import refuse_attribute
 from quorker.runtime.importing import (
     FACTORY_REMEDY,
@@ -646,7 +646,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         import_the_rest()
         from pathlib import Path
 
-        from quorker.runtime.home import expand_home
+        from quorker.runtime.environment import expand_home
         from quorker_transport.member.config import NodeConfig
 
         config = NodeConfig(

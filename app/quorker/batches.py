@@ -12,19 +12,11 @@ from typing import Any, Final, Self, TypeAlias, TypeVar, cast
 
 from quorker.body_scope import current_body
 from quorker.client.audit import audited_by_app
-from quorker.client.bulk_enqueue import fits_one_command
-from quorker.client.gateway import QueryRequest, Submit, refuse_blocking
+from quorker.client.enqueueing import fits_one_command, through_filters
+from quorker.client.gateway import QueryRequest, SubmitOne, refuse_blocking
 from quorker.client.large_batches import GATE_TASK, EnqueuedIds, submit_batch, submit_large_batch
 from quorker.client.large_values import store_arguments
-from quorker.client.operations import (
-    Host,
-    Operation,
-    read_anywhere,
-    run_async,
-    run_operation_sync,
-    run_sync,
-    through_filters,
-)
+from quorker.client.operations import Host, Operation, read_anywhere, run_async, run_operation_sync, run_sync
 from quorker.errors import BatchNotFound, BatchPending, JobNotFound, JobPending
 from quorker.filters import FilterChain
 from quorker.jobs import WAIT_SECONDS, Callback, JobHandle, ReadResult, call_of, jobs_of, wait_finished
@@ -441,7 +433,7 @@ def cancel_batch(batch_id: str) -> Operation[int]:
     deleted, after = 0, 0
     while after is not None:
         try:
-            count, after = yield Submit(CancelBatch(batch_id, after))
+            count, after = yield SubmitOne(CancelBatch(batch_id, after))
         except Rejected as refused:
             raise BatchNotFound(refused.detail) from None
         deleted += count

@@ -21,7 +21,7 @@ from quorker.admin.declared_schedules import declaring
 from quorker.client.gateway import (
     LoopGateway,
     OpensClients,
-    StatusRequest,
+    ReadStatus,
     async_library,
     inherited_gateways,
     refuse_blocking,
@@ -107,11 +107,11 @@ class OpenConnection:
     def status(self) -> Status:
         """Return the state of this member, or of the member that this client talks to."""
         refuse_blocking("await node.astatus()")
-        return cast("Status", self._gateway.request_blocking(StatusRequest()))
+        return cast("Status", self._gateway.request_blocking(ReadStatus()))
 
     async def astatus(self) -> Status:
         """Like `status`, for async code."""
-        return cast("Status", await self._gateway.request(StatusRequest()))
+        return cast("Status", await self._gateway.request(ReadStatus()))
 
 
 @dataclass(frozen=True, slots=True)
@@ -314,7 +314,7 @@ async def attach(
         app.add_gateway(gateway)
         try:
             if settings.slots and not node_id:  # a member knows itself
-                from quorker.worker.self_report import report_worker
+                from quorker.worker.worker import report_worker
 
                 nursery.start_soon(report_worker, connection)
             async with _worker(gateway, app, settings) as worker:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from operator import attrgetter
 from typing import Any, Final
 
-from quorker.client.unique_jobs import warn_about_missing_key
+from quorker.client.enqueueing import warn_about_missing_key
 from quorker.context import current_job, in_job
 from quorker.errors import BadPayload
 from quorker.limits import KeyMaker, StartPlan, debounced, start_plan, with_tenant

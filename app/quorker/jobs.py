@@ -25,20 +25,18 @@ from typing import (
 from quorker.body_scope import DefaultTimeout, current_body
 from quorker.client.audit import audited_by_app
 from quorker.client.blockers import read_blockers
-from quorker.client.bulk_enqueue import require_whole_chain
-from quorker.client.gateway import Gateway, QueryRequest, Submit, WaitFinished, refuse_blocking
+from quorker.client.enqueueing import make_jobs, require_whole_chain
+from quorker.client.gateway import Gateway, QueryRequest, SubmitEach, SubmitOne, WaitFinished, refuse_blocking
 from quorker.client.large_values import load, load_patiently
 from quorker.client.operations import (
     Host,
     Operation,
-    make_jobs,
     read_anywhere,
     run_async,
     run_operation,
     run_operation_sync,
     run_sync,
 )
-from quorker.client.restoring import restore_job
 from quorker.client.step_records import (
     StepInfo,
     checked_place,
@@ -74,6 +72,7 @@ from quorker_core.jobs.commands.catalogue import (
     NewJob,
     RequeueJob,
     RescheduleJob,
+    RestoreJob,
     SignalJob,
 )
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
@@ -366,7 +365,7 @@ def _journal(job_id: str, after: int = 0) -> Operation[JobLogRow]:
 def change_job(command: Change) -> Operation[bool]:
     """Return whether the job changed, False in an unexpected state. Raises `JobNotFound`."""
     try:
-        return bool((yield Submit(command)))
+        return bool((yield SubmitOne(command)))
     except Rejected as refused:
         if refused.reason == "wrong_state":
             return False
@@ -384,6 +383,38 @@ def cancel_job(job_id: str, expected: tuple[str, ...] = ()) -> Operation[bool]:
             raise
     states = tuple(state for state in UNFINISHED if not expected or state in expected)
     return bool(states) and (yield from change_job(DeleteJob(job_id, states)))
+
+
+def restore_job(job_id: str) -> Operation[list[str]]:
+    """Restore a deleted job and its continuations. Returns their ids, or [] if the job is not
+    deleted. Raises `JobNotFound` or `Rejected`."""
+    try:
+        _, continuations = yield SubmitOne(RestoreJob(job_id))
+    except Rejected as refused:
+        if refused.reason == "wrong_state":
+            return []
+        if refused.reason == "not_found":
+            raise JobNotFound(refused.detail) from None
+        raise
+    return [job_id, *(yield from restore_jobs(continuations))]
+
+
+def restore_jobs(job_ids: Iterable[str]) -> Operation[list[str]]:
+    """Restore the jobs that can be restored, with their continuations, and return their ids.
+
+    The store refuses a job while its parent is deleted, so refused jobs are tried again as long as
+    a round restores any job.
+    """
+    pending, restored = set(job_ids), list[str]()
+    while pending:
+        ids = sorted(pending)
+        replies = yield SubmitEach(tuple(map(RestoreJob, ids)))
+        done = {job_id: reply for job_id, reply in zip(ids, replies, strict=True) if reply}
+        if not done:
+            break
+        restored += done
+        pending = pending.union(*(continuations for _, continuations in done.values())) - done.keys()
+    return restored
 
 
 def job_steps(job_id: str) -> Operation[list[StepInfo]]:

@@ -5,14 +5,15 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from copy import copy
 from dataclasses import dataclass
 from string import Formatter
 from typing import Any, Final, Literal, TypeAlias
 
 from quorker.values.checks import SPELLINGS_MS, UNIT_PATTERN, Duration, checked_option, milliseconds
-from quorker.values.hints import positional
-from quorker.values.key_order import in_fixed_order
+from quorker.values.hints import fields_of, is_record, positional, with_fields
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
@@ -379,3 +380,51 @@ def template_of(text: str, signature: inspect.Signature) -> str | None:
 def literal_key(text: str) -> str:
     """Return the format string whose result is this text, for a key that is data."""
     return text.replace("{", "{{").replace("}", "}}")
+
+
+# ---------------------------------------- dicts and sets in keys
+#
+# Equal arguments must give the same key, so their dicts and sets are sorted. The sorted values
+# print as Python prints them. So a key that earlier releases made of a dict that was already
+# sorted, or of any other value, stays the same.
+
+_SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
+_SEQUENCES: Final[tuple[Any, ...]] = (list, tuple)
+_UNORDERED_DICTS: Final[tuple[Any, ...]] = (dict, defaultdict, Counter)  # The order of an OrderedDict counts.
+
+
+class _SortedSet(frozenset[Any]):
+    __slots__ = ()
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(sorted(super().__iter__(), key=_rank))
+
+    def __repr__(self) -> str:
+        return "{" + ", ".join(map(repr, self)) + "}" if self else "set()"
+
+
+def in_fixed_order(value: Any) -> Any:
+    """Return an equal value in which all dicts and sets are sorted. The original is unchanged."""
+    kind: Any = value.__class__
+    if kind in _SCALARS:
+        return value
+    if kind in _SEQUENCES:
+        return kind(map(in_fixed_order, value))
+    if kind in (set, frozenset):
+        return _SortedSet(map(in_fixed_order, value))
+    if kind in _UNORDERED_DICTS:
+        ordered = copy(value)
+        ordered.clear()
+        ordered.update({key: in_fixed_order(value[key]) for key in sorted(value, key=_rank)})
+        return ordered
+    if not is_record(kind):
+        return value
+    given = {each.name: getattr(value, each.name, None) for each in fields_of(kind)}
+    changed = {name: new for name, old in given.items() if (new := in_fixed_order(old)) is not old}
+    return with_fields(copy(value), changed) if changed else value
+
+
+def _rank(value: Any) -> tuple[int, Any]:
+    if isinstance(value, (int, float)):
+        return 0, value
+    return (1, value) if isinstance(value, str) else (2, repr(value))

@@ -9,7 +9,7 @@ from quorker.client.gateway import (
     Gateway,
     HoldLock,
     LoopGateway,
-    Submit,
+    SubmitOne,
     TakeLock,
     async_library,
     refuse_blocking,
@@ -150,7 +150,7 @@ class Lock:
             lock.see_lost()  # the store may accept a release that is slightly late
             watch.end()
             try:
-                yield Submit(ReleaseLock(name, held.token))
+                yield SubmitOne(ReleaseLock(name, held.token))
             except Rejected as refused:
                 return refused.detail
             return ""

@@ -17,7 +17,7 @@ from quorker.admin.rows import worker_info
 from quorker.admin.search import JobSearch, condition, search_page
 from quorker.admin.search_language import search_of, terms_of, value_of
 from quorker.batches import BatchInfo, batch_info
-from quorker.client.gateway import StatusRequest
+from quorker.client.gateway import ReadStatus
 from quorker.client.operations import Operation, run_async, run_sync
 from quorker.options import known_options
 from quorker.records import (
@@ -386,7 +386,7 @@ def _workers() -> Operation[list[WorkerInfo]]:
 
 
 def _staleness() -> Operation[str]:
-    return reads.staleness((yield StatusRequest()))
+    return reads.staleness((yield ReadStatus()))
 
 
 def _limit(limit: int) -> int:

@@ -48,7 +48,7 @@ class TimingOptions(TypedDict, total=False):
     """How late a slot may be and still get its job with `misfire="skip"`. Default: a minute."""
 
 
-class Timing(NamedTuple):
+class RecurringTiming(NamedTuple):
     """The fields of `SetDatedRecurring` that say when it fires."""
 
     cron: str
@@ -75,7 +75,7 @@ def read_timing(
     grace: Duration | None = None,
     start_date: date | None = None,
     end_date: date | None = None,
-) -> Timing:
+) -> RecurringTiming:
     """Check and convert the timing options. Raises `InvalidInput` with the wrong field and a
     remedy."""
     if misfire not in MISFIRES:
@@ -88,13 +88,15 @@ def read_timing(
             'give either a cron expression ("0 3 * * *") or every= (a duration, such as "10m")'
         )
     if every is None:
-        return _with_dates(Timing(*_checked_cron(cron, tz), 0, misfire, grace_ms), start_date, end_date)
+        return _with_dates(
+            RecurringTiming(*_checked_cron(cron, tz), 0, misfire, grace_ms), start_date, end_date
+        )
     if tz is not None:
         raise InvalidInput(f"tz={tz!r} belongs to a cron expression: every= counts elapsed time, in no zone")
     every_ms = milliseconds(every, "every")
     if every_ms < EVERY_MIN_MS:
         raise InvalidInput(f"every={every!r}: give at least {EVERY_MIN_MS / 1000} seconds")
-    return _with_dates(Timing("", "UTC", every_ms, misfire, grace_ms), start_date, end_date)
+    return _with_dates(RecurringTiming("", "UTC", every_ms, misfire, grace_ms), start_date, end_date)
 
 
 def _checked_cron(cron: Any, tz: Any) -> tuple[str, str]:
@@ -107,7 +109,7 @@ def _checked_cron(cron: Any, tz: Any) -> tuple[str, str]:
     return cron, zone
 
 
-def _with_dates(timing: Timing, start: date | None, end: date | None) -> Timing:
+def _with_dates(timing: RecurringTiming, start: date | None, end: date | None) -> RecurringTiming:
     """Return the timing with its start and end dates. An end in the past is allowed, because code
     stays deployed after that date."""
     zone = cron_rules.zone_of(timing.zone)
@@ -137,7 +139,7 @@ def _date_ms(option: str, value: Any, time_of_day: time, zone: tzinfo) -> int:
     return instant_ms(moment, option) or 1  # 0 means that there is no limit
 
 
-def definition(recurring_id: str, job: NewJob, timing: Timing) -> SetRecurring:
+def definition(recurring_id: str, job: NewJob, timing: RecurringTiming) -> SetRecurring:
     """Return the command that stores a recurring job. Raises `InvalidInput` for what the store
     would refuse."""
     if job.at_wt is not None or job.delay_ms or job.parent_id or (job.start and job.start.debounce):
@@ -161,7 +163,7 @@ def definition(recurring_id: str, job: NewJob, timing: Timing) -> SetRecurring:
 
 
 def declaration(
-    recurring_id: str, job: NewJob, timing: Timing, app: str, function: Callable[..., Any]
+    recurring_id: str, job: NewJob, timing: RecurringTiming, app: str, function: Callable[..., Any]
 ) -> Declaration:
     """Return a recurring job that the code of this app declares; a header names the app. Raises
     `InvalidInput`."""

@@ -11,14 +11,8 @@ from datetime import datetime
 from typing import Any, Final, TypeAlias, Unpack
 
 from quorker.client.audit import audited_by_app
-from quorker.client.gateway import QueryRequest, Submit
-from quorker.client.operations import (
-    PAGE_ROWS,
-    Operation,
-    read_anywhere,
-    run_async,
-    run_sync,
-)
+from quorker.client.gateway import QueryRequest, SubmitOne
+from quorker.client.operations import PAGE_ROWS, Operation, read_anywhere, run_async, run_sync
 from quorker.errors import RecurringNotFound
 from quorker.jobs import Callback, JobHandle, call_of
 from quorker.options import known_options
@@ -224,13 +218,13 @@ def _audited(verb: str, recurring_id: str, change: Operation[Any]) -> Operation[
 
 
 def _submit(command: RemoveRecurring) -> Operation[Any]:
-    return (yield Submit(command))
+    return (yield SubmitOne(command))
 
 
 def store_recurring(command: SetRecurring) -> Operation[bool]:
     """Store a definition, and return whether it changed. Raises `Rejected`."""
     try:
-        return bool((yield Submit(command)))
+        return bool((yield SubmitOne(command)))
     except Rejected as refused:
         if refused.reason != "bad_command" or not isinstance(command, SetDatedRecurring):
             raise
@@ -248,14 +242,14 @@ def change_recurring(command: Change, declared: Mapping[str, Declaration]) -> Op
     first.
     """
     try:
-        return (yield Submit(command))
+        return (yield SubmitOne(command))
     except Rejected as refused:
         if refused.reason != "not_found":
             raise
     if command.recurring_id not in declared:
         raise not_found(command.recurring_id)
     yield from store_recurring(declared[command.recurring_id].command)
-    return (yield Submit(command))
+    return (yield SubmitOne(command))
 
 
 def read_recurring(recurring_id: str, declared: Mapping[str, Declaration]) -> Operation[RecurringRow]:

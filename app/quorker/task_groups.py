@@ -16,7 +16,7 @@ from quorker.client.gateway import Gateway
 from quorker.errors import NotConnected
 from quorker.filters import FilterChain
 from quorker.options import known_options
-from quorker.runtime.django_support import is_django_task
+from quorker.runtime.frameworks import is_django_task
 from quorker.runtime.loop_choice import Loop
 from quorker.steps import DeclaresSteps
 from quorker.task_options import JobOptions, RecurringOptions, TaskOptions

@@ -21,9 +21,10 @@ from typing import (
     overload,
 )
 
+from quorker.client.enqueueing import make_jobs
 from quorker.client.gateway import Gateway
 from quorker.client.large_values import with_large_arguments
-from quorker.client.operations import Host, Operation, make_jobs, run_operation, run_sync
+from quorker.client.operations import Host, Operation, run_operation, run_sync
 from quorker.filters import Filter, RetryDelays
 from quorker.hooks import RunOnAsyncio, with_job_hooks
 from quorker.job_maker import JobMaker

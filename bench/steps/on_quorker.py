@@ -6,7 +6,7 @@ import sys
 import workload
 
 from quorker import App, current_job
-from quorker.client.gateway import Submit
+from quorker.client.gateway import SubmitOne
 from quorker_core.jobs.commands.job_log import WriteJournal
 
 app = App("bench", runs_in="asyncio")
@@ -27,7 +27,9 @@ async def writes() -> int:
     """Wait for one fenced write instead of each step. A step cannot cost less than that."""
     for _ in range(workload.STEPS):
         workload.step()
-        await app.gateway().request(Submit(WriteJournal(current_job.id, current_job.fence, lines=("done",))))
+        await app.gateway().request(
+            SubmitOne(WriteJournal(current_job.id, current_job.fence, lines=("done",)))
+        )
     return workload.STEPS
 
 

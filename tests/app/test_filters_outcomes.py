@@ -22,7 +22,7 @@ from quorker import (
     Succeed,
     current_job,
 )
-from quorker.client.gateway import Submit
+from quorker.client.gateway import SubmitOne
 from quorker.testing import AppUnderTest, TestingStopped
 from quorker_core.jobs.commands.catalogue import RequeueJob, SetLimits
 
@@ -77,7 +77,7 @@ def test_job_deleted_by_a_filter_has_the_usual_retention(
 ) -> None:
     """The retention of the job, or else of the store: `quorker store set --keep-deleted 7s`."""
     deleted_ttl_ms = 6  # its place among the limits
-    app.gateway().request_blocking(Submit(SetLimits((*[None] * deleted_ttl_ms, 7_000))))
+    app.gateway().request_blocking(SubmitOne(SetLimits((*[None] * deleted_ttl_ms, 7_000))))
 
     @app.task(filters=[Decide(lambda election: election.delete("unwanted"))], retention=retention)
     def work() -> None: ...
@@ -142,7 +142,7 @@ def test_outdated_election_is_refused(app: App, quorker: AppUnderTest) -> None:
     class Watch(Filter):
         async def performed(self, attempt: Performed) -> None:
             # `arequeue` would still write its audit entry when the limit stops the drain.
-            await app.gateway().request(Submit(RequeueJob(attempt.job.id)))
+            await app.gateway().request(SubmitOne(RequeueJob(attempt.job.id)))
 
         def electing(self, election: Election) -> None:
             election.delete("too late")

@@ -33,10 +33,10 @@ from quorker.admin.search import JobSearch, search_page, time_limit
 from quorker.admin.search_language import Moment, search_of
 from quorker.admin.text import count_text
 from quorker.client import audit
-from quorker.client.gateway import Submit, SubmitEach
+from quorker.client.gateway import SubmitEach, SubmitOne
 from quorker.client.operations import PAGE_ROWS, Operation
-from quorker.client.restoring import restore_jobs
 from quorker.errors import JobNotFound
+from quorker.jobs import restore_jobs
 from quorker.values.checks import Duration, checked_states, milliseconds
 from quorker_core.errors import InvalidInput, OperationError, QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import NOT_RECALLED, DeleteJob, DeleteJobs
@@ -386,7 +386,7 @@ def _delete_page(expected: Mapping[str, States]) -> Operation[int]:
     for states in sorted(set(expected.values())):
         ids = tuple([job_id for job_id in expected if expected[job_id] == states])
         try:
-            deleted += yield Submit(DeleteJobs(ids, states))
+            deleted += yield SubmitOne(DeleteJobs(ids, states))
         except Rejected as refused:
             if refused.reason == NOT_RECALLED:
                 raise

@@ -16,10 +16,10 @@ from quorker.admin import kinds, reads
 from quorker.admin.kinds import Kind
 from quorker.admin.text import count_text
 from quorker.client.audit import audited
-from quorker.client.gateway import Submit
+from quorker.client.gateway import SubmitOne
 from quorker.client.operations import Operation
-from quorker.client.restoring import restore_job
 from quorker.errors import JobNotFound
+from quorker.jobs import restore_job
 from quorker.values.checks import checked_option, shortened
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.capacity import LEAST_RETENTION, SETTINGS_KEY
@@ -202,7 +202,7 @@ def page_of(kind: Kind, name: str) -> str:
 
 def _submit(kind: Kind, name: str, command: Command) -> Operation[Value]:
     try:
-        return (yield Submit(command))
+        return (yield SubmitOne(command))
     except Rejected as refused:
         if refused.reason == "not_found":
             raise kind.not_found([name]) from None
@@ -216,7 +216,7 @@ def submit_audited(actor: str, command: Command, what: str, path: str = "") -> O
     """Submit a command, and write `what` to the audit trail."""
 
     def submit() -> Operation[None]:
-        yield Submit(command)
+        yield SubmitOne(command)
 
     return audited(submit(), actor, what, path)
 

@@ -21,7 +21,7 @@ from string import Formatter
 from typing import Final
 
 from quorker.admin.parsing import Json
-from quorker.client.gateway import QueryRequest, Submit
+from quorker.client.gateway import QueryRequest, SubmitOne
 from quorker.client.operations import Operation
 from quorker.limits import ArgumentKey, Debounce, Limit, Ordered, Rate
 from quorker.options import JobSettings
@@ -110,7 +110,7 @@ def publish(tasks: Mapping[str, RegisteredTask]) -> Operation[None]:
     descriptions = [(name, _describe(task)) for name, task in tasks.items()]
     try:
         for start in range(0, len(descriptions), TASKS_AT_A_TIME):
-            yield Submit(SetRangeInHash(KEY, tuple(descriptions[start : start + TASKS_AT_A_TIME])))
+            yield SubmitOne(SetRangeInHash(KEY, tuple(descriptions[start : start + TASKS_AT_A_TIME])))
     except (Rejected, InvalidInput, OutOfSpace) as error:
         logger.warning(
             "jobs that are enqueued by name may not get the current options of their tasks: %s", error

@@ -13,9 +13,9 @@ from quorker.admin import reads
 from quorker.admin.declared_tasks import DeclaredTask, find_task
 from quorker.admin.parsing import Json, suggestion
 from quorker.client import audit
-from quorker.client.gateway import QueryRequest, Submit
+from quorker.client.enqueueing import submit_unique
+from quorker.client.gateway import QueryRequest, SubmitOne
 from quorker.client.operations import Operation
-from quorker.client.unique_jobs import submit_unique
 from quorker.errors import Busy, NotApplied, Unknown
 from quorker.job_maker import JobMaker
 from quorker.limits import TENANT_NAME, Debounce, Ordered, literal_key
@@ -172,7 +172,7 @@ def submit_prepared(actor: str, jobs: Sequence[NewJob], is_idempotent: bool) -> 
     if any(job.unique_key for job in jobs):
         ids, existed = yield from submit_unique(tuple(jobs), None)
     else:
-        ids, existed = (yield Submit(EnqueueJobs(tuple(jobs)))), [False] * len(jobs)
+        ids, existed = (yield SubmitOne(EnqueueJobs(tuple(jobs)))), [False] * len(jobs)
     if new := {
         job_id: job.task for job_id, job, is_old in zip(ids, jobs, existed, strict=True) if not is_old
     }:

@@ -14,7 +14,7 @@ from quorker.admin import reads
 from quorker.admin.changes import page_of
 from quorker.admin.kinds import Kind
 from quorker.client.audit import audited
-from quorker.client.gateway import QueryRequest, Submit
+from quorker.client.gateway import QueryRequest, SubmitOne
 from quorker.client.operations import Operation
 from quorker.limits import TENANT_NAME, read_rate
 from quorker.records import Page
@@ -216,4 +216,4 @@ def _submit(command: SetRule) -> Operation[bool]:
     group, slash, _ = command.name.partition("/")
     if command.paused is False and slash and (yield from own_settings(LIMIT, group)).get("paused"):
         raise Rejected("group_paused", f"all keys of {group!r} are paused: resume the limit {group!r} first")
-    return bool((yield Submit(command)))
+    return bool((yield SubmitOne(command)))

@@ -20,7 +20,7 @@ from cyclopts import ArgumentCollection
 from cyclopts.config import Dict
 
 from quorker.admin.parsing import Json, suggestion
-from quorker.runtime.home import expand_home
+from quorker.runtime.environment import expand_home
 from quorker_core.errors import ConfigurationError
 from quorker_core.text_files import decode_text
 from quorker_transport.network.endpoint import unix_beside

@@ -52,8 +52,7 @@ from quorker.cli.values import (
 )
 from quorker.connection_context import ConnectionContext, OpenConnection
 from quorker.runtime.closed_output import ignore_closed_output
-from quorker.runtime.environment import tls_paths
-from quorker.runtime.home import expand_home
+from quorker.runtime.environment import expand_home, tls_paths
 from quorker.telemetry.task_logging import log_tasks
 from quorker_core.errors import ConfigurationError
 from quorker_transport.member.config import Profile

@@ -13,8 +13,7 @@ from quorker.body_scope import current_body, origin_of_thread, thread_origin
 from quorker.client.gateway import Gateway, LoopGateway, inherited_gateways
 from quorker.errors import NotConnected
 from quorker.runtime.app_origin import AppIdentity, all_apps
-from quorker.runtime.django_support import connect_from_settings, is_django_project
-from quorker.runtime.flask_support import connect_in_app_context
+from quorker.runtime.frameworks import connect_from_settings, connect_in_app_context, is_django_project
 from quorker_transport.forks import call_in_forked_child
 
 

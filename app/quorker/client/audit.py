@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 from quorker.body_scope import current_body
-from quorker.client.gateway import Submit
+from quorker.client.gateway import SubmitOne
 from quorker.client.operations import Operation
 from quorker.values.checks import author_or_default, shortened
 from quorker_core.errors import QuorkerError, Rejected, Unknown
@@ -39,7 +39,7 @@ def write(actor: str, what: str, path: str = "", *, routine: bool = False) -> Op
 
 def _append(text: str, routine: bool) -> Operation[None]:
     try:
-        yield Submit(AppendAudit(text, routine), WRITE_SECONDS)  # a full disk or store accepts it
+        yield SubmitOne(AppendAudit(text, routine), WRITE_SECONDS)  # a full disk or store accepts it
     except Rejected:  # the cluster is below level 5
         from quorker_core.jobs.operators import audit  # The rules of the store are slow to import.
 
@@ -49,7 +49,7 @@ def _append(text: str, routine: bool) -> Operation[None]:
             TrimList(key, 0, audit.AUDIT_ENTRIES_MAX - 1),
             ExpireList(key, audit.AUDIT_KEPT_MS),
         )
-        yield Submit(Transaction((), calls), WRITE_SECONDS)
+        yield SubmitOne(Transaction((), calls), WRITE_SECONDS)
 
 
 def audited(

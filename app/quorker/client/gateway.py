@@ -46,7 +46,7 @@ PAUSE_SECONDS_MAX: Final = 10.0
 
 
 @record
-class Submit:
+class SubmitOne:
     """Requests that a command is applied exactly once. The result is the command's value. `timeout`
     is in seconds, or None for the connection's default."""
 
@@ -88,7 +88,7 @@ class WaitFinished:
 
 
 @record
-class StatusRequest:
+class ReadStatus:
     """Requests the `Status` of the connected member."""
 
 
@@ -117,7 +117,7 @@ class RunThere:
 
 KEEP_SLOT_SECONDS: Final = 1.0
 ENQUEUING: Final = frozenset({EnqueueJobs, EnqueueUnique, EnqueueBatch})
-Request: TypeAlias = Submit | SubmitEach | QueryRequest | WaitFinished | StatusRequest | TakeLock | HoldLock
+Request: TypeAlias = SubmitOne | SubmitEach | QueryRequest | WaitFinished | ReadStatus | TakeLock | HoldLock
 LoopRequest: TypeAlias = Request | RunThere
 
 
@@ -150,7 +150,7 @@ class Gateway(Protocol):
 async def perform(connection: Connection, request: LoopRequest) -> Any:
     """Run a request in the event loop of the connection, and return its result."""
     match request:
-        case Submit(command, timeout):
+        case SubmitOne(command, timeout):
             return await connection.submit(command, timeout=timeout)
         case SubmitEach(commands):
             return await _submit_each(connection, commands)
@@ -163,7 +163,7 @@ async def perform(connection: Connection, request: LoopRequest) -> Any:
                 return await _wait_in_job(connection, request)
             except trio.TooSlowError:
                 raise JobPending(f"job {job_id} did not finish within {timeout:g} s") from None
-        case StatusRequest():
+        case ReadStatus():
             return await connection.status()
         case TakeLock(lock):
             return await take_lock(connection, lock)
@@ -299,7 +299,7 @@ class _Call:
     def __init__(self, request: LoopRequest, on_answer: OnAnswer) -> None:
         self.request = request
         self.on_answer = on_answer
-        self.scope = None if type(request) is Submit else trio.CancelScope()
+        self.scope = None if type(request) is SubmitOne else trio.CancelScope()
 
 
 _Answered: TypeAlias = "tuple[asyncio.Future[Any], Any, Exception | None]"
@@ -349,13 +349,13 @@ class LoopGateway:
     def request(self, request: LoopRequest) -> Coroutine[Any, Any, Any]:
         if not self.is_loop_of_caller():
             return self._from_asyncio(request) if async_library() == "asyncio" else self._from_trio(request)
-        if type(request) is Submit:  # each coroutine in between would cost as much as encoding the command
+        if type(request) is SubmitOne:  # each coroutine in between would cost as much as encoding the command
             timeout = request.timeout if self._enqueue_seconds is None else self._timeout_of(request)
             return self.connection.submit(request.command, timeout=timeout)
         return perform(self.connection, request)
 
     def request_blocking(self, request: LoopRequest) -> Any:
-        if self._direct is not None and type(request) is Submit:
+        if self._direct is not None and type(request) is SubmitOne:
             answer = self._direct.submit(request.command, self._timeout_of(request))
             if answer is not None and answer[1] is None:
                 return answer[0]
@@ -383,7 +383,7 @@ class LoopGateway:
     def why_lost(self, resource: str, held: GrantedLock) -> str:
         return why_lost(self.connection, held)
 
-    def _timeout_of(self, request: Submit) -> float | None:
+    def _timeout_of(self, request: SubmitOne) -> float | None:
         uses_default = request.timeout is None and type(request.command) in ENQUEUING
         return self._enqueue_seconds if uses_default else request.timeout
 
@@ -449,7 +449,7 @@ class LoopGateway:
 
     def _start_call(self, call: _Call) -> None:
         request = call.request
-        if type(request) is Submit and self._driver is not None:
+        if type(request) is SubmitOne and self._driver is not None:
             on_answer = partial(self._on_command_answer, call, request.command)
             self._driver.start(request.command, self._timeout_of(request), on_answer)
             return
@@ -488,7 +488,7 @@ class LoopGateway:
             await trio.sleep_forever()
         finally:
             self._driver = self._direct = None
-            for call in [call for call in self._running if type(call.request) is Submit]:
+            for call in [call for call in self._running if type(call.request) is SubmitOne]:
                 self._finish(call, None, Unknown(_NOT_ANSWERED))
 
     def _finish(self, call: _Call, value: Any, error: Exception | None) -> None:

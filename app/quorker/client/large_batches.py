@@ -24,9 +24,9 @@ import logging
 from dataclasses import replace
 from typing import Final
 
-from quorker.client.bulk_enqueue import fits_one_command, jobs_of_part, split
-from quorker.client.gateway import Submit
-from quorker.client.operations import Operation, submit_jobs, why_not_made
+from quorker.client.enqueueing import fits_one_command, jobs_of_part, split, submit_jobs, why_not_made
+from quorker.client.gateway import SubmitOne
+from quorker.client.operations import Operation
 from quorker.context import GATE_PREFIX
 from quorker.values.payload import PAYLOAD_BYTES_MAX, encode_call
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected, Unknown
@@ -58,7 +58,7 @@ EnqueuedIds = tuple[str, list[str], list[str]]
 def submit_batch(command: EnqueueBatch) -> Operation[EnqueuedIds]:
     """Create a batch with one command."""
     try:
-        batch_id, jobs, callbacks = yield Submit(command)
+        batch_id, jobs, callbacks = yield SubmitOne(command)
     except Rejected as refused:
         raise why_not_made(refused) from None
     return batch_id, list(jobs), list(callbacks)
@@ -76,7 +76,7 @@ def submit_large_batch(command: EnqueueBatch) -> Operation[EnqueuedIds]:
             f"the callbacks of batch {command.name!r} are too large: with its first job they can have at most "
             f"{GROUP_BYTES_MAX} bytes; store large arguments elsewhere"
         )
-    yield Submit(_creating(gate, args))
+    yield SubmitOne(_creating(gate, args))
     batch_id, is_opening = "", False
     try:
         batch_id, (held,), callbacks = yield from submit_batch(first)
@@ -116,7 +116,7 @@ def _open(gate: str, first_held: str, succeeding: list[str]) -> Operation[None]:
     ]
     expire = [ExpireJob(job_id, 0 if job_id == gate else None) for job_id in succeeding]
     try:
-        yield Submit(Transaction(is_whole, (*succeed, *expire)))
+        yield SubmitOne(Transaction(is_whole, (*succeed, *expire)))
     except Rejected as refused:
         if refused.reason != "precondition_failed":
             raise
@@ -128,10 +128,10 @@ def _open(gate: str, first_held: str, succeeding: list[str]) -> Operation[None]:
 def _give_up(gate: str, batch_id: str, name: str) -> Operation[str]:
     """Delete the gate and the stored jobs. Returns a note for the error."""
     try:
-        yield Submit(DeleteJob(gate))
+        yield SubmitOne(DeleteJob(gate))
         after = 0 if batch_id else None  # without an id, only the gate can delete the first job
         while after is not None:
-            _, after = yield Submit(CancelBatch(batch_id, after))
+            _, after = yield SubmitOne(CancelBatch(batch_id, after))
     except QuorkerError:
         return (
             f"Batch {name!r} is incomplete. The cluster deletes its held jobs within {GATE_MINUTES} minutes."

@@ -17,20 +17,24 @@ answer a small request first, so that an outage is still noticed within the time
 
 from __future__ import annotations
 
+import os
+import threading
 import time
 from collections.abc import Callable, Generator
-from concurrent import futures
+from concurrent.futures import Future, InvalidStateError
 from contextlib import contextmanager, suppress
-from functools import partial
-from typing import Any, Final, TypeAlias, TypeVar
+from contextvars import ContextVar
+from functools import cache, partial
+from typing import Any, Final, TypeVar
 from urllib.parse import quote
 
 from quorker.body_scope import current_body
-from quorker.client import file_threads
-from quorker.client.gateway import QueryRequest, Submit
+from quorker.client.gateway import QueryRequest, SubmitOne
+from quorker.client.operations import Operation
 from quorker.errors import BadPayload
 from quorker.runtime.importing import Postponed
 from quorker.values import folders
+from quorker.values.folders import FolderUnavailable
 from quorker.values.references import LargeValue, Reference, reference_in
 from quorker_core.errors import NotApplied, QuorkerError, Rejected
 from quorker_core.jobs.commands.catalogue import HashFieldIs, NewJob, SetRangeInHash, Transaction
@@ -38,7 +42,6 @@ from quorker_core.jobs.restore_keys import LARGE_VALUES_KEY, RESTORE_KEY
 from quorker_transport.machine import this_machine
 
 T = TypeVar("T")
-FileOperation: TypeAlias = Generator[QueryRequest | Submit | futures.Future[Any], Any, T]
 CALL_SECONDS: Final = 30.0  # for a caller without a timeout
 CALL_SECONDS_MIN: Final = 3.0
 BYTES_PER_SECOND_MIN: Final = 1 << 20
@@ -50,10 +53,10 @@ class ArgumentsUnavailable(Postponed):
     """A job cannot read its arguments or its parent's result during an outage of the folder."""
 
 
-def in_thread(function: Callable[..., T], *args: Any, seconds: float) -> FileOperation[T]:
+def in_thread(function: Callable[..., T], *args: Any, seconds: float) -> Operation[T]:
     """Call a blocking function without blocking an event loop. Raises `FolderUnavailable` after
     `seconds`."""
-    future = file_threads.start(partial(function, *args), seconds)
+    future = start_in_thread(partial(function, *args), seconds)
     value: T = future.result() if future.done() else (yield future)
     return value
 
@@ -65,7 +68,7 @@ def _time_limit(seconds: float | None, size: int) -> float:
 
 def _transfer(
     call: Callable[[], T], check: Callable[[], None], size: int, seconds: float | None
-) -> FileOperation[T]:
+) -> Operation[T]:
     limit = _time_limit(seconds, size)
     if seconds is not None and seconds < limit:
         yield from in_thread(check, seconds=_time_limit(seconds, 0))
@@ -79,9 +82,7 @@ def with_large_arguments(job: NewJob, url: str, seconds: float | None) -> NewJob
     return job._replace(args=LargeValue.of(blank.encode(), job.args, url, seconds))
 
 
-def store_arguments(
-    jobs: tuple[NewJob, ...], timeout: float | None = None
-) -> FileOperation[tuple[NewJob, ...]]:
+def store_arguments(jobs: tuple[NewJob, ...], timeout: float | None = None) -> Operation[tuple[NewJob, ...]]:
     """Write the large arguments of these jobs, and return the jobs to send. Raises `NotApplied`."""
     if current_body.get() is not None:  # A body writes them later, unless it is only replaying.
         return jobs
@@ -100,14 +101,14 @@ def store_arguments(
     return tuple(stored)
 
 
-def store(url: str, kind: str, owner: str, data: bytes, seconds: float | None = None) -> FileOperation[bytes]:
+def store(url: str, kind: str, owner: str, data: bytes, seconds: float | None = None) -> Operation[bytes]:
     """Write a value to a new file, and return the encoded reference."""
     path = _new_path((yield from cluster_directory()), kind, owner)
     write, check = partial(folders.write, url, path, data), partial(folders.check_reachable, url)
     return (yield from _transfer(write, check, len(data), seconds)).encode()
 
 
-def load(packed: bytes | None, reader: str = "", seconds: float | None = None) -> FileOperation[bytes]:
+def load(packed: bytes | None, reader: str = "", seconds: float | None = None) -> Operation[bytes]:
     """Return stored arguments or a stored result in a form that can be decoded. Raises
     `BadPayload` if the file of a large value cannot be read. `reader` is the id of a durable job
     that will need the file again."""
@@ -122,24 +123,24 @@ def load(packed: bytes | None, reader: str = "", seconds: float | None = None) -
 
 def load_patiently(
     packed: bytes | None, may_wait: Callable[[], bool], deadline: float | None
-) -> FileOperation[bytes]:
+) -> Operation[bytes]:
     """Like `load`, but wait for the end of an outage for as long as `may_wait` returns true. Raises
     `ArgumentsUnavailable` before the job's `deadline` would use up the attempt."""
     while True:
         try:
             return (yield from load(packed, seconds=None if deadline is None else 0))
         except BadPayload as error:
-            is_outage = isinstance(error.__cause__, folders.FolderUnavailable)
-            if not (is_outage and file_threads.uses_threads() and may_wait()):
+            is_outage = isinstance(error.__cause__, FolderUnavailable)
+            if not (is_outage and uses_threads() and may_wait()):
                 raise
             if deadline is not None and deadline - time.monotonic() < 2 * RETRY_SECONDS + CALL_SECONDS_MIN:
                 raise ArgumentsUnavailable(f"it waits for its parent's result, because {error}") from error
-        with suppress(folders.FolderUnavailable):
+        with suppress(FolderUnavailable):
             yield from in_thread(time.sleep, RETRY_SECONDS, seconds=CALL_SECONDS)
 
 
 @contextmanager
-def reading_arguments(packed: bytes, timeout_ms: int) -> Generator[futures.Future[bytes]]:
+def reading_arguments(packed: bytes, timeout_ms: int) -> Generator[Future[bytes]]:
     """Begin to read the large arguments of a job. In an outage, the block raises
     `ArgumentsUnavailable` before the job's timeout would use up the attempt."""
     reference = reference_in(packed)
@@ -147,12 +148,12 @@ def reading_arguments(packed: bytes, timeout_ms: int) -> Generator[futures.Futur
     if timeout_ms:
         seconds = min(seconds, SHARE_OF_TIMEOUT * timeout_ms / 1000)
     try:
-        yield file_threads.start(partial(folders.load, packed), seconds, counts_import=True)
-    except folders.FolderUnavailable as error:
+        yield start_in_thread(partial(folders.load, packed), seconds, counts_import=True)
+    except FolderUnavailable as error:
         raise ArgumentsUnavailable(f"it waits for its arguments, because {error}") from error
 
 
-def cluster_directory() -> FileOperation[str]:
+def cluster_directory() -> Operation[str]:
     """Return the name of this cluster's directory, which the first caller chooses."""
     clock = yield QueryRequest("clock", {})
     if "epoch" not in clock:
@@ -171,10 +172,10 @@ def cluster_directory() -> FileOperation[str]:
     return name
 
 
-def replace_field(field: str, old: str | None, new: str) -> Submit:
+def replace_field(field: str, old: str | None, new: str) -> SubmitOne:
     """Return a request that sets a field, and that is rejected unless its value is still `old`."""
     change = SetRangeInHash(LARGE_VALUES_KEY, ((field, new),))
-    return Submit(Transaction((HashFieldIs(LARGE_VALUES_KEY, field, old),), (change,)))
+    return SubmitOne(Transaction((HashFieldIs(LARGE_VALUES_KEY, field, old),), (change,)))
 
 
 def _new_path(directory: str, kind: str, owner: str) -> str:
@@ -183,3 +184,73 @@ def _new_path(directory: str, kind: str, owner: str) -> str:
 
 def _random_name() -> str:
     return this_machine().random.randbytes(16).hex()
+
+
+# ---------------------------------------- threads with a time limit
+#
+# A call to a frozen bucket or mount cannot be interrupted. So its caller gets an error at the time
+# limit, and the thread is left behind. It is a daemon thread, and does not keep the process alive.
+
+CALLS_MAX: Final = 32  # at a time, including those that were left behind
+in_virtual_time: Final = ContextVar("quorker_in_virtual_time", default=False)
+"""This is true while a test drains its jobs. Its clock would jump while a thread works."""
+
+
+def uses_threads() -> bool:
+    return not in_virtual_time.get() and this_machine().devices is None
+
+
+def start_in_thread(call: Callable[[], T], seconds: float, *, counts_import: bool = False) -> Future[T]:
+    """Begin a call. Its future fails with `FolderUnavailable` if it takes longer than `seconds`.
+    The time for importing the driver is extra, unless `counts_import` is true."""
+    future = Future[T]()
+    future.set_running_or_notify_cancel()
+    if uses_threads():
+        _daemon(_supervise, call, future, min(seconds, threading.TIMEOUT_MAX), counts_import)
+    else:
+        _settle(call, future)
+    return future
+
+
+def _supervise(call: Callable[[], T], future: Future[T], seconds: float, counts_import: bool) -> None:
+    try:
+        if not counts_import:
+            folders.import_drivers()
+        _daemon(_run, call, future, seconds).join(seconds)
+        why = f"did not answer within {seconds:.3g} s"
+    except Exception as error:  # noqa: BLE001  # or the caller would wait forever
+        why = f"cannot be used: {error!r}"
+    with suppress(InvalidStateError):
+        future.set_exception(FolderUnavailable(f"the folder of App(large_values=...) {why}"))
+
+
+def _run(call: Callable[[], T], future: Future[T], seconds: float) -> None:
+    slots = _slots(os.getpid())
+    if slots.acquire(timeout=seconds):
+        try:
+            _settle(call, future)
+        finally:
+            slots.release()
+
+
+def _settle(call: Callable[[], T], future: Future[T]) -> None:
+    try:
+        value = call()
+    except Exception as error:  # noqa: BLE001  # raised again where the caller waits
+        with suppress(InvalidStateError):
+            future.set_exception(error)
+    else:
+        with suppress(InvalidStateError):
+            future.set_result(value)
+
+
+def _daemon(target: Callable[..., None], *args: object) -> threading.Thread:
+    thread = threading.Thread(target=target, args=args, name="quorker-large-values", daemon=True)
+    thread.start()
+    return thread
+
+
+@cache
+def _slots(_pid: int) -> threading.Semaphore:
+    """Return the slots of a process. The threads that hold them do not survive a fork."""
+    return threading.Semaphore(CALLS_MAX)

@@ -5,32 +5,17 @@ Sync and async code run the same operation, so each call is written once.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Generator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Generator, Mapping
 from concurrent.futures import Future
 from functools import partial
-from operator import attrgetter
 from types import CoroutineType
 from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
-from quorker.body_scope import current_body, run_now
-from quorker.client.gateway import Gateway, QueryRequest, Request, Submit, perform, refuse_blocking, wait_for
-from quorker.client.large_values import store_arguments
+from quorker.body_scope import run_now
+from quorker.client.gateway import Gateway, QueryRequest, Request, perform, refuse_blocking, wait_for
 from quorker.client.lock_requests import GrantedLock, why_lost
-from quorker.client.unique_jobs import submit_unique
-from quorker.errors import JobNotFound
-from quorker.filters import (
-    NO_FILTERS,
-    CallHooks,
-    Enqueued,
-    Enqueuing,
-    FilterChain,
-    call_hooks,
-    call_hooks_blocking,
-)
-from quorker.values.references import LargeValue
-from quorker_core.errors import Rejected
+from quorker.filters import NO_FILTERS, CallHooks, FilterChain, call_hooks, call_hooks_blocking
 from quorker_core.frozen import record
-from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Consistency
 
@@ -40,8 +25,6 @@ OperationRequest: TypeAlias = Request | CallHooks | Future[Any] | Coroutine[Any,
 Operation: TypeAlias = Generator[OperationRequest, Any, T]
 
 PAGE_ROWS: Final = 500
-_args_of: Final = attrgetter("args")
-_key_of: Final = attrgetter("unique_key")
 
 
 class Host(Protocol):
@@ -124,85 +107,6 @@ def _answer_blocking(request: OperationRequest, gateway: Gateway) -> Any:
             return run_now(request)
         case _:
             return gateway.request_blocking(request)  # type: ignore[arg-type]  # as above
-
-
-def make_jobs(
-    jobs: tuple[NewJob, ...],
-    filters_for: Callable[[str], FilterChain],
-    timeout: float | None = None,
-    existed: list[bool | None] | None = None,
-) -> Operation[list[str]]:
-    """Enqueue jobs through the filters of their tasks, and return their ids in order. `timeout` is
-    in seconds. If `existed` is given, the `JobHandle.existed` of each job is appended to it."""
-    for job in jobs:
-        if filters_for(job.task).is_for_clients:
-            return through_filters(jobs, filters_for, partial(submit_jobs, timeout=timeout, existed=existed))
-    return submit_jobs(jobs, timeout, existed)
-
-
-def submit_jobs(
-    jobs: tuple[NewJob, ...], timeout: float | None = None, existed: list[bool | None] | None = None
-) -> Operation[list[str]]:
-    """Send one command with jobs that have passed their filters. Returns the ids in order, and
-    appends the value of `JobHandle.existed` for each job to `existed`."""
-    if LargeValue in map(type, map(_args_of, jobs)):
-        jobs = yield from store_arguments(jobs, timeout)
-    answers: list[bool | None] = [False] * len(jobs)
-    try:
-        if any(map(_key_of, jobs)):
-            ids, answers = yield from submit_unique(jobs, timeout)
-        else:
-            ids = list((yield Submit(EnqueueJobs(jobs), timeout)))
-    except Rejected as refused:
-        raise why_not_made(refused) from None
-    if existed is not None:
-        existed += answers
-    return ids
-
-
-def why_not_made(refused: Rejected) -> Rejected | JobNotFound:
-    """Return the error that users get when new jobs are refused."""
-    if refused.reason == "not_found":
-        return JobNotFound(f"{refused.detail}; nothing was enqueued")
-    return refused
-
-
-def through_filters(
-    jobs: tuple[NewJob, ...],
-    filters_for: Callable[[str], FilterChain],
-    submit: Callable[[tuple[NewJob, ...]], Operation[list[str]]],
-    stored: Sequence[str] = (),
-) -> Operation[list[str]]:
-    """Submit jobs as the filters of their tasks changed them. Returns their ids.
-
-    If `submit` sends several commands, it adds the ids to `stored` as it goes. Should it fail, the
-    filters of these first jobs still learn that the jobs were enqueued.
-    """
-    chains = [filters_for(job.task) for job in jobs]
-    if not any(chain.is_for_clients for chain in chains):
-        return (yield from submit(jobs))
-    if (body := current_body.get()) is not None and not body.is_live:
-        return (yield from submit(jobs))  # The filters have seen these jobs before the replay.
-    calls = [Enqueuing(job) for job in jobs]
-    try:
-        for call, chain in zip(calls, chains, strict=True):
-            yield CallHooks(chain.enqueuing, call)
-        ids = yield from submit(tuple([call.job for call in calls]))
-    except GeneratorExit:  # the operation was abandoned
-        raise
-    except BaseException as error:
-        yield from _after_enqueuing(calls, chains, stored, error)
-        raise
-    yield from _after_enqueuing(calls, chains, ids, None)
-    return ids
-
-
-def _after_enqueuing(
-    calls: list[Enqueuing], chains: list[FilterChain], ids: Sequence[str], error: BaseException | None
-) -> Operation[None]:
-    for position, (call, chain) in enumerate(zip(calls, chains, strict=True)):
-        outcome = (ids[position], None) if position < len(ids) else ("", error)
-        yield CallHooks(chain.enqueued, Enqueued(call.task, call.headers, *outcome), is_after=True)
 
 
 def read_anywhere(query: str, args: dict[str, Any]) -> Operation[Any]:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, cast
 
-from quorker.client.bulk_enqueue import require_whole_chain
+from quorker.client.enqueueing import require_whole_chain
 from quorker.jobs import Call, jobs_of
 from quorker.tasks import RegisteredTask, Task
 from quorker_core.errors import InvalidInput

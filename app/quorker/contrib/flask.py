@@ -11,7 +11,7 @@ from quorker.application import App
 from quorker.connection_context import ConnectionContext
 from quorker.contrib.per_process_connection import PerProcessConnection
 from quorker.dashboard import needing_extra
-from quorker.runtime.flask_support import EXTENSION
+from quorker.runtime.frameworks import EXTENSION
 
 if TYPE_CHECKING:
     from quorker.dashboard.sync_views import SyncAllow

@@ -20,7 +20,7 @@ from quorker.admin.member_reports import ANSWER_SECONDS, Report, read_findings, 
 from quorker.admin.rows import QueueView
 from quorker.admin.search import JobCounts, count_jobs
 from quorker.admin.search_language import current_moment, current_search
-from quorker.client.gateway import OpensClients, QueryRequest, Request, Submit
+from quorker.client.gateway import OpensClients, QueryRequest, Request, SubmitOne
 from quorker.client.operations import ConnectionHost, Operation, run_operation, run_operation_sync
 from quorker.dashboard.pages.quorum import quorum_of
 from quorker.records import Page
@@ -85,7 +85,7 @@ def _gives_up_early(request: Request) -> bool:
     """Return whether a request should fail quickly if the cluster has no majority. That applies to
     linearizable reads and single commands, except enqueueing, which waits as long as it does in an
     app."""
-    if isinstance(request, Submit):
+    if isinstance(request, SubmitOne):
         return not isinstance(request.command, EnqueueJobs | EnqueueUnique)
     return isinstance(request, QueryRequest) and request.consistency == "linearizable"
 

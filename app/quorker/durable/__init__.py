@@ -18,8 +18,7 @@ requests block instead, so `run_now` can run them without an event loop. It is i
 
     runner      runs a body to its end, mutes its replay, and says what the worker must report
     body        implements waits, branches and the other calls of a body
-    step_calls  runs steps, with their retries
-    timeouts    limits the time of a step
+    step_calls  runs steps, with their retries and timeouts
     store_calls records the commands that a body sends, such as enqueues
     closing     ends the children of a closing job, and runs its undos
     alarms      wakes a job at its deadline

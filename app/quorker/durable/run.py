@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar, cast
 
 from quorker.body_scope import StepObserver, Suspended, current_body
-from quorker.client.gateway import Gateway, QueryRequest, Submit, async_library, wait_for
+from quorker.client.gateway import Gateway, QueryRequest, SubmitOne, async_library, wait_for
 from quorker.client.large_values import load, store
 from quorker.client.operations import Operation, run_operation, run_operation_sync
 from quorker.client.step_records import read_steps, stored_record
@@ -196,7 +196,7 @@ class BodyRun:
         """Store a record, and return it as the store has decided it. Any error ends the run: the
         body must not see it, because a replay would not."""
         assert self.gateway is not None
-        request = Submit(WriteStep(self.grant.job_id, self.grant.token, record, command))
+        request = SubmitOne(WriteStep(self.grant.job_id, self.grant.token, record, command))
         try:
             is_cancelled, row = (
                 await self.gateway.request(request)

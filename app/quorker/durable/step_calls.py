@@ -5,13 +5,15 @@ from __future__ import annotations
 import inspect
 import logging
 import math
+import signal
 import sys
 import threading
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, ExitStack
 from copy import deepcopy
 from functools import partial
-from typing import Any, cast
+from types import CodeType, FrameType
+from typing import Any, Final, TypeVar, cast
 
 from quorker.body_scope import (
     Abandoned,
@@ -28,7 +30,6 @@ from quorker.durable.digests import SCALARS, call_digest
 from quorker.durable.frames import running_asyncio_task
 from quorker.durable.key_order import KeyOrder
 from quorker.durable.run import CROWDED_VALUE_BYTES, BodyRun, StepCall, recorded
-from quorker.durable.timeouts import await_within, call_interrupted, call_measured
 from quorker.errors import BadPayload, ResultNotStored, StepFailed
 from quorker.retry import may_retry, wants_failure
 from quorker.runtime.late_imports import trio
@@ -273,3 +274,83 @@ async def _within_timeout(
         return await await_within(step.timeout, await_start, this_try.late())
     has_signals = run.code.has_signals and threading.current_thread() is threading.main_thread()
     return (call_interrupted if has_signals else call_measured)(step.timeout, start, this_try.late())
+
+
+# ---------------------------------------- timeouts
+#
+# Each function raises `late` when the time of a try is up. A sync step that waits in C code cannot
+# be interrupted from inside its process. The worker then gives up on its process or thread; see
+# `quorker.worker.step_watch`.
+
+T = TypeVar("T")
+Function = TypeVar("Function", bound=Callable[..., Any])
+_POSTPONE_SECONDS: Final = 0.001
+CANCELS_MAX: Final = 4
+"""asyncio cancels a task only once, and a driver may then wait for its query again when it closes
+its connection. So a late step is cancelled again each second."""
+_protected: Final[set[CodeType]] = set()
+
+
+def not_interrupted(function: Function) -> Function:
+    """Postpone the timeout of a step while this function runs. Its callees are not protected."""
+    _protected.add(function.__code__)
+    return function
+
+
+async def await_within(seconds: float, start: Callable[[], Awaitable[T]], late: TimeoutError) -> T:
+    """Await an async step, and cancel it if it takes too long."""
+    if running_asyncio_task() is None:
+        with trio.move_on_after(seconds):
+            return await start()
+        raise late
+    import asyncio
+
+    limit = asyncio.timeout(seconds)
+    try:
+        async with AsyncExitStack() as limits:
+            for later in range(CANCELS_MAX - 1, 0, -1):
+                await limits.enter_async_context(asyncio.timeout(seconds + later))
+            await limits.enter_async_context(limit)
+            return await start()
+    except TimeoutError as error:
+        if limit.expired():
+            raise late from error
+        raise
+
+
+class _TimeIsUp(BaseException):
+    """Interrupts a sync step, even if it catches `Exception` in a loop."""
+
+
+def call_interrupted(seconds: float, start: Callable[[], T], late: TimeoutError) -> T:
+    """Call a sync step, and interrupt it with SIGALRM. This works only in the main thread.
+
+    Python runs the handler only when C code has returned, perhaps with an error of its own. So the
+    handler can raise as late as in the inner `finally`.
+    """
+
+    def interrupt(_: int, frame: FrameType | None) -> None:
+        if frame is None or frame.f_code not in _protected:
+            raise _TimeIsUp
+        signal.setitimer(signal.ITIMER_REAL, _POSTPONE_SECONDS)
+
+    handler = signal.signal(signal.SIGALRM, interrupt)
+    try:
+        try:
+            signal.setitimer(signal.ITIMER_REAL, seconds)
+            return start()
+        finally:
+            signal.setitimer(signal.ITIMER_REAL, 0)
+    except _TimeIsUp as error:
+        raise late.with_traceback(error.__traceback__) from error.__context__
+    finally:
+        signal.signal(signal.SIGALRM, handler)
+
+
+def call_measured(seconds: float, start: Callable[[], T], late: TimeoutError) -> T:
+    """Call a sync step that nothing can interrupt, and drop its result if it is late."""
+    clock = this_machine().job_clock
+    deadline, result = clock.monotonic() + seconds, start()
+    if clock.monotonic() > deadline:
+        raise late
+    return result

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Any, NoReturn
 
 from quorker.body_scope import current_body, run_now
-from quorker.client.gateway import Request, Submit
+from quorker.client.gateway import Request, SubmitOne
 from quorker.client.large_values import store_arguments
 from quorker.client.lock_requests import GrantedLock
 from quorker.client.operations import Operation
@@ -70,7 +70,7 @@ class RecordingGateway:
             )
 
     def request(self, request: Request) -> Coroutine[Any, Any, Any]:
-        if not isinstance(request, Submit):
+        if not isinstance(request, SubmitOne):
             self._refuse()
         return self._submit(request.command)
 

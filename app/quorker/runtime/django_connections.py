@@ -1,9 +1,9 @@
-"""Lets async tasks call Django's sync ORM, each job on database connections of its own.
+"""Gives each job that runs in the worker itself its own database connections of Django.
 
-Such a call blocks the event loop, so it is a mistake, but released programs make it. Two things
-stand in its way. On asyncio, Django raises `SynchronousOnlyOperation`. On trio, Django sees no
-event loop, and gives all jobs the one connection of their thread. A job that awaits inside `atomic`
-would then roll back the writes of other jobs.
+An async task that calls Django's sync ORM blocks the event loop. That is a mistake, but released
+programs make it. Two things stand in its way. On asyncio, Django raises `SynchronousOnlyOperation`.
+On trio, Django sees no event loop, and gives all jobs the one connection of their thread. A job
+that awaits inside `atomic` would then roll back the writes of other jobs.
 
 Django has no setting for either problem, except an environment variable that turns the check off
 for the views of the process too. So this module replaces the function with which Django looks for
@@ -17,7 +17,8 @@ import logging
 import re
 import sys
 import threading
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cache, partial
@@ -25,7 +26,7 @@ from importlib import import_module
 from types import SimpleNamespace
 from typing import Any, Final, TypeVar
 
-from quorker.runtime.django_support import close_django_connections, uses_django_databases
+from quorker.runtime.frameworks import is_django_project
 
 logger = logging.getLogger("quorker.worker")
 T = TypeVar("T")
@@ -42,6 +43,40 @@ class _Owner:
 
 _owner: Final[ContextVar[_Owner | None]] = ContextVar("quorker_owner_of_connections", default=None)
 _installing: Final = threading.Lock()
+
+
+def uses_django_databases() -> bool:
+    """Return whether code in this process may open a database connection of Django."""
+    return "django.db" in sys.modules and is_django_project()
+
+
+def close_django_connections() -> None:
+    """Close Django's database connections of this thread, after a job.
+
+    Django keeps a connection for each thread, and replaces a broken one only between requests.
+    Without this call, all later jobs of the thread would fail after a restart of the database.
+    """
+    if uses_django_databases():
+        try:
+            sys.modules["django.db"].connections.close_all()
+        except Exception:  # the job has done its work, so it must not fail
+            logger.warning("cannot close Django's database connections after a job", exc_info=True)
+
+
+def django_request_scope() -> AbstractAsyncContextManager[None]:
+    """Return a block that treats an asyncio job as Django treats an ASGI request: the job's queries
+    run in a thread of its own, whose connections are closed at the end."""
+    return _own_database_thread() if uses_django_databases() else nullcontext()
+
+
+@asynccontextmanager
+async def _own_database_thread() -> AsyncGenerator[None]:
+    asgiref: Any = import_module("asgiref.sync")
+    async with asgiref.ThreadSensitiveContext():
+        try:
+            yield
+        finally:
+            await asgiref.sync_to_async(close_django_connections)()
 
 
 async def with_own_connections(

@@ -1,4 +1,4 @@
-"""Reads the settings of a client from the environment variables that the commands use."""
+"""Reads what the environment says: the settings of a client, and the home directory in paths."""
 
 from __future__ import annotations
 
@@ -62,3 +62,21 @@ def tls_paths(certificate: Path | None, key: Path | None, authority: Path | None
     if certificate is None or key is None or authority is None:
         raise ConfigurationError("TLS needs all of --tls-certificate, --tls-key and --tls-authority")
     return TlsPaths(certificate, key, authority)
+
+
+def expand_home(given: str | Path, base: Path = Path()) -> Path:
+    """Return the path in the home directory if it begins with `~`, otherwise relative to `base`.
+
+    A path that exists as it is written is kept. Version 0.2.0 stored data in a folder named `~`,
+    and a member must not start empty beside that data. Raises `ConfigurationError` if there is no
+    such home directory.
+    """
+    as_written = base / given
+    if not str(given).startswith("~") or os.path.lexists(as_written):
+        return as_written
+    try:
+        return Path(given).expanduser()
+    except RuntimeError:
+        raise ConfigurationError(
+            f"the path {str(given)!r} names a home directory that does not exist: write the full path"
+        ) from None

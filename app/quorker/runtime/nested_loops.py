@@ -31,7 +31,7 @@ _BRANCHES: Final = (ast.If, ast.IfExp, ast.BoolOp, ast.Match, ast.Try, ast.While
 _DEFINITIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda, ast.ClassDef)
 
 
-class _Call(NamedTuple):
+class _NamedCall(NamedTuple):
     """A call of a dotted name. The name begins with a dot if it is that of an unknown object."""
 
     name: str
@@ -49,12 +49,12 @@ def starts_asyncio_loop(function: Callable[..., object]) -> bool:
     return not all(call.is_conditional for call in starts) or not any(map(_may_need_asyncio, others))
 
 
-def _may_need_asyncio(call: _Call) -> bool:
+def _may_need_asyncio(call: _NamedCall) -> bool:
     is_for_any_loop = call.name.startswith("anyio.") or call.name.rpartition(".")[2] in _METHODS_FOR_ANY_LOOP
     return call.is_awaited and not is_for_any_loop
 
 
-def _reached_calls(function: object, depth: int, seen: set[CodeType]) -> Iterator[_Call]:
+def _reached_calls(function: object, depth: int, seen: set[CodeType]) -> Iterator[_NamedCall]:
     """Yield the calls of a function. Calls of readable code are replaced by that code's calls."""
     if type(function) is not FunctionType or function.__code__ in seen:
         return
@@ -93,7 +93,7 @@ def _resolve(name: str, function: FunctionType) -> tuple[str, object]:
 
 
 @lru_cache(maxsize=4096)
-def _written_calls(code: CodeType) -> list[_Call]:
+def _written_calls(code: CodeType) -> list[_NamedCall]:
     try:
         definition = ast.parse(textwrap.dedent(inspect.getsource(code))).body[0]
     except (OSError, SyntaxError, IndexError):
@@ -114,14 +114,14 @@ def _imports_in(definition: ast.AST) -> Iterator[tuple[str, str]]:
 
 def _calls_in(
     node: ast.AST, imported: Mapping[str, str], is_conditional: bool, is_awaited: bool
-) -> Iterator[_Call]:
+) -> Iterator[_NamedCall]:
     if isinstance(node, _DEFINITIONS):
         return
     if isinstance(node, ast.AsyncWith | ast.AsyncFor) or (is_awaited and not isinstance(node, ast.Call)):
-        yield _Call(".", is_conditional, True)
+        yield _NamedCall(".", is_conditional, True)
     if isinstance(node, ast.Call):
         name = _dotted_name(node.func, imported)
-        yield _Call(name, is_conditional, is_awaited)
+        yield _NamedCall(name, is_conditional, is_awaited)
         if name.rpartition(".")[2] in ("run", "run_until_complete"):
             return  # The arguments are for the new loop, as in `asyncio.run(asyncio.sleep(1))`.
     for child in ast.iter_child_nodes(node):

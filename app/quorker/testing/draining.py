@@ -18,7 +18,7 @@ from typing import Any, Final
 import trio
 from trio.testing import MockClock, active_thread_count, wait_all_tasks_blocked
 
-from quorker.client.file_threads import in_virtual_time
+from quorker.client.large_values import in_virtual_time
 from quorker.context import enter_job
 from quorker.durable.runner import durable_function
 from quorker.options import WorkerSettings
@@ -26,12 +26,7 @@ from quorker.runtime.django_connections import connections_of_thread, with_own_c
 from quorker.runtime.loop_choice import enter_internal_loop
 from quorker.tasks import AppHost, RegisteredTask
 from quorker.testing.memory_gateway import MemoryGateway, enter_worker_process
-from quorker.testing.stepped_loop import (
-    SteppedAsyncioLoop,
-    SteppedLoop,
-    open_stepped_loop,
-    outside_of_loops,
-)
+from quorker.testing.stepped_loop import SteppedAsyncioLoop, SteppedLoop, open_stepped_loop, outside_of_loops
 from quorker.values.folders import load
 from quorker.values.payload import decode_call
 from quorker.values.typed_values import packed_result, typed_arguments

@@ -12,10 +12,10 @@ import trio
 from quorker.client.gateway import (
     HoldLock,
     QueryRequest,
+    ReadStatus,
     Request,
-    StatusRequest,
-    Submit,
     SubmitEach,
+    SubmitOne,
     TakeLock,
     WaitFinished,
     async_library,
@@ -116,16 +116,16 @@ class MemoryGateway:
         return "" if found is not None and found["token"] == held.token else OVER
 
     def _answer(
-        self, request: Submit | SubmitEach | QueryRequest | StatusRequest | TakeLock | HoldLock
+        self, request: SubmitOne | SubmitEach | QueryRequest | ReadStatus | TakeLock | HoldLock
     ) -> Any:
         match request:
-            case Submit(command):
+            case SubmitOne(command):
                 return self.connection.submit_now(command)
             case SubmitEach(commands):
                 return [self._submit_or_none(command) for command in commands]
             case QueryRequest(name, args):
                 return self.connection.query_now(name, args)
-            case StatusRequest():
+            case ReadStatus():
                 return self.connection.status_now()
             case TakeLock(lock):
                 return self._take_lock(lock)

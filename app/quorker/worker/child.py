@@ -25,7 +25,7 @@ from quorker.client.lock_requests import GrantedLock, why_over
 from quorker.context import JobLogWriter, enter_job, job_context
 from quorker.durable.run import BodyCode
 from quorker.durable.runner import RunEnded, body_function
-from quorker.durable.timeouts import not_interrupted
+from quorker.durable.step_calls import not_interrupted
 from quorker.errors import NotConnected
 from quorker.hooks import start_process, stop_process, with_job_hooks
 from quorker.jobs import Parent
@@ -50,7 +50,7 @@ from quorker.values.folders import register_folder
 from quorker.values.payload import decode_call
 from quorker.values.references import MARK
 from quorker.values.typed_values import packed_result, typed_arguments
-from quorker.worker.app_loading import AppSetup, load_described_app, require_hooks
+from quorker.worker.app_loading import AppSetup, find_task, load_described_app, require_hooks
 from quorker.worker.child_protocol import (
     DISMISS_SECONDS,
     FIND_CLUSTER,
@@ -67,7 +67,6 @@ from quorker.worker.fork_server import Descriptors, serve_forks
 from quorker.worker.log_forwarding import follow_loggers
 from quorker.worker.reset import Reset
 from quorker.worker.step_watch import StepNote, noting
-from quorker.worker.task_lookup import find_task
 from quorker.worker.watchdog_process import kill_with_descendants, now
 from quorker_core.jobs.commands.catalogue import encode
 from quorker_core.jobs.commands.new_job import JobGrant

@@ -39,10 +39,10 @@ from quorker.client.gateway import (
     Gateway,
     HoldLock,
     QueryRequest,
+    ReadStatus,
     Request,
-    StatusRequest,
-    Submit,
     SubmitEach,
+    SubmitOne,
     TakeLock,
     WaitFinished,
 )
@@ -127,7 +127,7 @@ OF_APP: Final = "of_app"
 
 def request_to_wire(request: Request) -> list[Any]:
     match request:
-        case Submit(command, timeout):
+        case SubmitOne(command, timeout):
             return ["submit", encode(command), timeout]
         case SubmitEach(commands):
             return ["submit_each", list(map(encode, commands))]
@@ -137,7 +137,7 @@ def request_to_wire(request: Request) -> list[Any]:
             return ["wait", job_id, timeout, slot_of, lease]
         case TakeLock(lock):
             return _lock_to_wire(lock)
-        case StatusRequest() | HoldLock():
+        case ReadStatus() | HoldLock():
             raise ProtocolError(
                 f"a worker process cannot send {type(request).__name__}: make the call in the worker"
             )
@@ -157,7 +157,7 @@ def request_from_wire(wire: Any) -> Request:
     `BadCommand`."""
     match wire:
         case ["submit", command, timeout]:
-            return Submit(decode(command), timeout)
+            return SubmitOne(decode(command), timeout)
         case ["submit_each", commands]:
             return SubmitEach(tuple(map(decode, list_of(commands))))
         case ["query", str(name), args, "local" | "linearizable" as consistency]:

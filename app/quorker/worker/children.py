@@ -30,10 +30,9 @@ from quorker.values.failure import Failure, failure_from_wire, timed_out
 from quorker.worker.backlog import PrefetchRun
 from quorker.worker.child_protocol import DISMISS_SECONDS, ChildCall, PipeFrameReader, pack_frame
 from quorker.worker.fork_server import ForkedProcess, request_fork
-from quorker.worker.interpreter import python_executable
 from quorker.worker.log_forwarding import write_forwarded
 from quorker.worker.step_watch import PROCESS_DIED, StepNote
-from quorker.worker.watchdog import KillReason, LeaseOver
+from quorker.worker.watchdog import KillReason, LeaseOver, python_executable
 from quorker.worker.watchdog_process import kill_with_descendants, now
 from quorker_core.errors import ProtocolError
 from quorker_core.frozen import record

@@ -15,23 +15,25 @@ from quorker.client.large_values import ArgumentsUnavailable, reading_arguments
 from quorker.context import Notes, StopState, enter_job, timeout_seconds
 from quorker.durable.runner import body_function, code_of, durable_function
 from quorker.hooks import RunOnAsyncio
-from quorker.runtime.django_connections import has_database_in_memory, with_own_connections
-from quorker.runtime.django_support import close_django_connections, django_request_scope
+from quorker.runtime.django_connections import (
+    close_django_connections,
+    django_request_scope,
+    has_database_in_memory,
+    with_own_connections,
+)
 from quorker.tasks import RegisteredTask
 from quorker.values.failure import Failure, qualified_name
 from quorker.values.payload import NO_RESULT, decode_call
 from quorker.values.references import MARK
 from quorker.values.typed_values import packed_result, typed_arguments
+from quorker.worker.app_loading import locate_task
 from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.child_protocol import IS_SHUTTING_DOWN, ChildCall
 from quorker.worker.children import AnswerRequest, Done
 from quorker.worker.loops import AsyncioLoop, watch_steps
 from quorker.worker.pool import ChildPool
 from quorker.worker.step_watch import Lost, StepNote, StepWatch, noting, run_watched
-from quorker.worker.task_lookup import locate_task
-from quorker_core.jobs.commands.catalogue import (
-    JobGrant,
-)
+from quorker_core.jobs.commands.catalogue import JobGrant
 
 _NO_RESULT: Final = Done(NO_RESULT)
 

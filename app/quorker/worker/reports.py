@@ -9,7 +9,7 @@ from typing import Final
 
 import trio
 
-from quorker.client.gateway import Submit
+from quorker.client.gateway import SubmitOne
 from quorker.client.operations import run_operation
 from quorker.client.step_records import read_steps
 from quorker.context import JobContext, JobLogSender
@@ -171,7 +171,7 @@ async def undo_before_deletion(gateway: WorkerGateway, grant: JobGrant, deletion
     try:
         if not await _may_need_undo(gateway, grant, deletion):
             return command_of(deletion, grant)
-        is_cancelled, _ = await gateway.request(Submit(cancel))
+        is_cancelled, _ = await gateway.request(SubmitOne(cancel))
     except QuorkerError as error:
         is_closing = grant.steps is not None and bool(grant.steps.closing)
         is_cancelled = not is_closing or not isinstance(error, Rejected)  # or else the next run decides

@@ -6,11 +6,13 @@ The store and the session decide about leases, retries and the next job.
 from __future__ import annotations
 
 import logging
+import os
 import threading
 from collections.abc import AsyncGenerator, Awaitable, Mapping, Sequence
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, suppress
 from contextvars import copy_context
 from functools import partial
+from importlib.metadata import version
 from typing import Final
 
 import trio
@@ -24,13 +26,12 @@ from quorker.tasks import AppHost, RegisteredTask, result_limit
 from quorker.telemetry import sentry
 from quorker.telemetry.messaging import WorkerCounts
 from quorker.values.printable import printable
-from quorker.worker.app_loading import describe_app
-from quorker.worker.asyncio_filters import with_asyncio_hooks
+from quorker.worker.app_loading import describe_app, locate_task
+from quorker.worker.async_hooks import open_hook_tasks, with_asyncio_hooks
 from quorker.worker.attempts import Attempts, stop_running
 from quorker.worker.backlog import Backlog, GrantedJob, PrefetchRun, RecentJobs
 from quorker.worker.children import Done
 from quorker.worker.executor import Executor, RunsAttempts
-from quorker.worker.hook_tasks import open_hook_tasks
 from quorker.worker.large_values import sweep_regularly
 from quorker.worker.loops import (
     CLEAN_UP_SECONDS,
@@ -43,13 +44,14 @@ from quorker.worker.other_apps import RequestRouter
 from quorker.worker.pool import Preload, open_child_pool
 from quorker.worker.reloaders import WorkerGateway, is_served_elsewhere, only_restarts_the_app
 from quorker.worker.reports import Reports
-from quorker.worker.task_lookup import locate_task
-from quorker_core.errors import OperationError, abridged
+from quorker_core.errors import OperationError, QuorkerError, abridged
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import JobGrant
-from quorker_transport.connection import LENT_MAX, WorkerHandle
+from quorker_transport.connection import LENT_MAX, Connection, WorkerHandle
 from quorker_transport.machine import this_machine
+from quorker_transport.member.workers import QUERY
+from quorker_transport.resident_memory import resident_mib
 
 logger = logging.getLogger("quorker.worker")
 
@@ -430,3 +432,21 @@ async def _stop_quietly(handle: WorkerHandle) -> None:
         await handle.stop()
     except OperationError as error:
         logger.warning("the store may still send jobs to this worker: %s", error)
+
+
+# ---------------------------------------- version and memory
+
+ABOUT_SECONDS: Final = 30.0
+ABOUT_RETRY_SECONDS: Final = 5.0  # after an error, such as a session that is not open yet
+
+
+async def report_worker(connection: Connection) -> None:
+    """Tell the connected member the version and memory of this worker at intervals, until
+    cancelled. Errors are ignored, because members of 0.1.0 refuse the report."""
+    while True:
+        about = {"session": connection.session_id, "version": version("quorker")}
+        seconds = ABOUT_RETRY_SECONDS
+        with suppress(QuorkerError):
+            await connection.query(QUERY, {**about, "memory_mib": resident_mib(os.getpid())})
+            seconds = ABOUT_SECONDS
+        await trio.sleep(seconds)

@@ -37,7 +37,7 @@ def _any_token_writes(held_by: Any, tables: Tables, command: Any) -> Any:
 
 async def _send_then_record(write: Any, run: Any, record: c.StepRecord, command: Any = None) -> Any:
     if isinstance(command, c.EnqueueUnique) and run.code.is_async:
-        await run.gateway.request(import_module("quorker.client.gateway").Submit(command))
+        await run.gateway.request(import_module("quorker.client.gateway").SubmitOne(command))
     return await write(run, record, command)
 
 

@@ -25,7 +25,7 @@ from quorker import (
     current_job,
 )
 from quorker.client import bulk_enqueue
-from quorker.client.gateway import QueryRequest, Submit
+from quorker.client.gateway import QueryRequest, SubmitOne
 from quorker.client.large_batches import GATE_MINUTES
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, EnqueueUnique, Transaction
@@ -112,7 +112,7 @@ def requests(quorker, monkeypatch):
         def after(self, ask): ...
 
         def commands(self, kind):
-            return [ask.command for ask in self if isinstance(ask, Submit) and type(ask.command) is kind]
+            return [ask.command for ask in self if isinstance(ask, SubmitOne) and type(ask.command) is kind]
 
         def fail(self, kind, number, error, when="before"):
             def hook(ask):

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from quorker import App, Retry
-from quorker.client.gateway import RunThere, Submit
+from quorker.client.gateway import RunThere, SubmitOne
 from quorker.errors import JobNotFound, NotConnected
 from quorker_core.errors import InvalidInput, NotApplied, Unknown
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
@@ -66,7 +66,7 @@ def test_calls_of_one_asyncio_turn_cross_together(client, monkeypatch):
 
 def test_an_error_reaches_only_its_own_caller(client):
     async def too_large():
-        return await app.gateway().request(Submit(EnqueueJobs((NewJob("send", bytes(3 << 20)),))))
+        return await app.gateway().request(SubmitOne(EnqueueJobs((NewJob("send", bytes(3 << 20)),))))
 
     orphan = send.using(after="999999-0")
     answers = together([too_large(), send.aenqueue(1), orphan.aenqueue(2), send.aenqueue(3)])
@@ -117,7 +117,7 @@ def test_no_caller_outwaits_the_connection(tmp_path):
             gateway = app.gateway()
             waiting = asyncio.create_task(send.using(enqueue_timeout=600).aenqueue(1))
             await asyncio.create_task(gateway.request(RunThere(trio.lowlevel.checkpoint)))
-        late = gateway.request(Submit(EnqueueJobs((NewJob("send"),))))
+        late = gateway.request(SubmitOne(EnqueueJobs((NewJob("send"),))))
         return await asyncio.gather(waiting, late, return_exceptions=True)
 
     assert [*map(type, asyncio.run(main()))] == [Unknown, NotConnected]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorker.client.unique_jobs import warn_about_missing_key
+from quorker.client.enqueueing import warn_about_missing_key
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from quorker.durable.timeouts import call_interrupted
+from quorker.durable.step_calls import call_interrupted
 from quorker.worker.child import WorkerPipe
 from quorker.worker.child_protocol import pack_frame
 

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from quorker import App, JobNotFound, LockLost, LockTimeout, NotConnected, current_job
-from quorker.client.gateway import QueryRequest, Submit
+from quorker.client.gateway import QueryRequest, SubmitOne
 from quorker_core.errors import Rejected
 from quorker_core.jobs.commands.catalogue import DeleteJob
 
@@ -305,7 +305,7 @@ def lost_in_process() -> str:
 @app.task
 def refused_in_process() -> list[str]:
     try:
-        app.gateway().request_blocking(Submit(DeleteJob("0" * 13)))
+        app.gateway().request_blocking(SubmitOne(DeleteJob("0" * 13)))
     except Rejected as error:
         return [error.reason, error.detail]
     return []

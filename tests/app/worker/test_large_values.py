@@ -11,7 +11,7 @@ from quorker.admin.editing import edit_job
 from quorker.admin.reads import find_job
 from quorker.admin.rows import json_fields
 from quorker.cli.backups import restore
-from quorker.client.gateway import QueryRequest, Submit
+from quorker.client.gateway import QueryRequest, SubmitOne
 from quorker.client.operations import run_sync
 from quorker.errors import BadPayload, JobFailed
 from quorker.values import folders
@@ -84,7 +84,7 @@ def test_values_reach_worker_processes_and_asyncio_tasks_and_stay_in_the_history
         assert task.enqueue(LARGE * 30).result(90) == LARGE * 60
         assert asyncio.run(call()) == Page("x" * 6_000_000)
         request = app.gateway().request_blocking
-        request(Submit(ConfigureHistory(memory_jobs=0)))
+        request(SubmitOne(ConfigureHistory(memory_jobs=0)))
         app.enqueue_many([task.using(delay=3600).call(n) for n in range(MOVE_EVERY)])
         assert request(QueryRequest("history_status", {}))["last"] >= 2
         sweep(app)

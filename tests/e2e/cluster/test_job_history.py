@@ -12,10 +12,10 @@ from quorker import NO_RETRY, App, JobFailed
 from quorker.admin.bulk import change_matches, deleted_search
 from quorker.admin.changes import DELETE, RESTORE
 from quorker.cli import main
-from quorker.client.gateway import QueryRequest, Submit, perform
+from quorker.client.gateway import QueryRequest, SubmitOne, perform
 from quorker.client.large_values import store
 from quorker.client.operations import run_operation
-from quorker.client.restoring import restore_jobs
+from quorker.jobs import restore_jobs
 from quorker.values.references import reference_in
 from quorker.worker.large_values import sweep
 from quorker_core.errors import NotApplied, Rejected
@@ -233,8 +233,8 @@ async def test_requeued_durable_job_finds_its_child_on_disk(tmp_path):
         with pytest.raises(JobFailed):
             await job.aresult()
         await app.job(children[0]).aresult()
-        await request(Submit(c.ConfigureHistory(memory_jobs=0)))
-        await request(Submit(c.EnqueueJobs((c.NewJob("task", queue="other"),) * 300)))
+        await request(SubmitOne(c.ConfigureHistory(memory_jobs=0)))
+        await request(SubmitOne(c.EnqueueJobs((c.NewJob("task", queue="other"),) * 300)))
         assert (await request(QueryRequest(FIND_QUERY, {"job_ids": children}, "linearizable")))[0]
         assert await job.arequeue()
         assert await job.aresult() == 7

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 import trio
 
 from quorker.admin import bulk, changes
-from quorker.client.gateway import LoopGateway, QueryRequest, RunThere, Submit
+from quorker.client.gateway import LoopGateway, QueryRequest, RunThere, SubmitOne
 from quorker.client.operations import Operation, run_operation_sync
 from quorker.connection_context import NO_MEMBERS, LoopThread, OpenConnection, client_name
 from quorker.runtime.environment import ClientSettings
@@ -101,7 +101,7 @@ class ClusterClient:
         return result
 
     def submit(self, command: Command, timeout: float | None = None) -> Any:
-        return self._gateway.request_blocking(Submit(command, timeout))
+        return self._gateway.request_blocking(SubmitOne(command, timeout))
 
     def submit_patiently(self, command: Command) -> Any:
         """Submit a command that stores the output of a running task. Failing would waste the task's

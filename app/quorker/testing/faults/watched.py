@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final, NamedTuple
 
-from quorker.client.gateway import Request, Submit, TakeLock, WaitFinished, async_library
+from quorker.client.gateway import Request, SubmitOne, TakeLock, WaitFinished, async_library
 from quorker.client.lock_requests import GrantedLock
 from quorker.testing.faults.caller import Caller, here
 from quorker.testing.faults.plan import call_text
@@ -213,17 +213,17 @@ def _observed(caller: Caller, ask: Request) -> AbstractContextManager[object]:
     """Return the context in which faults strike a request. Reads get no faults, because only the
     code after them depends on them."""
     match ask:
-        case Submit(EnqueueJobs(jobs) | EnqueueBatch(jobs=jobs)):
+        case SubmitOne(EnqueueJobs(jobs) | EnqueueBatch(jobs=jobs)):
             return caller.observed(f"enqueue {_jobs_text(jobs)}", "enqueue")
-        case Submit(WriteStep(record=record)):
+        case SubmitOne(WriteStep(record=record)):
             return caller.observed(f"record {record.place}", "request")
-        case Submit(ReleaseLock(resource)):
+        case SubmitOne(ReleaseLock(resource)):
             return caller.observed(f"release lock {resource}", "request")
         case TakeLock(lock):
             return caller.observed(f"take lock {lock.resource}", "request")
         case WaitFinished():
             return caller.observed("wait for a job", "request")
-        case Submit(command):
+        case SubmitOne(command):
             return caller.observed(type(command).__name__, "request")
         case _:
             return nullcontext()

@@ -1,0 +1,61 @@
+"""Adapts an App to a Django or Flask project.
+
+This module imports neither a framework nor `quorker.contrib` unless the process already uses that
+framework, so other programs do not pay for it.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from importlib import import_module
+from typing import Any, Final
+
+_BACKEND_MODULE: Final = "quorker.contrib.django.backend"
+_TASK_MODULES: Final = ("django.tasks.base", "django_tasks.base")
+
+
+def is_django_project() -> bool:
+    """Return whether this process has loaded the settings of a Django project."""
+    settings: Any = getattr(sys.modules.get("django.conf"), "settings", None)
+    return settings is not None and bool(settings.configured)
+
+
+def connect_from_settings(app: object) -> None:
+    """Open the connection of the App, if the setting TASKS says how to open it."""
+    if not is_django_project():
+        return
+    backends: Mapping[str, Any] = getattr(sys.modules["django.conf"].settings, "TASKS", {})
+    if any({"app", "open"} <= backend.get("OPTIONS", {}).keys() for backend in backends.values()):
+        import_module(_BACKEND_MODULE).open_connection_of(app)
+
+
+def is_django_task(target: object) -> bool:
+    """Return whether `target` is what Django's `@task` returns."""
+    return isinstance(target, tuple(sys.modules[name].Task for name in _TASK_MODULES if name in sys.modules))
+
+
+def registered_django_task(app: object, target: object) -> Any:
+    """Return the App's task that runs `target`, or None if `target` is not a Django task."""
+    if not is_django_task(target):
+        return None
+    return import_module(_BACKEND_MODULE).register_with(app, target)
+
+
+# ---------------------------------------- Flask
+
+EXTENSION: Final = "quorker"
+"""The key of `flask_app.extensions` under which `init_flask` keeps its `PerProcessConnection`."""
+
+
+def connect_in_app_context(app: object) -> None:
+    """Open the connection of the App, if `init_flask` gave it to the current Flask app.
+
+    Commands of the `flask` program have an application context, but no request that would open the
+    connection. It is opened on demand, so that a command such as a migration needs no cluster.
+    """
+    flask: Any = sys.modules.get("flask")
+    if hasattr(flask, "has_app_context") and flask.has_app_context():
+        opener = flask.current_app.extensions.get(EXTENSION)
+        if getattr(opener, "app", None) is app:
+            opener.open()

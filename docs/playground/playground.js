@@ -1,4 +1,4 @@
-// Connects the page to `Page` of quorker_sim.experiments.playground.page, which runs in Pyodide.
+// Connects the page to `PlaygroundPage` of quorker_sim.experiments.playground.page, which runs in Pyodide.
 // Python decides everything. This file keeps the real time, and passes on clicks and keys.
 import { ClusterDrawing } from "./cluster.js";
 import { byId, html, redraw, setText } from "./dom.js";
@@ -23,14 +23,14 @@ async function loadPage() {
     const { loadPyodide } = await import("./runtime/pyodide.mjs");
     const [python, packages] = await Promise.all([loadPyodide(), fetch("runtime/packages.zip")]);
     python.unpackArchive(await packages.arrayBuffer(), "zip");
-    return python.pyimport("quorker_sim.experiments.playground.page").Page();
+    return python.pyimport("quorker_sim.experiments.playground.page").PlaygroundPage();
   } catch (error) {
     byId("loading").textContent = "Python could not be loaded. Reload the page, or start it with “make playground”.";
     throw error;
   }
 }
 
-/** Call a method of `Page`, show the new view, and return the method's result. */
+/** Call a method of `PlaygroundPage`, show the new view, and return the method's result. */
 function ask(...request) {
   const answer = JSON.parse(page.answer(JSON.stringify(request)));
   if (request[0] !== "play") {

@@ -56,7 +56,7 @@ class BusyMembers(LocalMembers):
 
 
 @dataclass(frozen=True, slots=True)
-class Busy:
+class BusyRun:
     """Holds the result of a run: the `terms` before and after it, and each member's longest delay
     in `late_ms`."""
 
@@ -65,7 +65,7 @@ class Busy:
     late_ms: dict[int, float]
 
 
-async def keep_leader_busy(directory: Path, seconds: float) -> Busy:
+async def keep_leader_busy(directory: Path, seconds: float) -> BusyRun:
     """Start a cluster, run `FUNCTIONS` CPU-bound jobs at once on its leader, and return the
     measured delays."""
     members = BusyMembers(directory)
@@ -77,7 +77,7 @@ async def keep_leader_busy(directory: Path, seconds: float) -> Busy:
         await members.stop_all()
 
 
-async def _measure(client: OpenConnection, seconds: float) -> Busy:
+async def _measure(client: OpenConnection, seconds: float) -> BusyRun:
     leader, before = await _leader_and_term(client)
     queue = f"n{leader}"
     # Start the worker processes first: only the computing is measured.
@@ -90,7 +90,7 @@ async def _measure(client: OpenConnection, seconds: float) -> Busy:
     late_ms = {node: await job.aresult(seconds + PATIENCE_SECONDS) for node, job in watching.items()}
     for job in computing:
         await job.aresult(PATIENCE_SECONDS)
-    return Busy(leader, (before, (await _leader_and_term(client))[1]), late_ms)
+    return BusyRun(leader, (before, (await _leader_and_term(client))[1]), late_ms)
 
 
 async def _leader_and_term(client: OpenConnection) -> tuple[int, int]:

@@ -33,7 +33,7 @@ class _Carried:
     scope: trio.CancelScope
 
 
-class Link:
+class Proxy:
     """Forwards TCP connections to `target`. No bytes pass while the link is cut or clogged."""
 
     def __init__(self, target: str) -> None:
@@ -127,16 +127,19 @@ class Link:
             await self._opened.wait()
 
 
-class Links:
+class Proxies:
     """Holds all proxies of a cluster. `between` connects the members, and `fronts` has the proxy
     for each member's clients."""
 
     def __init__(self, addresses: Mapping[int, str]) -> None:
         self.nodes = list(addresses)
         self.between = {
-            (one, other): Link(addresses[other]) for one in self.nodes for other in self.nodes if one != other
+            (one, other): Proxy(addresses[other])
+            for one in self.nodes
+            for other in self.nodes
+            if one != other
         }
-        self.fronts = {node: Link(address) for node, address in addresses.items()}
+        self.fronts = {node: Proxy(address) for node, address in addresses.items()}
 
     async def open(self, nursery: trio.Nursery) -> None:
         for link in (*self.between.values(), *self.fronts.values()):
@@ -151,7 +154,7 @@ class Links:
         for link in (*self.between.values(), *self.fronts.values()):
             link.free()
 
-    def of(self, pairs: Iterable[Pair]) -> list[Link]:
+    def of(self, pairs: Iterable[Pair]) -> list[Proxy]:
         return [self.between[pair] for pair in pairs]
 
     # ------------------------------------------------------------------ which links

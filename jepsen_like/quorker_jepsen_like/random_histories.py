@@ -8,7 +8,7 @@ from dataclasses import replace
 from random import Random
 from typing import Any, Final, Protocol
 
-from quorker_sim.linearizability.histories import Kind, Operation
+from quorker_sim.linearizability.histories import LineKind, Operation
 from quorker_sim.linearizability.search import FencedLock, Model, Register, TextMap
 
 ORDERS: Final[dict[str, Callable[[Random], float]]] = {
@@ -44,9 +44,9 @@ class LiveRegister:
             return function, None, now
         old = random.choice(self._past[-3:])
         if function == "cas" and old != now:
-            return function, (old, new), Kind.FAIL
+            return function, (old, new), LineKind.FAIL
         self._past.append(new)
-        return (function, new, None) if function == "write" else (function, (old, new), Kind.OK)
+        return (function, new, None) if function == "write" else (function, (old, new), LineKind.OK)
 
 
 class LiveText:

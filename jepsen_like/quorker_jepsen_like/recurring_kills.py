@@ -37,7 +37,7 @@ GAP_SECONDS: Final = (1.0, 3.0)  # between the election of a leader and its kill
 CATCH_UP_SECONDS: Final = 60.0
 
 
-class Span(NamedTuple):
+class Lifetime(NamedTuple):
     """Describes the life of a recurring job: when it was created, and its last slot."""
 
     created_wt: int
@@ -69,7 +69,7 @@ class SlotVerdict(RunVerdict):
 
 
 def judge_slots(
-    spans: Mapping[str, Span], jobs: Mapping[str, Mapping[str, Any]], ran: Iterable[str], kills: int
+    spans: Mapping[str, Lifetime], jobs: Mapping[str, Mapping[str, Any]], ran: Iterable[str], kills: int
 ) -> SlotVerdict:
     """Check that each slot made exactly one job. `jobs` has all jobs of the store, and `ran` the
     job of each recorded run."""
@@ -101,7 +101,7 @@ class SlotPlan:
         self._draw = Random(f"{seed} recurring kills")
         self._say = say
         self._kills = 0
-        self._spans: dict[str, Span] = {}
+        self._spans: dict[str, Lifetime] = {}
 
     async def load(self, healed: trio.Event, task_status: trio.TaskStatus[None]) -> None:
         app = recorded_app()
@@ -158,15 +158,15 @@ async def _caught_up(app: App, until: float) -> None:
     await poll(ask, "every slot has fired", CATCH_UP_SECONDS)
 
 
-async def _stop(app: App) -> dict[str, Span]:
+async def _stop(app: App) -> dict[str, Lifetime]:
     """Pause all recurring jobs, and return the creation time and the last slot of each."""
-    spans: dict[str, Span] = {}
+    spans: dict[str, Lifetime] = {}
 
     async def stop(recurring_id: str) -> None:
         await app.schedules.apause(recurring_id, reason="end of the run")
         known = await app.schedules.aget(recurring_id)
         assert known.last_slot is not None
-        spans[recurring_id] = Span(
+        spans[recurring_id] = Lifetime(
             *(round(each.timestamp() * 1000) for each in (known.created, known.last_slot))
         )
 

@@ -6,17 +6,17 @@ from random import Random
 import pytest
 
 from quorker_jepsen_like.chaos import run
-from quorker_jepsen_like.chaos.disk import VolatileFiles
-from quorker_jepsen_like.chaos.nemesis import Fault, FaultKind, draw_faults
-from quorker_jepsen_like.chaos.report import Call, Observations, calls_of
-from quorker_sim.linearizability.histories import Kind, Line
+from quorker_jepsen_like.chaos.machine import VolatileFiles
+from quorker_jepsen_like.chaos.nemesis import ChaosFault, ChaosKind, draw_faults
+from quorker_jepsen_like.chaos.report import Observations, TimedCall, calls_of
+from quorker_sim.linearizability.histories import HistoryLine, LineKind
 from quorker_transport.directory.disk import lock_directory
 
 
 def test_a_seed_repeats_its_faults_and_has_every_kind():
-    faults = draw_faults(1, len(FaultKind))
-    assert faults == draw_faults(1, len(FaultKind)) != draw_faults(2, len(FaultKind))
-    assert {fault.kind for fault in faults} == set(FaultKind)
+    faults = draw_faults(1, len(ChaosKind))
+    assert faults == draw_faults(1, len(ChaosKind)) != draw_faults(2, len(ChaosKind))
+    assert {fault.kind for fault in faults} == set(ChaosKind)
 
 
 def test_writes_are_readable_at_once_and_reach_the_file_only_in_a_sync(tmp_path):
@@ -38,13 +38,13 @@ def test_writes_are_readable_at_once_and_reach_the_file_only_in_a_sync(tmp_path)
 
 def test_a_call_without_an_answer_lasts_until_the_end():
     history = [
-        (11, Line(1, Kind.INVOKE, "put")),
-        (12, Line(2, Kind.INVOKE, "get")),
-        (13, Line(2, Kind.OK, "get")),
+        (11, HistoryLine(1, LineKind.INVOKE, "put")),
+        (12, HistoryLine(2, LineKind.INVOKE, "get")),
+        (13, HistoryLine(2, LineKind.OK, "get")),
     ]
     assert calls_of(Observations(10, 20, history)) == [
-        Call("put", Kind.INFO, 1, 9000),
-        Call("get", Kind.OK, 2, 1000),
+        TimedCall("put", LineKind.INFO, 1, 9000),
+        TimedCall("get", LineKind.OK, 2, 1000),
     ]
 
 
@@ -62,8 +62,8 @@ def test_a_run_that_raises_fails_and_still_has_a_report(tmp_path, monkeypatch):
 
 @pytest.mark.slow
 def test_members_survive_a_wrong_clock_a_power_cut_and_a_replacement(tmp_path):
-    kinds = FaultKind.CLOCK, FaultKind.POWER_CUT, FaultKind.REPLACE
-    seen = run.run_seed(1, [Fault(kind, 0, 0.2, 0.2, 3600) for kind in kinds], tmp_path)
+    kinds = ChaosKind.CLOCK, ChaosKind.POWER_CUT, ChaosKind.REPLACE
+    seen = run.run_seed(1, [ChaosFault(kind, 0, 0.2, 0.2, 3600) for kind in kinds], tmp_path)
     assert seen.broken == [], "\n".join(seen.details)
     assert "unsynced bytes were lost" in seen.faults[1].detail
     assert "member 4 replaced" in (tmp_path / "report.html").read_text()

@@ -17,8 +17,8 @@ import pytest
 from quorker_jepsen_like.random_histories import ORDERS, THINGS, LiveRegister, busy_history, with_old_answer
 from quorker_sim.linearizability import search as linearizability
 from quorker_sim.linearizability.histories import (
-    Kind,
-    Line,
+    HistoryLine,
+    LineKind,
     MalformedHistory,
     Operation,
     operations,
@@ -70,9 +70,9 @@ def test_unknown_write_may_happen_later_or_never() -> None:
 
 def test_failed_cas_found_another_value() -> None:
     write = op("write", 1, None, 0, 1)
-    assert verdict(Register(), write, op("cas", (1, 2), Kind.FAIL, 2, 3)) is BAD
-    assert verdict(Register(), write, op("cas", (3, 2), Kind.FAIL, 2, 3)) is GOOD
-    assert verdict(Register(), write, op("cas", (1, 2), Kind.OK, 2, 3), op("read", None, 1, 4, 5)) is BAD
+    assert verdict(Register(), write, op("cas", (1, 2), LineKind.FAIL, 2, 3)) is BAD
+    assert verdict(Register(), write, op("cas", (3, 2), LineKind.FAIL, 2, 3)) is GOOD
+    assert verdict(Register(), write, op("cas", (1, 2), LineKind.OK, 2, 3), op("read", None, 1, 4, 5)) is BAD
 
 
 def test_lock_has_one_holder_and_growing_tokens() -> None:
@@ -241,7 +241,7 @@ class Subject:
 REGISTER_CALLS = {
     "read": ((None,), (None, 1, 2)),
     "write": ((1, 2), (None,)),
-    "cas": (((None, 1), (1, 2), (2, 1)), (Kind.OK, Kind.FAIL)),
+    "cas": (((None, 1), (1, 2), (2, 1)), (LineKind.OK, LineKind.FAIL)),
 }
 MAP_CALLS = {
     "get": ((None,), ("", "x", "xx", "y")),
@@ -328,13 +328,13 @@ def test_conflict_is_named() -> None:
 
 def test_calls_and_answers_are_paired() -> None:
     lines = [
-        Line(1, Kind.INVOKE, "write", 3),
-        Line(2, Kind.INVOKE, "read"),
-        Line(2, Kind.FAIL, "read"),
-        Line(1, Kind.INFO, "write"),
-        Line(3, Kind.INVOKE, "read"),
-        Line(3, Kind.OK, "read", 3),
-        Line(4, Kind.INVOKE, "write", 4),
+        HistoryLine(1, LineKind.INVOKE, "write", 3),
+        HistoryLine(2, LineKind.INVOKE, "read"),
+        HistoryLine(2, LineKind.FAIL, "read"),
+        HistoryLine(1, LineKind.INFO, "write"),
+        HistoryLine(3, LineKind.INVOKE, "read"),
+        HistoryLine(3, LineKind.OK, "read", 3),
+        HistoryLine(4, LineKind.INVOKE, "write", 4),
     ]
     assert operations(lines) == [
         Operation(1, "write", 3, None, 0, None),
@@ -346,11 +346,14 @@ def test_calls_and_answers_are_paired() -> None:
 @pytest.mark.parametrize(
     ("lines", "said"),
     [
-        ([Line(1, Kind.INVOKE, "read"), Line(1, Kind.INVOKE, "read")], "calls before its last call returned"),
-        ([Line(1, Kind.OK, "read")], "gets an answer without a call"),
+        (
+            [HistoryLine(1, LineKind.INVOKE, "read"), HistoryLine(1, LineKind.INVOKE, "read")],
+            "calls before its last call returned",
+        ),
+        ([HistoryLine(1, LineKind.OK, "read")], "gets an answer without a call"),
     ],
 )
-def test_impossible_history_is_refused(lines: list[Line], said: str) -> None:
+def test_impossible_history_is_refused(lines: list[HistoryLine], said: str) -> None:
     with pytest.raises(MalformedHistory, match=said):
         operations(lines)
 

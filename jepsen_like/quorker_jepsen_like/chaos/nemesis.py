@@ -15,7 +15,7 @@ from quorker_jepsen_like.chaos.cluster import VOTERS, ChaosCluster
 JUMPS_SECONDS: Final = (-86_400, -3_600, -5, 5, 3_600, 86_400)
 
 
-class FaultKind(StrEnum):
+class ChaosKind(StrEnum):
     """Names the kinds of faults."""
 
     ISOLATE = "isolate"
@@ -28,10 +28,10 @@ class FaultKind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Fault:
+class ChaosFault:
     """Describes a planned fault. `target` is 0 for the leader, and otherwise counts followers."""
 
-    kind: FaultKind
+    kind: ChaosKind
     target: int
     after_seconds: float
     seconds: float
@@ -42,20 +42,20 @@ class Fault:
 class Injected:
     """Records a fault as it happened, with the times of trio's clock."""
 
-    kind: FaultKind
+    kind: ChaosKind
     nodes: list[int]
     began: float
     ended: float
     detail: str = "did not end"
 
 
-def draw_faults(seed: int, count: int, kinds: Sequence[FaultKind] = tuple(FaultKind)) -> list[Fault]:
+def draw_faults(seed: int, count: int, kinds: Sequence[ChaosKind] = tuple(ChaosKind)) -> list[ChaosFault]:
     """Return the faults of a seed. Every kind occurs before any kind occurs again."""
-    random, order = Random(seed), list[FaultKind]()
+    random, order = Random(seed), list[ChaosKind]()
     while len(order) < count:
         order += random.sample(kinds, len(kinds))
     return [
-        Fault(
+        ChaosFault(
             kind,
             target=random.choice((0, random.randrange(1, VOTERS))),
             after_seconds=round(random.uniform(0.2, 1.5), 2),
@@ -66,19 +66,19 @@ def draw_faults(seed: int, count: int, kinds: Sequence[FaultKind] = tuple(FaultK
     ]
 
 
-async def inject(cluster: ChaosCluster, fault: Fault, log: list[Injected]) -> None:
+async def inject(cluster: ChaosCluster, fault: ChaosFault, log: list[Injected]) -> None:
     """Inject a fault, add it to `log`, and heal it. Only a wrong clock stays."""
     await trio.sleep(fault.after_seconds)
     leader = await cluster.wait_leader()
     members = sorted(cluster.addresses, key=lambda node: node != leader)
-    nodes = members if fault.kind is FaultKind.BLACKOUT else [members[fault.target]]
-    if fault.kind is FaultKind.CUT_LINK:
+    nodes = members if fault.kind is ChaosKind.BLACKOUT else [members[fault.target]]
+    if fault.kind is ChaosKind.CUT_LINK:
         nodes.append(members[fault.target - 1])
     log.append(entry := Injected(fault.kind, nodes, trio.current_time(), trio.current_time()))
     try:
         detail = await _begin(cluster, fault, nodes)
-        await trio.sleep(0 if fault.kind is FaultKind.REPLACE else fault.seconds)
-        _require_alive(cluster, nodes if fault.kind in (FaultKind.POWER_CUT, FaultKind.BLACKOUT) else [])
+        await trio.sleep(0 if fault.kind is ChaosKind.REPLACE else fault.seconds)
+        _require_alive(cluster, nodes if fault.kind in (ChaosKind.POWER_CUT, ChaosKind.BLACKOUT) else [])
         await cluster.recover()
         entry.detail = detail
     finally:
@@ -90,22 +90,22 @@ def _require_alive(cluster: ChaosCluster, killed: list[int]) -> None:
         raise RuntimeError(f"the members {sorted(dead)} exited without being killed: see their logs")
 
 
-async def _begin(cluster: ChaosCluster, fault: Fault, nodes: list[int]) -> str:
+async def _begin(cluster: ChaosCluster, fault: ChaosFault, nodes: list[int]) -> str:
     node, other = nodes[0], nodes[-1]
     match fault.kind:
-        case FaultKind.ISOLATE | FaultKind.CUT_LINK:
+        case ChaosKind.ISOLATE | ChaosKind.CUT_LINK:
             pairs = cluster.links.around(node) if node == other else [(node, other), (other, node)]
             for link in cluster.links.of(pairs):
                 link.cut()
             return ""
-        case FaultKind.PAUSE:
+        case ChaosKind.PAUSE:
             cluster.pause(node)
             return ""
-        case FaultKind.CLOCK:
+        case ChaosKind.CLOCK:
             cluster.clocks[node].set(fault.jump_seconds)
             return f"the wall clock stays off by {fault.jump_seconds:+} s"
-        case FaultKind.POWER_CUT | FaultKind.BLACKOUT:
+        case ChaosKind.POWER_CUT | ChaosKind.BLACKOUT:
             return f"at least {await cluster.cut_power(nodes)} unsynced bytes were lost"
-        case FaultKind.REPLACE:
+        case ChaosKind.REPLACE:
             nodes.append(await cluster.replace(node))
             return f"member {nodes[-1]} replaced member {node}"

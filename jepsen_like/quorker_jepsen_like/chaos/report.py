@@ -11,13 +11,13 @@ from typing import Any, Final, NamedTuple
 
 from matplotlib.figure import Figure
 
-from quorker_jepsen_like.chaos.nemesis import FaultKind, Injected
-from quorker_sim.linearizability.histories import Kind, Line
+from quorker_jepsen_like.chaos.nemesis import ChaosKind, Injected
+from quorker_sim.linearizability.histories import HistoryLine, LineKind
 
 _OUTCOMES: Final = {
-    Kind.OK: ("succeeded", "#0072b2", "."),
-    Kind.FAIL: ("not applied", "#d55e00", "x"),
-    Kind.INFO: ("unknown", "#cc79a7", "^"),
+    LineKind.OK: ("succeeded", "#0072b2", "."),
+    LineKind.FAIL: ("not applied", "#d55e00", "x"),
+    LineKind.INFO: ("unknown", "#cc79a7", "^"),
 }
 _STYLE: Final = (
     "body{font:15px system-ui;max-width:70em;margin:2em auto;padding:0 1em}img{width:100%}"
@@ -31,30 +31,30 @@ class Observations:
 
     began: float = 0.0
     ended: float = 0.0
-    history: list[tuple[float, Line]] = field(default_factory=list[tuple[float, Line]])
+    history: list[tuple[float, HistoryLine]] = field(default_factory=list[tuple[float, HistoryLine]])
     faults: list[Injected] = field(default_factory=list[Injected])
     leaders: list[tuple[float, int]] = field(default_factory=list[tuple[float, int]])
     details: list[str] = field(default_factory=list[str])
     broken: list[str] = field(default_factory=list[str])
 
 
-class Call(NamedTuple):
+class TimedCall(NamedTuple):
     """Describes a call, which began `second` seconds into the run."""
 
     function: str
-    outcome: Kind
+    outcome: LineKind
     second: float
     ms: float
 
 
-def calls_of(seen: Observations) -> list[Call]:
+def calls_of(seen: Observations) -> list[TimedCall]:
     """Pair calls with their answers. A call without an answer lasts until the end of the run."""
-    answers = {line.process: (at, line.kind) for at, line in seen.history if line.kind is not Kind.INVOKE}
-    calls: list[Call] = []
+    answers = {line.process: (at, line.kind) for at, line in seen.history if line.kind is not LineKind.INVOKE}
+    calls: list[TimedCall] = []
     for at, line in seen.history:
-        if line.kind is Kind.INVOKE:
-            ended, outcome = answers.get(line.process, (seen.ended, Kind.INFO))
-            calls.append(Call(line.function, outcome, at - seen.began, (ended - at) * 1000))
+        if line.kind is LineKind.INVOKE:
+            ended, outcome = answers.get(line.process, (seen.ended, LineKind.INFO))
+            calls.append(TimedCall(line.function, outcome, at - seen.began, (ended - at) * 1000))
     return calls
 
 
@@ -94,7 +94,7 @@ def write_report(directory: Path, title: str, seen: Observations) -> Path:
     return page
 
 
-def _latencies(function: str, calls: Sequence[Call]) -> list[object]:
+def _latencies(function: str, calls: Sequence[TimedCall]) -> list[object]:
     own = sorted((call for call in calls if call.function == function), key=lambda call: call.ms)
     counts = [sum(call.outcome is outcome for call in own) for outcome in _OUTCOMES]
     return [
@@ -109,12 +109,12 @@ def _table(head: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
     return f"<table><tr><th>{'<th>'.join(head)}{body}</table>"
 
 
-def _draw(seen: Observations, calls: Sequence[Call]) -> Any:
+def _draw(seen: Observations, calls: Sequence[TimedCall]) -> Any:
     figure: Any = Figure(figsize=(12, 6), layout="constrained")
     members, latency = figure.subplots(2, sharex=True, height_ratios=(2, 3))
     for fault in seen.faults:
         left, width = fault.began - seen.began, fault.ended - fault.began
-        color = f"C{list(FaultKind).index(fault.kind)}"
+        color = f"C{list(ChaosKind).index(fault.kind)}"
         members.barh(fault.nodes, width, left=left, color=color, alpha=0.6, label=fault.kind)
         latency.axvspan(left, left + width, color=color, alpha=0.12, linewidth=0)
     leaders = [node for _, node in seen.leaders]

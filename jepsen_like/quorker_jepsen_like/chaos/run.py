@@ -23,10 +23,10 @@ import trio
 
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED
 from quorker_jepsen_like.chaos.cluster import ChaosCluster
-from quorker_jepsen_like.chaos.nemesis import Fault, FaultKind, draw_faults, inject
+from quorker_jepsen_like.chaos.nemesis import ChaosFault, ChaosKind, draw_faults, inject
 from quorker_jepsen_like.chaos.report import Observations, write_report
-from quorker_jepsen_like.real.case import Pace
-from quorker_jepsen_like.real.clients import Workload
+from quorker_jepsen_like.real.case import TimeScale
+from quorker_jepsen_like.real.clients import ScenarioWorkload
 from quorker_jepsen_like.real.run import RealVerdict, judge_cluster
 from quorker_jepsen_like.runner import run_plan
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
@@ -41,7 +41,7 @@ REPLACEMENTS_MAX: Final = 10  # Each pair of members needs two proxies.
 OPS: Final = (OpKind.PROPOSE, OpKind.PROPOSE, OpKind.ENQUEUE, OpKind.READ_LINEAR, OpKind.LOCK)
 
 
-def run_seed(seed: int, faults: Sequence[Fault], directory: Path) -> Observations:
+def run_seed(seed: int, faults: Sequence[ChaosFault], directory: Path) -> Observations:
     """Run the faults in an empty directory, and leave the evidence there however the run ends."""
     (directory / "plan.json").write_text(json.dumps([asdict(fault) for fault in faults], indent=1))
     seen = Observations(broken=["the run did not finish"])
@@ -55,7 +55,7 @@ def run_seed(seed: int, faults: Sequence[Fault], directory: Path) -> Observation
     return seen
 
 
-async def _run(seed: int, faults: Sequence[Fault], directory: Path, seen: Observations) -> None:
+async def _run(seed: int, faults: Sequence[ChaosFault], directory: Path, seen: Observations) -> None:
     try:
         with trio.fail_after(SECONDS_PER_FAULT_MAX * (len(faults) + 1)):
             seen.broken = (await run_plan(ChaosPlan(directory, seed, faults, seen))).broken
@@ -66,15 +66,17 @@ async def _run(seed: int, faults: Sequence[Fault], directory: Path, seen: Observ
 class ChaosPlan:
     """Injects the faults one after the other while clients make random calls, and fills `seen`."""
 
-    def __init__(self, directory: Path, seed: int, faults: Sequence[Fault], seen: Observations) -> None:
+    def __init__(self, directory: Path, seed: int, faults: Sequence[ChaosFault], seen: Observations) -> None:
         self.cluster = ChaosCluster(directory, _replacements(faults), seed)
         self._seed = seed
         self._faults = faults
         self._seen = seen
 
     @cached_property
-    def _workload(self) -> Workload:
-        return Workload(Case(jobs=JobsKnobs(clients=CLIENTS, colocated=0)), self.cluster.links, Pace(1))
+    def _workload(self) -> ScenarioWorkload:
+        return ScenarioWorkload(
+            Case(jobs=JobsKnobs(clients=CLIENTS, colocated=0)), self.cluster.links, TimeScale(1)
+        )
 
     async def load(self, healed: trio.Event, task_status: trio.TaskStatus[None]) -> None:
         self._seen.began, self._seen.history = trio.current_time(), self._workload.record.timed
@@ -99,7 +101,7 @@ class ChaosPlan:
         return verdict
 
 
-async def _call_forever(workload: Workload, random: Random, calls: trio.Nursery) -> None:
+async def _call_forever(workload: ScenarioWorkload, random: Random, calls: trio.Nursery) -> None:
     """Start calls without waiting for earlier ones, so that an outage shows in the latencies."""
     while True:
         await trio.sleep(random.expovariate(CALLS_PER_SECOND))
@@ -115,20 +117,20 @@ async def _watch_leader(cluster: ChaosCluster, seen: Observations) -> None:
         await trio.sleep(SAMPLE_SECONDS)
 
 
-def _replacements(faults: Sequence[Fault]) -> int:
-    return sum(fault.kind is FaultKind.REPLACE for fault in faults)
+def _replacements(faults: Sequence[ChaosFault]) -> int:
+    return sum(fault.kind is ChaosKind.REPLACE for fault in faults)
 
 
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m quorker_jepsen_like.chaos.run", description=__doc__)
     parser.add_argument("--seed", type=int, nargs="+", default=[1], help="one run for each seed")
-    parser.add_argument("--faults", type=int, default=2 * len(FaultKind), help="faults in each run")
-    parser.add_argument("--only", nargs="+", choices=list(map(str, FaultKind)), default=list(FaultKind))
+    parser.add_argument("--faults", type=int, default=2 * len(ChaosKind), help="faults in each run")
+    parser.add_argument("--only", nargs="+", choices=list(map(str, ChaosKind)), default=list(ChaosKind))
     parser.add_argument("--out", type=Path, default=Path("chaos-runs"), help="where the runs are kept")
     given = parser.parse_args(arguments)
     if not 1 <= given.faults <= FAULTS_MAX:
         parser.error(f"--faults {given.faults}: give 1 to {FAULTS_MAX}, and use more seeds for more faults")
-    plans = {seed: draw_faults(seed, given.faults, list(map(FaultKind, given.only))) for seed in given.seed}
+    plans = {seed: draw_faults(seed, given.faults, list(map(ChaosKind, given.only))) for seed in given.seed}
     if max(map(_replacements, plans.values())) > REPLACEMENTS_MAX:
         parser.error(f"--faults {given.faults}: a run can replace {REPLACEMENTS_MAX} members, so give fewer")
     given.out.mkdir(parents=True, exist_ok=True)

@@ -85,7 +85,7 @@ LEFT_OUT: Final = frozenset(
 
 
 @dataclass(frozen=True, slots=True)
-class Pace:
+class TimeScale:
     """Converts the times of a case to real seconds, multiplying them by `stretch`."""
 
     stretch: float
@@ -97,11 +97,11 @@ class Pace:
         return math.ceil(ms * self.stretch)
 
 
-def pace_of(case: Case, chaos_seconds_max: float = CHAOS_SECONDS_MAX) -> Pace:
+def pace_of(case: Case, chaos_seconds_max: float = CHAOS_SECONDS_MAX) -> TimeScale:
     """Return the pace that gives as many election timeouts as in the simulator, with faults for at
     most `chaos_seconds_max`."""
     wanted = TIMINGS["fast"].election_ms / case.raft.election_ms
-    return Pace(min(wanted, chaos_seconds_max * 1e9 / case.chaos_ns))
+    return TimeScale(min(wanted, chaos_seconds_max * 1e9 / case.chaos_ns))
 
 
 def require_possible(scenario: Scenario) -> None:

@@ -26,12 +26,12 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_jepsen_like.enqueues import CallOutcomes
-from quorker_jepsen_like.links import Links
-from quorker_jepsen_like.real.case import Pace
+from quorker_jepsen_like.links import Proxies
+from quorker_jepsen_like.real.case import TimeScale
 from quorker_jepsen_like.recorded_tasks import recorded_app
 from quorker_sim.cases.case import Case, Op, OpKind
 from quorker_sim.clients.ordering import RETRIES
-from quorker_sim.linearizability.histories import Kind, Line
+from quorker_sim.linearizability.histories import HistoryLine, LineKind
 from quorker_sim.world.kernel import MS
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection
@@ -45,7 +45,7 @@ SESSION_SECONDS: Final = 120.0  # longer than any run, so no lock expires
 BARE_JOB_MS: Final = 5
 
 
-class Client:
+class ScenarioClient:
     """Runs a client that reconnects to one of its addresses until its nursery is cancelled."""
 
     def __init__(self, name: str, addresses: Sequence[str]) -> None:
@@ -99,14 +99,14 @@ class Client:
 
 
 @dataclass(slots=True)
-class Record:
+class CallLog:
     """Records the calls and answers of all clients. In `lines`, each call has its own process
     number. `timed` has these lines and those of enqueues, with the time of each."""
 
     asked: CallOutcomes = field(default_factory=CallOutcomes)
-    lines: list[Line] = field(default_factory=list[Line])
+    lines: list[HistoryLine] = field(default_factory=list[HistoryLine])
     requeued: Counter[str] = field(default_factory=Counter[str])
-    timed: list[tuple[float, Line]] = field(default_factory=list[tuple[float, Line]])
+    timed: list[tuple[float, HistoryLine]] = field(default_factory=list[tuple[float, HistoryLine]])
     _numbers: count[int] = field(default_factory=lambda: count(1))
 
     def number(self) -> int:
@@ -118,41 +118,41 @@ class Record:
         """Records a call and returns its answer, None for a failed or unknown call."""
         process = self.number()
 
-        def note(kind: Kind, value: Any) -> None:
-            self.lines.append(Line(process, kind, function, value, key))
+        def note(kind: LineKind, value: Any) -> None:
+            self.lines.append(HistoryLine(process, kind, function, value, key))
             self.timed.append((trio.current_time(), self.lines[-1]))
 
-        note(Kind.INVOKE, argument)
+        note(LineKind.INVOKE, argument)
         try:
             value = await answer()
         except (NotApplied, Rejected):
-            note(Kind.FAIL, argument)
+            note(LineKind.FAIL, argument)
             return None
         except Unknown:
-            note(Kind.INFO, argument)
+            note(LineKind.INFO, argument)
             return None
-        note(Kind.OK, value)
+        note(LineKind.OK, value)
         return value
 
 
-class Workload:
+class ScenarioWorkload:
     """Performs the operations of one case. Without jobs, client 0 connects to any member."""
 
-    def __init__(self, case: Case, links: Links, pace: Pace) -> None:
-        self.record = Record()
+    def __init__(self, case: Case, links: Proxies, pace: TimeScale) -> None:
+        self.record = CallLog()
         self._case = case
         self._pace = pace
         self._tasks = recorded_app().tasks
         self._proposals = count()
         self.clients = {
-            number: Client(f"c{number}", self._homes(number, links)) for number in self._numbers()
+            number: ScenarioClient(f"c{number}", self._homes(number, links)) for number in self._numbers()
         }
 
     def _numbers(self) -> range:
         jobs = self._case.jobs
         return range(self._case.voters + 1) if jobs is None else range(1, jobs.clients + 1)
 
-    def _homes(self, number: int, links: Links) -> list[str]:
+    def _homes(self, number: int, links: Proxies) -> list[str]:
         """Return the addresses that a client connects to, which belong to one member or to all
         members."""
         jobs = self._case.jobs
@@ -178,7 +178,7 @@ class Workload:
 
         await client.ask(ask)
 
-    async def _ask(self, op: Op, client: Client, connection: Connection) -> None:
+    async def _ask(self, op: Op, client: ScenarioClient, connection: Connection) -> None:
         match op.kind:
             case OpKind.PROPOSE:
                 await self._propose(op, client, connection)
@@ -193,7 +193,7 @@ class Workload:
 
     # ------------------------------------------------------------------ jobs
 
-    async def _propose(self, op: Op, client: Client, connection: Connection) -> None:
+    async def _propose(self, op: Op, client: ScenarioClient, connection: Connection) -> None:
         turn = next(self._proposals)
         if turn % 2 or op.count > 1:
             await self.enqueue(client.known_jobs, connection, op, PATIENCE_SECONDS)
@@ -207,10 +207,10 @@ class Workload:
         requested.unknown.update(numbers)  # until an answer comes
         jobs = tuple(self._new_job(number, op) for number in numbers)
 
-        def note(kind: Kind, value: object) -> None:
-            self.record.timed.append((trio.current_time(), Line(numbers[0], kind, "enqueue", value)))
+        def note(kind: LineKind, value: object) -> None:
+            self.record.timed.append((trio.current_time(), HistoryLine(numbers[0], kind, "enqueue", value)))
 
-        note(Kind.INVOKE, numbers)
+        note(LineKind.INVOKE, numbers)
         try:
             if op.unique or op.asks_existed:
                 ids, existed = await connection.submit(EnqueueUnique(jobs), timeout=patience)
@@ -220,15 +220,15 @@ class Workload:
                     [False] * len(jobs),
                 )
         except Unknown:
-            note(Kind.INFO, numbers)
+            note(LineKind.INFO, numbers)
             return
         except NotApplied:
-            note(Kind.FAIL, numbers)
+            note(LineKind.FAIL, numbers)
             requested.refused.update(numbers)
         else:
             answers = zip(ids, numbers, existed, strict=True)
             requested.acknowledged.update((job, number) for job, number, is_old in answers if not is_old)
-            note(Kind.OK, ids)
+            note(LineKind.OK, ids)
             known_jobs.extend(ids)
         requested.unknown.difference_update(numbers)
 
@@ -246,7 +246,7 @@ class Workload:
             unique_key=f"key {op.key}" if op.unique else "",
         )
 
-    async def _change(self, op: Op, client: Client, connection: Connection) -> None:
+    async def _change(self, op: Op, client: ScenarioClient, connection: Connection) -> None:
         if not client.known_jobs:
             return
         job_id = client.known_jobs[op.job % len(client.known_jobs)]
@@ -276,7 +276,7 @@ class Workload:
 
         await self.record.call("get", None, key, read)
 
-    async def _lock(self, op: Op, client: Client, connection: Connection) -> None:
+    async def _lock(self, op: Op, client: ScenarioClient, connection: Connection) -> None:
         """Try to take a lock, and hold it or wait for it as long as a simulated client would."""
         key = f"resource {op.resource}"
         if key in client.wants:

@@ -16,9 +16,9 @@ from typing import Final, Protocol
 import trio
 
 from quorker.demo.verdict import Kill
-from quorker_jepsen_like.links import Link, Links, Pair
+from quorker_jepsen_like.links import Pair, Proxies, Proxy
 from quorker_jepsen_like.processes import ProcessCluster, running
-from quorker_jepsen_like.real.case import Pace
+from quorker_jepsen_like.real.case import TimeScale
 from quorker_sim.cases.case import QUEUES, Case, Fault, FaultKind, Target
 from quorker_sim.faults.network import unseen
 from quorker_sim.world.kernel import MS
@@ -38,7 +38,7 @@ class LinkedCluster(ProcessCluster):
 
     def __init__(self, directory: Path, count: int) -> None:
         super().__init__(directory, count, options=OPTIONS)
-        self.links = Links(self.addresses)
+        self.links = Proxies(self.addresses)
         self.kills: list[Kill] = []
         self._held: Counter[int] = Counter()
         self._starting: dict[int, trio.CancelScope] = {}
@@ -106,7 +106,7 @@ class RealNemesis:
     """Injects the faults of a plan. Cancelling `run` leaves the current ones in place."""
 
     def __init__(
-        self, cluster: LinkedCluster, clients: Mapping[int, Crashable], case: Case, pace: Pace
+        self, cluster: LinkedCluster, clients: Mapping[int, Crashable], case: Case, pace: TimeScale
     ) -> None:
         self.struck: Counter[str] = Counter()
         self._cluster = cluster
@@ -198,7 +198,7 @@ class RealNemesis:
     async def _cut(self, pairs: Callable[[int, Fault], list[Pair]], node: int, fault: Fault) -> None:
         await self._cut_for(self._links.of(pairs(node, fault)), self._length(fault))
 
-    async def _cut_for(self, links: list[Link], seconds: float) -> None:
+    async def _cut_for(self, links: list[Proxy], seconds: float) -> None:
         for link in links:
             link.cut()
         try:
@@ -221,7 +221,7 @@ class RealNemesis:
                 await self._cut_for(self._links.of(self._links.around(leader or node)), period)
                 await trio.sleep(period)
 
-    async def _clog(self, links: list[Link], seconds: float) -> None:
+    async def _clog(self, links: list[Proxy], seconds: float) -> None:
         for link in links:
             link.clog()
         try:
@@ -242,7 +242,7 @@ class RealNemesis:
         await trio.sleep(self._pace.seconds(begin_ns))
         await self._clog(self._links.of(self._links.around(node)), self._pace.seconds(end_ns - begin_ns))
 
-    async def _reset(self, links: list[Link]) -> None:
+    async def _reset(self, links: list[Proxy]) -> None:
         for link in links:
             link.reset()
         await trio.lowlevel.checkpoint()

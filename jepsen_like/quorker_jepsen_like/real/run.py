@@ -27,15 +27,14 @@ from quorker.demo.verdict import JobRecord, RunVerdict, completions, counted, is
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_jepsen_like.enqueues import judge_calls, read_jobs
 from quorker_jepsen_like.real.case import CHAOS_SECONDS_MAX, left_out, pace_of, require_possible
-from quorker_jepsen_like.real.clients import DEFINITE_SECONDS, Record, Workload
+from quorker_jepsen_like.real.clients import DEFINITE_SECONDS, CallLog, ScenarioWorkload
 from quorker_jepsen_like.real.nemesis import LinkedCluster, RealNemesis
 from quorker_jepsen_like.runner import Say, run_plan
 from quorker_sim.cases.case import Op, OpKind
 from quorker_sim.cases.scenario import Scenario, load, shipped
 from quorker_sim.linearizability import search as linearizability
-from quorker_sim.linearizability.histories import Line, Operation, operations, write_history
-from quorker_sim.linearizability.search import FencedLock, Judgement, TextMap
-from quorker_sim.linearizability.search import Verdict as Order
+from quorker_sim.linearizability.histories import HistoryLine, Operation, operations, write_history
+from quorker_sim.linearizability.search import FencedLock, Judgement, TextMap, Verdict
 from quorker_transport.client.client import open_client
 
 OF_LOCKS: Final = frozenset({"acquire", "release"})
@@ -67,12 +66,12 @@ class RealVerdict(RunVerdict):
         return [f"{count} {what}" for what, count in self.wrong.items()] + [
             f"{what}: {judgement}"
             for what, judgement in judged.items()
-            if judgement.verdict is not Order.LINEARIZABLE
+            if judgement.verdict is not Verdict.LINEARIZABLE
         ]
 
 
 def judge(
-    record: Record,
+    record: CallLog,
     records: Mapping[str, JobRecord],
     executions: Sequence[Execution],
 ) -> RealVerdict:
@@ -100,7 +99,7 @@ def judge(
     )
 
 
-def _of(lines: Iterable[Line], functions: frozenset[str]) -> list[Operation]:
+def _of(lines: Iterable[HistoryLine], functions: frozenset[str]) -> list[Operation]:
     return operations(line for line in lines if line.function in functions)
 
 
@@ -145,9 +144,9 @@ class ScenarioPlan:
         self.applied = 0
 
     @cached_property
-    def _workload(self) -> Workload:
+    def _workload(self) -> ScenarioWorkload:
         """The clients. They are made late, because links have addresses only once they are open."""
-        return Workload(self._case, self.cluster.links, self._pace)
+        return ScenarioWorkload(self._case, self.cluster.links, self._pace)
 
     async def load(self, healed: trio.Event, task_status: trio.TaskStatus[None]) -> None:
         self._began = trio.current_time()
@@ -184,7 +183,7 @@ async def run_real(
     return RealRun(scenario.name, plan.struck, plan.applied, verdict)
 
 
-async def judge_cluster(cluster: LinkedCluster, workload: Workload) -> RealVerdict:
+async def judge_cluster(cluster: LinkedCluster, workload: ScenarioWorkload) -> RealVerdict:
     """Check that every member answers and every job finishes, and return the verdict."""
     async with trio.open_nursery() as nursery:
         for node in cluster.addresses:
@@ -196,7 +195,7 @@ async def judge_cluster(cluster: LinkedCluster, workload: Workload) -> RealVerdi
     return judge(workload.record, records, read_ledger(cluster.ledger))
 
 
-async def _probe(cluster: LinkedCluster, node: int, workload: Workload) -> None:
+async def _probe(cluster: LinkedCluster, node: int, workload: ScenarioWorkload) -> None:
     """Enqueues a job through this member."""
     async with open_client([cluster.addresses[node]], name=f"probe{node}") as connection:
         await workload.enqueue([], connection, Op(0, OpKind.ENQUEUE, node), DEFINITE_SECONDS)

@@ -53,7 +53,7 @@ class Chunk:
 
 
 @dataclass(frozen=True, slots=True)
-class Failure:
+class FailedSeed:
     """Describes a seed whose run breaks a guarantee. If the core raised an exception, `raised`
     holds the traceback."""
 
@@ -74,7 +74,7 @@ class Totals:
     true_ns: int = 0
     cpu_s: float = 0.0
     sometimes: Counter[str] = field(default_factory=Counter[str])
-    failures: list[Failure] = field(default_factory=list[Failure])
+    failures: list[FailedSeed] = field(default_factory=list[FailedSeed])
     done: list[Chunk] = field(default_factory=list[Chunk])
     functions: list[str] = field(default_factory=list[str])
 
@@ -90,7 +90,7 @@ class Totals:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class FuzzPlan:
     """Describes what a campaign runs: `seeds` seeds of each profile, beginning at `start`, for at
     most `seconds`. None means no limit."""
 
@@ -108,10 +108,10 @@ OnChunk: TypeAlias = Callable[[Totals, Totals], None]
 finished."""
 
 
-class Campaign:
+class FuzzCampaign:
     """Runs a plan. Seeds that `totals` already contains are skipped."""
 
-    def __init__(self, plan: Plan, totals: Totals, on_chunk: OnChunk) -> None:
+    def __init__(self, plan: FuzzPlan, totals: Totals, on_chunk: OnChunk) -> None:
         self.totals = totals
         self._plan = plan
         self._on_chunk = on_chunk
@@ -185,7 +185,7 @@ class Campaign:
         return self._deadline is not None and time.monotonic() >= self._deadline
 
 
-def chunks_of(plan: Plan, done: Iterable[Chunk]) -> Iterator[Chunk]:
+def chunks_of(plan: FuzzPlan, done: Iterable[Chunk]) -> Iterator[Chunk]:
     """Yield the chunks of seeds that have not run yet, alternating between the profiles."""
     spans = {profile: _spans(profile, done) for profile in plan.profiles}
     open_profiles = list(plan.profiles)
@@ -223,7 +223,7 @@ def _rest_of(chunk: Chunk, spans: Iterable[range]) -> Iterator[Chunk]:
         first = max(first, span.stop)
 
 
-def _run_planned(chunk: Chunk, plan: Plan, is_stopped: Callable[[], bool]) -> Totals:
+def _run_planned(chunk: Chunk, plan: FuzzPlan, is_stopped: Callable[[], bool]) -> Totals:
     with function_probe().watching() if plan.watches_functions else nullcontext(()) as called:
         part = run_chunk(chunk, keep_going=plan.keep_going, is_stopped=is_stopped)
     part.functions = sorted(called)
@@ -247,7 +247,7 @@ def run_chunk(
         if (violation := report.violation) is not None:
             cause = violation.__cause__
             raised = "" if cause is None else "".join(traceback.format_exception(cause))
-            part.failures.append(Failure(chunk.profile, seed, violation.oracle, violation.detail, raised))
+            part.failures.append(FailedSeed(chunk.profile, seed, violation.oracle, violation.detail, raised))
     part.cpu_s = time.process_time() - begun
     part.done.append(Chunk(chunk.profile, chunk.first, part.runs))
     return part
@@ -285,7 +285,7 @@ def _begin(stop: Event) -> None:
     _stops.append(stop)
 
 
-def _run_unless_stopped(chunk: Chunk, plan: Plan) -> Totals:
+def _run_unless_stopped(chunk: Chunk, plan: FuzzPlan) -> Totals:
     return _run_planned(chunk, plan, _stops[0].is_set)
 
 
@@ -353,7 +353,7 @@ def load_state(path: Path) -> Totals:
         sources = document.pop("sources")
         totals = Totals(**document)
         totals.sometimes = Counter(document["sometimes"])
-        totals.failures = [Failure(**failure) for failure in document["failures"]]
+        totals.failures = [FailedSeed(**failure) for failure in document["failures"]]
         totals.done = [Chunk(**chunk) for chunk in document["done"]]
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
         raise InvalidInput(f"{path}: not a campaign state ({error!r}). Name another file") from None
@@ -377,7 +377,7 @@ def try_folder(folder: Path) -> None:
                 each.rmdir()
 
 
-def write_failure(folder: Path, failure: Failure) -> Path:
+def write_failure(folder: Path, failure: FailedSeed) -> Path:
     """Writes the failing case as a scenario. Once the bug is fixed, it is a regression test."""
     case = expand(failure.seed, PROFILES[failure.profile])
     name = blake2b(replay_line(case).encode(), digest_size=6).hexdigest()

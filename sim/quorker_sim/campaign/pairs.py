@@ -13,8 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.levels import NEWEST
-from quorker_sim.cases.case import Case
-from quorker_sim.cases.report import Report
+from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.clients.declarations import job_options, options_in
 from quorker_sim.clients.drawn_values import DURABLE
 from quorker_sim.oracles.job_checks import JobOracles
@@ -54,7 +53,7 @@ class Pairs:
     def __init__(self) -> None:
         self.jobs: Counter[Meeting] = Counter()
 
-    def run(self, case: Case) -> Report:
+    def run(self, case: Case) -> RunReport:
         """Run a case with a job store, and count its meetings."""
         clusters: list[Phases[Any]] = []
 

@@ -13,9 +13,18 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, fields, is_dataclass, replace
 from typing import Any, Final, TypeAlias, TypeVar
 
-from quorker_sim.cases.case import Case, ClockKnobs, CustomStep, Fault, JobsKnobs, NetworkKnobs, Op, Trap
+from quorker_sim.cases.case import (
+    Case,
+    ClockKnobs,
+    CustomStep,
+    Fault,
+    JobsKnobs,
+    NetworkKnobs,
+    Op,
+    RunReport,
+    Trap,
+)
 from quorker_sim.cases.limits import OF_MEMBERSHIP, is_meaningful
-from quorker_sim.cases.report import Report
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import key
@@ -23,7 +32,7 @@ from quorker_sim.world.randomness import key
 T = TypeVar("T")
 Candidates: TypeAlias = Iterator[tuple[T, str]]
 """Yields smaller variants of a case or of one of its parts, each with a description."""
-Run: TypeAlias = Callable[[Case], Report]
+Run: TypeAlias = Callable[[Case], RunReport]
 
 RESEEDS: Final = 4
 FINE_RESEEDS: Final = 1  # milder cases change fewer random draws
@@ -59,7 +68,7 @@ class Interrupted(KeyboardInterrupt):
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class ShrinkStep:
     """Records one change that made the case smaller, and the number of runs up to that change."""
 
     what: str
@@ -72,9 +81,9 @@ class Shrunk:
     """Holds the smallest case found, with its run and the steps that led there."""
 
     case: Case
-    report: Report
+    report: RunReport
     runs: int
-    steps: tuple[Step, ...] = ()
+    steps: tuple[ShrinkStep, ...] = ()
 
     @property
     def faults(self) -> int:
@@ -88,7 +97,7 @@ def shrink(
     *,
     runs_max: int = RUNS_MAX,
     reseeds: int = RESEEDS,
-    on_step: Callable[[Step], None] | None = None,
+    on_step: Callable[[ShrinkStep], None] | None = None,
 ) -> Shrunk:
     """Return the smallest case found within `runs_max` runs that breaks the same promise as `case`.
 
@@ -103,10 +112,10 @@ class _Shrinker:
     run_one: Run
     runs_max: int
     reseeds: int
-    on_step: Callable[[Step], None] | None
+    on_step: Callable[[ShrinkStep], None] | None
     runs: int = 0
     runs_until: int = 0
-    steps: list[Step] = field(default_factory=list[Step])
+    steps: list[ShrinkStep] = field(default_factory=list[ShrinkStep])
     tried: set[Case] = field(default_factory=set[Case])
 
     def run(self) -> Shrunk:
@@ -169,7 +178,7 @@ class _Shrinker:
 
     # ------------------------------------------------------------------ trying
 
-    def _run(self, case: Case) -> Report:
+    def _run(self, case: Case) -> RunReport:
         self.runs += 1
         return self.run_one(case)
 
@@ -197,9 +206,9 @@ class _Shrinker:
         self.tried.add(candidate)
         return False
 
-    def _take(self, report: Report, what: str) -> None:
+    def _take(self, report: RunReport, what: str) -> None:
         self.case, self.report = report.case, report
-        self.steps.append(Step(what, self.runs, size_of(self.case)))
+        self.steps.append(ShrinkStep(what, self.runs, size_of(self.case)))
         if self.on_step is not None:
             self.on_step(self.steps[-1])
 

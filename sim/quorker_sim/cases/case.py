@@ -16,6 +16,7 @@ from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import NEWEST
 from quorker_sim.world.kernel import MS, SECOND, US
 from quorker_sim.world.randomness import MILLION
+from quorker_sim.world.violation import Violation
 
 HOUR_MS: Final = 3_600_000
 HOUR_NS: Final = HOUR_MS * MS
@@ -473,3 +474,16 @@ TimedT = TypeVar("TimedT", Fault, Op, CustomStep)
 def by_time(items: Iterable[TimedT]) -> tuple[TimedT, ...]:
     """Return the faults or operations sorted by time."""
     return tuple(sorted(items, key=lambda item: item.at_ns))
+
+
+@dataclass(frozen=True, slots=True)
+class RunReport:
+    """Holds the result of a run. Equal cases have equal digests in every process."""
+
+    case: Case
+    digest: str
+    violation: Violation | None
+    events: int
+    true_ns: int
+    committed: int
+    sometimes: dict[str, int] = field(default_factory=dict[str, int])

@@ -39,7 +39,7 @@ UNITS: Final = {"_ns": NANOSECONDS, "_ms": MILLISECONDS, "_ppm": CHANCE}
 
 
 @dataclass(frozen=True, slots=True)
-class Slot:
+class FieldSpec:
     """Describes one field of a dataclass. The field is named `attribute` in Python and `key` in a
     table."""
 
@@ -53,13 +53,13 @@ class Slot:
 
 
 @cache
-def slots_of(cls: Any, form: bool = READABLE) -> tuple[Slot, ...]:
+def slots_of(cls: Any, form: bool = READABLE) -> tuple[FieldSpec, ...]:
     """Return the fields of a record."""
     hints = get_type_hints(cls)
     return tuple(_slot(cls, each, hints[each.name], form) for each in fields(cls))
 
 
-def _slot(cls: type[Any], each: Field[Any], kind: Any, form: bool) -> Slot:
+def _slot(cls: type[Any], each: Field[Any], kind: Any, form: bool) -> FieldSpec:
     default = each.default if each.default_factory is MISSING else each.default_factory()
     key, unit = each.name, WHOLE
     for suffix, meaning in UNITS.items():
@@ -68,21 +68,21 @@ def _slot(cls: type[Any], each: Field[Any], kind: Any, form: bool) -> Slot:
     if unit is CHANCE and cls is ClockKnobs:  # a clock may be too slow
         unit = FRACTION
     words, numbers = each.metadata.get("words", ()), each.metadata.get("range")
-    return Slot(each.name, key, kind, unit, default, words, numbers)
+    return FieldSpec(each.name, key, kind, unit, default, words, numbers)
 
 
-def slots_of_op(kind: OpKind, form: bool = READABLE) -> tuple[Slot, ...]:
+def slots_of_op(kind: OpKind, form: bool = READABLE) -> tuple[FieldSpec, ...]:
     """Return the optional fields that operations of this kind have."""
     return tuple(slot for slot in slots_of(Op, form) if slot.attribute in parts_of(kind))
 
 
-def _slots_for(cls: Any, kind: Any, form: bool) -> tuple[Slot, ...]:
+def _slots_for(cls: Any, kind: Any, form: bool) -> tuple[FieldSpec, ...]:
     if cls is not Op or not isinstance(kind, OpKind):
         return slots_of(cls, form)
     return (*(slot for slot in slots_of(Op, form) if slot.default is MISSING), *slots_of_op(kind, form))
 
 
-def _unit(slot: Slot, kind: Any, form: bool) -> Unit:
+def _unit(slot: FieldSpec, kind: Any, form: bool) -> Unit:
     """Return the unit of a field. The unit of a fault's amount depends on its kind."""
     return rule_of(kind).unit if form is READABLE and slot.attribute == "amount" else slot.unit
 
@@ -159,7 +159,7 @@ def _with_names(given: Table, kind: OpKind, where: str, form: bool) -> Table:
     return {**{key: value for key, value in said.items() if key in own}, **given}
 
 
-def _read(slot: Slot, kind: Any, value: Any, where: str, unit: Unit, form: bool) -> Any:
+def _read(slot: FieldSpec, kind: Any, value: Any, where: str, unit: Unit, form: bool) -> Any:
     if get_origin(kind) is tuple:
         if not is_list(value):
             raise InvalidInput(f"{where}: {value!r} is not a list")

@@ -50,8 +50,8 @@ from quorker_sim.cases.expansion_faults import (
 )
 from quorker_sim.cases.expansion_settings import with_settings
 from quorker_sim.cases.fault_rules import without_idle_faults
+from quorker_sim.cases.limits import obstacle
 from quorker_sim.cases.numbered_ops import op_from_number
-from quorker_sim.cases.steadiness import obstacle
 from quorker_sim.world.kernel import MS, SECOND, US
 from quorker_sim.world.randomness import MILLION, Stream
 

@@ -11,7 +11,7 @@ from enum import Enum, EnumType
 from typing import Any, Final, get_args, get_origin
 
 from quorker_sim.cases.case import Case, FaultKind, OpKind, Point, Target
-from quorker_sim.cases.data import Slot, slots_of, slots_of_op
+from quorker_sim.cases.data import FieldSpec, slots_of, slots_of_op
 from quorker_sim.cases.fault_rules import rule_of
 from quorker_sim.cases.scenario import Heading
 from quorker_sim.cases.units import WHOLE, Unit
@@ -64,7 +64,7 @@ def _rows_of(cls: Any) -> Iterator[tuple[str, ...]]:
             yield slot.key, _value(slot), _default(slot), comments.get(slot.attribute, "")
 
 
-def _value(slot: Slot) -> str:
+def _value(slot: FieldSpec) -> str:
     words = tuple(map(str, slot.kind)) if isinstance(slot.kind, EnumType) else slot.words
     if words:
         return " or ".join(f'"{word}"' for word in words) if len(words) < 7 else "a word, below"
@@ -77,7 +77,7 @@ def _value(slot: Slot) -> str:
     return f"{slot.unit.hint}, {slot.unit.write(slot.range[0])} to {slot.unit.write(slot.range[1])}"
 
 
-def _default(slot: Slot) -> str:
+def _default(slot: FieldSpec) -> str:
     if slot.default is MISSING:
         return "must be given"
     if isinstance(slot.default, bool):

@@ -26,7 +26,7 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.data import slots_of
 from quorker_sim.cases.fault_rules import rule_of, why_idle
-from quorker_sim.cases.steadiness import obstacle
+from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.cases.units import FRACTION, duration_text
 from quorker_sim.world.kernel import MS
 
@@ -35,7 +35,6 @@ ELECTIONS_IN_RECOVERY: Final = 5  # votes can split, and members have to catch u
 AFTER_CHAOS_NS: Final = 50 * MS  # seeds may draw a duplicate job this long after the chaos
 OF_BARE_MEMBERS: Final = frozenset({OpKind.PROPOSE, OpKind.READ})
 K = OpKind
-OF_MEMBERSHIP: Final = real_stack.OF_MEMBERSHIP
 
 
 def checked_seed(seed: SupportsIndex, where: str) -> int:
@@ -223,3 +222,25 @@ def _op_problems(op: Op, case: Case) -> Iterator[str]:
         yield f"kind: {op.kind} is for bare members; leave [jobs] out"
     elif not 1 <= op.node <= case.jobs.clients:
         yield f"node: {op.node} must be one of the clients 1 to {case.jobs.clients}"
+
+
+# ---------------------------------------------------------------------- the steady phase
+
+VOTERS_MIN: Final = 3
+UNNOTICED: Final = (FaultKind.FILE_ROT, FaultKind.FILE_STALE, FaultKind.FILE_MISDIRECTED)
+
+
+def obstacle(case: Case) -> str:
+    """Return why the case cannot have a steady phase, or "". For example, two voters need each
+    other."""
+    if case.real:
+        return "needs the simulated drivers; leave real out"
+    if case.voters < VOTERS_MIN or case.spares or any(op.kind in OF_MEMBERSHIP for op in case.ops):
+        return f"needs {VOTERS_MIN} voters or more that stay the same"
+    if case.dead_in_calm:
+        return "needs all members; leave dead_in_calm out"
+    if any(fault.kind in UNNOTICED for fault in case.plan):
+        return "needs disks without hidden damage: the leader crashes here, and all others must start"
+    if not (case.raft.pre_vote and case.raft.check_quorum):
+        return "needs raft.pre_vote and raft.check_quorum: without them one member may unseat a leader (§9.6)"
+    return ""

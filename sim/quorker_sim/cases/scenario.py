@@ -19,12 +19,11 @@ import tomli_w
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.text_files import decode_text
-from quorker_sim.cases.case import Case, at_level, within
+from quorker_sim.cases.case import Case, RunReport, at_level, within
 from quorker_sim.cases.coverage import NOTED
 from quorker_sim.cases.data import Table, from_table, slots_of, to_table
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.oracle_names import ORACLES
-from quorker_sim.cases.report import Report
 from quorker_sim.cases.simulation_files import moved
 from quorker_sim.cases.units import BadValue, duration_ns, duration_text, is_list
 
@@ -201,7 +200,7 @@ def _problems(heading: Heading, *, has_own_oracles: bool) -> Iterator[str]:
 # ---------------------------------------------------------------------- verdicts
 
 
-def judge(scenario: Scenario, report: Report) -> str:
+def judge(scenario: Scenario, report: RunReport) -> str:
     """Return what is wrong with a run of this scenario, or ""."""
     violation, expect = report.violation, scenario.expect
     if expect.outcome is ExpectedOutcome.PASS:
@@ -211,7 +210,7 @@ def judge(scenario: Scenario, report: Report) -> str:
     return "" if violation.oracle == expect.oracle else f"breaks {violation}; expected was {expect.oracle}"
 
 
-def unreached(scenario: Scenario, reports: list[Report]) -> list[str]:
+def unreached(scenario: Scenario, reports: list[RunReport]) -> list[str]:
     """Return the situations that the scenario requires and no run reached."""
     return [what for what in scenario.sometimes if not any(what in report.sometimes for report in reports)]
 

@@ -39,9 +39,8 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.expansion_settings import SMALL
 from quorker_sim.cases.fault_rules import DAMAGE, rule_of, without_idle_faults
-from quorker_sim.cases.limits import OF_BARE_MEMBERS, OF_MEMBERSHIP
+from quorker_sim.cases.limits import OF_BARE_MEMBERS, OF_MEMBERSHIP, UNNOTICED, VOTERS_MIN
 from quorker_sim.cases.numbered_ops import parts_of
-from quorker_sim.cases.steadiness import UNNOTICED, VOTERS_MIN
 from quorker_sim.world.kernel import MS, SECOND, US
 
 SEED_MAX: Final = 15

@@ -29,10 +29,10 @@ from quorker_sim.clients.storage_api_requests import StorageApiRequests
 from quorker_sim.members.member_node import MemberNode
 from quorker_sim.oracles.beliefs import Beliefs
 from quorker_sim.oracles.job_checks import JobOracles, Order
-from quorker_sim.stories.story import Kind
+from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import What
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import MS, Call
+from quorker_sim.world.kernel import MS, Callback
 from quorker_sim.world.randomness import key, mix
 
 IDLE_MS: Final = 100
@@ -292,7 +292,7 @@ class SimClient(SessionClient, OrderingClient):
             return
         self._world.trace.record(self._world.kernel.now, What.CLIENT, self.id, op.draw)
         if self._world.trace.story is not None:
-            self._world.trace.story.enter(f"c{self.id}", Kind.OPERATION, f"is asked to {op.kind}")
+            self._world.trace.story.enter(f"c{self.id}", EventKind.OPERATION, f"is asked to {op.kind}")
         own = {OpKind.ENQUEUE: self.enqueue, OpKind.LOCK: self._lock, OpKind.CLOSE: self._close}
         way = own.get(op.kind) or handler_of(self._requests, op.kind)
         way(op)
@@ -354,6 +354,6 @@ class SimClient(SessionClient, OrderingClient):
         self._give_up()
         self.session.close(self.now_ms)
 
-    def _leave(self, call: Call) -> None:
+    def _leave(self, call: Callback) -> None:
         if call.payload == self.incarnation and self._leaving:
             self.crash(0)

@@ -94,7 +94,7 @@ class Requests:
 
 
 @dataclass(slots=True)
-class LockRequest:
+class PendingLock:
     """Tracks a requested lock. `number` is its token or ticket, or 0 before the reply."""
 
     resource: str
@@ -194,7 +194,7 @@ class StoreRequests(Requests):
 
     def cancel_lock(self, op: Op) -> None:
         """Wait for a lock, and then give up whatever the reply was."""
-        request = LockRequest(f"resource {op.resource}")
+        request = PendingLock(f"resource {op.resource}")
 
         def on_answer(value: Any, error: QuorkerError | None) -> None:
             if error is None:
@@ -212,7 +212,7 @@ class StoreRequests(Requests):
         self.submit(c.AcquireLock(request.resource, wait=True), on_answer, OUTCOME_MS)
         self.client.later(op.after_ms, give_up)
 
-    def _leave(self, request: LockRequest) -> None:
+    def _leave(self, request: PendingLock) -> None:
         """Release the lock, or stop waiting for it."""
         self._given_up.add(request.number)
         self.submit(c.ReleaseLock(request.resource, request.number), None, OUTCOME_MS)

@@ -16,13 +16,13 @@ from quorker_core.session import ClientSession, SessionConfig, SessionState
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import JobsKnobs
 from quorker_sim.members.member_node import MemberNode
-from quorker_sim.members.world import World
+from quorker_sim.members.world import SimWorld
 from quorker_sim.network.connection import SimConnection
 from quorker_sim.network.recording import inbox_for
 from quorker_sim.oracles.prompt.sessions import WatchedSession
-from quorker_sim.stories.story import Kind
+from quorker_sim.stories.story import EventKind
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import MS, Call
+from quorker_sim.world.kernel import MS, Callback
 from quorker_sim.world.randomness import Stream, key
 
 TICK_MS_MIN: Final = 5
@@ -34,7 +34,7 @@ DIAL_AGAIN_NS: Final = 30 * MS
 class Dialer:
     """Connects clients. Connections are numbered over the whole run."""
 
-    world: World
+    world: SimWorld
     members: Sequence[MemberNode]
     made: int = 0
 
@@ -132,14 +132,14 @@ class SessionClient(ABC):
         if restart_after_ns is not None:
             self._world.kernel.after(restart_after_ns, self._restart, self.incarnation)
 
-    def _restart(self, call: Call) -> None:
+    def _restart(self, call: Callback) -> None:
         if not self.alive and call.payload == self.incarnation:
             self.start()
 
     def pause(self) -> None:
         self.paused = self.alive
         if self.paused and not self._crawls:
-            self._narrate("is frozen", Kind.PAUSE)
+            self._narrate("is frozen", EventKind.PAUSE)
 
     def resume(self) -> None:
         """Handle what arrived while the process was frozen, and then read the clock."""
@@ -148,7 +148,7 @@ class SessionClient(ABC):
         self.paused = False
         self.waking = True
         if not self._crawls:
-            self._narrate("resumes", Kind.RESUME)
+            self._narrate("resumes", EventKind.RESUME)
         inbox = list(self.inbox)
         self.inbox.clear()
         incarnation = self.incarnation
@@ -182,7 +182,7 @@ class SessionClient(ABC):
     def _after(self, delay_ns: int, act: Callable[[], None]) -> None:
         self._world.kernel.after(delay_ns, self._act, (self.incarnation, act))
 
-    def _act(self, call: Call) -> None:
+    def _act(self, call: Callback) -> None:
         incarnation, act = call.payload
         if incarnation != self.incarnation:
             return
@@ -195,7 +195,7 @@ class SessionClient(ABC):
         """Record a situation for the coverage report."""
         self._world.note(what)
 
-    def _narrate(self, text: str, kind: Kind = Kind.NOTE) -> None:
+    def _narrate(self, text: str, kind: EventKind = EventKind.NOTE) -> None:
         if self._world.trace.story is not None:
             self._world.trace.story.begin(f"c{self.id}", kind, text)
 
@@ -286,7 +286,7 @@ class SessionClient(ABC):
         due_ns = self.clock.true_ns(now + wait)
         self._world.kernel.after(max(due_ns - self._world.kernel.now, 0), self._timer, self._ticks)
 
-    def _timer(self, call: Call) -> None:
+    def _timer(self, call: Callback) -> None:
         if call.payload == self._ticks and self.alive and not self.paused:
             if self._world.trace.story is not None:
                 self._world.trace.story.timer(f"c{self.id}", "looks at the clock")

@@ -15,8 +15,8 @@ from quorker_sim.cases.case import Op, OpKind, by_time
 from quorker_sim.members.host import leader_of
 from quorker_sim.members.membership import CHANGES
 from quorker_sim.members.node import SimNode
-from quorker_sim.members.world import World
-from quorker_sim.stories.story import Kind
+from quorker_sim.members.world import SimWorld
+from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import What
 from quorker_sim.world.randomness import Stream
 
@@ -27,7 +27,7 @@ SIZES: Final = (8, 8, 20, 100, 400)  # bytes of a payload
 class RaftWorkload:
     """Performs the operations of a case as a simpy process, and keeps the fate of each payload."""
 
-    def __init__(self, world: World, nodes: Mapping[NodeId, SimNode]) -> None:
+    def __init__(self, world: SimWorld, nodes: Mapping[NodeId, SimNode]) -> None:
         self._world = world
         self._nodes = nodes
         self._sizes = Stream(world.case.seed, "sizes")
@@ -99,7 +99,7 @@ class RaftWorkload:
 
     def _narrate(self, node_id: NodeId, text: str) -> None:
         if self._world.trace.story is not None:
-            self._world.trace.story.enter(f"n{node_id}", Kind.OPERATION, text)
+            self._world.trace.story.enter(f"n{node_id}", EventKind.OPERATION, text)
 
     def _note(self, kind: OpKind, node_id: NodeId, amount: int) -> None:
         self._world.trace.record(self._world.kernel.now, What.OPERATION, node_id, len(kind), amount)

@@ -34,12 +34,12 @@ from quorker.worker.executor import Executor
 from quorker.worker.worker import serve_jobs
 from quorker_core.errors import InvalidInput, QuorkerError, Unknown
 from quorker_sim.custom.handles import Done
-from quorker_sim.real.application.attempts import GRACE_SECONDS
+from quorker_sim.real.application.program import GRACE_SECONDS
 from quorker_sim.real.application.tasks import Members
 from quorker_sim.real.application.workload import replacements
 from quorker_sim.real.devices import Process
 from quorker_sim.real.threads import call_in_loop, is_simulated_thread, run_in_thread
-from quorker_sim.stories.story import Kind
+from quorker_sim.stories.story import EventKind
 from quorker_transport.connection import Connection
 from quorker_transport.machine import running_on, this_machine
 
@@ -88,7 +88,7 @@ async def open_app_process(
 ) -> AsyncGenerator[AppProcess]:
     """Connect the App and run its worker during the block, as `quorker worker` does."""
     async with open_stepped_loop() as loop, trio.open_nursery() as nursery:
-        gateway = _Gateway(connection, nursery, Members(), cluster=app.name)
+        gateway = _ProcessGateway(connection, nursery, Members(), cluster=app.name)
         app.add_gateway(gateway)
         unused: Any = None  # No task runs in a worker process.
         asyncio_loop = SteppedAsyncioLoop(loop)
@@ -125,10 +125,10 @@ class _Narrator:
 
     def _tell(self, text: str) -> None:
         if not self._process.is_dead:
-            self._process.site.tell(self._process.name, Kind.OPERATION, text)
+            self._process.site.tell(self._process.name, EventKind.OPERATION, text)
 
 
-class _Gateway(LoopGateway):
+class _ProcessGateway(LoopGateway):
     """Keeps the requests of threads and of asyncio on the machine of their process."""
 
     def __init__(self, *args: Any, **named: Any) -> None:

@@ -18,7 +18,7 @@ from quorker_sim.cases.case import CustomStep
 from quorker_sim.custom.handles import PATIENT_MS, TIMEOUT_MS, ClientCall, SimulatedCluster
 from quorker_sim.custom.parts import CustomFault, Oracle, Workload
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.stories.story import NEMESIS, NOTHING, Kind, Story
+from quorker_sim.stories.story import NEMESIS, NOTHING, EventKind, Story
 from quorker_sim.world.randomness import Stream
 
 Background: TypeAlias = Callable[[SimulatedCluster], ProcessGenerator]
@@ -124,7 +124,7 @@ class Director:
             yield from _as_process(step.name, part.request, cluster.clients[step.client - 1], draw)
         elif isinstance(part, CustomFault) and not cluster.is_calm:
             if self._story is not None:
-                self._story.begin(NEMESIS, Kind.OPERATION, f"{step.name} strikes")
+                self._story.begin(NEMESIS, EventKind.OPERATION, f"{step.name} strikes")
             yield from _as_process(step.name, part.strike, draw)
 
     def owed(self) -> str:

@@ -14,9 +14,9 @@ import simpy
 from quorker_core.errors import InvalidInput, NotApplied, Unknown
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs
 from quorker_sim.cases.limits import check_fault
-from quorker_sim.stories.story import NOTHING, RUN, Kind, Story
+from quorker_sim.stories.story import NOTHING, RUN, EventKind, Story
 from quorker_sim.stories.words import value_words
-from quorker_sim.world.kernel import MS, Kernel
+from quorker_sim.world.kernel import MS, SimKernel
 
 TIMEOUT_MS: Final = 1_000
 PATIENT_MS: Final = 20_000  # the timeout in `setup` and `check`, when no fault strikes
@@ -87,14 +87,14 @@ def _outcome_words(call: ClientCall) -> str:
 class SimulatedCluster(ABC):
     """Gives access to one run. Every workload, oracle and fault has it as `self.cluster`."""
 
-    env: Kernel
+    env: SimKernel
     """The `simpy.Environment` of the run. Its time is in nanoseconds."""
     clients: list[SimulatedClient]
     """The clients. Each lives in its own process, or in that of a member."""
     history: list[ClientCall]
     """All calls so far, in the order in which they began."""
 
-    def __init__(self, case: Case, env: Kernel, story: Story | None) -> None:
+    def __init__(self, case: Case, env: SimKernel, story: Story | None) -> None:
         self.case, self.env, self.history = case, env, []
         count = (case.jobs or JobsKnobs()).clients
         self.clients = [SimulatedClient(self, number) for number in range(1, count + 1)]
@@ -148,7 +148,7 @@ class SimulatedCluster(ABC):
     def log(self, text: str) -> None:
         """Add a line to the story of the run."""
         if self._story is not None:
-            self._story.begin(RUN, Kind.OPERATION, text)
+            self._story.begin(RUN, EventKind.OPERATION, text)
 
     # ------------------------------------------------------------------ for the simulators
 
@@ -186,7 +186,7 @@ class SimulatedCluster(ABC):
             return NOTHING
         request = _request_words(call)
         text = f"gets {_outcome_words(call)} for {request}" if began else f"{VERBS[call.verb]} {request}"
-        return self._story.begin(f"c{call.client}", Kind.OPERATION, text, (began,), call=call.verb)
+        return self._story.begin(f"c{call.client}", EventKind.OPERATION, text, (began,), call=call.verb)
 
 
 class SimulatedClient:

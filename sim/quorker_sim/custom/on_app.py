@@ -36,10 +36,10 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.cluster import POLL_SECONDS, RealCluster
 from quorker_sim.real.devices import Process
 from quorker_sim.real.faults import Strike
-from quorker_sim.real.workload import Backup, Contents
+from quorker_sim.real.workload import BackupContents, TakenBackup
 from quorker_sim.stories.story import NOTHING
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import SECOND, Kernel, when_processed
+from quorker_sim.world.kernel import SECOND, SimKernel, when_processed
 from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
@@ -64,7 +64,7 @@ class AppRun(RealCluster):
             raise InvalidInput("real: an App needs real members; add real = true")
         # Unlike the usual clock, this one lets asyncio and threads wake trio before it jumps.
         super().__init__(case, trace, MockClock(autojump_threshold=0))
-        self.app, self.kernel = app, Kernel()
+        self.app, self.kernel = app, SimKernel()
         self.processes: dict[int, AppProcess] = {}
         self.faults: trio.Nursery | None = None
         self.director = Director(parts, _AppHandle(self), trace.story)
@@ -164,9 +164,9 @@ class _AppWorkload:
 
     def on_entry(self, node: int, entry: Entry, outcome: ApplyResult | None) -> None: ...
 
-    def on_backup(self, backup: Backup, contents: Contents) -> None: ...
+    def on_backup(self, backup: TakenBackup, contents: BackupContents) -> None: ...
 
-    def on_restored(self, backup: Backup) -> None: ...
+    def on_restored(self, backup: TakenBackup) -> None: ...
 
     def begin_recovery(self) -> None: ...
 

@@ -22,6 +22,7 @@ from quorker_sim.cases.case import (
     Fault,
     FaultKind,
     NetworkKnobs,
+    RunReport,
     Target,
     by_time,
 )
@@ -29,7 +30,6 @@ from quorker_sim.cases.expansion_faults import draw_fault
 from quorker_sim.cases.fault_rules import rule_of, without_idle_faults
 from quorker_sim.cases.limits import check_case, check_fault, checked_seed
 from quorker_sim.cases.replay import PREFIX, case_of, replay_line, token_of
-from quorker_sim.cases.report import Report
 from quorker_sim.cases.scenario import Scenario, load, save
 from quorker_sim.cases.simulation_files import import_variable, reference_to
 from quorker_sim.custom.director import Part, named
@@ -40,7 +40,7 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.cluster import report_of, report_of_real
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.explain import EVENTS_MAX, explain, outline
-from quorker_sim.stories.story import RUN, Kind, Story
+from quorker_sim.stories.story import RUN, EventKind, Story
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
@@ -175,11 +175,11 @@ class Simulation:
         check_case(case, "case")
         return SimulationRun(self, *self._run(case, Trace()))
 
-    def report(self, case: Case, trace: Trace) -> Report:
+    def report(self, case: Case, trace: Trace) -> RunReport:
         """Run a case as `run_case` does, which calls this method for a case with a simulation."""
         return self._run(case, trace)[0]
 
-    def _run(self, case: Case, trace: Trace) -> tuple[Report, list[ClientCall]]:
+    def _run(self, case: Case, trace: Trace) -> tuple[RunReport, list[ClientCall]]:
         if isinstance(self._target, type):
             cluster = MachineRun(case, trace, self._target, self._parts)
             return report_of(cluster), cluster.director.cluster.history
@@ -252,7 +252,7 @@ class SimulationRun:
     history: list[ClientCall]
     """All calls of the clients."""
 
-    def __init__(self, simulation: Simulation, report: Report, history: list[ClientCall]) -> None:
+    def __init__(self, simulation: Simulation, report: RunReport, history: list[ClientCall]) -> None:
         self._simulation, self.report, self.history = simulation, report, history
 
     def __repr__(self) -> str:
@@ -287,10 +287,10 @@ class SimulationRun:
         """Return the smallest run that breaks the same guarantee, after at most `runs` tries."""
         case = self.case
 
-        def run_alike(candidate: Case) -> Report:
+        def run_alike(candidate: Case) -> RunReport:
             """Keep the number of members, and the heartbeats, because faster ones add noise."""
             if (candidate.voters, candidate.raft.heartbeat_ms) != (case.voters, case.raft.heartbeat_ms):
-                return Report(candidate, "", None, 0, 0, 0)
+                return RunReport(candidate, "", None, 0, 0, 0)
             return self._simulation.report(candidate, Trace())
 
         smallest = shrink(case, run_alike, runs_max=runs, reseeds=1).case
@@ -302,7 +302,7 @@ class SimulationRun:
         story = Story()
         if self._simulation.report(self.case, Trace(story)).digest != self.report.digest:
             text = "this differs from the first run: use no real clock, `random` or state from earlier runs"
-            story.add(RUN, Kind.OPERATION, text)
+            story.add(RUN, EventKind.OPERATION, text)
         return story
 
     def outline(self) -> str:

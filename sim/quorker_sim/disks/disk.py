@@ -19,7 +19,7 @@ from quorker_core.raft.config import DurableState
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import NOBODY, DataLoss, Entry, HardState, SnapshotMeta
 from quorker_sim.cases.case import DiskKnobs
-from quorker_sim.world.kernel import SECOND, Call, Kernel
+from quorker_sim.world.kernel import SECOND, Callback, SimKernel
 from quorker_sim.world.randomness import LATENCIES, key, latency_ns, mix
 
 WRITE_MAX_NS: Final = 2 * SECOND
@@ -137,7 +137,7 @@ class DurableLog:
             self.commit_synced = hard_state.commit_index
 
 
-class LogDisk:
+class SimDisk:
     """Simulates the disk of one member, which makes its writes durable in order.
 
     The disk calls `on_durable(record, problem)` for each durable record, in order, and then
@@ -146,7 +146,7 @@ class LogDisk:
     """
 
     def __init__(
-        self, kernel: Kernel, seed: int, node_id: int, knobs: DiskKnobs, durable: DurableLog
+        self, kernel: SimKernel, seed: int, node_id: int, knobs: DiskKnobs, durable: DurableLog
     ) -> None:
         self._kernel = kernel
         self._key = key(seed, "disk", node_id)
@@ -274,7 +274,7 @@ class LogDisk:
         self._flush_id += 1
         self._kernel.after(delay_ns, self._completed, self._flush_id)
 
-    def _completed(self, call: Call) -> None:
+    def _completed(self, call: Callback) -> None:
         if call.payload != self._flush_id or self.stalled:
             return
         if not self._sync_group():

@@ -24,9 +24,9 @@ from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import DataLoss, HardState, SnapshotMeta
 from quorker_sim.cases.case import DiskKnobs
 from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem, Image
-from quorker_sim.disks.disk import DurableLog, LogDisk
-from quorker_sim.disks.storage_ledger import NO_SNAPSHOT, Held, StorageLedger, held_by
-from quorker_sim.world.kernel import MS, Call, Kernel
+from quorker_sim.disks.disk import DurableLog, SimDisk
+from quorker_sim.disks.storage_ledger import NO_SNAPSHOT, StorageLedger, StoredData, held_by
+from quorker_sim.world.kernel import MS, Callback, SimKernel
 from quorker_sim.world.randomness import key, mix
 from quorker_sim.world.violation import Violation
 
@@ -92,7 +92,7 @@ class DiskCopy:
     doubtful_snapshot: tuple[SnapshotMeta, bytes] | None = None
 
 
-class FileDisk(LogDisk):
+class FileDisk(SimDisk):
     """Runs a member's real storage code on simulated files.
 
     `damaged` describes the damage to the durable data. Without damage, a recovery must lose
@@ -103,7 +103,7 @@ class FileDisk(LogDisk):
     """
 
     def __init__(
-        self, kernel: Kernel, seed: int, node_id: int, knobs: DiskKnobs, durable: DurableLog
+        self, kernel: SimKernel, seed: int, node_id: int, knobs: DiskKnobs, durable: DurableLog
     ) -> None:
         super().__init__(kernel, seed, node_id, knobs, durable)
         self.fs = ForgetfulFileSystem()
@@ -292,7 +292,7 @@ class FileDisk(LogDisk):
         self.durable.become(storage.durable, self._decode(found.state))
         self.storage = storage
 
-    def _begins_anew(self, found: Held, forgotten: DataLoss) -> bool:
+    def _begins_anew(self, found: StoredData, forgotten: DataLoss) -> bool:
         """Return whether a damaged disk has discarded its data, has reported that, and reports
         nothing false."""
         if not self.damaged or not forgotten or found.entries or found.snapshot != NO_SNAPSHOT:
@@ -338,7 +338,7 @@ class FileDisk(LogDisk):
                 self._add_to_ledger(ledger, record, state)
                 yield ledger
 
-    def _explains(self, ledger: StorageLedger, found: Held) -> bool:
+    def _explains(self, ledger: StorageLedger, found: StoredData) -> bool:
         """Return whether the ledger matches what recovery found. A damaged disk may lose its newest
         snapshot and use the one before, with its log."""
         if found.snapshot != ledger.newest:
@@ -349,7 +349,7 @@ class FileDisk(LogDisk):
             }
         return found == ledger.held()
 
-    def _accusation(self, found: Held) -> Violation:
+    def _accusation(self, found: StoredData) -> Violation:
         known = list(self._candidates())
         for entry in found.entries:
             if all(ledger.entries.get(entry.index) != entry for ledger in known):
@@ -459,7 +459,7 @@ class FileDisk(LogDisk):
             if storage.wants_prepare:
                 self._attempt(storage.prepare)
 
-    def _seal(self, call: Call) -> None:
+    def _seal(self, call: Callback) -> None:
         storage = self.storage
         if storage is not None and call.payload == self._flush_id and not self.stalled:
             self._attempt(storage.seal)

@@ -13,7 +13,7 @@ NO_SNAPSHOT = SnapshotMeta()
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class StoredData:
     """Holds the data that a storage must still have after a restart."""
 
     term: int
@@ -63,14 +63,16 @@ class StorageLedger:
         if meta.index > self.newest.index:
             self.snapshots[meta] = state
 
-    def held(self, snapshot: SnapshotMeta | None = None) -> Held | None:
+    def held(self, snapshot: SnapshotMeta | None = None) -> StoredData | None:
         """Return what the disk must hold from `snapshot` on, by default from the newest. Return
         None if the log cannot be replayed from there."""
         base = self.newest if snapshot is None else snapshot
         if base not in self.snapshots:
             return None
         entries = tuple(self.entries[index] for index in range(base.index + 1, self.last_index + 1))
-        return Held(self.hard_state.term, self.hard_state.voted_for, base, self.snapshots[base], entries)
+        return StoredData(
+            self.hard_state.term, self.hard_state.voted_for, base, self.snapshots[base], entries
+        )
 
     def _cut(self, index: int) -> None:
         for gone in range(index, self.last_index + 1):
@@ -87,10 +89,10 @@ class StorageLedger:
         self.snapshots[meta] = state
 
 
-def held_by(storage: LogStorage) -> Held:
+def held_by(storage: LogStorage) -> StoredData:
     """Return what a storage found when it opened."""
     durable = storage.durable
     meta = durable.snapshot
     state = b"" if meta == NO_SNAPSHOT else b"".join(storage.open_snapshot(meta))
     hard_state = durable.hard_state
-    return Held(hard_state.term, hard_state.voted_for, meta, state, durable.entries)
+    return StoredData(hard_state.term, hard_state.voted_for, meta, state, durable.entries)

@@ -25,7 +25,7 @@ TIMER_FIELDS: Final = frozenset({"timeout_draws", "timeout_seed", "randomized_el
 """No timer fires in the search, so states that differ only in these fields are the same."""
 
 
-class Member:
+class ExploredMember:
     """Holds a Raft core with its disk and its unfinished writes."""
 
     def __init__(self, node_id: NodeId, voters: tuple[NodeId, ...]) -> None:
@@ -88,12 +88,12 @@ class MemberStates:
         self.summaries: list[Summary] = []
         self.messages: list[Message] = []
         self._instant_writes = instant_writes
-        self._members: list[Member] = []
+        self._members: list[ExploredMember] = []
         self._numbers: dict[Hashable, int] = {}
         self._message_numbers: dict[Message, int] = {}
         self._steps: dict[tuple[int, Action], tuple[int, frozenset[int]]] = {}
 
-    def number_of(self, member: Member) -> int:
+    def number_of(self, member: ExploredMember) -> int:
         """Return the number of the member's state. The member must not be changed afterwards."""
         number = self._numbers.setdefault(_fingerprint(member), len(self._members))
         if number == len(self._members):
@@ -112,7 +112,7 @@ class MemberStates:
             known = self._steps[state, action] = self.number_of(member), sent
         return known
 
-    def _perform(self, member: Member, action: Action) -> None:
+    def _perform(self, member: ExploredMember, action: Action) -> None:
         before = view(member.raft)
         match action:
             case "campaign":
@@ -139,7 +139,7 @@ class MemberStates:
         return number
 
 
-def _summary_of(member: Member) -> Summary:
+def _summary_of(member: ExploredMember) -> Summary:
     raft = member.raft
     log = raft.log.entries(raft.first_index, raft.last_index + 1)
     return Summary(

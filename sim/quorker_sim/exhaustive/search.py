@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from quorker_core.raft.messages import Entry, NodeId
-from quorker_sim.exhaustive.members import Action, Member, MemberStates, Summary
+from quorker_sim.exhaustive.members import Action, ExploredMember, MemberStates, Summary
 from quorker_sim.stories.words import message_words
 
 STATES_MAX: Final = 2_000_000
@@ -69,7 +69,7 @@ def search(scope: Scope, states_max: int = STATES_MAX) -> SearchResult:
     """Check all states within the scope. Stop at the first violation, or after `states_max`."""
     known = MemberStates(instant_writes=scope.instant_writes)
     voters = tuple(range(1, scope.members + 1))
-    members = tuple(known.number_of(Member(node_id, voters)) for node_id in voters)
+    members = tuple(known.number_of(ExploredMember(node_id, voters)) for node_id in voters)
     start = ClusterState(members, scope.elections, scope.proposals, scope.crashes)
     # Nothing happens before the first election. All members are alike, so member 1 may start it.
     waiting = deque([_follow(known, Visit(start, frozenset(), None, 0, 0), 1, "campaign")])

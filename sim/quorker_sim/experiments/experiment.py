@@ -18,19 +18,18 @@ from typing import Any, Final
 
 from quorker_core.errors import InvalidInput
 from quorker_core.raft.effects import Role
-from quorker_sim.cases.case import Case
+from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import replay_line
-from quorker_sim.cases.report import Report
 from quorker_sim.cases.scenario import Scenario, judge, load
 from quorker_sim.cases.sizes import resized
 from quorker_sim.cases.units import BadValue, duration_ns, duration_text
-from quorker_sim.experiments.views import ClusterView, NodeView, view_of
+from quorker_sim.experiments.views import ClusterAtInstant, NodeView, view_of
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.cluster import BUGS, build, collection_paused, run_case
-from quorker_sim.stories.story import Event, Kind, Story
+from quorker_sim.stories.story import EventKind, Story, StoryEvent
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import Call
+from quorker_sim.world.kernel import Callback
 
 LAST: Final = 1 << 30  # the rank of what happens after everything else of an instant
 COLUMNS: Final = (
@@ -57,7 +56,7 @@ def run(what: str | Path | Scenario | Case, seed: int | None = None) -> Run:
 class Run:
     """Holds a finished simulation for inspection."""
 
-    def __init__(self, scenario: Scenario, report: Report) -> None:
+    def __init__(self, scenario: Scenario, report: RunReport) -> None:
         self.scenario = scenario
         self.report = report
 
@@ -106,10 +105,10 @@ class Run:
         return story
 
     @cached_property
-    def _repetition(self) -> Report:
+    def _repetition(self) -> RunReport:
         return run_case(self.case)
 
-    def _warn_unless_repeated(self, again: Report) -> None:
+    def _warn_unless_repeated(self, again: RunReport) -> None:
         if again.digest != self.report.digest:
             warnings.warn(
                 f"this shows another run, with digest {again.digest} instead of {self.report.digest}: the code "
@@ -118,12 +117,12 @@ class Run:
             )
 
     @property
-    def events(self) -> list[Event]:
+    def events(self) -> list[StoryEvent]:
         return self.story.events
 
-    def table(self, *kinds: Kind | str) -> list[dict[str, Any]]:
+    def table(self, *kinds: EventKind | str) -> list[dict[str, Any]]:
         """Return the events of these kinds, or all, as rows for a data frame."""
-        wanted = [Kind(kind) for kind in kinds] or list(Kind)
+        wanted = [EventKind(kind) for kind in kinds] or list(EventKind)
         return [
             {**asdict(event), "kind": event.kind.value, "at_ms": event.at_ns / 1e6}
             for event in self.events
@@ -203,11 +202,11 @@ class _Reached(Exception):
     """Raised to stop a run at the requested instant."""
 
 
-def _stop(_: Call) -> None:
+def _stop(_: Callback) -> None:
     raise _Reached
 
 
-def _cluster_at(case: Case, at_ns: int) -> ClusterView:
+def _cluster_at(case: Case, at_ns: int) -> ClusterAtInstant:
     if case.real and not case.simulation:
         from quorker_sim.experiments.real_moment import real_view  # the playground has no trio
 
@@ -221,4 +220,4 @@ def _cluster_at(case: Case, at_ns: int) -> ClusterView:
     except _Reached:
         is_over = False
     nodes = [view_of(host) for host in cluster.nodes.values()]
-    return ClusterView(world.kernel.now, nodes, world.oracles.commit_index, is_over)
+    return ClusterAtInstant(world.kernel.now, nodes, world.oracles.commit_index, is_over)

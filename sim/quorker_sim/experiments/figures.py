@@ -14,8 +14,8 @@ from quorker_sim.experiments.experiment import Run
 from quorker_sim.experiments.lease_skew import LEASE_MS, LeaseTime, Overlap, bound_ms
 from quorker_sim.mutants.hunt import hunt
 from quorker_sim.mutants.mutant import Mutant
-from quorker_sim.stories.spans import Span, spans_of
-from quorker_sim.stories.story import Event, Kind
+from quorker_sim.stories.spans import StorySpan, spans_of
+from quorker_sim.stories.story import EventKind, StoryEvent
 from quorker_sim.world.kernel import MS
 
 _plot: Any = plt
@@ -40,7 +40,7 @@ def members_over_time(
     _, axes = _plot.subplots(figsize=(11, 0.9 * len(lanes) + 1.2))
     for span in spans_of(run.story):
         _draw_span(axes, span, lanes, window)
-    commits = [event for event in run.events if event.kind is Kind.COMMIT and event.lane in lanes]
+    commits = [event for event in run.events if event.kind is EventKind.COMMIT and event.lane in lanes]
     times, rows = [event.at_ns / MS for event in commits], [lanes[event.lane] - 0.32 for event in commits]
     axes.plot(times, rows, ".", color="black", markersize=3, zorder=4, label="commit")
     if messages:
@@ -60,7 +60,7 @@ def members_over_time(
     return axes
 
 
-def _draw_span(axes: Any, span: Span, lanes: dict[str, int], window: tuple[int, int]) -> None:
+def _draw_span(axes: Any, span: StorySpan, lanes: dict[str, int], window: tuple[int, int]) -> None:
     begin, end = max(span.from_ns, window[0]), min(span.to_ns, window[1])
     if begin >= end:
         return
@@ -88,15 +88,15 @@ def _draw_span(axes: Any, span: Span, lanes: dict[str, int], window: tuple[int, 
 
 
 def _draw_messages(
-    axes: Any, events: Sequence[Event], lanes: dict[str, int], window: tuple[int, int]
+    axes: Any, events: Sequence[StoryEvent], lanes: dict[str, int], window: tuple[int, int]
 ) -> None:
-    sent = {event.number: event for event in events if event.kind is Kind.SEND and event.lane in lanes}
+    sent = {event.number: event for event in events if event.kind is EventKind.SEND and event.lane in lanes}
     for purpose, colour in MESSAGE_COLOURS.items():
         axes.plot([], [], color=colour, label=f"message: {purpose}")  # arrows have no legend entries
     drawn = 0
     for event in events:
         causes = [sent[cause] for cause in event.causes if cause in sent]
-        if event.kind is not Kind.DELIVER or event.lane not in lanes or not causes:
+        if event.kind is not EventKind.DELIVER or event.lane not in lanes or not causes:
             continue
         if window[0] <= causes[0].at_ns and event.at_ns <= window[1] and drawn < MESSAGES_MAX:
             drawn += 1
@@ -105,7 +105,7 @@ def _draw_messages(
             axes.annotate("", (event.at_ns / MS, lanes[event.lane]), start, arrowprops=arrow, zorder=3)
 
 
-def _purpose(sent: Event) -> str:
+def _purpose(sent: StoryEvent) -> str:
     """Return the key of `MESSAGE_COLOURS` for a request or its response."""
     if "Vote" not in str(sent.details.get("message")):
         return "log entry or heartbeat"

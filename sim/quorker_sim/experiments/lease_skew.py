@@ -30,7 +30,7 @@ from quorker_sim.cases.case import (
     Target,
 )
 from quorker_sim.members.member_node import MemberNode
-from quorker_sim.members.world import World
+from quorker_sim.members.world import SimWorld
 from quorker_sim.mutants.mutant import around
 from quorker_sim.network.connection import SimConnection
 from quorker_sim.oracles.beliefs import Beliefs, Believer
@@ -129,7 +129,7 @@ def _run(case: Case, lease_time: LeaseTime, skew_ms: int) -> Overlap:
 class MeasuredBeliefs(Beliefs):
     """Measures overlaps instead of raising violations."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: SimWorld) -> None:
         super().__init__(world)
         self.longest_ns = 0
         self.handovers = 0

@@ -17,21 +17,21 @@ from quorker_core.raft.messages import HardState, SnapshotMeta
 from quorker_sim.cases.case import Case
 from quorker_sim.disks.crash_states import ForgetfulFileSystem, Image
 from quorker_sim.disks.disk import DurableLog
-from quorker_sim.experiments.views import ClusterView, NodeView, view_of_core, view_of_disk
+from quorker_sim.experiments.views import ClusterAtInstant, NodeView, view_of_core, view_of_disk
 from quorker_sim.real.cluster import RealCluster
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import SECOND
 
 
-def real_view(case: Case, at_ns: int) -> ClusterView:
+def real_view(case: Case, at_ns: int) -> ClusterAtInstant:
     """Run the case until all events of `at_ns` have happened, or to its end."""
-    cluster, views = RealCluster(case, Trace()), list[ClusterView]()
+    cluster, views = RealCluster(case, Trace()), list[ClusterAtInstant]()
     site, jump, end = cluster.site, cluster.site.clock.deadline_to_sleep_time, cluster.site.end
 
     def look(now_ns: int, *, is_over: bool) -> None:
         if not views:
             nodes = [_member(cluster, name) for name in cluster.deployment.members]
-            views.append(ClusterView(now_ns, nodes, cluster.deployment.log.commit_index, is_over))
+            views.append(ClusterAtInstant(now_ns, nodes, cluster.deployment.log.commit_index, is_over))
 
     def jump_or_stop(deadline: float) -> float:
         if views or deadline * SECOND < at_ns + 0.5:  # times are rounded to nanoseconds

@@ -53,7 +53,7 @@ class NodeView:
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterView:
+class ClusterAtInstant:
     """Shows all members at one instant. `commit_index` is the highest that any leader has
     committed."""
 

@@ -21,9 +21,9 @@ from quorker_sim.disks.disk import DurableLog
 from quorker_sim.disks.file_disk import DiskCopy, FileDisk
 from quorker_sim.faults.network import End, Faults, missed
 from quorker_sim.members.host import MemberHost
-from quorker_sim.members.world import World
+from quorker_sim.members.world import SimWorld
 from quorker_sim.oracles.checks import FIRST, Violation, majorities_of
-from quorker_sim.stories.story import Kind
+from quorker_sim.stories.story import EventKind
 from quorker_sim.world.randomness import mix
 
 UNNOTICED: Final = 1  # the `amount` of an unnoticed roll-back
@@ -34,7 +34,7 @@ class LogDamage(Faults):
     """Damages disks of records. Fewer than half of each voter set may have lost data at the same
     time."""
 
-    def __init__(self, world: World, nodes: Mapping[NodeId, MemberHost]) -> None:
+    def __init__(self, world: SimWorld, nodes: Mapping[NodeId, MemberHost]) -> None:
         super().__init__(world, nodes)
         self._empty = next(iter(nodes.values())).disk.durable.state if nodes else None
 
@@ -103,7 +103,7 @@ class FileFaults(Faults):
     """Damages disks of files. Each member is damaged at most once, to keep the evidence, and is
     then listed in `damaged`."""
 
-    def __init__(self, world: World, nodes: Mapping[NodeId, MemberHost]) -> None:
+    def __init__(self, world: SimWorld, nodes: Mapping[NodeId, MemberHost]) -> None:
         super().__init__(world, nodes)
         self._budget = 0 if world.case.spares else (world.case.voters - 1) // 2
         self.damaged: list[NodeId] = []
@@ -193,7 +193,7 @@ class FileFaults(Faults):
 
     def _record_damage(self, node: MemberHost, what: str) -> None:
         self._world.note("disk damaged")
-        node.observer.tell(Kind.NOTE, f"has a damaged disk: {what}")
+        node.observer.tell(EventKind.NOTE, f"has a damaged disk: {what}")
 
 
 def _files_of(node: MemberHost) -> FileDisk:

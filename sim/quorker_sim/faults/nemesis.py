@@ -13,8 +13,8 @@ from quorker_sim.cases.case import Fault, FaultKind, Target
 from quorker_sim.faults.damage import FileFaults, LogDamage
 from quorker_sim.faults.network import End, Faults, NetworkFaults, Strike, missed
 from quorker_sim.members.host import MemberHost, leader_of
-from quorker_sim.members.world import World
-from quorker_sim.stories.story import NEMESIS, NOTHING, Kind
+from quorker_sim.members.world import SimWorld
+from quorker_sim.stories.story import NEMESIS, NOTHING, EventKind
 from quorker_sim.stories.trace import What
 from quorker_sim.world.clock import STOPPED_PPM
 from quorker_sim.world.kernel import MS
@@ -39,7 +39,7 @@ class Nemesis:
 
     def __init__(
         self,
-        world: World,
+        world: SimWorld,
         nodes: Mapping[NodeId, MemberHost],
         others: Mapping[FaultKind, Strike] | None = None,
     ) -> None:
@@ -103,7 +103,7 @@ class Nemesis:
         text = f"{fault.kind}{whom} for {fault.for_ns / 1e6:.3f} ms{amount}"
         target = node.id if whom else 0
         return trace.story.enter(
-            NEMESIS, Kind.FAULT, text, fault=str(fault.kind), node=target, for_ns=fault.for_ns
+            NEMESIS, EventKind.FAULT, text, fault=str(fault.kind), node=target, for_ns=fault.for_ns
         )
 
     def _strike(self, fault: Fault, node: MemberHost) -> End | None:

@@ -11,7 +11,7 @@ from simpy.events import ProcessGenerator
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Fault, FaultKind, Target
 from quorker_sim.members.host import MemberHost, leader_of
-from quorker_sim.members.world import World
+from quorker_sim.members.world import SimWorld
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.naming import FILTERED
 from quorker_sim.world.randomness import Stream
@@ -30,7 +30,7 @@ class Faults:
     """Provides the base class for a group of faults. The method that is named after a kind of fault
     starts it."""
 
-    def __init__(self, world: World, nodes: Mapping[NodeId, MemberHost]) -> None:
+    def __init__(self, world: SimWorld, nodes: Mapping[NodeId, MemberHost]) -> None:
         self._world = world
         self._nodes = nodes
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final, cast
 
 
-class Kind(StrEnum):
+class LineKind(StrEnum):
     """Says whether a line of a history is a call or one of its outcomes, with Jepsen's names."""
 
     INVOKE = "invoke"
@@ -25,12 +25,12 @@ class Kind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class HistoryLine:
     """Describes one line of a history. A process has one operation at a time, and none after an
     unknown outcome."""
 
     process: int
-    kind: Kind
+    kind: LineKind
     function: str
     value: Any = None
     key: Hashable = None
@@ -77,16 +77,16 @@ def _hashable(value: Any) -> Hashable:
     raise MalformedHistory(f"{value!r} is not hashable: use numbers, texts, lists or maps")
 
 
-def operations(lines: Iterable[Line], *, keep_failed: frozenset[str] = frozenset()) -> list[Operation]:
+def operations(lines: Iterable[HistoryLine], *, keep_failed: frozenset[str] = frozenset()) -> list[Operation]:
     """Pairs calls with their answers. Raises `MalformedHistory`.
 
     Failed operations are left out, except for functions in `keep_failed`: there a failure is an
-    answer, and the `result` is `Kind.FAIL`.
+    answer, and the `result` is `LineKind.FAIL`.
     """
     found: list[Operation] = []
-    pending: dict[int, tuple[int, Line]] = {}
+    pending: dict[int, tuple[int, HistoryLine]] = {}
     for position, line in enumerate(lines):
-        if line.kind is Kind.INVOKE:
+        if line.kind is LineKind.INVOKE:
             if line.process in pending:
                 raise MalformedHistory(
                     f"line {position + 1}: process {line.process} calls before its last call returned"
@@ -103,21 +103,21 @@ def operations(lines: Iterable[Line], *, keep_failed: frozenset[str] = frozenset
 
 
 def _ended(
-    called: int, call: Line, place: int, line: Line, keep_failed: frozenset[str]
+    called: int, call: HistoryLine, place: int, line: HistoryLine, keep_failed: frozenset[str]
 ) -> Iterator[Operation]:
-    if line.kind is Kind.OK:
+    if line.kind is LineKind.OK:
         yield _operation(call, line.value, called, place)
-    elif line.kind is Kind.INFO:
+    elif line.kind is LineKind.INFO:
         yield _operation(call, None, called, None)
     elif call.function in keep_failed:
-        yield _operation(call, Kind.FAIL, called, place)
+        yield _operation(call, LineKind.FAIL, called, place)
 
 
-def _operation(call: Line, result: Any, called: int, returned: int | None) -> Operation:
+def _operation(call: HistoryLine, result: Any, called: int, returned: int | None) -> Operation:
     return Operation(call.process, call.function, call.value, result, called, returned, call.key)
 
 
-def write_history(path: Path, timed: Iterable[tuple[float, Line]], began: float) -> None:
+def write_history(path: Path, timed: Iterable[tuple[float, HistoryLine]], began: float) -> None:
     """Write each line as a JSON object, with its time in seconds since `began`."""
     rows = ({"time": round(at - began, 6), **asdict(line)} for at, line in timed)
     path.write_text("".join(json.dumps(row) + "\n" for row in rows))
@@ -143,7 +143,7 @@ def text_map_history(lines: Iterable[str]) -> list[Operation]:
     return operations(_map_lines(lines))
 
 
-def _register_lines(lines: Iterable[str]) -> Iterator[Line]:
+def _register_lines(lines: Iterable[str]) -> Iterator[HistoryLine]:
     for text in lines:
         found = REGISTER_LINE.fullmatch(text.strip())
         if found is None:
@@ -151,7 +151,7 @@ def _register_lines(lines: Iterable[str]) -> Iterator[Line]:
                 raise MalformedHistory(f"no line of a register's history: {text.strip()!r}")
             continue
         process, kind, function, value = found.groups()
-        yield Line(int(process), Kind(kind), function, _register_value(value))
+        yield HistoryLine(int(process), LineKind(kind), function, _register_value(value))
 
 
 def _register_value(text: str) -> Any:
@@ -161,10 +161,10 @@ def _register_value(text: str) -> Any:
     return numbers if text.startswith("[") else numbers[0]
 
 
-def _map_lines(lines: Iterable[str]) -> Iterator[Line]:
+def _map_lines(lines: Iterable[str]) -> Iterator[HistoryLine]:
     for text in lines:
         found = MAP_LINE.fullmatch(text.strip())
         if found is None:
             raise MalformedHistory(f"no line of a map's history: {text.strip()!r}")
         process, kind, function, key, _, value = found.groups()
-        yield Line(int(process), Kind(kind), function, value, key)
+        yield HistoryLine(int(process), LineKind(kind), function, value, key)

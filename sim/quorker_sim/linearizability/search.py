@@ -18,8 +18,8 @@ from itertools import chain
 from random import Random
 from typing import Any, Final, NamedTuple, Protocol, runtime_checkable
 
-from quorker_sim.linearizability.histories import Kind, Operation
-from quorker_sim.linearizability.state_uses import State, StateUses, Use, mask_of
+from quorker_sim.linearizability.histories import LineKind, Operation
+from quorker_sim.linearizability.state_uses import StateUses, Use, Wildcard, mask_of
 
 STEPS_MAX: Final = 3_000_000
 STEPS_A_TURN: Final = 2_000
@@ -100,7 +100,7 @@ class _Search:
             [*map(model.use, operations)] if isinstance(model, ModelWithUses) else len(operations) * [Use()]
         )
         self._uses = StateUses(operations, uses, model.start())
-        self._reads = mask_of([number for number, use in enumerate(uses) if use.gives is State.SAME])
+        self._reads = mask_of([number for number, use in enumerate(uses) if use.gives is Wildcard.SAME])
         self._deadlines = self._uses.deadlines()
         self._calls = [each.called for each in operations]
         self._returns = sorted(
@@ -286,17 +286,17 @@ class Register:
 
     def use(self, operation: Operation) -> Use:
         if operation.function == "read":
-            return Use((operation.result,), State.SAME)
+            return Use((operation.result,), Wildcard.SAME)
         if operation.function != "cas":
             return Use(gives=(operation.argument,))
         old, new = operation.argument
-        has_failed = operation.returned is not None and operation.result is Kind.FAIL
-        return Use(gives=State.SAME) if has_failed else Use((old,), (new,))
+        has_failed = operation.returned is not None and operation.result is LineKind.FAIL
+        return Use(gives=Wildcard.SAME) if has_failed else Use((old,), (new,))
 
     def _compare_and_set(self, state: Any, operation: Operation, known: bool) -> Hashable | None:
         old, new = operation.argument
         matches = state == (old,)
-        if known and matches is (operation.result is Kind.FAIL):
+        if known and matches is (operation.result is LineKind.FAIL):
             return None
         return (new,) if matches else state
 
@@ -323,8 +323,10 @@ class TextMap:
 
     def use(self, operation: Operation) -> Use:
         if operation.function == "get":
-            return Use(operation.result, State.SAME)
-        return Use(gives=str(operation.argument)) if operation.function == "put" else Use(gives=State.LONGER)
+            return Use(operation.result, Wildcard.SAME)
+        return (
+            Use(gives=str(operation.argument)) if operation.function == "put" else Use(gives=Wildcard.LONGER)
+        )
 
 
 class FencedLock:
@@ -358,7 +360,7 @@ class FencedLock:
         refused = None if operation.function == "acquire" else False
         is_refused = operation.returned is not None and operation.result is refused
         if is_refused:
-            return Use(gives=State.SAME)
+            return Use(gives=Wildcard.SAME)
         is_granted = operation.returned is not None and operation.function == "acquire"
         return Use(rank=operation.result if is_granted else None)
 

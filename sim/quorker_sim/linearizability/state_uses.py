@@ -18,7 +18,7 @@ from typing import NamedTuple
 from quorker_sim.linearizability.histories import Operation
 
 
-class State(Enum):
+class Wildcard(Enum):
     """Stands for a state that is not known exactly."""
 
     ANY = auto()
@@ -33,8 +33,8 @@ class Use(NamedTuple):
     Operations with a `rank` can only take effect in the order of their ranks.
     """
 
-    needs: Hashable = State.ANY
-    gives: Hashable = State.ANY
+    needs: Hashable = Wildcard.ANY
+    gives: Hashable = Wildcard.ANY
     rank: int | None = None
 
 
@@ -56,10 +56,10 @@ class StateUses:
         self._giving: dict[Hashable, list[int]] = defaultdict(list)
         for number, use in enumerate(uses):
             self._giving[use.gives].append(number)
-            if use.needs is not State.ANY and operations[number].returned is not None:
+            if use.needs is not Wildcard.ANY and operations[number].returned is not None:
                 self._needing[use.needs].append(number)
-        self._reads_of_texts = self._starts_of_texts() if self._giving[State.LONGER] else []
-        if self._giving[State.ANY] or self._giving[State.LONGER]:  # any state may come from these
+        self._reads_of_texts = self._starts_of_texts() if self._giving[Wildcard.LONGER] else []
+        if self._giving[Wildcard.ANY] or self._giving[Wildcard.LONGER]:  # any state may come from these
             self._needing.clear()
         ranked = sorted((use.rank, number) for number, use in enumerate(uses) if use.rank is not None)
         self._after = {
@@ -130,7 +130,7 @@ class StateUses:
     def _stretches(self) -> Iterator[Stretch]:
         for state in self._giving.keys() | self._needing.keys():
             givers, is_start = self._giving.get(state, []), state == self._start
-            if isinstance(state, State) or len(givers) + is_start != 1:
+            if isinstance(state, Wildcard) or len(givers) + is_start != 1:
                 continue
             numbers = [*givers, *self._needing.get(state, ())]
             operations = [self._operations[number] for number in numbers]

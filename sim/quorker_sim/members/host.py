@@ -18,12 +18,12 @@ from quorker_core.raft.config import RaftConfig
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import InstallSnapshot, NodeId, SnapshotMeta, VoteResponse
 from quorker_sim.cases.case import DURABLE, PERSIST_ISSUED, RELEASED, Point, RaftKnobs
-from quorker_sim.disks.disk import LogDisk
+from quorker_sim.disks.disk import SimDisk
 from quorker_sim.members.observer import Observer
-from quorker_sim.members.world import World
-from quorker_sim.stories.story import Kind
+from quorker_sim.members.world import SimWorld
+from quorker_sim.stories.story import EventKind
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import MS, Call, ignore
+from quorker_sim.world.kernel import MS, Callback, ignore
 from quorker_sim.world.naming import name_of
 
 NO_TIMER: Final = 1 << 62  # later than any deadline
@@ -37,7 +37,7 @@ class MemberHost(ABC):
     """Simulates a member's machine, with a clock and a disk. `raft` is the running member's core,
     or None while the member is down."""
 
-    def __init__(self, world: World, node_id: NodeId, clock: NodeClock, disk: LogDisk) -> None:
+    def __init__(self, world: SimWorld, node_id: NodeId, clock: NodeClock, disk: SimDisk) -> None:
         self.world = world
         self.id = node_id
         self._kernel = world.kernel
@@ -156,7 +156,7 @@ class MemberHost(ABC):
         release, so it just crashes."""
         self.crash(restart_after_ns)
 
-    def _restart(self, call: Call) -> None:
+    def _restart(self, call: Callback) -> None:
         if self.raft is None and call.payload == self.incarnation:
             self.start()
 
@@ -164,7 +164,7 @@ class MemberHost(ABC):
         """Freezes the process. Network buffers fill, and the disk finishes its writes."""
         self.paused = self.raft is not None
         if self.paused and not self.crawling:
-            self.observer.tell(Kind.PAUSE, "is frozen")
+            self.observer.tell(EventKind.PAUSE, "is frozen")
 
     def resume(self) -> None:
         """Resume a frozen process. It handles everything that arrived meanwhile as one batch, as
@@ -173,7 +173,7 @@ class MemberHost(ABC):
             return
         self.paused = False
         if not self.crawling:
-            self.observer.tell(Kind.RESUME, "resumes")
+            self.observer.tell(EventKind.RESUME, "resumes")
         inbox = list(self.inbox)
         self.inbox.clear()
         self._catching_up = True
@@ -258,7 +258,7 @@ class MemberHost(ABC):
         restart."""
         incarnation = self.incarnation
 
-        def ask(call: Call) -> None:
+        def ask(call: Callback) -> None:
             if incarnation != self.incarnation:
                 return
             if self.paused:  # a frozen process gets the input when it resumes
@@ -275,7 +275,7 @@ class MemberHost(ABC):
             self.now_ms = now_ms
             self.observe_core(now_ms)
 
-    def _timer(self, call: Call) -> None:
+    def _timer(self, call: Callback) -> None:
         if call.payload != self._timers:
             return
         self._timer_ms = NO_TIMER

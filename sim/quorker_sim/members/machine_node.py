@@ -13,9 +13,9 @@ from quorker_core.member.effects import Applied
 from quorker_core.member.machine_store import MachineStore, store_type
 from quorker_core.member.state_machine import READ_QUERY, StateMachine, unpack_value
 from quorker_core.raft.messages import NodeId
-from quorker_sim.disks.disk import LogDisk
+from quorker_sim.disks.disk import SimDisk
 from quorker_sim.members.member_node import MemberNode
-from quorker_sim.members.world import World
+from quorker_sim.members.world import SimWorld
 from quorker_sim.network.connection import SimConnection, SimQuery
 from quorker_sim.oracles.machines import CheckedMachine
 from quorker_sim.stories.words import machine_reply_words, value_words
@@ -35,10 +35,10 @@ class MachineNode(MemberNode):
 
     def __init__(
         self,
-        world: World,
+        world: SimWorld,
         node_id: NodeId,
         clock: NodeClock,
-        disk: LogDisk,
+        disk: SimDisk,
         machine: type[StateMachine],
         on_applied: Callable[[NodeId, int, StateMachine], None],
     ) -> None:

@@ -27,21 +27,21 @@ from quorker_core.raft.effects import ConfigChanged, LeaderChanged, Role, RoleCh
 from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import AFTER_APPLY, BEFORE_APPLY, JobsKnobs, MachineKnobs, Point
-from quorker_sim.disks.disk import LogDisk
+from quorker_sim.disks.disk import SimDisk
 from quorker_sim.members.host import MemberHost
 from quorker_sim.members.membership import address_of
-from quorker_sim.members.world import World
+from quorker_sim.members.world import SimWorld
 from quorker_sim.network.connection import SimConnection, SimQuery
 from quorker_sim.network.links import KIND_SHIFT
 from quorker_sim.oracles.bounds import LogBounds
 from quorker_sim.oracles.checks import FIRST, Violation
 from quorker_sim.oracles.memory import LogShare, weigh
 from quorker_sim.oracles.prompt.members import WatchedMember
-from quorker_sim.stories.story import Kind
+from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import What
 from quorker_sim.stories.words import Forwarded
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import MS, Call, ignore
+from quorker_sim.world.kernel import MS, Callback, ignore
 from quorker_sim.world.naming import BETWEEN_MEMBERS
 from quorker_sim.world.randomness import Stream, key
 
@@ -72,7 +72,7 @@ class MemberNode(MemberHost):
     """Simulates a member. `replica` and `raft` exist while its process runs. Subclasses supply the
     store and check it."""
 
-    def __init__(self, world: World, node_id: NodeId, clock: NodeClock, disk: LogDisk) -> None:
+    def __init__(self, world: SimWorld, node_id: NodeId, clock: NodeClock, disk: SimDisk) -> None:
         super().__init__(world, node_id, clock, disk)
         self.replica: Replica
         self.member: Member[SimConnection]
@@ -238,7 +238,7 @@ class MemberNode(MemberHost):
         """Call `act` after `delay_ns`, unless the process has crashed by then. A frozen process
         makes the call when it resumes."""
 
-        def do(call: Call) -> None:
+        def do(call: Callback) -> None:
             if call.payload != self.incarnation:
                 return
             if self.paused:
@@ -515,7 +515,7 @@ class MemberNode(MemberHost):
         self._saving = True
         self.world.kernel.after(4 * self.disk.latency_ns(), self._saved, (effect, self.incarnation))
 
-    def _saved(self, call: Call) -> None:
+    def _saved(self, call: Callback) -> None:
         effect, incarnation = call.payload
         if incarnation != self.incarnation:
             return
@@ -532,14 +532,14 @@ class MemberNode(MemberHost):
         self.observe()
         if saved:
             self.world.note("snapshot saved")
-            self.observer.tell(Kind.SNAPSHOT, f"has saved the snapshot to {effect.meta.index}")
+            self.observer.tell(EventKind.SNAPSHOT, f"has saved the snapshot to {effect.meta.index}")
             keep_from, log = self.replica.snapshot_saved(effect.meta), self.replica.raft.log
             self._log_share.on_saved(self.id, effect.meta.index, log.first_index, log.last_index)
             self._space_snapshots(content)
             self.disk.compact(keep_from)
         else:
             self.world.note("snapshot failed")
-            self.observer.tell(Kind.NOTE, f"could not save the snapshot to {effect.meta.index}")
+            self.observer.tell(EventKind.NOTE, f"could not save the snapshot to {effect.meta.index}")
             self._bounds.spacing = 0
             self.replica.snapshot_failed()
             if type(self.member) is WatchedMember:
@@ -550,7 +550,7 @@ class MemberNode(MemberHost):
     def _load(self, effect: LoadSnapshot) -> None:
         self.world.kernel.after(4 * self.disk.latency_ns(), self._loaded, (effect.meta, self.incarnation))
 
-    def _loaded(self, call: Call) -> None:
+    def _loaded(self, call: Callback) -> None:
         meta, incarnation = call.payload
         if incarnation != self.incarnation:
             return
@@ -563,7 +563,7 @@ class MemberNode(MemberHost):
             self.world.oracles.on_install(self.id, meta)
             self.world.note_installed()
             self._bounds.on_loaded(meta.index)
-            self.observer.tell(Kind.SNAPSHOT, f"installs the snapshot to {meta.index}")
+            self.observer.tell(EventKind.SNAPSHOT, f"installs the snapshot to {meta.index}")
         self._do(lambda: self._on_loaded(meta, store))
 
     def _on_loaded(self, meta: SnapshotMeta, store: JobStore) -> None:

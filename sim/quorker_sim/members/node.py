@@ -14,15 +14,15 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.effects import Accepted, Apply, Dropped, InstallState, LeaderChanged, Truncated
 from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_sim.cases.case import AFTER_APPLY, BEFORE_APPLY, Point
-from quorker_sim.disks.disk import LogDisk
+from quorker_sim.disks.disk import SimDisk
 from quorker_sim.members.host import MemberHost
-from quorker_sim.members.world import World
+from quorker_sim.members.world import SimWorld
 from quorker_sim.oracles.checks import next_state
 from quorker_sim.oracles.prompt.raft import WatchedRaft
-from quorker_sim.stories.story import Kind
+from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import What
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import Call, ignore
+from quorker_sim.world.kernel import Callback, ignore
 
 APPLIED: Final = int(What.APPLIED)
 FEW_BYTES: Final = 200  # an append of this size carries one or two entries
@@ -32,7 +32,7 @@ class SimNode(MemberHost):
     """Simulates a Raft member without a job store. Its `state` is a digest of the entries up to
     `applied_index`."""
 
-    def __init__(self, world: World, node_id: NodeId, clock: NodeClock, disk: LogDisk) -> None:
+    def __init__(self, world: SimWorld, node_id: NodeId, clock: NodeClock, disk: SimDisk) -> None:
         super().__init__(world, node_id, clock, disk)
         self.state = 0
         self.on_dropped: Callable[[int], None] = ignore
@@ -117,7 +117,7 @@ class SimNode(MemberHost):
         self.world.kernel.after(self.apply_ns, self._applied_slowly, self.incarnation)
         return False
 
-    def _applied_slowly(self, call: Call) -> None:
+    def _applied_slowly(self, call: Callback) -> None:
         if call.payload != self.incarnation:
             return
         if self.paused:
@@ -158,7 +158,7 @@ class SimNode(MemberHost):
 
     def _install(self, snapshot: SnapshotMeta) -> None:
         self.world.oracles.on_install(self.id, snapshot)
-        self.observer.tell(Kind.SNAPSHOT, f"installs the snapshot to {snapshot.index}")
+        self.observer.tell(EventKind.SNAPSHOT, f"installs the snapshot to {snapshot.index}")
         self.world.note_installed()
         self.state, self._applied_index = self.loadable.pop(snapshot), snapshot.index
         self.world.oracles.on_state(self.id, self._applied_index, self.state)
@@ -175,7 +175,7 @@ class SimNode(MemberHost):
         saved = (meta, self.state, self.incarnation)
         self.world.kernel.after(self.disk.latency_ns(), self._snapshot_saved, saved)
 
-    def _snapshot_saved(self, call: Call) -> None:
+    def _snapshot_saved(self, call: Callback) -> None:
         meta, state, incarnation = call.payload
         if incarnation != self.incarnation:
             return
@@ -186,7 +186,7 @@ class SimNode(MemberHost):
         if not self.disk.save_snapshot(meta, state) or self.reaches(Point.SNAPSHOT_SAVED):
             return
         self.world.note("snapshot saved")
-        self.observer.tell(Kind.SNAPSHOT, f"has saved the snapshot to {meta.index}")
+        self.observer.tell(EventKind.SNAPSHOT, f"has saved the snapshot to {meta.index}")
         keep = self.world.case.machine.keep_entries
         keep_from = max(self._core.first_index, meta.index + 1 - keep)
         self.ask(lambda raft: raft.snapshot_made(meta, keep_from))

@@ -11,11 +11,11 @@ from quorker_core.raft import effects as e
 from quorker_core.raft import invariants
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import DataLoss, Message, NodeId
-from quorker_sim.disks.disk import LogDisk
-from quorker_sim.members.world import World
+from quorker_sim.disks.disk import SimDisk
+from quorker_sim.members.world import SimWorld
 from quorker_sim.network.recording import inbox_for
 from quorker_sim.oracles.bookkeeping import check_windows
-from quorker_sim.stories.story import Kind
+from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import What
 from quorker_sim.stories.words import conf_words, persist_words
 from quorker_sim.world.kernel import MS
@@ -29,7 +29,7 @@ AT_ONCE_NS: Final = 5 * MS  # a restart that no other member notices
 class Observer:
     """Watches one member through all its restarts. Its methods may raise `Violation`."""
 
-    def __init__(self, world: World, node_id: NodeId, disk: LogDisk) -> None:
+    def __init__(self, world: SimWorld, node_id: NodeId, disk: SimDisk) -> None:
         self._world, self._id, self._lane, self._disk = world, node_id, f"n{node_id}", disk
         self._oracles, self._trace, self._story = world.oracles, world.trace, world.trace.story
         self.has_story = world.trace.story is not None
@@ -39,7 +39,7 @@ class Observer:
         self._read_floors: dict[int, int] = {}  # by context: the commit index when the read began
         self.on_send: Callable[[Message], None] = partial(world.oracles.on_send, node_id)
 
-    def tell(self, kind: Kind, text: str) -> None:
+    def tell(self, kind: EventKind, text: str) -> None:
         """Add a rare event to the story."""
         if self._story is not None:
             self._story.begin(self._lane, kind, text)
@@ -116,7 +116,7 @@ class Observer:
         self._record(What.ROLE, ROLE_CODES[role], term)
         if self._story is not None:
             self._story.add(
-                self._lane, Kind.ROLE, f"becomes {role.value} in term {term}", role=role.value, term=term
+                self._lane, EventKind.ROLE, f"becomes {role.value} in term {term}", role=role.value, term=term
             )
         self._world.elections.on_role(self._id, role, term, raft, is_stalled=self._disk.stalled)
         if role is e.Role.LEADER:
@@ -126,7 +126,7 @@ class Observer:
         if raft.role is e.Role.LEADER and self._id not in raft.configuration.voters:
             raise Violation("leader is a voter", f"n{self._id} still leads {raft.conf_state}")
         self._world.elections.on_config(self._id, effect.conf_state)
-        self.tell(Kind.CONFIG, f"has {conf_words(effect.conf_state)} since {effect.index}")
+        self.tell(EventKind.CONFIG, f"has {conf_words(effect.conf_state)} since {effect.index}")
 
     def on_disk_went_back(self, effect: e.DiskWentBack) -> None:
         if effect.node == self._id and not self._disk.may_have_lost:
@@ -136,11 +136,11 @@ class Observer:
             )
         self._world.note("disk went back")
         went = f"went back from {effect.remembered} to {effect.found}"
-        self.tell(Kind.NOTE, f"sees that the disk of n{effect.node} {went}")
+        self.tell(EventKind.NOTE, f"sees that the disk of n{effect.node} {went}")
 
     def on_rejoin_changed(self, effect: e.RejoinChanged) -> None:
         self._world.note("has its say again" if effect.forgotten is DataLoss.NOTHING else "rejoins")
-        self.tell(Kind.NOTE, f"may have forgotten: {effect.forgotten.name.lower()}")
+        self.tell(EventKind.NOTE, f"may have forgotten: {effect.forgotten.name.lower()}")
 
     def on_fatal(self, effect: e.Fatal) -> None:
         raise Violation("fatal", f"n{self._id} {effect.invariant}: {effect.detail}")
@@ -158,7 +158,7 @@ class Observer:
         """Check a read, and return whether this process began it and has not answered it yet."""
         floor = self._read_floors.pop(effect.context, None)
         if floor is not None:
-            self.tell(Kind.READ, f"may read at {effect.index}")
+            self.tell(EventKind.READ, f"may read at {effect.index}")
             self._oracles.on_read(self._id, effect.index, floor)
         return floor is not None
 
@@ -193,7 +193,9 @@ class Observer:
     def on_fsync_failed(self, record: e.Persist) -> None:
         self._world.note("fsync failed")
         if self._story is not None:
-            self._story.begin(f"d{self._id}", Kind.DISK_FAILED, f"write {record.seq} fails", seq=record.seq)
+            self._story.begin(
+                f"d{self._id}", EventKind.DISK_FAILED, f"write {record.seq} fails", seq=record.seq
+            )
 
     def on_disk_broke(self) -> None:
         self._world.note("disk broke")

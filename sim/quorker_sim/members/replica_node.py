@@ -14,12 +14,12 @@ from quorker_core.raft.effects import Persist, Role, RoleChanged
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_core.raft.roles import Leader
 from quorker_core.wire.records import session_of
-from quorker_sim.disks.disk import LogDisk
+from quorker_sim.disks.disk import SimDisk
 from quorker_sim.members.member_node import MemberNode
-from quorker_sim.members.world import World
+from quorker_sim.members.world import SimWorld
 from quorker_sim.network.connection import SimConnection, SimQuery
 from quorker_sim.oracles.job_checks import JobOracles
-from quorker_sim.oracles.late_ends import Leadership
+from quorker_sim.oracles.late_ends import WatchedLeader
 from quorker_sim.oracles.queries import SURVEY, Survey
 from quorker_sim.stories.trace import What
 from quorker_sim.stories.words import Forwarded
@@ -34,12 +34,12 @@ class ReplicaNode(MemberNode):
     """Simulates a member with a job store."""
 
     def __init__(
-        self, world: World, node_id: NodeId, clock: NodeClock, disk: LogDisk, jobs: JobOracles
+        self, world: SimWorld, node_id: NodeId, clock: NodeClock, disk: SimDisk, jobs: JobOracles
     ) -> None:
         super().__init__(world, node_id, clock, disk)
         self.jobs = jobs
         self._compared_index = 0
-        self._reign: Leadership | None = None  # None unless this member leads
+        self._reign: WatchedLeader | None = None  # None unless this member leads
 
     # ------------------------------------------------------------------ the store
 
@@ -118,7 +118,7 @@ class ReplicaNode(MemberNode):
             self._check_lateness(self._reign)
         super().tick_core(now_ms)
 
-    def _check_lateness(self, leadership: Leadership) -> None:
+    def _check_lateness(self, leadership: WatchedLeader) -> None:
         late_ends, raft = self.jobs.late_ends, self.replica.raft
         leader = raft.acting_as
         if late_ends is not None and isinstance(leader, Leader):

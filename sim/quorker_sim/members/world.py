@@ -2,24 +2,49 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from quorker_core.raft.messages import NodeId
-from quorker_sim.cases.case import Case
-from quorker_sim.members.traps import Traps
+from quorker_sim.cases.case import Case, Point, Trap
 from quorker_sim.network.links import Network
 from quorker_sim.oracles.checks import Oracles
 from quorker_sim.oracles.elections import Elections
+from quorker_sim.stories.story import NEMESIS, EventKind, Story
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import Kernel
+from quorker_sim.world.kernel import SimKernel
 from quorker_sim.world.naming import kind_of
 
 
+class Traps:
+    """Holds the planned crashes that have not happened yet in `armed`. Each trap fires once."""
+
+    def __init__(self, planned: Iterable[Trap], story: Story | None) -> None:
+        self.armed: dict[Point, list[Trap]] = {}
+        self.reached = Counter[Point]()
+        self._story = story
+        for trap in planned:
+            self.armed.setdefault(trap.point, []).append(trap)
+
+    def reach(self, point: Point, node: int) -> Trap | None:
+        """Count a node's visit to this crash point, and return the trap that fires, or None."""
+        self.reached[point] += 1
+        waiting = self.armed.get(point, [])
+        trap = next((each for each in waiting if each.nth == self.reached[point]), None)
+        if trap is None:
+            return None
+        waiting.remove(trap)
+        if self._story is not None:
+            text = f"n{node} dies at {point}"
+            self._story.begin(NEMESIS, EventKind.FAULT, text, fault="trap", node=node, for_ns=trap.for_ns)
+        return trap
+
+
 @dataclass(slots=True)
-class World:
+class SimWorld:
     case: Case
-    kernel: Kernel
+    kernel: SimKernel
     trace: Trace
     network: Network
     oracles: Oracles

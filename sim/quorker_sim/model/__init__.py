@@ -7,7 +7,7 @@ replies and checks that they are new.
 * `reference_model` replays each log entry, and compares replies, notices and the final state.
 * `commands` computes the expected reply to each command.
 * `state` holds the data. The rules are functions of that data, in one module for each subject:
-  `lifecycle`, `dispatch`, `leases`, `limits`, `locks`, `batches`, `control`, `eviction`,
+  `lifecycle`, `dispatch`, `leases`, `limits`, `tenants`, `batches`, `control`, `eviction`,
   `maintenance` and `storage_api`.
 * `collections` and `recurring` keep their own data.
 """

@@ -13,7 +13,7 @@ from typing import Any, Final
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.jobs.records.limits import DEFAULT_LIMITS, Limits
-from quorker_sim.model import job_logs, lending, tenants
+from quorker_sim.model import job_logs, tenants
 from quorker_sim.model.batches import (
     finish_creating,
     join_batch,
@@ -23,12 +23,21 @@ from quorker_sim.model.batches import (
 )
 from quorker_sim.model.collections import ModelCollections
 from quorker_sim.model.control import JOB_CHANGES, cancel_batch
-from quorker_sim.model.dispatch import allow_takes, give_slots, grant_job, take_next, what_forbids
+from quorker_sim.model.dispatch import allow_takes, give_slots, grant_job, lend, take_next, what_forbids
 from quorker_sim.model.eviction import evict_for, evict_surplus, fits
-from quorker_sim.model.leases import complete, end_session, fail, postpone, release, report_refusal
+from quorker_sim.model.leases import (
+    complete,
+    end_session,
+    expire_lock,
+    expire_locks,
+    fail,
+    pass_on,
+    postpone,
+    release,
+    report_refusal,
+)
 from quorker_sim.model.lifecycle import decide, enter, make_available
 from quorker_sim.model.limits import is_at_limit
-from quorker_sim.model.locks import expire_lock, expire_locks, pass_on
 from quorker_sim.model.maintenance import (
     evict_batches,
     evict_jobs,
@@ -321,7 +330,7 @@ class ModelCommands:
     def _start_borrower(self, lender: ModelJob, borrower_id: str) -> int | None:
         """Return the token of a job that starts in the place of another one, or None."""
         self.promise = "within its limit [J21]"
-        session = lending.lend(self.state, lender, borrower_id)
+        session = lend(self.state, lender, borrower_id)
         if session is None:
             return None
         to, grant = self.grants.pop(0) if self.grants else (0, None)

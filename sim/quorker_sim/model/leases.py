@@ -1,4 +1,5 @@
-"""Models how a lease ends: it is reported, released, revoked, or lost with its session."""
+"""Models how a lease ends: it is reported, released, revoked, or lost with its session. A lock
+passes to its next waiter then."""
 
 from __future__ import annotations
 
@@ -16,8 +17,7 @@ from quorker_sim.model.lifecycle import (
     remove_from_queues,
     schedule_in,
 )
-from quorker_sim.model.locks import pass_on
-from quorker_sim.model.state import ENDED, Fetched, ModelJob, ModelSession, ModelState
+from quorker_sim.model.state import ENDED, Fetched, ModelJob, ModelLock, ModelSession, ModelState
 
 
 def end_lease(state: ModelState, job_id: str) -> None:
@@ -188,3 +188,30 @@ def lose_fetched(state: ModelState, token: int) -> None:
     else:
         withdraw(state, job)
         enter(state, job, "Quarantined")
+
+
+# ---------------------------------------------------------------------- locks
+
+
+def pass_on(state: ModelState, name: str) -> None:
+    lock = state.locks.pop(name)
+    if lock.waiters:
+        ticket, session, ttl = lock.waiters[0]
+        expires = state.lt + ttl if ttl else 0
+        state.locks[name] = ModelLock(session, 0, ticket, expires, state.change(), lock.waiters[1:])
+        state.lock_granted.append((session, name))
+
+
+def expire_lock(state: ModelState, name: str) -> None:
+    if name in state.locks and 0 < state.locks[name].expires <= state.lt:
+        pass_on(state, name)
+
+
+def expire_locks(state: ModelState) -> int:
+    due = sorted((lock.expires, name) for name, lock in state.locks.items() if lock.expires)[
+        : state.chunk_size
+    ]
+    gone = [name for expires, name in due if expires <= state.lt]
+    for name in gone:
+        pass_on(state, name)
+    return len(gone)

@@ -12,10 +12,9 @@ from typing import Any, Final
 from quorker_core.jobs.commands import catalogue as c
 from quorker_sim.model.dispatch import allow_takes, take_entry
 from quorker_sim.model.eviction import drop
-from quorker_sim.model.leases import pop_fetched, requeue_fetched, revoke
+from quorker_sim.model.leases import expire_lock, pass_on, pop_fetched, requeue_fetched, revoke
 from quorker_sim.model.lifecycle import add_history, add_queue_entry, expire_if_late, retention, set_state
 from quorker_sim.model.limits import count_start
-from quorker_sim.model.locks import expire_lock, pass_on
 from quorker_sim.model.state import ENDED, Fetched, ModelJob, ModelLock, ModelState
 
 

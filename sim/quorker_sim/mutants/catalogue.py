@@ -7,20 +7,15 @@ from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.mutants import (
-    aimed,
     application,
-    bursts,
     disks,
     drivers,
-    features,
     jobs,
     lessons,
-    prompt,
+    ordinary,
     raft,
     real_stack,
-    settings,
     steps,
-    tenants,
     upgrades,
 )
 from quorker_sim.mutants.mutant import Mutant
@@ -46,18 +41,18 @@ AREAS: Final = {
     "damage": raft.DAMAGE,
     "batches": jobs.BATCHES,
     "starts": jobs.STARTS,
-    "tenants": tenants.FAIRNESS,
-    "features": features.COMBINATIONS,
-    "aimed": aimed.BUSY_CLIENTS,
+    "tenants": ordinary.FAIRNESS,
+    "features": ordinary.COMBINATIONS,
+    "aimed": ordinary.BUSY_CLIENTS,
     "workers": jobs.WORKERS,
     "upgrades": upgrades.UPGRADES,
     "steps": steps.DURABLE_JOBS,
     "history": application.HISTORY_ON_DISK,
     "application": application.OF_THE_APP,
-    "bursts": bursts.BURSTS,
-    "settings": settings.SETTINGS,
+    "bursts": ordinary.BURSTS,
+    "settings": ordinary.SETTINGS,
     "lessons": lessons.SAFEGUARDS,
-    "promptness": prompt.DELAYS,
+    "promptness": ordinary.DELAYS,
 }
 MUTANTS: Final = {bug.name: replace(bug, area=area) for area, bugs in AREAS.items() for bug in bugs}
 

@@ -22,13 +22,13 @@ from quorker_core.errors import CorruptionError
 from quorker_core.raft import persistence
 from quorker_core.raft.messages import NOBODY, DataLoss, HardState
 from quorker_core.raft.persistence import PersistenceLane
-from quorker_sim.disks.disk import DurableLog, LogDisk
+from quorker_sim.disks.disk import DurableLog, SimDisk
 from quorker_sim.members.host import MemberHost
 from quorker_sim.members.node import SimNode
 from quorker_sim.mutants import cases, staged
 from quorker_sim.mutants.mutant import after, always, around, before, bug, instead, keeping
 from quorker_sim.oracles import checks
-from quorker_sim.world.kernel import Call
+from quorker_sim.world.kernel import Callback
 
 # ---------------------------------------------------------------------- the disk as Raft sees it
 
@@ -39,12 +39,12 @@ def _keep_no_vote(log: DurableLog, hard_state: HardState, _: bool) -> None:
     log.votes[hard_state.term] = hard_state.voted_for
 
 
-def _forget_uncommitted(disk: LogDisk) -> None:
+def _forget_uncommitted(disk: SimDisk) -> None:
     log = disk.durable
     del log.entries[max(0, log.hard_state.commit_index - log.snapshot.index) :]
 
 
-def _forget_all_if_torn(cut_power: Callable[[LogDisk], int], disk: LogDisk) -> int:
+def _forget_all_if_torn(cut_power: Callable[[SimDisk], int], disk: SimDisk) -> int:
     torn = disk.oldest_issued_ms is not None
     survived = cut_power(disk)
     if torn:
@@ -52,7 +52,7 @@ def _forget_all_if_torn(cut_power: Callable[[LogDisk], int], disk: LogDisk) -> i
     return survived
 
 
-def _retry_failed_flush(complete: Any, disk: Any, call: Call) -> None:
+def _retry_failed_flush(complete: Any, disk: Any, call: Callback) -> None:
     if call.payload != disk._flush_id or disk.stalled or not disk.failing:
         complete(disk, call)
         return
@@ -78,7 +78,7 @@ def _write_no_cut(write: Any, lane: PersistenceLane, *args: Any) -> Any:
     return record and replace(record, truncate_from=None)
 
 
-def _save_present_state(node: SimNode, call: Call) -> None:
+def _save_present_state(node: SimNode, call: Callback) -> None:
     meta, _, incarnation = call.payload
     call.payload = (meta, node.state, incarnation)
 
@@ -97,16 +97,16 @@ PERSISTENCE: Final = (
         instead(DurableLog, "_keep", always(None)),
         instead(checks, "PROMISES", {}), oracles=("durability",), budget=60, known="PySyncObj 202"),
     bug("uncommitted-entries-are-forgotten", "A restart loses acknowledged entries that are uncommitted.",
-        after(LogDisk, "crash", _forget_uncommitted),
+        after(SimDisk, "crash", _forget_uncommitted),
         oracles=FORGOTTEN, budget=1_000, known="the write-ahead log of DotNext"),
     bug("the-log-is-not-flushed", "The log is never flushed: a power cut takes the newest entries.",
-        after(LogDisk, "crash", lambda disk: disk.durable.entries.__delitem__(slice(-2, None))),
+        after(SimDisk, "crash", lambda disk: disk.durable.entries.__delitem__(slice(-2, None))),
         oracles=FORGOTTEN, budget=30, known="NATS 7564, PySyncObj"),
     bug("a-torn-tail-costs-the-log", "After a torn write, the whole log behind the snapshot is discarded.",
-        around(LogDisk, "crash", _forget_all_if_torn),
+        around(SimDisk, "crash", _forget_all_if_torn),
         oracles=FORGOTTEN, budget=60, known="pebble 453, samyama 1335"),
     bug("failed-fsyncs-are-retried", "A failed fsync is retried and believed, although its pages are gone.",
-        around(LogDisk, "_completed", _retry_failed_flush),
+        around(SimDisk, "_completed", _retry_failed_flush),
         oracles=("durable before sent", "persist lane", *FORGOTTEN), budget=60,
         known="PostgreSQL in 2018, CockroachDB 37102, rostam 94"),
     bug("completions-are-not-numbered", "One completion of the disk confirms every write handed to it.",

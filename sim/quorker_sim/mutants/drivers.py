@@ -36,7 +36,7 @@ from quorker_sim.mutants import cases
 from quorker_sim.mutants.mutant import after, always, around, before, bug, instead, keeping
 from quorker_sim.mutants.raft import OFFERED_BEHIND_A_SNAPSHOT
 from quorker_sim.network.connection import SimConnection
-from quorker_sim.network.links import Connection, Network
+from quorker_sim.network.links import LinkConnection, Network
 from quorker_sim.world.clock import EPOCH_MS
 
 _codec: Any = msgpack
@@ -412,7 +412,7 @@ def _keep_reader(network: Network, pairs: Iterable[tuple[int, int]]) -> None:
     before = [link.connection for link in links]
     for link, connection in zip(links, before, strict=True):
         link.held.clear()
-        link.connection = Connection(connection.codec) if connection is not None else None
+        link.connection = LinkConnection(connection.codec) if connection is not None else None
 
 
 def _reuse_entries(pack: Any, encoder: Any, entries: tuple[Entry, ...]) -> Any:

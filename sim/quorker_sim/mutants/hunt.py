@@ -13,8 +13,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from quorker_sim.campaign.determinism import Interpreter, ask
-from quorker_sim.cases.case import Case
-from quorker_sim.cases.report import Report
+from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.scenario import Scenario
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import Mutant, planted
@@ -30,14 +29,14 @@ class HuntResult(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class BugSearch:
     """Holds the result of a search for a planted bug. `report` is the run that broke a guarantee,
     and `runs` includes that run."""
 
     mutant: Mutant
     runs: int
     events: int
-    report: Report | None = None
+    report: RunReport | None = None
 
     @property
     def violation(self) -> Violation | None:
@@ -54,7 +53,7 @@ class Finding:
         return self.verdict in (HuntResult.FOUND, HuntResult.SILENT)
 
 
-def hunt(mutant: Mutant, runs_max: int = 0, first_seed: int = 0) -> Finding:
+def hunt(mutant: Mutant, runs_max: int = 0, first_seed: int = 0) -> BugSearch:
     """Run the bug's cases with rising seeds until one fails. If `runs_max` is 0, the bug's own
     budget applies."""
     events = runs = 0
@@ -63,20 +62,22 @@ def hunt(mutant: Mutant, runs_max: int = 0, first_seed: int = 0) -> Finding:
             report = run_case(mutant.case(first_seed + runs - 1))
             events += report.events
             if report.violation is not None:
-                return Finding(mutant, runs, events, report)
-    return Finding(mutant, runs, events)
+                return BugSearch(mutant, runs, events, report)
+    return BugSearch(mutant, runs, events)
 
 
 # ---------------------------------------------------------------------- scenarios
 
 
-def run_with(mutant: Mutant, cases: Sequence[Case], run: Callable[[Case], Report] = run_case) -> list[Report]:
+def run_with(
+    mutant: Mutant, cases: Sequence[Case], run: Callable[[Case], RunReport] = run_case
+) -> list[RunReport]:
     """Runs each case with the bug planted."""
     with planted(mutant):
         return [run(case) for case in cases]
 
 
-def overlooked(scenario: Scenario, mutant: Mutant, reports: Sequence[Report]) -> str:
+def overlooked(scenario: Scenario, mutant: Mutant, reports: Sequence[RunReport]) -> str:
     """Return why these runs did not show the bug, or "".
 
     `expect.mutant` names the scenario's bug, `expect.oracle` the oracle that must report it.
@@ -92,14 +93,14 @@ def overlooked(scenario: Scenario, mutant: Mutant, reports: Sequence[Report]) ->
 # ---------------------------------------------------------------------- replaying
 
 
-def replay(name: str, seed: int, sink: Callable[[str], None] | None = None) -> Report:
+def replay(name: str, seed: int, sink: Callable[[str], None] | None = None) -> RunReport:
     """Runs one case with one bug."""
     mutant = MUTANTS[name]
     with planted(mutant):
         return run_case(mutant.case(seed), sink)
 
 
-def left_behind(report: Report) -> str:
+def left_behind(report: RunReport) -> str:
     """Return a text that is the same for two runs if they took the same course."""
     return f"{report.digest} {report.violation}"
 

@@ -16,7 +16,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import LogClock
 from quorker_core.raft import quorum
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind
-from quorker_sim.disks.disk import LogDisk
+from quorker_sim.disks.disk import SimDisk
 from quorker_sim.mutants import cases
 from quorker_sim.mutants.disks import FORGOTTEN
 from quorker_sim.mutants.drivers import stamp_with_wall_time
@@ -48,7 +48,7 @@ def _stop_judging_time(oracles: JobOracles, *_: object) -> None:
     oracles.judges_time = False
 
 
-def _lose_the_page_cache(disk: LogDisk) -> None:
+def _lose_the_page_cache(disk: SimDisk) -> None:
     disk.durable.entries.clear()
 
 
@@ -66,6 +66,6 @@ SAFEGUARDS: Final = (
         before(JobOracles, "_judge_time", _stop_judging_time),
         oracles=("leases last [T2]", "log time is fast enough [T5]"), case=cases.busy),
     bug("the-log-is-never-synced", "The log stays in the page cache, and a crash loses all of it.",
-        after(LogDisk, "crash", _lose_the_page_cache),
+        after(SimDisk, "crash", _lose_the_page_cache),
         oracles=FORGOTTEN, budget=30),
 )  # fmt: skip

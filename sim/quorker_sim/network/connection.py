@@ -17,7 +17,7 @@ from quorker_sim.cases.case import Case
 from quorker_sim.network.links import Network
 from quorker_sim.network.recording import across
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import Call, Kernel
+from quorker_sim.world.kernel import Callback, SimKernel
 from quorker_sim.world.randomness import LATENCIES, key, latency_ns, mix
 
 Act: TypeAlias = Callable[..., None]
@@ -39,18 +39,18 @@ class SimQuery:
         return {"key" if self.name == "counter" else "job_id": self.about}
 
 
-class Surroundings(Protocol):
+class ConnectionWorld(Protocol):
     """Lists what a connection needs of its run."""
 
     case: Case
-    kernel: Kernel
+    kernel: SimKernel
     trace: Trace
     network: Network
 
     def note(self, what: str) -> None: ...
 
 
-class Endpoint(Protocol):
+class ConnectionEnd(Protocol):
     """A process at either end can restart, and collects calls in its `inbox` while it is paused."""
 
     id: int
@@ -61,7 +61,7 @@ class Endpoint(Protocol):
     def on_disconnected(self, connection: SimConnection) -> None: ...
 
 
-class ClientEnd(Endpoint, Protocol):
+class ClientEnd(ConnectionEnd, Protocol):
     """Receives what a member sends."""
 
     def on_opened(self, nonce: int, session_id: int) -> None: ...
@@ -72,7 +72,7 @@ class ClientEnd(Endpoint, Protocol):
     def on_answer(self, number: int, index: int, value: Any) -> None: ...
 
 
-class MemberEnd(Endpoint, Protocol):
+class MemberEnd(ConnectionEnd, Protocol):
     """Receives what a client sends."""
 
     def on_submit(self, connection: SimConnection, group: bytes) -> None: ...
@@ -84,7 +84,7 @@ class SimConnection:
     either restarts."""
 
     def __init__(
-        self, world: Surroundings, number: int, client: ClientEnd, member: MemberEnd, *, near: bool
+        self, world: ConnectionWorld, number: int, client: ClientEnd, member: MemberEnd, *, near: bool
     ) -> None:
         """Open the connection. With `near`, both ends are in one process and calls take no time."""
         self.up = True
@@ -146,11 +146,11 @@ class SimConnection:
         at_ns = self._arrives_ns[end] = max(now + delay, self._arrives_ns[end])
         self._world.kernel.after(at_ns - now, self._arrive, (end, act, arguments))
 
-    def _arrive(self, call: Call) -> None:
+    def _arrive(self, call: Callback) -> None:
         if not (self.up and self._happen(*call.payload)) and not call.payload[0]:
             self._world.note("answer lost with its line")
 
-    def _notify_broken(self, call: Call) -> None:
+    def _notify_broken(self, call: Callback) -> None:
         self._happen(*call.payload)
 
     def _happen(self, end: int, act: Act, arguments: tuple[object, ...]) -> bool:

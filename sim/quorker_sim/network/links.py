@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from quorker_sim.cases.case import NetworkKnobs
 from quorker_sim.network.wire import Wire, size_of
-from quorker_sim.world.kernel import SECOND, Call, Kernel, ignore
+from quorker_sim.world.kernel import SECOND, Callback, SimKernel, ignore
 from quorker_sim.world.randomness import LATENCIES, MILLION, key, latency_ns, mix
 
 KIND_SHIFT: Final = 50  # a message's name begins with its kind
@@ -45,7 +45,7 @@ class Hardship:
 
 
 @dataclass(slots=True, eq=False)
-class Connection:
+class LinkConnection:
     """Describes a connection on a link. Its messages arrive until it breaks."""
 
     codec: Wire | None
@@ -63,7 +63,7 @@ class Link:
     clogs: int = 0
     last_arrival_ns: int = 0
     hardship: Hardship | None = None
-    connection: Connection | None = None
+    connection: LinkConnection | None = None
     held: list[tuple[int, object]] = field(default_factory=list[tuple[int, object]])
     repeats: dict[int, int] = field(default_factory=dict[int, int])
 
@@ -72,7 +72,7 @@ class Network:
     """Delivers payloads with `deliver(call)`; a call's payload is `(source, target, item)`."""
 
     def __init__(
-        self, kernel: Kernel, seed: int, knobs: NetworkKnobs, deliver: Callable[[Call], None]
+        self, kernel: SimKernel, seed: int, knobs: NetworkKnobs, deliver: Callable[[Callback], None]
     ) -> None:
         self._kernel = kernel
         self._seed = seed
@@ -235,16 +235,16 @@ class Network:
         else:
             self._kernel.after(delay, self._deliver, payload, 1 + rank)
 
-    def _written(self, link: Link, payload: Any) -> tuple[Link, Connection, Any, bytes]:
+    def _written(self, link: Link, payload: Any) -> tuple[Link, LinkConnection, Any, bytes]:
         """Puts the message on the link's connection, and connects first if needed."""
         connection = link.connection
         if connection is None:
-            connection = link.connection = Connection(Wire() if self.knobs.wire_bytes else None)
+            connection = link.connection = LinkConnection(Wire() if self.knobs.wire_bytes else None)
         data = connection.codec.write(payload[2]) if connection.codec is not None else b""
         return link, connection, payload, data
 
-    def _arrive(self, call: Call) -> None:
-        connection: Connection
+    def _arrive(self, call: Callback) -> None:
+        connection: LinkConnection
         link, connection, payload, data = call.payload
         codec = connection.codec
         if connection is link.connection:

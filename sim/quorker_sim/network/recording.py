@@ -15,12 +15,12 @@ from simpy.events import NORMAL, EventPriority
 
 from quorker_sim.cases.case import NetworkKnobs
 from quorker_sim.network.links import Network
-from quorker_sim.stories.story import NOTHING, Kind, Story
+from quorker_sim.stories.story import NOTHING, EventKind, Story
 from quorker_sim.stories.words import answered, asks, line_words, message_details, message_words
-from quorker_sim.world.kernel import Call, Kernel, when_processed
+from quorker_sim.world.kernel import Callback, SimKernel, when_processed
 
 
-class RecordingKernel(Kernel):
+class RecordingKernel(SimKernel):
     """Provides an event queue in which the current event becomes the cause of whatever is
     scheduled."""
 
@@ -30,7 +30,7 @@ class RecordingKernel(Kernel):
         story.now = lambda: self.now
 
     def after(
-        self, delay_ns: int, function: Callable[[Call], None], payload: object = None, rank: int = 1
+        self, delay_ns: int, function: Callable[[Callback], None], payload: object = None, rank: int = 1
     ) -> None:
         super().after(delay_ns, self._story.within(function), payload, rank)
 
@@ -59,7 +59,12 @@ class RecordingNetwork(Network):
     """Records when each message is sent and when it arrives."""
 
     def __init__(
-        self, story: Story, kernel: Kernel, seed: int, knobs: NetworkKnobs, deliver: Callable[[Call], None]
+        self,
+        story: Story,
+        kernel: SimKernel,
+        seed: int,
+        knobs: NetworkKnobs,
+        deliver: Callable[[Callback], None],
     ) -> None:
         super().__init__(kernel, seed, knobs, self._receive)
         self._story = story
@@ -71,7 +76,7 @@ class RecordingNetwork(Network):
     ) -> bool:
         story, message = self._story, item[0]
         text = f"-> n{target} {message_words(message)}"
-        number = story.append(f"n{source}", Kind.SEND, text, to=f"n{target}", **message_details(message))
+        number = story.append(f"n{source}", EventKind.SEND, text, to=f"n{target}", **message_details(message))
         before, story.cause = story.cause, number
         arrives = super().send(source, target, name, TracedMessage(number, item), size_delay_ns, once=once)
         story.cause = before
@@ -102,13 +107,13 @@ class RecordingNetwork(Network):
         event.details["lost"] = "the link is cut" if cutting else "lost on the way"
         event.text += f"  ({event.details['lost']})"
 
-    def _arrive(self, call: Call) -> None:
+    def _arrive(self, call: Callback) -> None:
         link, connection, (_, _, item), _ = call.payload
         if connection is not link.connection:
             self._story[item.number].details["lost"] = "its connection broke"
         super()._arrive(call)
 
-    def _receive(self, call: Call) -> None:
+    def _receive(self, call: Callback) -> None:
         source, target, item = call.payload
         story, number = self._story, item.number
         released, story.cause = story.cause, number
@@ -117,7 +122,7 @@ class RecordingNetwork(Network):
         if story.is_down(lane):
             text += "  (the process is down)"
         about = message_details(message)
-        story.begin(lane, Kind.DELIVER, text, _released_by(released, number), sent=number, **about)
+        story.begin(lane, EventKind.DELIVER, text, _released_by(released, number), sent=number, **about)
         self._deliver_untraced(call)
 
 
@@ -139,12 +144,16 @@ class RecordingInbox(list[Callable[[], None]]):
         super().append(take_in)
 
 
-def kernel_for(story: Story | None) -> Kernel:
-    return Kernel() if story is None else RecordingKernel(story)
+def kernel_for(story: Story | None) -> SimKernel:
+    return SimKernel() if story is None else RecordingKernel(story)
 
 
 def network_for(
-    story: Story | None, kernel: Kernel, seed: int, knobs: NetworkKnobs, deliver: Callable[[Call], None]
+    story: Story | None,
+    kernel: SimKernel,
+    seed: int,
+    knobs: NetworkKnobs,
+    deliver: Callable[[Callback], None],
 ) -> Network:
     if story is None:
         return Network(kernel, seed, knobs, deliver)
@@ -169,13 +178,13 @@ def across(
     source, target = ends
     words, details = line_words(act.__name__, arguments)
     requested = story.requested(answered(act.__name__, arguments))
-    number = story.add(source, Kind.SEND, f"-> {target} {words}", requested, to=target, **details)
+    number = story.add(source, EventKind.SEND, f"-> {target} {words}", requested, to=target, **details)
     story.remember(asks(act.__name__, arguments), number)
 
     def deliver(*given: object) -> None:
         released, story.cause = story.cause, number
         text = f"<- {source} {words}"
-        story.begin(target, Kind.DELIVER, text, _released_by(released, number), sent=number, **details)
+        story.begin(target, EventKind.DELIVER, text, _released_by(released, number), sent=number, **details)
         act(*given)
 
     before, story.cause = story.cause, number

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.stories.story import Kind
+from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import Trace
 
 
@@ -76,7 +76,7 @@ class Beliefs:
         others[token] = Belief(holder, token, self._world.now_ns())
         story = self._world.trace.story
         if story is not None:
-            story.add(f"c{holder.id}", Kind.HOLD, f"holds {what} by {token}", what=what, token=token)
+            story.add(f"c{holder.id}", EventKind.HOLD, f"holds {what} by {token}", what=what, token=token)
 
     def let_go(self, what: str, token: int) -> None:
         belief = self._held.get(what, {}).pop(token, None)
@@ -93,4 +93,4 @@ class Beliefs:
         story, token = self._world.trace.story, belief.token
         if story is not None:
             lane = f"c{belief.holder.id}"
-            story.add(lane, Kind.LET_GO, f"no longer holds {what} by {token}", what=what, token=token)
+            story.add(lane, EventKind.LET_GO, f"no longer holds {what} by {token}", what=what, token=token)

@@ -37,7 +37,7 @@ from quorker_sim.world.violation import Violation as Violation  # noqa: PLC0414 
 FIRST: Final = 1  # the index of the snapshot that every member starts from
 
 
-class MemberView(Protocol):
+class RaftView(Protocol):
     """Lists the attributes of a running `Raft` that the checks read."""
 
     @property
@@ -89,7 +89,7 @@ class Oracles:
         self.disks = disks
         self.seen: dict[NodeId, Seen] = {node_id: Seen(commit_index=FIRST) for node_id in disks}
         self.leaders: dict[int, NodeId] = {}
-        self.leading: dict[int, MemberView] = {}
+        self.leading: dict[int, RaftView] = {}
         self.highest_term = 0
         self.committed: list[Entry] = []  # committed[i] has index FIRST + 1 + i
         self.committed_in: list[int] = []  # term of the leader that committed it
@@ -111,7 +111,7 @@ class Oracles:
 
     # ------------------------------------------------------------------ starts and leaders
 
-    def on_started(self, node_id: NodeId, raft: MemberView, applied_index: int) -> None:
+    def on_started(self, node_id: NodeId, raft: RaftView, applied_index: int) -> None:
         seen = self.seen[node_id]
         knows_its_vote = self.disks[node_id].hard_state.forgotten is not DataLoss.HARD_STATE
         if knows_its_vote and seen.granted and raft.term < max(seen.granted):
@@ -119,7 +119,7 @@ class Oracles:
         seen.term, seen.commit_index = raft.term, raft.commit_index
         seen.applied_index, seen.conf_state = applied_index, raft.conf_state
 
-    def on_leader(self, node_id: NodeId, term: int, raft: MemberView) -> None:
+    def on_leader(self, node_id: NodeId, term: int, raft: RaftView) -> None:
         """Check election safety (§5.2) and leader completeness (§5.4)."""
         other = self.leaders.setdefault(term, node_id)
         if other != node_id:
@@ -145,7 +145,7 @@ class Oracles:
                     f"n{node_id} has the votes of {by} of {voters}",
                 )
 
-    def _must_hold(self, node_id: NodeId, term: int, raft: MemberView, index: int) -> None:
+    def _must_hold(self, node_id: NodeId, term: int, raft: RaftView, index: int) -> None:
         if index <= FIRST or index < raft.log.first_index:
             return
         wanted, found = self.committed[index - FIRST - 1].term, raft.log.term_at(index)
@@ -156,7 +156,7 @@ class Oracles:
 
     # ------------------------------------------------------------------ after every step
 
-    def after_step(self, node_id: NodeId, raft: MemberView, leads: bool) -> None:
+    def after_step(self, node_id: NodeId, raft: RaftView, leads: bool) -> None:
         seen = self.seen[node_id]
         if raft.term != seen.term:
             if raft.term < seen.term:
@@ -168,9 +168,7 @@ class Oracles:
         if raft.conf_state is not seen.conf_state:
             seen.conf_state = raft.conf_state
 
-    def _on_commit(
-        self, node_id: NodeId, seen: Seen, raft: MemberView, commit_index: int, leads: bool
-    ) -> None:
+    def _on_commit(self, node_id: NodeId, seen: Seen, raft: RaftView, commit_index: int, leads: bool) -> None:
         if commit_index < seen.commit_index:
             raise Violation("monotonic commit", f"n{node_id} went from {seen.commit_index} to {commit_index}")
         if commit_index > raft.last_index:
@@ -186,7 +184,7 @@ class Oracles:
                 f"{self.committed[commit_index - FIRST - 1].term}",
             )
 
-    def _commit(self, node_id: NodeId, seen: Seen, raft: MemberView, commit_index: int, leads: bool) -> None:
+    def _commit(self, node_id: NodeId, seen: Seen, raft: RaftView, commit_index: int, leads: bool) -> None:
         """Check the first commit of an entry: the member must lead, and a majority must hold the
         entry durably."""
         if not leads:

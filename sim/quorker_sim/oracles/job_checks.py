@@ -30,17 +30,15 @@ from quorker_sim.network.connection import SimQuery
 from quorker_sim.oracles.absent import AbsentSessions
 from quorker_sim.oracles.answers import Ages, RealTime, ReportedEnds
 from quorker_sim.oracles.bookkeeping import check_deadline, check_size
-from quorker_sim.oracles.bounds import ByteLimitedStore
+from quorker_sim.oracles.bounds import ByteLimitedStore, MeteredStore
 from quorker_sim.oracles.checks import FIRST, Oracles, Violation
 from quorker_sim.oracles.expiry import expire_all
 from quorker_sim.oracles.general.checks import GeneralChecks
 from quorker_sim.oracles.late_ends import UPKEEP, LateEnds, Pace
 from quorker_sim.oracles.lease_gaps import NOT_APPLIED, LeaseGaps
 from quorker_sim.oracles.owed_jobs import OwedJobs
-from quorker_sim.oracles.punctual import Punctual
-from quorker_sim.oracles.schedules import Schedules
+from quorker_sim.oracles.schedules import Punctual, ScheduleChecks
 from quorker_sim.oracles.store_invariants import WALL_FOLLOWS, require_invariants
-from quorker_sim.oracles.work import MeteredStore
 from quorker_sim.world.kernel import MS, ignore
 from quorker_sim.world.randomness import Stream
 
@@ -123,7 +121,7 @@ class JobOracles:
         self.restarted_at: list[int] = []  # the commit index at each start of a member
         self.latest_due_wt = 0  # the latest time that any job waits for
         self.real_time = RealTime()
-        self.schedules = Schedules(raft.note)
+        self.schedules = ScheduleChecks(raft.note)
         self.punctual = Punctual(self.schedules)
         self.ages = Ages(pace.slow_ppm if pace is not None else 0)
         self.lease_gaps = LeaseGaps(rate_ppm_max, raft.note)

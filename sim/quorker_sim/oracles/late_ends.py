@@ -49,7 +49,7 @@ class Lived(Protocol):
 
 
 @dataclass(slots=True)
-class Leadership:
+class WatchedLeader:
     """Tracks one leader. Nothing has blocked its maintenance since `free_ns`.
 
     `under_way` has the leader's own unapplied entries, each with the time of its creation.
@@ -120,11 +120,11 @@ class LateEnds:
 
     # ------------------------------------------------------------------ a leader
 
-    def on_takeover(self, term: int, now_ns: int) -> Leadership:
+    def on_takeover(self, term: int, now_ns: int) -> WatchedLeader:
         self._took_over_ns[term] = now_ns
-        return Leadership(term, now_ns, now_ns)
+        return WatchedLeader(term, now_ns, now_ns)
 
-    def on_made(self, leadership: Leadership, entries: Iterable[Entry], now_ns: int) -> None:
+    def on_made(self, leadership: WatchedLeader, entries: Iterable[Entry], now_ns: int) -> None:
         """Check that nothing is overdue when the leader proposes `entries`, because it could have
         proposed that instead."""
         for entry in entries:
@@ -132,7 +132,7 @@ class LateEnds:
                 self._judge_order(leadership, entry, now_ns)
                 leadership.under_way[entry.index] = entry, now_ns
 
-    def _judge_order(self, leadership: Leadership, entry: Entry, now_ns: int) -> None:
+    def _judge_order(self, leadership: WatchedLeader, entry: Entry, now_ns: int) -> None:
         excused_ns = max(leadership.hindered_ns, self._maintained_ns, leadership.since_ns)
         if now_ns - excused_ns <= self._patience_ns:
             return
@@ -140,7 +140,7 @@ class LateEnds:
         if late is not None and not self._is_blocked(leadership) and not is_maintenance(entry):
             self._reject(late, "another entry is proposed before")
 
-    def on_applied(self, leadership: Leadership, index: int, now_ns: int) -> None:
+    def on_applied(self, leadership: WatchedLeader, index: int, now_ns: int) -> None:
         """Record that the leader applied an entry and checks what is due.
 
         After a slow round it may learn of a session whose time has already passed.
@@ -153,7 +153,7 @@ class LateEnds:
             if now_ns - made[1] >= half_ns:
                 leadership.hindered_ns = now_ns
 
-    def check(self, leadership: Leadership, now_ns: int, *, hindered: bool) -> None:
+    def check(self, leadership: WatchedLeader, now_ns: int, *, hindered: bool) -> None:
         """Check that no session is overdue when the leader has done all its work and reads its
         clock.
 
@@ -181,7 +181,7 @@ class LateEnds:
         """Return the least number of milliseconds by which any clock advances in `elapsed_ns`."""
         return elapsed_ns * (PPM - self._pace.slow_ppm) // PPM // MS - ROUNDING_MS
 
-    def _late(self, leadership: Leadership, now_ns: int) -> tuple[int, int] | None:
+    def _late(self, leadership: WatchedLeader, now_ns: int) -> tuple[int, int] | None:
         """Return the session that is most overdue, and by how much."""
         term, lt, written_ns = self._last
         if term > leadership.term:
@@ -192,7 +192,7 @@ class LateEnds:
         end_lt, session = min(ends, default=(lt, 0))
         return (session, lt - end_lt) if lt - end_lt > self._pace.patience_ms else None
 
-    def _is_blocked(self, leadership: Leadership) -> bool:
+    def _is_blocked(self, leadership: WatchedLeader) -> bool:
         """Return whether the leader cannot propose maintenance, because all rounds or another
         maintenance entry are in flight."""
         under_way = leadership.under_way

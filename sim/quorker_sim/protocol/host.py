@@ -15,15 +15,15 @@ from zlib import crc32
 from quorker_core.disk.filesystem import FileSystem
 from quorker_sim.cases.case import Point
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
-from quorker_sim.disks.disk import LogDisk
+from quorker_sim.disks.disk import SimDisk
 from quorker_sim.disks.file_disk import Trouble
-from quorker_sim.members.world import World
+from quorker_sim.members.world import SimWorld
 from quorker_sim.network.links import KIND_SHIFT
 from quorker_sim.network.recording import inbox_for
-from quorker_sim.stories.story import NOTHING, Kind
+from quorker_sim.stories.story import NOTHING, EventKind
 from quorker_sim.stories.words import Foreign
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import MS, Call
+from quorker_sim.world.kernel import MS, Callback
 from quorker_sim.world.naming import BETWEEN_MEMBERS
 from quorker_sim.world.randomness import Stream
 
@@ -45,7 +45,7 @@ class Host(ABC):
     power cut may leave.
     """
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: ServiceMachine) -> None:
         self.machine = machine
         self.id: int = machine.id
         self.files: FileSystem = machine.files
@@ -76,14 +76,14 @@ class Host(ABC):
         return self.machine.clock.wall_ms(self.machine.world.kernel.now)
 
 
-def send(world: World, source: int, to: int, message: object) -> None:
+def send(world: SimWorld, source: int, to: int, message: object) -> None:
     """Send a copy of the message. Its fate on the network depends on its type, not on its
     contents."""
     name = BETWEEN_MEMBERS << KIND_SHIFT | crc32(type(message).__qualname__.encode())
     world.network.send(source, to, name, (Foreign(deepcopy(message)), None))
 
 
-class Machine:
+class ServiceMachine:
     """A simulated machine, which runs one process at a time. `process` is the current one, or None.
     With `connects`, messages in flight are lost when a process ends."""
 
@@ -91,10 +91,10 @@ class Machine:
 
     def __init__(
         self,
-        world: World,
+        world: SimWorld,
         number: int,
         clock: NodeClock,
-        disk: LogDisk,
+        disk: SimDisk,
         program: type[Host],
         *,
         connects: bool,
@@ -167,7 +167,7 @@ class Machine:
         draw = self._draw
         self.files.power_cut(draw.below if draw.below(2) else lambda _: 0)
 
-    def _restart(self, call: Call) -> None:
+    def _restart(self, call: Callback) -> None:
         if call.payload == self._starts:
             self.start()
 
@@ -175,7 +175,7 @@ class Machine:
         """Freezes the process."""
         self.paused = self.process is not None
         if self.paused and self._story is not None:
-            self._story.begin(f"n{self.id}", Kind.PAUSE, "is frozen")
+            self._story.begin(f"n{self.id}", EventKind.PAUSE, "is frozen")
 
     def resume(self) -> None:
         """Resume the frozen process, which then handles everything that arrived meanwhile."""
@@ -183,7 +183,7 @@ class Machine:
             return
         self.paused = False
         if self._story is not None:
-            self._story.begin(f"n{self.id}", Kind.RESUME, "resumes")
+            self._story.begin(f"n{self.id}", EventKind.RESUME, "resumes")
         inbox = list(self._inbox)
         self._inbox.clear()
         for arrived in inbox:
@@ -202,7 +202,7 @@ class Machine:
         wait_ns = self.clock.true_ns(due_ms) - self.world.kernel.now
         self.world.kernel.after(max(0, wait_ns), self._timer, (process, due_ms, act))
 
-    def _timer(self, call: Call) -> None:
+    def _timer(self, call: Callback) -> None:
         process: Host
         process, due_ms, act = call.payload
         if process is not self.process:
@@ -248,7 +248,7 @@ class Machine:
         self._call = (operation, path)
         if self._story is not None and self.trouble.failing_sync and operation in SYNCS:
             text = f"{operation} {path}".rstrip()
-            self._story.begin(f"n{self.id}", Kind.DISK_FAILED, f"{text} fails", (self._fault,))
+            self._story.begin(f"n{self.id}", EventKind.DISK_FAILED, f"{text} fails", (self._fault,))
         self.trouble(operation, path)
 
     def fail_fsync(self) -> None:
@@ -261,7 +261,7 @@ class Machine:
         operation, path = self._call
         is_sync = operation in SYNCS
         if self._story is not None:
-            kind = Kind.DURABLE if is_sync else Kind.PERSIST
+            kind = EventKind.DURABLE if is_sync else EventKind.PERSIST
             self._story.add(f"n{self.id}", kind, f"{operation} {path}".rstrip())
         self._reach(Point.DURABLE if is_sync else Point.PERSIST_ISSUED)
 

@@ -8,10 +8,9 @@ from functools import partial
 from typing import Final
 
 from quorker_sim.campaign import shrink as shrinking
-from quorker_sim.cases.case import Case, DiskKnobs, MachineKnobs, OpKind, RaftKnobs, Target
+from quorker_sim.cases.case import Case, DiskKnobs, MachineKnobs, OpKind, RaftKnobs, RunReport, Target
 from quorker_sim.cases.expansion import Profile, expand
 from quorker_sim.cases.replay import case_of, token_of
-from quorker_sim.cases.report import Report
 from quorker_sim.protocol.service import Service, ServiceRun, beyond_simulator
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.stories.explain import explain
@@ -20,12 +19,12 @@ from quorker_sim.stories.story import Story
 LINES_MAX: Final = 40
 
 
-def run(service: type[Service], case: Case | str, sink: Callable[[str], None] | None = None) -> Report:
+def run(service: type[Service], case: Case | str, sink: Callable[[str], None] | None = None) -> RunReport:
     """Run a case or a replay token, and return the report. `sink` receives each event as a line."""
     return _run(service, case_of(case)[0] if isinstance(case, str) else case, sink)
 
 
-def find(service: type[Service], seeds: int = 1_000) -> Report | None:
+def find(service: type[Service], seeds: int = 1_000) -> RunReport | None:
     """Try `seeds` seeds, and return the report of the first run that breaks a guarantee, or
     None."""
     reports = (_run(service, drawn(service, seed)) for seed in range(seeds))
@@ -35,9 +34,9 @@ def find(service: type[Service], seeds: int = 1_000) -> Report | None:
 def shrink(service: type[Service], case: Case) -> shrinking.Shrunk:
     """Return the smallest case found that breaks the same promise."""
 
-    def run_alike(candidate: Case) -> Report:
+    def run_alike(candidate: Case) -> RunReport:
         if len(candidate.nodes) != len(case.nodes):  # a service needs all its hosts
-            return Report(candidate, "", None, 0, 0, 0)
+            return RunReport(candidate, "", None, 0, 0, 0)
         return _run(service, candidate)
 
     return shrinking.shrink(case, run_alike)
@@ -89,5 +88,5 @@ def _run(
     case: Case,
     sink: Callable[[str], None] | None = None,
     story: Story | None = None,
-) -> Report:
+) -> RunReport:
     return run_case(case, sink, story=story, build=partial(ServiceRun, service))

@@ -19,16 +19,16 @@ from simpy.events import ProcessGenerator
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, Fault, FaultKind, Op
-from quorker_sim.disks.disk import LogDisk
+from quorker_sim.disks.disk import SimDisk
 from quorker_sim.faults.network import End, Strike, missed
-from quorker_sim.members.world import World
+from quorker_sim.members.world import SimWorld
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.protocol.host import CLIENT, Host, Machine, send
+from quorker_sim.protocol.host import CLIENT, Host, ServiceMachine, send
 from quorker_sim.runs.phases import HEALTHY_NETWORK, Phases, Recovery
-from quorker_sim.stories.story import Kind
+from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import MS, Call
+from quorker_sim.world.kernel import MS, Callback
 from quorker_sim.world.randomness import Stream
 
 POLL_NS: Final = 10 * MS
@@ -55,7 +55,7 @@ class Service(ABC):
     faults: ClassVar[Sequence[FaultKind]] = FAULTS
     connections: ClassVar[bool] = True
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: SimWorld) -> None:
         self.world = world
 
     def begin(self) -> None:  # noqa: B027  # a client without memory needs none
@@ -96,7 +96,7 @@ class Service(ABC):
 
 
 class ServiceRun(Phases[Any]):
-    """Runs one case of a protocol, with a `Machine` for each host."""
+    """Runs one case of a protocol, with a `ServiceMachine` for each host."""
 
     empty_state = 0
 
@@ -115,9 +115,9 @@ class ServiceRun(Phases[Any]):
         if self._kind.connections:
             self.world.network.connect()
 
-    def node(self, node_id: int, clock: NodeClock, disk: LogDisk) -> Machine:
+    def node(self, node_id: int, clock: NodeClock, disk: SimDisk) -> ServiceMachine:
         program = self._kind.hosts[node_id - 1]
-        return Machine(self.world, node_id, clock, disk, program, connects=self._kind.connections)
+        return ServiceMachine(self.world, node_id, clock, disk, program, connects=self._kind.connections)
 
     def strikes(self) -> Mapping[FaultKind, Strike]:
         return {K.CRASH: _crash, K.FSYNC_ERROR: _fail_fsync}
@@ -154,10 +154,10 @@ class ServiceRun(Phases[Any]):
     def _request(self, op: Op) -> ProcessGenerator:
         yield self.world.kernel.until(op.at_ns)
         if self.world.trace.story is not None:
-            self.world.trace.story.enter(f"n{CLIENT}", Kind.OPERATION, "asks")
+            self.world.trace.story.enter(f"n{CLIENT}", EventKind.OPERATION, "asks")
         self.service.request(Stream(op.draw, "request"))
 
-    def _deliver(self, call: Call) -> None:
+    def _deliver(self, call: Callback) -> None:
         source, target, (message, _) = call.payload
         self.world.trace.record(self.world.kernel.now, What.DELIVERED, target, source)
         if target == CLIENT:
@@ -169,7 +169,7 @@ class ServiceRun(Phases[Any]):
 class ServiceRecovery:
     """Waits until the service says that it works again."""
 
-    def __init__(self, world: World, service: Service) -> None:
+    def __init__(self, world: SimWorld, service: Service) -> None:
         self._world = world
         self._service = service
 

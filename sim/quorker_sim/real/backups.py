@@ -20,15 +20,14 @@ from quorker_core.history.ranges import contains
 from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.store import JobStore
 from quorker_core.member import restore
-from quorker_core.member.backup import Backup as Source
-from quorker_core.member.backup import open_backup, read_backup
+from quorker_core.member.backup import Backup, open_backup, read_backup
 from quorker_core.member.changes import table_in
 from quorker_core.member.restore import CLOCK_ORIGIN_WT
 from quorker_core.wire.handshake import cluster_id_of
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.deployment import DATA_DIR, Deployment, address_of
 from quorker_sim.real.devices import Process
-from quorker_sim.real.workload import Backup, Contents
+from quorker_sim.real.workload import BackupContents, TakenBackup
 from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import Client
 from quorker_transport.history.backup import new_database, read_history_file
@@ -40,11 +39,11 @@ LOST: Final = "acknowledged is not lost [J1]"
 WRITE_SECONDS: Final = 0.03  # for each part of a backup, so that the cluster changes meanwhile
 
 
-def open_bytes(content: bytes) -> Source:
+def open_bytes(content: bytes) -> Backup:
     return open_backup(lambda size, offset: content[offset : offset + size], "backup")
 
 
-def _open(backup: Backup) -> Source:
+def _open(backup: TakenBackup) -> Backup:
     source = open_bytes(backup.content)
     if backup.history_file is not None:
         source.saved = read_history_file(backup.history_file, source, _refuse_warning)
@@ -55,17 +54,17 @@ def _refuse_warning(text: str) -> None:
     raise Violation(LOST, f"the restore of a matching history warns: {text}")
 
 
-def restore_history(source: Source, path: Path) -> Contents:
+def restore_history(source: Backup, path: Path) -> BackupContents:
     """Write the history of a backup to a file, and return what the backup has."""
     if not source.store.history.last:
-        return Contents(source.store, [], 0)
+        return BackupContents(source.store, [], 0)
     path.parent.mkdir(exist_ok=True)
     with new_database(path) as database:
         source.restore_history(archive := Archive(database))
         if lost := [each.number for each in source.replayed if not contains(archive.covered, each.number)]:
             raise Violation(LOST, f"a restored history lacks the records {lost}, which its log has made")
         records = [record for part in parts_of(archive) for record in part.records if record.job_id]
-        return Contents(source.store, records, source.count_missing(archive.covered))
+        return BackupContents(source.store, records, source.count_missing(archive.covered))
 
 
 def _check_damage_is_noticed(content: bytes, draw: Stream) -> None:
@@ -101,7 +100,7 @@ async def _store(archive: Archive, part: Copy) -> None:
     await trio.sleep(WRITE_SECONDS)
 
 
-async def take_backup(deployment: Deployment, client: Client) -> Backup:
+async def take_backup(deployment: Deployment, client: Client) -> TakenBackup:
     """Return a backup that the workload has checked."""
     content, acknowledged = bytearray(), deployment.workload.acknowledged()
 
@@ -117,7 +116,7 @@ async def take_backup(deployment: Deployment, client: Client) -> Backup:
         saved = await back_up(client, receive, lambda _: None, stale=False, history=where)
         if database is not None:
             database.set_origin(saved.origin)
-    backup = Backup(bytes(content), saved.log_index, acknowledged, file)
+    backup = TakenBackup(bytes(content), saved.log_index, acknowledged, file)
     contents = restore_history(_open(backup), site.scratch / "backup")
     if contents.store.applied_index != backup.index or (contents.missing and not saved.missing):
         raise Violation(
@@ -139,7 +138,7 @@ async def take_backup(deployment: Deployment, client: Client) -> Backup:
 
 
 def restore_cluster(
-    deployment: Deployment, backup: Backup, position_of: Callable[[JobStore], restore.Position]
+    deployment: Deployment, backup: TakenBackup, position_of: Callable[[JobStore], restore.Position]
 ) -> None:
     """Destroy all members and their disks, and restore them. Remote clients keep running."""
     site, members = deployment.site, [*deployment.members]

@@ -22,7 +22,7 @@ from quorker_sim.oracles.job_checks import Order
 from quorker_sim.real.checks import Checks
 from quorker_sim.real.devices import Process
 from quorker_sim.real.worker import RESTART_SECONDS, Holder
-from quorker_sim.stories.story import Kind
+from quorker_sim.stories.story import EventKind
 from quorker_transport.client.client import Client
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Consistency
@@ -91,7 +91,7 @@ class RealClient(OrderingClient):
                 way(op)
 
     def _tell(self, text: str) -> None:
-        self._process.site.tell(self._process.name, Kind.OPERATION, text)
+        self._process.site.tell(self._process.name, EventKind.OPERATION, text)
 
     # ------------------------------------------------------------------ what operations need
 

@@ -21,7 +21,7 @@ from quorker_sim.real.faults import Strike
 from quorker_sim.real.loop import JumpingClock, run_loop
 from quorker_sim.real.operator import Operator
 from quorker_sim.recordings.replay import replay
-from quorker_sim.stories.story import RUN, Kind
+from quorker_sim.stories.story import RUN, EventKind
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import SECOND
 
@@ -111,7 +111,7 @@ class RealCluster:
     async def _recover(self, text: str) -> None:
         """Wait until each client is served and all jobs have ended, and then judge the cluster."""
         site, deployment = self.site, self.deployment
-        site.tell(RUN, Kind.PHASE, text)
+        site.tell(RUN, EventKind.PHASE, text)
         deadline_ns = site.now_ns() + site.case.calm_ns
         deployment.workload.begin_recovery()
         self._set_wall_clocks()

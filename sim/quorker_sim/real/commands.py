@@ -16,7 +16,7 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.checks import Checks
 from quorker_sim.real.client import RealClient
 from quorker_sim.real.devices import Process, Site
-from quorker_sim.real.workload import Backup, Contents
+from quorker_sim.real.workload import BackupContents, TakenBackup
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
 
@@ -32,7 +32,7 @@ class CommandWorkload:
         self._numbers = range(1, clients + 1)
         self._clients: dict[int, RealClient] = {}
         self._served: set[RealClient] = set()  # those that have enqueued a job in this recovery
-        self._restored: Backup | None = None
+        self._restored: TakenBackup | None = None
 
     async def serve(self, number: int, process: Process, cluster: Client | Node) -> None:
         self._clients[number] = RealClient(number, process, cluster, self._checks)
@@ -49,10 +49,10 @@ class CommandWorkload:
     def acknowledged(self) -> list[str]:
         return self._checks.lasting_jobs()
 
-    def on_backup(self, backup: Backup, contents: Contents) -> None:
+    def on_backup(self, backup: TakenBackup, contents: BackupContents) -> None:
         self._checks.check_holds("a backup", contents.store, backup.acknowledged)
 
-    def on_restored(self, backup: Backup) -> None:
+    def on_restored(self, backup: TakenBackup) -> None:
         self._restored, self._checks.is_restored = backup, True
 
     def begin_recovery(self) -> None:

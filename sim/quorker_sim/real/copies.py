@@ -20,19 +20,19 @@ from quorker_sim.real import workload
 from quorker_sim.real.backups import LOST, open_bytes, restore_history
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Directory
-from quorker_sim.real.workload import Contents
+from quorker_sim.real.workload import BackupContents
 from quorker_transport.client.client import Client
 from quorker_transport.history.sqlite import FILE
 from quorker_transport.machine import REAL, running_on
 from quorker_transport.member.backup import new_file, open_stopped_member, write_directory
 
 
-def _check_contents(deployment: Deployment, source: Backup, name: str) -> Contents:
+def _check_contents(deployment: Deployment, source: Backup, name: str) -> BackupContents:
     """Judge a copy like any backup, unless it has entries that are not committed."""
     contents = restore_history(source, deployment.site.scratch / "backup")
     contents = contents._replace(own_after=deployment.processes[name].history.made_after)
     if deployment.log.has_state(source.store):
-        deployment.workload.on_backup(workload.Backup(b"", source.store.applied_index, []), contents)
+        deployment.workload.on_backup(workload.TakenBackup(b"", source.store.applied_index, []), contents)
     return contents
 
 

@@ -22,7 +22,7 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.devices import SECRET, Computer, Process, Site
 from quorker_sim.real.log import CommittedLog
 from quorker_sim.real.workload import RealWorkload
-from quorker_sim.stories.story import Kind
+from quorker_sim.stories.story import EventKind
 from quorker_sim.world.clock import NodeClock
 from quorker_transport.client.client import Client, open_client
 from quorker_transport.history.sqlite import FILE
@@ -229,7 +229,7 @@ class Deployment:
     async def _tell_roles(self, process: Process, node: Node) -> None:
         while True:
             role, term = node.replica.raft.role.value, node.replica.raft.term
-            self.site.tell(process.name, Kind.ROLE, f"is {role} in term {term}", role=role, term=term)
+            self.site.tell(process.name, EventKind.ROLE, f"is {role} in term {term}", role=role, term=term)
             await node.driver.changed.wait()
 
     async def _client(self, number: int, process: Process) -> None:

@@ -28,7 +28,7 @@ from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem, Image
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.history_disk import HistoryDisk
 from quorker_sim.real.wiretap import Description, Wiretap
-from quorker_sim.stories.story import NOTHING, Kind
+from quorker_sim.stories.story import NOTHING, EventKind
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, SECOND
@@ -90,7 +90,7 @@ class Site:
         """Record a rare situation, for coverage."""
         self.sometimes[what] += 1
 
-    def tell(self, lane: str, kind: Kind, text: str, cause: int = NOTHING, **details: Any) -> int:
+    def tell(self, lane: str, kind: EventKind, text: str, cause: int = NOTHING, **details: Any) -> int:
         """Add an event to the story, if there is one, and return its number."""
         story = self.trace.story
         return NOTHING if story is None or self.is_over else story.add(lane, kind, text, (cause,), **details)
@@ -187,7 +187,7 @@ class Process:
                     raise
             self.kill("ends")
 
-        self.site.tell(self.name, Kind.START, "starts", term=0)
+        self.site.tell(self.name, EventKind.START, "starts", term=0)
         self.spawn(run_and_end)
 
     def spawn(self, work: Callable[[], Awaitable[None]]) -> None:
@@ -217,7 +217,7 @@ class Process:
 
     def freeze(self) -> None:
         if not self.is_dead:
-            self.site.tell(self.name, Kind.PAUSE, "is frozen")
+            self.site.tell(self.name, EventKind.PAUSE, "is frozen")
             self.site.frozen.add(self)
 
     def resume(self) -> None:
@@ -226,14 +226,14 @@ class Process:
             self.resumed_at = self.site.seconds()
             self.site.nursery.start_soon(trio.lowlevel.checkpoint)  # or the clock would jump first
             if not self.is_dead:
-                self.site.tell(self.name, Kind.RESUME, "resumes")
+                self.site.tell(self.name, EventKind.RESUME, "resumes")
 
     def kill(self, text: str = "loses power") -> None:
         """End the process at once. Each unsynced sector keeps any of its versions."""
         if self.is_dead:
             return
         self.is_dead = True
-        self.site.tell(self.name, Kind.CRASH, text)
+        self.site.tell(self.name, EventKind.CRASH, text)
         self.computer.image = self.draw.choice([*self.files.crash_images(1, self.draw.getrandbits(32))])
         self.computer.lost_records = self.history.cut_power(keeps_unsynced=self.draw.random() < 1 / 2)
         for socket in [*self.sockets]:
@@ -418,7 +418,7 @@ class Socket(trio.abc.Stream):
             return ()
         lane, to = self.process.name, self.other.process.name
         return [
-            (self._site.tell(lane, Kind.SEND, f"-> {to} {text}", to=to, **details), (text, details))
+            (self._site.tell(lane, EventKind.SEND, f"-> {to} {text}", to=to, **details), (text, details))
             for text, details in self._wiretap.describe(bytes(data))
         ]
 
@@ -433,7 +433,7 @@ class Socket(trio.abc.Stream):
             _, data, messages = self._inbox.popleft()
             for sent, (text, details) in messages:
                 self._site.tell(
-                    self.process.name, Kind.DELIVER, f"<- {source} {text}", sent, sent=sent, **details
+                    self.process.name, EventKind.DELIVER, f"<- {source} {text}", sent, sent=sent, **details
                 )
             received += data
         return received

@@ -17,7 +17,7 @@ from quorker_sim.faults.nemesis import OF_NO_MEMBER
 from quorker_sim.faults.network import unseen
 from quorker_sim.real.deployment import Deployment, address_of
 from quorker_sim.real.devices import Link, Process
-from quorker_sim.stories.story import NEMESIS, Kind
+from quorker_sim.stories.story import NEMESIS, EventKind
 from quorker_sim.world.clock import STOPPED_PPM
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import MILLION, Stream
@@ -51,10 +51,12 @@ class Strike:
         node = 0 if fault.kind in OF_NO_MEMBER else int(name[1:])
         text = f"{fault.kind} on {name}" if node or fault.kind in OF_CLIENTS else str(fault.kind)
         lasting = f"{text} for {fault.for_ns / MS:.3f} ms"
-        began = site.tell(NEMESIS, Kind.FAULT, lasting, fault=str(fault.kind), node=node, for_ns=fault.for_ns)
+        began = site.tell(
+            NEMESIS, EventKind.FAULT, lasting, fault=str(fault.kind), node=node, for_ns=fault.for_ns
+        )
         site.note(f"fault {fault.kind}")
         with self._undo, trio.move_on_after(fault.for_ns / SECOND):
-            self._undo.callback(site.tell, NEMESIS, Kind.FAULT_END, f"{text} ends", began, began=began)
+            self._undo.callback(site.tell, NEMESIS, EventKind.FAULT_END, f"{text} ends", began, began=began)
             await getattr(self, fault.kind.name.lower())()
             await trio.sleep_forever()
 

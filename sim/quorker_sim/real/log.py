@@ -14,7 +14,7 @@ from quorker_sim.oracles.checks import FIRST, Violation
 from quorker_sim.oracles.general.checks import GeneralChecks
 from quorker_sim.oracles.store_invariants import require_invariants
 from quorker_sim.real.devices import Site
-from quorker_sim.stories.story import Kind
+from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.words import entry_words
 
 RELOAD_EVERY: Final = 64  # entries
@@ -87,7 +87,7 @@ class CommittedLog:
     def _on_committed(self, node: int, entry: Entry) -> None:
         self.entries.append(entry)
         if self._site.trace.story is not None:
-            self._site.tell(f"n{node}", Kind.NOTE, f"commits {entry_words(entry) or entry.index}")
+            self._site.tell(f"n{node}", EventKind.NOTE, f"commits {entry_words(entry) or entry.index}")
         outcome = None
         if level := level_in(entry):
             self.general.raise_level(entry.index, level)

@@ -14,7 +14,7 @@ import trio
 from trio.lowlevel import Task
 
 from quorker_sim.real.devices import Process, Site
-from quorker_sim.stories.story import Kind
+from quorker_sim.stories.story import EventKind
 from quorker_transport.machine import this_machine
 
 
@@ -72,7 +72,7 @@ class _StoryHandler(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         process = this_machine().devices
         if isinstance(process, Process) and not process.is_dead:
-            process.site.tell(process.name, Kind.NOTE, f"logs: {record.getMessage()}")
+            process.site.tell(process.name, EventKind.NOTE, f"logs: {record.getMessage()}")
 
 
 def run_loop(site: Site, main: Callable[[], Awaitable[None]]) -> None:

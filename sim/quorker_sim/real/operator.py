@@ -30,8 +30,8 @@ from quorker_sim.real.member_changes import (
     is_made,
     voters_asked_for,
 )
-from quorker_sim.real.workload import Backup
-from quorker_sim.stories.story import Kind
+from quorker_sim.real.workload import TakenBackup
+from quorker_sim.stories.story import EventKind
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import Client, open_client
@@ -55,7 +55,7 @@ class Operator:
     process: Process
 
     def __init__(self, deployment: Deployment) -> None:
-        self.backups: list[Backup] = []
+        self.backups: list[TakenBackup] = []
         self._deployment, self._site = deployment, deployment.site
         self._plan, self._planned = trio.open_memory_channel[Callable[[], Awaitable[object]]](math.inf)
         self._undone = 0
@@ -89,7 +89,7 @@ class Operator:
         )
 
     def _tell(self, text: str) -> None:
-        self._site.tell(self.process.name, Kind.OPERATION, text)
+        self._site.tell(self.process.name, EventKind.OPERATION, text)
 
     def missing(self) -> str:
         """Finish the upgrade and turn removed members off. Return what is left to do, or ""."""

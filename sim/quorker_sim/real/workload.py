@@ -18,7 +18,7 @@ from quorker_transport.member.node import Node
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Backup:
+class TakenBackup:
     """Holds a backup as of log `index`, and the jobs that were acknowledged before it began."""
 
     content: bytes
@@ -27,7 +27,7 @@ class Backup:
     history_file: Path | None = None  # if the history is not part of `content`
 
 
-class Contents(NamedTuple):
+class BackupContents(NamedTuple):
     """Holds what a backup has. Its history reports that it lacks `missing` records. None of them
     may have a number above `own_after`, because the member has made those from its own log."""
 
@@ -51,9 +51,9 @@ class RealWorkload(Protocol):
         """Return the jobs that a backup which begins now must have."""
         ...
 
-    def on_backup(self, backup: Backup, contents: Contents) -> None: ...
+    def on_backup(self, backup: TakenBackup, contents: BackupContents) -> None: ...
 
-    def on_restored(self, backup: Backup) -> None: ...
+    def on_restored(self, backup: TakenBackup) -> None: ...
 
     def begin_recovery(self) -> None: ...
 

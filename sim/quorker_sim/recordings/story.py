@@ -16,7 +16,7 @@ from quorker_core.raft.effects import ConfigChanged, Persist, ReadReady, RoleCha
 from quorker_core.wire import raft_codec
 from quorker_core.wire.recording import Input, InputKind, Recording
 from quorker_sim.recordings.replay import Difference, replay
-from quorker_sim.stories.story import NOTHING, Kind, Story
+from quorker_sim.stories.story import NOTHING, EventKind, Story
 from quorker_sim.stories.words import (
     Forwarded,
     conf_words,
@@ -92,21 +92,23 @@ class _EventRecorder:
                 self._persisted(each.arguments[0])
             case _:
                 words = each.kind.name.lower().replace("_", " ")
-                self._story.begin(self._lane, Kind.NOTE, f"gets: {words}")
+                self._story.begin(self._lane, EventKind.NOTE, f"gets: {words}")
 
     def _received(self, data: bytes) -> None:
         message = raft_codec.decode(data)
         text = f"<- n{message.sender} {message_words(message)}"
-        number = self._story.begin(self._lane, Kind.DELIVER, text, **message_details(message))
+        number = self._story.begin(self._lane, EventKind.DELIVER, text, **message_details(message))
         self.told.heard.setdefault((message.sender, message.to, data), []).append(number)
 
     def _submitted(self, group: bytes, origin: int) -> None:
         if origin == self.told.node_id:
-            self._story.begin(self._lane, Kind.OPERATION, f"is asked by its clients: {group_words(group)}")
+            self._story.begin(
+                self._lane, EventKind.OPERATION, f"is asked by its clients: {group_words(group)}"
+            )
             return
         message = Forwarded(origin, group)
         text = f"<- n{origin} {message_words(message)}"
-        number = self._story.begin(self._lane, Kind.DELIVER, text, **message_details(message))
+        number = self._story.begin(self._lane, EventKind.DELIVER, text, **message_details(message))
         self.told.heard.setdefault((origin, self.told.node_id, group), []).append(number)
 
     def _persisted(self, seq: int) -> None:
@@ -141,23 +143,23 @@ class _EventRecorder:
                 self._waiting[effect.seq] = effect.then
             case RoleChanged(role, term):
                 text = f"becomes {role.value} in term {term}"
-                self._story.add(self._lane, Kind.ROLE, text, role=role.value, term=term)
+                self._story.add(self._lane, EventKind.ROLE, text, role=role.value, term=term)
             case Applied(index, _):
-                self._story.add(self._lane, Kind.APPLY, f"has applied {index}", index=index)
+                self._story.add(self._lane, EventKind.APPLY, f"has applied {index}", index=index)
             case ConfigChanged(conf_state, index):
-                self._story.add(self._lane, Kind.CONFIG, f"has {conf_words(conf_state)} since {index}")
+                self._story.add(self._lane, EventKind.CONFIG, f"has {conf_words(conf_state)} since {index}")
             case SaveSnapshot(meta, _):
-                self._story.add(self._lane, Kind.SNAPSHOT, f"saves the snapshot to {meta.index}")
+                self._story.add(self._lane, EventKind.SNAPSHOT, f"saves the snapshot to {meta.index}")
             case LoadSnapshot(meta):
-                self._story.add(self._lane, Kind.SNAPSHOT, f"installs the snapshot to {meta.index}")
+                self._story.add(self._lane, EventKind.SNAPSHOT, f"installs the snapshot to {meta.index}")
             case ReadReady(_, index):
-                self._story.add(self._lane, Kind.READ, f"may read at {index}")
+                self._story.add(self._lane, EventKind.READ, f"may read at {index}")
             case _:
                 pass  # the next events show refusals and new leaders
 
     def _sent(self, to: int, data: bytes, message: object) -> None:
         text = f"-> n{to} {message_words(message)}"
-        number = self._story.add(self._lane, Kind.SEND, text, to=f"n{to}", **message_details(message))
+        number = self._story.add(self._lane, EventKind.SEND, text, to=f"n{to}", **message_details(message))
         self.told.sent.setdefault((self.told.node_id, to, data), []).append(number)
 
 
@@ -170,7 +172,7 @@ def tell(recording: Recording) -> MemberStory:
     told.story.cause = NOTHING
     if told.difference is not None:
         text = f"this core differs from the recorded one: {told.difference}"
-        told.story.enter(lane, Kind.VIOLATION, text, oracle="purity")
+        told.story.enter(lane, EventKind.VIOLATION, text, oracle="purity")
     else:
         told.story.crashed(lane, f"its recording ends: {ending_of(recording)}")
     return told

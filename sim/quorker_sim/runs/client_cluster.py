@@ -18,7 +18,7 @@ from quorker_sim.members.host import MemberHost, leader_of
 from quorker_sim.members.member_node import MemberNode
 from quorker_sim.members.membership import CHANGES, planned
 from quorker_sim.runs.phases import Phases
-from quorker_sim.stories.story import Kind
+from quorker_sim.stories.story import EventKind
 from quorker_sim.world.clock import NodeClock
 
 NodeT = TypeVar("NodeT", bound=MemberNode)
@@ -77,7 +77,7 @@ class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
             return
         if self.world.trace.story is not None:
             text = f"is asked for {CHANGES[op.kind](op)}"
-            self.world.trace.story.enter(f"n{leader.id}", Kind.OPERATION, text)
+            self.world.trace.story.enter(f"n{leader.id}", EventKind.OPERATION, text)
 
         def propose(_: Raft) -> None:
             made = planned(op, leader.view())

@@ -11,11 +11,10 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.kernel.snapshot import BadSnapshot
 from quorker_core.raft.messages import NodeId
-from quorker_sim.cases.case import Case, FaultKind
-from quorker_sim.cases.report import Report
+from quorker_sim.cases.case import Case, FaultKind, RunReport
 from quorker_sim.cases.simulation_files import import_variable
 from quorker_sim.clients.workload import RaftWorkload
-from quorker_sim.disks.disk import LogDisk
+from quorker_sim.disks.disk import SimDisk
 from quorker_sim.faults.network import Strike
 from quorker_sim.members.node import SimNode
 from quorker_sim.oracles.checks import FIRST, Violation
@@ -53,7 +52,7 @@ class Cluster(Phases[SimNode]):
     def prepare(self) -> None:
         pass
 
-    def node(self, node_id: NodeId, clock: NodeClock, disk: LogDisk) -> SimNode:
+    def node(self, node_id: NodeId, clock: NodeClock, disk: SimDisk) -> SimNode:
         return SimNode(self.world, node_id, clock, disk)
 
     def strikes(self) -> Mapping[FaultKind, Strike]:
@@ -74,7 +73,7 @@ class Cluster(Phases[SimNode]):
 class RunsCases(Protocol):
     """Describes a user's `Simulation`, which builds its own clusters."""
 
-    def report(self, case: Case, trace: Trace) -> Report: ...
+    def report(self, case: Case, trace: Trace) -> RunReport: ...
 
 
 def build(case: Case, trace: Trace) -> Cluster | JobsCluster:
@@ -93,7 +92,7 @@ def run_case(
     story: Story | None = None,
     trace: Trace | None = None,
     build: Callable[[Case, Trace], Phases[Any]] = build,
-) -> Report:
+) -> RunReport:
     """Run a case until it ends or breaks a guarantee, and return the report.
 
     `sink` receives the events as lines, and `story` collects them as data. Pass `trace` to record
@@ -116,7 +115,7 @@ def run_case(
     return replace(report_of(build(case, trace)), case=case)
 
 
-def report_of(cluster: Phases[Any]) -> Report:
+def report_of(cluster: Phases[Any]) -> RunReport:
     """Run a cluster of the fast simulator through all its phases."""
     case, trace = cluster.case, cluster.world.trace
     story = trace.story
@@ -133,7 +132,7 @@ def report_of(cluster: Phases[Any]) -> Report:
     if violation is not None and story is not None:
         story.violation(violation.oracle, violation.detail, lanes_named(violation.detail))
     trace.record(world.kernel.now, What.PHASE, 0, world.oracles.commit_index, world.oracles.states[-1])
-    return Report(
+    return RunReport(
         case,
         trace.digest(),
         violation,
@@ -144,7 +143,7 @@ def report_of(cluster: Phases[Any]) -> Report:
     )
 
 
-def report_of_real(cluster: RealCluster) -> Report:
+def report_of_real(cluster: RealCluster) -> RunReport:
     """Run a cluster of the real stack through all its phases."""
     case, trace = cluster.site.case, cluster.site.trace
     with collection_paused():
@@ -153,7 +152,7 @@ def report_of_real(cluster: RealCluster) -> Report:
     violation, sometimes = site.violation, dict(sorted(site.sometimes.items()))
     if violation is not None and trace.story is not None:
         trace.story.violation(violation.oracle, violation.detail, lanes_named(violation.detail))
-    return Report(case, trace.digest(), violation, trace.events, site.run_ns(), committed, sometimes)
+    return RunReport(case, trace.digest(), violation, trace.events, site.run_ns(), committed, sometimes)
 
 
 @contextmanager

@@ -20,13 +20,13 @@ from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import FaultKind, Op
 from quorker_sim.clients.client import SimClient
 from quorker_sim.clients.durable_client import DurableClient
-from quorker_sim.disks.disk import DurableLog, LogDisk
+from quorker_sim.disks.disk import DurableLog, SimDisk
 from quorker_sim.faults.network import Strike
 from quorker_sim.members.host import leader_of
 from quorker_sim.members.member_node import MAINTENANCE_MS
 from quorker_sim.members.membership import check_addresses
 from quorker_sim.members.replica_node import ReplicaNode
-from quorker_sim.members.world import World
+from quorker_sim.members.world import SimWorld
 from quorker_sim.oracles.beliefs import Beliefs
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.job_checks import JobOracles, Order
@@ -68,7 +68,7 @@ class JobsCluster(ClientCluster[ReplicaNode, SimClient]):
             self.jobs.on_event = story.decide
         self._builds = Builds() if has_upgrades(self.case) else None
 
-    def node(self, node_id: NodeId, clock: NodeClock, disk: LogDisk) -> ReplicaNode:
+    def node(self, node_id: NodeId, clock: NodeClock, disk: SimDisk) -> ReplicaNode:
         if self._builds is not None:
             return UpgradableNode(self.world, node_id, clock, disk, self.jobs, self._builds)
         return ReplicaNode(self.world, node_id, clock, disk, self.jobs)
@@ -207,7 +207,7 @@ class JobsRecovery:
 
     def __init__(self, cluster: JobsCluster, core: list[NodeId]) -> None:
         self._cluster = cluster
-        self._world: World = cluster.world
+        self._world: SimWorld = cluster.world
         self._nodes = {node_id: cluster.nodes[node_id] for node_id in core}
         self._probes: dict[tuple[NodeId, int], Order] = {}  # by node and incarnation of its client
         self._clients: dict[NodeId, SimClient] = {}

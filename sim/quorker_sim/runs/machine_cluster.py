@@ -16,7 +16,7 @@ from quorker_core.raft.messages import NodeId
 from quorker_core.session import SessionState
 from quorker_sim.cases.case import Case, Op
 from quorker_sim.clients.machine_client import MachineClient
-from quorker_sim.disks.disk import LogDisk
+from quorker_sim.disks.disk import SimDisk
 from quorker_sim.members.host import leader_of
 from quorker_sim.members.machine_node import MachineNode
 from quorker_sim.members.membership import check_addresses
@@ -59,7 +59,7 @@ class MachineCluster(ClientCluster[MachineNode, MachineClient]):
 
     # ------------------------------------------------------------------ the phases
 
-    def node(self, node_id: NodeId, clock: NodeClock, disk: LogDisk) -> MachineNode:
+    def node(self, node_id: NodeId, clock: NodeClock, disk: SimDisk) -> MachineNode:
         return MachineNode(self.world, node_id, clock, disk, self.machine, self.on_applied)
 
     def client(self, number: int, clock: NodeClock, home: MachineNode | None) -> MachineClient:

@@ -16,22 +16,21 @@ from simpy.events import ProcessGenerator
 
 from quorker_core.raft.messages import ConfState, HardState, NodeId, SnapshotMeta
 from quorker_sim.cases.case import Case, ClockKnobs, DiskKnobs, FaultKind, NetworkKnobs
+from quorker_sim.cases.limits import obstacle
 from quorker_sim.cases.sizes import resized
-from quorker_sim.cases.steadiness import obstacle
-from quorker_sim.disks.disk import DurableLog, LogDisk
+from quorker_sim.disks.disk import DurableLog, SimDisk
 from quorker_sim.disks.file_disk import FileDisk
 from quorker_sim.faults.nemesis import Nemesis
 from quorker_sim.faults.network import Strike
 from quorker_sim.members.host import HostT
-from quorker_sim.members.traps import Traps
-from quorker_sim.members.world import World
+from quorker_sim.members.world import SimWorld, Traps
 from quorker_sim.network.recording import kernel_for, network_for
 from quorker_sim.oracles.checks import FIRST, Oracles, Violation
 from quorker_sim.runs.steady import Steadiness
-from quorker_sim.stories.story import NEMESIS, RUN, Kind
+from quorker_sim.stories.story import NEMESIS, RUN, EventKind
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import US, Call
+from quorker_sim.world.kernel import US, Callback
 from quorker_sim.world.randomness import Stream
 
 DELIVERED: Final = int(What.DELIVERED)
@@ -67,7 +66,7 @@ class Phases(ABC, Generic[HostT]):
         network = network_for(trace.story, kernel, case.seed, case.network, self._deliver)
         if any(fault.kind in OF_CONNECTIONS for fault in case.plan):
             network.connect()
-        self.world = World(case, kernel, trace, network, Oracles(durables), Traps(case.traps, trace.story))
+        self.world = SimWorld(case, kernel, trace, network, Oracles(durables), Traps(case.traps, trace.story))
         self.prepare()
         self.nodes: dict[NodeId, HostT] = {
             node_id: self._build(node_id, durables[node_id]) for node_id in case.nodes
@@ -81,7 +80,7 @@ class Phases(ABC, Generic[HostT]):
         """Create the objects that all nodes share, before the nodes are built."""
 
     @abstractmethod
-    def node(self, node_id: NodeId, clock: NodeClock, disk: LogDisk) -> HostT: ...
+    def node(self, node_id: NodeId, clock: NodeClock, disk: SimDisk) -> HostT: ...
 
     @abstractmethod
     def strikes(self) -> Mapping[FaultKind, Strike]:
@@ -154,11 +153,11 @@ class Phases(ABC, Generic[HostT]):
     def _build(self, node_id: NodeId, durable: DurableLog) -> HostT:
         case = self.case
         clock = case.clocks[node_id - 1] if case.clocks else ClockKnobs()
-        kind = FileDisk if case.disk.files else LogDisk
+        kind = FileDisk if case.disk.files else SimDisk
         disk = kind(self.world.kernel, case.seed, node_id, case.disk, durable)
         return self.node(node_id, NodeClock(clock.rate_ppm, clock.wall_offset_ms), disk)
 
-    def _deliver(self, call: Call) -> None:
+    def _deliver(self, call: Callback) -> None:
         source, target, item = call.payload
         node = self.nodes.get(target)
         if node is not None:
@@ -191,7 +190,7 @@ class Phases(ABC, Generic[HostT]):
         """End all faults. Some members may stay down permanently."""
         world, case = self.world, self.case
         if world.trace.story is not None:
-            world.trace.story.enter(RUN, Kind.PHASE, "all faults end")
+            world.trace.story.enter(RUN, EventKind.PHASE, "all faults end")
         world.traps.armed.clear()
         world.network.heal(replace(self.healthy_network, wire_bytes=case.network.wire_bytes))
         for node in self.nodes.values():
@@ -211,7 +210,7 @@ class Phases(ABC, Generic[HostT]):
         story = self.world.trace.story
         if story is not None:
             state = ("dead", "deaf", "mute")[way]
-            story.begin(NEMESIS, Kind.FAULT, f"n{node_id} stays {state}", fault=state, node=node_id)
+            story.begin(NEMESIS, EventKind.FAULT, f"n{node_id} stays {state}", fault=state, node=node_id)
         if way == 0:
             self.nodes[node_id].crash(None)
         elif way == 1:

@@ -17,14 +17,14 @@ from quorker_core.raft.messages import NodeId
 from quorker_sim.clients.workload import RaftWorkload
 from quorker_sim.members.host import leader_of
 from quorker_sim.members.node import SimNode
-from quorker_sim.members.world import World
+from quorker_sim.members.world import SimWorld
 from quorker_sim.oracles.bookkeeping import check_pipelining
 from quorker_sim.oracles.checks import FIRST, Violation
 from quorker_sim.world.kernel import MS
 
 
 @dataclass(slots=True)
-class Probe:
+class MemberProbe:
     """Tracks whether a member has answered a read and had a proposal committed during the
     recovery."""
 
@@ -38,12 +38,12 @@ class RaftRecovery:
     """Watches the recovery phase, until each participating member of `core` has recovered."""
 
     def __init__(
-        self, world: World, nodes: Mapping[NodeId, SimNode], core: list[NodeId], workload: RaftWorkload
+        self, world: SimWorld, nodes: Mapping[NodeId, SimNode], core: list[NodeId], workload: RaftWorkload
     ) -> None:
         self._world = world
         self._nodes = {node_id: nodes[node_id] for node_id in core}
         self._workload = workload
-        self._probes = {node_id: Probe() for node_id in core}
+        self._probes = {node_id: MemberProbe() for node_id in core}
         self._interval_ns = world.case.raft.election_ms * MS // 2
         self._scanned = world.oracles.commit_index
         for node in self._nodes.values():

@@ -19,9 +19,9 @@ from simpy.events import ProcessGenerator
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import NetworkKnobs
 from quorker_sim.members.host import MemberHost, leader_of
-from quorker_sim.members.world import World
+from quorker_sim.members.world import SimWorld
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.stories.story import NEMESIS, Kind
+from quorker_sim.stories.story import NEMESIS, EventKind
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 
@@ -46,7 +46,7 @@ class TermLeader:
 class Steadiness:
     """Runs the steady phase: one fault at a time, each followed by a check of its outcome."""
 
-    def __init__(self, world: World, nodes: Mapping[NodeId, MemberHost]) -> None:
+    def __init__(self, world: SimWorld, nodes: Mapping[NodeId, MemberHost]) -> None:
         self._world = world
         self._nodes = nodes
         self._upper_ns = (
@@ -194,4 +194,4 @@ class Steadiness:
 
     def _record_phase(self, what: str) -> None:
         if self._world.trace.story is not None:
-            self._world.trace.story.enter(NEMESIS, Kind.PHASE, what)
+            self._world.trace.story.enter(NEMESIS, EventKind.PHASE, what)

@@ -26,16 +26,16 @@ from quorker_core.raft.messages import LEVEL, AppendEntries, Entry, InstallSnaps
 from quorker_core.wire.handshake import PeerIdentity
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import Case, Fault, FaultKind
-from quorker_sim.disks.disk import LogDisk
+from quorker_sim.disks.disk import SimDisk
 from quorker_sim.faults.network import End, Strike, missed
 from quorker_sim.members.host import MemberHost
 from quorker_sim.members.replica_node import ReplicaNode
-from quorker_sim.members.world import World
+from quorker_sim.members.world import SimWorld
 from quorker_sim.oracles.job_checks import JobOracles
 from quorker_sim.oracles.levels import Levels
 from quorker_sim.stories.words import Forwarded
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import MS, Call
+from quorker_sim.world.kernel import MS, Callback
 
 RAISE_AFTER_MS: Final = 100
 HANDSHAKE_NS: Final = 10 * MS  # the interval at which a member checks its connections
@@ -63,10 +63,10 @@ class UpgradableNode(ReplicaNode):
 
     def __init__(
         self,
-        world: World,
+        world: SimWorld,
         node_id: NodeId,
         clock: NodeClock,
-        disk: LogDisk,
+        disk: SimDisk,
         jobs: JobOracles,
         builds: Builds,
     ) -> None:
@@ -136,7 +136,7 @@ class UpgradableNode(ReplicaNode):
     def connected(self) -> list[NodeId]:
         return [peer for peer in super().connected if self._can_reach(peer)]
 
-    def _handshake(self, call: Call) -> None:
+    def _handshake(self, call: Callback) -> None:
         """Tells the member which connections began or ended."""
         if call.payload != self.incarnation:
             return

@@ -29,7 +29,7 @@ GOALS: Final = {"quorker_core": 90, "quorker.durable": 85, "quorker_transport": 
 
 
 @dataclass(frozen=True, slots=True)
-class Share:
+class LineCoverage:
     """Counts the statements in the functions of a package. `missed` lists the lines by file."""
 
     package: str
@@ -107,19 +107,19 @@ def executed_lines(profile: str, seeds: int) -> Lines:
     return {statement for statement, hit in zip(statements, hits, strict=True) if hit}
 
 
-def shares_of(executed: Sequence[Lines]) -> list[Share]:
+def shares_of(executed: Sequence[Lines]) -> list[LineCoverage]:
     """Return the share of each package that these runs have executed together."""
-    shares, ran = list[Share](), set[tuple[Path, int]]().union(*executed)
+    shares, ran = list[LineCoverage](), set[tuple[Path, int]]().union(*executed)
     for package in GOALS:
         directory, missed = _directory(package), dict[str, list[int]]()
         statements = sorted(each for each in _with_probes()[0] if each[0].is_relative_to(directory))
         for path, line in (each for each in statements if each not in ran):
             missed.setdefault(path.relative_to(directory).as_posix(), []).append(line)
-        shares.append(Share(package, len(statements), missed))
+        shares.append(LineCoverage(package, len(statements), missed))
     return shares
 
 
-def measure_lines(profiles: Sequence[str], seeds: int, jobs: int) -> list[Share]:
+def measure_lines(profiles: Sequence[str], seeds: int, jobs: int) -> list[LineCoverage]:
     """Run the seeds of each profile in up to `jobs` processes, and return the shares."""
     if jobs == 1:
         return shares_of([executed_lines(profile, seeds) for profile in profiles])

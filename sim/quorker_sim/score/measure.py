@@ -22,7 +22,7 @@ from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.replay import seed_line
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.score.mutations import Mutation, Switches, switchable
-from quorker_sim.score.verdicts import Result, Verdict
+from quorker_sim.score.verdicts import MutantVerdict, Result
 
 RAFT_RUNS: Final = 10
 """Profiles without a job store run this many times more seeds, because their runs are short."""
@@ -67,7 +67,7 @@ def measure(
         for profile, recorded in in_forks(partial(_record, switches, seeds), profiles, jobs):
             baselines += _require_clean(profile, recorded)
         for mutation, result in in_forks(partial(_try, switches, baselines, runs), mutations, jobs):
-            yield result or Result(mutation, Verdict.CRASHED, "its process hung or died")
+            yield result or Result(mutation, MutantVerdict.CRASHED, "its process hung or died")
 
 
 def _record(switches: Switches, seeds: int, name: str) -> list[Baseline]:
@@ -113,7 +113,7 @@ def runs_for(name: str, baselines: Iterable[Baseline], runs: int) -> Iterator[Ba
 
 def _try(switches: Switches, baselines: Sequence[Baseline], runs: int, mutation: Mutation) -> Result:
     if not any(mutation.name in each.effects for each in baselines):
-        return Result(mutation, Verdict.UNREACHED)
+        return Result(mutation, MutantVerdict.UNREACHED)
     switches.active = mutation.name
     signal.signal(signal.SIGPROF, signal.SIG_DFL)  # The signal ends the process.
     changed, tried = "", 0
@@ -124,15 +124,19 @@ def _try(switches: Switches, baselines: Sequence[Baseline], runs: int, mutation:
         try:
             report = run_case(expand(run.seed, PROFILES[run.profile]))
         except Exception as error:  # noqa: BLE001  a mutant can raise anything
-            return Result(mutation, Verdict.CRASHED, f"{where}: {type(error).__name__}")
+            return Result(mutation, MutantVerdict.CRASHED, f"{where}: {type(error).__name__}")
         if report.violation is not None:
             oracle = report.violation.oracle
             return Result(
-                mutation, Verdict.CRASHED if oracle in CRASHES else Verdict.FOUND, f"{where}: {oracle}"
+                mutation,
+                MutantVerdict.CRASHED if oracle in CRASHES else MutantVerdict.FOUND,
+                f"{where}: {oracle}",
             )
         if report.digest != run.digest:
             changed = changed or f", changed {where}"
-    return Result(mutation, Verdict.SURVIVED if changed else Verdict.UNCHANGED, f"runs: {tried}{changed}")
+    return Result(
+        mutation, MutantVerdict.SURVIVED if changed else MutantVerdict.UNCHANGED, f"runs: {tried}{changed}"
+    )
 
 
 def in_forks(work: Callable[[T], R], items: Iterable[T], jobs: int) -> Iterator[tuple[T, R | None]]:

@@ -14,7 +14,7 @@ from quorker_sim.score.mutations import Mutation
 Z_95: Final = 1.96
 
 
-class Verdict(StrEnum):
+class MutantVerdict(StrEnum):
     FOUND = "found by an oracle"
     CRASHED = "crashed or hung"
     SURVIVED = "changed a run but survived"
@@ -27,12 +27,12 @@ class Result:
     """Holds the verdict on a mutant. `detail` names the run that decided it, and the oracle."""
 
     mutation: Mutation
-    verdict: Verdict
+    verdict: MutantVerdict
     detail: str = ""
 
 
 @dataclass(frozen=True, slots=True)
-class Share:
+class DetectedShare:
     """Says how many of `total` sampled mutants were detected."""
 
     detected: int
@@ -54,12 +54,12 @@ class Share:
         return f"{self.detected} of {self.total}, {share:.0%} (95% confidence: {low:.0%} to {high:.0%})"
 
 
-def shares(results: Iterable[Result]) -> dict[str, Share]:
+def shares(results: Iterable[Result]) -> dict[str, DetectedShare]:
     """Return the detected share of mutants that changed a run, that were reached, and of all."""
     counts = Counter(each.verdict for each in results)
-    detected = counts[Verdict.FOUND] + counts[Verdict.CRASHED]
+    detected = counts[MutantVerdict.FOUND] + counts[MutantVerdict.CRASHED]
     return {
-        "changed a run": Share(detected, detected + counts[Verdict.SURVIVED]),
-        "were reached": Share(detected, counts.total() - counts[Verdict.UNREACHED]),
-        "were sampled": Share(detected, counts.total()),
+        "changed a run": DetectedShare(detected, detected + counts[MutantVerdict.SURVIVED]),
+        "were reached": DetectedShare(detected, counts.total() - counts[MutantVerdict.UNREACHED]),
+        "were sampled": DetectedShare(detected, counts.total()),
     }

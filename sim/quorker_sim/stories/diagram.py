@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from quorker_sim.stories.explain import OF_THINGS, OUTLINE_MAX, PROBE, outlined, previous_events
 from quorker_sim.stories.spans import spans_of
-from quorker_sim.stories.story import LOG, NEMESIS, RUN, Detail, Event, Kind, Story
+from quorker_sim.stories.story import LOG, NEMESIS, RUN, Detail, EventKind, Story, StoryEvent
 from quorker_sim.stories.subjects import subjects_of
 
 ASSETS: Final = "space_time"
@@ -46,7 +46,7 @@ def _as_script(content: Mapping[str, object]) -> str:
 def content_of(story: Story) -> dict[str, Any]:
     """Return what the page draws: events as columns, with lanes, kinds and messages as indexes."""
     lanes = lanes_of(story)
-    kinds = [str(kind) for kind in Kind]
+    kinds = [str(kind) for kind in EventKind]
     messages = sorted({str(event.details["message"]) for event in story.events if "message" in event.details})
     begin_ns = story.events[0].at_ns if story.events else 0
     return {
@@ -79,14 +79,16 @@ def _outline(story: Story) -> list[int]:
     if len(events) > OUTLINE_MAX:
         about = set(_about_violation(story))
         events = [
-            each for each in events if each.kind not in OF_THINGS - {Kind.VIOLATION} or each.number in about
+            each
+            for each in events
+            if each.kind not in OF_THINGS - {EventKind.VIOLATION} or each.number in about
         ]
     return [event.number for event in events]
 
 
 def _about_violation(story: Story) -> list[int]:
     """Return the events that name the same job, lock or value as the violation."""
-    violations = [event for event in story.events if event.kind is Kind.VIOLATION]
+    violations = [event for event in story.events if event.kind is EventKind.VIOLATION]
     subjects = subjects_of(violations[-1].text) if violations else None
     return [event.number for event in story.events if subjects and subjects.search(event.text)]
 
@@ -113,7 +115,7 @@ def _columns(
     }
 
 
-def _details(event: Event) -> dict[str, Detail]:
+def _details(event: StoryEvent) -> dict[str, Detail]:
     return {name: value for name, value in event.details.items() if name not in SHOWN_ELSEWHERE}
 
 
@@ -165,7 +167,9 @@ def _story(content: Mapping[str, Any], columns: Mapping[str, Sequence[Any]]) -> 
             raise NoStory("its events are out of order")
         last_ns = at_ns
         about = {str(name): _detail(value) for name, value in details.items()}
-        event = Event(number, at_ns, str(lanes[lane]), Kind(kinds[kind]), str(text), tuple(causes), about)
+        event = StoryEvent(
+            number, at_ns, str(lanes[lane]), EventKind(kinds[kind]), str(text), tuple(causes), about
+        )
         story.events.append(event)
     return story
 

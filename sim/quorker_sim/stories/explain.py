@@ -13,31 +13,35 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
-from quorker_sim.stories.story import NEMESIS, NOTHING, RUN, Event, Kind, Story
+from quorker_sim.stories.story import NEMESIS, NOTHING, RUN, EventKind, Story, StoryEvent
 from quorker_sim.stories.subjects import subjects_of
 
 EVENTS_MAX: Final = 100
 RARE: Final = frozenset(
     {
-        Kind.VIOLATION,
-        Kind.FAULT,
-        Kind.FAULT_END,
-        Kind.CRASH,
-        Kind.START,
-        Kind.PAUSE,
-        Kind.RESUME,
-        Kind.DISK_FAILED,
-        Kind.ROLE,
-        Kind.CONFIG,
-        Kind.SNAPSHOT,
-        Kind.PHASE,
+        EventKind.VIOLATION,
+        EventKind.FAULT,
+        EventKind.FAULT_END,
+        EventKind.CRASH,
+        EventKind.START,
+        EventKind.PAUSE,
+        EventKind.RESUME,
+        EventKind.DISK_FAILED,
+        EventKind.ROLE,
+        EventKind.CONFIG,
+        EventKind.SNAPSHOT,
+        EventKind.PHASE,
     }
 )
-OF_THINGS: Final = frozenset({Kind.VIOLATION, Kind.HOLD, Kind.LET_GO, Kind.DECISION, Kind.OPERATION})
+OF_THINGS: Final = frozenset(
+    {EventKind.VIOLATION, EventKind.HOLD, EventKind.LET_GO, EventKind.DECISION, EventKind.OPERATION}
+)
 """The texts of these kinds of events name the jobs, tokens and entries of a run."""
-ROUTINE: Final = frozenset({Kind.SEND, Kind.DELIVER, Kind.PERSIST, Kind.DURABLE, Kind.TIMER})
+ROUTINE: Final = frozenset(
+    {EventKind.SEND, EventKind.DELIVER, EventKind.PERSIST, EventKind.DURABLE, EventKind.TIMER}
+)
 """These kinds of events are shown only if they are direct causes."""
-OUTLINED: Final = (RARE | OF_THINGS) - {Kind.CONFIG, Kind.SNAPSHOT}
+OUTLINED: Final = (RARE | OF_THINGS) - {EventKind.CONFIG, EventKind.SNAPSHOT}
 OUTLINE_MAX: Final = 60
 PROBE: Final = re.compile(r"c\d{3}")  # the lane of a client that only tests the recovery
 NAME: Final = re.compile(r"(?<![\w.])(?![nc]\d+\b)(?=\w*\d)\w{2,}")  # an id or a token, but no lane
@@ -52,10 +56,10 @@ class NothingToExplain(ValueError):
     below 1."""
 
 
-def violation_of(story: Story) -> Event:
+def violation_of(story: Story) -> StoryEvent:
     """Return the event of the violation."""
     for event in reversed(story.events):
-        if event.kind is Kind.VIOLATION:
+        if event.kind is EventKind.VIOLATION:
             return event
     raise NothingToExplain("this run broke no promise: give the number of an event")
 
@@ -66,7 +70,7 @@ def previous_events(story: Story) -> list[int]:
     before: list[int] = [NOTHING]
     last: dict[str, int] = {}
     for event in story.events:
-        continues = event.lane[0] in "nc" and event.lane[1:].isdigit() and event.kind is not Kind.START
+        continues = event.lane[0] in "nc" and event.lane[1:].isdigit() and event.kind is not EventKind.START
         before.append(last.get(event.lane, NOTHING) if continues else NOTHING)
         last[event.lane] = event.number
     return before
@@ -74,7 +78,7 @@ def previous_events(story: Story) -> list[int]:
 
 def causal_past(story: Story, number: int) -> list[int]:
     """Return the numbers of the event and of all events that may have influenced it, in order."""
-    if story[number].kind is Kind.VIOLATION and story[number].lane in (NEMESIS, RUN):
+    if story[number].kind is EventKind.VIOLATION and story[number].lane in (NEMESIS, RUN):
         return list(range(1, number + 1))  # any event may have broken a guarantee of the cluster
     before = previous_events(story)
     return sorted(_reached(number, lambda each: (*story[each].causes, before[each])))
@@ -101,7 +105,7 @@ def chosen(story: Story, number: int, limit: int) -> tuple[list[int], int]:
     past = causal_past(story, number)
     if len(past) <= limit:
         return past, len(past)
-    direct = [each for each in direct_past(story, number) if story[each].kind is not Kind.TIMER]
+    direct = [each for each in direct_past(story, number) if story[each].kind is not EventKind.TIMER]
     trouble = [each for each in past if story[each].kind in RARE]
     others = [each for each in past if story[each].kind not in ROUTINE]
     kept = {number}
@@ -163,7 +167,7 @@ def explain(story: Story, number: int | None = None, limit: int = EVENTS_MAX) ->
         yield _line(story[each], width)
 
 
-def _line(event: Event, width: int) -> str:
+def _line(event: StoryEvent, width: int) -> str:
     why = f"   (after {', '.join(f'#{cause}' for cause in event.causes)})" if event.causes else ""
     return f"#{event.number:<{width}}  {event.at_ns / 1e6:12.6f} ms  {event.lane:<7} {event.text}{why}"
 
@@ -178,16 +182,16 @@ def outline(story: Story, limit: int = OUTLINE_MAX) -> Iterator[str]:
     yield from lines
 
 
-def outlined(story: Story) -> list[Event]:
+def outlined(story: Story) -> list[StoryEvent]:
     """Return the events that tell the course of the run without its messages."""
     events = [event for event in story.events if _is_outlined(event)]
-    while events and events[-1].kind is Kind.CRASH:  # the power cut that ends every run
+    while events and events[-1].kind is EventKind.CRASH:  # the power cut that ends every run
         events.pop()
     return events
 
 
-def _is_outlined(event: Event) -> bool:
-    if event.kind is Kind.ROLE:
+def _is_outlined(event: StoryEvent) -> bool:
+    if event.kind is EventKind.ROLE:
         return event.details.get("role") == "leader"
     is_restart = event.at_ns > 0 and not PROBE.fullmatch(event.lane)
-    return event.kind in OUTLINED and (event.kind is not Kind.START or is_restart)
+    return event.kind in OUTLINED and (event.kind is not EventKind.START or is_restart)

@@ -6,7 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from quorker_sim.stories.story import Event, Kind, Story
+from quorker_sim.stories.story import EventKind, Story, StoryEvent
 
 FOLLOWER: Final = "follower"
 Key: TypeAlias = tuple[str, str, str]
@@ -14,7 +14,7 @@ Key: TypeAlias = tuple[str, str, str]
 
 
 @dataclass(slots=True)
-class Span:
+class StorySpan:
     """Describes a period in a story, begun by the event `number`. A span of the kind "life" is a
     member's time in one role of one term."""
 
@@ -27,7 +27,7 @@ class Span:
     term: int = 0
 
 
-def spans_of(story: Story) -> list[Span]:
+def spans_of(story: Story) -> list[StorySpan]:
     """Return all spans, by their start."""
     spans = _Spans(story.events[-1].at_ns if story.events else 0)
     for event in story.events:
@@ -41,42 +41,42 @@ class _Spans:
     duration."""
 
     def __init__(self, end_ns: int) -> None:
-        self.done: list[Span] = []
+        self.done: list[StorySpan] = []
         self._end_ns = end_ns
-        self._lasting: dict[Key, Span] = {}
+        self._lasting: dict[Key, StorySpan] = {}
 
-    def take(self, event: Event) -> None:
+    def take(self, event: StoryEvent) -> None:
         """Begin or end the spans that this event affects."""
         lane, details = event.lane, event.details
         match event.kind:
-            case Kind.START | Kind.TERM | Kind.ROLE:
+            case EventKind.START | EventKind.TERM | EventKind.ROLE:
                 self._end(("down", lane, ""), event.at_ns)
                 if "term" in details:  # a member that enters a term is a follower first
                     role, term = str(details.get("role", FOLLOWER)), int(str(details["term"]))
                     self._begin("life", event, text=role, term=term)
-            case Kind.CRASH:
+            case EventKind.CRASH:
                 writes = [key for key in self._lasting if key[:2] == ("write", f"d{lane[1:]}")]
                 for key in (("life", lane, ""), ("frozen", lane, ""), *writes):
                     self._end(key, event.at_ns)
                 self._begin("down", event)
-            case Kind.PAUSE:
+            case EventKind.PAUSE:
                 self._begin("frozen", event)
-            case Kind.RESUME:
+            case EventKind.RESUME:
                 self._end(("frozen", lane, ""), event.at_ns)
-            case Kind.PERSIST:
+            case EventKind.PERSIST:
                 self._begin("write", event, details["seq"], event.text)
-            case Kind.DURABLE:
+            case EventKind.DURABLE:
                 self._end(("write", lane, str(details["seq"])), event.at_ns)
-            case Kind.HOLD:
+            case EventKind.HOLD:
                 self._begin("hold", event, _held(event), _held(event))
-            case Kind.LET_GO:
+            case EventKind.LET_GO:
                 self._end(("hold", lane, _held(event)), event.at_ns)
-            case Kind.FAULT:  # a fault without an end event lasts for its duration
+            case EventKind.FAULT:  # a fault without an end event lasts for its duration
                 span = self._begin("fault", event, event.number, event.text)
                 span.to_ns = event.at_ns + int(str(details.get("for_ns", self._end_ns)))
-            case Kind.FAULT_END:
+            case EventKind.FAULT_END:
                 self._end(("fault", lane, str(details["began"])), event.at_ns)
-            case Kind.PHASE:
+            case EventKind.PHASE:
                 self._end_faults(event.at_ns)
             case _:
                 pass
@@ -86,11 +86,13 @@ class _Spans:
         for key in list(self._lasting):
             self._end(key, self._end_ns)
 
-    def _begin(self, kind: str, event: Event, name: object = "", text: str = "", term: int = 0) -> Span:
+    def _begin(
+        self, kind: str, event: StoryEvent, name: object = "", text: str = "", term: int = 0
+    ) -> StorySpan:
         """Begin a span, after ending an open span with the same key."""
         key = (kind, event.lane, str(name))
         self._end(key, event.at_ns)
-        span = Span(kind, event.lane, event.at_ns, event.at_ns, event.number, text, term)
+        span = StorySpan(kind, event.lane, event.at_ns, event.at_ns, event.number, text, term)
         self._lasting[key] = span
         return span
 
@@ -107,5 +109,5 @@ class _Spans:
                 self._end(key, min(latest_ns, span.to_ns))
 
 
-def _held(event: Event) -> str:
+def _held(event: StoryEvent) -> str:
     return f"{event.details['what']} by {event.details['token']}"

@@ -23,7 +23,7 @@ RUN: Final = "run"
 LOG: Final = "log"  # the lane of the replicated state machine's decisions
 
 
-class Kind(StrEnum):
+class EventKind(StrEnum):
     """Names the kind of an event. SEND and DELIVER cover all messages, both between members and to
     clients."""
 
@@ -55,26 +55,26 @@ class Kind(StrEnum):
     VIOLATION = "violation"
 
 
-ARRIVES: Final = frozenset({Kind.DELIVER, Kind.OPERATION, Kind.PAUSE, Kind.RESUME})
+ARRIVES: Final = frozenset({EventKind.DELIVER, EventKind.OPERATION, EventKind.PAUSE, EventKind.RESUME})
 """These kinds of events come from outside a process, so they do not depend on its earlier
 events."""
 
 
 @dataclass(slots=True)
-class Event:
+class StoryEvent:
     """Describes one event of a story. Its `lane` is a row of the diagram: n1 is a member, d1 its
     disk and c1 a client. `causes` has event numbers."""
 
     number: int
     at_ns: int
     lane: str
-    kind: Kind
+    kind: EventKind
     text: str
     causes: tuple[int, ...] = ()
     details: dict[str, Detail] = field(default_factory=dict[str, Detail])
 
 
-def line_of(event: Event) -> str:
+def line_of(event: StoryEvent) -> str:
     """Return the event as one line."""
     return f"{event.at_ns / 1e6:12.6f} ms  {event.lane} {event.text}"
 
@@ -87,7 +87,7 @@ class Story:
     """
 
     def __init__(self, sink: Callable[[str], None] | None = None) -> None:
-        self.events: list[Event] = []
+        self.events: list[StoryEvent] = []
         self.cause = NOTHING
         self.also: tuple[int, ...] = ()
         self.taken: tuple[int, ...] = ()
@@ -106,27 +106,31 @@ class Story:
         self._written: dict[str, int] = {}  # lane -> a durable write that it has not acted on yet
         self._last_durable: dict[str, int] = {}  # lane -> its last durable write
 
-    def __getitem__(self, number: int) -> Event:
+    def __getitem__(self, number: int) -> StoryEvent:
         return self.events[number - 1]
 
     # ------------------------------------------------------------------ recording
 
-    def add(self, lane: str, kind: Kind, text: str, causes: Iterable[int] = (), **details: Detail) -> int:
+    def add(
+        self, lane: str, kind: EventKind, text: str, causes: Iterable[int] = (), **details: Detail
+    ) -> int:
         """Record an event and return its number. The event is caused by the current `cause` and by
         `causes`."""
         number = self.append(lane, kind, text, causes, **details)
         self.emit(number)
         return number
 
-    def append(self, lane: str, kind: Kind, text: str, causes: Iterable[int] = (), **details: Detail) -> int:
+    def append(
+        self, lane: str, kind: EventKind, text: str, causes: Iterable[int] = (), **details: Detail
+    ) -> int:
         """Record an event whose text is not complete yet, without passing it to the sink."""
         if self._pending is not None:
             (waiting, why), self._pending = self._pending, None
-            self.cause = self.add(waiting, Kind.TIMER, why)
+            self.cause = self.add(waiting, EventKind.TIMER, why)
         number = len(self.events) + 1
         known = NOTHING if kind in ARRIVES else self._written.pop(lane, NOTHING)
         named = tuple(dict.fromkeys(cause for cause in (self.cause, *self.also, *causes, known) if cause))
-        self.events.append(Event(number, self.now(), lane, kind, text, named, details))
+        self.events.append(StoryEvent(number, self.now(), lane, kind, text, named, details))
         return number
 
     def acts_on_what_it_took(self) -> None:
@@ -134,12 +138,14 @@ class Story:
         self.also, self.taken = self.taken, ()
         self.cause = self.also[-1] if self.also else self.cause
 
-    def begin(self, lane: str, kind: Kind, text: str, causes: Iterable[int] = (), **details: Detail) -> int:
+    def begin(
+        self, lane: str, kind: EventKind, text: str, causes: Iterable[int] = (), **details: Detail
+    ) -> int:
         """Record an event, make it the cause of the following events, and return its number."""
         self.cause = self.add(lane, kind, text, causes, **details)
         return self.cause
 
-    def enter(self, lane: str, kind: Kind, text: str, **details: Detail) -> int:
+    def enter(self, lane: str, kind: EventKind, text: str, **details: Detail) -> int:
         """Record an event that has no cause in the run, and that causes the next events."""
         self.follow(NOTHING)
         return self.begin(lane, kind, text, (), **details)
@@ -185,12 +191,12 @@ class Story:
         lane = f"n{node_id}"
         if term != self._terms.get(lane):
             self._terms[lane] = term
-            self.add(lane, Kind.TERM, f"enters term {term}", term=term)
+            self.add(lane, EventKind.TERM, f"enters term {term}", term=term)
         known = self._commits.get(lane)
         if commit_index != known:
             self._commits[lane] = commit_index
             first = commit_index if known is None else known + 1
-            self.add(lane, Kind.COMMIT, f"commits to {commit_index}", first=first, last=commit_index)
+            self.add(lane, EventKind.COMMIT, f"commits to {commit_index}", first=first, last=commit_index)
 
     def recovered(self, node_id: int, text: str, term: int, commit_index: int) -> None:
         """Record that a member starts from its disk."""
@@ -203,11 +209,11 @@ class Story:
         crashed = self._down.pop(lane, NOTHING)
         if not crashed:
             self.cause = NOTHING
-        self.begin(lane, Kind.START, text, (crashed, self._last_durable.get(lane, NOTHING)), **details)
+        self.begin(lane, EventKind.START, text, (crashed, self._last_durable.get(lane, NOTHING)), **details)
 
     def crashed(self, lane: str, text: str) -> None:
         self._written.pop(lane, None)
-        self._down[lane] = self.begin(lane, Kind.CRASH, text)
+        self._down[lane] = self.begin(lane, EventKind.CRASH, text)
 
     def is_down(self, lane: str) -> bool:
         return lane in self._down
@@ -221,7 +227,7 @@ class Story:
     def decide(self, text: str) -> None:
         """Record a decision of the current entry. The first member that applies the entry calls
         this."""
-        self._last_decision = self.add(LOG, Kind.DECISION, text, (self._last_decision,))
+        self._last_decision = self.add(LOG, EventKind.DECISION, text, (self._last_decision,))
         self._undated.append(self._last_decision)
 
     def applied(self, node_id: int, index: int) -> None:
@@ -230,19 +236,19 @@ class Story:
         if self._undated:
             self._decided[index], self._undated = self._undated, []
         decided = self._decided.get(index, ())
-        self.begin(f"n{node_id}", Kind.APPLY, f"has applied {index}", decided, index=index)
+        self.begin(f"n{node_id}", EventKind.APPLY, f"has applied {index}", decided, index=index)
 
     # ------------------------------------------------------------------ disks
 
     def persist(self, node_id: int, seq: int, text: str) -> None:
-        self._issued[node_id, seq] = self.add(f"d{node_id}", Kind.PERSIST, text, seq=seq)
+        self._issued[node_id, seq] = self.add(f"d{node_id}", EventKind.PERSIST, text, seq=seq)
 
     def durable(self, node_id: int, seq: int) -> None:
         """Record that a write is durable, as the cause of what was waiting for it."""
         issued = self._issued.pop((node_id, seq), NOTHING)
         self.cause = issued or self.cause
         text = f"write {seq} is durable"
-        self._last_durable[f"n{node_id}"] = self.begin(f"d{node_id}", Kind.DURABLE, text, seq=seq)
+        self._last_durable[f"n{node_id}"] = self.begin(f"d{node_id}", EventKind.DURABLE, text, seq=seq)
 
     def notified_durable(self, node_id: int) -> None:
         """Record that the process learns of the current write, which also causes its next event."""
@@ -253,7 +259,7 @@ class Story:
     def fault_ends(self, fault: int) -> None:
         """Record that the fault `fault` ends; its last effect is the current cause."""
         text = self[fault].text.partition(" for ")[0]
-        self.begin(NEMESIS, Kind.FAULT_END, f"{text} ends", (fault,), began=fault)
+        self.begin(NEMESIS, EventKind.FAULT_END, f"{text} ends", (fault,), began=fault)
 
     def violation(self, oracle: str, detail: str, lanes: Iterable[str]) -> int:
         """Record a violation. Its causes are the current event and the last event of each lane."""
@@ -262,7 +268,7 @@ class Story:
         lane = self[self.cause].lane if self.cause else RUN
         if lane[0] == "d":
             lane = f"n{lane[1:]}"  # the member acts on the finished write
-        return self.begin(lane, Kind.VIOLATION, f"breaks {oracle}: {detail}", last, oracle=oracle)
+        return self.begin(lane, EventKind.VIOLATION, f"breaks {oracle}: {detail}", last, oracle=oracle)
 
     def last_of(self, lane: str) -> int:
         """Return the last event of a lane. For a client of a user's workload, that is its last call

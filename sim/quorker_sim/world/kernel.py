@@ -4,10 +4,10 @@ Whatever has a course of its own is an ordinary simpy process: each phase of a r
 each operation. Add yours with `kernel.process(generator)`.
 
 Messages, timers and disk writes are nearly all events of a run, and each is a single call. They use
-`Kernel.after`, which puts a slotted `Call` directly into simpy's queue. That needs simpy's private
-`_queue`, `_eid`, `_now` and `_ok`, and so does looking into the queue, for which simpy has no
-interface. No other module touches them, and pyproject.toml allows only the minor version of simpy
-that was tested.
+`SimKernel.after`, which puts a slotted `Callback` directly into simpy's queue. That needs simpy's
+private `_queue`, `_eid`, `_now` and `_ok`, and so does looking into the queue, for which simpy has
+no interface. No other module touches them, and pyproject.toml allows only the minor version of
+simpy that was tested.
 """
 
 from __future__ import annotations
@@ -28,19 +28,19 @@ SECOND: Final = 1_000_000_000
 BEFORE_ALL: Final = EventPriority(-1)
 
 
-class Call:
+class Callback:
     """Represents an event that calls `function(call)`. It carries `payload`."""
 
     __slots__ = ("callbacks", "payload")
 
     _ok: Final = True  # simpy reads this from every event that it has processed
 
-    def __init__(self, function: Callable[[Call], None], payload: object) -> None:
+    def __init__(self, function: Callable[[Callback], None], payload: object) -> None:
         self.callbacks = (function,)
         self.payload: Any = payload
 
 
-class Kernel(simpy.Environment):
+class SimKernel(simpy.Environment):
     """Holds the true time and all future events. Simultaneous events run by `rank`, which is
     simpy's priority, and then in the order of scheduling."""
 
@@ -63,18 +63,18 @@ class Kernel(simpy.Environment):
         super().schedule(event, BEFORE_ALL if has_failed else priority, round(delay))
 
     def after(
-        self, delay_ns: int, function: Callable[[Call], None], payload: object = None, rank: int = 1
+        self, delay_ns: int, function: Callable[[Callback], None], payload: object = None, rank: int = 1
     ) -> None:
         """Call `function` after a delay, like a cheap `timeout` for which nothing can wait."""
-        heappush(self._queue, (self.now + delay_ns, rank, next(self._eid), Call(function, payload)))
+        heappush(self._queue, (self.now + delay_ns, rank, next(self._eid), Callback(function, payload)))
 
-    def latest(self, *functions: Callable[[Call], None]) -> int:
+    def latest(self, *functions: Callable[[Callback], None]) -> int:
         """Return when the last scheduled call of these functions runs, or now."""
         # A run that records a story wraps each scheduled function.
         planned = [
             at
             for at, _, _, event in self._queue
-            if type(event) is Call and unwrap(event.callbacks[0]) in functions
+            if type(event) is Callback and unwrap(event.callbacks[0]) in functions
         ]
         return max(planned, default=self.now)
 
@@ -91,7 +91,7 @@ class Kernel(simpy.Environment):
         queue = self._queue
         for _ in range(events_max):
             event = queue[0][3]
-            if type(event) is Call:
+            if type(event) is Callback:
                 self.now = heappop(queue)[0]  # pyright: ignore[reportIncompatibleMethodOverride]
                 event.callbacks[0](event)
                 continue

@@ -19,7 +19,7 @@ from quorker_core.errors import CorruptionError, StorageFailed
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, Entry, HardState, SnapshotMeta
 from quorker_sim.disks.crash_states import ForgetfulFileSystem, Image
-from quorker_sim.disks.storage_ledger import Held, held_by
+from quorker_sim.disks.storage_ledger import StoredData, held_by
 from tests.core.disk.witness import Witness
 
 STATES_PER_POINT: Final = 1024
@@ -35,10 +35,10 @@ class Inquest:
 
     fs: ForgetfulFileSystem
     opener: Opener
-    explains: Callable[[Held], bool]
+    explains: Callable[[StoredData], bool]
     incarnation: int = 0
     points: int = 0
-    found: set[Held] = field(default_factory=set[Held])
+    found: set[StoredData] = field(default_factory=set[StoredData])
     _seen: set[int] = field(default_factory=set[int])
 
     def hold(self) -> None:
@@ -57,11 +57,11 @@ class Inquest:
         self.found.add(found)
         self.write_on(fs, storage, found)
 
-    def write_on(self, fs: ForgetfulFileSystem, storage: LogStorage, before: Held) -> None:
+    def write_on(self, fs: ForgetfulFileSystem, storage: LogStorage, before: StoredData) -> None:
         """Data written after a recovery survives the next one."""
         entry = Entry(before.term + 1, storage.last_index + 1, b"after the crash")
         storage.write([Persist(1, HardState(before.term + 1, 1, 1), entries=(entry,))])
-        expected = Held(before.term + 1, 1, before.snapshot, before.state, (*before.entries, entry))
+        expected = StoredData(before.term + 1, 1, before.snapshot, before.state, (*before.entries, entry))
         for safe in fs.crash_images(1):
             assert held_by(self.opener(ForgetfulFileSystem(safe))) == expected
 
@@ -229,7 +229,7 @@ def test_crash_while_the_directory_is_created_leaves_it_unused_or_complete(
     fs: ForgetfulFileSystem, opener: Opener, first_snapshot: SnapshotMeta
 ) -> None:
     """The directory is unused or complete, never in between."""
-    fresh, begun = Held(0, 0, SnapshotMeta(), b"", ()), Held(1, 0, first_snapshot, b"", ())
+    fresh, begun = StoredData(0, 0, SnapshotMeta(), b"", ()), StoredData(1, 0, first_snapshot, b"", ())
     inquest = Inquest(fs, opener, lambda found: found == fresh)
     fs.after_change = inquest.hold
     storage = opener(fs)

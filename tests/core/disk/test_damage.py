@@ -19,14 +19,14 @@ from quorker_core.errors import EXIT_CORRUPT, CorruptionError
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, HardState, SnapshotMeta
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
-from quorker_sim.disks.storage_ledger import Held, StorageLedger, held_by
+from quorker_sim.disks.storage_ledger import StorageLedger, StoredData, held_by
 from tests.core.disk.witness import Witness
 
 Image = dict[str, bytes | None]
 SEGMENT: Final = 1024
 MEMBERS: Final = ConfState((1, 2, 3))
 CORRUPT: Final = "corrupt"
-Outcome = Held | str
+Outcome = StoredData | str
 
 
 @dataclass
@@ -34,9 +34,9 @@ class Case:
     """A directory left by a killed process. `versions` has those of all files, oldest first."""
 
     image: Image
-    acknowledged: Held
-    before_last: Held  # without the last batch
-    sealed: Held
+    acknowledged: StoredData
+    before_last: StoredData  # without the last batch
+    sealed: StoredData
     last_start: int  # where the last batch begins, in the newest segment
     last_end: int
     versions: list[Image]
@@ -275,7 +275,7 @@ def test_zeros_over_several_batches_lose_only_unsealed_ones(case: Case) -> None:
     kept_less = [held for held in found.values() if held != CORRUPT]
     assert kept_less, "two batches without a seal"
     for held in kept_less:
-        assert isinstance(held, Held)
+        assert isinstance(held, StoredData)
         assert is_prefix_from_seal(held, case)
 
 
@@ -357,7 +357,7 @@ def test_zeroed_reverted_or_swapped_sector_loses_no_sealed_data(
     assert total > 100
 
 
-def is_prefix_from_seal(found: Held, case: Case) -> bool:
+def is_prefix_from_seal(found: StoredData, case: Case) -> bool:
     """At least what was sealed, at most what was acknowledged, whichever snapshot it starts
     from."""
     most, least = case.ledger.held(found.snapshot), case.sealed

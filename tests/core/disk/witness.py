@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from quorker_core.disk.storage import LogStorage
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import Entry, HardState, SnapshotMeta
-from quorker_sim.disks.storage_ledger import Held, StorageLedger
+from quorker_sim.disks.storage_ledger import StorageLedger, StoredData
 
 
 class Witness:
@@ -56,6 +56,6 @@ class Witness:
         self.storage.seal()
         self.sealed = self.acknowledged.copy()
 
-    def explains(self, found: Held) -> bool:
+    def explains(self, found: StoredData) -> bool:
         """Whether a restart may find this."""
         return found in (self.acknowledged.held(), self.told.held())

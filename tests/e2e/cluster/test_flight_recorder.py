@@ -25,7 +25,7 @@ from quorker_core.wire.recording import InputKind, Recording, read_recording
 from quorker_sim.recordings.replay import replay
 from quorker_sim.recordings.story import MemberStory, merged, tell
 from quorker_sim.stories.explain import causal_past
-from quorker_sim.stories.story import Kind, Story
+from quorker_sim.stories.story import EventKind, Story
 from quorker_transport.directory.flight_recorder import RecordedReplica, Recorder
 from quorker_transport.member import start as node_start
 from quorker_transport.member.config import NodeConfig
@@ -179,18 +179,18 @@ def test_replay_reports_an_exception_of_the_core(recorded: Recorded, monkeypatch
 
 
 def test_received_messages_are_matched_with_sent_ones(story: Story) -> None:
-    deliveries = [event for event in story.events if event.kind is Kind.DELIVER]
+    deliveries = [event for event in story.events if event.kind is EventKind.DELIVER]
     assert len(deliveries) > 200
     for event in deliveries:
         sent = story[int(str(event.details["sent"]))]
         assert sent.number in event.causes
-        assert (sent.kind, sent.details["to"]) == (Kind.SEND, event.lane)
+        assert (sent.kind, sent.details["to"]) == (EventKind.SEND, event.lane)
         assert sent.details["message"] == event.details["message"]
         assert sent.at_ns <= event.at_ns
 
 
 def test_sent_message_is_matched_at_most_once(story: Story) -> None:
-    matched = [event.details["sent"] for event in story.events if event.kind is Kind.DELIVER]
+    matched = [event.details["sent"] for event in story.events if event.kind is EventKind.DELIVER]
     assert len(matched) == len(set(matched))
 
 
@@ -219,7 +219,7 @@ def test_clocks_of_members_are_aligned(recorded: Recorded) -> None:
     times = [
         event.at_ns - together[int(str(event.details["sent"]))].at_ns
         for event in together.events
-        if event.kind is Kind.DELIVER
+        if event.kind is EventKind.DELIVER
     ]
     assert sorted(times)[len(times) // 2] < 10**9
 
@@ -346,7 +346,7 @@ def part_of(node_id: int, *events: tuple[int, str, int]) -> MemberStory:
     part = MemberStory(node_id)
     for at_ns, way, peer in events:
         part.story.now = partial(int, at_ns)
-        kind = Kind.SEND if way == "sent" else Kind.DELIVER
+        kind = EventKind.SEND if way == "sent" else EventKind.DELIVER
         number = part.story.enter(f"n{node_id}", kind, way, to=f"n{peer}", message="Heartbeat")
         pair = (node_id, peer) if way == "sent" else (peer, node_id)
         (part.sent if way == "sent" else part.heard).setdefault((*pair, b"beat"), []).append(number)
@@ -361,7 +361,7 @@ def test_equal_messages_are_matched_in_order_without_lost_ones() -> None:
     pairs = [
         (together[int(str(event.details["sent"]))].at_ns // second, event.at_ns // second)
         for event in together.events
-        if event.kind is Kind.DELIVER
+        if event.kind is EventKind.DELIVER
     ]
     assert pairs == [(0, 0), (10, 10), (11, 11)]
 
@@ -372,7 +372,7 @@ def test_message_is_not_matched_with_two_runs_of_a_member() -> None:
     sender = part_of(1, (0, "sent", 2), (second, "sent", 2))
     lives = [part_of(2, (at * second + 5, "heard", 1)) for at in (0, 1)]
     together = merged([sender, *lives])
-    sendings = [event.details["sent"] for event in together.events if event.kind is Kind.DELIVER]
+    sendings = [event.details["sent"] for event in together.events if event.kind is EventKind.DELIVER]
     assert len(sendings) == len(set(sendings)) == 2
 
 
@@ -385,5 +385,5 @@ def test_many_equal_heartbeats_are_matched() -> None:
     assert all(
         together[int(str(event.details["sent"]))].at_ns + 5 == event.at_ns
         for event in together.events
-        if event.kind is Kind.DELIVER
+        if event.kind is EventKind.DELIVER
     )

@@ -15,17 +15,17 @@ import trio
 from quorker.demo.ledger import Execution
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE, InvalidInput, NotApplied
 from quorker_core.jobs.commands.catalogue import AcquireLock
-from quorker_jepsen_like.links import Link, Links
+from quorker_jepsen_like.links import Proxies, Proxy
 from quorker_jepsen_like.processes import ProcessCluster
 from quorker_jepsen_like.real import run as real_run
-from quorker_jepsen_like.real.case import OPS, Pace, pace_of, require_possible
-from quorker_jepsen_like.real.clients import Record, Workload
+from quorker_jepsen_like.real.case import OPS, TimeScale, pace_of, require_possible
+from quorker_jepsen_like.real.clients import CallLog, ScenarioWorkload
 from quorker_jepsen_like.real.nemesis import linked_cluster
 from quorker_jepsen_like.real.run import judge, run_real
 from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, JobsKnobs, Op, OpKind, RaftKnobs
 from quorker_sim.cases.data import slots_of_op
 from quorker_sim.cases.scenario import Scenario, load, shipped
-from quorker_sim.linearizability.histories import Kind, Line
+from quorker_sim.linearizability.histories import HistoryLine, LineKind
 from quorker_sim.world.kernel import SECOND
 
 CHAOS_SECONDS = 5.0
@@ -89,16 +89,16 @@ async def echo(stream: trio.SocketStream) -> None:
 
 
 @asynccontextmanager
-async def link_to_echo() -> AsyncGenerator[Link]:
+async def link_to_echo() -> AsyncGenerator[Proxy]:
     async with trio.open_nursery() as nursery:
         listeners = await nursery.start(trio.serve_tcp, echo, 0)
-        link = Link(f"127.0.0.1:{listeners[0].socket.getsockname()[1]}")
+        link = Proxy(f"127.0.0.1:{listeners[0].socket.getsockname()[1]}")
         await link.open(nursery)
         yield link
         nursery.cancel_scope.cancel()
 
 
-async def dial(link: Link) -> trio.SocketStream:
+async def dial(link: Proxy) -> trio.SocketStream:
     host, _, port = link.address.rpartition(":")
     return await trio.open_tcp_stream(host, int(port))
 
@@ -140,7 +140,7 @@ async def test_healed_link_closes_connections_from_before_the_cut() -> None:
 
 
 def test_links_of_a_partition_and_of_a_bridge() -> None:
-    links = Links({node: f"127.0.0.1:{node}" for node in (1, 2, 3)})
+    links = Proxies({node: f"127.0.0.1:{node}" for node in (1, 2, 3)})
     assert links.across(0b0010) == [(1, 2), (1, 3), (2, 1), (3, 1)]
     assert links.across(0b0010, 2) == [(1, 3), (3, 1)]
     assert links.around(2) == [(1, 2), (3, 2), (2, 1), (2, 3)]
@@ -196,7 +196,7 @@ async def test_each_honoured_key_changes_what_a_client_does(kind: OpKind, key: s
                 return "granted", 7
             raise NotApplied("no member")
 
-        workload = Workload(Case(jobs=JobsKnobs()), Links({1: "127.0.0.1:1"}), Pace(1))
+        workload = ScenarioWorkload(Case(jobs=JobsKnobs()), Proxies({1: "127.0.0.1:1"}), TimeScale(1))
         client = workload.clients[1]
         client.known_jobs += ["a", "b"]
         client.ask = lambda what: what(SimpleNamespace(submit=submit))
@@ -246,8 +246,8 @@ GOOD_RECORD: dict[str, Any] = {
 GOOD_RUN = Execution(JOB, 5, 1, 1, 1.0, 2.0, "finished")
 
 
-def record_of(*lines: Line) -> Record:
-    record = Record(lines=list(lines))
+def record_of(*lines: HistoryLine) -> CallLog:
+    record = CallLog(lines=list(lines))
     record.asked.acknowledged[JOB] = 1
     return record
 
@@ -296,26 +296,26 @@ def test_requeued_job_may_complete_again() -> None:
 
 def test_stale_read_and_doubly_held_lock_are_reported() -> None:
     stale = [
-        Line(1, Kind.INVOKE, "put", "x", "r"),
-        Line(1, Kind.OK, "put", None, "r"),
-        Line(2, Kind.INVOKE, "get", None, "r"),
-        Line(2, Kind.OK, "get", "", "r"),
+        HistoryLine(1, LineKind.INVOKE, "put", "x", "r"),
+        HistoryLine(1, LineKind.OK, "put", None, "r"),
+        HistoryLine(2, LineKind.INVOKE, "get", None, "r"),
+        HistoryLine(2, LineKind.OK, "get", "", "r"),
     ]
     twice = [*call(3, "acquire", None, 7), *call(4, "acquire", None, 8), *call(5, "release", 7, True)]
     broken = judge(record_of(*stale, *twice), {JOB: GOOD_RECORD}, [GOOD_RUN]).broken
     assert [each.split(":")[0] for each in broken] == ["locks", "registers"]
 
 
-def call(process: int, function: str, argument: object, result: object) -> list[Line]:
+def call(process: int, function: str, argument: object, result: object) -> list[HistoryLine]:
     return [
-        Line(process, Kind.INVOKE, function, argument, "l"),
-        Line(process, Kind.OK, function, result, "l"),
+        HistoryLine(process, LineKind.INVOKE, function, argument, "l"),
+        HistoryLine(process, LineKind.OK, function, result, "l"),
     ]
 
 
 def test_locks_of_killed_clients_are_judged() -> None:
     """The next session of a client ends the previous one and releases its lock."""
-    heard, unheard = call(1, "acquire", None, 7), [Line(1, Kind.INVOKE, "acquire", None, "l")]
+    heard, unheard = call(1, "acquire", None, 7), [HistoryLine(1, LineKind.INVOKE, "acquire", None, "l")]
     for died in (heard, unheard):
         lines = [*died, *call(2, "acquire", None, None), *call(3, "acquire", None, 9)]
         assert judge(record_of(*lines), {JOB: GOOD_RECORD}, [GOOD_RUN]).broken == []

@@ -10,7 +10,7 @@ import pytest
 from quorker_core.wire.recording import read_recording
 from quorker_jepsen_like.processes import ProcessCluster
 from quorker_sim.recordings.story import ending_of, merged, tell
-from quorker_sim.stories.story import Kind
+from quorker_sim.stories.story import EventKind
 from quorker_transport.client.client import open_client
 from tests.support.calls import count_up
 
@@ -65,7 +65,7 @@ async def test_recording_of_a_killed_member_can_be_replayed(tmp_path: Path) -> N
     assert endings.pop(f"n{killed}.rec").endswith("the process was killed")
     assert set(endings.values()) == {"the member stopped: as asked"}
     story = merged(parts)
-    deliveries = [event for event in story.events if event.kind is Kind.DELIVER]
+    deliveries = [event for event in story.events if event.kind is EventKind.DELIVER]
     matched = [event for event in deliveries if "sent" in event.details]
     assert len(matched) > 50
     missing = {event.text.split()[1] for event in deliveries if "sent" not in event.details}

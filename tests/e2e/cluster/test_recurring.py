@@ -20,7 +20,7 @@ from quorker.members.loopback_addresses import free_addresses
 from quorker_core.jobs.commands.bounds import MISFIRE
 from quorker_core.jobs.commands.catalogue import ClaimDigest, KeepAlive, NewJob
 from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER, AdvanceRecurring, SetRecurring
-from quorker_jepsen_like.recurring_kills import Span, judge_slots, recurring_kills
+from quorker_jepsen_like.recurring_kills import Lifetime, judge_slots, recurring_kills
 from quorker_jepsen_like.waiting import poll, wait_until
 from quorker_transport.clock import wall_ms
 from quorker_transport.member.node import Node
@@ -224,7 +224,7 @@ async def test_each_slot_enqueues_one_job_while_leaders_are_killed() -> None:
     assert verdict.expected >= RECURRING * SECONDS
 
 
-SPANS = {"a": Span(10_500, 12_000)}
+SPANS = {"a": Lifetime(10_500, 12_000)}
 
 
 def job(slot: int, state: str = "Succeeded", recurring_id: str = "a") -> dict[str, Any]:

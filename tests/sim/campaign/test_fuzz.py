@@ -18,10 +18,10 @@ from quorker_core.raft.state import RaftState
 from quorker_jepsen_like.commands import COMMAND
 from quorker_sim.campaign import fuzz
 from quorker_sim.campaign.fuzz import (
-    Campaign,
     Chunk,
-    Failure,
-    Plan,
+    FailedSeed,
+    FuzzCampaign,
+    FuzzPlan,
     Totals,
     chunks_of,
     load_state,
@@ -29,9 +29,8 @@ from quorker_sim.campaign.fuzz import (
     save_state,
     write_failure,
 )
-from quorker_sim.cases.case import Case
+from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.expansion import SHORT, expand
-from quorker_sim.cases.report import Report
 from quorker_sim.cases.scenario import judge, load
 from quorker_sim.runs.cluster import run_case
 
@@ -40,9 +39,9 @@ def untold(_: Totals, __: Totals) -> None:
     pass
 
 
-def campaign(plan: Plan, totals: Totals | None = None) -> Totals:
+def campaign(plan: FuzzPlan, totals: Totals | None = None) -> Totals:
     totals = Totals() if totals is None else totals
-    Campaign(plan, totals, untold).run()
+    FuzzCampaign(plan, totals, untold).run()
     return totals
 
 
@@ -59,39 +58,42 @@ def seeds_of(chunks: list[Chunk]) -> list[tuple[str, int]]:
 
 
 def test_chunks_cover_every_seed_once_and_alternate_profiles() -> None:
-    chunks = list(chunks_of(Plan(("short", "jobs"), 120, start=7), []))
+    chunks = list(chunks_of(FuzzPlan(("short", "jobs"), 120, start=7), []))
     seeds = seeds_of(chunks)
     assert sorted(seeds) == sorted((name, seed) for name in ("short", "jobs") for seed in range(7, 127))
     assert [chunk.profile for chunk in chunks[:4]] == ["short", "jobs", "short", "jobs"]
 
 
 def test_finished_chunks_are_skipped() -> None:
-    plan = Plan(("short",), 120)
+    plan = FuzzPlan(("short",), 120)
     first, *rest = chunks_of(plan, [])
     assert list(chunks_of(plan, [first])) == rest
 
 
 def test_partly_finished_chunk_is_completed() -> None:
     done = [Chunk("short", 90, 30), Chunk("short", 0, 3), Chunk("short", 10, 2), Chunk("jobs", 0, 120)]
-    left = list(chunks_of(Plan(("short",), 130), done))
+    left = list(chunks_of(FuzzPlan(("short",), 130), done))
     assert left == [
         Chunk("short", 3, 7), Chunk("short", 12, 38), Chunk("short", 50, 40), Chunk("short", 120, 10),
     ]  # fmt: skip
 
 
 def test_longer_plan_repeats_no_seed() -> None:
-    done = list(chunks_of(Plan(("short",), 60), []))
-    assert list(chunks_of(Plan(("short",), 120), done)) == [Chunk("short", 60, 40), Chunk("short", 100, 20)]
+    done = list(chunks_of(FuzzPlan(("short",), 60), []))
+    assert list(chunks_of(FuzzPlan(("short",), 120), done)) == [
+        Chunk("short", 60, 40),
+        Chunk("short", 100, 20),
+    ]
 
 
 def test_endless_campaign_continues() -> None:
-    chunks = chunks_of(Plan(("short",), None), [])
+    chunks = chunks_of(FuzzPlan(("short",), None), [])
     assert [next(chunks).first for _ in range(3)] == [0, 50, 100]
 
 
 @pytest.mark.slow
 def test_clean_campaign_counts_its_runs() -> None:
-    totals = campaign(Plan(("short", "long"), 3, start=40))
+    totals = campaign(FuzzPlan(("short", "long"), 3, start=40))
     assert totals.runs == 6
     assert totals.failures == []
     assert totals.events > 1_000
@@ -100,20 +102,20 @@ def test_clean_campaign_counts_its_runs() -> None:
 
 @pytest.mark.slow
 def test_two_processes_find_what_one_does() -> None:
-    plan = Plan(("short",), 60, start=100)
-    alone, together = campaign(plan), campaign(Plan(("short",), 60, start=100, jobs=2))
+    plan = FuzzPlan(("short",), 60, start=100)
+    alone, together = campaign(plan), campaign(FuzzPlan(("short",), 60, start=100, jobs=2))
     assert (alone.runs, alone.events, alone.true_ns) == (together.runs, together.events, together.true_ns)
     assert alone.sometimes == together.sometimes
 
 
 def test_campaign_stops_at_the_first_failure_by_default(hasty: None) -> None:
     del hasty
-    short = campaign(Plan(("short",), 20))
+    short = campaign(FuzzPlan(("short",), 20))
     (failure,) = short.failures
     assert (failure.oracle, failure.raised) == ("durable before sent", "")
     assert short.runs == failure.seed + 1
     assert short.done == [Chunk("short", 0, short.runs)]  # the rest of that chunk is still to do
-    full = campaign(Plan(("short",), 20, keep_going=True), short)
+    full = campaign(FuzzPlan(("short",), 20, keep_going=True), short)
     assert len(full.failures) > 10
     assert full.failures[0] == failure
     assert full.runs == 20
@@ -148,16 +150,16 @@ def test_stopped_chunk_ends() -> None:
 @pytest.mark.slow
 def test_campaign_ends_in_time() -> None:
     for jobs in (1, 2):
-        totals = campaign(Plan(("short",), None, seconds=0.0, jobs=jobs))
+        totals = campaign(FuzzPlan(("short",), None, seconds=0.0, jobs=jobs))
         assert totals.runs == 0
-    totals = campaign(Plan(("short",), None, seconds=0.5, jobs=2))
+    totals = campaign(FuzzPlan(("short",), None, seconds=0.5, jobs=2))
     assert totals.runs == sum(chunk.count for chunk in totals.done)
 
 
 def test_state_is_read_back(tmp_path: Path) -> None:
     path = tmp_path / "state.json"
-    totals = campaign(Plan(("short",), 4))
-    totals.failures.append(Failure("short", 3, "liveness", "stuck"))
+    totals = campaign(FuzzPlan(("short",), 4))
+    totals.failures.append(FailedSeed("short", 3, "liveness", "stuck"))
     save_state(path, totals)
     assert load_state(path) == totals
     assert load_state(tmp_path / "none.json") == Totals()
@@ -196,7 +198,7 @@ def interrupts(monkeypatch: pytest.MonkeyPatch, seed: int, times: int = 1) -> li
     """Presses Ctrl-C this often while a seed runs. Returns the seeds that finished."""
     ended: list[int] = []
 
-    def run(case: Case) -> Report:
+    def run(case: Case) -> RunReport:
         if case.seed == seed:
             for _ in range(times):
                 signal.raise_signal(signal.SIGINT)
@@ -210,7 +212,7 @@ def interrupts(monkeypatch: pytest.MonkeyPatch, seed: int, times: int = 1) -> li
 
 @pytest.mark.slow
 def test_interruption_counts_finished_runs(monkeypatch: pytest.MonkeyPatch) -> None:
-    plan, totals = Plan(("short",), 10), Totals()
+    plan, totals = FuzzPlan(("short",), 10), Totals()
     with monkeypatch.context() as patch:
         ended = interrupts(patch, seed=3)
         with pytest.raises(KeyboardInterrupt):
@@ -224,7 +226,7 @@ def test_second_interruption_does_not_wait(monkeypatch: pytest.MonkeyPatch) -> N
     """The current run may never end."""
     ended = interrupts(monkeypatch, seed=3, times=2)
     with pytest.raises(KeyboardInterrupt):
-        campaign(Plan(("short",), 10))
+        campaign(FuzzPlan(("short",), 10))
     assert ended == [0, 1, 2]
 
 
@@ -235,7 +237,7 @@ def counted(totals: Totals) -> tuple[object, ...]:
 @pytest.mark.slow
 def test_interruption_counts_the_runs_of_all_processes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Threads replace processes. The second part is at its third seed when the first ends."""
-    plan, totals = Plan(("short",), 100, jobs=2), Totals()
+    plan, totals = FuzzPlan(("short",), 100, jobs=2), Totals()
     stops: list[threading.Event] = []
     is_at_third = threading.Event()
 
@@ -243,7 +245,7 @@ def test_interruption_counts_the_runs_of_all_processes(monkeypatch: pytest.Monke
         stops.append(stop)
         return ThreadPoolExecutor(count)
 
-    def run(case: Case) -> Report:
+    def run(case: Case) -> RunReport:
         if case.seed == 52:
             is_at_third.set()
             assert stops[0].wait(60)
@@ -260,7 +262,7 @@ def test_interruption_counts_the_runs_of_all_processes(monkeypatch: pytest.Monke
         patch.setattr(fuzz, "_stops", stops)
         patch.setattr(fuzz, "run_case", run)
         with pytest.raises(KeyboardInterrupt):
-            Campaign(plan, totals, interrupted).run()
+            FuzzCampaign(plan, totals, interrupted).run()
     assert totals.done == [Chunk("short", 0, 50), Chunk("short", 50, 3)]
     assert counted(campaign(plan, totals)) == counted(campaign(plan))
 
@@ -298,5 +300,5 @@ def test_interruption_waits_until_results_are_counted() -> None:
         told.append(totals.runs)
 
     with pytest.raises(KeyboardInterrupt):
-        Campaign(Plan(("short",), 100), Totals(), interrupted).run()
+        FuzzCampaign(FuzzPlan(("short",), 100), Totals(), interrupted).run()
     assert told == [50]

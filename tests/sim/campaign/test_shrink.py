@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from quorker_sim.campaign.shrink import NothingToShrink, Step, describe, shrink, size_of
+from quorker_sim.campaign.shrink import NothingToShrink, ShrinkStep, describe, shrink, size_of
 from quorker_sim.cases.case import (
     Case,
     ClockKnobs,
@@ -18,10 +18,10 @@ from quorker_sim.cases.case import (
     Op,
     OpKind,
     Point,
+    RunReport,
     Trap,
 )
 from quorker_sim.cases.expansion import expand
-from quorker_sim.cases.report import Report
 from quorker_sim.disks.disk import DurableLog
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.cluster import run_case
@@ -31,12 +31,12 @@ SLOW_CLOCK = ClockKnobs(-20_000, 1_000)
 Judge = Callable[[Case], str]
 
 
-def judged(judge: Judge) -> Callable[[Case], Report]:
+def judged(judge: Judge) -> Callable[[Case], RunReport]:
     """Runs a case without simulating it: `judge` names the broken promise, or ""."""
 
-    def run(case: Case) -> Report:
+    def run(case: Case) -> RunReport:
         oracle = judge(case)
-        return Report(case, "", Violation(oracle, "as planted") if oracle else None, 100, case.chaos_ns, 0)
+        return RunReport(case, "", Violation(oracle, "as planted") if oracle else None, 100, case.chaos_ns, 0)
 
     return run
 
@@ -239,7 +239,7 @@ def test_some_runs_are_kept_for_refining() -> None:
 def test_nothing_is_tried_twice() -> None:
     tried: list[Case] = []
 
-    def run(case: Case) -> Report:
+    def run(case: Case) -> RunReport:
         tried.append(case)
         return judged(lambda case: "planted" if len(case.plan) > 3 and case.ops else "")(case)
 
@@ -255,7 +255,7 @@ def test_case_without_a_violation_is_refused() -> None:
 def test_number_of_runs_is_bounded() -> None:
     runs: list[Case] = []
 
-    def run(case: Case) -> Report:
+    def run(case: Case) -> RunReport:
         runs.append(case)
         return judged(lambda _: "always")(case)
 
@@ -263,7 +263,7 @@ def test_number_of_runs_is_bounded() -> None:
 
 
 def test_steps_describe_each_change() -> None:
-    heard: list[Step] = []
+    heard: list[ShrinkStep] = []
     found = shrink(big_case(), judged(lambda _: "always"), on_step=heard.append)
     assert list(found.steps) == heard
     sizes = [step.size for step in heard]

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
-from quorker_sim.cases.data import RAW, READABLE, Slot, from_table, slots_of, slots_of_op, to_table
+from quorker_sim.cases.data import RAW, READABLE, FieldSpec, from_table, slots_of, slots_of_op, to_table
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.replay import CASE_BYTES_MAX, PREFIX, case_of, code_hash, token_of
@@ -35,7 +35,7 @@ def ops_of(kind: OpKind) -> st.SearchStrategy[Op]:
     return st.builds(Op, at_ns=st.integers(0, 1 << 62), kind=st.just(kind), node=st.integers(0, 9), **own)
 
 
-def values_of(slot: Slot) -> st.SearchStrategy[Any]:
+def values_of(slot: FieldSpec) -> st.SearchStrategy[Any]:
     if slot.words:
         return st.sampled_from(slot.words)
     if slot.attribute == "amount":

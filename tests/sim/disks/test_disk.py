@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, Entry, HardState, SnapshotMeta
 from quorker_sim.cases.case import DiskKnobs
-from quorker_sim.disks.disk import WRITE_MAX_NS, DurableLog, LogDisk
-from quorker_sim.world.kernel import MS, SECOND, Kernel
+from quorker_sim.disks.disk import WRITE_MAX_NS, DurableLog, SimDisk
+from quorker_sim.world.kernel import MS, SECOND, SimKernel
 
 BASE = SnapshotMeta(1, 1, ConfState((1,)))
 
@@ -19,14 +19,14 @@ class Machine:
 
     knobs: DiskKnobs = field(default_factory=DiskKnobs)
     seed: int = 1
-    kernel: Kernel = field(default_factory=Kernel)
+    kernel: SimKernel = field(default_factory=SimKernel)
     safe: list[int] = field(default_factory=list[int])
     flushed: list[int] = field(default_factory=list[int])
     failed: list[int] = field(default_factory=list[int])
 
     def __post_init__(self) -> None:
         self.durable = DurableLog(HardState(1, 0, 1), BASE, 0)
-        self.disk = LogDisk(self.kernel, self.seed, 1, self.knobs, self.durable)
+        self.disk = SimDisk(self.kernel, self.seed, 1, self.knobs, self.durable)
         self.disk.on_durable = lambda record, _: self.safe.append(record.seq)
         self.disk.on_flushed = self.flushed.append
         self.disk.on_failed = lambda record: self.failed.append(record.seq)

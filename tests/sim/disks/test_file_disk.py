@@ -20,7 +20,7 @@ from quorker_sim.disks.file_disk import FileDisk
 from quorker_sim.faults.damage import make_stale, misdirect, proven, rot, spoil_snapshot
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.cluster import run_case
-from quorker_sim.world.kernel import MS, SECOND, Kernel
+from quorker_sim.world.kernel import MS, SECOND, SimKernel
 
 BASE = SnapshotMeta(1, 1, ConfState((1,)))
 
@@ -31,7 +31,7 @@ class Machine:
 
     seed: int = 1
     knobs: DiskKnobs = field(default_factory=lambda: DiskKnobs(files=True, segment_bytes=1_024))
-    kernel: Kernel = field(default_factory=Kernel)
+    kernel: SimKernel = field(default_factory=SimKernel)
     safe: list[int] = field(default_factory=list[int])
     problems: list[str] = field(default_factory=list[str])
     last: int = 1

@@ -26,7 +26,7 @@ from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import planted
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.cluster import Cluster
-from quorker_sim.stories.story import Kind
+from quorker_sim.stories.story import EventKind
 from quorker_sim.world.kernel import MS
 
 CASE = Case(
@@ -99,7 +99,9 @@ def test_same_instant_is_the_same_world() -> None:
 def test_inspecting_changes_nothing_later() -> None:
     """Each instant matches the story of the whole run."""
     r = run(CASE)
-    elected = [event for event in r.events if event.kind is Kind.ROLE and event.details["role"] == "leader"]
+    elected = [
+        event for event in r.events if event.kind is EventKind.ROLE and event.details["role"] == "leader"
+    ]
     assert len(elected) >= 2
     for event in elected:
         leader = r.at(event.at_ns).leader
@@ -183,7 +185,7 @@ def test_missing_violation_is_raised() -> None:
 @pytest.mark.slow
 def test_tables_are_plain_rows() -> None:
     r = run(CASE)
-    rows = r.table("crash", Kind.START)
+    rows = r.table("crash", EventKind.START)
     assert {row["kind"] for row in rows} == {"crash", "start"}
     assert rows[0]["at_ms"] == rows[0]["at_ns"] / 1e6
     assert len(r.table()) == len(r.events)

@@ -17,10 +17,10 @@ from quorker_sim.cases.scenario import parse
 from quorker_sim.experiments.playground import Playground
 from quorker_sim.experiments.playground.controls import SENTENCES
 from quorker_sim.experiments.playground.lessons import LESSONS
-from quorker_sim.experiments.playground.page import Page
+from quorker_sim.experiments.playground.page import PlaygroundPage
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import planted
-from quorker_sim.stories.story import Kind, line_of
+from quorker_sim.stories.story import EventKind, line_of
 
 PICTURE = ("members", "links", "messages", "jobs", "events", "now_ms")
 
@@ -42,12 +42,12 @@ def told(playground):
 def course(story, before_ms):
     """The events of a run. Those of faults name a duration, which a session does not know yet."""
     events = [each for each in story.events if each.at_ns < before_ms * 1_000_000]
-    return [line_of(each) for each in events if each.kind is not Kind.FAULT]
+    return [line_of(each) for each in events if each.kind is not EventKind.FAULT]
 
 
 def random_session(seed):
     """Presses any button, whether or not it is enabled."""
-    draw, page = Random(seed), Page()
+    draw, page = Random(seed), PlaygroundPage()
     members = (3, 5, 1)[seed % 3]
     ask(page, "start", seed, members)
     ask(page, "play", 9_000)
@@ -67,7 +67,7 @@ def test_any_session_keeps_the_guarantees_and_repeats(seed):
 
     exported = run(parse(page.export()["text"]).case).check()
     assert course(exported.story, view["now_ms"]) == course(playground.story, view["now_ms"])
-    assert picture(ask(Page(), "open_link", page.link())) == picture(view)
+    assert picture(ask(PlaygroundPage(), "open_link", page.link())) == picture(view)
 
     for job in view["jobs"]:
         causes = [
@@ -107,7 +107,7 @@ def test_lease_of_an_isolated_worker_runs_down_until_its_job_moves():
 
 
 def test_faults_last_until_they_are_healed():
-    page = Page()
+    page = PlaygroundPage()
     for request in (("kill", 1), ("freeze", 2), ("stall", 3), ("cut", 2, 3)):
         ask(page, "act", *request)
     view = ask(page, "play", 10_000)
@@ -120,7 +120,7 @@ def test_faults_last_until_they_are_healed():
 
 
 def test_rewinding_keeps_later_actions_until_the_visitor_acts():
-    page = Page()
+    page = PlaygroundPage()
     early = ask(page, "play", 6_000)
     ask(page, "play", 1_000)
     ask(page, "act", "kill", 2)
@@ -133,7 +133,7 @@ def test_rewinding_keeps_later_actions_until_the_visitor_acts():
 
 
 def test_step_stops_at_the_next_event_with_its_messages_in_flight():
-    view = ask(Page(), "step")
+    view = ask(PlaygroundPage(), "step")
     (event,) = view["events"]
     asking = next(each for each in view["members"] if each["role"] == "pre-candidate")
     assert event["text"].startswith(f"Member {asking['id']} hears no leader")
@@ -141,7 +141,7 @@ def test_step_stops_at_the_next_event_with_its_messages_in_flight():
 
 
 def test_dropped_message_never_arrives_and_the_others_do():
-    page = Page()
+    page = PlaygroundPage()
     first, second = ask(page, "step")["messages"]
     view = ask(page, "drop", first["number"])
     assert {each["to"]: each["is_lost"] for each in view["messages"]} == {
@@ -156,7 +156,7 @@ def test_dropped_message_never_arrives_and_the_others_do():
     assert replies == [second["to"]]
     assert states[first["to"]].startswith("Has not voted")
     assert not [each for each in told(page.playground) if "scenario" in each]
-    assert picture(ask(Page(), "open_link", page.link())) == picture(view)
+    assert picture(ask(PlaygroundPage(), "open_link", page.link())) == picture(view)
     exported = run(parse(page.export()["text"]).case).check()
     assert course(exported.story, view["now_ms"]) == course(page.playground.story, view["now_ms"])
 
@@ -179,7 +179,7 @@ def test_logs_are_aligned_by_index():
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["figure-8", "job-kills-its-worker", "member-replaced"])
 def test_scenario_takes_the_same_course_as_in_the_simulator(name):
-    page = Page()
+    page = PlaygroundPage()
     view = ask(page, "start_shipped", name)
     while not view["is_over"]:
         view = ask(page, "play", 5_000)
@@ -206,7 +206,7 @@ def link_of(data):
     ],
 )
 def test_bad_input_is_explained_and_keeps_the_session(request_, complaint):
-    page = Page()
+    page = PlaygroundPage()
     before = ask(page, "play", 100)
     answer = json.loads(page.answer(json.dumps(request_)))
     assert complaint in answer["error"]
@@ -254,7 +254,7 @@ def play_to_the_end(page):
 
 @pytest.mark.parametrize("name", LESSONS)
 def test_lesson_holds_with_its_safeguard(name):
-    page = Page()
+    page = PlaygroundPage()
     ask(page, "start_lesson", name)
     view = play_to_the_end(page)
     assert (view["lesson"]["outcome"], view["violation"]) == ("held", None)
@@ -266,7 +266,7 @@ def test_lesson_holds_with_its_safeguard(name):
 
 @pytest.mark.parametrize("name", LESSONS)
 def test_lesson_breaks_without_its_safeguard_also_as_a_scenario(name):
-    page = Page()
+    page = PlaygroundPage()
     view = ask(page, "start_lesson", name, False)
     assert (view["lesson"]["position"], view["violation"]) == (LESSONS[name].decisive, None)
     view = play_to_the_end(page)
@@ -279,7 +279,7 @@ def test_lesson_breaks_without_its_safeguard_also_as_a_scenario(name):
 
 
 def test_lesson_can_be_rewound_and_left():
-    page = Page()
+    page = PlaygroundPage()
     ask(page, "start_lesson", "clock")
     end = play_to_the_end(page)
     assert ask(page, "seek", 1_000)["lesson"]["position"] == 0

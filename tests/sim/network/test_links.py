@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from quorker_sim.cases.case import NetworkKnobs
 from quorker_sim.network.links import BURST_BYTES, KIND_SHIFT, Network
-from quorker_sim.world.kernel import MS, SECOND, Call, Kernel
+from quorker_sim.world.kernel import MS, SECOND, Callback, SimKernel
 from quorker_sim.world.randomness import LATENCIES, MILLION, latency_ns
 
 
@@ -17,7 +17,7 @@ class Post:
 
     knobs: NetworkKnobs
     seed: int = 1
-    kernel: Kernel = field(default_factory=Kernel)
+    kernel: SimKernel = field(default_factory=SimKernel)
     arrived: list[tuple[int, object]] = field(default_factory=list[tuple[int, object]])
     size_of: Callable[[object], int] = len
 
@@ -25,7 +25,7 @@ class Post:
         self.network = Network(self.kernel, self.seed, self.knobs, self._deliver)
         self.network.size_of = self.size_of
 
-    def _deliver(self, call: Call) -> None:
+    def _deliver(self, call: Callback) -> None:
         self.arrived.append((self.kernel.now, call.payload[2]))
 
     def items_until(self, until_ns: int) -> list[object]:

@@ -23,7 +23,7 @@ from quorker_sim.network.wire import LIMITS, Forwarded, Wire, pieces, size_of
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.cluster import Cluster, run_case
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import MS, Call, Kernel
+from quorker_sim.world.kernel import MS, Callback, SimKernel
 
 ENTRIES = tuple(Entry(3, index, b"x" * index) for index in range(7, 40))
 SAID: tuple[tuple[Any, Any], ...] = (
@@ -84,10 +84,10 @@ def test_sizes_grow_with_the_payload() -> None:
 def test_reset_tears_the_first_message_in_flight() -> None:
     heard: list[Any] = []
 
-    def deliver(call: Call) -> None:
+    def deliver(call: Callback) -> None:
         heard.append(call.payload[2])
 
-    kernel = Kernel()
+    kernel = SimKernel()
     network = Network(kernel, 1, NetworkKnobs(wire_bytes=True), deliver)
     for name, item in enumerate(SAID[:3]):
         network.send(1, 2, name, item)

@@ -7,13 +7,12 @@ from dataclasses import dataclass
 import pytest
 
 from quorker_sim.cases.case import Case, NetworkKnobs
-from quorker_sim.members.traps import Traps
-from quorker_sim.members.world import World
+from quorker_sim.members.world import SimWorld, Traps
 from quorker_sim.network.links import Network
 from quorker_sim.oracles.beliefs import Beliefs
 from quorker_sim.oracles.checks import Oracles, Violation
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import Call, Kernel
+from quorker_sim.world.kernel import Callback, SimKernel
 
 
 @dataclass
@@ -23,18 +22,18 @@ class Process:
     waking: bool = False
 
 
-def nowhere(_: Call) -> None: ...
+def nowhere(_: Callback) -> None: ...
 
 
 @pytest.fixture
-def world() -> World:
-    kernel = Kernel()
-    return World(
+def world() -> SimWorld:
+    kernel = SimKernel()
+    return SimWorld(
         Case(1), kernel, Trace(), Network(kernel, 1, NetworkKnobs(), nowhere), Oracles({}), Traps((), None)
     )
 
 
-def test_holders_one_after_the_other_are_accepted(world: World) -> None:
+def test_holders_one_after_the_other_are_accepted(world: SimWorld) -> None:
     beliefs = Beliefs(world)
     beliefs.hold("job", 1, Process(1))
     beliefs.let_go("job", 1)
@@ -42,14 +41,14 @@ def test_holders_one_after_the_other_are_accepted(world: World) -> None:
     beliefs.hold("another job", 3, Process(1))
 
 
-def test_overlap_of_holders_is_rejected(world: World) -> None:
+def test_overlap_of_holders_is_rejected(world: SimWorld) -> None:
     beliefs = Beliefs(world)
     beliefs.hold("job", 1, Process(1))
     with pytest.raises(Violation, match="no overlap"):
         beliefs.hold("job", 2, Process(2))
 
 
-def test_overlap_by_a_late_grant_is_rejected(world: World) -> None:
+def test_overlap_by_a_late_grant_is_rejected(world: SimWorld) -> None:
     beliefs = Beliefs(world)
     beliefs.hold("job", 2, Process(2))
     with pytest.raises(Violation, match="no overlap"):
@@ -57,7 +56,7 @@ def test_overlap_by_a_late_grant_is_rejected(world: World) -> None:
 
 
 @pytest.mark.parametrize("state", ["paused", "waking"])
-def test_overlap_with_a_frozen_holder_is_only_counted(world: World, state: str) -> None:
+def test_overlap_with_a_frozen_holder_is_only_counted(world: SimWorld, state: str) -> None:
     beliefs, frozen = Beliefs(world), Process(1)
     beliefs.hold("job", 1, frozen)
     setattr(frozen, state, True)
@@ -65,14 +64,14 @@ def test_overlap_with_a_frozen_holder_is_only_counted(world: World, state: str) 
     assert world.sometimes == {"overlap with a frozen holder": 1}
 
 
-def test_crashed_process_holds_nothing(world: World) -> None:
+def test_crashed_process_holds_nothing(world: SimWorld) -> None:
     beliefs, dead = Beliefs(world), Process(1)
     beliefs.hold("job", 1, dead)
     beliefs.forget(dead)
     beliefs.hold("job", 2, Process(2))
 
 
-def test_revoked_job_is_not_held(world: World) -> None:
+def test_revoked_job_is_not_held(world: SimWorld) -> None:
     beliefs = Beliefs(world)
     beliefs.hold("job", 1, Process(1))
     beliefs.revoke("job", 1)
@@ -80,7 +79,7 @@ def test_revoked_job_is_not_held(world: World) -> None:
     beliefs.hold("job", 1, Process(1))
 
 
-def test_second_start_of_one_grant_is_rejected(world: World) -> None:
+def test_second_start_of_one_grant_is_rejected(world: SimWorld) -> None:
     beliefs, holder = Beliefs(world), Process(1)
     beliefs.hold("job", 1, holder)
     beliefs.let_go("job", 1)

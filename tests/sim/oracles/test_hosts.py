@@ -20,7 +20,7 @@ from quorker_sim.oracles.checks import Oracles, Violation
 from quorker_sim.runs.cluster import Cluster, run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import MS, Kernel
+from quorker_sim.world.kernel import MS, SimKernel
 
 CASE = Case(seed=1, chaos_ns=200 * MS)
 BASE = SnapshotMeta(1, 1, ConfState((1, 2, 3)))
@@ -106,7 +106,7 @@ def test_leader_that_commits_missing_entries_is_rejected() -> None:
 @pytest.fixture
 def disk() -> Any:
     disk = FileDisk(
-        Kernel(), 1, 1, DiskKnobs(files=True, segment_bytes=1_024), DurableLog(HardState(1, 0, 1), BASE, 0)
+        SimKernel(), 1, 1, DiskKnobs(files=True, segment_bytes=1_024), DurableLog(HardState(1, 0, 1), BASE, 0)
     )
     assert disk.open()
     return disk

@@ -13,7 +13,7 @@ from quorker_core.raft.messages import Entry
 from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, JobsKnobs, RaftKnobs
 from quorker_sim.model.state import ModelSession
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.oracles.late_ends import LateEnds, Leadership, Pace, pace_of, slowest_ppm
+from quorker_sim.oracles.late_ends import LateEnds, Pace, WatchedLeader, pace_of, slowest_ppm
 from quorker_sim.world.kernel import MS
 
 PACE = Pace(slow_ppm=100_000, interval_ms=10, heartbeat_ms=20, rounds=2)
@@ -28,7 +28,7 @@ class Throne:
     def __init__(self, pace: Pace = PACE) -> None:
         self.sessions = {7: ModelSession(7, 900, 1_000), 8: ModelSession(8, 5_000, 5_100)}
         self.late = LateEnds(pace, self.sessions)
-        self.reign: Leadership = self.late.on_takeover(TERM, 100 * MS)
+        self.reign: WatchedLeader = self.late.on_takeover(TERM, 100 * MS)
         self.late.on_batch(TERM, 100, 100 * MS)
         self._index = 10
 

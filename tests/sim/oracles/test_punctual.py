@@ -9,8 +9,7 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_sim.cases.case import Case, Fault, FaultKind, Target
 from quorker_sim.cases.fault_rules import YEAR_MS, why_idle
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.oracles.punctual import LAG_MS, Punctual
-from quorker_sim.oracles.schedules import Schedules
+from quorker_sim.oracles.schedules import LAG_MS, Punctual, ScheduleChecks
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.clock import EPOCH_MS
@@ -26,7 +25,7 @@ class Watch:
 
     def __init__(self, level=NEWEST, **when):
         self.lone = LoneStore(level=level)
-        self.schedules = Schedules(lambda _: None)
+        self.schedules = ScheduleChecks(lambda _: None)
         self.punctual = Punctual(self.schedules)
         self.lone.enqueue(c.NewJob("t", **when))
         self.punctual.on_batch(self.lone.store.applied_index, PLANNED * MS)

@@ -14,7 +14,7 @@ from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind
 from quorker_sim.clients.job_requests import spread_ms
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.oracles.schedules import Schedules
+from quorker_sim.oracles.schedules import ScheduleChecks
 
 DECLARED = 50
 """The wall time of the declaration. With a period of 100 the slots are 150, 250, 350, ..."""
@@ -25,7 +25,7 @@ class Log:
 
     def __init__(self) -> None:
         self.notes: Counter[str] = Counter()
-        self.schedules = Schedules(lambda what: self.notes.update([what]))
+        self.schedules = ScheduleChecks(lambda what: self.notes.update([what]))
         self.term = 1
         self._jobs = 0
 

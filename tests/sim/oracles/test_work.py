@@ -7,8 +7,8 @@ import pytest
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.levels import NEWEST
+from quorker_sim.oracles.bounds import MeteredStore
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.oracles.work import MeteredStore
 
 
 def grant_ten_jobs(*, bounds_dispatch):

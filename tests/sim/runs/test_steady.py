@@ -9,10 +9,9 @@ import pytest
 from quorker_core.member.member import Member
 from quorker_core.raft import core, election
 from quorker_core.raft.state import RaftState
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, RaftKnobs
+from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, RaftKnobs, RunReport
 from quorker_sim.cases.expansion import PROFILES, expand
-from quorker_sim.cases.report import Report
-from quorker_sim.cases.steadiness import obstacle
+from quorker_sim.cases.limits import obstacle
 from quorker_sim.mutants.mutant import always
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS, SECOND
@@ -24,7 +23,7 @@ JOBS_CASE = replace(
 KEPT = "stable leader kept"
 
 
-def oracle_of(report: Report) -> str:
+def oracle_of(report: RunReport) -> str:
     return report.violation.oracle if report.violation is not None else ""
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.report import Report
+from quorker_sim.cases.case import RunReport
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, dump, judge, load, parse, shipped, unreached
 from quorker_sim.mutants.catalogue import MUTANTS, mutant_named
 from quorker_sim.mutants.hunt import overlooked, run_with
@@ -24,7 +24,7 @@ WITH_BUG = [path for path in FILES if "\nmutant = " in path.read_text()]
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_scenario_ends_as_it_says_and_comes_to_its_point(path: Path) -> None:
     scenario = load(path)
-    reports: list[Report] = []
+    reports: list[RunReport] = []
     for case in scenario.cases():
         reports.append(run_case(case))
         if not unreached(scenario, reports):

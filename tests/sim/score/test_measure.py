@@ -10,18 +10,18 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.score import measure as measuring
 from quorker_sim.score.measure import Baseline, measure, runs_for
 from quorker_sim.score.mutations import Mutation, Switches
-from quorker_sim.score.verdicts import Result, Share, Verdict, shares
+from quorker_sim.score.verdicts import DetectedShare, MutantVerdict, Result, shares
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 
 VERDICTS = {
-    "one vote": Verdict.FOUND,
-    "exception": Verdict.CRASHED,
-    "raises": Verdict.CRASHED,
-    "hangs": Verdict.CRASHED,
-    "changes": Verdict.SURVIVED,
-    "is harmless": Verdict.UNCHANGED,
-    "is elsewhere": Verdict.UNREACHED,
+    "one vote": MutantVerdict.FOUND,
+    "exception": MutantVerdict.CRASHED,
+    "raises": MutantVerdict.CRASHED,
+    "hangs": MutantVerdict.CRASHED,
+    "changes": MutantVerdict.SURVIVED,
+    "is harmless": MutantVerdict.UNCHANGED,
+    "is elsewhere": MutantVerdict.UNREACHED,
 }
 
 
@@ -70,6 +70,6 @@ def test_mutant_gets_only_affected_runs_within_its_budget():
 
 def test_shares_have_three_denominators():
     results = [Result(Mutation(name, "", ""), verdict) for name, verdict in VERDICTS.items()]
-    assert list(shares(results).values()) == [Share(4, 5), Share(4, 6), Share(4, 7)]
-    assert Share(90, 100).interval == pytest.approx((0.8256, 0.9448), abs=1e-4)
-    assert Share(0, 0).interval == pytest.approx((0, 1))
+    assert list(shares(results).values()) == [DetectedShare(4, 5), DetectedShare(4, 6), DetectedShare(4, 7)]
+    assert DetectedShare(90, 100).interval == pytest.approx((0.8256, 0.9448), abs=1e-4)
+    assert DetectedShare(0, 0).interval == pytest.approx((0, 1))

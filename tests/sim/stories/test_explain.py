@@ -16,20 +16,20 @@ from quorker_sim.stories.explain import (
     explain,
     violation_of,
 )
-from quorker_sim.stories.story import RUN, Kind, Story
+from quorker_sim.stories.story import RUN, EventKind, Story
 
 
 def small() -> Story:
     """n1 asks n2, which writes before it answers. n3 only sends to itself."""
     story = Story()
-    asked = story.enter("n1", Kind.OPERATION, "is asked")
-    sent = story.begin("n1", Kind.SEND, "-> n2 question", to="n2")
-    story.enter("n3", Kind.NOTE, "hums")
+    asked = story.enter("n1", EventKind.OPERATION, "is asked")
+    sent = story.begin("n1", EventKind.SEND, "-> n2 question", to="n2")
+    story.enter("n3", EventKind.NOTE, "hums")
     story.cause = sent
-    story.begin("n2", Kind.DELIVER, "<- n1 question", sent=sent)
+    story.begin("n2", EventKind.DELIVER, "<- n1 question", sent=sent)
     story.persist(2, 1, "write 1")
     story.durable(2, 1)
-    answered = story.begin("n2", Kind.SEND, "-> n1 answer", to="n1")
+    answered = story.begin("n2", EventKind.SEND, "-> n1 answer", to="n1")
     assert (asked, sent, answered) == (1, 2, 7)
     return story
 
@@ -57,43 +57,43 @@ def test_past_is_what_could_have_had_an_influence() -> None:
 
 def test_past_of_a_process_ends_at_its_start() -> None:
     story = Story()
-    story.enter("n1", Kind.NOTE, "remembers")
+    story.enter("n1", EventKind.NOTE, "remembers")
     story.cause = 0
-    story.add("n1", Kind.NOTE, "acts")
+    story.add("n1", EventKind.NOTE, "acts")
     assert causal_past(story, 2) == [1, 2]
     assert direct_past(story, 2) == [2]
     story.crashed("n1", "crashes")
     story.cause = 0
     story.started("n1", "starts")
     assert causal_past(story, 4) == [1, 2, 3, 4]  # it restarts because it crashed
-    story.enter("n1", Kind.START, "starts elsewhere")
+    story.enter("n1", EventKind.START, "starts elsewhere")
     assert causal_past(story, 5) == [5]
 
 
 def add_noise(story: Story, count: int) -> None:
     for _ in range(count):
         story.cause = 0
-        story.add("n1", Kind.SEND, "-> n2 noise", to="n2")
+        story.add("n1", EventKind.SEND, "-> n2 noise", to="n2")
     story.cause = 0
 
 
 def test_rare_events_and_causes_are_kept() -> None:
     story = Story()
-    story.enter("n1", Kind.CRASH, "crashes long ago")
+    story.enter("n1", EventKind.CRASH, "crashes long ago")
     add_noise(story, 500)
-    last = story.add("n1", Kind.VIOLATION, "breaks it", (490, 495))
+    last = story.add("n1", EventKind.VIOLATION, "breaks it", (490, 495))
     assert chosen(story, last, 10) == ([1, 490, 495, last], 502)
 
 
 def test_what_became_of_the_same_job_is_kept() -> None:
     """Later decisions about other jobs are not."""
     story = Story()
-    started = story.enter("n1", Kind.OPERATION, "starts 000000000P002 by 1048577")
-    taken = story.enter("n1", Kind.DECISION, "000000000P002 is taken from 1048577")
+    started = story.enter("n1", EventKind.OPERATION, "starts 000000000P002 by 1048577")
+    taken = story.enter("n1", EventKind.DECISION, "000000000P002 is taken from 1048577")
     for number in range(50):
-        story.enter("n1", Kind.DECISION, f"0000000{number:02}J003 is granted")
+        story.enter("n1", EventKind.DECISION, f"0000000{number:02}J003 is granted")
     add_noise(story, 50)
-    last = story.add("n1", Kind.VIOLATION, "breaks fenced [T4]", (started,))
+    last = story.add("n1", EventKind.VIOLATION, "breaks fenced [T4]", (started,))
     assert {started, taken, last} <= set(chosen(story, last, 8)[0])
 
 
@@ -162,11 +162,11 @@ def test_impossible_explanation_says_why(number: int | None, limit: int, why: st
 )
 def test_life_of_the_named_job_lock_or_command_is_shown(named: str, asked: str, other: str) -> None:
     story = Story()
-    sent = story.enter("c1", Kind.SEND, f"-> n1 {asked}")
+    sent = story.enter("c1", EventKind.SEND, f"-> n1 {asked}")
     for _ in range(100):
-        last = story.enter("c1", Kind.OPERATION, asked)
+        last = story.enter("c1", EventKind.OPERATION, asked)
     for _ in range(100):
-        story.enter("c1", Kind.OPERATION, other)
+        story.enter("c1", EventKind.OPERATION, other)
     shown, _ = chosen(story, story.violation("applied once [C2]", named, ["c1"]), 20)
     assert {sent, last} <= {*shown}
     assert len(shown) == 20

@@ -8,20 +8,19 @@ from dataclasses import replace
 import pytest
 
 from quorker_core.raft.state import RaftState
-from quorker_sim.cases.case import Case, Fault, FaultKind, Target
+from quorker_sim.cases.case import Case, Fault, FaultKind, RunReport, Target
 from quorker_sim.cases.expansion import CHURN, LONG, LONG_JOBS, SHORT, Profile, expand
-from quorker_sim.cases.report import Report
-from quorker_sim.cases.steadiness import obstacle
+from quorker_sim.cases.limits import obstacle
 from quorker_sim.network.links import Network
 from quorker_sim.runs.cluster import Cluster, run_case
-from quorker_sim.stories.story import NEMESIS, Event, Kind, Story, line_of
+from quorker_sim.stories.story import NEMESIS, EventKind, Story, StoryEvent, line_of
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import MS, Kernel
+from quorker_sim.world.kernel import MS, SimKernel
 
 RUNS = [(SHORT, 40), (SHORT, 41), (CHURN, 4), (LONG_JOBS, 3), (LONG_JOBS, 11)]
 
 
-def told(case: Case) -> tuple[Story, Report]:
+def told(case: Case) -> tuple[Story, RunReport]:
     story = Story()
     return story, run_case(case, story=story)
 
@@ -33,15 +32,15 @@ def suffering(*plan: Fault, profile: Profile = LONG_JOBS, seed: int = 0) -> Case
     return replace(case, plan=plan, traps=(), network=network, dead_in_calm=0)
 
 
-def of_kind(story: Story, kind: Kind) -> list[Event]:
+def of_kind(story: Story, kind: EventKind) -> list[StoryEvent]:
     return [event for event in story.events if event.kind is kind]
 
 
-def causes(story: Story, event: Event) -> list[Event]:
+def causes(story: Story, event: StoryEvent) -> list[StoryEvent]:
     return [story[number] for number in event.causes]
 
 
-def past(story: Story, event: Event) -> Iterator[Event]:
+def past(story: Story, event: StoryEvent) -> Iterator[StoryEvent]:
     """Everything that `event` follows from, each once."""
     seen: set[int] = set()
     open_ends = list(causes(story, event))
@@ -103,12 +102,12 @@ def test_events_are_numbered_and_follow_from_earlier_ones(stories: list[Story]) 
 
 @pytest.mark.slow
 def test_every_delivery_follows_from_its_sending(stories: list[Story]) -> None:
-    deliveries = [(story, event) for story in stories for event in of_kind(story, Kind.DELIVER)]
+    deliveries = [(story, event) for story in stories for event in of_kind(story, EventKind.DELIVER)]
     assert len(deliveries) > 1000
     for story, event in deliveries:
         sent = story[int(str(event.details["sent"]))]
         assert sent.number in event.causes
-        assert (sent.kind, sent.details["to"]) == (Kind.SEND, event.lane)
+        assert (sent.kind, sent.details["to"]) == (EventKind.SEND, event.lane)
         assert "lost" not in sent.details
         assert sent.details["message"] == event.details["message"]
 
@@ -116,37 +115,37 @@ def test_every_delivery_follows_from_its_sending(stories: list[Story]) -> None:
 def test_held_messages_follow_from_their_write(stories: list[Story]) -> None:
     """Votes and acknowledgements leave only after a durable write."""
     for story in stories:
-        for event in of_kind(story, Kind.DURABLE):
+        for event in of_kind(story, EventKind.DURABLE):
             (issued,) = causes(story, event)
             assert (issued.kind, issued.lane, issued.details["seq"]) == (
-                Kind.PERSIST,
+                EventKind.PERSIST,
                 event.lane,
                 event.details["seq"],
             )
-        votes = [event for event in of_kind(story, Kind.SEND) if event.text.endswith(": votes for you")]
+        votes = [event for event in of_kind(story, EventKind.SEND) if event.text.endswith(": votes for you")]
         assert votes or {event.lane for event in story.events} & {"n1", "n2"} == {"n1"}
         for vote in votes:
-            assert {cause.kind for cause in causes(story, vote)} == {Kind.DURABLE}
+            assert {cause.kind for cause in causes(story, vote)} == {EventKind.DURABLE}
 
 
 def test_leader_follows_from_votes(stories: list[Story]) -> None:
     for story in stories:
-        for event in of_kind(story, Kind.ROLE):
+        for event in of_kind(story, EventKind.ROLE):
             if event.details["role"] == "leader":
                 kinds = {each.kind for each in past(story, event)}
-                assert Kind.DURABLE in kinds  # of its own vote at least
-                assert Kind.TIMER in kinds or Kind.OPERATION in kinds or Kind.FAULT in kinds
+                assert EventKind.DURABLE in kinds  # of its own vote at least
+                assert EventKind.TIMER in kinds or EventKind.OPERATION in kinds or EventKind.FAULT in kinds
 
 
 def test_reply_follows_from_its_request(stories: list[Story]) -> None:
     for story in stories:
-        for event in of_kind(story, Kind.SEND):
+        for event in of_kind(story, EventKind.SEND):
             if event.details["message"] == "reply":
                 assert any(
                     (each.lane, each.kind, each.details["message"])
-                    == (event.details["to"], Kind.SEND, "request")
+                    == (event.details["to"], EventKind.SEND, "request")
                     for each in causes(story, event)
-                    if each.kind is Kind.SEND
+                    if each.kind is EventKind.SEND
                 )
 
 
@@ -154,12 +153,12 @@ def test_reply_follows_from_its_request(stories: list[Story]) -> None:
 def test_fault_causes_its_effects() -> None:
     plan = (Fault(300 * MS, FaultKind.CRASH, 40 * MS, Target.LEADER, 1),)
     story, _ = told(suffering(*plan))
-    (fault,) = of_kind(story, Kind.FAULT)
-    crash = next(event for event in of_kind(story, Kind.CRASH) if event.lane.startswith("n"))
+    (fault,) = of_kind(story, EventKind.FAULT)
+    crash = next(event for event in of_kind(story, EventKind.CRASH) if event.lane.startswith("n"))
     assert (fault.lane, crash.causes) == (NEMESIS, (fault.number,))
-    restart = next(event for event in of_kind(story, Kind.START) if event.number > crash.number)
+    restart = next(event for event in of_kind(story, EventKind.START) if event.number > crash.number)
     assert crash.number in restart.causes
-    assert {cause.kind for cause in causes(story, restart)} == {Kind.CRASH, Kind.DURABLE}
+    assert {cause.kind for cause in causes(story, restart)} == {EventKind.CRASH, EventKind.DURABLE}
     assert restart.at_ns == crash.at_ns + 40 * MS
 
 
@@ -167,11 +166,11 @@ def test_fault_causes_its_effects() -> None:
 def test_lost_message_follows_from_the_cut() -> None:
     plan = (Fault(300 * MS, FaultKind.ISOLATE, 200 * MS, Target.LEADER, 1),)
     story, _ = told(suffering(*plan))
-    (fault,) = of_kind(story, Kind.FAULT)
-    (end,) = of_kind(story, Kind.FAULT_END)
+    (fault,) = of_kind(story, EventKind.FAULT)
+    (end,) = of_kind(story, EventKind.FAULT_END)
     assert end.details["began"] == fault.number
     assert end.at_ns == fault.at_ns + 200 * MS
-    lost = [event for event in of_kind(story, Kind.SEND) if "lost" in event.details]
+    lost = [event for event in of_kind(story, EventKind.SEND) if "lost" in event.details]
     assert lost
     for event in lost:
         assert event.details["lost"] == "the link is cut"
@@ -183,8 +182,8 @@ def test_lost_message_follows_from_the_cut() -> None:
 def test_held_message_follows_from_its_release() -> None:
     plan = (Fault(300 * MS, FaultKind.CLOG, 50 * MS, Target.LEADER, 1),)
     story, _ = told(suffering(*plan))
-    (end,) = of_kind(story, Kind.FAULT_END)
-    held = [event for event in of_kind(story, Kind.DELIVER) if end.number in event.causes]
+    (end,) = of_kind(story, EventKind.FAULT_END)
+    held = [event for event in of_kind(story, EventKind.DELIVER) if end.number in event.causes]
     assert held
     for event in held:
         assert story[int(str(event.details["sent"]))].at_ns <= end.at_ns <= event.at_ns
@@ -194,14 +193,14 @@ def test_held_message_follows_from_its_release() -> None:
 def test_frozen_process_handles_its_inbox_later() -> None:
     plan = (Fault(300 * MS, FaultKind.PAUSE, 60 * MS, Target.LEADER, 1),)
     story, _ = told(suffering(*plan))
-    pause = next(event for event in of_kind(story, Kind.PAUSE) if event.lane.startswith("n"))
-    resume = next(event for event in of_kind(story, Kind.RESUME) if event.lane == pause.lane)
+    pause = next(event for event in of_kind(story, EventKind.PAUSE) if event.lane.startswith("n"))
+    resume = next(event for event in of_kind(story, EventKind.RESUME) if event.lane == pause.lane)
     acts = [
         event
         for event in story.events
         if event.lane == pause.lane and pause.at_ns < event.at_ns < resume.at_ns
     ]
-    assert {event.kind for event in acts} <= {Kind.DELIVER}
+    assert {event.kind for event in acts} <= {EventKind.DELIVER}
     assert resume.at_ns == pause.at_ns + 60 * MS
 
 
@@ -210,18 +209,18 @@ def test_slow_node_keeps_the_causes_of_its_answers() -> None:
     """It is paused and resumed without events."""
     plan = (Fault(300 * MS, FaultKind.SLOW_NODE, 300 * MS, Target.FOLLOWER, 1, amount=900),)
     story, _ = told(suffering(*plan))
-    (fault,) = of_kind(story, Kind.FAULT)
-    (end,) = of_kind(story, Kind.FAULT_END)
+    (fault,) = of_kind(story, EventKind.FAULT)
+    (end,) = of_kind(story, EventKind.FAULT_END)
     slow = f"n{fault.details['node']}"
     said = [
         event
-        for event in of_kind(story, Kind.SEND)
+        for event in of_kind(story, EventKind.SEND)
         if event.lane == slow and fault.at_ns < event.at_ns < end.at_ns and "Response" in event.text
     ]
     assert said
     for event in said:
-        assert {cause.kind for cause in causes(story, event)} <= {Kind.DELIVER, Kind.DURABLE}
-    assert len(of_kind(story, Kind.RESUME)) <= 2
+        assert {cause.kind for cause in causes(story, event)} <= {EventKind.DELIVER, EventKind.DURABLE}
+    assert len(of_kind(story, EventKind.RESUME)) <= 2
 
 
 @pytest.mark.slow
@@ -230,33 +229,33 @@ def test_holds_of_clients_begin_and_end() -> None:
     held: set[tuple[str, object, object]] = set()
     for event in story.events:
         name = (event.lane, event.details.get("what"), event.details.get("token"))
-        if event.kind is Kind.HOLD:
+        if event.kind is EventKind.HOLD:
             held.add(name)
-        elif event.kind is Kind.LET_GO:
+        elif event.kind is EventKind.LET_GO:
             held.remove(name)
-    assert of_kind(story, Kind.LET_GO)
+    assert of_kind(story, EventKind.LET_GO)
 
 
 def test_grant_follows_from_its_decision(stories: list[Story]) -> None:
     """The first member that applies an entry records its decisions for all."""
     late = 0
     for story in stories:
-        decisions = {each.text.rsplit(" as ", 1)[-1]: each for each in of_kind(story, Kind.DECISION)}
-        for event in [event for event in of_kind(story, Kind.SEND) if is_grant(event)][:40]:
+        decisions = {each.text.rsplit(" as ", 1)[-1]: each for each in of_kind(story, EventKind.DECISION)}
+        for event in [event for event in of_kind(story, EventKind.SEND) if is_grant(event)][:40]:
             decided = decisions[event.text.split()[-1]]
-            if decided.number < event.number and story[event.causes[0]].kind is Kind.APPLY:
+            if decided.number < event.number and story[event.causes[0]].kind is EventKind.APPLY:
                 assert decided in past(story, event)
                 late += story[decided.causes[0]].lane != event.lane
     assert late > 0
 
 
-def is_grant(event: Event) -> bool:
+def is_grant(event: StoryEvent) -> bool:
     return event.details["message"] == "notice" and "job " in event.text and " is yours by " in event.text
 
 
 def test_operations_have_no_cause(stories: list[Story]) -> None:
     for story in stories:
-        operations = of_kind(story, Kind.OPERATION)
+        operations = of_kind(story, EventKind.OPERATION)
         assert operations
         assert all(event.causes == () for event in operations)
 
@@ -264,16 +263,16 @@ def test_operations_have_no_cause(stories: list[Story]) -> None:
 def test_timer_without_effect_is_no_event() -> None:
     story = Story()
     story.timer("n1", "its timer goes off")
-    story.enter("n1", Kind.OPERATION, "is asked")
+    story.enter("n1", EventKind.OPERATION, "is asked")
     story.timer("n1", "its timer goes off")
-    acts = story.within(lambda: story.add("n1", Kind.NOTE, "acts"))
-    story.add("n1", Kind.NOTE, "campaigns")
+    acts = story.within(lambda: story.add("n1", EventKind.NOTE, "acts"))
+    story.add("n1", EventKind.NOTE, "campaigns")
     acts()
     assert [(event.kind, event.causes) for event in story.events] == [
-        (Kind.OPERATION, ()),
-        (Kind.TIMER, (1,)),
-        (Kind.NOTE, (2,)),
-        (Kind.NOTE, (1,)),
+        (EventKind.OPERATION, ()),
+        (EventKind.TIMER, (1,)),
+        (EventKind.NOTE, (2,)),
+        (EventKind.NOTE, (1,)),
     ]
 
 
@@ -293,7 +292,7 @@ def test_violation_ends_the_story(monkeypatch: pytest.MonkeyPatch) -> None:
     else:
         pytest.fail("a planted bug was not found")
     last = story.events[-1]
-    assert last.kind is Kind.VIOLATION
+    assert last.kind is EventKind.VIOLATION
     assert last.text == f"breaks {report.violation}"
     assert last.lane == story[last.causes[0]].lane
     assert run_case(expand(seed)).digest == report.digest
@@ -302,7 +301,7 @@ def test_violation_ends_the_story(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_run_without_a_story_uses_non_recording_parts() -> None:
     """It pays nothing for stories."""
     world = Cluster(expand(40), Trace()).world
-    assert (type(world.kernel), type(world.network)) == (Kernel, Network)
+    assert (type(world.kernel), type(world.network)) == (SimKernel, Network)
     node = Cluster(expand(40), Trace()).nodes[1]
     assert type(node.inbox) is list
 
@@ -312,7 +311,7 @@ def test_next_event_follows_from_a_finished_write() -> None:
     story.persist(1, 1, "write 1")
     story.durable(1, 1)
     story.notified_durable(1)
-    asked = story.enter("n1", Kind.OPERATION, "is asked")
-    story.add("n1", Kind.SEND, "-> n2 answer", to="n2")
-    story.add("n1", Kind.SEND, "-> n3 answer", to="n3")
+    asked = story.enter("n1", EventKind.OPERATION, "is asked")
+    story.add("n1", EventKind.SEND, "-> n2 answer", to="n2")
+    story.add("n1", EventKind.SEND, "-> n3 answer", to="n3")
     assert [event.causes for event in story.events] == [(), (1,), (), (asked, 2), (asked,)]

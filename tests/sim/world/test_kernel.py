@@ -10,8 +10,8 @@ import pytest
 import quorker_sim
 from quorker_sim.cases.expansion import expand
 from quorker_sim.runs.cluster import build, run_case
-from quorker_sim.stories.story import RUN, Kind, Story
-from quorker_sim.world.kernel import MS, Kernel
+from quorker_sim.stories.story import RUN, EventKind, Story
+from quorker_sim.world.kernel import MS, SimKernel
 
 
 class Picky(Exception):
@@ -31,7 +31,7 @@ def fail():
 
 
 def test_calls_and_processes_of_one_instant_run_in_the_order_of_scheduling():
-    kernel, seen = Kernel(), []
+    kernel, seen = SimKernel(), []
     kernel.after(5, lambda _: seen.append("first"))
     kernel.timeout(5).callbacks.append(lambda _: seen.append("second"))
     kernel.after(5, lambda _: seen.append("third"))
@@ -40,7 +40,7 @@ def test_calls_and_processes_of_one_instant_run_in_the_order_of_scheduling():
 
 
 def test_finish_stops_at_the_return_of_its_process_or_at_the_budget():
-    kernel, seen = Kernel(), []
+    kernel, seen = SimKernel(), []
     process = kernel.process(waiting(kernel, 5))
     kernel.after(5, seen.append, rank=2)
     assert not kernel.finish(process, 1)
@@ -49,7 +49,7 @@ def test_finish_stops_at_the_return_of_its_process_or_at_the_budget():
 
 
 def test_error_of_a_process_ends_the_run_before_any_other_event():
-    kernel, seen = Kernel(), []
+    kernel, seen = SimKernel(), []
     process = kernel.process(waiting(kernel, 5, fail))
     kernel.process(waiting(kernel, 5, lambda: seen.append("later")))
     with pytest.raises(Picky, match="broken"):
@@ -58,7 +58,7 @@ def test_error_of_a_process_ends_the_run_before_any_other_event():
 
 
 def test_process_can_catch_the_error_of_another():
-    kernel = Kernel()
+    kernel = SimKernel()
 
     def parent():
         with pytest.raises(ZeroDivisionError):
@@ -68,7 +68,7 @@ def test_process_can_catch_the_error_of_another():
 
 
 def test_time_stays_whole_after_a_fractional_timeout():
-    kernel = Kernel()
+    kernel = SimKernel()
     kernel.finish(kernel.process(waiting(kernel, 1.5 * MS)), 100)
     assert type(kernel.now) is int
 
@@ -80,9 +80,9 @@ def test_added_process_keeps_its_causes_and_does_not_change_the_run():
         cluster = build(case, trace)
 
         def notes():
-            story.begin(RUN, Kind.NOTE, "before")
+            story.begin(RUN, EventKind.NOTE, "before")
             yield cluster.world.kernel.timeout(100 * MS)
-            story.add(RUN, Kind.NOTE, "after")
+            story.add(RUN, EventKind.NOTE, "after")
 
         cluster.world.kernel.process(notes())
         return cluster

@@ -18,8 +18,8 @@ from quorker.cli.sim.runs import Output, writing
 from quorker.cli.values import DurationOption, option
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.fuzz import (
-    Campaign,
-    Plan,
+    FuzzCampaign,
+    FuzzPlan,
     Totals,
     load_state,
     save_state,
@@ -61,7 +61,7 @@ class FuzzOptions:
         bool, option("Fail if a function of the core never ran and is not excused.", negative="")
     ] = False
 
-    def plan(self) -> Plan:
+    def plan(self) -> FuzzPlan:
         """Return the plan of the campaign. Raises `InvalidInput`."""
         profiles = tuple(dict.fromkeys(self.profile.split(",")))
         for name in profiles:
@@ -76,7 +76,7 @@ class FuzzOptions:
         seeds = SEEDS if self.seeds is None and self.time is None else self.seeds
         jobs = self.jobs or min(JOBS_MAX, os.cpu_count() or 1)
         start = checked_seed(self.start, "--start")
-        return Plan(profiles, seeds, start, self.time, jobs, self.keep_going, self.require_functions)
+        return FuzzPlan(profiles, seeds, start, self.time, jobs, self.keep_going, self.require_functions)
 
     def begin(self) -> Totals:
         """Return the totals of earlier runs. Raises `InvalidInput` if results cannot be written."""
@@ -101,7 +101,7 @@ def fuzz(*, options: FuzzOptions = FuzzOptions(), output: Output = "table") -> i
     keeper = ResultKeeper(options, progress)
     interrupted = False
     try:
-        Campaign(plan, totals, keeper.on_chunk).run()
+        FuzzCampaign(plan, totals, keeper.on_chunk).run()
     except KeyboardInterrupt:
         interrupted = True
     progress.end()
@@ -157,7 +157,11 @@ class ProgressLine:
     line every 10 s."""
 
     def __init__(
-        self, is_terminal: bool, plan: Plan, done_before: int, write: Callable[[str], object] | None = None
+        self,
+        is_terminal: bool,
+        plan: FuzzPlan,
+        done_before: int,
+        write: Callable[[str], object] | None = None,
     ) -> None:
         self._is_terminal = is_terminal
         self._wanted = None if plan.seeds is None else plan.seeds * len(plan.profiles)
@@ -181,7 +185,7 @@ class ProgressLine:
             self._write("\r\x1b[K")
 
 
-def _document(plan: Plan, totals: Totals, missing: dict[str, str]) -> dict[str, object]:
+def _document(plan: FuzzPlan, totals: Totals, missing: dict[str, str]) -> dict[str, object]:
     return {
         "profiles": plan.profiles,
         "runs": totals.runs,

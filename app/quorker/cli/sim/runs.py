@@ -27,16 +27,15 @@ from quorker_sim.campaign.shrink import (
     RUNS_MAX,
     Interrupted,
     NothingToShrink,
+    ShrinkStep,
     Shrunk,
-    Step,
     describe,
 )
 from quorker_sim.campaign.shrink import shrink as smallest
-from quorker_sim.cases.case import Case
+from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.expansion import PROFILES, SHORT, expand
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import PREFIX, case_of, replay_line
-from quorker_sim.cases.report import Report
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, load, save
 from quorker_sim.cases.units import duration_text
 from quorker_sim.custom.simulation import simulation_at
@@ -122,7 +121,7 @@ def read_token(token: str, simulation: str) -> Case:
     return replace(case, simulation=simulation) if case.simulation else case
 
 
-def story_of(case: Case) -> tuple[Story, Report]:
+def story_of(case: Case) -> tuple[Story, RunReport]:
     story = Story()
     return story, run_case(case, story=story)
 
@@ -167,12 +166,12 @@ class Judged:
     """Pairs the report of a simulated run with its verdict. `wrong` describes the problem, and is
     "" if the run went as expected. `mutant` names the planted bug."""
 
-    report: Report
+    report: RunReport
     wrong: str
     mutant: str = ""
 
 
-def run_traced(case: Case, *, trace: bool, output: Format) -> Report:
+def run_traced(case: Case, *, trace: bool, output: Format) -> RunReport:
     """Run one case. Its events go to stderr if stdout is JSON."""
     stream = sys.stdout if output == "table" else sys.stderr
     return run_case(case, partial(print, file=stream) if trace else None)
@@ -313,7 +312,7 @@ def html(
     return EXIT_REFUSED if report.violation else EXIT_OK
 
 
-def _subtitle(report: Report, mutant: str) -> str:
+def _subtitle(report: RunReport, mutant: str) -> str:
     case = report.case
     parts = [
         f"{case.voters} members" + (f" and {case.spares} spares" if case.spares else ""),
@@ -360,7 +359,7 @@ def shrink(
     return EXIT_INTERRUPTED if is_interrupted else EXIT_REFUSED
 
 
-def _print_step(step: Step) -> None:
+def _print_step(step: ShrinkStep) -> None:
     print(f"{step.runs:5} runs: {step.what}")
 
 

@@ -15,7 +15,7 @@ from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.score import mutations
 from quorker_sim.score.lines import GOALS, measure_lines
 from quorker_sim.score.measure import RAFT_RUNS, measure
-from quorker_sim.score.verdicts import Result, Verdict, shares
+from quorker_sim.score.verdicts import MutantVerdict, Result, shares
 
 PROFILES: Final = "short,churn,damage,files,jobs,aimed,everything,features,tenants,steps,upgrades,real"
 PROFILES_OF_LINES: Final = f"product,workflows,history,{PROFILES}"
@@ -63,7 +63,7 @@ def score(
 
 def _print_summary(generated: int, results: list[Result], output: Output) -> None:
     counts = Counter(each.verdict for each in results)
-    verdicts = {each.value: counts[each] for each in Verdict}
+    verdicts = {each.value: counts[each] for each in MutantVerdict}
     if output == "table":
         print(f"\nTried {len(results):,} of {generated:,} mutants.")
         print_fields(verdicts)

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from quorker.admin.member_reports import Report
 from quorker.admin.text import duration_text
-from quorker_sim.stories.story import NEMESIS, RUN, Event, Kind, Story
+from quorker_sim.stories.story import NEMESIS, RUN, EventKind, Story, StoryEvent
 from quorker_transport.member.history import Event as MemberEvent
 
 NS: Final = 1_000_000
@@ -17,7 +17,7 @@ NS: Final = 1_000_000
 class _Entry(NamedTuple):
     at_wt: int
     lane: str
-    kind: Kind
+    kind: EventKind
     text: str
     details: Mapping[str, str | int]
 
@@ -32,10 +32,10 @@ def live_story(reports: Mapping[int, Report], now_wt: int) -> Story:
     ]
     entries += _absences(reports, now_wt)
     entries += _forgotten_leaders(reports)
-    entries.append(_Entry(now_wt, RUN, Kind.NOTE, "now", {}))  # Bars end with the last event.
+    entries.append(_Entry(now_wt, RUN, EventKind.NOTE, "now", {}))  # Bars end with the last event.
     story = Story()
     for number, each in enumerate(sorted(entries, key=lambda each: each.at_wt), start=1):
-        event = Event(number, each.at_wt * NS, each.lane, each.kind, each.text, (), dict(each.details))
+        event = StoryEvent(number, each.at_wt * NS, each.lane, each.kind, each.text, (), dict(each.details))
         story.events.append(event)
     return story
 
@@ -43,25 +43,25 @@ def live_story(reports: Mapping[int, Report], now_wt: int) -> Story:
 def _entries_of(node: int, event: MemberEvent) -> Iterator[_Entry]:
     at_wt, lane, lasted_ms = event.at_wt, f"n{node}", event.lasted_ms
 
-    def entry(kind: Kind, text: str, before_ms: int = 0, **details: str | int) -> _Entry:
+    def entry(kind: EventKind, text: str, before_ms: int = 0, **details: str | int) -> _Entry:
         return _Entry(at_wt - before_ms, lane, kind, text, details)
 
     match event.kind:
         case "start":
-            yield entry(Kind.START, "starts", term=0)
+            yield entry(EventKind.START, "starts", term=0)
         case "role":
             why = f": {event.why}" if event.why else ""
             text = f"becomes {event.text} in term {event.term}{why}"
-            yield entry(Kind.ROLE, text, role=event.text, term=event.term)
+            yield entry(EventKind.ROLE, text, role=event.text, term=event.term)
         case "pause":
-            yield entry(Kind.PAUSE, f"does not run for {duration_text(lasted_ms)}", lasted_ms)
-            yield entry(Kind.RESUME, "runs again")
+            yield entry(EventKind.PAUSE, f"does not run for {duration_text(lasted_ms)}", lasted_ms)
+            yield entry(EventKind.RESUME, "runs again")
         case "slow write":
-            yield entry(Kind.NOTE, f"needs {duration_text(lasted_ms)} for one write", slow=1)
+            yield entry(EventKind.NOTE, f"needs {duration_text(lasted_ms)} for one write", slow=1)
         case "snapshot":
-            yield entry(Kind.SNAPSHOT, f"saves the snapshot to {event.index}")
+            yield entry(EventKind.SNAPSHOT, f"saves the snapshot to {event.index}")
         case "members":
-            yield entry(Kind.CONFIG, f"has voters {event.text} since {event.index}")
+            yield entry(EventKind.CONFIG, f"has voters {event.text} since {event.index}")
         case _:
             pass
 
@@ -75,11 +75,11 @@ def _absences(reports: Mapping[int, Report], now_wt: int) -> Iterator[_Entry]:
             started = _start_after(reports.get(peer), from_wt, now_wt)
             if not started:
                 text = f"member {node} cannot reach member {peer}"
-                yield _Entry(from_wt, NEMESIS, Kind.FAULT, text, {"for_ns": (to_wt - from_wt) * NS})
+                yield _Entry(from_wt, NEMESIS, EventKind.FAULT, text, {"for_ns": (to_wt - from_wt) * NS})
             elif (peer, started) not in gone:
                 gone.add((peer, started))
                 yield _Entry(
-                    from_wt, f"n{peer}", Kind.CRASH, f"is gone: member {node} lost its connection", {}
+                    from_wt, f"n{peer}", EventKind.CRASH, f"is gone: member {node} lost its connection", {}
                 )
 
 
@@ -120,4 +120,4 @@ def _forgotten_leaders(reports: Mapping[int, Report]) -> Iterator[_Entry]:
                 known.add(leader)
                 text = f"becomes leader in term {event.term}"
                 about: dict[str, str | int] = {"role": "leader", "term": event.term}
-                yield _Entry(event.at_wt, f"n{event.node}", Kind.ROLE, text, about)
+                yield _Entry(event.at_wt, f"n{event.node}", EventKind.ROLE, text, about)

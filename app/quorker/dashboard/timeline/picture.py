@@ -13,8 +13,8 @@ from typing import Final
 from quorker.admin.text import duration_text
 from quorker.values.checks import shortened
 from quorker_sim.stories.explain import RARE, chosen
-from quorker_sim.stories.spans import Span, spans_of
-from quorker_sim.stories.story import NEMESIS, RUN, Event, Kind, Story
+from quorker_sim.stories.spans import StorySpan, spans_of
+from quorker_sim.stories.story import NEMESIS, RUN, EventKind, Story, StoryEvent
 
 CHARS_PER_PERCENT: Final = 1.6  # This many characters fit into one percent of a wide screen.
 EVENTS_SHOWN: Final = 60
@@ -25,8 +25,8 @@ ROWS_MAX: Final = 4
 ROW_HEIGHT: Final = 20
 TICKS: Final = 6
 ROLES: Final = {"leader": "leader", "follower": "follower"}
-NOTABLE: Final = RARE - {Kind.RESUME, Kind.PHASE}
-MARKED: Final = (Kind.SNAPSHOT, Kind.DISK_FAILED, Kind.NOTE)
+NOTABLE: Final = RARE - {EventKind.RESUME, EventKind.PHASE}
+MARKED: Final = (EventKind.SNAPSHOT, EventKind.DISK_FAILED, EventKind.NOTE)
 _MEMBER: Final = re.compile(r"\b([nc])(\d+)\b")
 
 
@@ -73,7 +73,7 @@ class Picture:
     from_ns: int
     to_ns: int
     lanes: Sequence[Lane]
-    events: Sequence[Event]
+    events: Sequence[StoryEvent]
     violation: float | None
     broken: str
     is_cut: bool
@@ -88,7 +88,7 @@ def picture_of(story: Story, from_ns: int, to_ns: int) -> Picture:
     """Return the picture of the events between these two times."""
     scale = _Scale(from_ns, max(to_ns, from_ns + 1))
     lanes: dict[str, Lane] = {}
-    if any(event.kind is Kind.FAULT for event in story.events):
+    if any(event.kind is EventKind.FAULT for event in story.events):
         lanes[NEMESIS] = Lane("Faults")
     for name in sorted({event.lane for event in story.events if event.lane[0] in "nc"}, key=_order):
         if found := _MEMBER.fullmatch(name):
@@ -98,9 +98,9 @@ def picture_of(story: Story, from_ns: int, to_ns: int) -> Picture:
         if span.lane in lanes and span.to_ns > from_ns and span.from_ns < to_ns and span.kind != "write":
             row = _row(span, busy.setdefault(span.lane, []))
             lanes[span.lane].bars.append(_bar(span, scale, row))
-    violation = next((event for event in reversed(story.events) if event.kind is Kind.VIOLATION), None)
+    violation = next((event for event in reversed(story.events) if event.kind is EventKind.VIOLATION), None)
     for event in story.events:
-        is_slow = event.kind is not Kind.NOTE or "slow" in event.details
+        is_slow = event.kind is not EventKind.NOTE or "slow" in event.details
         if event.kind in MARKED and is_slow and event.lane in lanes and from_ns <= event.at_ns <= to_ns:
             lanes[event.lane].marks.append(
                 (scale.position(event.at_ns), shortened(event.text, TEXT_CHARS_MAX))
@@ -109,7 +109,7 @@ def picture_of(story: Story, from_ns: int, to_ns: int) -> Picture:
         replace(lane, bars=lane.bars[-BARS_MAX:], marks=lane.marks[-BARS_MAX:]) for lane in lanes.values()
     ][:LANES_MAX]
     events = [
-        Event(
+        StoryEvent(
             each.number, each.at_ns, each.lane[:20], each.kind, shortened(each.text, TEXT_CHARS_MAX), (), {}
         )
         for each in _events(story, violation, from_ns, to_ns)
@@ -146,10 +146,10 @@ def _order(lane: str) -> tuple[bool, int, str]:
     return lane[0] == "c", int(number) if number.isdecimal() else 0, lane
 
 
-def _joined(spans: Iterable[Span]) -> list[Span]:
+def _joined(spans: Iterable[StorySpan]) -> list[StorySpan]:
     """Join the consecutive spans of a follower whose term changed."""
-    done: list[Span] = []
-    last: dict[str, Span] = {}
+    done: list[StorySpan] = []
+    last: dict[str, StorySpan] = {}
     for span in spans:
         before = last.get(span.lane)
         if span.kind == "life":
@@ -164,7 +164,7 @@ def _joined(spans: Iterable[Span]) -> list[Span]:
     return done
 
 
-def _row(span: Span, busy: list[int]) -> int:
+def _row(span: StorySpan, busy: list[int]) -> int:
     """Return the row for a span, so that bars do not overlap. A member's role has the top row."""
     is_member = span.lane != NEMESIS and span.lane[0] == "n"
     if is_member and span.kind != "hold":
@@ -179,7 +179,7 @@ def _row(span: Span, busy: list[int]) -> int:
     return first + len(busy) - 1
 
 
-def _bar(span: Span, scale: _Scale, row: int) -> Bar:
+def _bar(span: StorySpan, scale: _Scale, row: int) -> Bar:
     start, end = scale.position(span.from_ns), scale.position(span.to_ns)
     lasted = duration_text((span.to_ns - span.from_ns) // 1_000_000)
     kind = ROLES.get(span.text, "candidate") if span.kind == "life" else span.kind
@@ -191,7 +191,7 @@ def _bar(span: Span, scale: _Scale, row: int) -> Bar:
     return Bar(kind, start, max(0.15, end - start), row, text, f"{text}, {lasted}")
 
 
-def _events(story: Story, violation: Event | None, from_ns: int, to_ns: int) -> list[Event]:
+def _events(story: Story, violation: StoryEvent | None, from_ns: int, to_ns: int) -> list[StoryEvent]:
     if violation is not None:
         numbers, _ = chosen(story, violation.number, EVENTS_SHOWN)
         return [story[number] for number in numbers]

@@ -9,14 +9,14 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from quorker_sim.experiments.playground.jobs import JobRow
+from quorker_sim.experiments.playground.jobs import ShownJob
 from quorker_sim.experiments.playground.session import Playground
 from quorker_sim.experiments.views import NodeView, view_of
 from quorker_sim.members.host import leader_of
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class GuideStep:
     """Describes one step. The visitor reads `text` and presses `button`. That performs `actions`,
     each a verb with the name of a member in the cast, and lets time pass until `until` is true."""
 
@@ -38,7 +38,7 @@ class Lesson:
     title: str
     safeguard: str
     mutant: str
-    steps: tuple[Step, ...]
+    steps: tuple[GuideStep, ...]
     decisive: int
     held: str
     broken: str
@@ -124,9 +124,9 @@ class Guide:
     def member(self, name: str) -> NodeView:
         return view_of(self.playground.cluster.nodes[self.cast[name]])
 
-    def job(self) -> JobRow:
+    def job(self) -> ShownJob:
         """Return the newest job, or an empty row if there is none."""
-        return next(reversed(self.playground.narration.board.rows.values()), JobRow(""))
+        return next(reversed(self.playground.narration.board.rows.values()), ShownJob(""))
 
     def waited(self, seconds: float) -> bool:
         """Return whether so much time has passed since the last action."""

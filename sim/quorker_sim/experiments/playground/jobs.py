@@ -22,7 +22,7 @@ from quorker_sim.oracles.job_checks import Order, name_in
 
 
 @dataclass(slots=True)
-class JobRow:
+class ShownJob:
     """Holds what is known about one job. `entry` created it, and is None before its commit.
     `worker` and `token` belong to its latest start."""
 
@@ -42,17 +42,17 @@ class JobBoard:
     def __init__(self, orders: dict[bytes, Order], tell: Callable[[str, str], None]) -> None:
         self.store = JobStore()
         self.store.history.assume_empty()
-        self.rows: dict[bytes, JobRow] = {}  # by the arguments of the job
-        self.by_id: dict[str, JobRow] = {}
+        self.rows: dict[bytes, ShownJob] = {}  # by the arguments of the job
+        self.by_id: dict[str, ShownJob] = {}
         self._orders = orders
         self._tell = tell
         self._tokens: dict[int, int] = {}
         self._reports: set[tuple[str, int]] = set()
 
-    def row(self, arguments: bytes) -> JobRow:
+    def row(self, arguments: bytes) -> ShownJob:
         """Return the row of the job with these arguments, which is added if necessary."""
         rounds, letter = divmod(len(self.rows), len(ascii_uppercase))
-        return self.rows.setdefault(name_in(arguments), JobRow(f"{ascii_uppercase[letter]}{rounds or ''}"))
+        return self.rows.setdefault(name_in(arguments), ShownJob(f"{ascii_uppercase[letter]}{rounds or ''}"))
 
     def token(self, token: int) -> int:
         """Return the small number that stands for a token."""
@@ -121,12 +121,12 @@ class JobBoard:
             case _:
                 pass
 
-    def _on_lease_ended(self, row: JobRow, reason: str) -> None:
+    def _on_lease_ended(self, row: ShownJob, reason: str) -> None:
         why = "has expired" if reason == "expired" else "has ended with its session"
         row.session = 0
         self._tell(f"The lease of worker {row.worker} {why}, so job {row.name} must run again.", "warn")
 
-    def _update(self, row: JobRow) -> None:
+    def _update(self, row: ShownJob) -> None:
         job = self.store.jobs.get(row.id)
         if job is None:
             return
@@ -135,7 +135,7 @@ class JobBoard:
             row.session = 0
         row.state, row.deliveries = job.state, job.deliveries
 
-    def _tell_end(self, row: JobRow, state: str) -> None:
+    def _tell_end(self, row: ShownJob, state: str) -> None:
         if state == row.state:
             return
         if state == "Succeeded":

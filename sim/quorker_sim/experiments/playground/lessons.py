@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorker_sim.experiments.playground.guide import Guide, Lesson, Step
+from quorker_sim.experiments.playground.guide import Guide, GuideStep, Lesson
 
 SUCCEEDED: Final = "Succeeded"
 
 
-def _start(text: str) -> Step:
-    return Step(text, "Start the cluster", (), lambda now: now.is_ready)
+def _start(text: str) -> GuideStep:
+    return GuideStep(text, "Start the cluster", (), lambda now: now.is_ready)
 
 
 def _has_new_leader(now: Guide) -> bool:
@@ -33,21 +33,21 @@ ELECTION: Final = Lesson(
             "which has a random length. The member whose timer runs out first asks the others for their "
             "votes. It needs a majority: two of the three, counting itself."
         ),
-        Step(
+        GuideStep(
             "Member {leader} leads. Its heartbeats refill the timers of the others, so nobody starts another "
             "election. Now let one follower fall behind: cut off member {first}, and enqueue a job.",
             "Isolate member {first} and enqueue a job",
             ("isolate first", "enqueue leader"),
             lambda now: _has_job(now, "second"),
         ),
-        Step(
+        GuideStep(
             "Job A is committed, because a majority has it on disk. Compare the logs: member {first} lacks "
             "the entry marked A. What happens if the leader dies now?",
             "Kill member {leader}",
             ("kill leader",),
             lambda now: now.member("second").role == "pre-candidate" and now.waited(5),
         ),
-        Step(
+        GuideStep(
             "Both survivors want to lead, but neither can reach a majority. Reconnect member {first}, and let "
             "it ask first. If it won, the cluster would continue from its log, which lacks job A.",
             "Reconnect member {first} and let it ask",
@@ -73,13 +73,13 @@ PARTITION: Final = Lesson(
             "the others are dead or unreachable. This lesson shows why the two sides still never disagree "
             "about a job."
         ),
-        Step(
+        GuideStep(
             "Member {leader} leads. Cut both of its links, and give it a job before it notices.",
             "Isolate member {leader} and enqueue a job",
             ("isolate leader", "enqueue leader"),
             lambda now: now.waited(1.5),
         ),
-        Step(
+        GuideStep(
             "Member {leader} has written job A to its log, but its messages are lost. Look at the state of the "
             "job. Meanwhile, the timers of members {first} and {second} are running out, and together they "
             "are a majority.",
@@ -89,7 +89,7 @@ PARTITION: Final = Lesson(
                 _has_new_leader(now) and now.member("first").commit_index > now.member("leader").commit_index
             ),
         ),
-        Step(
+        GuideStep(
             "The majority has a new leader in a newer term. The logs now differ at the same index, but only the "
             "entries of the majority are committed. Heal the network, and watch the log of member {leader}.",
             "Heal the network",
@@ -114,28 +114,28 @@ LEASE: Final = Lesson(
             "Each member here also runs a worker. A worker does not own its job: it has a lease, which it must "
             "keep renewing. If the worker dies, the lease expires, and another worker gets the job."
         ),
-        Step(
+        GuideStep(
             "First watch a job without any fault. Its lease appears in the table of jobs. It comes with a fencing "
             "token, a number that is higher for each new lease.",
             "Enqueue a job",
             ("enqueue leader",),
             lambda now: now.job().state == SUCCEEDED,
         ),
-        Step(
+        GuideStep(
             "Worker {holder} reported its result together with token 1. That was the job's current token, so the "
             "store accepted the result. The next job will have less luck.",
             "Enqueue another job",
             ("enqueue leader",),
             lambda now: now.is_working,
         ),
-        Step(
+        GuideStep(
             "Worker {holder} runs job B with token 2. Freeze its process, as a long garbage collection or a "
             "suspended virtual machine would. Then nobody renews the lease, and you can watch it run down.",
             "Freeze member {holder}",
             ("freeze holder",),
             lambda now: now.job().deliveries == 2 and now.is_working,
         ),
-        Step(
+        GuideStep(
             "The lease has expired, and another worker runs job B with token 3. But worker {holder} is not dead, "
             "and still believes that the job is its own. When it continues, it will report its result.",
             "Let member {holder} continue",
@@ -160,14 +160,14 @@ CLOCK: Final = Lesson(
             "A lease ends after some seconds, so somebody has to measure time. But the time of day can jump, for "
             "example when NTP corrects it. This lesson moves the clock of the member that measures the leases."
         ),
-        Step(
+        GuideStep(
             "Member {leader} leads, and writes a time into every log entry. Leases expire by that time. Enqueue "
             "a job, so that there is a lease to watch.",
             "Enqueue a job",
             ("enqueue leader",),
             lambda now: now.is_working,
         ),
-        Step(
+        GuideStep(
             "Worker {holder} runs job A. Its lease lasts 12 seconds, and the job needs only 5. Now set the "
             "leader's clock ahead by an hour. By that clock, the lease expired long ago.",
             "Set the clock of member {leader} ahead",
@@ -193,21 +193,21 @@ POWER_CUT: Final = Lesson(
             "Three copies of a job protect it if one machine fails. They do not help if all three are only in "
             "memory, and the whole rack loses power."
         ),
-        Step(
+        GuideStep(
             "Enqueue a job. Each member writes the entry, waits for fsync, and only then confirms it. The job is "
             "acknowledged when a majority has confirmed it.",
             "Enqueue a job",
             ("enqueue leader",),
             lambda now: now.job().entry,
         ),
-        Step(
+        GuideStep(
             "Job A was acknowledged a moment ago, so your application relies on it. This is the worst time for a "
             "power cut.",
             "Cut the power",
             ("power-cut",),
             lambda now: now.waited(1),
         ),
-        Step(
+        GuideStep(
             "All members are down, and their memory is gone. The logs now show what is on the disks. Can you "
             "find the entry marked A?",
             "Restore the power",

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.experiments.playground.controls import SENTENCES
-from quorker_sim.experiments.playground.session import Action
+from quorker_sim.experiments.playground.session import VisitorAction
 
 BYTES_MAX: Final = 1 << 20
 
@@ -24,17 +24,17 @@ class Setup(NamedTuple):
     scenario: str = ""
 
 
-def encode_link(setup: Setup, actions: list[Action], now_ms: int) -> str:
+def encode_link(setup: Setup, actions: list[VisitorAction], now_ms: int) -> str:
     text = json.dumps([setup, actions, now_ms], separators=(",", ":"))
     return base64.urlsafe_b64encode(zlib.compress(text.encode(), 9)).decode().rstrip("=")
 
 
-def decode_link(code: str) -> tuple[Setup, list[Action], int]:
+def decode_link(code: str) -> tuple[Setup, list[VisitorAction], int]:
     """Return the setup, the actions and the time of a shared session. Raises `InvalidInput`."""
     try:
         text = zlib.decompressobj().decompress(base64.urlsafe_b64decode(f"{code}=="), BYTES_MAX)
         fields, rows, now_ms = json.loads(text)
-        setup, actions = Setup(*fields), [Action(*row) for row in rows]
+        setup, actions = Setup(*fields), [VisitorAction(*row) for row in rows]
         if [*map(type, (*setup, now_ms))] == [int, int, str, str, int] and all(map(_is_valid, actions)):
             return setup, sorted(actions, key=lambda action: action.at_ms), now_ms
     except (ValueError, TypeError, RecursionError, zlib.error):
@@ -42,5 +42,5 @@ def decode_link(code: str) -> tuple[Setup, list[Action], int]:
     raise InvalidInput("This link is damaged. Check that it was copied completely.")
 
 
-def _is_valid(action: Action) -> bool:
+def _is_valid(action: VisitorAction) -> bool:
     return [*map(type, action)] == [int, str, int, int] and action.verb in SENTENCES

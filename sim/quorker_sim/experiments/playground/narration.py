@@ -11,7 +11,7 @@ from quorker_sim.experiments.playground.jobs import JobBoard
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.runs.phases import Phases
-from quorker_sim.stories.story import Event, Kind, Story
+from quorker_sim.stories.story import EventKind, Story, StoryEvent
 from quorker_sim.world.kernel import MS
 
 ROLES: Final = {
@@ -46,7 +46,7 @@ class Narration:
 
     def __init__(self, cluster: Phases[Any], story: Story, own_instants: list[int]) -> None:
         self.sentences: list[Sentence] = []
-        self.in_flight: dict[int, Event] = {}  # messages between members, by their event number
+        self.in_flight: dict[int, StoryEvent] = {}  # messages between members, by their event number
         self.board = JobBoard(cluster.jobs.orders if isinstance(cluster, JobsCluster) else {}, self.tell)
         self.has_jobs = isinstance(cluster, JobsCluster)
         self._cluster = cluster
@@ -72,9 +72,9 @@ class Narration:
             self.board.follow(committed)
         events, self._events = self._story.events[self._events :], len(self._story.events)
         for event in events:
-            if event.kind is Kind.CRASH:
+            if event.kind is EventKind.CRASH:
                 self._roles.pop(event.lane, None)
-            if event.kind in (Kind.SEND, Kind.DELIVER):
+            if event.kind in (EventKind.SEND, EventKind.DELIVER):
                 self._follow_message(event)
             elif event.at_ns and event.at_ns not in self._own_instants:
                 self._follow_event(event)
@@ -90,8 +90,8 @@ class Narration:
         self.tell(f"The check “{violation.oracle}” reports: {violation.detail}")
         self.tell(f"This guarantee is broken: “{promise[0].upper()}{promise[1:]}.”", "bad")
 
-    def _follow_message(self, event: Event) -> None:
-        if event.kind is Kind.DELIVER:
+    def _follow_message(self, event: StoryEvent) -> None:
+        if event.kind is EventKind.DELIVER:
             self._deliveries += self.in_flight.pop(int(str(event.details["sent"])), None) is not None
         elif event.lane[0] == "n" == str(event.details["to"])[0]:
             self.in_flight[event.number] = event
@@ -99,30 +99,30 @@ class Narration:
             if answer in VOTES:
                 self.tell(VOTES[answer].format(event.lane[1:], str(event.details["to"])[1:]))
 
-    def _follow_event(self, event: Event) -> None:
+    def _follow_event(self, event: StoryEvent) -> None:
         number = event.lane[1:]
         who = f"Member {number}" if event.lane[0] == "n" else f"Worker {number}"
         match event.kind:
-            case Kind.ROLE:
+            case EventKind.ROLE:
                 self._on_role(event)
-            case Kind.FAULT:
+            case EventKind.FAULT:
                 self.tell(f"The scenario begins {_fault_words(event)}.", "action")
-            case Kind.FAULT_END:
+            case EventKind.FAULT_END:
                 self.tell(f"The scenario ends {_fault_words(self._story[event.causes[-1]])}.", "action")
-            case Kind.CRASH:
+            case EventKind.CRASH:
                 self.tell(f"{who} crashes.", "warn")
-            case Kind.START:
+            case EventKind.START:
                 self.tell(f"{who} starts again.")
-            case Kind.HOLD:
+            case EventKind.HOLD:
                 self._started_ns[str(event.details["token"])] = event.at_ns
-            case Kind.LET_GO:
+            case EventKind.LET_GO:
                 self._on_let_go(event)
-            case Kind.NOTE if event.text.startswith("loses its session"):
+            case EventKind.NOTE if event.text.startswith("loses its session"):
                 self.tell(f"{who} learns that its session has ended, and opens a new one.")
             case _:
                 pass
 
-    def _on_let_go(self, event: Event) -> None:
+    def _on_let_go(self, event: StoryEvent) -> None:
         """Tell if a worker stops a job early. That is known only if all jobs take equally long."""
         knobs, row = self._cluster.case.jobs, self.board.by_id.get(str(event.details["what"]))
         worked_ns = event.at_ns - self._started_ns.pop(str(event.details["token"]), 0)
@@ -130,7 +130,7 @@ class Narration:
         if is_early and row is not None and not self._story.is_down(event.lane):
             self.tell(f"Worker {event.lane[1:]} stops job {row.name}, because its lease may be over.", "warn")
 
-    def _on_role(self, event: Event) -> None:
+    def _on_role(self, event: StoryEvent) -> None:
         role, term, number = str(event.details["role"]), event.details["term"], event.lane[1:]
         before, self._roles[event.lane] = self._roles.get(event.lane), role
         if before == "leader" != role:
@@ -140,6 +140,6 @@ class Narration:
             self.tell(text.format(number, term), tone)
 
 
-def _fault_words(fault: Event) -> str:
+def _fault_words(fault: StoryEvent) -> str:
     node = fault.details.get("node")
     return f"the fault “{fault.details['fault']}”" + (f" on member {node}" if node else "")

@@ -11,13 +11,13 @@ from quorker_sim.cases.scenario import find as find_scenario
 from quorker_sim.experiments.playground.guide import Guide
 from quorker_sim.experiments.playground.lessons import LESSONS
 from quorker_sim.experiments.playground.links import Setup, decode_link, encode_link
-from quorker_sim.experiments.playground.session import Action, Playground
+from quorker_sim.experiments.playground.session import Playground, VisitorAction
 
 REAL_ELECTION_MS: Final = 3_000
 """At normal speed, the election timeout of any case takes this long on the screen."""
 
 
-class Page:
+class PlaygroundPage:
     """Holds the session of one visitor. `guide` is the current lesson, which `is_guided` until the
     visitor acts without it."""
 
@@ -67,7 +67,7 @@ class Page:
         self._begin(setup, actions)
         self.playground.seek(max(0, now_ms))
 
-    def _begin(self, setup: Setup, actions: list[Action]) -> None:
+    def _begin(self, setup: Setup, actions: list[VisitorAction]) -> None:
         scenario = parse(setup.scenario, name="Your scenario") if setup.scenario else None
         case = scenario.case if scenario else None
         playground = Playground(setup.seed, setup.members, case=case, mutant=setup.mutant, actions=actions)

@@ -11,14 +11,14 @@ from typing import Any, Final, TypeAlias
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.raft.messages import NORMAL, Entry
 from quorker_sim.experiments.playground.controls import SENTENCES
-from quorker_sim.experiments.playground.jobs import JobRow, commands_in
+from quorker_sim.experiments.playground.jobs import ShownJob, commands_in
 from quorker_sim.experiments.playground.narration import Narration
 from quorker_sim.experiments.views import DOWN, NodeView, view_of
 from quorker_sim.members.host import MemberHost, leader_of
 from quorker_sim.members.replica_node import ReplicaNode
 from quorker_sim.oracles.checks import has_quorum
 from quorker_sim.runs.phases import Phases
-from quorker_sim.stories.story import Event
+from quorker_sim.stories.story import StoryEvent
 from quorker_sim.stories.words import shortened
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.kernel import MS
@@ -153,12 +153,12 @@ def _contents(entry: Entry, narration: Narration) -> tuple[str, str]:
     return "", f"has the commands {names}" if names else "has a command"
 
 
-def ends_of(message: Event) -> tuple[int, int]:
+def ends_of(message: StoryEvent) -> tuple[int, int]:
     """Return the members that send and receive a message."""
     return int(message.lane[1:]), int(str(message.details["to"])[1:])
 
 
-def _message(event: Event, now_ns: int, latency_ns: int) -> Data:
+def _message(event: StoryEvent, now_ns: int, latency_ns: int) -> Data:
     """Describe a message in flight. A slow message waits just before its goal."""
     sender, receiver = ends_of(event)
     return {
@@ -173,7 +173,7 @@ def _message(event: Event, now_ns: int, latency_ns: int) -> Data:
     }
 
 
-def _job(row: JobRow, cluster: Phases[Any], narration: Narration, views: list[NodeView]) -> Data:
+def _job(row: ShownJob, cluster: Phases[Any], narration: Narration, views: list[NodeView]) -> Data:
     """Describe a job. It is lost if the newest leader lacks the entry that created it."""
     leader: ReplicaNode | None = leader_of(cluster.nodes)
     store = narration.board.store

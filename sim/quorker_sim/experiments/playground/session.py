@@ -58,7 +58,7 @@ def slow_cluster(seed: int, members: int) -> Case:
     )
 
 
-class Action(NamedTuple):
+class VisitorAction(NamedTuple):
     """Describes what the visitor did at one time. `SENTENCES` lists the verbs."""
 
     at_ms: int
@@ -81,7 +81,7 @@ class Playground:
         *,
         case: Case | None = None,
         mutant: str = "",
-        actions: Iterable[Action] = (),
+        actions: Iterable[VisitorAction] = (),
     ) -> None:
         self.case = case or slow_cluster(seed, members)
         check_case(self.case, "playground")
@@ -159,7 +159,7 @@ class Playground:
     def act(self, verb: str, member: int = 0, peer: int = 0) -> None:
         """Perform an action now, if it is possible. It replaces the actions that were rewound."""
         if self.can(verb, member, peer):
-            self.actions[self._performed :] = [Action(self.now_ms, verb, member, peer)]
+            self.actions[self._performed :] = [VisitorAction(self.now_ms, verb, member, peer)]
             with self._running():
                 self._perform_due()
 
@@ -173,7 +173,7 @@ class Playground:
         the link cut around that instant. Other messages of that instant on the link are lost too.
         """
         sent = self.narration.in_flight[number]
-        drop = Action(max(0, sent.at_ns // MS - 1), "drop", *ends_of(sent))
+        drop = VisitorAction(max(0, sent.at_ns // MS - 1), "drop", *ends_of(sent))
         now_ms = self.now_ms
         self.actions = sorted([*self.actions[: self._performed], drop], key=lambda action: action.at_ms)
         self._start()

@@ -3,10 +3,9 @@
 They need no reference model. `checks.GeneralChecks` applies a committed log to a store, which may
 be a restored backup, and runs all of them:
 
-* `reloaded`: a store that is loaded from a snapshot continues exactly as the running one.
-* `on_disk`: moving finished jobs to the history changes no answer.
+* `copies`: a store that is loaded from a snapshot continues exactly as the running one, moving
+  finished jobs to the history changes no answer, and a store without jobs holds nothing.
 * `calls`: every acknowledged call is accounted for, and ordered calls keep their order.
 * `starts`: jobs start within their limits, rates and turns, and no slot idles.
 * `steps`: step records stay, waits end when they should, and signals are received once.
-* `drained`: a store whose jobs have all gone holds nothing.
 """

@@ -8,9 +8,7 @@ from typing import Final
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.store import JobStore
 from quorker_sim.oracles.general.calls import Calls
-from quorker_sim.oracles.general.drained import check_drains
-from quorker_sim.oracles.general.on_disk import OnDisk
-from quorker_sim.oracles.general.reloaded import Reloaded
+from quorker_sim.oracles.general.copies import OnDisk, Reloaded, check_drains
 from quorker_sim.oracles.general.starts import Starts
 from quorker_sim.oracles.general.steps import StepRecords
 from quorker_sim.world.kernel import ignore

@@ -1,7 +1,8 @@
 """Checks the step records, signals and waits of durable jobs, as the log shows them.
 
-A `Ledger` for each job collects what the log has acknowledged. After each entry it is compared with
-what the public queries say about the job. `real/application/workflows.py` checks what bodies see.
+A `JobLedger` for each job collects what the log has acknowledged. After each entry it is compared
+with what the public queries say about the job. `real/application/workflows.py` checks what bodies
+see.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ _FINISHED: Final = ("Succeeded", "Failed", "Deleted")
 
 
 @dataclass(slots=True)
-class Ledger:
+class JobLedger:
     """Holds what is known about one job. A signal is a pair of its name and its value."""
 
     job_id: str
@@ -67,7 +68,7 @@ class StepRecords:
         self._foreign = foreign
         self._note = note
         self._first_token = store.first_future_token
-        self._ledgers: dict[str, Ledger] = {}
+        self._ledgers: dict[str, JobLedger] = {}
         self._named: list[str] = []  # by the commands of this entry
         self._orphans: dict[str, list[str]] = {}  # the children of deleted jobs, until they are checked
         self._tokens, self._level = {*store.leases}, store.level  # before this entry
@@ -77,7 +78,7 @@ class StepRecords:
         for command, value in accepted:
             self._on_accepted(command, value)
         for job_id in (*outcome.evicted, *(record.job_id for record in outcome.records)):
-            self._ledgers[job_id] = Ledger(job_id, is_complete=False)
+            self._ledgers[job_id] = JobLedger(job_id, is_complete=False)
         changed = [job_id for job_id, row in self.store.steps.items() if row is not self._ledger(job_id).seen]
         for job_id in dict.fromkeys([*self._named, *outcome.finished, *changed]):
             self._check(self._ledger(job_id))
@@ -88,9 +89,9 @@ class StepRecords:
                 self._check_version(notice.payload, self.store.sessions[notice.session].versions)
         self._tokens, self._level = {*self.store.leases}, self.store.level
 
-    def _ledger(self, job_id: str) -> Ledger:
+    def _ledger(self, job_id: str) -> JobLedger:
         if job_id not in self._ledgers:
-            self._ledgers[job_id] = Ledger(job_id, number_of(job_id) >= self._first_token)
+            self._ledgers[job_id] = JobLedger(job_id, number_of(job_id) >= self._first_token)
         return self._ledgers[job_id]
 
     # ------------------------------------------------------------------ what the log acknowledges
@@ -135,7 +136,7 @@ class StepRecords:
 
     # ------------------------------------------------------------------ what the store says
 
-    def _check(self, ledger: Ledger) -> None:
+    def _check(self, ledger: JobLedger) -> None:
         job, ledger.seen = self.store.jobs.get(ledger.job_id), self.store.steps.get(ledger.job_id)
         if job is not None and ledger.is_complete and job.id not in self._foreign:
             if ledger.seen or ledger.records or ledger.sent:
@@ -149,10 +150,10 @@ class StepRecords:
             ledger.state = job.state
         ledger.restarts, ledger.ended_by = [], ""
 
-    def _query(self, name: str, ledger: Ledger) -> Any:
+    def _query(self, name: str, ledger: JobLedger) -> Any:
         return self.store.query(name, {"job_id": ledger.job_id})
 
-    def _check_records(self, ledger: Ledger) -> None:
+    def _check_records(self, ledger: JobLedger) -> None:
         before = ledger.records
         records = (StepRecord(*row) for row in self._query("job_steps", ledger)["rows"])
         ledger.records = {record.place: record for record in records}
@@ -166,7 +167,7 @@ class StepRecords:
             if record != before.get(place):
                 self._on_changed(ledger, before.get(place), record)
 
-    def _on_restarted(self, ledger: Ledger, before: dict[str, StepRecord]) -> dict[str, StepRecord]:
+    def _on_restarted(self, ledger: JobLedger, before: dict[str, StepRecord]) -> dict[str, StepRecord]:
         """Check what an operator's requeue has dropped, and return the records that must stay."""
         (command, *others), ledger.was_restarted = ledger.restarts, True
         is_certain = not others and ledger.job_id not in self.store.outcome.finished
@@ -194,7 +195,7 @@ class StepRecords:
         ledger.is_out_of_order |= bool(returned and others)
         return kept
 
-    def _on_changed(self, ledger: Ledger, old: StepRecord | None, new: StepRecord) -> None:
+    def _on_changed(self, ledger: JobLedger, old: StepRecord | None, new: StepRecord) -> None:
         if old is not None:
             ledger.require(old.state not in _DECIDED, RECORDED, f"changes {old} to {new}")
             is_same_wait = old.state == new.state == "waiting"
@@ -209,7 +210,7 @@ class StepRecords:
         if new.kind in ("job", "all", "cancel") and new.state in _DECIDED:
             self._check_awaited(ledger, new, (old or new).jobs)
 
-    def _check_ready(self, ledger: Ledger, record: StepRecord) -> None:
+    def _check_ready(self, ledger: JobLedger, record: StepRecord) -> None:
         """Check that a wait for any of several things names one that has happened."""
         at: int = _codec.unpackb(record.value)
         name = (*record.jobs, *record.signals)[at]
@@ -219,7 +220,7 @@ class StepRecords:
             is_ready = any(each == name for each, _ in ledger.sent)
         ledger.require(is_ready, WOKEN, f"is told at {record.place} that {name} is ready")
 
-    def _check_awaited(self, ledger: Ledger, record: StepRecord, job_ids: tuple[str, ...]) -> None:
+    def _check_awaited(self, ledger: JobLedger, record: StepRecord, job_ids: tuple[str, ...]) -> None:
         """Check that a wait for jobs has ended with them, and tells how they ended."""
         if record.state == "timed_out" or ledger.was_restarted or any(map(self._was_moved, job_ids)):
             return
@@ -235,7 +236,7 @@ class StepRecords:
                 is_true, WOKEN, f"is told at {record.place} that {job_ids[0]} is {told!r}, not {states[0]}"
             )
 
-    def _check_signals(self, ledger: Ledger) -> None:
+    def _check_signals(self, ledger: JobLedger) -> None:
         unread = [(row["name"], row["value"]) for row in self._query("job_signals", ledger)["rows"]]
         for name in sorted({name for name, _ in (*ledger.sent, *ledger.received, *unread)}):
             sent, taken, left = (
@@ -247,7 +248,7 @@ class StepRecords:
                 is_in_order = sorted(sent) == sorted(taken + left)
             ledger.require(is_in_order, RECEIVED, f"was sent {sent}, has received {taken}, and lists {left}")
 
-    def _check_state(self, ledger: Ledger, job: Job) -> None:
+    def _check_state(self, ledger: JobLedger, job: Job) -> None:
         if job.is_parked:
             ledger.require(not job.token, WOKEN, "holds a lease while it waits")
             names = {signal[0] for signal in ledger.sent if signal not in ledger.received}
@@ -267,7 +268,7 @@ class StepRecords:
         if job.state == "Failed" != ledger.state and ledger.records and not ledger.restarts:
             ledger.require(ledger.ended_by == "closed", UNDONE, "fails without a run for its undos")
 
-    def _note_orphans(self, ledger: Ledger, job: Job) -> None:
+    def _note_orphans(self, ledger: JobLedger, job: Job) -> None:
         """Note the children that must end because an operator has deleted their parent."""
         if job.state != "Deleted" or ledger.restarts:
             self._orphans.pop(job.id, None)

@@ -32,7 +32,7 @@ OPENING: Final = SessionState.OPENING
 
 
 @dataclass(slots=True)
-class Request:
+class OpenRequest:
     """Describes a command without an outcome. `sent_ms` has the time of each copy, and `copies`
     counts those that were not refused."""
 
@@ -47,7 +47,7 @@ class WatchedSession(ClientSession):
 
     def __init__(self, config: SessionConfig, nonce: int, now_ms: int) -> None:
         super().__init__(config, nonce, now_ms)
-        self._requests: dict[int, Request] = {}
+        self._requests: dict[int, OpenRequest] = {}
         self._due: set[int] = set()  # requests that must be sent
         self._openings_ms: list[int] = []
         self._must_open = self._is_ticking = False
@@ -75,7 +75,7 @@ class WatchedSession(ClientSession):
         elif self._is_ticking and (not self._needs_renewal or self._awaits(KeepAlive.OP)):
             raise self._broken("renews its session without need")
         seq = super().submit(command, now_ms, deadline_ms, resolved)
-        self._requests[seq] = Request(command.OP, deadline_ms)
+        self._requests[seq] = OpenRequest(command.OP, deadline_ms)
         self._due.add(seq)
         return seq
 
@@ -221,7 +221,7 @@ class WatchedSession(ClientSession):
         """Return whether a command waits that no pause for new jobs holds back."""
         return any(self.now_ms >= self._pause_ends_ms or self._is_urgent(seq) for seq in self._requests)
 
-    def _check_timer(self, oldest: Request | None) -> None:
+    def _check_timer(self, oldest: OpenRequest | None) -> None:
         """Check that the driver is asked to come back in time."""
         latest = max(self.now_ms, self._pause_ends_ms) + self.config.retransmit_ms
         if oldest is not None:

@@ -18,8 +18,8 @@ from quorker.admin.search_language import search_of
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, QUARANTINED, SUCCEEDED
 from quorker_sim.cases.case import QUEUES
 from quorker_sim.real.application import audit
+from quorker_sim.real.application.audit import check_calendar
 from quorker_sim.real.application.bodies import APPROVAL, SIGNALS
-from quorker_sim.real.application.calendars import check_calendar
 from quorker_sim.real.application.calls import (
     DURABLE_TASKS,
     KEYS,
@@ -27,15 +27,15 @@ from quorker_sim.real.application.calls import (
     PLAIN_TASKS,
     SHARED,
     TAGS,
-    Call,
+    TaskCall,
     timing_of,
 )  # fmt: skip
 from quorker_sim.real.application.connections import recall_slowly
 from quorker_sim.real.application.ledger import UNLIMITED_BYTES
 from quorker_sim.real.application.program import Program, Work
 from quorker_sim.real.application.storage_api import use_storage_api
-from quorker_sim.real.application.timeline import ENDED, HEADER, KEPT, Timeline, require
-from quorker_sim.real.application.workflows import Signal
+from quorker_sim.real.application.timeline import ENDED, HEADER, KEPT, JobTimeline, require
+from quorker_sim.real.application.workflows import SentSignal
 from quorker_sim.world.randomness import Stream
 
 ACTOR: Final = "simulation"
@@ -58,7 +58,9 @@ class Actions:
         self._intents = program.ledger.intents
         self._name, self._draw, self._calls = name, draw, 0
 
-    def _call(self, tasks: Sequence[str] = PLAIN_TASKS, without: Collection[str] = (), **given: Any) -> Call:
+    def _call(
+        self, tasks: Sequence[str] = PLAIN_TASKS, without: Collection[str] = (), **given: Any
+    ) -> TaskCall:
         self._calls += 1
         name, task = f"{self._name}-{self._calls}", self._draw.choice(tasks)
         if self._ledger.level < 6:  # Lower levels keep their known faults with these options.
@@ -69,12 +71,12 @@ class Actions:
             task = "workflow" if task in DURABLE_TASKS else task
         return self._ledger.features.call(name, task, without, **given)
 
-    def _follower(self, on: str, tasks: Sequence[str]) -> Call:
+    def _follower(self, on: str, tasks: Sequence[str]) -> TaskCall:
         """Return a call that gets its parent and its `on` from a chain or a batch."""
         call = self._call(tasks, (*SHARED, "delay", "at", "enqueue_timeout"))
         return replace(call, options={**call.options, "on": on})
 
-    async def _enqueue(self, *calls: Call) -> Sequence[JobHandle[Any]]:
+    async def _enqueue(self, *calls: TaskCall) -> Sequence[JobHandle[Any]]:
         async def send() -> list[JobHandle[Any]]:
             if len(calls) == 1:
                 return [await self._program.task_for(calls[0]).aenqueue(*calls[0].arguments)]
@@ -100,7 +102,7 @@ class Actions:
 
     async def probe(self) -> None:
         """Enqueue a simple job, which any healthy cluster accepts."""
-        await self._enqueue(Call(self._name, "plain"))
+        await self._enqueue(TaskCall(self._name, "plain"))
 
     async def burst(self) -> None:
         """Enqueue so many short jobs that workers prefetch. Long jobs among them may fill all
@@ -181,11 +183,11 @@ class Actions:
         if key:
             await job.asignal(name, value, unique=key)
         if is_stored and era == self._ledger.era and job.id in self._program.timeline.workflows:
-            signal = Signal(name, value, asked, self._program.timeline.index)
+            signal = SentSignal(name, value, asked, self._program.timeline.index)
             self._program.record(lambda timeline: timeline.workflows[job.id].on_signalled(signal))
 
     async def _cancel(self, job: JobHandle[Any]) -> None:
-        def on_cancelled(timeline: Timeline) -> None:
+        def on_cancelled(timeline: JobTimeline) -> None:
             if job.id in timeline.workflows and job.id not in timeline.revived:
                 timeline.workflows[job.id].on_cancelled(timeline.jobs[job.id].state)
 
@@ -237,7 +239,7 @@ class Actions:
                 await trio.sleep(0.1)
                 await _ignoring_errors(partial(self._change, self._app.job(job_id), "requeue"))
                 await _ignoring_errors(
-                    partial(self._enqueue, *(Call(f"{self._name}-{at}", "plain") for at in range(8)))
+                    partial(self._enqueue, *(TaskCall(f"{self._name}-{at}", "plain") for at in range(8)))
                 )
 
     async def _change(self, job: JobHandle[Any], verb: str) -> None:

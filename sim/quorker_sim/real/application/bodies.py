@@ -30,8 +30,8 @@ from quorker import (
     current_job,
 )  # fmt: skip
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, PROCESSING
-from quorker_sim.real.application.attempts import Attempt, Planned, attempt_of
-from quorker_sim.real.application.calls import SHARED, Call, Parcel, parcel_of
+from quorker_sim.real.application.calls import SHARED, Parcel, TaskCall, parcel_of
+from quorker_sim.real.application.program import Attempt, Planned, attempt_of
 from quorker_sim.real.application.timeline import ENDED, require
 from quorker_sim.real.application.workflows import (
     CANCELLED,
@@ -40,7 +40,7 @@ from quorker_sim.real.application.workflows import (
     STEP_FAILED,
     TIMED_OUT,
     WOKEN,
-    Moment,
+    LogMoment,
 )
 from quorker_sim.real.deployment import RESTART_SECONDS
 from quorker_sim.world.randomness import Stream
@@ -165,7 +165,7 @@ async def workflow(name: str, key: str, parcel: Parcel, restarts: int = 0) -> Pa
         seconds = attempt.began_seconds
         attempt.follow(lambda flow: flow.on_run(restarts, seconds))
         is_short = restarts > 0 or "/" in name
-        outcomes = await Body(attempt, restarts).branch(
+        outcomes = await DrawnBody(attempt, restarts).branch(
             str(restarts), _SIMPLE if is_short else _AT_TOP, 3 if is_short else 7
         )
         if current_job.attempt <= attempt.call.failures:
@@ -175,7 +175,7 @@ async def workflow(name: str, key: str, parcel: Parcel, restarts: int = 0) -> Pa
         return result
 
 
-class Body:
+class DrawnBody:
     """Runs the lines of a body. Each kind of line is a method, which gets a path and draws."""
 
     def __init__(self, attempt: Attempt, restarts: int) -> None:
@@ -186,8 +186,8 @@ class Body:
     def _draws(self, path: str) -> Stream:
         return Stream(self._ledger.site.case.seed, "body", self._call.name, path)
 
-    def _now(self) -> Moment:
-        return Moment(self._attempt.program.timeline.index, self._attempt.program.timeline.clock_ms)
+    def _now(self) -> LogMoment:
+        return LogMoment(self._attempt.program.timeline.index, self._attempt.program.timeline.clock_ms)
 
     async def branch(self, prefix: str, kinds: tuple[str, ...], most: int) -> str:
         draw = self._draws(prefix)
@@ -337,7 +337,7 @@ class Body:
 
     # ------------------------------------------------------------------ other jobs
 
-    def _child(self, path: str, task: str, **given: Any) -> Call:
+    def _child(self, path: str, task: str, **given: Any) -> TaskCall:
         return self._ledger.features.call(
             f"{self._call.name}/{path}", task, NOT_FOR_CHILDREN, self._call.tenant, **given
         )

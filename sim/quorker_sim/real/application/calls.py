@@ -108,7 +108,7 @@ KEPT_BY_MERGE: Final = ("retry", "timeout", "retention")
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class TaskCall:
     """Describes one call. `using` has its own options, and `options` also those of its task.
 
     The first `failures` attempts of its job raise. A filter deletes the job if it `is_vetoed`.
@@ -195,14 +195,14 @@ class Features:
 
     def call(
         self, name: str, task: str, without: Collection[str] = (), tenant: str | None = None, **given: Any
-    ) -> Call:
+    ) -> TaskCall:
         """Return the call with this name. It has the `given` options, and none of `without`."""
         draw, declared = Stream(self._seed, "call", name), self.declared[task]
         using = self._options(draw, declared | given, without) | given
         if any(option in using for option in SHARED):
             using = {option: using[option] for option in using if option not in KEPT_BY_MERGE}
             using |= {"unique": task + ":{key}", **self._of_shared_jobs}
-        return Call(
+        return TaskCall(
             name,
             task,
             draw.choice(KEYS),

@@ -22,10 +22,10 @@ from quorker_core.jobs.history.moving import load_record
 from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, SUCCEEDED
 from quorker_core.jobs.store import JobStore
-from quorker_sim.oracles.general.on_disk import SAME_ANSWERS
+from quorker_sim.oracles.general.copies import SAME_ANSWERS
 from quorker_sim.real.application.calls import PLAIN_TASKS, TAGS
 from quorker_sim.real.application.program import Program
-from quorker_sim.real.application.timeline import KEPT, Timeline, require
+from quorker_sim.real.application.timeline import KEPT, JobTimeline, require
 from quorker_sim.world.randomness import Stream
 from quorker_transport.member.node import Node
 
@@ -40,7 +40,7 @@ def _records(node: Node) -> list[Record]:
     return [*database.read([hit.number for hit in database.scan(RecordScan("number", 1 << 20))])]
 
 
-def check_history(node: Node, timeline: Timeline, draw: Stream) -> None:
+def check_history(node: Node, timeline: JobTimeline, draw: Stream) -> None:
     """Check a member that has no gap and has applied every move."""
     store, archive = node.replica.store, node.job_history.archive
     archive.perform(lambda _: None, store.history.last, store.history.unwanted)

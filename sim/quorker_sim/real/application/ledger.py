@@ -3,23 +3,24 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
-from typing import Final, TypeAlias
+from collections.abc import Callable, Container, Sequence
+from typing import Final, NamedTuple, TypeAlias
 
+from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.history.moving import decode_record
 from quorker_core.jobs.kernel.state import INDEX_MAX
 from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import ENQUEUED, PROCESSING
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import OpKind
 from quorker_sim.real.application.calls import Features
-from quorker_sim.real.application.prefetches import Prefetches
 from quorker_sim.real.application.timeline import (
     AS_DECLARED,
     IN_BOUNDS,
-    Applied,
+    AppliedEntry,
     Intents,
-    Timeline,
+    JobTimeline,
     name_of,
     require,
 )
@@ -29,7 +30,7 @@ FAST_NS: Final = 1_000_000
 HELD_SECONDS: Final = 0.3  # twice as long as a worker holds a prefetched job
 STEP_TRIES: Final = 2
 UNLIMITED_BYTES: Final = 1 << 30  # of the history
-Fact: TypeAlias = Callable[[Timeline], object]
+Fact: TypeAlias = Callable[[JobTimeline], object]
 Facts: TypeAlias = list[tuple[int, Fact]]
 """Lists facts with the log index that was committed when they happened."""
 
@@ -58,7 +59,7 @@ class Ledger:
         )
         if case.voters == 1 and case.jobs and case.jobs.colocated:
             self.intents.is_fast = False  # Commits that cause no I/O are observed late.
-        self.timeline = Timeline(self.intents)
+        self.timeline = JobTimeline(self.intents)
         self.store = JobStore()  # after the newest entry
         self.era = 0
         self.level = 0
@@ -94,7 +95,7 @@ class Ledger:
         changed = sorted((job for job in changed if name_of(job)), key=lambda job: job.order)
         elapsed_ms = max(0, store.lt - self._lt, store.wt - self._wt) if self._wt else 0
         self._order, self._lt, self._wt, self.level = store.order, store.lt, store.wt, store.level
-        applied = Applied(position_of(store), elapsed_ms, changed, outcome.records, outcome.evicted)
+        applied = AppliedEntry(position_of(store), elapsed_ms, changed, outcome.records, outcome.evicted)
         for job in changed:
             self._check_delay(job)
             self._check_tries(store, job)
@@ -138,8 +139,8 @@ class Ledger:
     def facts_until(self, index: int) -> Facts:
         return [each for each in self._facts if each[0] <= index]
 
-    def timeline_of(self, facts: Facts) -> Timeline:
-        timeline = Timeline(self.intents)
+    def timeline_of(self, facts: Facts) -> JobTimeline:
+        timeline = JobTimeline(self.intents)
         for _, fact in facts:
             fact(timeline)
         return timeline
@@ -151,3 +152,47 @@ class Ledger:
         self._facts, self.timeline = [*facts], self.timeline_of(facts)
         self._order, self._lt, self._wt = backup.order, backup.lt, backup.wt
         self.on_applied(restored, ApplyResult())
+
+
+# --------------------------------------------------------------------- the order of prefetched jobs
+
+
+class HeldJob(NamedTuple):
+    token: int
+    together: tuple[object, ...]  # the worker, the queue, the priority, and the entry of the return
+
+
+class Prefetches:
+    """Follows a run without faults. A worker that is `closing` may return jobs in any order."""
+
+    def __init__(self, closing: Container[object]) -> None:
+        self._closing = closing
+        self._held: dict[str, HeldJob] = {}
+        self._returned: dict[str, HeldJob] = {}
+
+    def on_applied(
+        self, timeline: JobTimeline, changed: Sequence[Job], outcome: ApplyResult, moved: Container[str]
+    ) -> None:
+        """Check an entry. Operators have `moved` some jobs."""
+        for job in changed:
+            held = self._held.pop(job.id, None)
+            if job.state not in (ENQUEUED, PROCESSING) or job.id in moved:
+                self._returned.pop(job.id, None)
+            elif held and not timeline.has_started(held.token):
+                self._returned[job.id] = held._replace(together=(*held.together, timeline.index))
+        jobs = {job.id: job for job in changed}
+        for notice in outcome.notices:
+            if isinstance(grant := notice.payload, JobGrant) and grant.job_id in jobs:
+                self._on_granted(grant, jobs[grant.job_id])
+
+    def _on_granted(self, grant: JobGrant, job: Job) -> None:
+        if own := self._returned.pop(job.id, None):
+            ahead = [
+                job_id
+                for job_id, each in self._returned.items()
+                if each.together == own.together and each.token < own.token
+            ]
+            require(not ahead, IN_BOUNDS, f"{job.id} passes {ahead}, which were prefetched before it")
+        worker = dict(job.current.data).get("worker") if job.current else None
+        if grant.is_prefetched and worker not in self._closing:
+            self._held[job.id] = HeldJob(grant.token, (worker, job.spec.queue, job.spec.priority))

@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+import math
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from typing import Any, Final, TypeAlias
 
 import trio
 
-from quorker import App, JobHandle, NotApplied, Rejected
-from quorker import Call as AppCall
-from quorker_sim.real.application.calls import Call
-from quorker_sim.real.application.ledger import Fact, Ledger
-from quorker_sim.real.application.timeline import Timeline
+from quorker import App, Call, JobHandle, NotApplied, Rejected, current_job
+from quorker_sim.real.application.calls import Parcel, TaskCall
+from quorker_sim.real.application.ledger import HELD_SECONDS, Fact, Ledger
+from quorker_sim.real.application.timeline import AS_SENT, HEADER, IN_BOUNDS, JobTimeline, require
+from quorker_sim.real.application.workflows import Workflow
 from quorker_sim.real.devices import Process
-from quorker_sim.stories.story import Kind
+from quorker_sim.real.worker import NOTICE_SECONDS
+from quorker_sim.stories.story import EventKind
 from quorker_transport.connection import Connection
 
 Work: TypeAlias = Callable[[], Awaitable[object]]
@@ -31,7 +34,7 @@ class Program:
         self.has_lent_slots = False
 
     @property
-    def timeline(self) -> Timeline:
+    def timeline(self) -> JobTimeline:
         """Return the timeline, with all entries that a member in this process has committed."""
         if not self.process.is_dead:
             self.process.on_io()
@@ -50,21 +53,21 @@ class Program:
 
     def tell(self, text: str) -> None:
         if not self.process.is_dead:
-            self.process.site.tell(self.process.name, Kind.OPERATION, text)
+            self.process.site.tell(self.process.name, EventKind.OPERATION, text)
 
-    def task_for(self, call: Call, **using: Any) -> Any:
+    def task_for(self, call: TaskCall, **using: Any) -> Any:
         """Announce a call to the oracles, and return its task with its options."""
         self.ledger.intents.calls[call.name] = call
         self.record(lambda timeline: timeline.on_asked(call.name))
         return self.app.tasks[call.task].using(**{**call.using, **using})
 
-    def prepare(self, call: Call, **using: Any) -> AppCall[Any]:
+    def prepare(self, call: TaskCall, **using: Any) -> Call[Any]:
         """Announce a call, and return it in the form that the App enqueues."""
-        made: AppCall[Any] = self.task_for(call, **using).call(*call.arguments)
+        made: Call[Any] = self.task_for(call, **using).call(*call.arguments)
         return made
 
     async def enqueue(
-        self, calls: Sequence[Call], send: Callable[[], Awaitable[Sequence[JobHandle[Any]]]]
+        self, calls: Sequence[TaskCall], send: Callable[[], Awaitable[Sequence[JobHandle[Any]]]]
     ) -> Sequence[JobHandle[Any]]:
         """Let `send` enqueue prepared calls, and record its answer. It returns the last handles."""
         era = self.ledger.era
@@ -84,3 +87,127 @@ class Program:
 
     def _on_acknowledged(self, name: str, job_id: str) -> None:
         self.record(lambda timeline: timeline.on_acknowledged(name, job_id))
+
+
+# --------------------------------------------------------- attempts, checked from inside their task
+
+GRACE_SECONDS: Final = 0.1  # for running jobs, when the worker shuts down
+STOP_SECONDS: Final = 0.3  # until a worker must have stopped a deleted job, if nothing fails
+
+
+class Attempt:
+    """Stands for one run of a task or of a body."""
+
+    def __init__(self, program: Program, call: TaskCall) -> None:
+        self.program, self.call = program, call
+        self.job_id, self.token = current_job.id, current_job.fence
+        self._era = program.ledger.era
+        self._began = trio.current_time()
+        self.began_seconds = program.ledger.site.seconds()  # in true time
+
+    def record(self, fact: Callable[[JobTimeline], object]) -> None:
+        if self._era == self.program.ledger.era:
+            self.program.record(fact)
+
+    def follow(self, fact: Callable[[Workflow], object]) -> None:
+        """Record a fact about a durable job, if this run still has its lease."""
+        if self.program.timeline.holds(self.job_id, self.token):
+            self.record(lambda timeline: fact(timeline.workflows[self.job_id]))
+
+    def returns(self, result: Any) -> None:
+        self.program.ledger.returned_at[self.token] = trio.current_time()
+        self.record(lambda timeline: timeline.on_returned(self.job_id, self.token, result))
+
+    def check_arguments(self, key: str, parcel: Parcel) -> None:
+        call, headers = self.call, dict(current_job.headers)
+        got = key, parcel, current_job.task, current_job.queue, current_job.tenant, headers
+        own_headers = {**call.options.get("headers", {}), HEADER: call.name}
+        sent = (
+            call.key,
+            call.parcel,
+            call.task,
+            call.options.get("queue", "default"),
+            call.tenant,
+            own_headers,
+        )
+        require(got == sent, AS_SENT, f"{self.job_id} gets {got}, but {call.name} has sent {sent}")
+
+    def check_slots(self) -> None:
+        slots = self.program.slots
+        busy = sum(
+            self.program.timeline.holds(job_id, token) for token, job_id in self.program.running.items()
+        )
+        is_within = busy <= slots or self.program.has_lent_slots
+        require(is_within, IN_BOUNDS, f"{self.job_id} is job {busy} of a worker with {slots} slots")
+
+    def check_still_allowed(self) -> None:
+        """Check that the worker should not have stopped this task by now."""
+        program, now = self.program, trio.current_time()
+        if program.process.resumed_at + NOTICE_SECONDS > self._began:
+            return
+        late = -program.connection.lease_seconds
+        require(
+            late <= NOTICE_SECONDS, "no overlap [T3]", f"{self.job_id} runs {late:.3f} s after its deadline"
+        )
+        late = now - self._began - self.call.options.get("timeout", now)
+        require(late <= NOTICE_SECONDS, IN_BOUNDS, f"{self.job_id} runs {late:.3f} s after its timeout")
+        if program.ledger.intents.is_quiet and not program.timeline.holds(self.job_id, self.token):
+            late = now - program.ledger.changed_at[self.job_id]
+            require(
+                late <= STOP_SECONDS, IN_BOUNDS, f"{self.job_id} runs {late:.3f} s after it was taken away"
+            )
+
+    def check_start(self) -> None:
+        """Check that a worker starts no job which it has long had, or has long lost."""
+        ledger = self.program.ledger
+        if ledger.intents.is_quiet and ledger.intents.is_fast:
+            late = self.began_seconds - ledger.changed_at[self.job_id]
+            most = HELD_SECONDS if self.program.timeline.holds(self.job_id, self.token) else HELD_SECONDS / 4
+            require(late <= most, IN_BOUNDS, f"{self.job_id} starts {late:.3f} s after its last change")
+
+    def check_cancellation(self) -> None:
+        """Check that the worker has a reason to stop this task."""
+        program, now = self.program, trio.current_time()
+        has_timed_out = now - self._began >= self.call.options.get("timeout", math.inf) - NOTICE_SECONDS
+        is_grace_over = now - program.process.stopped_at >= GRACE_SECONDS - 0.001
+        has_reason = has_timed_out or is_grace_over or not program.timeline.holds(self.job_id, self.token)
+        require(
+            has_reason or not program.ledger.intents.is_quiet, IN_BOUNDS, f"{self.job_id} is stopped early"
+        )
+
+    async def work(self, ms: int) -> None:
+        if ms:
+            await trio.sleep(ms / 1000)
+        with self.program.process.judging():
+            self.check_still_allowed()
+
+
+@asynccontextmanager
+async def attempt_of(name: str, key: str, parcel: Parcel) -> AsyncGenerator[Attempt]:
+    """Check the start of the running task, and record whether it raises."""
+    program = this_program.get()
+    await program.live()
+    attempt = Attempt(program, program.ledger.intents.calls[name])
+    program.tell(f"starts {attempt.job_id} ({name}) as {attempt.token}")
+    program.running[attempt.token] = attempt.job_id
+    try:
+        with program.process.judging():
+            attempt.check_arguments(key, parcel)
+            attempt.check_slots()
+            attempt.check_start()
+            attempt.check_still_allowed()
+        attempt.record(lambda timeline: timeline.on_started(attempt.job_id, attempt.token, name))
+        yield attempt
+    except Planned:
+        attempt.record(lambda timeline: timeline.on_raised(attempt.job_id))
+        raise
+    except trio.Cancelled:
+        with program.process.judging():
+            attempt.check_cancellation()
+        raise
+    finally:
+        del program.running[attempt.token]
+
+
+class Planned(LookupError):
+    """A task or a step fails, as its call has planned."""

@@ -32,7 +32,7 @@ WAIT_SECONDS: Final = 0.4
 ONCE: Final = Retry(max=0)
 
 
-class Order(Struct):
+class Basket(Struct):
     number: int
     items: list[str] = []
 
@@ -75,7 +75,7 @@ def sync_order(_: str, restarts: int = 0) -> list[int]:
     if not restarts:
         current_job.restart(NO_CALL, 1)
     current_job.publish("stage", (current_job.now(), current_job.uuid(), current_job.version))
-    first = double(1, [Order(number=1, items=["tea"]), Address("High Street"), bytearray(b"x")])
+    first = double(1, [Basket(number=1, items=["tea"]), Address("High Street"), bytearray(b"x")])
     child = this_program.get().app.tasks["sync_child"].enqueue(NO_CALL, first)
     child.signal("factor", 5)
     current_job.wait_any(child, "never")

@@ -18,19 +18,25 @@ from quorker.worker.executor import Executor
 from quorker.worker.worker import serve_jobs
 from quorker_core.jobs.records.lifecycle import SUCCEEDED
 from quorker_sim.cases.case import QUEUES
-from quorker_sim.real.application.attempts import GRACE_SECONDS, Attempt, Planned, attempt_of
 from quorker_sim.real.application.bodies import NOT_FOR_CHILDREN, workflow
 from quorker_sim.real.application.calls import (
     DURABLE_TASKS,
     PAYLOAD_BYTES_MAX,
     RETRY,
-    Call,
     Features,
     Parcel,
+    TaskCall,
     parcel_of,
 )
 from quorker_sim.real.application.ledger import Ledger
-from quorker_sim.real.application.program import Program, this_program
+from quorker_sim.real.application.program import (
+    GRACE_SECONDS,
+    Attempt,
+    Planned,
+    Program,
+    attempt_of,
+    this_program,
+)
 from quorker_sim.real.application.timeline import AS_SENT, HEADER, name_of, require
 from quorker_sim.real.devices import SECRET, Process
 from quorker_transport.client.client import open_client
@@ -38,7 +44,7 @@ from quorker_transport.connection import Connection
 
 FOLDER: Final = "memory://quorker-simulation"
 CHILD_SECONDS: Final = 1.3  # long enough for the worker to lend its slot
-DECLARED: Final = Call("schedule in code", "plain")
+DECLARED: Final = TaskCall("schedule in code", "plain")
 
 
 async def plain(name: str, key: str, parcel: Parcel) -> Parcel:

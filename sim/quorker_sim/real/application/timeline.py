@@ -12,13 +12,14 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
+from quorker import Debounce
+from quorker_core.jobs.commands.bounds import UNTIL_START
+from quorker_core.jobs.commands.new_job import BATCH_REFERENCE, NewJob, RetryPolicy, StartRules
 from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, PROCESSING, QUARANTINED, SUCCEEDED
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.real.application.calls import SHARED, Call
-from quorker_sim.real.application.options import difference
+from quorker_sim.real.application.calls import SHARED, TaskCall
 from quorker_sim.real.application.workflows import UNDONE, Workflow
 
 HEADER: Final = "call"
@@ -48,7 +49,7 @@ class Intents:
     """Holds what anybody has asked for. A restore forgets none of it, because a request may still
     be on its way. The sets have job ids and names of queues."""
 
-    calls: dict[str, Call] = field(default_factory=dict[str, Call])
+    calls: dict[str, TaskCall] = field(default_factory=dict[str, TaskCall])
     deleted: set[str] = field(default_factory=set[str])
     cancelled: set[str] = field(default_factory=set[str])
     moved: set[str] = field(default_factory=set[str])  # requeued or rescheduled
@@ -58,7 +59,7 @@ class Intents:
     is_fast: bool = False  # Networks and disks are so fast that a quiet run can judge delays.
 
 
-class Applied(NamedTuple):
+class AppliedEntry(NamedTuple):
     """Describes what a log entry did. `elapsed_ms` is the advance of the faster of its clocks."""
 
     log_index: int
@@ -68,7 +69,7 @@ class Applied(NamedTuple):
     evicted: Sequence[str]
 
 
-class Timeline:
+class JobTimeline:
     """Holds the newest known version of each job, in memory or not, and checks each change."""
 
     def __init__(self, intents: Intents) -> None:
@@ -85,12 +86,12 @@ class Timeline:
         self._asked: dict[str, tuple[int, int]] = {}  # the index and the clock, by call
         self._refused: set[str] = set()
         self._ids = defaultdict[str, set[str]](set)  # by call
-        self._unfinished: dict[str, Call] = {}  # and failed jobs, which may hold their key
+        self._unfinished: dict[str, TaskCall] = {}  # and failed jobs, which may hold their key
         self._raised = Counter[str]()
         self._first_runs = defaultdict[str, list[str]](list)  # the calls of each ordered key
         self._tokens: set[int] = set()
 
-    def call_of(self, job: Job) -> Call:
+    def call_of(self, job: Job) -> TaskCall:
         call = self._intents.calls.get(name_of(job))
         if call is None:
             raise Violation("no job from nowhere [J2]", f"{job.id} is {job.spec}")
@@ -178,7 +179,7 @@ class Timeline:
 
     # ------------------------------------------------------------------ the log
 
-    def on_applied(self, applied: Applied) -> None:
+    def on_applied(self, applied: AppliedEntry) -> None:
         self.index, self.clock_ms = applied.log_index, self.clock_ms + applied.elapsed_ms
         before = {job.id: self.jobs.get(job.id) for job in applied.changed}
         for job in applied.changed:
@@ -215,7 +216,7 @@ class Timeline:
                 self.workflows[job.id].after_requeue(ends[0]) if old else Workflow(job.id)
             )
 
-    def _check_change(self, old: Job | None, job: Job, call: Call) -> None:
+    def _check_change(self, old: Job | None, job: Job, call: TaskCall) -> None:
         require(call.name not in self._refused, "honest refusal [C3]", f"{call.name} became {job.id}")
         if old is None and not call.name.startswith("schedule"):
             self._check_options(job, call)
@@ -246,7 +247,7 @@ class Timeline:
         if job.state in ENDED and (old is None or old.state != job.state):
             self._check_end(job, call)
 
-    def _check_options(self, job: Job, call: Call) -> None:
+    def _check_options(self, job: Job, call: TaskCall) -> None:
         """Check a new job. Its entry may already have merged a later call into it."""
         if problem := difference(call, job.spec):
             merged = self._intents.calls.values() if "debounce" in call.options else ()
@@ -257,7 +258,7 @@ class Timeline:
     def has_started(self, token: int) -> bool:
         return token in self._tokens
 
-    def _check_repetition(self, call: Call) -> None:
+    def _check_repetition(self, call: TaskCall) -> None:
         """Check that a call which has several jobs may have been made several times."""
         parent = call.name.rpartition("/")[0]
         is_repeated = call.name.startswith("schedule") or not self.revived.isdisjoint(self._ids[parent])
@@ -265,10 +266,10 @@ class Timeline:
         oracle = "commands of a body apply once [W2]" if parent else "applied once [C2]"
         require(is_repeated, oracle, f"{call.name} became {sorted(self._ids[call.name])}")
 
-    def _others(self, job: Job) -> Iterator[tuple[Job, Call]]:
+    def _others(self, job: Job) -> Iterator[tuple[Job, TaskCall]]:
         return ((self.jobs[job_id], call) for job_id, call in self._unfinished.items() if job_id != job.id)
 
-    def _check_limit(self, job: Job, call: Call) -> None:
+    def _check_limit(self, job: Job, call: TaskCall) -> None:
         if call.limit is not None:
             running = [
                 other.id
@@ -285,7 +286,7 @@ class Timeline:
             not job.spec.parent_id and job_id not in self.revived and not name_of(job).startswith("schedule")
         )
 
-    def _check_first_start(self, job: Job, call: Call) -> None:
+    def _check_first_start(self, job: Job, call: TaskCall) -> None:
         """Check the start of a job that nobody has requeued or rescheduled."""
         if "ordered" in call.options and self._keeps_its_place(job.id):
             for other, its in self._others(job):
@@ -307,7 +308,7 @@ class Timeline:
                 is_released, AS_DECLARED, f"{job.id} starts on {on}, but its parents have ended as {ends}"
             )
 
-    def _check_end(self, job: Job, call: Call) -> None:
+    def _check_end(self, job: Job, call: TaskCall) -> None:
         intents = self._intents
         is_deleted = not intents.deleted.isdisjoint((job.id, job.spec.queue, job.spec.batch_id))
         if job.state == SUCCEEDED:
@@ -336,7 +337,7 @@ class Timeline:
             self.workflows[job.id].on_ended(job.state, self.running_children(job.id))
         self._check_cause(job, call)
 
-    def _check_cause(self, job: Job, call: Call) -> None:
+    def _check_cause(self, job: Job, call: TaskCall) -> None:
         """Check the end of a job by its deadline, or with its parent."""
         assert job.current is not None
         if "its deadline" in str(dict(job.current.data).get("message")) and "unique" not in call.options:
@@ -369,12 +370,51 @@ class Timeline:
         return "debounce" not in options and any(each in options for each in SHARED)
 
 
-def _holds_its_key(failed: Call) -> bool:
+def _holds_its_key(failed: TaskCall) -> bool:
     return failed.options["ordered"].on_failure == "hold" and "debounce" not in failed.options
 
 
-def _may_be_deleted(job: Job, call: Call) -> bool:
+def _may_be_deleted(job: Job, call: TaskCall) -> bool:
     """Return whether the job's own options, its parent or a filter can have deleted it."""
     is_exceeded = call.retry.on_exceed == "delete" and job.failures > 0
     has_expired = "expires" in call.options or "debounce" in call.options  # or that of a merged call
     return is_exceeded or has_expired or call.is_vetoed or bool(job.spec.parent_id) or "/" in call.name
+
+
+# ---------------------------------------------------------------------- options of a call
+
+
+def _ms(seconds: float) -> int:
+    return round(seconds * 1000)
+
+
+def _pairs(call: TaskCall, spec: NewJob) -> Iterator[tuple[str, object, object]]:
+    """Yield the name of each option, what the job has, and what the call has asked for."""
+    options, start, retry = call.options, spec.start or StartRules(), spec.retry or RetryPolicy()
+    debounce: Any = options.get("debounce", 0)
+    wait, at_most = (0.1, 0.25) if isinstance(debounce, Debounce) else (debounce, 0)
+    ordered, rate = options.get("ordered"), options.get("rate")
+    yield "priority", spec.priority, options.get("priority", 0)
+    yield "on_exceed", retry.on_exceed, call.retry.on_exceed
+    yield "tenant", start.tenant or None, call.tenant
+    yield "ordered", start.ordered, ordered.on_failure if ordered else ""
+    yield "rate", start.rate and (start.interval_us, start.burst), (25_000, rate.burst) if rate else 0
+    yield "expires", start.within_ms, _ms(options.get("expires", 0))
+    yield "debounce", (start.debounce, start.debounce_max_ms), ("debounce" in options, _ms(at_most))
+    yield "delay", spec.delay_ms, _ms(options.get("delay", wait))
+    yield "unique", bool(spec.unique_key), "unique" in options
+    if call.limit and not ordered:
+        yield "concurrency", start.limit, call.limit[1]
+    if "timeout" in options:
+        yield "timeout", spec.timeout_ms, _ms(options["timeout"])
+    if "at" in options:
+        yield "at", spec.at_wt, _ms(options["at"].timestamp())
+    if "debounce" not in options:
+        until_start = UNTIL_START if options.get("unique_while") == "queued" else 0
+        yield "unique_for", spec.unique_ms, _ms(options.get("unique_for", 0)) or until_start
+
+
+def difference(call: TaskCall, spec: NewJob) -> str:
+    """Describe the first option that the job does not have as its call has, or return ""."""
+    wrong = (f"{name} {has}, not {asked}" for name, has, asked in _pairs(call, spec) if has != asked)
+    return next(wrong, "")

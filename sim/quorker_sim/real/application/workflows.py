@@ -23,12 +23,12 @@ TIMED_OUT: Final = "timed out"
 ROUNDING_MS: Final = 2
 
 
-class Moment(NamedTuple):
+class LogMoment(NamedTuple):
     log_index: int
     clock_ms: int
 
 
-class Signal(NamedTuple):
+class SentSignal(NamedTuple):
     """Describes an acknowledged signal, with the log indexes at its call and at its answer."""
 
     name: str
@@ -53,14 +53,14 @@ class Workflow:
     outdated: int = 0  # so many of these have certainly been replaced
     _children: dict[str, str] = field(default_factory=dict[str, str])  # their ids, by path
     _began: dict[int, float] = field(default_factory=dict[int, float])  # in true seconds, for each restart
-    _reached: dict[str, Moment] = field(default_factory=dict[str, Moment])
+    _reached: dict[str, LogMoment] = field(default_factory=dict[str, LogMoment])
     _step_ids: dict[str, str] = field(default_factory=dict[str, str])
     _used_ids: set[str] = field(default_factory=set[str])  # before the job ran anew
     _to_undo: list[str] = field(default_factory=list[str])
     _perhaps_committed: set[str] = field(default_factory=set[str])
     _committed: set[str] = field(default_factory=set[str])
     _has_undone: bool = False
-    _signals: list[Signal] = field(default_factory=list[Signal])
+    _signals: list[SentSignal] = field(default_factory=list[SentSignal])
     _receives: dict[str, str] = field(default_factory=dict[str, str])  # the names of signals, by path
     _after_cancel: set[str] | None = None  # the branches that have started a step since
 
@@ -81,7 +81,7 @@ class Workflow:
 
     # ------------------------------------------------------------------ callers
 
-    def on_signalled(self, signal: Signal) -> None:
+    def on_signalled(self, signal: SentSignal) -> None:
         self._signals.append(signal)
 
     def on_cancelled(self, state: str) -> None:
@@ -91,14 +91,14 @@ class Workflow:
 
     # ------------------------------------------------------------------ the body
 
-    def on_reached(self, path: str, now: Moment) -> None:
+    def on_reached(self, path: str, now: LogMoment) -> None:
         self._reached.setdefault(path, now)
 
     def on_outcome(self, path: str, outcome: str) -> None:
         known = self.outcomes.setdefault(path, outcome)
         self._require(known == outcome, RECORDED, f"sees {outcome!r} at {path}, and saw {known!r} before")
 
-    def on_waited(self, path: str, ms: int, now: Moment) -> None:
+    def on_waited(self, path: str, ms: int, now: LogMoment) -> None:
         waited_ms = now.clock_ms - self._reached[path].clock_ms + ROUNDING_MS
         self._require(waited_ms >= ms or not self.is_first, WOKEN, f"waits {waited_ms} of {ms} ms at {path}")
 

@@ -36,13 +36,13 @@ from quorker_sim.real.application.ledger import UNLIMITED_BYTES, Facts, Ledger, 
 from quorker_sim.real.application.program import Program, Work
 from quorker_sim.real.application.recipes import BODIES, RecipeJobs, add_recipes
 from quorker_sim.real.application.tasks import FOLDER, open_program, working
-from quorker_sim.real.application.timeline import ENDED, KEPT, LOST, Timeline, name_of, require
+from quorker_sim.real.application.timeline import ENDED, KEPT, LOST, JobTimeline, name_of, require
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Process
 from quorker_sim.real.operator import Operator
 from quorker_sim.real.threads import call_in_loop, run_in_thread
 from quorker_sim.real.worker import RESTART_SECONDS
-from quorker_sim.real.workload import Backup, Contents
+from quorker_sim.real.workload import BackupContents, TakenBackup
 from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
@@ -123,7 +123,7 @@ class AppWorkload:
         self._ledger = Ledger(self._site)
         self._ledger.may_have_gaps |= _harms_disks(self._site.case)
         self._clients: dict[int, _Served] = {}
-        self._backups: dict[Backup, tuple[int, Facts, JobStore]] = {}  # with the era
+        self._backups: dict[TakenBackup, tuple[int, Facts, JobStore]] = {}  # with the era
         self._probed: set[_Served] = set()
         self._draw = Stream(self._site.case.seed, "audit")
         self._recipes = RecipeJobs()
@@ -235,7 +235,7 @@ class AppWorkload:
     def acknowledged(self) -> list[str]:
         return [job_id for job_id, _ in self._ledger.timeline.acknowledged.values()]
 
-    def on_backup(self, backup: Backup, contents: Contents) -> None:
+    def on_backup(self, backup: TakenBackup, contents: BackupContents) -> None:
         """Check that a backup has each job once, as it was at the backup's index."""
         ledger, store, name = self._ledger, contents.store, f"the backup as of {backup.index}"
         facts = ledger.facts_until(position_of(store))
@@ -266,7 +266,7 @@ class AppWorkload:
         )
         self._backups[backup] = ledger.era, facts, store
 
-    def on_restored(self, backup: Backup) -> None:
+    def on_restored(self, backup: TakenBackup) -> None:
         _, facts, store = self._backups[backup]
         newest = max([self._token_max, *map(number_of, self._ledger.changed_at)])
         restored = self._deployment.log.store
@@ -470,7 +470,7 @@ def _rows(store: JobStore, query: str, **args: Any) -> list[Any]:
     return [*answer["rows"]]
 
 
-def _waits_for_a_requeue(timeline: Timeline, job: Job) -> bool:
+def _waits_for_a_requeue(timeline: JobTimeline, job: Job) -> bool:
     """Return whether a job still waits because its failed parent may be requeued."""
     ends = (FAILED, DELETED) if job.spec.parent_id.startswith(BATCH_REFERENCE) else (FAILED,)
     return any(each.state in ends for each in timeline.parents_of(job))

@@ -15,7 +15,7 @@ from quorker.cli.sim import fuzz
 from quorker.cli.sim.fuzz import ProgressLine
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
-from quorker_sim.campaign.fuzz import Campaign, Chunk, Plan, Totals, run_chunk, save_state
+from quorker_sim.campaign.fuzz import Chunk, FuzzCampaign, FuzzPlan, Totals, run_chunk, save_state
 
 pytestmark = pytest.mark.slow
 
@@ -96,16 +96,16 @@ def test_campaign_continues_from_its_state(capsys: Capture, monkeypatch: pytest.
 
 
 def test_interrupted_campaign_prints_its_results(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
-    def interrupted(self: Campaign) -> None:
+    def interrupted(self: FuzzCampaign) -> None:
         self.totals.runs = 3
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(Campaign, "run", interrupted)
+    monkeypatch.setattr(FuzzCampaign, "run", interrupted)
     assert main(["sim", "fuzz"]) == 130
     assert capsys.readouterr().out.startswith("3 runs, ")
 
 
-def too_early(_: Campaign) -> None:
+def too_early(_: FuzzCampaign) -> None:
     pytest.fail("it runs")
 
 
@@ -113,7 +113,7 @@ def too_early(_: Campaign) -> None:
 def test_unwritable_output_is_refused_before_the_first_run(
     capsys: Capture, elsewhere: Path, monkeypatch: pytest.MonkeyPatch, option: str
 ) -> None:
-    monkeypatch.setattr(Campaign, "run", too_early)
+    monkeypatch.setattr(FuzzCampaign, "run", too_early)
     (elsewhere / "file").touch()
     assert main(["sim", "fuzz", option, "file/x"]) == EXIT_USAGE
     told = capsys.readouterr()
@@ -156,10 +156,10 @@ def test_campaign_fails_when_its_state_cannot_be_saved(monkeypatch: pytest.Monke
 
 
 def test_time_too_short_for_a_run_is_refused(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
-    def run_nothing(_: Campaign) -> None:
+    def run_nothing(_: FuzzCampaign) -> None:
         pass
 
-    monkeypatch.setattr(Campaign, "run", run_nothing)
+    monkeypatch.setattr(FuzzCampaign, "run", run_nothing)
     assert main(["sim", "fuzz", "--time", "1ms"]) == EXIT_USAGE
     told = capsys.readouterr()
     assert (told.out, told.err) == (
@@ -193,7 +193,7 @@ def progress(monkeypatch: pytest.MonkeyPatch, times: list[float], *, is_terminal
     clock = iter([0.0, *times])
     monkeypatch.setattr("quorker.cli.sim.fuzz.time.monotonic", lambda: next(clock))
     said: list[str] = []
-    shown = ProgressLine(is_terminal, Plan(("short",), 100), 0, said.append)
+    shown = ProgressLine(is_terminal, FuzzPlan(("short",), 100), 0, said.append)
     for _ in times:
         shown.show(Totals(runs=30))
     shown.end()

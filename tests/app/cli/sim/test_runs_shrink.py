@@ -14,9 +14,8 @@ from quorker.cli.sim import runs as sim_runs
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
 from quorker_sim.campaign.shrink import shrink as smallest
-from quorker_sim.cases.case import Case
+from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.expansion import expand
-from quorker_sim.cases.report import Report
 from quorker_sim.cases.scenario import ExpectedOutcome, load
 from quorker_sim.runs.cluster import run_case
 
@@ -64,7 +63,7 @@ def interrupted_after(runs: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Raise KeyboardInterrupt after this many runs."""
     cases: list[Case] = []
 
-    def run(case: Case) -> Report:
+    def run(case: Case) -> RunReport:
         cases.append(case)
         if len(cases) > runs:
             raise KeyboardInterrupt

@@ -13,7 +13,7 @@ from quorker.dashboard.timeline.live_story import NS, live_story
 from quorker.dashboard.timeline.picture import BARS_MAX, LANES_MAX, picture_of
 from quorker_jepsen_like.waiting import poll
 from quorker_sim.stories.diagram import page_of, read_story
-from quorker_sim.stories.story import NEMESIS, Kind, Story
+from quorker_sim.stories.story import NEMESIS, EventKind, Story
 from quorker_transport.member.history import Event
 from tests.support.local_cluster import local_cluster
 
@@ -25,10 +25,10 @@ def small_story():
     """A fault, an election and a broken promise."""
     story = Story()
     for at_ms, lane, kind, text, details in (
-        (0, "n1", Kind.START, "starts in term 1", {"term": 1}),
-        (10, "n1", Kind.ROLE, "becomes leader in term 2", {"role": "leader", "term": 2}),
-        (20, NEMESIS, Kind.FAULT, f"isolate on n1 {HOSTILE}", {"for_ns": 30_000_000}),
-        (60, "n1", Kind.VIOLATION, "breaks fencing: n1 reports late", {"oracle": "fencing"}),
+        (0, "n1", EventKind.START, "starts in term 1", {"term": 1}),
+        (10, "n1", EventKind.ROLE, "becomes leader in term 2", {"role": "leader", "term": 2}),
+        (20, NEMESIS, EventKind.FAULT, f"isolate on n1 {HOSTILE}", {"for_ns": 30_000_000}),
+        (60, "n1", EventKind.VIOLATION, "breaks fencing: n1 reports late", {"oracle": "fencing"}),
     ):
         story.now = lambda at_ms=at_ms: at_ms * 1_000_000
         story.begin(lane, kind, text, **details)
@@ -142,7 +142,7 @@ def test_picture_of_a_large_story_is_bounded():
     story = small_story()
     assert not picture_of(story, 0, 10**9).is_cut
     for number in range(BARS_MAX + 1):
-        story.begin(NEMESIS, Kind.FAULT, "cut", for_ns=1)
-        story.begin(f"n{number}", Kind.START, "starts", term=1)
+        story.begin(NEMESIS, EventKind.FAULT, "cut", for_ns=1)
+        story.begin(f"n{number}", EventKind.START, "starts", term=1)
     picture = picture_of(story, 0, 10**9)
     assert (picture.is_cut, len(picture.lanes), len(picture.lanes[0].bars)) == (True, LANES_MAX, BARS_MAX)

@@ -1,5 +1,11 @@
-"""Checks that moving finished jobs to the history changes no answer.
+"""Checks a store by what copies of it do.
 
+*A restarted member decides exactly as a running one.*
+A snapshot has only the records. Loading it recounts everything that is derived from them, such as
+indexes and the counts of tenants. So the loaded store must have the same derived state as the
+running one, give the same outcome for each later entry, and arrive at the same digest.
+
+*Moving finished jobs to the history changes no answer.*
 A copy of the store moves every job that it may move after each entry, and recalls jobs when a
 command needs them. Its clients must get the same replies and notices as those of the store that
 keeps the jobs in memory.
@@ -7,25 +13,67 @@ keeps the jobs in memory.
 The two stores may differ once the number of jobs in memory decides something: when a store is
 full, when maintenance removes jobs in pieces, or when a batch is cancelled in pages. The comparison
 ends there, and begins again with a new copy.
+
+*A store whose jobs have all gone holds nothing.*
+An operator deletes every job and undoes every setting in a copy of the store, and then every time
+to live passes. Whatever is left in a table has leaked.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import zip_longest
 from typing import Any, Final
 
 from quorker_core.history.archive import Found
 from quorker_core.history.recalls import Recall
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.commands.batch import decode_entry
+from quorker_core.jobs.commands.batch import decode_entry, encode_entry, encode_group
 from quorker_core.jobs.commands.outcome import ApplyResult, Reply
 from quorker_core.jobs.history.moving import load_record, move_surplus
 from quorker_core.jobs.kernel.store import DEFERRED
 from quorker_core.jobs.records.finished import Record
+from quorker_core.jobs.records.lifecycle import FINAL
 from quorker_core.jobs.store import JobStore
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.oracles.general.reloaded import first_difference
 from quorker_sim.oracles.store_invariants import require_invariants
+
+# ---------------------------------------------------------------------- loaded from a snapshot
+
+CONTINUES: Final = "a loaded store continues identically"
+_PARTS: Final = ("replies", "notices", "finished", "evicted", "deferred", "records", "faults")
+
+
+def first_difference(actual: Iterable[object], expected: Iterable[object]) -> str:
+    """Describe the first items that differ, or return "" if there are none."""
+    pairs = (pair for pair in zip_longest(actual, expected) if pair[0] != pair[1])
+    return next((f"{one!r:.400} instead of {other!r:.400}" for one, other in pairs), "")
+
+
+class Reloaded:
+    """Holds a store that was loaded from `chunks`, the snapshot of `running`."""
+
+    def __init__(self, running: JobStore, chunks: Sequence[bytes], *, keeps_history: bool) -> None:
+        self.store = JobStore.restore(chunks)
+        self._name = f"a store that was loaded at {running.applied_index}"
+        require_invariants("the store", running, self.store)
+        if not keeps_history:
+            self.store.history.assume_empty()
+
+    def follow(self, index: int, data: bytes, expected: ApplyResult) -> None:
+        """Apply an entry, whose outcome in the running store was `expected`."""
+        outcome = self.store.apply(index, data)
+        for part in _PARTS:
+            if difference := first_difference(getattr(outcome, part), getattr(expected, part)):
+                raise Violation(CONTINUES, f"at {index}, {self._name} has the {part} {difference}")
+
+    def compare(self, running: JobStore) -> None:
+        if self.store.digest() != running.digest():
+            difference = first_difference(self.store.snapshot().rows(), running.snapshot().rows())
+            raise Violation(CONTINUES, f"at {running.applied_index}, {self._name} has the row {difference}")
+
+
+# ---------------------------------------------------------------------- with jobs on disk
 
 SAME_ANSWERS: Final = "jobs on disk get the same answers"
 RECALLS_MAX: Final = 10  # for one command; a recalled job may need another one
@@ -134,3 +182,57 @@ def _readable(store: JobStore, job_id: str) -> list[object]:
 def _depends_on_memory(outcome: ApplyResult) -> bool:
     is_full = any(reply[0] and reply[1] in ("store_full", "over_quota") for _, _, reply in outcome.replies)
     return bool(is_full or outcome.evicted or outcome.records or outcome.deferred)
+
+
+# ---------------------------------------------------------------------- drained
+
+DRAINED: Final = "a drained store holds nothing"
+ENTRIES_MAX: Final = 5_000
+LATE_MS: Final = 3_600_000  # Maintenance that comes late needs few entries.
+
+
+def check_drains(running: JobStore) -> None:
+    """Drain a copy of the store, and raise `Violation` if it still holds something."""
+    store = JobStore.restore(running.snapshot().chunks())
+    store.history.assume_empty()
+    _apply(store, 0, [c.encode(command) for command in _cleanup(store)])
+    for _ in range(ENTRIES_MAX):
+        deadlines = zip(store.next_due(), (store.lt, store.wt), strict=True)
+        waits = [max(0, at - now) for at, now in deadlines if at is not None]
+        if not waits:
+            break
+        after_ms = min(waits) + LATE_MS
+        _apply(store, after_ms, store.due(store.lt + after_ms, store.wt + after_ms))
+    else:
+        raise Violation(DRAINED, f"maintenance is still due after {ENTRIES_MAX} entries")
+    _apply(store, 0, [c.encode(c.Maintain(0))])  # It drops the unused queues.
+    require_invariants("the drained store", store)
+    for table in store.all_tables:
+        rows = [*table.freeze()()]
+        if (rows or table.size()) and table is not store.collections and table is not store.history:
+            raise Violation(
+                DRAINED, f"{type(table).__name__} counts {table.size()} bytes, and has {rows[:3]}"
+            )
+
+
+def _cleanup(store: JobStore) -> Iterator[c.Command]:
+    """Yield the commands that remove what never expires. Collections belong to their users."""
+    yield from map(c.RemoveRecurring, store.recurring)
+    yield from (c.SetRule(kind, name, reset=True) for kind, name in store.run_rules)
+    yield from (c.SetServerPaused(name, paused=False) for name in store.paused_workers)
+    yield from map(c.AckFetched, store.leases.fetched)
+    for job in store.jobs.values():
+        if job.state not in FINAL:
+            yield c.DeleteJob(job.id)
+        elif not job.expires_lt:
+            yield c.ExpireJob(job.id, 0)
+    for name, queue in store.queues.items():
+        yield c.SetQueuePaused(name, paused=False)
+        yield from [c.FetchNext((name,))] * queue.length  # The storage API can queue any id.
+
+
+def _apply(store: JobStore, after_ms: int, commands: Sequence[c.Wire]) -> None:
+    group = encode_group(0, 0, [(0, wire) for wire in commands])
+    entry = encode_entry(store.lt + after_ms, store.wt + after_ms, [group])
+    if faults := store.apply(store.applied_index + 1, entry).faults:
+        raise Violation("entries make sense", f"while the store is drained: {faults}")

@@ -63,6 +63,12 @@ plugins:
             show_source: false
             show_labels: false
             show_symbol_type_heading: true
+  - redirects:
+      redirect_maps: # pages that a release had
+        hosting.md: "topologies.md#hosting-requirements"
+        runtime-limits.md: "limits-and-locks.md#change-or-pause-a-limit-at-run-time"
+        recipes/fan-out.md: "workflows.md#split-work-into-chunks-map-reduce"
+        recipes/large-files.md: "large-values.md#process-large-files-and-uploads"
 
 nav:
   - Start:

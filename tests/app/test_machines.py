@@ -52,7 +52,7 @@ class Careless(KeyValue):
 def test_page_shows_the_example():
     page = (ROOT / "docs/state-machines.md").read_text()
     shown = re.findall(r"^```python\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
-    assert shown == [(EXAMPLE / name).read_text().split("\n", 2)[2] for name in FILES]
+    assert shown == [(EXAMPLE / "key_value.py").read_text().split("\n", 2)[2]]
 
 
 @pytest.mark.slow

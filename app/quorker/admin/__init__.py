@@ -12,7 +12,7 @@ operation with `await run(connection, operation)`.
   combine several replies, and their JSON form. `quorker.records` has the public form.
 * `search_language` parses a search, `search` finds and counts its jobs, and `events` follows jobs
   as they change.
-* `member_reports` asks each member for its findings, events and timings.
+* `members` asks each member for its findings, events and timings.
 * `changes`, `bulk`, `editing`, `enqueueing` and `members` make changes. They take the name of the
   actor, and write to the trail in `audit`.
 * `rules` reads and changes the settings of tenants and limit keys.

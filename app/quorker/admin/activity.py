@@ -143,8 +143,7 @@ class Activity:
         for state, known in self._counts.items():
             recent = _Count()
             used = await self._extend(recent, state, known.newest, QUERIES_MAX)
-            # The new count has reached the old one, so both are joined. Otherwise counting starts
-            # over.
+            # If the new count has reached the old one, join them. Otherwise drop the old one.
             if recent.below is None:
                 recent.below, recent.reached_wt = known.below, known.reached_wt
                 for at in [at for at in known.jobs if at >= self._starts.start]:

@@ -113,7 +113,7 @@ async def _log_tail(connection: Client, warn: Warn) -> AsyncIterator[Answer]:
 
 def resume_restored(actor: str) -> Operation[tuple[list[str], list[str]]]:
     """Resume the queues and the schedules that a restore has paused, and return their names."""
-    yield from reads.stored_time("linearizable")  # the member may still be catching up
+    yield from reads.clock("linearizable")  # Wait until this member has caught up with the leader.
     queues = [row.name for row in (yield from reads.queues()) if row.author == PAUSED_BY]
     schedules = [row.id for row in (yield from reads.recurring_jobs()) if row.author == PAUSED_BY]
     for kind, names in ((kinds.QUEUE, queues), (kinds.RECURRING, schedules)):

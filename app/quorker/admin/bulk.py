@@ -30,7 +30,7 @@ from quorker.admin import kinds, reads
 from quorker.admin.changes import CANCEL, DELETE, RESTORE, ChangeResult, JobVerb, States
 from quorker.admin.reads import run
 from quorker.admin.search import JobSearch, search_page, time_limit
-from quorker.admin.search_language import Moment, search_of
+from quorker.admin.search_language import SearchMoment, search_of
 from quorker.admin.text import count_text
 from quorker.client import audit
 from quorker.client.gateway import SubmitEach, SubmitOne
@@ -253,7 +253,7 @@ def rounds(verb: JobVerb, ids: Sequence[str], keys: Mapping[str, str]) -> list[l
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Step:
+class BulkStep:
     """Summarizes one step of a bulk change. `left_alone` counts the jobs that changed or expired
     after they were found. `after` is the cursor of the next step, or "" at the end. `error` says
     why the jobs in `failed` could not be changed."""
@@ -265,7 +265,7 @@ class Step:
     error: str = ""
 
     @classmethod
-    def of(cls, results: Sequence[ChangeResult], after: str = "") -> Step:
+    def of(cls, results: Sequence[ChangeResult], after: str = "") -> BulkStep:
         """Return the summary of these outcomes."""
         failed = [each for each in results if _has_failed(each)]
         changed = _changed_ids(results)
@@ -282,7 +282,7 @@ def _has_failed(result: ChangeResult) -> bool:
     return result.ending == "failed" and not isinstance(result.error, JobNotFound)
 
 
-def changeable(search: JobSearch, verb: JobVerb, allowed: States, at: Moment) -> JobSearch:
+def changeable(search: JobSearch, verb: JobVerb, allowed: States, at: SearchMoment) -> JobSearch:
     """Narrow a search to the jobs that are in one of the `allowed` states and have not changed
     since the moment `at`.
 
@@ -307,7 +307,7 @@ def states_to_change(search: JobSearch, verb: JobVerb, allowed: States) -> State
 
 async def change_step(
     connection: Connection, actor: str, verb: JobVerb, search: JobSearch, after: str = ""
-) -> Step:
+) -> BulkStep:
     """Change matching jobs for about a second, starting at the cursor `after`. A step that finds an
     ordered job changes all remaining jobs."""
     is_over, results = time_limit(STEP_SECONDS), list[ChangeResult]()
@@ -318,10 +318,10 @@ async def change_step(
             )
             await _apply_all(connection, verb, expected, keys, results.append)
             if any(map(_has_failed, results)):
-                return Step.of(results, after)
+                return BulkStep.of(results, after)
             after = following
             if not after or is_over():
-                return Step.of(results, after)
+                return BulkStep.of(results, after)
     finally:
         await _record_results(connection, actor, verb, results, search.text)
 

@@ -231,7 +231,7 @@ def set_store_limits(actor: str, limits: Mapping[str, int]) -> Operation[None]:
     if given := ", ".join(f"{name}={limits[name]}" for name in names if name in limits):
         values = [limits.get(name) for name in names]
         while len(values) > names.index("untaken_ms") and values[-1] is None:
-            values.pop()  # older levels refuse the limits that were added later
+            values.pop()  # A cluster at an older level refuses the limits that it does not know.
         yield from submit_audited(actor, SetLimits(tuple(values)), f"Set store limits: {given}")
     if (least_ms := limits.get(LEAST_RETENTION)) is not None:
         command = SetRangeInHash(SETTINGS_KEY, ((LEAST_RETENTION, str(least_ms)),))

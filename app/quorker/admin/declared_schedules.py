@@ -40,8 +40,8 @@ from quorker.tasks import AppHost
 from quorker_core.errors import QuorkerError, Rejected
 from quorker_core.jobs.commands.catalogue import AcquireLock, AddToSet, RemoveFromSet, encode
 from quorker_core.jobs.commands.outcome import Value
-from quorker_core.jobs.queries.rows import RecurringRow
-from quorker_transport.connection import Connection, Consistency
+from quorker_core.jobs.queries.rows import LockRow, RecurringRow, TicketRow
+from quorker_transport.connection import Connection
 
 logger = logging.getLogger("quorker.recurring")
 
@@ -75,7 +75,7 @@ async def _declare(app: AppHost, connection: Connection) -> None:
         if app.declared:
             await _until_answered(declarer.start)
         logger.debug("app %s has declared %s recurring jobs", app.name, len(app.declared))
-        if app.tasks:  # a member without code cannot know what the code declares
+        if app.tasks:  # A member that runs without an app would take all of them for removed.
             await _until_answered(declarer.warn_about_vanished)
         while app.declared:
             await trio.sleep(CHECK_SECONDS)
@@ -126,7 +126,7 @@ class Version:
 
     def leave(self) -> None:
         if self._ticket:
-            with suppress(QuorkerError):  # the connection is closed, which ends its locks too
+            with suppress(QuorkerError):  # If the connection is closed, its locks have ended anyway.
                 submit_release(self._connection, self._lock(self._entry), self._ticket)
 
     async def is_waiting(self) -> bool:
@@ -143,11 +143,11 @@ class Version:
         if not self._ticket:
             return "lost"
         resource = self._lock(self._entry)
-        request = await self._query("lock_ticket", resource=resource, ticket=self._ticket)
-        if request["waiting"]:
+        request = TicketRow.of(await self._query("lock_ticket", resource=resource, ticket=self._ticket))
+        if request.waiting:
             return "waiting"
-        lock = await self._query("lock", resource=resource)  # a lock that was free has no ticket
-        return "held" if request["token"] or (lock and lock["token"] == self._ticket) else "lost"
+        lock = await self._query("lock", resource=resource)  # A request that never waited has no ticket.
+        return "held" if request.token or (lock and LockRow.of(lock).token == self._ticket) else "lost"
 
     async def superseded_ids(self) -> set[str]:
         """Return the ids of this version that a newer, running version declares too."""
@@ -172,8 +172,8 @@ class Version:
         return f"{self._key}:{entry.partition(' ')[0]}"
 
     async def _query(self, name: str, **args: object) -> Value:
-        consistency: Consistency = "linearizable"  # a member that lags must not undo a deploy
-        return (await self._connection.query(name, args, consistency=consistency)).value
+        """Read the newest state, because an outdated answer could undo a deploy."""
+        return (await self._connection.query(name, args, consistency="linearizable")).value
 
 
 class Declarer:

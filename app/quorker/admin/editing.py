@@ -175,5 +175,5 @@ def edit_job(
     except Rejected as refused:
         if refused.reason not in REFUSALS:
             raise
-        is_old_level = refused.detail in (FAILED, QUARANTINED)  # level 4 edits only waiting jobs
+        is_old_level = refused.detail in (FAILED, QUARANTINED)  # Level 4 can edit only waiting jobs.
         raise not_editable(job_id, LEVEL_HINT if is_old_level else REFUSALS[refused.reason]) from None

@@ -181,7 +181,7 @@ def submit_prepared(actor: str, jobs: Sequence[NewJob], is_idempotent: bool) -> 
         yield from audit.write(
             actor, f"Enqueue: job {first}{more} of {tasks}", f"/jobs/{first}", routine=True
         )
-    with suppress(NotApplied, Busy, Unknown):  # such an error would suggest that no job is stored
+    with suppress(NotApplied, Busy, Unknown):  # The jobs are stored, so a failed check is no error.
         for job_id, job in zip(ids, jobs, strict=True) if is_idempotent else ():
             yield from _check_same_call(job_id, job)
     return ids

@@ -7,7 +7,6 @@ from typing import Final
 from quorker.admin import kinds, reads
 from quorker.admin.changes import check_limits, submit_audited
 from quorker.admin.rules import settings_text
-from quorker.client.gateway import QueryRequest
 from quorker.client.operations import Operation
 from quorker.records import Page
 from quorker.values.checks import checked_option, shortened
@@ -23,11 +22,10 @@ HIGHEST: Final = {"memory_jobs": 10**9, "max_bytes": 2**60, "keep_ms": bounds.DU
 
 def status() -> Operation[HistoryStatusRow]:
     """Return the history of the connected member. Raises `Rejected` if it cannot have one."""
-    try:
-        return HistoryStatusRow.of((yield QueryRequest(STATUS_QUERY, {})))
-    except (InvalidInput, Rejected) as error:
-        why = "this store has no history on disk, which needs members of quorker 0.3.0 or later"
-        raise Rejected("no_history", why) from error
+    if found := (yield from reads.if_supported(STATUS_QUERY)):
+        return HistoryStatusRow.of(found)
+    why = "this store has no history on disk, which needs members of quorker 0.3.0 or later"
+    raise Rejected("no_history", why)
 
 
 def retention_rules(limit: int | None = None, after: str = "") -> Operation[Page[RetentionRow]]:

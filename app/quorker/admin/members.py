@@ -1,22 +1,35 @@
-"""Lists the members of a cluster, and changes who belongs to it."""
+"""Lists the members of a cluster, changes who belongs to it, and reads what each member reports.
+
+Only a member itself knows that its disk is full or that it is cut off, so every member is asked for
+its findings, events and timings. The catalogue of findings is `quorker_core.member.findings`.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import Final, Protocol, runtime_checkable
+from dataclasses import dataclass, field
+from inspect import get_annotations
+from typing import Final, Protocol, TypeVar, runtime_checkable
 
 import trio
 
+from quorker.admin import reads
 from quorker.admin.reads import run
+from quorker.admin.rows import WorkerRow
 from quorker.client import audit
 from quorker.client.gateway import OpensClients
-from quorker_core.errors import QuorkerError, Rejected, Unknown
-from quorker_core.jobs.queries.rows import ReplyRow
+from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected, Unknown
+from quorker_core.jobs.queries.rows import Fields, LogEntryRow, MemberReportRow, ReplyRow
 from quorker_core.member.changes import Action, MemberChange
+from quorker_core.member.findings import FINDINGS_QUERY, Finding, merge_findings
+from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Status
+from quorker_transport.member.health import status_findings
+from quorker_transport.member.history import QUERY, Event
 from quorker_transport.member.membership import check_change
+from quorker_transport.member.node import LOG_QUERY
 
-LEADER_SECONDS: Final = 2.0
 DONE: Final = {
     Action.ADD: "added",
     Action.PROMOTE: "promoted",
@@ -31,6 +44,10 @@ WORDS: Final = {
     Action.UPDATE: "Update",
     Action.LEAD: "Hand over to",
 }
+
+ANSWER_SECONDS: Final = 2.0
+
+T = TypeVar("T")
 
 
 class MemberRow(ReplyRow):
@@ -67,7 +84,7 @@ async def leaders_view(client: OpensClients, found: Status) -> Status:
     answer."""
     address = dict(found.addresses).get(found.leader)
     if address and found.leader != found.node_id:
-        with trio.move_on_after(LEADER_SECONDS), suppress(QuorkerError):
+        with trio.move_on_after(ANSWER_SECONDS), suppress(QuorkerError):
             async with client.connect(address) as leader:
                 found = await leader.status()
     return found
@@ -102,3 +119,143 @@ async def change_member(connection: Connection, actor: str, change: MemberChange
         raise
     if not is_own:
         await run(connection, audit.write(actor, what, "/cluster"))
+
+
+# What only each member knows --------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class MemberReport:
+    """Holds the status, events and timings that one member reports. The member's wall clock is
+    `ahead_ms` ahead of the local clock, give or take `error_ms`. A member of 0.1.0 reports only its
+    status."""
+
+    status: Status
+    ahead_ms: float = 0
+    error_ms: float = 0
+    events: Sequence[Event] = ()
+    measured: MemberReportRow = field(default_factory=MemberReportRow)
+
+
+async def _ask_others(
+    clients: OpensClients, own: Status, read: Callable[[int, Connection], Awaitable[None]]
+) -> None:
+    """Call `read` with the id of each other member that `own` is connected to, and a connection to
+    it. Members that fail or do not answer in time are skipped."""
+
+    async def ask(node: int, address: str) -> None:
+        with trio.move_on_after(ANSWER_SECONDS), suppress(QuorkerError):
+            async with clients.connect(address) as member:
+                await read(node, member)
+
+    async with trio.open_nursery() as nursery:
+        for node, address in own.addresses:
+            if address and node != own.node_id and node in own.connected:
+                nursery.start_soon(ask, node, address)
+
+
+async def read_reports(connection: Connection, clients: OpensClients) -> Mapping[int, MemberReport]:
+    """Return the reports of the members that answer in time, by member id."""
+    own, found = await connection.status(), dict[int, MemberReport]()
+
+    async def read(node: int, member: Connection) -> None:
+        report = await _read_report(member)
+        if report.status.node_id == node:
+            found[node] = report
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(_ask_others, clients, own, read)
+        with suppress(QuorkerError):
+            report = await _read_report(connection)
+            found[report.status.node_id] = report
+    return dict(sorted(found.items()))
+
+
+async def _read_report(connection: Connection) -> MemberReport:
+    before = wall_ms()
+    status = await connection.status()
+    after = wall_ms()
+    ahead_ms = status.wall_ms - (before + after) / 2 if status.wall_ms else 0
+    measured = MemberReportRow()
+    with suppress(QuorkerError):  # Members of 0.1.0 do not know this query.
+        measured = MemberReportRow.of((await connection.query(QUERY, {})).value)
+    events = [_with_known_fields(Event, each) for each in measured.events]
+    return MemberReport(status, ahead_ms, error_ms=(after - before) / 2 + 1, events=events, measured=measured)
+
+
+def _with_known_fields(kind: type[T], reply: Fields) -> T:
+    """Return a dataclass for a reply, without the fields that only newer members know."""
+    return kind(**{name: reply[name] for name in get_annotations(kind) if name in reply})
+
+
+def leaders_status(reports: Mapping[int, MemberReport], own: Status) -> Status:
+    """Return the status of the leader, or `own` if the leader did not answer."""
+    return reports[own.leader].status if own.leader in reports else own
+
+
+class ReportedWorkerRow(WorkerRow):
+    """A worker with what its member knows about it. `member` is set if the worker is itself a
+    member. The other fields are None for 0.1.0, and shortly after a worker changes its member."""
+
+    member: int | None
+    version: str | None
+    memory_mib: int | None
+
+
+async def read_workers(
+    connection: Connection, reports: Mapping[int, MemberReport]
+) -> list[ReportedWorkerRow]:
+    """Return the workers, the busiest first."""
+    known = {
+        session: {
+            "member": node if session == report.measured.session else None,
+            "version": version,
+            "memory_mib": round(memory_mib),
+        }
+        for node, report in reports.items()
+        for session, version, memory_mib in report.measured.workers
+    }
+    unknown: Mapping[str, object] = dict.fromkeys(("member", "version", "memory_mib"))
+    rows = [
+        ReportedWorkerRow.of(row, **known.get(row.session or 0, unknown))
+        for row in await run(connection, reads.workers())
+    ]
+    return sorted(rows, key=lambda row: (-(row.busy or 0) / row.slots, row.name))
+
+
+async def read_log(connection: Connection, before: int, count: int) -> tuple[list[LogEntryRow], Status]:
+    """Return the newest `count` Raft log entries below the index `before` (0 for no bound), and the
+    member's status after that read."""
+    try:
+        rows = (await connection.query(LOG_QUERY, {"before": before, "count": count})).value
+    except (Rejected, InvalidInput):
+        raise Rejected("too_old", "this member runs a version that does not show its log") from None
+    return [*map(LogEntryRow.of, rows)], await connection.status()
+
+
+async def read_findings(connection: Connection, clients: OpensClients | None = None) -> list[Finding]:
+    """Return the findings of the cluster, the most urgent first.
+
+    Without `clients`, only the member of `connection` is asked. Members that do not answer in time
+    are left out: the leader reports a member that is down.
+    """
+    status = await connection.status()
+    by_member = {status.node_id: await findings_of(connection, status)}
+
+    async def read(node: int, member: Connection) -> None:
+        by_member[node] = await findings_of(member, await member.status())
+
+    if clients is not None:
+        await _ask_others(clients, status, read)
+    leader_first = sorted(by_member, key=lambda node: (node != status.leader, node))
+    return merge_findings(finding for node in leader_first for finding in by_member[node])
+
+
+async def findings_of(member: Connection, status: Status) -> list[Finding]:
+    """Return the findings that one member reports. For a member of an older version, and one that
+    cannot answer queries, return those that its `status` shows."""
+    try:
+        rows = (await member.query(FINDINGS_QUERY, {})).value
+    except (InvalidInput, NotApplied, Rejected):
+        return list(status_findings(status))
+    return [_with_known_fields(Finding, row) for row in rows]

@@ -31,6 +31,7 @@ from quorker_core.jobs.queries.rows import (
     BatchJobRow,
     BatchPage,
     BatchRow,
+    ClockRow,
     Fields,
     JobDetailRow,
     JobEntry,
@@ -41,11 +42,13 @@ from quorker_core.jobs.queries.rows import (
     LimitRow,
     LimitRuleRow,
     LockRow,
+    QueueRow,
     RecurringRow,
     ResultRow,
     SessionRow,
     StateRow,
     StoredJobRow,
+    StoreSizesRow,
     TaskRow,
     TaskStatsRow,
 )
@@ -55,7 +58,7 @@ from quorker_transport.connection import Connection, Consistency, Status
 
 T = TypeVar("T")
 
-QUEUES_AT_A_TIME: Final = 50  # the longest wait of a queue with many tenants is costly to find
+QUEUES_AT_A_TIME: Final = 50  # Few, because finding the oldest job of each queue can be slow.
 STALE_MS: Final = 5_000
 STALE_ENTRIES: Final = 1_000
 _LABEL_FORMATS: Final = {"day": "%Y-%m-%d", "hour": "%Y-%m-%d-%H"}
@@ -133,7 +136,7 @@ def _job_entries(query: str, limit: int | None, after: str, **args: object) -> O
     return Page(tuple([job for job in page if job is not None]), page.after)
 
 
-def _if_supported(query: str, **args: object) -> Operation[Value]:
+def if_supported(query: str, **args: object) -> Operation[Value]:
     """Return the reply to a query, or None from an older member, which refuses it."""
     try:
         return (yield QueryRequest(query, args))
@@ -181,7 +184,7 @@ def with_all_arguments(row: JobRow) -> Operation[JobRow]:
 def results(job_ids: Sequence[str]) -> Operation[list[bytes | None]]:
     """Return the packed results of the first of these jobs, and of at least one. A job that has no
     result, or has expired, gets None."""
-    rows = yield from _if_supported("job_results", job_ids=job_ids)
+    rows = yield from if_supported("job_results", job_ids=job_ids)
     if rows is None:
         rows = [(yield QueryRequest("job", {"job_id": job_ids[0]}))]
     return [ResultRow.of(row).result if row else None for row in rows]
@@ -232,7 +235,7 @@ def queues(limit: int | None = None, after: str = "", first: int = 0) -> Operati
             slots[name].append(worker.slots_by_queue.get(name, worker.slots))
 
     def queue_of(row: Fields) -> QueueView:
-        of_workers = slots.get(row["name"], ())
+        of_workers = slots.get(QueueRow.of(row).name, ())
         return QueueView.of(row, workers=len(of_workers), slots=sum(of_workers))
 
     at_a_time = min(QUEUES_AT_A_TIME, PAGE_ROWS // (first + 1))
@@ -247,7 +250,7 @@ def workers(
     start = position(after)
     found = list((yield from by_rank("sessions", _worker_of_session, None, "")))
     if announced := (yield from _announced_workers()):
-        now_lt = (yield QueryRequest("clock", {}))["lt"]
+        now_lt = (yield from clock()).lt
         found += [_worker_of_storage_api(row, now_lt) for row in announced]
     return page_from(start, [row for row in found if row.slots or with_clients][start:], limit)
 
@@ -346,7 +349,7 @@ def jobs_of_batch(
 def batch_graph(batch_id: str, count: int) -> Operation[list[BatchJobRow]]:
     """Return the first jobs of a batch, their continuations and the callbacks."""
     return [
-        *map(BatchJobRow.of, (yield from _if_supported("batch_graph", batch_id=batch_id, count=count)) or ())
+        *map(BatchJobRow.of, (yield from if_supported("batch_graph", batch_id=batch_id, count=count)) or ())
     ]
 
 
@@ -382,30 +385,29 @@ def is_internal(lock: LockRow) -> bool:
 
 def limits(limit: int | None = None, after: str = "") -> Operation[Page[LimitView]]:
     """Return the limit keys that are in use, by name."""
-    now_lt = (yield QueryRequest("clock", {}))["lt"]
+    now_lt = (yield from clock()).lt
 
     def limit_of(row: Fields) -> LimitView:
-        return LimitView.of(row, next_start_in_ms=max(0, row["next_lt"] - now_lt))
+        return LimitView.of(row, next_start_in_ms=max(0, LimitRow.of(row).next_lt - now_lt))
 
     return (yield from by_rank("limits", limit_of, limit, after))
 
 
 def limit(key: str) -> Operation[LimitRow | None]:
     """Return a limit key, or None if it is not in use."""
-    found = yield from _if_supported("limit", key=key)
+    found = yield from if_supported("limit", key=key)
     return None if found is None else LimitRow.of(found)
 
 
-def limit_rules(limit: int, after: str = "") -> Operation[dict[str, LimitRuleRow]]:
-    """Return the concurrency and rate rule of each key on the page that `limits` returns for these
-    arguments."""
-    found = yield from _if_supported("limit_rules", start=position(after), count=limit)
+def allowances(limit: int, after: str = "") -> Operation[dict[str, LimitRuleRow]]:
+    """Return the concurrency and the rate of each key on the same page of `limits`."""
+    found = yield from if_supported("limit_rules", start=position(after), count=limit)
     return {rule.key: rule for rule in map(LimitRuleRow.of, found or ())}
 
 
 def jobs_of_limit(key: str, count: int) -> Operation[LimitJobsRow | None]:
     """Return the first jobs under a limit key, or None if the member cannot list them."""
-    found = yield from _if_supported("limit_jobs", key=key, count=count)
+    found = yield from if_supported("limit_jobs", key=key, count=count)
     return None if found is None else LimitJobsRow.of(found)
 
 
@@ -449,10 +451,9 @@ def state_counts() -> Operation[Mapping[str, int]]:
     return counts
 
 
-def store_sizes() -> Operation[Mapping[str, int]]:
+def store_sizes() -> Operation[StoreSizesRow]:
     """Return how many jobs, locks, batches and so on the store holds, and the limit of each."""
-    sizes: Mapping[str, int] = yield QueryRequest("health", {})
-    return sizes
+    return StoreSizesRow.of((yield QueryRequest("health", {})))
 
 
 def history(what: str, unit: str, count: int) -> Operation[list[tuple[datetime, int]]]:
@@ -469,6 +470,6 @@ def store_limits() -> Operation[StoreLimitsRow]:
     return StoreLimitsRow.of((yield QueryRequest("store_limits", {})))
 
 
-def stored_time(consistency: Consistency = "local") -> Operation[int]:
-    """Return the wall time of the newest log entry, in milliseconds."""
-    return int((yield QueryRequest("clock", {}, consistency))["wt"])
+def clock(consistency: Consistency = "local") -> Operation[ClockRow]:
+    """Return the times of the newest log entry."""
+    return ClockRow.of((yield QueryRequest("clock", {}, consistency)))

@@ -22,7 +22,7 @@ from quorker.client.operations import Operation
 from quorker.records import unknown_page
 from quorker.values.hidden import shown_values
 from quorker.values.payload import DEPTH_MAX, UserValue, encode_result
-from quorker_core.errors import InvalidInput, Rejected
+from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.queries.rows import JobRow, SearchPage
 from quorker_core.jobs.queries.search import (
@@ -94,7 +94,7 @@ def _is_equal(found: UserValue, value: UserValue) -> bool:
     """Compare two values as the store's bytes would: 1, 1.0 and true differ, at any depth."""
     if _is_a(dict, value) and _is_a(dict, found):
         return found.keys() == value.keys() and all(_is_equal(found[key], value[key]) for key in found)
-    if _is_a((list, tuple), value) and _is_a(list, found):  # a tuple that is given arrives as a list
+    if _is_a((list, tuple), value) and _is_a(list, found):  # The store has lists for tuples.
         return len(found) == len(value) and all(map(_is_equal, found, value))
     return _number_kind(found) is _number_kind(value) and bool(found == value)
 
@@ -124,7 +124,7 @@ _HAS_VALUE: Final[Mapping[str, Callable[[JobRow, str], bool]]] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Filter:
+class PropertyFilter:
     """Requires that a property of a job, such as its queue, is one of `values`, or none of them."""
 
     name: str
@@ -149,7 +149,7 @@ class JobSearch:
     changed_from: int | None = None
     changed_until: int | None = None
     where: tuple[Condition, ...] = ()
-    filters: tuple[Filter, ...] = ()
+    filters: tuple[PropertyFilter, ...] = ()
     text: str = field(default="", compare=False)  # The audit trail quotes what the user wrote.
 
     @property
@@ -211,7 +211,7 @@ def search_page(
         if is_over():
             return rows, _cursor_text(cursor)
     ahead = cursor
-    while ahead is not None and cursor is not None:  # a next page is offered only if it has a job
+    while ahead is not None and cursor is not None:  # Offer a next page only if it has a job.
         found, ahead = yield from scanner.read(1, ahead)
         if found or (ahead is not None and is_over()):
             return rows, _cursor_text(cursor)
@@ -268,11 +268,11 @@ class _Scanner:
         return all(each.is_met(args, kwargs, self._names[row.task]) for each in self._search.where)
 
 
-def _cursor_text(cursor: tuple[str, int]) -> str:
+def _cursor_text(cursor: Cursor) -> str:
     return f"{cursor[0]}:{cursor[1]}"
 
 
-def _read_cursor(text: str) -> tuple[str, int] | None:
+def _read_cursor(text: str) -> Cursor | None:
     if not text:
         return None
     found = _CURSOR.fullmatch(text)
@@ -294,7 +294,7 @@ VALUES_OF_ROW: Final[Mapping[str, Callable[[JobRow], Sequence[str]]]] = {
 
 
 @dataclass(frozen=True, slots=True)
-class JobCounts:
+class MatchCounts:
     """The numbers of matching jobs, by property and value. Rare values may be missing.
     `is_complete` is false if the time ran out before all jobs were examined."""
 
@@ -306,7 +306,7 @@ class JobCounts:
         return self.by["state"].total()
 
 
-def count_jobs(search: JobSearch, is_over: Callable[[], bool], *also_by: str) -> Operation[JobCounts]:
+def count_jobs(search: JobSearch, is_over: Callable[[], bool], *also_by: str) -> Operation[MatchCounts]:
     """Count the matching jobs by state and by each property in `also_by`. Counting begins with the
     newest jobs, and stops early when `is_over()` returns true."""
     found: dict[str, Counter[str]] = {name: Counter() for name in ("state", *also_by)}
@@ -314,20 +314,20 @@ def count_jobs(search: JobSearch, is_over: Callable[[], bool], *also_by: str) ->
         return (yield from _count_rows(search, is_over, found))
     query_args, after = {**search.query_args(), "count_by": tuple(found)}, None
     while True:
-        try:
-            page = SearchPage.of((yield QueryRequest("search_jobs", {**query_args, "after": after})))
-        except (InvalidInput, Rejected):  # Members of 0.1.0 cannot count.
+        reply = yield from reads.if_supported("search_jobs", **query_args, after=after)
+        if reply is None:  # Members of 0.1.0 cannot count.
             return (yield from _count_rows(search, is_over, found))
+        page = SearchPage.of(reply)
         for name, counts in page.counts.items():
             found[name].update(counts)
         after = page.next
         if after is None or is_over():
-            return JobCounts(found, after is None)
+            return MatchCounts(found, after is None)
 
 
 def _count_rows(
     search: JobSearch, is_over: Callable[[], bool], found: Mapping[str, Counter[str]]
-) -> Operation[JobCounts]:
+) -> Operation[MatchCounts]:
     after = ""
     while True:
         rows, after = yield from search_page(search, ROWS_MAX, after, is_over=is_over)
@@ -335,4 +335,4 @@ def _count_rows(
             for name, counter in found.items():
                 counter.update(VALUES_OF_ROW[name](row))
         if not after or is_over():
-            return JobCounts(found, not after)
+            return MatchCounts(found, not after)

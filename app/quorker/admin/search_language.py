@@ -18,7 +18,7 @@ from zoneinfo import ZoneInfo
 from quorker.admin import reads
 from quorker.admin.parsing import argument, suggestion
 from quorker.admin.reads import run
-from quorker.admin.search import TASK_PATTERN, Filter, JobSearch, condition
+from quorker.admin.search import TASK_PATTERN, JobSearch, PropertyFilter, condition
 from quorker.values.checks import checked_option, checked_states, parse_duration
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
@@ -51,7 +51,7 @@ OPERATORS: Final = ("not", "and", "or")
 
 
 @dataclass(frozen=True, slots=True)
-class Moment:
+class SearchMoment:
     """Records when a search was made, as two wall times in milliseconds.
 
     Terms such as `longer:10m` count back from `now_wt`. `stored_wt` is the time of the cluster's
@@ -66,16 +66,16 @@ class Moment:
         return f"{self.now_wt}-{self.stored_wt}"
 
 
-def read_moment(text: str) -> Moment | None:
-    """Parse the text of a `Moment`, or return None. A single number stands for both times."""
+def read_moment(text: str) -> SearchMoment | None:
+    """Parse the text of a `SearchMoment`, or return None. A single number stands for both times."""
     found = re.fullmatch("([0-9]{1,15})(?:-([0-9]{1,15}))?", text)
-    return Moment(int(found[1]), int(found[2] or found[1])) if found else None
+    return SearchMoment(int(found[1]), int(found[2] or found[1])) if found else None
 
 
-async def current_moment(connection: Connection, consistency: Consistency = "local") -> Moment:
+async def current_moment(connection: Connection, consistency: Consistency = "local") -> SearchMoment:
     """Return the moment for a search that begins now."""
-    stored_wt = await run(connection, reads.stored_time(consistency))
-    return Moment(max(wall_ms(), stored_wt), stored_wt)
+    stored_wt = (await run(connection, reads.clock(consistency))).wt
+    return SearchMoment(max(wall_ms(), stored_wt), stored_wt)
 
 
 async def current_search(connection: Connection, text: str, zone: tzinfo = UTC) -> JobSearch:
@@ -129,10 +129,12 @@ def _states(terms: Sequence[tuple[str, str]]) -> tuple[str, ...]:
     return states if wanted or excluded else ()
 
 
-def _filter(term: str, value: str) -> Filter:
+def _filter(term: str, value: str) -> PropertyFilter:
     name = term.removeprefix("-")
     values = value.split(",") if name in LISTS and "," in str(value) else [value]
-    return Filter(name, tuple([checked_option(name, each, TEXTS[name]) for each in values]), term != name)
+    return PropertyFilter(
+        name, tuple([checked_option(name, each, TEXTS[name]) for each in values]), term != name
+    )
 
 
 def read_zone(name: str) -> tzinfo:

@@ -19,7 +19,7 @@ from quorker.records import Page, result_value
 from quorker.values.failure import error_line
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import RequeueJob
-from quorker_core.jobs.queries.rows import CountedPage, ReplyRow, StepPage
+from quorker_core.jobs.queries.rows import CountedPage, ReplyRow, SignalRow, StepPage
 from quorker_core.jobs.steps.commands import StepRecord
 from quorker_core.replay import UNDO
 
@@ -78,7 +78,7 @@ class StepRow(ReplyRow):
 
 
 @dataclass(frozen=True, kw_only=True)
-class StepHistory:
+class RecordedSteps:
     """Holds a page of the `total` steps of a job. `version` is 0 unless the job has started as a
     durable job. `closing` is "cancel" or "failure" while its steps are undone. `unread` counts the
     signals in its mailbox by name."""
@@ -91,7 +91,7 @@ class StepHistory:
     unread: Mapping[str, int]
 
 
-def history(job_id: str, limit: int | None = None, after: str = "") -> Operation[StepHistory]:
+def recorded(job_id: str, limit: int | None = None, after: str = "") -> Operation[RecordedSteps]:
     """Return a page of a job's steps, the oldest first. Raises `JobNotFound`."""
     kinds.JOB.checked([job_id])
     start, rows = reads.position(after), list[StepRow]()
@@ -100,7 +100,7 @@ def history(job_id: str, limit: int | None = None, after: str = "") -> Operation
         try:
             reply = yield from read_anywhere("job_steps", {"job_id": job_id, "start": start, "count": count})
         except (InvalidInput, Rejected):  # Members before 0.3.0 have no durable jobs.
-            return StepHistory(steps=Page((), ""), unread={})
+            return RecordedSteps(steps=Page((), ""), unread={})
         if reply is None:
             raise kinds.JOB.not_found([job_id])
         page = StepPage.of(reply)
@@ -108,7 +108,7 @@ def history(job_id: str, limit: int | None = None, after: str = "") -> Operation
         start += len(page.rows)
         if start >= page.total or len(rows) == limit:
             break
-    return StepHistory(
+    return RecordedSteps(
         steps=Page(tuple(rows), str(start) if start < page.total else ""),
         unread=(yield from _unread(job_id, page.unread)),
         total=page.total,
@@ -126,7 +126,7 @@ def _unread(job_id: str, total: int) -> Operation[dict[str, int]]:
         )
         if not reply or not (signals := CountedPage.of(reply).rows):
             break  # The job has received some of its signals meanwhile.
-        names.update(each["name"] for each in signals)
+        names.update(SignalRow.of(each).name for each in signals)
     return dict(names)
 
 
@@ -153,7 +153,7 @@ def steps_from(job_id: str, place: str) -> Operation[Sequence[StepRow]]:
     """Return the steps that a requeue from `place` would drop. Raises `Rejected` if the job has no
     such step."""
     checked_place(place)
-    rows = (yield from history(job_id)).steps.items
+    rows = (yield from recorded(job_id)).steps.items
     places = [row.place for row in rows]
     if place not in places:
         raise Rejected("no_such_step", f"job {job_id} has no step {place!r}. {suggestion(place, places)}")

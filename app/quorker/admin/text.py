@@ -23,6 +23,8 @@ from quorker_transport.clock import wall_ms
 CALL_CHARS: Final = 60
 _UNSEEN: Final = re.compile(r"[\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
 """Control, line-break and bidirectional characters that JSON allows in text."""
+# Only intervals that divide an hour are regular.
+_EACH_MINUTES: Final = re.compile(r"\*/(2|3|4|5|6|10|12|15|20|30)( \*){4}")
 _UNITS: Final = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s"), (1, "ms"))
 
 
@@ -71,6 +73,12 @@ def instant_text(wall_ms: int | None, zone: str = "") -> str:
     """Format a wall time in UTC and append `zone`. Returns "" for no time."""
     at = instant(wall_ms)
     return f"{at:%Y-%m-%d %H:%M:%S}{zone}" if at else ""
+
+
+def iso_text(wall_ms: int | None) -> str:
+    """Format a wall time in ISO 8601. Returns "" for no time."""
+    at = instant(wall_ms)
+    return at.isoformat(timespec="milliseconds") if at else ""
 
 
 def age_text(since_wt: int | None) -> str:
@@ -188,6 +196,13 @@ def in_words(row: RecurringRow) -> str:
         return explain(row.cron)
     except BadSchedule:
         return ""
+
+
+def schedule_words(row: RecurringRow) -> str:
+    """Return when a recurring job runs, in words."""
+    if found := _EACH_MINUTES.fullmatch(row.cron):
+        return f"Every {found[1]} minutes"
+    return in_words(row) or row.cron or f"Every {exact_duration_text(row.every_ms)}"
 
 
 def zoned_text(row: RecurringRow, at_wt: int | None) -> str:

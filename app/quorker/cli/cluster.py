@@ -88,7 +88,7 @@ async def purge(
     rows, count = list[JobRow](), 0
     if client.dry_run or not client.yes:
         async with client.connect() as connection:
-            stored_wt = await run(connection, reads.stored_time("linearizable"))
+            stored_wt = (await run(connection, reads.clock("linearizable"))).wt
             search = search.unchanged_since(stored_wt)  # jobs may arrive while the user decides
             shown = PREVIEW_ROWS if client.output == "table" else EVERYTHING
             rows, _ = await run(connection, search_page(search, shown))

@@ -18,7 +18,7 @@ from typing import Final
 
 import trio
 
-from quorker.admin.member_reports import findings_of
+from quorker.admin.members import findings_of
 from quorker.cli.check_results import CheckResult, judged
 from quorker.cli.machine_checks import GIB
 from quorker.cli.options import ClientOptions

@@ -8,7 +8,7 @@ from dataclasses import asdict
 from typing import Final
 
 from quorker.admin import reads
-from quorker.admin.member_reports import read_findings
+from quorker.admin.members import read_findings
 from quorker.admin.reads import run
 from quorker.admin.rows import QueueView
 from quorker.admin.text import age_text

@@ -33,7 +33,7 @@ async def list_steps(
     job_id: str, /, *, page: PageOptions = PageOptions(), client: ClientOptions = ClientOptions()
 ) -> None:
     """List the steps, waits and children of a durable job, oldest first."""
-    found = await read(client, steps.history(job_id, page.rows(client.output), page.after))
+    found = await read(client, steps.recorded(job_id, page.rows(client.output), page.after))
     print_rows(client.output, found.steps.items, STEP_COLUMNS)
     if found.steps.after:
         print_note(f"there are more steps: continue with --after {found.steps.after}")

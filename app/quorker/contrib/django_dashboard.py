@@ -34,7 +34,7 @@ def dashboard(
             `app` already.
     """
     with needing_extra():
-        from quorker.dashboard.sync_views import AsyncBody, Body, SyncDashboard, SyncRequest
+        from quorker.dashboard.sync_views import AsyncBody, SyncBody, SyncDashboard, SyncRequest
     pages = SyncDashboard(app, allow)
     opener = None if connection is None else PerProcessConnection(app, connection=connection)
 
@@ -54,7 +54,7 @@ def dashboard(
             user=_user_of(request),
         )
         status, headers, body = pages.answer(request, incoming)
-        if not isinstance(body, Body):
+        if not isinstance(body, SyncBody):
             return HttpResponse(body, status=status, headers=headers)
         chunks = AsyncBody(body) if isinstance(request, ASGIRequest) else body
         return StreamingHttpResponse(chunks, status=status, headers=headers)

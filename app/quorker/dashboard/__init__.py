@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 
 from quorker_core.errors import ConfigurationError
 
-if TYPE_CHECKING:  # commands and web apps import the package before they know that they need it
+if TYPE_CHECKING:  # Importing this package must work without the extra `dashboard`.
     from starlette.types import ASGIApp
 
     from quorker.application import App

@@ -11,7 +11,7 @@ from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, ENDED, SCHEDU
 
 
 @dataclass(frozen=True, slots=True)
-class Action:
+class JobButton:
     """A button that changes jobs. It is shown for jobs in `states`, and changes no other jobs. A
     button with a `warning` asks for confirmation first."""
 
@@ -23,11 +23,11 @@ class Action:
 
 
 ENDED_STATES: Final = tuple([state for state in STATES if state in ENDED])
-ACTIONS: Final[Mapping[str, Action]] = {
-    "restore": Action("Restore", RESTORE, RESTORE.states, "Restored to its former state."),
-    "requeue": Action("Requeue", REQUEUE, ENDED_STATES, "Requeued, with all its attempts."),
-    "run": Action("Run now", RUN_NOW, (SCHEDULED, AWAITING), "Enqueued. It runs when a worker is free."),
-    "cancel": Action(
+ACTIONS: Final[Mapping[str, JobButton]] = {
+    "restore": JobButton("Restore", RESTORE, RESTORE.states, "Restored to its former state."),
+    "requeue": JobButton("Requeue", REQUEUE, ENDED_STATES, "Requeued, with all its attempts."),
+    "run": JobButton("Run now", RUN_NOW, (SCHEDULED, AWAITING), "Enqueued. It runs when a worker is free."),
+    "cancel": JobButton(
         "Cancel",
         CANCEL,
         UNFINISHED,
@@ -36,7 +36,7 @@ ACTIONS: Final[Mapping[str, Action]] = {
         "You can restore cancelled jobs until they expire. "
         "A durable job first cancels its children and undoes its steps.",
     ),
-    "delete": Action(
+    "delete": JobButton(
         "Delete",
         DELETE,
         tuple([state for state in ENDED_STATES if state != DELETED]),
@@ -57,6 +57,6 @@ RESULTS: Final = {
 change."""
 
 
-def actions_for(*states: str | None) -> Mapping[str, Action]:
+def actions_for(*states: str | None) -> Mapping[str, JobButton]:
     """Return the buttons of jobs in these states, by name."""
     return {name: action for name, action in ACTIONS.items() if set(states) & set(action.states)}

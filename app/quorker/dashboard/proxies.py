@@ -110,12 +110,12 @@ def why_not_local(request: Request) -> str:
     for name in map(str.lower, request.headers):
         if name in PROXY_HEADERS or name.startswith(PROXY_HEADER_PREFIXES):
             return f"it has the header {name!r}, which proxies add"
-    if request.scope.get("http_version") == "1.0":  # many nginx installations leave no other trace
+    if request.scope.get("http_version") == "1.0":  # nginx uses it by default, and may add no header.
         return "it uses HTTP/1.0, as proxies do"
     if request.client is None or not Endpoint(request.client.host, 0).is_loopback:
         return "it does not come from a loopback address"
     host = request.headers.get("host", "")
-    if not is_this_machine(host):  # any web page could point its own name here and read the answers
+    if not is_this_machine(host):  # This check prevents DNS rebinding attacks.
         return f"it is addressed to {host!r}, which is not a name of this machine"
     return ""
 

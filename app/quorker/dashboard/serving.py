@@ -9,7 +9,7 @@ from typing import Final, cast
 
 import trio
 from hypercorn.config import Config
-from hypercorn.trio import serve as serve_http  # pyright: ignore[reportUnknownVariableType]  # of WSGI
+from hypercorn.trio import serve as serve_http  # pyright: ignore[reportUnknownVariableType]
 
 from quorker.client.gateway import OpensClients
 from quorker.dashboard.guard import Access

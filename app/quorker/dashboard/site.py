@@ -42,14 +42,14 @@ from quorker_transport.connection import Connection
 ROUTES: Final = (
     *overview.ROUTES,
     *jobs.ROUTES,
-    *steps.ROUTES,  # These come first, because `job_changes` matches any action.
+    *steps.ROUTES,  # Before `job_changes`, whose /jobs/ID/ACTION would match them too.
     *job_changes.ROUTES,
     *recurring.ROUTES,
     *batches.ROUTES,
     *workers.ROUTES,
     *rules.ROUTES,
     *store.ROUTES,
-    *backups.ROUTES,  # These come first, because `members` matches any step.
+    *backups.ROUTES,  # Before `members`, whose /cluster/STEP would match them too.
     *members.ROUTES,
     *faults.ROUTES,
     *logs.ROUTES,

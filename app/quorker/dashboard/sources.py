@@ -16,9 +16,9 @@ import trio
 
 from quorker.admin import reads
 from quorker.admin.activity import Activity, Window
-from quorker.admin.member_reports import ANSWER_SECONDS, Report, read_findings, read_reports
+from quorker.admin.members import ANSWER_SECONDS, MemberReport, read_findings, read_reports
 from quorker.admin.rows import QueueView
-from quorker.admin.search import JobCounts, count_jobs
+from quorker.admin.search import MatchCounts, count_jobs
 from quorker.admin.search_language import current_moment, current_search
 from quorker.client.gateway import OpensClients, QueryRequest, Request, SubmitOne
 from quorker.client.operations import ConnectionHost, Operation, run_operation, run_operation_sync
@@ -39,7 +39,7 @@ FRESH_SECONDS: Final = 1.0
 COUNTS_FRESH_SECONDS: Final = 5.0
 MAJORITY_WAIT_SECONDS: Final = 5.0
 CACHED_MAX: Final = 500
-THREADS_MAX: Final = 2  # each busy thread delays the event loop by the interpreter's switch interval
+THREADS_MAX: Final = 2  # Few, because each busy thread competes with the event loop for the GIL.
 TASK_SAMPLE: Final = 200
 LOCKS_EXAMINED: Final = 100
 
@@ -76,7 +76,7 @@ async def _require_majority(connection: Connection) -> None:
         return
     with trio.move_on_after(MAJORITY_WAIT_SECONDS):
         # If only this member is cut off, the unanswered read makes a client try another member.
-        await reads.run(connection, reads.stored_time("linearizable"))
+        await reads.run(connection, reads.clock("linearizable"))
         return
     raise NotApplied("nothing was changed, because this request needs a majority of the members")
 
@@ -90,7 +90,7 @@ def _gives_up_early(request: Request) -> bool:
     return isinstance(request, QueryRequest) and request.consistency == "linearizable"
 
 
-class _Gateway(ConnectionHost):
+class _DashboardGateway(ConnectionHost):
     """Performs the requests of an operation, which may run in a thread."""
 
     async def request(self, request: Request) -> Value:
@@ -111,7 +111,7 @@ class Sources:
         self.clients = clients
         self.connection = connection
         self.status = Cache[None, Status](lambda _: connection.status(), FRESH_SECONDS)
-        self.reports = Cache[None, Mapping[int, Report]](
+        self.reports = Cache[None, Mapping[int, MemberReport]](
             lambda _: read_reports(connection, clients), FRESH_SECONDS
         )
         self.findings = Cache[None, list[Finding]](
@@ -125,7 +125,7 @@ class Sources:
         self.long_requests = Counter[str]()
         self._activities: dict[Window, Activity] = {}
         self._computing = trio.CapacityLimiter(THREADS_MAX)
-        self._operating = trio.CapacityLimiter(THREADS_MAX)  # these threads may wait for the cluster
+        self._operating = trio.CapacityLimiter(THREADS_MAX)  # Separate, because these wait for the cluster.
 
     def clear(self) -> None:
         """Forget the results that a change may have outdated."""
@@ -149,7 +149,7 @@ class Sources:
 
     async def run(self, operation: Operation[T]) -> T:
         """Run an operation in the event loop."""
-        return await run_operation(operation, _Gateway(self.connection))
+        return await run_operation(operation, _DashboardGateway(self.connection))
 
     async def compute(self, function: Callable[[], T]) -> T:
         """Call a function in a thread."""
@@ -158,7 +158,7 @@ class Sources:
     async def run_in_thread(self, operation: Operation[T]) -> T:
         """Run a CPU-heavy operation in a thread, so that it does not block the event loop, and
         return its result."""
-        call = partial(run_operation_sync, operation, _Gateway(self.connection))
+        call = partial(run_operation_sync, operation, _DashboardGateway(self.connection))
         return await trio.to_thread.run_sync(call, limiter=self._operating)
 
     async def _update_activity(self, window: Window) -> Activity | None:
@@ -170,7 +170,7 @@ class Sources:
             return None
         return activity
 
-    async def _count(self, text: str) -> JobCounts:
+    async def _count(self, text: str) -> MatchCounts:
         """Count the newest matches of a search with one query. Raises `InvalidInput`."""
         search = await current_search(self.connection, text)
         return await self.run(count_jobs(search, lambda: True, "error", "queue", "task"))

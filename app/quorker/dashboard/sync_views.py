@@ -62,7 +62,7 @@ class SyncRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class Body:
+class SyncBody:
     """The body of a response, which a sync server reads once.
 
     Servers call `close` even if they never read the body, as after a HEAD request.
@@ -85,7 +85,7 @@ class Body:
 class AsyncBody:
     """The body of a response for Django under ASGI, which must not see a sync iterator."""
 
-    def __init__(self, body: Body) -> None:
+    def __init__(self, body: SyncBody) -> None:
         self._body = body
         self.close = body.close
 
@@ -102,7 +102,7 @@ class SyncDashboard:
         self._sites = Sites(app)
         self._allow = allow
 
-    def answer(self, request: object, incoming: SyncRequest) -> tuple[int, dict[str, str], Body | bytes]:
+    def answer(self, request: object, incoming: SyncRequest) -> tuple[int, dict[str, str], SyncBody | bytes]:
         """Return the status, headers and body of the response. `request` is passed to `allow`."""
         scope = incoming.scope()
         refusal = (
@@ -110,19 +110,18 @@ class SyncDashboard:
             if self._allow is None
             else admit(scope, self._allow(request), incoming.user)
         )
-        if refusal is not None:
-            return refusal.status_code, dict(refusal.headers), bytes(refusal.body)
-        try:
-            gateway, site = self._sites.current()
-            return _start(gateway, partial(site, scope), incoming.read)
-        except NotConnected as error:
-            refusal = unavailable(error)
-            return refusal.status_code, dict(refusal.headers), bytes(refusal.body)
+        if refusal is None:
+            try:
+                gateway, site = self._sites.current()
+                return _start(gateway, partial(site, scope), incoming.read)
+            except NotConnected as error:
+                refusal = unavailable(error)
+        return refusal.status_code, dict(refusal.headers), bytes(refusal.body)
 
 
 def _start(
     gateway: LoopGateway, site: Callable[[Receive, Send], Awaitable[None]], read: Callable[[int], bytes]
-) -> tuple[int, dict[str, str], Body]:
+) -> tuple[int, dict[str, str], SyncBody]:
     """Start a request in the event loop, and return as soon as the response has its headers."""
     sending, receiving = trio.open_memory_channel[Message](0)
     errors: list[Exception] = []
@@ -149,4 +148,4 @@ def _start(
     running, then = gateway.start(RunThere(serve)), RunThere(following)
     start = gateway.request_blocking(then)
     headers = {name.decode("latin-1"): text.decode("latin-1") for name, text in start["headers"]}
-    return start["status"], headers, Body(gateway, running, then)
+    return start["status"], headers, SyncBody(gateway, running, then)

@@ -6,7 +6,14 @@ import pytest
 
 from quorker import JobNotFound, Rejected
 from quorker.admin import bulk, reads
-from quorker.admin.bulk import Step, change_jobs, change_matches, change_step, found_states, waiting_search
+from quorker.admin.bulk import (
+    BulkStep,
+    change_jobs,
+    change_matches,
+    change_step,
+    found_states,
+    waiting_search,
+)
 from quorker.admin.changes import DELETE, RESTORE
 from quorker.admin.reads import run
 from quorker.admin.search import search_page
@@ -50,7 +57,7 @@ def test_purge_is_undone_without_older_deletions(app, quorker):
 
 async def by_id(connection, search):
     rows, _ = await run(connection, search_page(search, 99))
-    return Step.of(await change_jobs(connection, "ann", RESTORE, found_states(rows), search.text))
+    return BulkStep.of(await change_jobs(connection, "ann", RESTORE, found_states(rows), search.text))
 
 
 async def in_steps(connection, search):
@@ -58,7 +65,7 @@ async def in_steps(connection, search):
 
 
 async def at_once(connection, search):
-    return Step(changed=await run(connection, change_matches("ann", RESTORE, search)))
+    return BulkStep(changed=await run(connection, change_matches("ann", RESTORE, search)))
 
 
 @pytest.mark.trio
@@ -73,7 +80,7 @@ async def test_chain_is_restored_whole(memory, monkeypatch, autojump_clock, rest
         ids += await connection.submit(EnqueueJobs((NewJob("send", b"", parent_id=ids[-1] if ids else ""),)))
     for job_id in order(ids):
         await connection.submit(DeleteJob(job_id))
-    assert await restore(connection, read_search("state:deleted", 0)) == Step(changed=7)
+    assert await restore(connection, read_search("state:deleted", 0)) == BulkStep(changed=7)
     assert [await run(connection, reads.job_state(each)) for each in ids] == ["Enqueued"] + ["Awaiting"] * 6
     assert (await trail(connection))[-1] == "ann: Restore: 7 jobs matching state:deleted"
 

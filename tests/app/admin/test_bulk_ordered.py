@@ -25,7 +25,7 @@ async def enqueue(connection, keys):
 
 
 async def by_id(connection, verb, search, ids):
-    return bulk.Step.of(await bulk.change_jobs(connection, "ann", verb, dict.fromkeys(ids, ()))).changed
+    return bulk.BulkStep.of(await bulk.change_jobs(connection, "ann", verb, dict.fromkeys(ids, ()))).changed
 
 
 async def in_steps(connection, verb, search, ids):

@@ -10,7 +10,8 @@ from flask import Flask
 from quorker.cli.backup_streams import read_input
 from quorker.cli.backups import restore
 from quorker.contrib.flask import dashboard
-from quorker.dashboard import backup_download, sources
+from quorker.dashboard import sources
+from quorker.dashboard.pages import backups
 from quorker_core.errors import Rejected
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.client import Client
@@ -55,7 +56,7 @@ async def test_backup_that_is_refused_or_incomplete_does_not_look_like_a_success
         for path in (PAGE, API):
             answer = await browser.post(path, headers=OWN_SITE)
             assert (answer.status_code, "cannot send a backup" in answer.text) == (409, True)
-        monkeypatch.setattr(backup_download, "BACKUPS", replace(backup_download.BACKUPS, at_most=0))
+        monkeypatch.setattr(backups, "BACKUPS", replace(backups.BACKUPS, at_most=0))
         assert (await browser.post(API)).json()["error"]["code"] == "busy"
 
 

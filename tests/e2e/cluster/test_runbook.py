@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from quorker.admin.member_reports import read_findings
+from quorker.admin.members import read_findings
 from quorker.cli import main
 from quorker.telemetry.member_metrics import member_samples
 from quorker.telemetry.metrics import FINDINGS

@@ -21,24 +21,12 @@ from quorker.admin import kinds, reads, rules
 from quorker.admin.changes import CANCEL, DELETE, RESTORE
 from quorker.admin.kinds import Kind
 from quorker.admin.search_language import NAMES
-from quorker.dashboard import backup_download
-from quorker.dashboard.api import jobs, resources, streams
+from quorker.dashboard.api import jobs, resources, schemas, streams
 from quorker.dashboard.api.responses import error_response, json_response, to_json
-from quorker.dashboard.api.schemas import (
-    DURATION,
-    FLAG,
-    LIMIT_MAX,
-    MATCHING,
-    NEW_JOB,
-    SCHEMAS,
-    TEXT,
-    WAIT_SECONDS_MAX,
-    WHOLE,
-    Schema,
-    reference,
-)
+from quorker.dashboard.api.schemas import FLAG, SCHEMAS, TEXT, WHOLE, Schema
 from quorker.dashboard.guard import ROLE
 from quorker.dashboard.job_actions import ACTIONS
+from quorker.dashboard.pages import backups
 from quorker.dashboard.proxies import root_of
 from quorker.dashboard.routing import ERRORS, SiteRequest, route
 from quorker.dashboard.sources import Sources
@@ -49,7 +37,7 @@ from quorker_core.member.changes import Action
 
 logger = logging.getLogger("quorker.dashboard")
 
-CACHE_BUSTER: Final = "_"  # jQuery and other clients add this parameter
+CACHE_BUSTER: Final = "_"  # jQuery and other clients add this parameter to bypass caches.
 STALE_HEADER: Final = "Quorker-Stale"
 WARNING_HEADER: Final = "Quorker-Warning"
 DRY_RUN: Final = re.compile(r"dry[-_]?run|preview|simulate", re.IGNORECASE)
@@ -67,7 +55,7 @@ class Parameter:
 
 
 @dataclass(frozen=True, slots=True)
-class Endpoint:
+class ApiRoute:
     """An operation such as `GET /jobs`. `result` names a schema, or the media type of a stream.
     `body` is the name of the schema of the request, with an example."""
 
@@ -95,7 +83,7 @@ SIGNAL_KEY: Final = replace(KEY, text="For 24 hours, the job ignores further sig
 FROM_STEP: Final = Parameter("from_step", "Run a durable job again from this step, such as `charge#2`.")
 SEARCH: Final = Parameter("q", "As in the search box: `state:failed task:send_*`.")
 PAGE: Final = (
-    Parameter("limit", "Rows on a page.", {"type": "integer", "minimum": 1, "maximum": LIMIT_MAX}),
+    Parameter("limit", "Rows on a page.", {"type": "integer", "minimum": 1, "maximum": schemas.LIMIT_MAX}),
     Parameter("after", "`next` of the previous page."),
 )
 COUNTS: Final = (
@@ -106,7 +94,7 @@ COUNTS: Final = (
 WAIT: Final = Parameter(
     "wait",
     "Time to wait for the job: seconds, or text such as 500ms.",
-    {**DURATION, "maximum": WAIT_SECONDS_MAX},
+    {**schemas.DURATION, "maximum": schemas.WAIT_SECONDS_MAX},
 )
 EVENTS: Final = (
     Parameter("Last-Event-ID", "Continue after this event.", where="header"),
@@ -124,139 +112,139 @@ BACKUP: Final = (
 EXAMPLE_JOB: Final = {"task": "welcome", "args": [42]}
 
 
-def _matching(name: str) -> Endpoint:
+def _matching(name: str) -> ApiRoute:
     action = ACTIONS[name]
     summary = f"{action.text} all jobs that match a search, for about a second."
     body = "MatchingChange", {"q": f"state:{action.states[0].lower()}", "at_most": 1000}
     handler = partial(jobs.change_matching, action)
-    return Endpoint(f"POST /jobs/{name}", f"{name}Matching", handler, "ChangedMany", summary, body=body)
+    return ApiRoute(f"POST /jobs/{name}", f"{name}Matching", handler, "ChangedMany", summary, body=body)
 
 
 # fmt: off
-def _pausing(path: str, name: str, kind: Kind) -> tuple[Endpoint, ...]:
+def _pausing(path: str, name: str, kind: Kind) -> tuple[ApiRoute, ...]:
     return (
-        Endpoint(f"POST {path}/pause", f"pause{name}", partial(resources.pause, kind), "Changed",
+        ApiRoute(f"POST {path}/pause", f"pause{name}", partial(resources.pause, kind), "Changed",
                  f"Pause a {kind.noun}. Running jobs finish.", [REASON]),
-        Endpoint(f"POST {path}/resume", f"resume{name}", partial(resources.resume, kind), "Changed",
+        ApiRoute(f"POST {path}/resume", f"resume{name}", partial(resources.resume, kind), "Changed",
                  f"Resume a {kind.noun}."),
     )
 
 
-def _rule(path: str, name: str, kind: Kind, example: object) -> tuple[Endpoint, ...]:
+def _rule(path: str, name: str, kind: Kind, example: object) -> tuple[ApiRoute, ...]:
     schema = f"{name}Settings"
     return (
-        Endpoint(f"POST {path}", f"set{name}", partial(resources.set_rule, kind, schema), "RuleSet",
+        ApiRoute(f"POST {path}", f"set{name}", partial(resources.set_rule, kind, schema), "RuleSet",
                  f"Change some settings of a {kind.noun}, also for waiting jobs.", body=(schema, example)),
-        Endpoint(f"DELETE {path}", f"reset{name}", partial(resources.reset_rule, kind), "Changed",
+        ApiRoute(f"DELETE {path}", f"reset{name}", partial(resources.reset_rule, kind), "Changed",
                  f"Remove the rule of a {kind.noun}."),
     )
 
 
 ENDPOINTS: Final = (
-    Endpoint("GET /jobs", "searchJobs", jobs.search, "Jobs", "Search jobs.", [SEARCH, *PAGE]),
-    Endpoint("POST /jobs", "enqueue", jobs.enqueue, "Enqueued",
+    ApiRoute("GET /jobs", "searchJobs", jobs.search, "Jobs", "Search jobs.", [SEARCH, *PAGE]),
+    ApiRoute("POST /jobs", "enqueue", jobs.enqueue, "Enqueued",
              "Enqueue a job.", [KEY], ("NewJob", EXAMPLE_JOB), status=201),
-    Endpoint("POST /jobs/bulk", "enqueueMany", jobs.enqueue_many, "EnqueuedMany",
+    ApiRoute("POST /jobs/bulk", "enqueueMany", jobs.enqueue_many, "EnqueuedMany",
              "Enqueue several jobs, all or none.", [KEY], ("NewJobs", {"jobs": [EXAMPLE_JOB]}), status=201),
     *map(_matching, ACTIONS),
-    Endpoint("GET /jobs.csv", "exportTable", streams.export_csv, "text/csv",
+    ApiRoute("GET /jobs.csv", "exportTable", streams.export_csv, "text/csv",
              "Export matching jobs for a spreadsheet.", [SEARCH]),
-    Endpoint("GET /jobs.jsonl", "exportLines", streams.export_lines, "application/jsonl",
+    ApiRoute("GET /jobs.jsonl", "exportLines", streams.export_lines, "application/jsonl",
              "Export matching jobs as JSON lines.", [SEARCH]),
-    Endpoint("GET /events", "followJobs", streams.events, "text/event-stream",
+    ApiRoute("GET /events", "followJobs", streams.events, "text/event-stream",
              "Follow all changes of jobs, as server-sent events.", EVENTS),
-    Endpoint("GET /jobs/{job_id}", "readJob", jobs.read, "JobDetails", "Read everything about a job."),
-    Endpoint("DELETE /jobs/{job_id}", "deleteJob", partial(jobs.change, DELETE), "Changed",
+    ApiRoute("GET /jobs/{job_id}", "readJob", jobs.read, "JobDetails", "Read everything about a job."),
+    ApiRoute("DELETE /jobs/{job_id}", "deleteJob", partial(jobs.change, DELETE), "Changed",
              "Delete a job in any state."),
-    Endpoint("GET /jobs/{job_id}/result", "readResult", jobs.result, "Result",
+    ApiRoute("GET /jobs/{job_id}/result", "readResult", jobs.result, "Result",
              "Wait for the result of a job.", [WAIT]),
-    Endpoint("POST /jobs/{job_id}/requeue", "requeueJob", jobs.requeue, "Changed",
+    ApiRoute("POST /jobs/{job_id}/requeue", "requeueJob", jobs.requeue, "Changed",
              "Run a job again, with all its attempts.", [FROM_STEP]),
-    Endpoint("GET /jobs/{job_id}/steps", "readSteps", jobs.read_steps, "Steps",
+    ApiRoute("GET /jobs/{job_id}/steps", "readSteps", jobs.read_steps, "Steps",
              "Read the steps, waits and children of a durable job.", PAGE),
-    Endpoint("POST /jobs/{job_id}/signals/{name:path}", "signalJob", jobs.signal, "Signalled",
+    ApiRoute("POST /jobs/{job_id}/signals/{name:path}", "signalJob", jobs.signal, "Signalled",
              "Send a signal to a durable job.", [SIGNAL_KEY], ("SignalValue", {"approved": True})),
-    Endpoint("POST /jobs/{job_id}/edit", "editJob", jobs.edit, "Changed",
+    ApiRoute("POST /jobs/{job_id}/edit", "editJob", jobs.edit, "Changed",
              "Replace the arguments of a job.", body=("NewArguments", {"args": [42], "kwargs": {}})),
-    Endpoint("POST /jobs/{job_id}/cancel", "cancelJob", partial(jobs.change, CANCEL), "Changed",
+    ApiRoute("POST /jobs/{job_id}/cancel", "cancelJob", partial(jobs.change, CANCEL), "Changed",
              "Delete a job unless it has finished. A durable job undoes its steps first."),
-    Endpoint("POST /jobs/{job_id}/restore", "restoreJob", partial(jobs.change, RESTORE), "Changed",
+    ApiRoute("POST /jobs/{job_id}/restore", "restoreJob", partial(jobs.change, RESTORE), "Changed",
              "Return a deleted job to its former state and due time."),
-    Endpoint("GET /counts", "countJobs", jobs.count, "Counts", "Count matching jobs by value.", COUNTS),
-    Endpoint("GET /retries", "readRetries", resources.retries, "Jobs",
+    ApiRoute("GET /counts", "countJobs", jobs.count, "Counts", "Count matching jobs by value.", COUNTS),
+    ApiRoute("GET /retries", "readRetries", resources.retries, "Jobs",
              "Read the jobs that wait for another attempt.", PAGE),
 
-    Endpoint("GET /tasks", "readTasks", resources.tasks, "Tasks", "Read the tasks of stored jobs.", PAGE),
-    Endpoint("GET /tasks/{task}", "readTask", resources.task, "Task", "Read the statistics of a task."),
-    Endpoint("GET /queues", "readQueues", resources.queues, "Queues", "Read the queues.", PAGE),
+    ApiRoute("GET /tasks", "readTasks", resources.tasks, "Tasks", "Read the tasks of stored jobs.", PAGE),
+    ApiRoute("GET /tasks/{task}", "readTask", resources.task, "Task", "Read the statistics of a task."),
+    ApiRoute("GET /queues", "readQueues", resources.queues, "Queues", "Read the queues.", PAGE),
     *_pausing("/queues/{queue}", "Queue", kinds.QUEUE),
-    Endpoint("GET /recurring", "readRecurring", resources.recurring, "Recurring",
+    ApiRoute("GET /recurring", "readRecurring", resources.recurring, "Recurring",
              "Read the recurring jobs.", PAGE),
     *_pausing("/recurring/{recurring_id}", "Recurring", kinds.RECURRING),
-    Endpoint("POST /recurring/{recurring_id}/trigger", "triggerRecurring", resources.trigger, "Enqueued",
+    ApiRoute("POST /recurring/{recurring_id}/trigger", "triggerRecurring", resources.trigger, "Enqueued",
              "Enqueue a job of a recurring job now.", status=201),
-    Endpoint("DELETE /recurring/{recurring_id}", "removeRecurring", resources.remove_recurring, "Changed",
+    ApiRoute("DELETE /recurring/{recurring_id}", "removeRecurring", resources.remove_recurring, "Changed",
              "Remove a recurring job, but not the jobs that it has enqueued."),
-    Endpoint("GET /batches", "readBatches", resources.batches, "Batches", "Read the batches.", PAGE),
-    Endpoint("GET /batches/{batch_id}", "readBatch", resources.batch, "Batch", "Read a batch's progress."),
-    Endpoint("GET /workers", "readWorkers", resources.workers, "Workers", "Read the workers.", PAGE),
+    ApiRoute("GET /batches", "readBatches", resources.batches, "Batches", "Read the batches.", PAGE),
+    ApiRoute("GET /batches/{batch_id}", "readBatch", resources.batch, "Batch", "Read a batch's progress."),
+    ApiRoute("GET /workers", "readWorkers", resources.workers, "Workers", "Read the workers.", PAGE),
     *_pausing("/workers/{worker:path}", "Worker", kinds.WORKER),
-    Endpoint("GET /limits", "readLimits", resources.limits, "Limits", "Read the limit keys in use.", PAGE),
-    Endpoint("GET /limits/held", "readHeldKeys", resources.held_keys, "HeldKeys",
+    ApiRoute("GET /limits", "readLimits", resources.limits, "Limits", "Read the limit keys in use.", PAGE),
+    ApiRoute("GET /limits/held", "readHeldKeys", resources.held_keys, "HeldKeys",
              "Read the ordered keys that a failed job holds.", PAGE),
-    Endpoint("GET /limits/rules", "readLimitRules", resources.limit_rules, "LimitRules",
+    ApiRoute("GET /limits/rules", "readLimitRules", resources.limit_rules, "LimitRules",
              "Read the rules that override the limits in the code.", PAGE),
     *_rule("/limits/rules/{name:path}", "Limit", rules.LIMIT, {"rate": "10/s"}),
-    Endpoint("GET /tenants", "readTenants", resources.tenants, "Tenants", "Read the tenants.", PAGE),
-    Endpoint("GET /tenants/{name:path}", "readTenant", resources.tenant, "Tenant", "Read a tenant."),
+    ApiRoute("GET /tenants", "readTenants", resources.tenants, "Tenants", "Read the tenants.", PAGE),
+    ApiRoute("GET /tenants/{name:path}", "readTenant", resources.tenant, "Tenant", "Read a tenant."),
     *_rule("/tenants/{name:path}", "Tenant", rules.TENANT, {"weight": 3}),
-    Endpoint("GET /locks", "readLocks", resources.locks, "Locks", "Read the locks that are held.", PAGE),
-    Endpoint("GET /audit", "readAudit", resources.audit_trail, "Audit", "Read who changed what.",
+    ApiRoute("GET /locks", "readLocks", resources.locks, "Locks", "Read the locks that are held.", PAGE),
+    ApiRoute("GET /audit", "readAudit", resources.audit_trail, "Audit", "Read who changed what.",
              (*PAGE, Parameter("operators_only", "Leave out the routine changes of apps.", FLAG))),
 
-    Endpoint("GET /health", "readHealth", resources.health, "Health", "Read what needs attention."),
-    Endpoint("GET /store", "readStore", resources.store, "Store", "Read the size and limits of the store."),
-    Endpoint("POST /store", "setStoreLimits", resources.set_store_limits, "Store",
+    ApiRoute("GET /health", "readHealth", resources.health, "Health", "Read what needs attention."),
+    ApiRoute("GET /store", "readStore", resources.store, "Store", "Read the size and limits of the store."),
+    ApiRoute("POST /store", "setStoreLimits", resources.set_store_limits, "Store",
              "Change some limits of the store.", body=("NewStoreLimits", {"max_jobs": 2_000_000})),
-    Endpoint("GET /store/history", "readHistory", resources.history_status, "History",
+    ApiRoute("GET /store/history", "readHistory", resources.history_status, "History",
              "Read the size and limits of the history on disk."),
-    Endpoint("POST /store/history", "setHistoryLimits", resources.set_history_limits, "History",
+    ApiRoute("POST /store/history", "setHistoryLimits", resources.set_history_limits, "History",
              "Change some limits of the history.", body=("NewHistoryLimits", {"max_bytes": 2**34})),
-    Endpoint("POST /store/history/forget-gaps", "forgetHistoryGaps", resources.forget_gaps, "History",
+    ApiRoute("POST /store/history/forget-gaps", "forgetHistoryGaps", resources.forget_gaps, "History",
              "Accept that the jobs which the history lacks are lost."),
-    Endpoint("GET /store/history/rules", "readRetentionRules", resources.retention_rules, "RetentionRules",
+    ApiRoute("GET /store/history/rules", "readRetentionRules", resources.retention_rules, "RetentionRules",
              "Read the retention of queues and tasks.", PAGE),
-    *(Endpoint(f"POST /store/history/rules/{scope}/{{name:path}}", f"set{scope.title()}Retention",
+    *(ApiRoute(f"POST /store/history/rules/{scope}/{{name:path}}", f"set{scope.title()}Retention",
                partial(resources.set_retention, scope), "Changed",
                f"Change the retention of a {scope}. 0 removes a limit.", body=("Retention", {"keep_ms": 3_600_000}))
       for scope in ("queue", "task")),
-    Endpoint("POST /restore/resume", "resumeRestored", resources.resume_restored, "Resumed",
+    ApiRoute("POST /restore/resume", "resumeRestored", resources.resume_restored, "Resumed",
              "Resume the queues and schedules that a restore has paused."),
-    Endpoint("POST /cluster/backup", "downloadBackup", backup_download.download, backup_download.MEDIA_TYPE,
+    ApiRoute("POST /cluster/backup", "downloadBackup", backups.download, backups.MEDIA_TYPE,
              "Download a backup, which includes hidden arguments.", BACKUP),
-    Endpoint("GET /cluster", "readCluster", resources.cluster, "Cluster", "Read members and job counts."),
-    Endpoint("POST /cluster/members/{member_id}", "addMember",
+    ApiRoute("GET /cluster", "readCluster", resources.cluster, "Cluster", "Read members and job counts."),
+    ApiRoute("POST /cluster/members/{member_id}", "addMember",
              partial(resources.change_members, Action.ADD), "MemberChanged", "Add a member.", [ADDRESS]),
-    Endpoint("DELETE /cluster/members/{member_id}", "removeMember",
+    ApiRoute("DELETE /cluster/members/{member_id}", "removeMember",
              partial(resources.change_members, Action.REMOVE), "MemberChanged", "Remove a member for good."),
-    Endpoint("POST /cluster/members/{member_id}/lead", "transferLeadership",
+    ApiRoute("POST /cluster/members/{member_id}/lead", "transferLeadership",
              partial(resources.change_members, Action.LEAD), "MemberChanged", "Make a member the leader."),
 )
 # fmt: on
 API_NAMES: Final = frozenset(
     {
         *NAMES,
-        *NEW_JOB["properties"],
-        *MATCHING["properties"],
+        *schemas.NEW_JOB["properties"],
+        *schemas.MATCHING["properties"],
         *(name for each in ENDPOINTS for name in each.query_names),
     }
 )
 """These names are search terms, body fields or query parameters somewhere in the API."""
 
 
-def _by_path() -> dict[str, dict[str, Endpoint]]:
+def _by_path() -> dict[str, dict[str, ApiRoute]]:
     """Return the endpoints by path and lower-case method."""
-    paths: dict[str, dict[str, Endpoint]] = {}
+    paths: dict[str, dict[str, ApiRoute]] = {}
     for endpoint in ENDPOINTS:
         method, path = endpoint.request.split()
         paths.setdefault(path, {})[method.lower()] = endpoint
@@ -281,7 +269,7 @@ def make_api(sources: Sources) -> Starlette:
     return api
 
 
-async def _respond(endpoint: Endpoint, request: SiteRequest) -> Response:
+async def _respond(endpoint: ApiRoute, request: SiteRequest) -> Response:
     warning = _check_parameters(endpoint, request)
     result = await endpoint.handler(request)
     response = (
@@ -296,7 +284,7 @@ async def _respond(endpoint: Endpoint, request: SiteRequest) -> Response:
     return response
 
 
-def _check_parameters(endpoint: Endpoint, request: SiteRequest) -> str:
+def _check_parameters(endpoint: ApiRoute, request: SiteRequest) -> str:
     """Return a warning about a query parameter that is unknown or is given twice, or "". Raises
     `InvalidInput` if it is not safe to ignore the parameter.
 
@@ -321,7 +309,7 @@ def _check_parameters(endpoint: Endpoint, request: SiteRequest) -> str:
     return warning
 
 
-def _is_unsafe_to_ignore(endpoint: Endpoint, name: str) -> bool:
+def _is_unsafe_to_ignore(endpoint: ApiRoute, name: str) -> bool:
     """Return whether ignoring the parameter could change jobs that the caller wants to keep.
 
     Any parameter of a bulk change may be meant to narrow it. A caller who writes
@@ -335,7 +323,7 @@ def _is_unsafe_to_ignore(endpoint: Endpoint, name: str) -> bool:
     return not endpoint.request.startswith("GET") and bool(DRY_RUN.fullmatch(name))
 
 
-def _advice(endpoint: Endpoint) -> str:
+def _advice(endpoint: ApiRoute) -> str:
     if endpoint.body:
         _, example = endpoint.body
         return f"write all values in the body, as in {to_json(example)}"
@@ -387,7 +375,7 @@ def description(address: str) -> Schema:
     }
 
 
-def _operation(endpoint: Endpoint) -> Schema:
+def _operation(endpoint: ApiRoute) -> Schema:
     in_path = [
         Parameter(
             name, f"The {name.replace('_', ' ')}.", WHOLE if name == "member_id" else TEXT, "path", True
@@ -421,5 +409,5 @@ def _operation(endpoint: Endpoint) -> Schema:
 def _content(name: str, **more: object) -> Schema:
     """Return the description of a body, given the name of its schema or its media type."""
     if name in SCHEMAS:
-        return {"application/json": {"schema": reference(name), **more}}
-    return {name: {"schema": {**TEXT, "format": "binary"} if name == backup_download.MEDIA_TYPE else TEXT}}
+        return {"application/json": {"schema": schemas.reference(name), **more}}
+    return {name: {"schema": {**TEXT, "format": "binary"} if name == backups.MEDIA_TYPE else TEXT}}

@@ -27,19 +27,12 @@ from quorker.admin.parsing import Json
 from quorker.admin.search import JobSearch, count_jobs, search_page, time_limit
 from quorker.admin.search_language import current_moment, current_search, read_moment, read_search
 from quorker.client.operations import ConnectionHost
+from quorker.dashboard.api import responses, schemas
 from quorker.dashboard.api.parsing import field_value, fields_of, read_json, read_limit, read_object
 from quorker.dashboard.api.resources import ROWS
-from quorker.dashboard.api.responses import document, json_response
-from quorker.dashboard.api.schemas import (
-    JOB_CALL,
-    JOB_OPTIONS,
-    MATCHING,
-    NEW_ARGUMENTS,
-    NEW_JOB,
-    NEW_JOBS,
-    WAIT_SECONDS_MAX,
-)
-from quorker.dashboard.job_actions import Action
+from quorker.dashboard.api.responses import ChangedResponse, Ending, ResultResponse, document, json_response
+from quorker.dashboard.api.schemas import WAIT_SECONDS_MAX
+from quorker.dashboard.job_actions import JobButton
 from quorker.dashboard.proxies import root_of
 from quorker.dashboard.routing import Quota, SiteRequest
 from quorker.errors import BadPayload, JobCancelled, JobFailed, JobPending
@@ -57,7 +50,7 @@ SEARCH_SECONDS: Final = 0.5
 COUNT_SECONDS: Final = 0.3
 VALUES_MAX: Final = 20
 BULK_BYTES_MAX: Final = 2 << 20
-ENDINGS: Final = {JobPending: "pending", JobFailed: "failed", JobCancelled: "deleted"}
+ENDINGS: Final[Mapping[type, Ending]] = {JobPending: "pending", JobFailed: "failed", JobCancelled: "deleted"}
 WAITING_CALLERS: Final = Quota("callers that wait for a result", 800)
 """This quota limits the requests that wait for a result. Each uses one of the 1,024 requests that a
 member allows a connection to have open."""
@@ -67,26 +60,28 @@ member allows a connection to have open."""
 
 
 async def enqueue(request: SiteRequest) -> Response:
-    fields = await read_object(request, NEW_JOB, "a job")
+    fields = await read_object(request, schemas.NEW_JOB, "a job")
     job = _job_request(fields, request.headers.get("idempotency-key"))
     prepared = await request.run(prepare_jobs([job], _remedy(fields)))
     (job_id,), notes = await _submit(request, [job], prepared)
-    return json_response({"id": job_id, **notes}, 201, Location=f"{root_of(request)}/jobs/{job_id}")
+    return json_response(
+        responses.EnqueuedResponse(id=job_id, **notes), 201, Location=f"{root_of(request)}/jobs/{job_id}"
+    )
 
 
 async def enqueue_many(request: SiteRequest) -> object:
-    fields = await read_object(request, NEW_JOBS, "a list of jobs", BULK_BYTES_MAX)
+    fields = await read_object(request, schemas.NEW_JOBS, "a list of jobs", BULK_BYTES_MAX)
     items, key = field_value(fields, "jobs", list, "a list"), request.headers.get("idempotency-key")
     if not 1 <= len(items) <= JOBS_PER_COMMAND_MAX:
         raise InvalidInput(f"jobs has {len(items)} items: send 1 to {JOBS_PER_COMMAND_MAX} in one request")
     jobs: list[JobRequest] = []
     for index, item in enumerate(items):
         with naming_job(index):
-            job = fields_of(item, JOB_CALL, "a job", "the item")
+            job = fields_of(item, schemas.JOB_CALL, "a job", "the item")
             jobs.append(_job_request(job, key and key_of_item(key, index)))
     prepared = await request.sources.run_in_thread(prepare_jobs(jobs, _remedy(fields)))
     ids, notes = await _submit(request, jobs, prepared)
-    return {"ids": ids, **notes}
+    return responses.EnqueuedManyResponse(ids=ids, **notes)
 
 
 def _remedy(fields: Mapping[str, Json]) -> str | None:
@@ -96,7 +91,7 @@ def _remedy(fields: Mapping[str, Json]) -> str | None:
 
 async def _submit(
     request: SiteRequest, asked: Sequence[JobRequest], jobs: Sequence[NewJob]
-) -> tuple[Sequence[str], Mapping[str, object]]:
+) -> tuple[Sequence[str], Mapping[str, Sequence[str]]]:
     """Enqueue the jobs. Return their ids, and the field `warnings` if an option was not applied."""
     is_idempotent = "idempotency-key" in request.headers
     tasks = {name: await request.run(find_task(name)) for name in {job.task for job in jobs}}
@@ -112,7 +107,7 @@ async def _submit(
 
 
 def _job_request(fields: Mapping[str, Json], key: str | None) -> JobRequest:
-    options = {name: value for name, value in fields.items() if name in JOB_OPTIONS}
+    options = {name: value for name, value in fields.items() if name in schemas.JOB_OPTIONS}
     if key is not None and options.keys() & {"unique", "debounce"}:
         raise InvalidInput("Idempotency-Key becomes the unique key: send it without unique and debounce")
     if "at" in options:
@@ -152,11 +147,13 @@ async def count(request: SiteRequest) -> object:
     wanted = await current_search(request.connection, request.parameter("q"))
     found = await request.run(count_jobs(wanted, time_limit(COUNT_SECONDS), name))
     counts = [
-        {"value": value, "jobs": jobs}
+        responses.ValueCount(value=value, jobs=jobs)
         for value, jobs in found.by[name].most_common()
         if part in value.casefold()
     ]
-    return {"matches": found.total, "is_complete": found.is_complete, "counts": counts[:VALUES_MAX]}
+    return responses.CountsResponse(
+        matches=found.total, is_complete=found.is_complete, counts=counts[:VALUES_MAX]
+    )
 
 
 async def read(request: SiteRequest) -> object:
@@ -175,21 +172,24 @@ async def result(request: SiteRequest) -> object:
         with WAITING_CALLERS.held_by(request) if seconds else nullcontext():
             value = await handle.aresult(seconds)
     except (JobPending, JobFailed, JobCancelled) as why:
-        return {"id": job_id, "outcome": ENDINGS[type(why)], "result": None, "message": str(why)}
+        return ResultResponse(id=job_id, outcome=ENDINGS[type(why)], result=None, message=str(why))
     if measure_depth(value, "result") > DEPTH_MAX + 2:
         raise BadPayload(f"the result is nested too deeply for JSON: read its bytes from /jobs/{job_id}")
-    return {"id": job_id, "outcome": "succeeded", "result": value, "message": ""}
+    return ResultResponse(id=job_id, outcome="succeeded", result=value, message="")
 
 
 # Changing ---------------------------------------------------------------------------------------
 
 
 async def edit(request: SiteRequest) -> object:
-    fields, job_id = await read_object(request, NEW_ARGUMENTS, "a call"), request.path_params["job_id"]
+    fields, job_id = (
+        await read_object(request, schemas.NEW_ARGUMENTS, "a call"),
+        request.path_params["job_id"],
+    )
     args = field_value(fields, "args", list, "a list") if "args" in fields else None
     kwargs = field_value(fields, "kwargs", dict, "an object") if "kwargs" in fields else None
     await request.sources.run_in_thread(edit_job(request.actor, job_id, args, kwargs))
-    return {"id": job_id, "changed": True}
+    return ChangedResponse(id=job_id, changed=True)
 
 
 async def change(verb: JobVerb, request: SiteRequest) -> object:
@@ -197,12 +197,12 @@ async def change(verb: JobVerb, request: SiteRequest) -> object:
     done = await request.run(changes.change_job(request.actor, verb, job_id))
     if done.ending == "skipped":
         raise Rejected("wrong_state", f"job {job_id} was not {verb.done}: {done.why}")
-    return {"id": job_id, "changed": done.ending == "changed"}
+    return ChangedResponse(id=job_id, changed=done.ending == "changed")
 
 
-async def change_matching(action: Action, request: SiteRequest) -> object:
+async def change_matching(action: JobButton, request: SiteRequest) -> object:
     """Run one step of a bulk change. The cursor also carries the moment of the first step."""
-    fields = await read_object(request, MATCHING, "a change")
+    fields = await read_object(request, schemas.MATCHING, "a change")
     if "q" not in fields:
         raise InvalidInput('q is missing: send the search in every call, or "q": "" to match all jobs')
     text, after = field_value(fields, "q", str, "a search"), field_value(fields, "after", str, "text")
@@ -216,7 +216,9 @@ async def change_matching(action: Action, request: SiteRequest) -> object:
         await _check_at_most(request, fields, wanted)
     step = await bulk.change_step(request.connection, request.actor, action.verb, wanted, cursor)
     following = f"{at}:{step.after}" if step.after or step.error else ""
-    return {"changed": step.changed, "left_alone": step.left_alone, "error": step.error, "next": following}
+    return responses.ChangedManyResponse(
+        changed=step.changed, left_alone=step.left_alone, error=step.error, next=following
+    )
 
 
 async def _check_at_most(request: SiteRequest, fields: Mapping[str, Json], wanted: JobSearch) -> None:
@@ -233,7 +235,7 @@ async def _check_at_most(request: SiteRequest, fields: Mapping[str, Json], wante
 
 async def read_steps(request: SiteRequest) -> object:
     job_id, limit = request.path_params["job_id"], read_limit(request) or ROWS
-    found = await request.sources.run_in_thread(steps.history(job_id, limit, request.parameter("after")))
+    found = await request.sources.run_in_thread(steps.recorded(job_id, limit, request.parameter("after")))
     rows = [*map(document, found.steps)]
     return {"steps": rows, "unread_signals": found.unread, "next": found.steps.after}
 
@@ -244,7 +246,7 @@ async def signal(request: SiteRequest) -> object:
     await request.sources.run_in_thread(
         steps.signal(request.actor, job_id, name, value, key, is_routine=True)
     )
-    return {"id": job_id, "signal": name}
+    return responses.SignalledResponse(id=job_id, signal=name)
 
 
 async def requeue(request: SiteRequest) -> object:
@@ -252,4 +254,4 @@ async def requeue(request: SiteRequest) -> object:
         return await change(REQUEUE, request)
     job_id = request.path_params["job_id"]
     await request.run(steps.requeue_from(request.actor, job_id, request.parameter("from_step")))
-    return {"id": job_id, "changed": True}
+    return ChangedResponse(id=job_id, changed=True)

@@ -14,7 +14,7 @@ from quorker.values.checks import shortened
 from quorker.values.payload import PAYLOAD_BYTES_MAX
 from quorker_core.errors import InvalidInput
 
-BODY_BYTES_MAX: Final = 4 * PAYLOAD_BYTES_MAX  # arguments are longer in JSON than in the store
+BODY_BYTES_MAX: Final = 4 * PAYLOAD_BYTES_MAX  # Arguments are longer in JSON than in the store.
 
 
 async def read_object(

@@ -5,24 +5,28 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import asdict
+from functools import partial
 from typing import Final, TypeVar
 
 from quorker.admin import audit, backups, changes, history, reads, rules
 from quorker.admin.kinds import Kind
-from quorker.admin.member_reports import read_workers
-from quorker.admin.members import change_member, leaders_view, member_rows
-from quorker.admin.text import queue_shares
+from quorker.admin.members import change_member, leaders_view, member_rows, read_workers
+from quorker.admin.rows import StoreLimitsRow
+from quorker.admin.text import queue_shares, schedule_words
+from quorker.client.operations import Operation
+from quorker.dashboard.api import responses
 from quorker.dashboard.api.parsing import read_limit, read_numbers, read_object
-from quorker.dashboard.api.responses import document
+from quorker.dashboard.api.responses import ChangedResponse, document
 from quorker.dashboard.api.schemas import NEW_STORE_LIMITS, SCHEMAS, STORE_LIMITS
 from quorker.dashboard.forms import read_node
 from quorker.dashboard.pages.quorum import survives
-from quorker.dashboard.pages.timetable import schedule_words
 from quorker.dashboard.routing import SiteRequest
 from quorker.records import Page
+from quorker_core.jobs.queries.rows import ReplyRow
 from quorker_core.member.changes import Action, MemberChange
 
 T = TypeVar("T")
+Row = TypeVar("Row", bound=ReplyRow)
 
 ROWS: Final = 100
 
@@ -31,22 +35,50 @@ async def _listed(request: SiteRequest, name: str, rows: Page[T], fields: Callab
     return {name: await request.sources.compute(lambda: [*map(fields, rows)]), "next": rows.after}
 
 
-def _paging(request: SiteRequest) -> tuple[int, str]:
-    """Return the size and the cursor of the requested page."""
-    return read_limit(request) or ROWS, request.parameter("after")
+async def _page(name: str, read: Callable[[int, str], Operation[Page[Row]]], request: SiteRequest) -> object:
+    """Return the requested page of a list, in the field `name`."""
+    rows = await request.run(read(read_limit(request) or ROWS, request.parameter("after")))
+    return await _listed(request, name, rows, document)
 
 
-def _optional_paging(request: SiteRequest) -> tuple[int | None, str]:
-    """Return the size and the cursor of the requested page. The size is None, which means all rows,
-    unless the request sets a limit."""
-    return read_limit(request), request.parameter("after")
+async def _all(
+    name: str, read: Callable[[int | None, str], Operation[Page[Row]]], request: SiteRequest
+) -> object:
+    """Return all rows of a list in the field `name`, unless the request sets a limit."""
+    rows = await request.run(read(read_limit(request), request.parameter("after")))
+    return await _listed(request, name, rows, document)
+
+
+limits: Final = partial(_all, "limits", reads.limits)
+locks: Final = partial(_all, "locks", reads.locks)
+batches: Final = partial(_page, "batches", reads.batches)
+held_keys: Final = partial(_page, "keys", rules.held_keys)
+limit_rules: Final = partial(_page, "rules", rules.limit_rules)
+retention_rules: Final = partial(_page, "rules", history.retention_rules)
+retries: Final = partial(_page, "jobs", reads.retry_jobs)
+tasks: Final = partial(_page, "tasks", reads.tasks)
+tenants: Final = partial(_page, "tenants", rules.tenants)
 
 
 async def queues(request: SiteRequest) -> object:
-    rows = await request.run(reads.queues(*_optional_paging(request)))
+    rows = await request.run(reads.queues(read_limit(request), request.parameter("after")))
     return await _listed(
         request, "queues", rows, lambda row: {**document(row), "waiting": row.length, "running": row.fetched}
     )
+
+
+async def recurring(request: SiteRequest) -> object:
+    read = reads.recurring_jobs(read_limit(request), request.parameter("after"))
+    rows = await request.sources.run_in_thread(read)
+    return await _listed(
+        request, "recurring", rows, lambda row: {**document(row), "when": schedule_words(row)}
+    )
+
+
+async def audit_trail(request: SiteRequest) -> object:
+    limit, after = read_limit(request) or ROWS, request.parameter("after")
+    rows = await request.run(audit.entries(limit, after, routine=not request.flag("operators_only")))
+    return await _listed(request, "entries", rows, asdict)
 
 
 async def workers(request: SiteRequest) -> object:
@@ -54,30 +86,6 @@ async def workers(request: SiteRequest) -> object:
     found = await read_workers(request.connection, await request.sources.reports.get(None))
     rows = reads.page_from(start, found[start:], read_limit(request))
     return await _listed(request, "workers", rows, lambda row: {**document(row), "shares": queue_shares(row)})
-
-
-async def recurring(request: SiteRequest) -> object:
-    rows = await request.sources.run_in_thread(reads.recurring_jobs(*_optional_paging(request)))
-    return await _listed(
-        request, "recurring", rows, lambda row: {**document(row), "when": schedule_words(row)}
-    )
-
-
-async def limits(request: SiteRequest) -> object:
-    rows = await request.run(reads.limits(*_optional_paging(request)))
-    return await _listed(request, "limits", rows, document)
-
-
-async def limit_rules(request: SiteRequest) -> object:
-    return await _listed(request, "rules", await request.run(rules.limit_rules(*_paging(request))), document)
-
-
-async def held_keys(request: SiteRequest) -> object:
-    return await _listed(request, "keys", await request.run(rules.held_keys(*_paging(request))), document)
-
-
-async def tenants(request: SiteRequest) -> object:
-    return await _listed(request, "tenants", await request.run(rules.tenants(*_paging(request))), document)
 
 
 async def tenant(request: SiteRequest) -> object:
@@ -88,37 +96,13 @@ async def set_rule(kind: Kind, schema: str, request: SiteRequest) -> object:
     name, settings = request.path_params["name"], await read_object(request, SCHEMAS[schema], "a rule")
     change = rules.set_rule(request.actor, kind, name, settings)
     warning = await request.run(rules.why_unused(kind, name))
-    return {"id": name, "changed": await request.run(change), **({"warnings": [warning]} if warning else {})}
+    notes = {"warnings": [warning]} if warning else {}
+    return responses.RuleSetResponse(id=name, changed=await request.run(change), **notes)
 
 
 async def reset_rule(kind: Kind, request: SiteRequest) -> object:
     name = request.path_params["name"]
-    return {"id": name, "changed": await request.run(rules.reset_rule(request.actor, kind, name))}
-
-
-async def locks(request: SiteRequest) -> object:
-    rows = await request.run(reads.locks(*_optional_paging(request)))
-    return await _listed(request, "locks", rows, document)
-
-
-async def retries(request: SiteRequest) -> object:
-    rows = await request.run(reads.retry_jobs(*_paging(request)))
-    return await _listed(request, "jobs", rows, document)
-
-
-async def tasks(request: SiteRequest) -> object:
-    rows = await request.run(reads.tasks(*_paging(request)))
-    return await _listed(request, "tasks", rows, document)
-
-
-async def batches(request: SiteRequest) -> object:
-    rows = await request.run(reads.batches(*_paging(request)))
-    return await _listed(request, "batches", rows, document)
-
-
-async def audit_trail(request: SiteRequest) -> object:
-    rows = await request.run(audit.entries(*_paging(request), routine=not request.flag("operators_only")))
-    return await _listed(request, "entries", rows, asdict)
+    return ChangedResponse(id=name, changed=await request.run(rules.reset_rule(request.actor, kind, name)))
 
 
 async def task(request: SiteRequest) -> object:
@@ -132,37 +116,35 @@ async def batch(request: SiteRequest) -> object:
 async def pause(kind: Kind, request: SiteRequest) -> object:
     (name,) = request.path_params.values()
     changed = await request.run(changes.pause(request.actor, kind, name, request.parameter("reason")))
-    return {"id": name, "changed": bool(changed)}
+    return ChangedResponse(id=name, changed=bool(changed))
 
 
 async def resume(kind: Kind, request: SiteRequest) -> object:
     (name,) = request.path_params.values()
-    return {"id": name, "changed": bool(await request.run(changes.resume(request.actor, kind, name)))}
+    return ChangedResponse(
+        id=name, changed=bool(await request.run(changes.resume(request.actor, kind, name)))
+    )
 
 
 async def trigger(request: SiteRequest) -> object:
-    return {
-        "id": await request.run(changes.trigger_recurring(request.actor, request.path_params["recurring_id"]))
-    }
+    job_id = await request.run(changes.trigger_recurring(request.actor, request.path_params["recurring_id"]))
+    return responses.EnqueuedResponse(id=job_id)
 
 
 async def remove_recurring(request: SiteRequest) -> object:
     result = await request.run(changes.remove_recurring(request.actor, request.path_params["recurring_id"]))
-    return {"id": result.id, "changed": True}
+    return ChangedResponse(id=result.id, changed=True)
 
 
 async def health(request: SiteRequest) -> object:
     findings = await request.sources.findings.get(None)
-    return {"ok": not findings, "findings": [asdict(each) for each in findings]}
+    return responses.HealthResponse(ok=not findings, findings=findings)
 
 
 async def store(request: SiteRequest) -> object:
     sizes, found = await request.run(reads.store_sizes()), await request.run(reads.store_limits())
-    return {
-        "jobs": sizes["jobs"],
-        "state_bytes": sizes["state_bytes"],
-        "limits": {name: getattr(found, name) for name in STORE_LIMITS},
-    }
+    with_defaults = StoreLimitsRow.of({name: getattr(found, name) for name in STORE_LIMITS})
+    return responses.StoreResponse(jobs=sizes.jobs, state_bytes=sizes.state_bytes, limits=with_defaults)
 
 
 async def set_store_limits(request: SiteRequest) -> object:
@@ -189,33 +171,28 @@ async def forget_gaps(request: SiteRequest) -> object:
     return await history_status(request)
 
 
-async def retention_rules(request: SiteRequest) -> object:
-    rows = await request.run(history.retention_rules(*_paging(request)))
-    return await _listed(request, "rules", rows, document)
-
-
 async def set_retention(scope: str, request: SiteRequest) -> object:
     name, wanted = request.path_params["name"], await read_numbers(request, SCHEMAS["Retention"], "a rule")
     await request.run(history.set_retention(request.actor, scope, name, **wanted))
-    return {"id": name, "changed": True}
+    return ChangedResponse(id=name, changed=True)
 
 
 async def resume_restored(request: SiteRequest) -> object:
     resumed_queues, schedules = await request.run(backups.resume_restored(request.actor))
     request.sources.clear()
-    return {"queues": resumed_queues, "schedules": schedules}
+    return responses.ResumedResponse(queues=resumed_queues, schedules=schedules)
 
 
 async def cluster(request: SiteRequest) -> object:
     status = await request.connection.status()
     seen = await leaders_view(request.sources.clients, status)
-    return {
-        "leader": seen.leader or None,
-        "term": seen.term,
-        "survives": survives(status),
-        "members": member_rows(seen),
-        "jobs": await request.run(reads.statistics()),
-    }
+    return responses.ClusterResponse(
+        leader=seen.leader or None,
+        term=seen.term,
+        survives=survives(status),
+        members=member_rows(seen),
+        jobs=await request.run(reads.statistics()),
+    )
 
 
 async def change_members(action: Action, request: SiteRequest) -> object:
@@ -224,4 +201,4 @@ async def change_members(action: Action, request: SiteRequest) -> object:
     await change_member(
         request.connection, request.actor, MemberChange(action, node, request.parameter("address"))
     )
-    return {"id": node, "changed": True}
+    return responses.MemberChangedResponse(id=node, changed=True)

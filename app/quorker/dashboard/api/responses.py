@@ -1,26 +1,110 @@
-"""Encodes the results and the errors of the HTTP API."""
+"""Declares the responses of the HTTP API that are not rows of the store, and encodes all results.
+
+`schemas` makes the OpenAPI description from these classes. The text in an annotation describes its
+field there.
+"""
 
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Literal, TypeAlias
 
 from starlette.responses import Response
 
-from quorker.admin.rows import json_fields
-from quorker.admin.text import jsonable
-from quorker.records import instant
+from quorker.admin.members import MemberRow
+from quorker.admin.rows import StoreLimitsRow, json_fields
+from quorker.admin.text import iso_text, jsonable
 from quorker_core.jobs.queries.rows import ReplyRow
+from quorker_core.member.findings import Finding
+
+Ending: TypeAlias = Literal["succeeded", "failed", "deleted", "pending"]
+
+
+class ChangedResponse(ReplyRow):
+    id: str
+    changed: bool
+
+
+class MemberChangedResponse(ReplyRow):
+    id: int
+    changed: bool
+
+
+class RuleSetResponse(ChangedResponse):
+    warnings: Sequence[str] = ()
+
+
+class EnqueuedResponse(ReplyRow):
+    id: str
+    warnings: Sequence[str] = ()
+
+
+class EnqueuedManyResponse(ReplyRow):
+    ids: Sequence[str]
+    warnings: Sequence[str] = ()
+
+
+class SignalledResponse(ReplyRow):
+    id: str
+    signal: str
+
+
+class ResultResponse(ReplyRow):
+    id: str
+    outcome: Ending
+    result: Annotated[object, "What the task returned."]
+    message: Annotated[str, "Why there is no result."]
+
+
+class ValueCount(ReplyRow):
+    value: str
+    jobs: int
+
+
+class CountsResponse(ReplyRow):
+    matches: int
+    is_complete: Annotated[bool, "False if only the newest jobs were counted in the time."]
+    counts: Sequence[ValueCount]
+
+
+class ChangedManyResponse(ReplyRow):
+    changed: int
+    left_alone: Annotated[int, "Jobs that changed meanwhile, or cannot be restored."]
+    error: Annotated[str, "Why it stopped early, or empty."]
+    next: Annotated[str, "`after` of the next call, empty at the end."]
+
+
+class StoreResponse(ReplyRow):
+    jobs: int
+    state_bytes: int
+    limits: StoreLimitsRow
+
+
+class ResumedResponse(ReplyRow):
+    queues: Sequence[str]
+    schedules: Sequence[str]
+
+
+class HealthResponse(ReplyRow):
+    ok: Annotated[bool, "True if there are no findings."]
+    findings: Sequence[Finding]
+
+
+class ClusterResponse(ReplyRow):
+    leader: int | None
+    term: int
+    survives: str
+    members: Sequence[MemberRow]
+    jobs: Mapping[str, int]
 
 
 def document(row: ReplyRow) -> dict[str, object]:
     """Return the JSON fields of a row. Each time in milliseconds, such as `created_wt`, is repeated
     in ISO 8601 under a name such as `created_at`."""
     fields = json_fields(row)
-    times = {name.removesuffix("_wt"): instant(row[name]) for name in fields if name.endswith("_wt")}
-    return {
-        **fields,
-        **{f"{name}_at": at.isoformat(timespec="milliseconds") if at else None for name, at in times.items()},
-    }
+    times = [name for name in fields if name.endswith("_wt")]
+    return fields | {f"{name.removesuffix('_wt')}_at": iso_text(row[name]) or None for name in times}
 
 
 def to_json(value: object) -> str:

@@ -30,7 +30,7 @@ from quorker_core.errors import QuorkerError
 from quorker_core.jobs.queries.rows import JobRow
 
 INTERVAL_SECONDS: Final = 1.0
-SILENT_SECONDS: Final = 15.0  # after this time, an empty event shows that the connection still works
+SILENT_SECONDS: Final = 15.0  # After this silence, an empty event keeps the connection open.
 EVENT_STREAMS: Final = Quota("event streams", 100)
 EXPORTS: Final = Quota("exports", 16)
 ROWS_AT_A_TIME: Final = 100
@@ -75,7 +75,7 @@ async def events(request: SiteRequest) -> Response:
     wanted, connection = search_of(terms, now_wt=0), request.connection
     last = request.headers.get("last-event-id") or request.parameter("after")
     changes = JobChanges.after(connection, last) if last else await JobChanges.from_now(connection)
-    unbuffered = {"X-Accel-Buffering": "no"}  # otherwise nginx holds events back
+    unbuffered = {"X-Accel-Buffering": "no"}  # Without this header, nginx delays the events.
     return _Stream(EVENT_STREAMS, _events(request.sources, changes, wanted), "text/event-stream", unbuffered)
 
 

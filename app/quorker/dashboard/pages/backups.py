@@ -1,16 +1,30 @@
-"""Serves the page that downloads backups and explains the recovery from a lost majority, and the
-page that ends the pause of a restored cluster."""
+"""Serves the page that offers backups, their download, and the page that ends the pause of a
+restored cluster. The HTTP API uses the same download.
+
+A backup has everything in the store, including hidden arguments. So it is requested with POST below
+/cluster, where the guard admits only administrators and no other sites, and it is audited.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
+import trio
 from starlette.responses import Response
+from starlette.types import Receive, Scope, Send
 
-from quorker.admin.backups import resume_restored
-from quorker.dashboard.backup_download import download
+from quorker.admin.backups import back_up, resume_restored
+from quorker.client import audit
+from quorker.dashboard.forms import read_node
 from quorker.dashboard.pages.rendering import page, redirect
-from quorker.dashboard.routing import SiteRequest, route
+from quorker.dashboard.routing import Quota, SiteRequest, route
+from quorker_core.errors import InvalidInput, NotApplied, Rejected
+from quorker_transport.client.client import Client
+from quorker_transport.client.route import text_of
+from quorker_transport.connection import Connection
+from quorker_transport.member.node import Node
 
 
 async def show(request: SiteRequest) -> Response:
@@ -18,6 +32,11 @@ async def show(request: SiteRequest) -> Response:
     reports = await request.sources.reports.get(None)
     members = sorted((each.status for each in reports.values()), key=lambda it: (-it.last_index, it.node_id))
     return await page(request, "backup.html", members=members)
+
+
+MEDIA_TYPE: Final = "application/octet-stream"
+BACKUPS: Final = Quota("backups", 2)
+STALLED_SECONDS: Final = 60.0  # A stalled download is ended, because the member keeps a copy for it.
 
 
 async def confirm_resume(request: SiteRequest) -> Response:
@@ -29,6 +48,72 @@ async def resume(request: SiteRequest) -> Response:
     """Resume what the restore has paused, and show the queues."""
     await request.run(resume_restored(request.actor))
     return redirect(request, "/queues")
+
+
+# The download -----------------------------------------------------------------------------------
+
+
+async def download(request: SiteRequest) -> Response:
+    """Return the backup that the parameters `member`, `stale` and `no_history` select."""
+    status, stale = await request.connection.status(), request.flag("stale")
+    addresses = dict(status.addresses)
+    if not addresses:
+        raise Rejected("no_members", "a store in memory has no members to back up")
+    node = read_node(request.parameter("member", str(status.node_id)))
+    if node not in addresses:
+        raise InvalidInput(f"there is no member {node}: the members are {', '.join(map(str, addresses))}")
+    if not stale:
+        await request.sources.require_majority()
+    where = [addresses[node]] if addresses[node] else _addresses_of(request.connection)
+    return _Download(request, node, where, stale=stale)
+
+
+def _addresses_of(connection: Connection) -> Sequence[str]:
+    """Return how this process reaches the cluster. A single member may advertise no address."""
+    if isinstance(connection, Client):
+        return [*map(text_of, connection.route.addresses)]
+    return [connection.address] if isinstance(connection, Node) else []
+
+
+class _Download(Response):
+    """A response that begins only when the member has sent its first chunk, so that a refusal gets
+    an error status. It has its own connection, because a connection has one copy at a time."""
+
+    def __init__(self, request: SiteRequest, node: int, addresses: Sequence[str], *, stale: bool) -> None:
+        name = f"member-{node}-stale" if stale else "quorker"
+        headers = {"Content-Disposition": f'attachment; filename="{name}.backup"'}
+        super().__init__(headers=headers, media_type=MEDIA_TYPE)
+        del self.headers["content-length"]
+        self._request = request
+        self._node = node
+        self._addresses = addresses
+        self._stale = stale
+        self._has_history = not request.flag("no_history")
+        self._what = f"Download: {'stale ' if stale else ''}backup from member {node}"
+        self._has_begun = False
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        with BACKUPS.held_by(self._request):
+            async with self._request.sources.clients.connect(*self._addresses) as member:
+                assert isinstance(member, Client)
+                if (await member.status()).node_id != self._node:
+                    raise NotApplied(f"another member answered for member {self._node}: check its address")
+                write = partial(self._send, send)
+                await back_up(member, write, _abort, stale=self._stale, history=self._has_history)
+        await send({"type": "http.response.body", "body": b""})
+
+    async def _send(self, send: Send, data: bytes) -> None:
+        if not self._has_begun:
+            self._has_begun = True
+            await self._request.run(audit.write(self._request.actor, self._what, "/cluster/backup"))
+            await send({"type": "http.response.start", "status": 200, "headers": self.raw_headers})
+        with trio.fail_after(STALLED_SECONDS):
+            await send({"type": "http.response.body", "body": data, "more_body": True})
+
+
+def _abort(why: str) -> None:
+    """Make the download fail, because a response that has begun cannot show a warning."""
+    raise Rejected("incomplete_backup", why)
 
 
 ROUTES: Final = (

@@ -74,7 +74,7 @@ ROUTES: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Node:
+class GraphNode:
     """A job in the graph. The line from its parent, if it has one, begins at `from_x`, `from_y`."""
 
     job: BatchJobRow
@@ -90,7 +90,7 @@ class Graph:
     """The positions of a batch's jobs. If there are callbacks, a line at `end_x` sets them
     apart."""
 
-    nodes: Sequence[Node]
+    nodes: Sequence[GraphNode]
     width: int
     height: int
     end_x: int
@@ -105,14 +105,14 @@ def lay_out(jobs: Sequence[BatchJobRow]) -> Graph:
     width = max((node.x for node in nodes), default=-column) + column
     end_x = width if callbacks else 0
     nodes += [
-        Node(job, _text(job), end_x + 20, line * LINE, end_x, line * LINE)
+        GraphNode(job, _text(job), end_x + 20, line * LINE, end_x, line * LINE)
         for line, job in enumerate(callbacks)
     ]
     height = max((node.y for node in nodes), default=0) + LINE
     return Graph(nodes, end_x + 20 + column if callbacks else width, height, end_x)
 
 
-def _placed(jobs: Sequence[BatchJobRow], width: int) -> Iterator[Node]:
+def _placed(jobs: Sequence[BatchJobRow], width: int) -> Iterator[GraphNode]:
     """Yield a node for each job. A first child shares its parent's line, and others get a new
     line."""
     known = {job.id for job in jobs}
@@ -121,18 +121,18 @@ def _placed(jobs: Sequence[BatchJobRow], width: int) -> Iterator[Node]:
         children[job.parent_id if job.parent_id in known else ""].append(job)
     line = -1
     # This is a stack of (job, column, parent's node, whether it is a first child).
-    left: list[tuple[BatchJobRow, int, Node | None, bool]]
+    left: list[tuple[BatchJobRow, int, GraphNode | None, bool]]
     left = [(job, 0, None, False) for job in reversed(children[""])]
     while left:
         job, column, parent, is_first = left.pop()
         line += not is_first
-        node = Node(job, _text(job), column * width, line * LINE, *(_end_of(parent) if parent else ()))
+        node = GraphNode(job, _text(job), column * width, line * LINE, *(_end_of(parent) if parent else ()))
         yield node
         following = enumerate(children[job.id])
         left += reversed([(child, column + 1, node, not index) for index, child in following])
 
 
-def _end_of(parent: Node) -> tuple[int, int]:
+def _end_of(parent: GraphNode) -> tuple[int, int]:
     return parent.x + MARK + round(LETTER * len(parent.text)), parent.y
 
 

@@ -11,7 +11,7 @@ from quorker.admin.activity import ALL_JOBS, DAY_MS, HOUR_MS, Interval, Series, 
 from quorker.dashboard.routing import SiteRequest
 from quorker_core.errors import InvalidInput
 
-HEIGHT: Final = 120  # pixels
+HEIGHT: Final = 120  # This is the height of a chart, in pixels.
 BAR_HEIGHT_MIN: Final = 1.5  # One failure must be visible beside many successes.
 
 
@@ -66,11 +66,11 @@ class Chart:
 
 @dataclass(frozen=True, slots=True)
 class Charts:
-    """The live chart, and the history for the period `by`, which is one of `periods`. A chart is
-    None if the member is too old to provide it."""
+    """The live chart, and the chart of the longer period `by`, which is one of `periods`. A chart
+    is None if the member is too old to provide it."""
 
     live: Chart | None
-    history: Chart | None
+    longer: Chart | None
     by: str
     periods: Sequence[str]
 
@@ -88,9 +88,9 @@ async def read_charts(request: SiteRequest, subject: Subject) -> Charts:
     by = request.parameter("by", next(iter(periods)))
     if by not in periods:
         raise InvalidInput(f"by is {by!r}: write {', '.join(periods)}")
-    history: Chart | None
+    longer: Chart | None
     if subject == ALL_JOBS:
-        history = Chart(periods[by], await read_totals(request.connection, periods[by].window))
+        longer = Chart(periods[by], await read_totals(request.connection, periods[by].window))
     else:
-        history = await read_chart(request, periods[by], subject)
-    return Charts(await read_chart(request, LIVE, subject), history, by, list(periods))
+        longer = await read_chart(request, periods[by], subject)
+    return Charts(await read_chart(request, LIVE, subject), longer, by, list(periods))

@@ -22,7 +22,7 @@ from quorker.admin.search import count_jobs, time_limit
 from quorker.admin.search_language import current_moment, read_moment, read_search
 from quorker.admin.text import json_text
 from quorker.dashboard.forms import read_form, whole_number
-from quorker.dashboard.job_actions import ACTIONS, Action
+from quorker.dashboard.job_actions import ACTIONS, JobButton
 from quorker.dashboard.pages.rendering import bare_page, page, redirect
 from quorker.dashboard.routing import SiteRequest, route, status_of
 from quorker.values.payload import PAYLOAD_BYTES_MAX
@@ -31,10 +31,10 @@ from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.records.lifecycle import ENDED, FAILED, QUARANTINED
 
 COUNT_SECONDS: Final = 1.0
-EDIT_BYTES_MAX: Final = 8 * PAYLOAD_BYTES_MAX  # JSON is longer than msgpack, and forms quote it
+EDIT_BYTES_MAX: Final = 8 * PAYLOAD_BYTES_MAX  # Arguments are longer as JSON, and URL encoding adds more.
 
 
-def _action(request: SiteRequest) -> Action:
+def _action(request: SiteRequest) -> JobButton:
     """Return the action that the path names. Raises `HTTPException` if there is no such action."""
     if request.path_params["action"] not in ACTIONS:
         raise HTTPException(404)
@@ -173,14 +173,16 @@ async def change_many(request: SiteRequest) -> Response:
         expected = dict.fromkeys(
             sorted(kinds.JOB.checked(ids)), bulk.states_to_change(search, action.verb, action.states)
         )
-        step = bulk.Step.of(await bulk.change_jobs(request.connection, request.actor, action.verb, expected))
+        step = bulk.BulkStep.of(
+            await bulk.change_jobs(request.connection, request.actor, action.verb, expected)
+        )
     else:
         search = bulk.changeable(search, action.verb, action.states, at)
         step = await bulk.change_step(
             request.connection, request.actor, action.verb, search, form.get("after", "")
         )
     request.sources.clear()
-    render = bare_page if step.error else page  # after an error, the cluster may not answer
+    render = bare_page if step.error else page  # After an error, the cluster may not answer.
     return await render(
         request,
         "changed_many.html",

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import groupby
+from operator import itemgetter
 from typing import Final
 
 from starlette.responses import Response
@@ -14,20 +17,37 @@ from quorker.admin.editing import why_not
 from quorker.admin.search import reached_wt, search_page, time_limit
 from quorker.admin.search_language import current_search, search_in_errors, value_of, with_term
 from quorker.dashboard.job_actions import ACTIONS, RESULTS, actions_for
-from quorker.dashboard.pages.attempts import parts_of, steps_of
 from quorker.dashboard.pages.rendering import ROWS, page, redirect
 from quorker.dashboard.pages.steps import TimeAxis, last_try_wt
 from quorker.dashboard.routing import SiteRequest, route
+from quorker.values.failure import error_line
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.bounds import ERROR_TYPE_CHARS_MAX
-from quorker_core.jobs.queries.rows import JobRow
-from quorker_core.jobs.records.lifecycle import AWAITING, ENDED, FAILED, QUARANTINED, SCHEDULED
+from quorker_core.jobs.queries.rows import JobRow, StateRow
+from quorker_core.jobs.records.lifecycle import (
+    AWAITING,
+    DELETED,
+    ENDED,
+    FAILED,
+    PROCESSING,
+    QUARANTINED,
+    SCHEDULED,
+    STATES,
+    SUCCEEDED,
+)
 from quorker_transport.clock import wall_ms
 
 JOBS_PER_PAGE: Final = 50
 SEARCH_SECONDS: Final = 0.5
 VALUES_SHOWN: Final = 8
-CONTINUATIONS_MAX: Final = 1000  # A member lists no more.
+CONTINUATIONS_MAX: Final = 1000  # A member lists at most this many continuations of a job.
+
+FRAME: Final = re.compile(r'^  File "(.*?)", line \d+', re.MULTILINE)
+LIBRARY: Final = re.compile(r"[/\\](site-packages|dist-packages|python3\.\d+)[/\\]|^<frozen ")
+
+
+ENDINGS: Final = (SUCCEEDED, FAILED, DELETED, QUARANTINED)
+"""These states are shown as a part of the attempt that they ended."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +131,7 @@ async def show(request: SiteRequest) -> Response:
     """Show a job with its steps, attempts, progress and log. Raises `JobNotFound`."""
     job = await request.run(reads.job(request.path_params["job_id"]))
     alike, others = await _same_failures(request, job)
-    recorded = await request.sources.run_in_thread(steps.history(job.id, ROWS, request.parameter("start")))
+    recorded = await request.sources.run_in_thread(steps.recorded(job.id, ROWS, request.parameter("start")))
     # "Run now" would not end the wait of a durable job.
     useless = {
         "run": recorded.version and job.state == AWAITING,
@@ -132,7 +152,7 @@ async def show(request: SiteRequest) -> Response:
         has_ended=job.state in ENDED,
         is_editable=not recorded.total and not await request.sources.compute(partial(why_not, job)),
         result=RESULTS.get(request.parameter("done"), ""),
-        steps=steps_of(job.history, job.deliveries),
+        steps=phases_of(job.history, job.deliveries),
         parts_of=parts_of,
         continuations_max=CONTINUATIONS_MAX,
         alike=alike,
@@ -152,8 +172,101 @@ async def _same_failures(request: SiteRequest, job: JobRow) -> tuple[str, int | 
         return "", None
     alike = with_term(f"state:failed task:{job.task}", "error", job.error[0])
     found = await request.sources.counts.get(alike)
-    others = max(0, found.total - (job.state == FAILED))  # the count may be older than the job
+    others = max(0, found.total - (job.state == FAILED))  # The cached count may not include this job.
     return alike, others if found.is_complete else None
+
+
+# The attempts of a job, and their tracebacks ----------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Phase:
+    """An attempt of a job, or the time between attempts, for which `attempt` is 0. `lasted_ms` is
+    None if the phase has not ended."""
+
+    state: str
+    at_wt: int
+    lasted_ms: int | None
+    attempt: int = 0
+    worker: str = ""
+    about: str = ""
+    trace: str = ""
+
+
+def phases_of(states: Sequence[StateRow], deliveries: int) -> list[Phase]:
+    """Return the phases of a job, the newest first. `deliveries` counts all attempts, including
+    those whose states the store no longer has."""
+    phases: list[Phase] = []
+    # The storage API sets the state Processing without counting a delivery.
+    attempt = max(deliveries, sum(each.name == PROCESSING for each in states))
+    for index, entry in enumerate(states):
+        # Other records, such as "Acknowledged" of the Celery broker, do not end an attempt.
+        after = next((each for each in reversed(states[:index]) if each.name in STATES), None)
+        before = next((each.name for each in states[index + 1 :] if each.name in STATES), "")
+        lasted_ms = None if after is None else max(0, after.at_wt - entry.at_wt)
+        if entry.name == PROCESSING:
+            phases.append(_attempt(entry, after, attempt, lasted_ms))
+            attempt -= 1
+        elif before != PROCESSING or entry.name not in ENDINGS:
+            about = entry.reason
+            phases.append(Phase(state=entry.name, at_wt=entry.at_wt, lasted_ms=lasted_ms, about=about))
+    return phases
+
+
+def _attempt(entry: StateRow, after: StateRow | None, number: int, lasted_ms: int | None) -> Phase:
+    ending = after if after is not None and after.name in ENDINGS else None
+    data = {name: str(value or "") for name, value in ending.data.items()} if ending else {}
+    is_error = bool(data.get("error_type"))
+    return Phase(
+        state=ending.name if ending else PROCESSING,
+        at_wt=entry.at_wt,
+        lasted_ms=lasted_ms,
+        attempt=number,
+        worker=str(entry.data.get("worker") or ""),
+        about=error_line(data["error_type"], data.get("message", ""))
+        if is_error
+        else (after or entry).reason,
+        trace=data.get("trace", ""),
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """Holds a part of a traceback. If `frames` is above 0, the part has that many library frames
+    and can be folded. Otherwise it is always shown."""
+
+    text: str
+    frames: int = 0
+
+
+def parts_of(trace: str) -> Sequence[Part]:
+    """Split a traceback so that the frames of libraries can be folded. Nothing is folded if no
+    frame belongs to the user's own code."""
+    sections = [(section, _is_library(section)) for section in _sections(trace)]
+    if not any(FRAME.match(section) and not is_library for section, is_library in sections):
+        return [Part(trace)]
+    groups = [
+        (is_library, [section for section, _ in group])
+        for is_library, group in groupby(sections, itemgetter(1))
+    ]
+    return [Part("".join(group), len(group) if is_library else 0) for is_library, group in groups]
+
+
+def _is_library(section: str) -> bool:
+    found = FRAME.match(section)
+    return found is not None and LIBRARY.search(found[1]) is not None
+
+
+def _sections(trace: str) -> list[str]:
+    """Split a traceback into frames with their code, and the text between the frames."""
+    sections: list[str] = []
+    for line in trace.splitlines(keepends=True):
+        goes_on = line.startswith("    ") and sections and FRAME.match(sections[-1])
+        if goes_on or (sections and not FRAME.match(line) and not FRAME.match(sections[-1])):
+            sections[-1] += line
+        else:
+            sections.append(line)
+    return sections
 
 
 ROUTES: Final = (

@@ -7,7 +7,7 @@ from typing import Final
 from starlette.responses import Response
 
 from quorker.admin import audit
-from quorker.admin.member_reports import read_log
+from quorker.admin.members import read_log
 from quorker.dashboard.forms import read_node, whole_number
 from quorker.dashboard.pages.rendering import page
 from quorker.dashboard.routing import SiteRequest, route

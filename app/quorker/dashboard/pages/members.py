@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -10,11 +10,9 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from quorker.admin.member_reports import Report, leaders_status
-from quorker.admin.members import DONE, MemberRow, change_member, member_rows
+from quorker.admin.members import DONE, MemberReport, MemberRow, change_member, leaders_status, member_rows
 from quorker.admin.text import duration_text
 from quorker.dashboard.forms import read_form, read_node
-from quorker.dashboard.pages.leaders import bars, leaderships
 from quorker.dashboard.pages.quorum import STEPS, comparison, next_id, preview, quorum_of
 from quorker.dashboard.pages.rendering import page, redirect
 from quorker.dashboard.routing import SiteRequest, route
@@ -28,13 +26,17 @@ SNAPSHOTS: Final = 6
 SLOW_MS: Final = 5.0
 SLOW_TIMES: Final = 3  # A disk is slow if it takes this many times as long as the fastest one.
 
+LABEL_SHARE: Final = 6.0  # A bar needs this percentage of the width to show its label.
+PHONE_LABEL_SHARE: Final = 20.0
+STALLS: Final = {"pause": "did not run for", "slow write": "stalled: one write took"}
+
 
 @dataclass(frozen=True, slots=True)
 class MemberLine:
     """A member in the table. `report` is None if the member does not answer."""
 
     about: MemberRow
-    report: Report | None
+    report: MemberReport | None
     ahead: str
     is_wrong: bool
     is_slow: bool
@@ -56,7 +58,7 @@ async def show(request: SiteRequest) -> Response:
         seen=seen,
         rows=rows_of(seen, reports),
         missing=out_of_reach(seen),
-        trips=reports[seen.leader].round_trip_ms if seen.leader in reports else {},
+        trips=dict(reports[seen.leader].measured.round_trip_ms) if seen.leader in reports else {},
         led=led,
         bars=bars(led, wall_ms()),
         snapshots=_snapshots(reports),
@@ -96,22 +98,22 @@ def _result(query: Mapping[str, str]) -> str:
     return f"Member {node} was {DONE[STEPS[name]]}." if name in STEPS and node.isdecimal() else ""
 
 
-def rows_of(seen: Status, reports: Mapping[int, Report]) -> list[MemberLine]:
+def rows_of(seen: Status, reports: Mapping[int, MemberReport]) -> list[MemberLine]:
     """Return the lines of the table, given the leader's status and the members' reports."""
-    fastest = min((each.fsync_hour_ms for each in reports.values() if each.fsync_hour_ms), default=0.0)
+    fsync_ms = {node: report.measured.fsync_hour_ms or 0.0 for node, report in reports.items()}
+    fastest = min(filter(None, fsync_ms.values()), default=0.0)
     wrong = dict(seen.clocks)
     found = list[MemberLine]()
     for about in member_rows(seen):
         report = reports.get(about.id)
-        fsync_ms = (report and report.fsync_hour_ms) or 0.0
-        is_slow = fsync_ms > max(SLOW_MS, SLOW_TIMES * fastest)
-        points = _points(report.fsync_ms) if report else ""
+        is_slow = fsync_ms.get(about.id, 0.0) > max(SLOW_MS, SLOW_TIMES * fastest)
+        points = _points(report.measured.fsync_ms) if report else ""
         ahead = _ahead(report, reports.get(seen.leader))
         found.append(MemberLine(about, report, ahead, about.id in wrong, is_slow, points))
     return found
 
 
-def _ahead(report: Report | None, leader: Report | None) -> str:
+def _ahead(report: MemberReport | None, leader: MemberReport | None) -> str:
     """Return how far a member's clock differs from the leader's, within the measuring error."""
     if not report or not leader or not report.status.wall_ms:
         return ""
@@ -130,7 +132,7 @@ def _points(values: Sequence[float | None]) -> str:
     return " ".join(f"{index},{15 - 14 * value / most:.1f}" for index, value in known)
 
 
-def _snapshots(reports: Mapping[int, Report]) -> list[tuple[int, Event]]:
+def _snapshots(reports: Mapping[int, MemberReport]) -> list[tuple[int, Event]]:
     """Return the latest snapshot events, each with its member, the newest first."""
     found = [
         (node, event)
@@ -139,6 +141,93 @@ def _snapshots(reports: Mapping[int, Report]) -> list[tuple[int, Event]]:
         if event.kind == "snapshot"
     ]
     return sorted(found, key=lambda each: -each[1].at_wt)[:SNAPSHOTS]
+
+
+# Who led when, and why the leader changed -------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class Leadership:
+    """The time in which one member led. `former` is the previous leader, or 0 if it is unknown.
+    `silent_ms` is how long the cluster had no leader in between."""
+
+    node: int
+    term: int
+    since_wt: int
+    former: int
+    silent_ms: int
+    cause: str
+
+
+@dataclass(frozen=True, slots=True)
+class LeaderBar:
+    """Places one leader's time in office as a bar in a chart. `start` and `width` are percentages
+    of the chart's width."""
+
+    led: Leadership
+    start: float
+    width: float
+    is_last: bool
+
+    @property
+    def has_label(self) -> bool:
+        return self.width >= LABEL_SHARE
+
+    @property
+    def fits_phone(self) -> bool:
+        return self.width >= PHONE_LABEL_SHARE
+
+
+def leaderships(reports: Mapping[int, MemberReport]) -> list[Leadership]:
+    """Return the known leaderships, the oldest first. A leader's own report takes precedence."""
+    by_term: dict[int, tuple[bool, int, Event]] = {}
+    for node, report in reports.items():
+        for event in report.events:
+            if event.kind == "leader":
+                better = event.node != node, event.at_wt, event
+                by_term[event.term] = min(by_term.get(event.term, better), better, key=lambda each: each[:2])
+    found = list[Leadership]()
+    former_term = 0
+    for term, (_, _, event) in sorted(by_term.items()):
+        former = found[-1].node if found else event.other
+        if former != event.node:  # A leader that is elected again, as after a restart, is no change.
+            events = reports[former].events if former in reports else ()
+            cause = _cause(former, former_term, event, events) if former else ""
+            found.append(Leadership(event.node, term, event.at_wt, former, event.lasted_ms, cause))
+        former_term = term
+    return found
+
+
+def _cause(former: int, former_term: int, event: Event, of_former: Iterable[Event]) -> str:
+    """Return why the former leader lost its role. `of_former` has that member's own events."""
+    who, why = f"Member {former}", event.why
+    silent_wt = event.at_wt - event.lasted_ms
+    stepped_down = ""
+    for each in of_former:
+        began_wt = each.at_wt - each.lasted_ms
+        if each.kind in STALLS and began_wt <= event.at_wt and silent_wt <= each.at_wt:
+            return f"{who} {STALLS[each.kind]} {duration_text(each.lasted_ms)}"
+        if each.kind == "role" and each.why and former_term <= each.term <= event.term:
+            stepped_down = f"{who} gave up the lead: {each.why}"
+    if why in ("handed over", "") and stepped_down:
+        return stepped_down
+    if why in ("handed over", "connected, but silent"):
+        return f"{who} {'was ' if 'silent' in why else ''}{why}"
+    return f"{who} could not be reached: {why}" if why else ""
+
+
+def bars(led: Sequence[Leadership], now_wt: int) -> list[LeaderBar]:
+    """Return a bar for each leadership, with gaps for the times without a leader."""
+    if not led:
+        return []
+    first, whole = led[0].since_wt, max(1, now_wt - led[0].since_wt)
+    found = list[LeaderBar]()
+    for index, each in enumerate(led):
+        after = led[index + 1] if index + 1 < len(led) else None
+        until = now_wt if after is None else max(each.since_wt, after.since_wt - after.silent_ms)
+        start, end = 100 * (each.since_wt - first) / whole, 100 * (until - first) / whole
+        found.append(LeaderBar(each, round(start, 2), round(max(0.2, end - start), 2), after is None))
+    return found
 
 
 ROUTES: Final = (route("/cluster", get=show), route("/cluster/{step}", get=confirm, post=change))

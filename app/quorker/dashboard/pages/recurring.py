@@ -6,33 +6,37 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import datetime
-from functools import partial
+from datetime import datetime, timedelta
+from functools import lru_cache, partial
 from typing import Final
 
 from starlette.responses import Response
 
 from quorker.admin import changes, reads
-from quorker.admin.activity import HOUR_MS
+from quorker.admin.activity import DAY_MS, HOUR_MS
 from quorker.admin.search import JobSearch, search_page
+from quorker.admin.text import schedule_words
 from quorker.dashboard.forms import read_form
 from quorker.dashboard.pages.pausing import RECURRING_PAUSING
 from quorker.dashboard.pages.rendering import one_page, page, redirect
-from quorker.dashboard.pages.timetable import axis_start, clock_warning, day_ticks, schedule_words
 from quorker.dashboard.routing import SiteRequest, route
-from quorker.recurring import coming_slots, managing_app
+from quorker.recurring import coming_slots, managing_app, zone_of
 from quorker_core.jobs.queries.rows import JobRow, RecurringRow
 from quorker_core.jobs.records.lifecycle import FAILED, SUCCEEDED
-from quorker_core.jobs.schedules.cron import mistakes
+from quorker_core.jobs.schedules.cron import BadSchedule, mistakes, next_clock_change, slots
 from quorker_transport.clock import wall_ms
 
 NEXT_RUNS: Final = 5
 LAST_JOBS: Final = 30
 BAR_HEIGHT: Final = 40
 
+MINUTE_MS: Final = 60_000
+APART_MS: Final = 10 * MINUTE_MS  # Ticks that are closer than this would touch.
+YEAR_MS: Final = 366 * DAY_MS
+
 
 @dataclass(frozen=True, slots=True)
-class Run:
+class RunBar:
     """A finished job as a bar, whose height shows how long the job ran."""
 
     job: JobRow
@@ -48,7 +52,7 @@ class Details:
     mistakes: Sequence[str]
     next_runs_wt: Sequence[int]
     warning: tuple[datetime, str] | None
-    bars: Sequence[Run]
+    bars: Sequence[RunBar]
 
 
 async def show(request: SiteRequest) -> Response:
@@ -112,15 +116,90 @@ async def _details(request: SiteRequest, row: RecurringRow, now_wt: int) -> Deta
     return Details(mistakes(row.cron), next_runs_wt, clock_warning(row, now_wt), _runs(jobs))
 
 
-def _runs(jobs: Sequence[JobRow]) -> list[Run]:
+def _runs(jobs: Sequence[JobRow]) -> list[RunBar]:
     """Return the bars of the finished jobs, the oldest first."""
     ended = [row for row in reversed(jobs) if row.state in (SUCCEEDED, FAILED)]
     durations = [ms if isinstance(ms := row.data.get("duration_ms"), int) else 0 for row in ended]
     longest = max(durations, default=0) or 1
     return [
-        Run(row, ms, BAR_HEIGHT if row.state == FAILED else max(2, BAR_HEIGHT * ms / longest))
+        RunBar(row, ms, BAR_HEIGHT if row.state == FAILED else max(2, BAR_HEIGHT * ms / longest))
         for row, ms in zip(ended, durations, strict=True)
     ]
+
+
+# The axis of 24 hours, and clock changes --------------------------------------------------------
+
+
+def axis_start(now_wt: int) -> int:
+    """Return the start of the current hour. An axis that begins there does not move."""
+    return now_wt // HOUR_MS * HOUR_MS
+
+
+def day_ticks(row: RecurringRow, now_wt: int) -> list[int]:
+    """Return the positions of a recurring job's coming runs on the 24-hour axis, in minutes from
+    its start. Runs less than ten minutes apart share one position."""
+    start = axis_start(now_wt)
+    if row.paused or row.error:
+        return []
+    if row.every_ms:
+        coming = coming_slots(row, 1, now_wt)
+        first = round(coming[0].timestamp() * 1000) if coming else start + DAY_MS
+        step = row.every_ms * -(-APART_MS // row.every_ms)
+        found = tuple(range(first, start + DAY_MS, step))
+    else:
+        try:
+            found = _cron_ticks(row.cron, row.zone, start)
+        except BadSchedule:  # This machine does not know the time zone.
+            return []
+    begin_wt, end_wt = max(now_wt, row.start_wt or 0), row.end_wt or start + DAY_MS
+    return [(slot - start) // MINUTE_MS for slot in found if begin_wt <= slot <= end_wt]
+
+
+@lru_cache(maxsize=1000)  # Computing the ticks of a frequent schedule takes about 10 ms.
+def _cron_ticks(cron: str, zone: str, start: int) -> tuple[int, ...]:
+    found: list[int] = []
+    after = start - 1
+    while slot := slots(cron, zone, after, start + DAY_MS - 1, 1):
+        found += slot
+        after = slot[0] + APART_MS - 1
+    return tuple(found)
+
+
+def clock_warning(row: RecurringRow, now_wt: int) -> tuple[datetime, str] | None:
+    """Return the day and the effect of the next clock change that moves or repeats a run. Return
+    None if there is no such change, and for intervals and hourly schedules."""
+    parts = row.cron.split()
+    if row.error or len(parts) < 5 or parts[-4].startswith("*"):
+        return None
+    after = max(now_wt, row.start_wt or 0)
+    until_wt = min(now_wt + YEAR_MS, row.end_wt or now_wt + YEAR_MS)
+    try:
+        while change := next_clock_change(row.zone, after, until_wt):
+            if text := _effect(row, *change):
+                return datetime.fromtimestamp(change[0] / 1000, zone_of(row)), text
+            after = change[0]
+    except BadSchedule:
+        pass
+    return None
+
+
+def _effect(row: RecurringRow, at_wt: int, forward_ms: int) -> str:
+    """Describe what happens to the runs in the hour that a clock change skips or repeats."""
+    zone = zone_of(row)
+    before = datetime.fromtimestamp(at_wt / 1000 - 1, zone).replace(tzinfo=None) + timedelta(seconds=1)
+    shown_wt = round((before - datetime(1970, 1, 1)).total_seconds() * 1000)
+    begin_wt = shown_wt if forward_ms > 0 else shown_wt + forward_ms
+    due = slots(row.cron, "UTC", begin_wt - 1, begin_wt + abs(forward_ms) - 1, 1)
+    if not due:
+        return ""
+    time = f"{datetime(1970, 1, 1) + timedelta(milliseconds=due[0]):%H:%M}"
+    if forward_ms > 0:
+        runs_at = datetime.fromtimestamp(at_wt / 1000, zone)
+        return f"runs at {runs_at:%H:%M}. Clocks go forward, so {time} does not exist that day."
+    runs = slots(row.cron, row.zone, at_wt + forward_ms - 1, at_wt - forward_ms - 1, 1000)
+    shown = [datetime.fromtimestamp(slot / 1000, zone).strftime("%H:%M") for slot in runs]
+    times = "once" if shown.count(time) == 1 else "twice"
+    return f"runs {times}. Clocks go back, so {time} comes twice that day."
 
 
 ROUTES: Final = (

@@ -12,24 +12,13 @@ from markupsafe import Markup, escape
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from quorker.admin import reads
+from quorker.admin import text as texts
 from quorker.admin.rows import QueueView
-from quorker.admin.text import (
-    age_text,
-    call_text,
-    dates_text,
-    detail_fields,
-    duration_text,
-    exact_duration_text,
-    instant_text,
-    lock_end,
-    queue_shares,
-    row_call,
-)
 from quorker.dashboard.guard import may_act, may_administer
 from quorker.dashboard.pages.quorum import quorum_of, survives
 from quorker.dashboard.proxies import root_of, route_path
 from quorker.dashboard.routing import SiteRequest
-from quorker.records import Page, instant
+from quorker.records import Page
 from quorker.recurring import managing_app
 from quorker.values.checks import shortened
 from quorker.values.printable import printable, with_joiners
@@ -59,12 +48,7 @@ def _count(count: int, noun: str) -> str:
 
 
 def _until(at_wt: int) -> str:
-    return duration_text(max(0, at_wt - wall_ms()))
-
-
-def _iso(at_wt: int) -> str:
-    at = instant(at_wt)
-    return at.isoformat(timespec="milliseconds") if at else ""
+    return texts.duration_text(max(0, at_wt - wall_ms()))
 
 
 def _sentence(text: str) -> Markup:
@@ -90,22 +74,30 @@ TEMPLATES: Final = Environment(
 )
 
 FILTERS: Final[dict[str, Callable[..., str]]] = {
-    "age": age_text,
+    "age": texts.age_text,
     "count": _count,
-    "duration": duration_text,
-    "exact_duration": exact_duration_text,
-    "instant": instant_text,
-    "iso": _iso,
+    "duration": texts.duration_text,
+    "exact_duration": texts.exact_duration_text,
+    "instant": texts.instant_text,
+    "iso": texts.iso_text,
     "lines": _lines,
     "number": "{:,}".format,
-    "row_call": row_call,
+    "row_call": texts.row_call,
     "sentence": _sentence,
     "shortened": shortened,
     "until": _until,
 }
 GLOBALS: Final[dict[str, Any]] = {
     each.__name__: each
-    for each in (call_text, dates_text, detail_fields, is_late, lock_end, managing_app, queue_shares)
+    for each in (
+        texts.call_text,
+        texts.dates_text,
+        texts.detail_fields,
+        is_late,
+        texts.lock_end,
+        managing_app,
+        texts.queue_shares,
+    )
 } | {"states": STATES, "q": "", "result": "", "stale": ""}
 TEMPLATES.filters.update(FILTERS)
 TEMPLATES.globals.update(GLOBALS)

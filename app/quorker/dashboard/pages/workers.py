@@ -7,7 +7,7 @@ from typing import Final
 from starlette.responses import Response
 
 from quorker.admin import reads, rules
-from quorker.admin.member_reports import read_workers
+from quorker.admin.members import read_workers
 from quorker.dashboard.pages.pausing import WORKER_PAUSING
 from quorker.dashboard.pages.rendering import ROWS, one_page, page
 from quorker.dashboard.pages.rules import result_of
@@ -43,7 +43,7 @@ async def limits(request: SiteRequest) -> Response:
         request,
         "limits.html",
         rows=await request.run(reads.limits(ROWS, start)),
-        rules=await request.run(reads.limit_rules(ROWS, start)),
+        rules=await request.run(reads.allowances(ROWS, start)),
         overrides=await request.run(rules.limit_rules(ROWS, request.parameter("rules"))),
         held=await request.run(rules.held_keys(ROWS, request.parameter("held"))),
         result=await result_of(request, rules.LIMIT),

@@ -12,7 +12,7 @@ import trio
 
 from quorker import JobHandle, QuorkerError
 from quorker.admin import bulk, changes, history
-from quorker.admin.member_reports import read_findings, read_log, read_reports, read_workers
+from quorker.admin.members import read_findings, read_log, read_reports, read_workers
 from quorker.admin.reads import run
 from quorker.admin.search_language import search_of
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, QUARANTINED, SUCCEEDED

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorker.dashboard.pages.attempts import parts_of
+from quorker.dashboard.pages.jobs import parts_of
 
 OWN = '  File "/shop/mail.py", line 46, in send\n    smtp.connect(HOST)\n'
 SOCKET = '  File "/usr/lib/python3.11/socket.py", line 836, in connect\n    sock.connect(sa)\n    ^^^^^^^^\n'

@@ -7,7 +7,7 @@ from typing import get_type_hints
 
 import pytest
 
-from quorker.dashboard.pages.timetable import DAY_MS, clock_warning, day_ticks
+from quorker.dashboard.pages.recurring import DAY_MS, clock_warning, day_ticks
 from quorker_core.jobs.queries.rows import RecurringRow
 from quorker_jepsen_like.waiting import poll
 

@@ -15,8 +15,7 @@ from itertools import accumulate
 from math import ceil
 from typing import Any, Final
 
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
-
+from quorker_core import packing
 from quorker_core.errors import Busy, InvalidInput, NotApplied, OutOfSpace, QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import (
     CloseSession,
@@ -31,7 +30,6 @@ from quorker_core.raft.effects import DropReason
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_core.session_terms import GROUP_BYTES_MAX, LEASE_SHARE, Resolve
 
-_codec: Any = msgpack
 WINDOW: Final = 4096  # commands in flight; the replicas keep as many replies for each session
 RENEW_SHARE: Final = 1 / 3
 GROUP_COMMANDS_MAX: Final = 512
@@ -106,7 +104,7 @@ class ClientSession:
     _retry_at_ms: int = 0
     _overtaking_retry_at_ms: int = 0
     _refused: str = ""  # the last reason for which a group was refused
-    _packer: Any = field(default_factory=_codec.Packer)
+    _packer: packing.Packer = field(default_factory=packing.new_packer)
 
     # ------------------------------------------------------------------ callers
 

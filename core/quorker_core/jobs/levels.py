@@ -10,10 +10,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
-
+from quorker_core import packing
 from quorker_core.errors import CorruptionError
 from quorker_core.jobs import maintenance
 from quorker_core.jobs.batches import handlers as batches
@@ -39,8 +38,6 @@ from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.tenants import handlers as tenants
 from quorker_core.jobs.tenants import lending
 from quorker_core.jobs.workers import prefetch
-
-_codec: Any = msgpack
 
 HANDLER_MODULES: Final = (
     enqueue, expiry, leases, sessions, maintenance, audit, batches, control, enqueue_options, job_logs,
@@ -127,11 +124,11 @@ NEWEST: Final = max(LEVELS)
 
 def level_of(begin: bytes) -> int:
     """Return the level of a snapshot from its first bytes, or 0 if the bytes are not recognized."""
-    unpacker = _codec.Unpacker(use_list=False)
+    unpacker = packing.new_unpacker(use_list=False)
     unpacker.feed(begin)
     try:
         return read_head(unpacker.unpack(), LEVELS)[0]
-    except (ValueError, CorruptionError, _codec.UnpackException):
+    except (ValueError, CorruptionError, packing.UnpackException):
         return 0
 
 

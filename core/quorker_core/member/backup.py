@@ -25,8 +25,7 @@ from itertools import takewhile
 from typing import Any, Final, TypeVar
 from zlib import crc32
 
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
-
+from quorker_core import packing
 from quorker_core.disk.snapshot_files import CHUNK, FOOTER, BlockEncoder, ReadAt, read_blocks
 from quorker_core.errors import ConfigurationError, CorruptionError, InvalidInput, ProtocolError
 from quorker_core.history.archive import Archive, Copy
@@ -40,7 +39,6 @@ from quorker_core.member.restore import Position, begin_anew
 from quorker_core.raft.messages import Entry
 from quorker_core.wire.records import checked_bytes, checked_int, checked_text, list_of, pack, unpack
 
-_codec: Any = msgpack
 T = TypeVar("T")
 
 MAGIC: Final = b"QKBACK\x01\n"
@@ -211,13 +209,13 @@ def _log_tail_row(row: Any) -> tuple[int, int, bytes]:
 
 
 def _rows(chunks: Iterable[bytes], what: str, read_row: Callable[[Any], T]) -> Iterator[T]:
-    unpacker, size = _codec.Unpacker(max_buffer_size=0), 0
+    unpacker, size = packing.new_unpacker(max_buffer_size=0), 0
     try:
         for chunk in chunks:
             unpacker.feed(chunk)
             size += len(chunk)
             yield from map(read_row, unpacker)
-    except (ProtocolError, ValueError, TypeError, _codec.UnpackException) as error:
+    except (ProtocolError, ValueError, TypeError, packing.UnpackException) as error:
         raise CorruptionError(what, unpacker.tell(), str(error)) from error
     if unpacker.tell() != size:
         raise CorruptionError(what, size, "its last entry is cut off")

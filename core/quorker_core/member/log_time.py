@@ -8,13 +8,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
-
+from quorker_core import packing
 from quorker_core.jobs.records.level import Level
 from quorker_core.raft import membership
 from quorker_core.raft.messages import LEVEL, NORMAL, Entry
-
-_codec: Any = msgpack
 
 
 @dataclass(slots=True)
@@ -56,5 +53,5 @@ def stamp_of(entry: Entry) -> tuple[int, int] | None:
     data = batch_in(entry)
     if not data:
         return None
-    batch: Any = _codec.unpackb(data)
+    batch: Any = packing.unpackb(data)
     return int(batch[0]), int(batch[1])

@@ -8,10 +8,9 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Final
 
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
-
+from quorker_core import packing
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.commands.catalogue import ClaimDigest, encode
 from quorker_core.jobs.commands.outcome import DigestClaim
@@ -63,7 +62,6 @@ from quorker_core.wire.records import session_of
 
 __all__ = ["Replica", "ReplicaConfig"]
 
-_codec: Any = msgpack
 WALL_CHECK_MS: Final = 1_000  # how long a leader relies on its wall clock, which others may set
 SESSIONS_SPARE: Final = 1000  # ended ones that a leader may remember
 OWN_GROUPS: Final = 0  # the session number of commands that the leader itself proposes
@@ -111,7 +109,7 @@ class Replica:
     _agreement: DivergenceDetector = field(default_factory=lambda: DivergenceDetector(NOBODY))
     _claimed_index: int = 0
     _reclaimer: SpaceReclaimer = field(default_factory=SpaceReclaimer)
-    _packer: Any = field(default_factory=_codec.Packer)
+    _packer: packing.Packer = field(default_factory=packing.new_packer)
 
     @classmethod
     def start(

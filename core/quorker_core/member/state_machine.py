@@ -10,15 +10,12 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import Annotated, Any, Final
 
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
-
+from quorker_core import packing
 from quorker_core.errors import InvalidInput, OperationError, Rejected
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import Command, Urgency
-from quorker_core.wire.records import REFUSALS
 
-_codec: Any = msgpack
 VALUE_BYTES_MAX: Final = 256 << 10  # of a command, a query, or the result of a command
 READ_QUERY: Final = "machine_read"
 FAILED: Final = "machine_error"  # the reason of the reply when the machine's code fails
@@ -89,9 +86,9 @@ def cluster_name(machine: type[StateMachine], cluster: str) -> str:
 def pack_value(value: object, what: str, bytes_max: int | None = VALUE_BYTES_MAX) -> bytes:
     """Encode a value, or raise `InvalidInput`. `what` names the value in the error."""
     try:
-        packed: bytes = _codec.packb(value)
+        packed: bytes = packing.packb(value)
         unpack_value(packed)  # A tuple as the key of a dict can be packed, but not unpacked.
-    except REFUSALS as error:
+    except packing.ERRORS as error:
         raise InvalidInput(
             f"{what} cannot be encoded ({error}): use None, bool, 64-bit int, float, str, bytes, "
             "lists, and dicts whose keys are str, bytes or int"
@@ -102,7 +99,7 @@ def pack_value(value: object, what: str, bytes_max: int | None = VALUE_BYTES_MAX
 
 
 def unpack_value(packed: bytes) -> Any:
-    return _codec.unpackb(packed, strict_map_key=False)
+    return packing.unpackb(packed, strict_map_key=False)
 
 
 def error_for_caller(refusal: Rejected) -> OperationError:

@@ -9,10 +9,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, IntEnum
-from typing import Any, Final, TypeAlias, cast
+from typing import Final, TypeAlias, cast
 
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
-
+from quorker_core import packing
 from quorker_core.raft.messages import CONFIG_KINDS, ConfState, EntryKind, NodeId
 from quorker_core.raft.progress import ProgressMap, ProgressTemplate
 from quorker_core.raft.quorum import JointVoters, id_set
@@ -20,8 +19,6 @@ from quorker_core.raft.quorum import JointVoters, id_set
 STEPS_MAX: Final = 1024
 NODE_ID_MAX: Final = (1 << 63) - 1
 NO_VOTERS: Final = JointVoters()
-
-_codec: Any = msgpack
 
 
 class ChangeKind(IntEnum):
@@ -137,8 +134,7 @@ def encode_change(change: ConfigChange) -> bytes:
     if change.leaves_joint and not change.context:
         return b""
     steps = [(int(step.kind), step.node_id) for step in change.changes]
-    packed: bytes = _codec.packb((int(change.transition), steps, change.context))
-    return packed
+    return packing.packb((int(change.transition), steps, change.context))
 
 
 def decode_change(data: bytes, entry_kind: EntryKind = EntryKind.CONFIG_V2) -> ConfigChange:
@@ -154,7 +150,7 @@ def decode_change(data: bytes, entry_kind: EntryKind = EntryKind.CONFIG_V2) -> C
 
 def _unpacked(data: bytes) -> object:
     try:
-        value: object = _codec.unpackb(data, use_list=False, max_array_len=STEPS_MAX)
+        value: object = packing.unpackb(data, use_list=False, max_array_len=STEPS_MAX)
     except Exception as error:  # msgpack has no common base for what hostile bytes can cause
         raise ValueError("not a configuration change: not msgpack") from error
     return value

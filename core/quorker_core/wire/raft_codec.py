@@ -12,8 +12,7 @@ from dataclasses import fields
 from operator import attrgetter, is_
 from typing import Any, Final, TypeAlias
 
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
-
+from quorker_core import packing
 from quorker_core.errors import ProtocolError
 from quorker_core.raft.messages import (
     AppendEntries,
@@ -36,12 +35,11 @@ from quorker_core.raft.messages import (
     TimeoutNow,
     VoteResponse,
 )
-from quorker_core.wire.records import INT_MAX, REFUSALS, list_of, pack, unpack, unpack_flat
+from quorker_core.wire.records import INT_MAX, list_of, pack, unpack, unpack_flat
 
 Data: TypeAlias = bytes | memoryview
 
-_codec: Any = msgpack
-_pack_flat: Final[Callable[[object], bytes]] = _codec.Packer().pack  # threads may share it for scalars
+_pack_flat: Final[Callable[[object], bytes]] = packing.new_packer().pack  # threads may share it for scalars
 ENTRIES_MAX: Final = 1 << 17  # in one message; its bytes are bounded by the frame
 MEMBERS_MAX: Final = 1 << 10
 _INT: Final = {int}
@@ -149,8 +147,8 @@ def _unpack_short(data: Data) -> list[Any]:
     """Decode an array that is so short that msgpack needs no limits. The caller checks the type of
     each element."""
     try:
-        found: list[Any] = _codec.unpackb(data)
-    except REFUSALS as error:
+        found: list[Any] = packing.unpackb(data)
+    except packing.ERRORS as error:
         raise ProtocolError(f"not a valid flat record: {str(error) or type(error).__name__}") from None
     if found.__class__ is not list:
         raise ProtocolError("not a valid flat record: not an array")

@@ -17,15 +17,13 @@ from hashlib import blake2b
 from typing import Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints
 from zlib import crc32
 
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
-
+from quorker_core import packing
 from quorker_core.errors import CorruptionError, ProtocolError
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.kernel.snapshot import SnapshotView
 from quorker_core.raft.config import DurableState
 from quorker_core.raft.core import Raft
 from quorker_core.raft.effects import Role
-from quorker_core.wire.records import REFUSALS
 
 T = TypeVar("T")
 
@@ -99,7 +97,6 @@ FRAME: Final = struct.Struct("<III")
 _LENGTH: Final = struct.Struct("<I")
 _STATE: Final = struct.Struct("<QBQQQQ")
 _ROLES: Final = {role: number for number, role in enumerate(Role)}
-_codec: Any = msgpack
 
 
 class InputKind(IntEnum):
@@ -164,15 +161,13 @@ class Input:
 
 def encode_beginning(beginning: Beginning) -> bytes:
     values = (getattr(beginning, name) for name in Beginning.__slots__)
-    packed: bytes = _codec.packb([to_primitive(value) for value in values])
-    return packed
+    return packing.packb([to_primitive(value) for value in values])
 
 
 def encode_input(
     kind: InputKind, monotonic_ns: int, wall_ns: int, arguments: Sequence[Any], fingerprint: int
 ) -> bytes:
-    packed: bytes = _codec.packb((kind, monotonic_ns, wall_ns, arguments, fingerprint))
-    return packed
+    return packing.packb((kind, monotonic_ns, wall_ns, arguments, fingerprint))
 
 
 class Framer:
@@ -201,7 +196,7 @@ def state_fingerprint(raft: Raft, store_index: int) -> int:
 
 def effects_fingerprint(effects: Sequence[object]) -> int:
     """Return a fingerprint of effects and their order."""
-    packed = _codec.packb([to_primitive(effect) for effect in effects])
+    packed = packing.packb([to_primitive(effect) for effect in effects])
     return int.from_bytes(blake2b(packed, digest_size=7).digest(), "big")
 
 
@@ -261,19 +256,19 @@ def _frames(data: bytes, name: str) -> Iterator[tuple[int, bytes]]:
 
 def _beginning(payload: bytes, name: str) -> Beginning:
     try:
-        values = _codec.unpackb(payload, strict_map_key=False)
+        values = packing.unpackb(payload, strict_map_key=False)
         named = dict(zip(Beginning.__slots__, values, strict=True))
         named["durable"] = from_primitive(DurableState, named["durable"])
         return Beginning(**named)
-    except (*REFUSALS, ProtocolError) as error:
+    except (*packing.ERRORS, ProtocolError) as error:
         why = f"its beginning was written by another version: {error}"
         raise CorruptionError(name, len(MAGIC), why) from None
 
 
 def _input(payload: bytes, number: int, offset: int, name: str) -> Input:
     try:
-        kind, monotonic_ns, wall_ns, arguments, fingerprint = _codec.unpackb(payload, strict_map_key=False)
+        kind, monotonic_ns, wall_ns, arguments, fingerprint = packing.unpackb(payload, strict_map_key=False)
         return Input(number, InputKind(kind), monotonic_ns, wall_ns, arguments, fingerprint, offset)
-    except REFUSALS as error:
+    except packing.ERRORS as error:
         why = f"input {number} was written by another version: {error}"
         raise CorruptionError(name, offset, why) from None

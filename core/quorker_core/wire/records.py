@@ -9,25 +9,19 @@ from __future__ import annotations
 import math
 from typing import Any, Final
 
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
-
+from quorker_core import packing
 from quorker_core.errors import InvalidInput, ProtocolError
 
 DEPTH_MAX: Final = 32
 ELEMENTS_MAX: Final = 10_000
 INT_MAX: Final = 2**63 - 1
 
-_codec: Any = msgpack
-# All that the library raises for malformed bytes; fuzz tests check that the list is complete.
-REFUSALS: Final = (ValueError, TypeError, OverflowError, RecursionError, _codec.UnpackException)
-
 
 def pack(value: object) -> bytes:
     """Encode None, bool, int, float, str, bytes, list, tuple or dict. Raises `InvalidInput`."""
     try:
-        packed: bytes = _codec.packb(value)
-        return packed
-    except REFUSALS as error:
+        return packing.packb(value)
+    except packing.ERRORS as error:
         raise InvalidInput(f"value cannot be encoded: {error}") from None
 
 
@@ -46,7 +40,7 @@ def unpack(
     """
     counter = _Counter(elements_max)
     try:
-        value = _codec.unpackb(
+        value = packing.unpackb(
             data,
             raw=False,
             strict_map_key=True,
@@ -57,7 +51,7 @@ def unpack(
             max_map_len=elements_max,
             max_ext_len=0,
         )
-    except REFUSALS as error:
+    except packing.ERRORS as error:
         raise ProtocolError(f"not a valid record: {str(error) or type(error).__name__}") from None
     if finite or counter.has_maps or counter.containers > depth_max:
         _check(value, depth_max, finite)
@@ -68,7 +62,7 @@ def unpack_flat(data: bytes | memoryview, elements_max: int = ELEMENTS_MAX) -> l
     """Decode one array of scalars, faster than `unpack`. The caller checks each element's type."""
     only = _OneArray()
     try:
-        value = _codec.unpackb(
+        value = packing.unpackb(
             data,
             raw=False,
             ext_hook=_refuse_extension,
@@ -78,7 +72,7 @@ def unpack_flat(data: bytes | memoryview, elements_max: int = ELEMENTS_MAX) -> l
             max_map_len=0,
             max_ext_len=0,
         )
-    except REFUSALS as error:
+    except packing.ERRORS as error:
         raise ProtocolError(f"not a valid flat record: {str(error) or type(error).__name__}") from None
     if not only.seen:
         raise ProtocolError("not a valid flat record: not an array")
@@ -203,12 +197,12 @@ def group_names(group: bytes) -> tuple[int, tuple[int, ...]]:
     A group is `[session, acknowledged below, [[sequence, command], ...]]`. Commands are skipped,
     not decoded, so the cost does not depend on their contents. Raises `ProtocolError`.
     """
-    reader = _codec.Unpacker(None, max_buffer_size=max(1, len(group)), strict_map_key=False)
+    reader = packing.new_unpacker(None, max_buffer_size=max(1, len(group)), strict_map_key=False)
     reader.feed(group)
     try:
         session, seqs = _names(reader, group)
         end: int = reader.tell()
-    except REFUSALS as error:
+    except packing.ERRORS as error:
         raise ProtocolError(f"not a group of commands: {str(error) or type(error).__name__}") from None
     if end != len(group):
         raise ProtocolError("not a group of commands: bytes follow it")
@@ -221,7 +215,7 @@ def session_of(group: bytes) -> int:
     size = _UINT_BYTES.get(group[1])
     if group[0] == _ARRAY_OF_THREE and size is not None:  # an `Unpacker` takes five times as long
         return int.from_bytes(group[2 : 2 + size], "big")
-    reader = _codec.Unpacker(None, read_size=_HEAD_BYTES_MAX)  # else it allocates 1 MiB
+    reader = packing.new_unpacker(None, read_size=_HEAD_BYTES_MAX)  # else it allocates 1 MiB
     reader.feed(group[:_HEAD_BYTES_MAX])
     reader.read_array_header()
     session: int = reader.unpack()

@@ -5,11 +5,12 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
+from quorker_core import packing
 from quorker_core.errors import ProtocolError
 from quorker_core.jobs.commands.outcome import Cancelled, LockGrant, Notice
 from quorker_core.wire import handshake, requests
 from quorker_core.wire.frames import TAG_BYTES, FrameReader, WireLimits
-from quorker_core.wire.records import REFUSALS, unpack
+from quorker_core.wire.records import unpack
 from quorker_sim.stories.words import (
     Forwarded,
     line_words,
@@ -50,7 +51,7 @@ def _describe_frame(kind: int, body: memoryview) -> list[Description]:
     if kind in _HANDSHAKE:
         return [(f"handshake: {_HANDSHAKE[kind]}", {"message": "handshake"})]
     payload = body[:-TAG_BYTES]  # every simulated cluster has a secret, so its frames have tags
-    with suppress(ProtocolError, *REFUSALS):
+    with suppress(ProtocolError, *packing.ERRORS):
         record = requests.decode(kind, payload)
         return [_describe_message(record)] if kind == requests.RAFT else _describe_record(record)
     return [(f"{len(payload)} bytes in a frame of kind {kind}", {})]

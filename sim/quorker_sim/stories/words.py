@@ -10,13 +10,13 @@ from typing import Any, Final
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 
+from quorker_core import packing
 from quorker_core.jobs.commands.catalogue import COMMANDS
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import Cancelled, LockGrant, Notice
 from quorker_core.member.state_machine import MachineCommand, unpack_value
 from quorker_core.raft import messages as m
 from quorker_core.raft.effects import Persist
-from quorker_core.wire.records import REFUSALS
 
 _codec: Any = msgpack
 COMMANDS_SHOWN: Final = 4
@@ -84,7 +84,7 @@ def entry_words(entry: m.Entry) -> str:
     try:
         _, _, groups = _codec.unpackb(entry.data)
         return f"{entry.index}: {'; '.join(group_words(group) for group in groups)}"
-    except REFUSALS:
+    except packing.ERRORS:
         return ""  # the entry has no commands, like the first one of a term
 
 
@@ -158,7 +158,7 @@ def group_words(group: bytes) -> str:
     try:
         session, _, commands = _codec.unpackb(group, strict_map_key=False)
         named = [_command_words(seq, wire) for seq, wire in commands]
-    except (*REFUSALS, IndexError):
+    except (*packing.ERRORS, IndexError):
         return f"{len(group)} bytes"  # a malformed group
     whose = f"session {session}" if session else _of_no_session(commands)
     return f"{whose}: {shortened(named)}"
@@ -184,7 +184,7 @@ def asks(act: str, arguments: tuple[Any, ...]) -> list[tuple[int, int]]:
     try:
         session, _, commands = _codec.unpackb(arguments[1], strict_map_key=False)
         return [(session, seq) for seq, _ in commands]
-    except REFUSALS:
+    except packing.ERRORS:
         return []
 
 
@@ -240,7 +240,7 @@ def _result_words(reply: Any, otherwise: Callable[[Any], str]) -> str:
     """Describe a state machine's packed result, or any other reply as `otherwise` does."""
     match reply:
         case [0, bytes()]:
-            with suppress(*REFUSALS):
+            with suppress(*packing.ERRORS):
                 return machine_reply_words(reply)
         case _:
             pass

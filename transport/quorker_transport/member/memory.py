@@ -11,9 +11,9 @@ from contextlib import AbstractContextManager, asynccontextmanager
 from dataclasses import asdict
 from typing import Any, Final
 
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
 import trio
 
+from quorker_core import packing
 from quorker_core.errors import ConfigurationError, Rejected
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.commands.catalogue import (
@@ -43,7 +43,6 @@ FIRST_WT: Final = 1_767_225_600_000  # 2026-01-01 UTC
 SESSION_TTL_MS: Final = 24 * 3600 * 1000
 MAINTENANCE_ROUNDS_MAX: Final = 10_000
 NO_SESSION: Final = 0
-_codec: Any = msgpack
 
 
 class MemoryStore:
@@ -226,7 +225,7 @@ class MemoryConnection:
         """Return the value of `query`, for code without a trio loop."""
         if name == FINDINGS_QUERY:
             return [*map(asdict, store_findings(self._memory.store, self._memory.wt))]
-        return _codec.unpackb(_codec.packb(self._memory.store.query(name, args)))
+        return packing.unpackb(packing.packb(self._memory.store.query(name, args)))
 
     async def status(self) -> Status:
         await trio.lowlevel.checkpoint()
@@ -353,7 +352,7 @@ class MemoryConnection:
             self._receiver.on_lost(str(notice.payload))
 
     def _apply(self, command: Command) -> Reply:
-        check_size(command, len(_codec.packb((self._seq + 1, encode(command)))))
+        check_size(command, len(packing.packb((self._seq + 1, encode(command)))))
         seq = self.next_seq()
         return self._memory.apply(self._session_id, seq, seq, command)
 

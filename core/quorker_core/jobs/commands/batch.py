@@ -10,15 +10,11 @@ wire form, so that a bad one does not affect the others.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
-
+from quorker_core import packing
 from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands.bounds import INSTANT_MAX, INT64_MAX, SEQUENCE_MAX
-
-_codec: Any = msgpack
-_NOT_MSGPACK: Final = (ValueError, TypeError, OverflowError, RecursionError, _codec.UnpackException)
 
 
 class BadEntry(ValueError):
@@ -42,20 +38,18 @@ class CommandGroup(NamedTuple):
 
 
 def encode_entry(lt: int, wt: int, groups: Sequence[bytes]) -> bytes:
-    packed: bytes = _codec.packb((lt, wt, groups))
-    return packed
+    return packing.packb((lt, wt, groups))
 
 
 def encode_group(session: int, acked_below: int, commands: Sequence[tuple[int, Any]]) -> bytes:
-    packed: bytes = _codec.packb((session, acked_below, commands))
-    return packed
+    return packing.packb((session, acked_below, commands))
 
 
 def _numbers_and_array(data: bytes, what: str) -> tuple[int, int, list[Any]]:
     """Unpack two integers and an array. A `match` would take ten times as long as the unpacking."""
     try:
-        found: Any = _codec.unpackb(data, strict_map_key=False)
-    except _NOT_MSGPACK as error:
+        found: Any = packing.unpackb(data, strict_map_key=False)
+    except packing.ERRORS as error:
         raise BadEntry(f"not msgpack: {type(error).__name__}") from None
     if type(found) is not list or len(found) != 3:  # pyright: ignore[reportUnknownArgumentType]  # any list
         raise BadEntry(f"not {what}")
@@ -89,8 +83,8 @@ def decode_group(data: bytes) -> CommandGroup:
 def decode_command(data: bytes) -> Any:
     """Return the unchecked wire form of one packed command, or None if it is not msgpack."""
     try:
-        return _codec.unpackb(data, strict_map_key=False)
-    except _NOT_MSGPACK:
+        return packing.unpackb(data, strict_map_key=False)
+    except packing.ERRORS:
         return None
 
 

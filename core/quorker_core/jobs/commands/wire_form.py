@@ -12,14 +12,12 @@ from itertools import groupby, repeat
 from operator import attrgetter, call
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar, get_type_hints
 
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
-
+from quorker_core import packing
 from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL, Check, array, decoding_level, refuse
 
 Wire: TypeAlias = list[Any]
 RecordT = TypeVar("RecordT")
-_codec: Any = msgpack
 _call: Any = call
 _SCALARS: Final = frozenset({str, int, bytes, float, bool, type(None)})
 
@@ -135,7 +133,7 @@ def all_from_wire(record_type: type[RecordT], rows: Sequence[Any]) -> tuple[Reco
 
 def _checked_column(check: Check[Any], values: tuple[Any, ...]) -> Sequence[Any]:
     # Equal values are not enough: True and 1.0 equal 1, but a check may accept only one of them.
-    pack = _codec.Packer().pack
+    pack = packing.new_packer().pack
     same = values[:1] * len(values)
     if pack(values[0]) == pack(values[-1]) and pack(values) == pack(same):
         return [check(values[0])] * len(values)

@@ -9,10 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from heapq import merge
 from itertools import islice
-from typing import Any, Final
+from typing import Final
 
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
-
+from quorker_core import packing
 from quorker_core.jobs.commands.outcome import OK, Reply, rejected
 from quorker_core.jobs.history.commands import ConfigureHistory, SetRetention
 from quorker_core.jobs.history.table import NO_RULE, RetentionRule
@@ -23,8 +22,6 @@ from quorker_core.jobs.records.jobs import Job, number_of
 from quorker_core.jobs.records.lifecycle import DELETED, SUCCEEDED
 from quorker_core.jobs.records.table import Row
 from quorker_core.jobs.tables import Tables
-
-_codec: Any = msgpack
 
 MOVE_EVERY: Final = 256  # running numbers; a job takes about four
 MOVED_BYTES_MAX: Final = 16 << 20  # in one entry
@@ -99,7 +96,7 @@ def record_evicted(tables: Tables, jobs: Iterable[Job]) -> None:
 
 def _record_jobs(tables: Tables, jobs: Iterable[tuple[Job, Row]]) -> None:
     """Add a record of each job and its row to the outcome. The caller then removes the jobs."""
-    history, pack, records = tables.history, _codec.Packer().pack, tables.outcome.records
+    history, pack, records = tables.history, packing.new_packer().pack, tables.outcome.records
     owners = tables.tables_with("rows_of")
     for job, row in jobs:
         spec, state, rows = job.spec, job.state, [row]
@@ -121,7 +118,7 @@ def _record_jobs(tables: Tables, jobs: Iterable[tuple[Job, Row]]) -> None:
 
 def decode_record(data: bytes) -> tuple[Job, Sequence[Row]]:
     """Return the job in the data of a record, and the rows that belong to it."""
-    (_, job_id, options, created, body), *rows = _codec.unpackb(data, use_list=False)
+    (_, job_id, options, created, body), *rows = packing.unpackb(data, use_list=False)
     return unpack_job(job_id, options_from_row(options), created, body), rows
 
 

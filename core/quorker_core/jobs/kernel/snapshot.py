@@ -13,15 +13,12 @@ from hashlib import sha256
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
-
+from quorker_core import packing
 from quorker_core.errors import CorruptionError
 from quorker_core.jobs.kernel.state import EPOCH_MAX, INDEX_MAX, Kernel
 from quorker_core.jobs.records.level import Level
 from quorker_core.jobs.records.limits import Limits
 from quorker_core.jobs.records.table import FrozenRows, Row, require
-
-_codec: Any = msgpack
 
 FORMAT: Final = "quorker jobs"
 END_ROW: Final = 10
@@ -53,7 +50,7 @@ class SnapshotView(NamedTuple):
 
     def chunks(self, limit_bytes: int = CHUNK_BYTES) -> Iterator[bytes]:
         """Yield the canonical bytes in chunks of `limit_bytes`. The last chunk may be shorter."""
-        pack = _codec.Packer().pack
+        pack = packing.new_packer().pack
         seen, rows = sha256(), 0
         buffer = bytearray()
         packed_rows: Iterator[bytes] = map(pack, self.rows())
@@ -71,7 +68,7 @@ class SnapshotView(NamedTuple):
 
     def digest(self) -> bytes:
         """Return the SHA-256 of the canonical bytes before the footer, which repeats it."""
-        pack, seen = _codec.Packer().pack, sha256()
+        pack, seen = packing.new_packer().pack, sha256()
         for row in self.rows():
             seen.update(pack(row))
         return seen.digest()
@@ -138,7 +135,7 @@ def read_head(found: Any, levels: Mapping[int, Level]) -> tuple[int, Row]:
 
 def _verified(chunks: Iterable[bytes]) -> Iterator[Any]:
     """Yield the rows, and raise `BadSnapshot` at the end if the footer does not match them."""
-    unpacker = _codec.Unpacker(
+    unpacker = packing.new_unpacker(
         use_list=False,
         strict_map_key=False,
         max_buffer_size=2**30,

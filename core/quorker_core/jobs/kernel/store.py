@@ -9,11 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from hashlib import blake2b
 from operator import itemgetter
-from typing import Any, Final
+from typing import Final
 from zlib import crc32
 
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
-
+from quorker_core import packing
 from quorker_core.jobs.commands.batch import (
     BadEntry,
     CommandBatch,
@@ -30,8 +29,7 @@ from quorker_core.jobs.kernel.sessions import end_session, resume
 from quorker_core.jobs.kernel.state import INDEX_MAX, ORDINALS_FOR_COMMANDS, Kernel
 from quorker_core.jobs.records.sessions import Session
 
-_codec: Any = msgpack
-_packer: Any = _codec.Packer(unicode_errors="surrogatepass")
+_packer: packing.Packer = packing.new_packer(unicode_errors="surrogatepass")
 _reply_of: Callable[[tuple[int, int, Reply]], Reply] = itemgetter(2)
 CHAIN_BYTES: Final = 16
 WINDOW: Final = 4096

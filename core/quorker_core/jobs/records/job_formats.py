@@ -13,8 +13,7 @@ from functools import lru_cache
 from operator import attrgetter, itemgetter
 from typing import Any, Final, NamedTuple
 
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
-
+from quorker_core import packing
 from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands.new_job import NewJob, RetentionByEnd, RetryPolicy, StartRules
 from quorker_core.jobs.records.jobs import Job, StateRecord, index_of, job_id_of, number_of
@@ -29,7 +28,6 @@ from quorker_core.jobs.records.lifecycle import (
 )
 from quorker_core.jobs.records.table import FIRST_WEIGHTS, Row, without_defaults
 
-_codec: Any = msgpack
 _NO_DATA: Final[tuple[Row, Row]] = (), ()
 LAST_OF_HISTORY: Final = -1
 
@@ -123,7 +121,7 @@ def options_from_row(row: Row) -> Row:
 
 def pack_bodies(jobs: Iterable[Job]) -> list[bytes]:
     """Encode each job without its id, its `created` and its shared options."""
-    pack, bodies = _codec.Packer().pack, list[bytes]()
+    pack, bodies = packing.new_packer().pack, list[bytes]()
     last: Job | None = None
     encoded: Row = ()
     for job in jobs:
@@ -149,7 +147,7 @@ _CREATED_WT: Final = _IN_BODY.index("created_wt")
 
 def unpack_job(job_id: str, options: Row, created: int, body: bytes) -> Job:
     """Return the job whose body `pack_bodies` encoded."""
-    own, others, current, rows = _codec.unpackb(body, use_list=False)
+    own, others, current, rows = packing.unpackb(body, use_list=False)
     if own[_START] is not None:
         own = (*own[:_START], StartRules(*own[_START]), *own[_START + 1 :])
     spec: NewJob = new_tuple(NewJob, _in_spec_order(options + own))

@@ -12,10 +12,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMappin
 from heapq import merge
 from itertools import filterfalse
 from operator import attrgetter
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
-
+from quorker_core import packing
 from quorker_core.frozen import new_tuple
 from quorker_core.jobs.records.job_formats import (
     options_from_row,
@@ -28,7 +27,6 @@ from quorker_core.jobs.records.jobs import Job, job_id_of, number_of
 from quorker_core.jobs.records.ordered import PackedRows
 from quorker_core.jobs.records.table import Row
 
-_codec: Any = msgpack
 _TOKEN: Final = attrgetter("token")
 _CREATED: Final = attrgetter("created")
 OPTION_SETS_MAX: Final = 4096
@@ -174,7 +172,7 @@ class JobMap(MutableMapping[str, Job]):
         encoded body of each of these jobs, which is removed from it."""
         jobs = sorted(filterfalse(_TOKEN, self.recent.values()), key=_CREATED)
         bodies = [known_bodies.pop(job.id) for job in jobs] if known_bodies else pack_bodies(jobs)
-        pack = _codec.Packer().pack
+        pack = packing.new_packer().pack
         numbered: dict[int, bytes] = {}
         for job, body in zip(jobs, bodies, strict=True):
             options = shared_options(job.spec)
@@ -197,7 +195,7 @@ class JobMap(MutableMapping[str, Job]):
         return number
 
     def _open(self, job_id: str, data: bytes) -> PackedJob:
-        reference, created, body = _codec.unpackb(data, use_list=False)
+        reference, created, body = packing.unpackb(data, use_list=False)
         options = self._option_sets[reference] if type(reference) is int else options_from_row(reference)
         packed: PackedJob = new_tuple(PackedJob, (job_id, options, created, body))
         return packed

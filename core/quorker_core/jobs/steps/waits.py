@@ -8,10 +8,8 @@ the log decides every race and all replays agree.
 from __future__ import annotations
 
 from itertools import dropwhile, islice
-from typing import Any
 
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
-
+from quorker_core import packing
 from quorker_core.jobs.batches.table import MEMBER_COUNTS
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.kernel.clocks import CLOCK_ERROR_MS
@@ -21,12 +19,9 @@ from quorker_core.jobs.records.lifecycle import ENQUEUED, FINISHED, SUCCEEDED
 from quorker_core.jobs.steps.commands import JobEnd, StepRecord, StepState
 from quorker_core.jobs.tables import Tables
 
-_codec: Any = msgpack
-
 
 def packed(value: object) -> bytes:
-    data: bytes = _codec.packb(value)
-    return data
+    return packing.packb(value)
 
 
 def wake(tables: Tables, job: Job, reason: str) -> Job:

@@ -196,7 +196,7 @@ def _search(tables: Tables, name: str, args: Fields) -> Read | None:
     wanted = search.Wanted(**{field: args[field] for field in search.Wanted._fields})
     if wanted.states and tables.history.states.isdisjoint(wanted.states):
         return None
-    by, below = args["after"] or (CREATED if wanted.tag or wanted.task else CHANGED, INT64_MAX)
+    by, below = args["after"] or (CREATED if search.has_index(tables, wanted) else CHANGED, INT64_MAX)
     is_indexed = all(field in _INDEXED for field, value in args.items() if value)
     is_exact = is_indexed and sum(map(bool, (wanted.states, wanted.task, wanted.tag))) <= 1
     limit = min(args["examine"], args["count"] if is_exact else EXAMINED_MAX)

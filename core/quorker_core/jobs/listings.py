@@ -7,15 +7,16 @@ them, or when many jobs have changed, so a job that runs at once is listed only 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Container, Iterable
 from typing import TypeAlias
 
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.kernel.job_table import JobIndex
 from quorker_core.jobs.records.job_map import JobMap
 from quorker_core.jobs.records.jobs import Job
-from quorker_core.jobs.records.lifecycle import STATES
+from quorker_core.jobs.records.lifecycle import FAILED, STATES
 from quorker_core.jobs.records.ordered import OrderedRows, Timeline
+from quorker_core.jobs.records.retention import Expiry, Retention
 
 Listed: TypeAlias = dict[int, str]
 """Maps running numbers to job ids. A list of pairs would burden Python's garbage collector."""
@@ -29,6 +30,9 @@ class Listings(JobIndex):
 
     A pinned job does not expire. `fetched` counts the storage API calls that hold a job, and
     `read_later` counts the continuations and durable jobs that may read a job or a batch.
+
+    `pinned_members` has the rows by which the members of each pinned batch will expire, so that
+    releasing a large batch decodes no job. Failed members are under their queue, others under "".
     """
 
     def __init__(self, jobs: JobMap) -> None:
@@ -40,6 +44,7 @@ class Listings(JobIndex):
         self._batches: dict[str, Timeline] = {}
         self.fetched: dict[str, int] = {}
         self.read_later: dict[str, int] = {}
+        self.pinned_members: dict[str, dict[str, Retention]] = {}
 
     # --- lists ---
 
@@ -122,18 +127,36 @@ class Listings(JobIndex):
     def pin(self, reference: str, counts: dict[str, int]) -> None:
         """Protect a job, or the members of a batch, from eviction until `unpin`. `counts` is
         `fetched` or `read_later`."""
-        if reference not in counts:
-            for job in self._named(reference):
-                self._expire_no_more(job)
+        jobs = [] if reference in counts else self._named(reference)
+        for job in jobs:
+            self._expire_no_more(job)
         counts[reference] = counts.get(reference, 0) + 1
+        for job in jobs:
+            self._expire(job)
 
     def unpin(self, reference: str, counts: dict[str, int]) -> None:
         count = counts.pop(reference)
         if count > 1:
             counts[reference] = count - 1
-            return
-        for job in self._named(reference):
+        elif reference.startswith(BATCH_REFERENCE):
+            self._release_members(self.pinned_members.pop(reference, {}))
+        elif (job := self._jobs.get(reference)) is not None:
             self._expire(job)
+
+    def _release_members(self, by_queue: dict[str, Retention]) -> None:
+        self.retention.add_all(by_queue.pop("", ()))
+        for queue, rows in by_queue.items():
+            for row in rows:
+                self._expire_failed(queue, row)
+
+    def _change_pinned(self, job: Job, change: Callable[[Retention, Expiry], None], row: Expiry) -> None:
+        if job.id in self.fetched or job.id in self.read_later:
+            return  # It stays pinned when its batch is released.
+        by_queue = self.pinned_members.setdefault(BATCH_REFERENCE + job.spec.batch_id, {})
+        queue = job.spec.queue if job.state == FAILED else ""
+        if queue not in by_queue:
+            by_queue[queue] = Retention()
+        change(by_queue[queue], row)
 
     def _named(self, reference: str) -> list[Job]:
         """Return the job of this id, or the members of this batch."""

@@ -166,9 +166,10 @@ def _disposable_result_bytes(store: JobStore) -> int:
     hashes = store.collections.hashes
     if not store.at_level.evicts_results:
         return 0
-    step = len(hashes.evictable) // RESULT_SAMPLES + 1
+    count = len(hashes.evictable)
+    step = count // RESULT_SAMPLES + 1
     latest_lt = store.lt - least_retention_ms(store)
-    samples = islice(hashes.evictable, 0, None, step)
+    samples = (hashes.evictable.page(rank, rank + 1)[0] for rank in range(0, count, step))
     return step * sum(hashes.bytes_of(key) for stored_lt, key in samples if stored_lt <= latest_lt)
 
 
@@ -200,25 +201,33 @@ def _other_usage(store: JobStore) -> Iterator[Usage]:
 
 def _queues(store: JobStore, queues: Sequence[FairQueue], now_wt: int) -> Iterator[Finding]:
     """Check these queues, the longest first. Each gets at most one finding, for its cause."""
-    workers = [session for session in store.sessions.values() if session.asked]
-    active = [worker for worker in workers if worker.name not in store.paused_workers]
-    subscribed = {name: worker.name for worker in workers for name in worker.queues}
-    served = {name for worker in active for name in worker.queues}
-    served |= {name for worker in store.collections.servers for name in worker.queues}
     waiting = [queue for queue in queues if queue.length and queue.author != PAUSED_BY]
+    if not waiting:
+        return
+    served, paused_workers = _workers_by_queue(store)
     for queue in sorted(waiting, key=lambda queue: -queue.length):
         name = queue.name
         if queue.paused:
             yield kinds.QUEUE_PAUSED.found(f"{_backlog(queue)} and is paused", name)
-        elif name in subscribed and name not in served:
+        elif name in paused_workers and name not in served:
             summary = f"{_backlog(queue)}, and all its workers are paused"
-            remedy = f"run `quorker workers resume {shlex.quote(subscribed[name])}`"
+            remedy = f"run `quorker workers resume {shlex.quote(paused_workers[name])}`"
             yield kinds.QUEUE_WITHOUT_WORKER.found(summary, name, remedy=remedy)
         elif name not in served and not queue.fetched:  # a program may fetch without subscribing
             yield kinds.QUEUE_WITHOUT_WORKER.found(f"{_backlog(queue)} and no worker", name)
         elif (waited_ms := now_wt - (waiting_since_wt(store, queue) or now_wt)) > LATE_MS:
             summary = f"{_backlog(queue)}, and the oldest has waited for {waited_ms // 60_000:,} min"
             yield kinds.QUEUE_LATE.found(summary, name)
+
+
+def _workers_by_queue(store: JobStore) -> tuple[set[str], dict[str, str]]:
+    """Return the queues that have an active worker, and a paused worker of each queue that has one.
+    Workers with the same queues are examined once."""
+    workers = [session for session in store.sessions.values() if session.asked]
+    paused = {each.queues: each.name for each in workers if each.name in store.paused_workers}
+    active = {each.queues for each in workers if each.name not in store.paused_workers}
+    served = set[str]().union(*active, *(each.queues for each in store.collections.servers))
+    return served, {queue: worker for queues, worker in paused.items() for queue in queues}
 
 
 def _backlog(queue: FairQueue) -> str:

@@ -30,7 +30,7 @@ from quorker_sim.oracles.checks import Violation
 WALL_FOLLOWS: Final = 4  # the first level at which the wall time of a store may go back
 INDEXES: Final = (
     "states", "tasks", "tags", "batches", "schedule", "delays", "retries", "retention", "fetched",
-    "read_later", "failed_retention", "failed_by_queue",
+    "read_later", "pinned_members", "failed_retention", "failed_by_queue",
 )  # fmt: skip
 OF_ONE_APPLY: Final = frozenset(
     {

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from quorker_core.frozen import new_tuple
+from quorker_core.frozen import constructor_of, new_tuple
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.jobs.kernel.queue_table import NO_ENTRY, Queue
@@ -29,6 +29,7 @@ from quorker_core.jobs.records.sessions import BUSY_KINDS, Lease, LeaseKind, Ses
 
 _DISPATCHED: Final = LeaseKind.DISPATCHED  # looked up for every grant
 _PREFETCHED: Final = LeaseKind.PREFETCHED
+_new_lease: Final = constructor_of(Lease)
 TOKENS_PER_EMPTY_POP: Final = 64
 
 
@@ -55,7 +56,7 @@ def _take_turn(kernel: Kernel, session: Session) -> None:
     session.turn = kernel.order = kernel.order + 1
     queues, shares = kernel.queues, session.shares
     for name in session.queues:
-        ready = queues.ensure(name).ready
+        ready = (queues.get(name) or queues.ensure(name)).ready
         has_capacity = shares is None or shares.has_capacity(name)
         if has_capacity and len(ready) == 1 and session.id in ready:
             continue  # alone in this line
@@ -109,11 +110,15 @@ def _drain(kernel: Kernel, queue: Queue) -> None:
 
 def _preferred(kernel: Kernel, session: Session) -> Queue:
     """Return the queue from which a session takes its next job."""
-    own = map(kernel.queues.__getitem__, session.queues)
-    able = (queue for queue in own if session.id in queue.ready and not queue.paused and queue.has_next)
-    if session.shares is None:
-        return next(able)
-    return kernel.queues[session.shares.choose([queue.name for queue in able])]
+    able: list[str] = []
+    for name in session.queues:
+        queue = kernel.queues[name]
+        if session.id in queue.ready and not queue.paused and queue.has_next:
+            if session.shares is None:
+                return queue
+            able.append(name)
+    assert session.shares is not None
+    return kernel.queues[session.shares.choose(able)]
 
 
 def _give(kernel: Kernel, session: Session, queue: Queue, *, has_rivals: bool) -> bool:
@@ -210,7 +215,7 @@ def _start(
 ) -> tuple[Job, Lease]:
     """Return a job that is about to be granted, and its lease."""
     spec = job.spec
-    lease = Lease(
+    lease = _new_lease(
         token=token,
         job_id=job.id,
         queue=queue_name,

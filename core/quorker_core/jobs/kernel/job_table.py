@@ -223,6 +223,9 @@ class JobIndex:
         """Let a subclass keep a job beyond its retention."""
         return False
 
+    def _change_pinned(self, job: Job, change: Callable[[Retention, Expiry], None], row: Expiry) -> None:
+        """Let a subclass add or remove the row by which a pinned job will expire later."""
+
     def add(self, jobs: Iterable[Job]) -> None:
         for job in jobs:
             self.changed.setdefault(job.id)  # The id may be that of a job that was just removed.
@@ -258,23 +261,32 @@ class JobIndex:
             change(self.delays, (job.due_lt, job.order, job.id))
 
     def _expire(self, job: Job) -> None:
-        if not job.expires_lt or job.token or self.is_pinned(job):
+        if not job.expires_lt or job.token:
             return
         row = job.expires_lt, job.created, job.id
-        if job.current is None or job.current.name != FAILED:
+        if self.is_pinned(job):
+            self._change_pinned(job, Retention.add, row)
+        elif job.current is None or job.current.name != FAILED:
             self.retention.add(row)
-            return
+        else:
+            self._expire_failed(job.spec.queue, row)
+
+    def _expire_failed(self, queue: str, row: Expiry) -> None:
         self.failed_retention.add(row)
-        self.failed_by_queue.setdefault(job.spec.queue, OrderedRows()).add(row)
+        if queue not in self.failed_by_queue:
+            self.failed_by_queue[queue] = OrderedRows()
+        self.failed_by_queue[queue].add(row)
 
     def _expire_no_more(self, job: Job) -> None:
-        if not job.expires_lt or job.token or self.is_pinned(job):
+        if not job.expires_lt or job.token:
             return
         row = job.expires_lt, job.created, job.id
-        if job.current is None or job.current.name != FAILED:
+        if self.is_pinned(job):
+            self._change_pinned(job, Retention.remove, row)
+        elif job.current is None or job.current.name != FAILED:
             self.retention.remove(row)
-            return
-        self.failed_retention.remove(row)
-        self.failed_by_queue[job.spec.queue].remove(row)
-        if not self.failed_by_queue[job.spec.queue]:
-            del self.failed_by_queue[job.spec.queue]
+        else:
+            self.failed_retention.remove(row)
+            self.failed_by_queue[job.spec.queue].remove(row)
+            if not self.failed_by_queue[job.spec.queue]:
+                del self.failed_by_queue[job.spec.queue]

@@ -58,13 +58,15 @@ def create(
     states = (record,) if record else ()
     size = weights.job + (state_size(weights, record) if record else 0)
     orders = kernel.next_orders(len(ids), 2 if name == ENQUEUED else 1)
-    jobs = [
-        Job(
-            id=job_id, spec=spec, created=order, created_wt=wt, current=record, states=states,
-            order=order, due_wt=due_wt, size=size + spec_size(weights, spec),
-        )
-        for job_id, spec, order in zip(ids, specs, orders, strict=True)
-    ]  # fmt: skip
+    blank = Job(
+        id="", spec=specs[0], created=0, created_wt=wt, current=record, states=states, order=0, due_wt=due_wt
+    )
+    jobs: list[Job] = []
+    for job_id, spec, order in zip(ids, specs, orders, strict=True):
+        job = blank.copy()
+        job.id, job.spec, job.size = job_id, spec, size + spec_size(weights, spec)
+        job.created = job.order = order
+        jobs.append(job)
     kernel.jobs.add(jobs, is_named=is_named)
     kernel.made_in += [specs[0].queue] * len(jobs)
     if name == ENQUEUED:

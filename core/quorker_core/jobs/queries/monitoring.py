@@ -18,7 +18,7 @@ from quorker_core.jobs.capacity import (
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import Key, TaskName, Token
 from quorker_core.jobs.locks.table import LockState
-from quorker_core.jobs.queries.form import AnyQueue, Count, Start, page_end, query
+from quorker_core.jobs.queries.form import PAGE_ROWS_MAX, AnyQueue, Count, Start, page_end, query
 from quorker_core.jobs.queries.jobs import enqueued_jobs, scheduled_count, wall_time_at
 from quorker_core.jobs.queries.rows import (
     AnnouncementRow,
@@ -115,8 +115,10 @@ def queues(
     count: Count = 20,
     first: Annotated[int, bounds.whole("first", 0, 100)] = 5,
 ) -> list[QueueRow]:
-    """Return a page of queues sorted by name, each with up to `first` entries from its head."""
+    """Return a page of queues sorted by name, each with up to `first` entries from its head. A
+    page of very many queues has fewer entries for each."""
     names = tables.queues.names.page(start, page_end(start, count))
+    first = min(first, PAGE_ROWS_MAX // max(1, len(names)))
     return [_queue_fields(tables, tables.queues[name], first) for (name,) in names]
 
 
@@ -130,7 +132,7 @@ def _queue_fields(tables: Tables, queue: FairQueue, first: int) -> QueueRow:
         paused_wt=queue.paused_wt,
         reason=queue.reason,
         author=queue.author,
-        first=enqueued_jobs(tables, queue.name, 0, first),
+        first=enqueued_jobs(tables, queue.name, 0, first) if first and queue.length else [],
     )
 
 
@@ -150,8 +152,7 @@ def waiting_since_wt(tables: Tables, queue: FairQueue) -> int:
             continue
         limited = tables.queues.limiters.by_key[key].queues[queue.name]
         found += [limited.entries[position].id for _, position in _oldest_candidates(limited.rows)]
-    jobs = [tables.jobs[job_id] for job_id in found if job_id in tables.jobs]
-    return min(map(could_start_wt, jobs), default=0)
+    return min(map(could_start_wt, filter(None, map(tables.jobs.get, found))), default=0)
 
 
 def _oldest_candidates(rows: OrderedRows[Any]) -> Iterator[Any]:
@@ -187,8 +188,9 @@ def session(tables: Tables, session: Token) -> SessionRow | None:
 
 def has_task(tables: Tables, task: TaskName, queue: AnyQueue) -> bool:
     """Return whether a worker of this queue, even a paused one, has declared this task."""
-    takers = (each for each in tables.sessions.values() if each.asked and queue in each.queues)
-    return any(task in each.tasks for each in takers)
+    return any(
+        each.asked and task in each.task_set and queue in each.queues for each in tables.sessions.values()
+    )
 
 
 def _session_fields(tables: Tables, of: Session) -> SessionRow:

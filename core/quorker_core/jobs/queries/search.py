@@ -196,11 +196,18 @@ def candidates(tables: Tables, wanted: Wanted, by: str, below: int) -> Iterator[
     return _newest_first(_leading(tables, wanted, by)[1], below)
 
 
+def has_index(tables: Tables, wanted: Wanted) -> bool:
+    """Return whether a new search can go through the lists of a tag or of tasks."""
+    if wanted.tag or not _is_pattern(wanted.task):
+        return bool(wanted.tag or wanted.task)
+    return len(tables.index.tasks) <= MATCHED_TASKS_MAX
+
+
 def _leading(tables: Tables, wanted: Wanted, by: str | None) -> tuple[str, list[Timeline]]:
     """Return the sort order and the lists of jobs that a search must scan. A new search uses the
     index with fewer jobs, and a continued search keeps its order `by`."""
-    if by is None and not wanted.tag and _is_pattern(wanted.task):
-        by = CHANGED if len(tables.index.tasks) > MATCHED_TASKS_MAX else None
+    if by is None and not has_index(tables, wanted):
+        by = CHANGED
     created = None if by == CHANGED else _by_creation(tables, wanted)
     changed = [tables.index.states.get(name) for name in wanted.states or tuple(tables.index.states)]
     by_change = [timeline for timeline in changed if timeline is not None]

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final, NamedTuple, TypeAlias
 
+from quorker_core.frozen import constructor_of
 from quorker_core.jobs.commands.bounds import Headers, Pairs
 from quorker_core.jobs.commands.new_job import JobGrant, NewJob
 from quorker_core.jobs.records.lifecycle import NO_WORKER
@@ -43,6 +44,7 @@ class StateRecord(NamedTuple):
 
 
 States: TypeAlias = tuple[StateRecord, ...]
+_new_grant: Final = constructor_of(JobGrant)
 
 
 @dataclass(slots=True)
@@ -112,7 +114,7 @@ class Job:
     def as_grant(self, queue: str, more_headers: Headers, *, is_prefetched: bool) -> JobGrant:
         """Describe this running job to its worker."""
         spec = self.spec
-        return JobGrant(
+        return _new_grant(
             job_id=self.id,
             token=self.token,
             queue=queue,

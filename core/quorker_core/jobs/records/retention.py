@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain, starmap
 from operator import itemgetter
 from typing import Final, TypeAlias
@@ -12,6 +12,7 @@ from typing import Final, TypeAlias
 Expiry: TypeAlias = tuple[int, int, str]
 """A row that says when a job expires: (expires_lt, created, job id)."""
 BUCKET_ROWS_MAX: Final = 512
+INSERT_COST: Final = 4  # Inserting a row takes as long as rewriting this many.
 
 
 class Retention:
@@ -39,10 +40,18 @@ class Retention:
         if len(self._added) > 2 * BUCKET_ROWS_MAX:
             self._sort_in()
 
+    def add_all(self, ascending: Iterable[Expiry]) -> None:
+        """Add rows that are not present."""
+        if rows := [*ascending]:
+            self._added += rows[1:]
+            self.add(rows[0])
+
     def _sort_in(self) -> None:
         """Move the added rows into the buckets. This is fastest for rows that come after all
         others."""
         rows, self._added = sorted(self._added), []
+        if len(rows) > BUCKET_ROWS_MAX:
+            self._reopen_tail(rows)
         start = bisect_right(rows, self._last[-1]) if self._last else 0
         for row in rows[:start]:
             self._insert(row)
@@ -57,6 +66,15 @@ class Retention:
             ids += map(itemgetter(2), part)
             self._last[-1] = part[-1]
             start += len(part)
+
+    def _reopen_tail(self, rows: list[Expiry]) -> None:
+        """Merge the buckets from the first of these sorted rows on into the rows, if that is faster
+        than inserting each row."""
+        at = bisect_left(self._last, rows[0])
+        if (len(self._buckets) - at) * BUCKET_ROWS_MAX < INSERT_COST * len(rows):
+            rows += chain.from_iterable(starmap(zip, self._buckets[at:]))
+            rows.sort()
+            del self._buckets[at:], self._last[at:]
 
     def remove(self, row: Expiry) -> None:
         """Delete a row. The caller must ensure that the row is present."""

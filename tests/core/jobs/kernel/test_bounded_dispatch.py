@@ -101,3 +101,21 @@ def test_grant_costs_the_same_with_few_and_with_many_workers(task):
         return calls_to_enqueue(lone, [c.NewJob(task)] * 500)
 
     assert calls(200) < 1.3 * calls(20)
+
+
+def test_end_of_a_callback_decodes_no_member_of_its_batch(monkeypatch):
+    lone = LoneStore()
+    member = c.NewJob("task", retry=c.RetryPolicy(0))
+    _, members, (callback,) = lone.do(c.EnqueueBatch("import", (member,) * 6, (JOB._replace(on="any"),)))
+    session = subscribe(lone)
+    failing, *others = lone.take_grants()
+    lone.do(c.FailJob(failing.job_id, failing.token, "Error", "", ""), session)
+    lone.do(c.CompleteJobs(tuple(each.token for each in others), (b"",) * 5), session)
+    assert not [*lone.store.index.expiring()]
+    lone.store.jobs.pack()
+    lone.careful = False
+    with monkeypatch.context() as patched:
+        patched.delattr("quorker_core.jobs.records.job_map.unpack_job")
+        lone.do(c.CompleteJob(callback, lone.take_grant().token), session)
+    assert {job_id for *_, job_id in lone.store.index.expiring()} == {*members, callback}
+    assert [job_id for *_, job_id in lone.store.index.failed_by_queue["default"]] == [failing.job_id]

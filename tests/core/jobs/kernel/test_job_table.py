@@ -233,7 +233,9 @@ def test_retention_is_a_sorted_set(batches, random) -> None:
         real, model = retention.Retention(), set()
         for batch in batches:
             rows = {(instant, created, f"j{created}") for instant, created in batch} - model
-            for row in rows:
+            together = sorted(rows)[:: random.randint(1, 3)]
+            real.add_all(together)
+            for row in rows.difference(together):
                 real.add(row)
             model |= rows
             assert real.head == min(model, default=None)

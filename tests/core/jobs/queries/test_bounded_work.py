@@ -80,3 +80,11 @@ def test_page_of_a_merge_does_not_read_the_skipped_rows(left, right):
         page = merged_page(pages_of(first), pages_of(second), start, start + 3)
         assert page == sorted(first + second)[start : start + 3]
         assert len(read) <= 2 * (start.bit_length() + 3)
+
+
+def test_page_of_many_queues_shows_fewer_jobs_of_each(monkeypatch):
+    monkeypatch.setattr("quorker_core.jobs.queries.monitoring.PAGE_ROWS_MAX", 6)
+    lone = LoneStore()
+    lone.enqueue(*(NewJob("t", queue=queue) for queue in "abc" * 5))
+    for count, shown in ((1, [5]), (3, [2, 2, 2])):
+        assert [len(row["first"]) for row in lone.store.query("queues", {"count": count})] == shown

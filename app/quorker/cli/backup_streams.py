@@ -39,7 +39,7 @@ def is_standard_output(file: Path) -> bool:
     """Return whether `file` is `-` or another name of standard output, such as /dev/stdout."""
     try:
         return file == DASH or (not file.is_char_device() and _is_open_as(file, sys.stdout.fileno()))
-    except OSError:  # the file does not exist, or standard output has no descriptor
+    except OSError:  # The file does not exist, or standard output has no descriptor.
         return False
 
 

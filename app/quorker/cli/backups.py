@@ -13,8 +13,8 @@ import trio
 from cyclopts import App as Program
 
 from quorker.admin.backups import Saved, SendPart, back_up, resume_restored
-from quorker.admin.reads import run
 from quorker.admin.text import count_text, instant_text
+from quorker.cli import resources
 from quorker.cli.backup_streams import FileOrDash, is_standard_output, open_input, open_output, read_input
 from quorker.cli.options import ClientOptions, client_program
 from quorker.cli.output import print_note, print_one, print_result
@@ -269,7 +269,6 @@ restore_program.command(resume_program)
 @resume_program.default
 async def resume(*, client: ClientOptions = ClientOptions()) -> None:
     """Resume the queues and schedules that `restore --paused` has paused. Other pauses stay."""
-    async with client.connect(writes=True) as connection:
-        queues, schedules = await run(connection, resume_restored(client.actor))
+    queues, schedules = await resources.write(client, resume_restored(client.actor))
     text = f"resumed {count_text(len(queues), 'queue')} and {count_text(len(schedules), 'schedule')}"
     print_result(client.output, {"queues": queues, "schedules": schedules}, text)

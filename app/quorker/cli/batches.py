@@ -9,9 +9,9 @@ from quorker.admin import changes, kinds, reads
 from quorker.admin.reads import run
 from quorker.admin.text import count_text, duration_text, instant_text
 from quorker.cli.jobs import JOBS
-from quorker.cli.options import ChangeOptions, ClientOptions, PageOptions, client_program
+from quorker.cli.options import ChangeOptions, ClientOptions, PageOptions, command_group
 from quorker.cli.output import print_fields, print_json, print_line, print_result
-from quorker.cli.resources import Resource, is_confirmed, print_page, read
+from quorker.cli.resources import Resource, is_confirmed, print_page, read, write
 from quorker.cli.values import StateOption, option
 from quorker.values.checks import checked_option, checked_states
 from quorker_core.jobs.commands import bounds
@@ -33,7 +33,7 @@ BATCHES: Final = Resource[BatchRow](
     },
 )
 
-batch_program = client_program("batch", "List, show and cancel batches of jobs.")
+batch_program = command_group("batch")
 
 
 @batch_program.command(name="ls")
@@ -111,7 +111,6 @@ async def cancel(batch: str, *, client: ChangeOptions = ChangeOptions()) -> None
         rows = (await run(connection, reads.jobs_of_batch(batch, UNFINISHED))).items if is_listed else ()
     if not is_confirmed(client, JOBS, "cancel", rows, f" of batch {batch}"):
         return
-    async with client.connect(writes=True) as connection:
-        deleted = await run(connection, changes.cancel_batch(client.actor, found))
+    deleted = await write(client, changes.cancel_batch(client.actor, found))
     text = f"{batch}  {count_text(deleted, 'job')} deleted"
     print_result(client.output, {"id": batch, "deleted": deleted}, text)

@@ -15,7 +15,7 @@ from quorker.admin.rows import QueueView, StoreLimitsRow, WorkerRow
 from quorker.admin.search import count_jobs, search_page
 from quorker.admin.text import age_text, count_text, duration_text, instant_text, lock_end, queue_shares
 from quorker.cli.jobs import EVERYTHING, JOBS
-from quorker.cli.options import ChangeOptions, ClientOptions, PageOptions, client_program
+from quorker.cli.options import ChangeOptions, ClientOptions, PageOptions, client_program, command_group
 from quorker.cli.output import Columns, Fields, ProgressNotes, print_one, print_result
 from quorker.cli.resources import (
     PREVIEW_ROWS,
@@ -25,13 +25,13 @@ from quorker.cli.resources import (
     is_confirmed,
     print_page,
     read,
-    read_back,
+    write,
+    write_and_show,
 )
-from quorker.cli.values import DurationOption, StateOption, option
-from quorker.values.checks import checked_option, milliseconds
+from quorker.cli.values import DurationOption, StateOption, check_range, option
+from quorker.values.checks import milliseconds
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.capacity import LEAST_RETENTION
-from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.queries.rows import JobRow, LockRow, TaskRow, TaskStatsRow
 from quorker_core.jobs.queries.search import SAMPLE_MAX
 
@@ -49,7 +49,7 @@ QUEUES: Final = Resource[QueueView](
         "REASON": lambda row: row.reason,
     },
 )
-queue_program = client_program("queue", "List, pause, resume and purge queues.")
+queue_program = command_group("queue")
 add_pause_commands(
     queue_program,
     QUEUES,
@@ -80,7 +80,7 @@ async def purge(
     --state scheduled deletes delayed jobs instead, and --state awaiting the jobs that wait for
     another job. `quorker job restore` undoes a purge.
     """
-    if task == "":  # probably a shell variable that is not set
+    if task == "":  # An empty value is probably a shell variable that is not set.
         raise InvalidInput(
             "--task is empty: name a task, or leave out --task to delete the jobs of all tasks"
         )
@@ -89,16 +89,15 @@ async def purge(
     if client.dry_run or not client.yes:
         async with client.connect() as connection:
             stored_wt = (await run(connection, reads.clock("linearizable"))).wt
-            search = search.unchanged_since(stored_wt)  # jobs may arrive while the user decides
+            search = search.unchanged_since(stored_wt)  # Keep jobs that arrive while the user decides.
             shown = PREVIEW_ROWS if client.output == "table" else EVERYTHING
             rows, _ = await run(connection, search_page(search, shown))
             count = (await run(connection, count_jobs(search, is_over=lambda: False))).total
     if not is_confirmed(client, JOBS, "delete", rows, f" of queue {queue}", count):
         return
-    async with client.connect(writes=True) as connection:
-        deleted = await run(
-            connection, change_matches(client.actor, DELETE, search, ProgressNotes("jobs deleted", count))
-        )
+    deleted = await write(
+        client, change_matches(client.actor, DELETE, search, ProgressNotes("jobs deleted", count))
+    )
     text = f"{queue}  {count_text(deleted, 'job')} deleted"
     print_result(client.output, {"name": queue, "deleted": deleted}, text)
 
@@ -129,7 +128,7 @@ WORKERS: Final = Resource[WorkerRow](
         "PAUSED": _pause_text,
     },
 )
-workers_program = client_program("workers", "List, pause and resume workers.")
+workers_program = command_group("workers")
 add_pause_commands(
     workers_program,
     WORKERS,
@@ -152,7 +151,7 @@ async def list_workers(
     await print_page(client, partial(reads.workers, with_clients=with_clients), WORKERS.columns, page)
 
 
-server_program = client_program("server", "The former name of `workers`.")
+server_program = command_group("server")
 for _name in ("ls", "pause", "resume"):
     server_program.command(workers_program[_name], name=_name)
 
@@ -167,7 +166,7 @@ LOCK_COLUMNS: Final[Columns[LockRow]] = {
     "ENDS": lock_end,
     "WAITING": lambda row: row.waiting,
 }
-lock_program = client_program("lock", "List the locks that are held.")
+lock_program = command_group("lock")
 add_list_command(
     lock_program,
     "ls",
@@ -178,7 +177,7 @@ add_list_command(
 
 
 TASK_COLUMNS: Final[Columns[TaskRow]] = {"TASK": lambda row: row.task, "JOBS": lambda row: row.jobs}
-task_program = client_program("task", "Show how many jobs tasks have, and how long they wait and run.")
+task_program = command_group("task")
 add_list_command(
     task_program,
     "ls",
@@ -196,9 +195,7 @@ async def show_task(
     client: ClientOptions = ClientOptions(),
 ) -> None:
     """Show states, waiting times and running times of the newest jobs of TASK."""
-    checked_option("task", task, bounds.TASK)
-    if not 1 <= sample <= SAMPLE_MAX:
-        raise InvalidInput(f"--sample is {sample}: give 1 to {SAMPLE_MAX}")
+    check_range("--sample", sample, 1, SAMPLE_MAX)
     found = await read(client, reads.task_stats(task, sample))
     if not found.total:
         raise QuorkerError(f"task {task!r} has no stored jobs: `quorker task ls` lists those that have")
@@ -223,7 +220,7 @@ def _percentiles(found: Mapping[str, int] | None) -> str:
 
 LIMIT_MAX: Final = 10**9
 
-store_program = client_program("store", "Show and change the limits of the job store.")
+store_program = command_group("store")
 
 
 def _store_fields(limits: StoreLimitsRow) -> Fields:
@@ -271,8 +268,7 @@ async def set_store(
     The `retention=` of a task or job takes precedence. Jobs that have finished keep their expiry.
     """
     for name, given in {"--max-jobs": max_jobs, "--max-mib": max_mib, "--max-lost": max_lost}.items():
-        if given is not None and not 1 <= given <= LIMIT_MAX:
-            raise InvalidInput(f"{name} is {given}: give 1 to {LIMIT_MAX}")
+        check_range(name, given, 1, LIMIT_MAX)
     if wait_for_task is not None and not wait_for_task:
         raise InvalidInput("--wait-for-task is 0: give at least 1ms")
     kept = {"succeeded": keep_succeeded, "deleted": keep_deleted, "failed": keep_failed}
@@ -289,11 +285,8 @@ async def set_store(
     limits = {name: value for name, value in wanted.items() if value is not None}
     if not limits:
         raise InvalidInput("name at least one limit: `quorker store set --help` lists them")
-    async with client.connect(writes=True) as connection:
-        await run(connection, changes.set_store_limits(client.actor, limits))
-        found = await read_back("the limits are changed", lambda: run(connection, reads.store_limits()))
-    if found is not None:
-        print_one(client.output, found, _store_fields)
+    change = changes.set_store_limits(client.actor, limits)
+    await write_and_show(client, change, "the limits are changed", reads.store_limits(), _store_fields)
 
 
 # The audit trail --------------------------------------------------------------------------------

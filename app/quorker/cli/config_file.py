@@ -43,7 +43,7 @@ PAIRS: Final = ("members", "workers", "queues")
 """The options that the command line writes as `a=1,b=2`. In the file they can be tables."""
 
 
-class Table:
+class ConfigTable:
     """Sets the options that are in `[name]` of the file, unless the command line or the environment
     has set them."""
 

@@ -1,16 +1,68 @@
-"""`quorker doctor` checks for problems, and says how to fix them."""
+"""`quorker doctor` checks for problems, and says how to fix them.
+
+One member names the others, and the command connects to each of them to check its findings and its
+setup. The checks of this machine are in `machine_checks`.
+"""
 
 from __future__ import annotations
 
+import os
+import socket
+import time
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from ipaddress import ip_address
+from operator import itemgetter
+from pathlib import Path
+from statistics import median
 from typing import Final
 
-from quorker.cli.check_results import CheckResult, print_results
-from quorker.cli.cluster_checks import check_cluster
-from quorker.cli.machine_checks import check_machine
-from quorker.cli.options import DEFAULT_ADDRESS, DoctorOptions, client_program
-from quorker_core.errors import EXIT_OK, EXIT_REFUSED
+import trio
+
+from quorker.admin.members import findings_of
+from quorker.cli.check_results import CheckResult, judged, print_results
+from quorker.cli.machine_checks import GIB, check_machine
+from quorker.cli.options import (
+    DEFAULT_ADDRESS,
+    ClientOptions,
+    DoctorOptions,
+    client_program,
+)
+from quorker_core.errors import EXIT_OK, EXIT_REFUSED, NotApplied, QuorkerError
+from quorker_core.member.findings import MEMBER_UNREACHABLE, Finding, merge_findings
+from quorker_transport.client.route import START_ONE
+from quorker_transport.clock import wall_ms
+from quorker_transport.connection import Status
+from quorker_transport.member.health import status_findings
+from quorker_transport.member.node import VERSION
+from quorker_transport.network.endpoint import parse_address
+from quorker_transport.network.reachability import reason_of
 
 NOTHING_GIVEN: Final = DoctorOptions()
+SAMPLES: Final = 8
+ANSWER_SECONDS: Final = 5.0
+LOOPBACK: Final = "127.0.0.1"
+IN_KUBERNETES: Final = "KUBERNETES_SERVICE_HOST"
+CHECK_OF_FINDING: Final = {
+    **dict.fromkeys(
+        (
+            "no_leader",
+            "members_disagree",
+            "member_rejoining",
+            "member_unreachable",
+            "member_behind",
+            "overloaded",
+        ),
+        "members",
+    ),
+    **dict.fromkeys(("disk_full", "disk_low"), "disk space"),
+    **dict.fromkeys(("store_full", "store_nearly_full", "failed_jobs_evicted", "history_gap"), "store"),
+    "disk_slow": "fsync",
+    "clock_skew": "clocks",
+}
+"""Maps the code of a finding to the check that shows it. Findings that are not listed belong to the
+check `jobs`."""
+
 
 doctor_program = client_program("doctor")
 
@@ -27,3 +79,239 @@ async def doctor(*, options: DoctorOptions = NOTHING_GIVEN) -> int:
     if options.address or options.data is None:
         results += await check_cluster(options, options.address or (DEFAULT_ADDRESS,))
     return EXIT_REFUSED if print_results(options.output, results) else EXIT_OK
+
+
+# The checks of a cluster ------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class Probe:
+    """Holds the result of connecting to one member. `why` says why the member did not answer, and
+    `hosts` has the IP addresses of its name.
+
+    `ahead_ms` is how far the member's wall clock is ahead of this machine's clock, or None if the
+    member does not report its time.
+    """
+
+    node: int
+    address: str
+    status: Status | None = None
+    why: str = ""
+    hosts: tuple[str, ...] = ()
+    round_trip_ms: float = 0.0
+    ahead_ms: float | None = None
+    findings: tuple[Finding, ...] = ()
+
+    @property
+    def text(self) -> str:
+        return f"{self.node} at {self.address or 'an unknown address'}"
+
+
+async def check_cluster(client: ClientOptions, addresses: Sequence[str]) -> list[CheckResult]:
+    """Check all members. Raises errors that waiting cannot fix, such as a wrong secret."""
+    try:
+        async with client.connect(*addresses) as connection:
+            known = await connection.status()
+    except NotApplied as error:
+        return [CheckResult("error", "members", str(error), "if they run elsewhere, correct --address")]
+    probes = dict[int, Probe]()
+
+    async def probe(node: int, address: str) -> None:
+        probes[node] = await _probe(client, node, address)
+
+    async with trio.open_nursery() as nursery:
+        for node, address in known.addresses:
+            # A sole member may not know its own address, so the given address is used.
+            is_sole = len(known.addresses) == 1
+            nursery.start_soon(probe, node, address or (addresses[0] if is_sole else ""))
+    members = [probes[node] for node in sorted(probes)]
+    return list(judge_cluster(known, members, is_kubernetes=IN_KUBERNETES in os.environ))
+
+
+async def _probe(client: ClientOptions, node: int, address: str) -> Probe:
+    try:
+        hosts = await _resolve(address)
+    except QuorkerError as error:
+        return Probe(node, address, why=str(error))
+    try:
+        with trio.fail_after(ANSWER_SECONDS):
+            async with client.connect(address) as connection:
+                samples = [await _sample(connection.status) for _ in range(SAMPLES)]
+                findings = await findings_of(connection, await connection.status())
+    except trio.TooSlowError:
+        return Probe(node, address, why=f"no answer within {ANSWER_SECONDS:g} s", hosts=hosts)
+    except QuorkerError as error:
+        return Probe(node, address, why=str(error).removesuffix(START_ONE), hosts=hosts)
+    # The fastest answer gives the most exact reading of the clock.
+    _, ahead_ms, status = min(samples, key=itemgetter(0))
+    usual_ms = median(sample[0] for sample in samples)
+    return Probe(
+        node, address, status, "", hosts, usual_ms, ahead_ms if status.wall_ms else None, tuple(findings)
+    )
+
+
+async def _resolve(address: str) -> tuple[str, ...]:
+    """Return the IP addresses of a member."""
+    endpoint = parse_address(address)
+    if isinstance(endpoint, Path):
+        return (LOOPBACK,)
+    host = endpoint.host
+    try:
+        found = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except OSError as error:
+        raise NotApplied(f"{host} does not resolve: {reason_of(error)}") from None
+    return tuple(sorted({str(each[4][0]) for each in found}))
+
+
+async def _sample(ask: Callable[[], Awaitable[Status]]) -> tuple[float, float, Status]:
+    """Request a member's status once. Return the round trip time in milliseconds, the milliseconds
+    by which the member's clock is ahead of ours, and the status."""
+    began, began_wt = time.perf_counter(), wall_ms()
+    status = await ask()
+    took_ms = 1000 * (time.perf_counter() - began)
+    return took_ms, status.wall_ms - began_wt - took_ms / 2, status
+
+
+# What the answers mean --------------------------------------------------------------------------
+
+
+def judge_cluster(known: Status, members: Sequence[Probe], *, is_kubernetes: bool) -> Iterator[CheckResult]:
+    """Yield the result of each check. `known` is the status of the member that named the others."""
+    reported = {each.node: each.status for each in members if each.status is not None}
+    leader_first = sorted(members, key=lambda each: each.node != known.leader)
+    findings = merge_findings(finding for each in leader_first for finding in each.findings)
+    troubles = [*_results("members", findings), *_members(known, members, findings)]
+    yield from _merged("members", troubles, f"{len(members)}, all answer")
+    yield from _merged("names", _names(members, is_kubernetes), "each leads to its member")
+    yield from _merged("versions", _versions(reported), known.version)
+    clocks = {each.node: each.ahead_ms for each in members if each.ahead_ms is not None}
+    skewed = _results("clocks", findings)
+    yield from skewed
+    if len(clocks) > 1 and ((measured := _clocks(clocks)).result == "error" or not skewed):
+        yield measured
+    answered = [each for each in members if each.status is not None]
+    if answered:
+        slowest = max(answered, key=lambda each: each.round_trip_ms)
+        text = f"{slowest.round_trip_ms:.1f} ms from here to member {slowest.node}"
+        remedy = "keep the members in one region, and find out what slows the network or the member"
+        yield judged("round trip", text, slowest.round_trip_ms, 50, 500, remedy)
+    free = {node: status.disk_free_bytes for node, status in reported.items() if status.wall_ms}
+    if free:
+        node = min(free, key=lambda each: free[each])
+        text = f"{free[node] / GIB:,.1f} GiB free at member {node}"
+        yield from _merged("disk space", _results("disk space", findings), text)
+    yield from _results("fsync", findings)
+    yield from _merged("settings", _settings(members), "the same everywhere")
+    if any(status.leader and status.version == VERSION for status in reported.values()):
+        yield from _merged("store", _results("store", findings), "it has capacity for new jobs")
+        yield from _merged("jobs", _results("jobs", findings), "none is stuck")
+    else:
+        # Do not report "ok": findings may be missing only because no member has checked.
+        yield from (*_results("store", findings), *_results("jobs", findings))
+
+
+def _results(check: str, findings: Iterable[Finding]) -> list[CheckResult]:
+    """Return the lines for the findings that belong to this check."""
+    return [
+        CheckResult(each.severity, check, each.full_summary, each.remedy, each.code)
+        for each in findings
+        if CHECK_OF_FINDING.get(each.code, "jobs") == check
+    ]
+
+
+def _merged(check: str, troubles: Iterable[CheckResult], fine: str) -> Iterator[CheckResult]:
+    """Yield the problems that a check found, or one passing result with the text `fine` if it found
+    none."""
+    found = list(troubles)
+    yield from found or [CheckResult("ok", check, fine)]
+
+
+def _members(known: Status, members: Sequence[Probe], findings: Sequence[Finding]) -> Iterator[CheckResult]:
+    """Check what the findings cannot show, such as a member that only this machine cannot reach."""
+    reported = [each.status for each in members if each.status is not None]
+    unreachable = {each.subject for each in findings if each.code == MEMBER_UNREACHABLE.code}
+    if not known.leader and not reported:
+        yield from _results("members", status_findings(known))
+    for status in reported:
+        if status.faulted:
+            yield CheckResult("error", "members", f"{status.node_id} stops: {status.faulted}", "read its log")
+    for each in members:
+        if each.status is None and each.hosts and str(each.node) not in unreachable:
+            remedy = "start it, or repair the network from this machine to it"
+            yield CheckResult("warning", "members", f"{each.text}: {each.why}", remedy)
+    if len(known.members) in (2, 4):
+        found = f"{len(known.members)} vote, and survive no more failures than {len(known.members) - 1} would"
+        yield CheckResult("warning", "members", found, "add or remove one with `quorker member`")
+    lists = {status.members for status in reported}
+    if len(lists) > 1:
+        found = f"their lists differ: {' and '.join(sorted(_listed(each) for each in lists))}"
+        yield CheckResult("warning", "members", found, "wait for the slower ones, then check again")
+
+
+def _listed(nodes: Iterable[int]) -> str:
+    return ", ".join(map(str, nodes))
+
+
+def _names(members: Sequence[Probe], is_kubernetes: bool) -> Iterator[CheckResult]:
+    for each in members:
+        correct = f"correct it with `quorker member update {each.node}=HOST:PORT`"
+        if each.status is None and not each.hosts:
+            yield CheckResult("error", "names", f"{each.text}: {each.why}", correct)
+        elif each.status is not None and each.status.node_id != each.node:
+            found = f"member {each.status.node_id} answers for {each.text}"
+            yield CheckResult("error", "names", found, correct)
+        elif is_kubernetes and each.hosts and each.hosts[0] == each.address.rpartition(":")[0].strip("[]"):
+            found = f"member {each.text} has an IP address, which changes with its pod"
+            yield CheckResult(
+                "warning", "names", found, "listen on the name that the headless Service gives the pod"
+            )
+
+
+def _versions(reported: Mapping[int, Status]) -> Iterator[CheckResult]:
+    levels = {node: str(status.state_machine) for node, status in reported.items()}
+    versions = {node: status.version for node, status in reported.items()}
+    if len(set(levels.values())) > 1:
+        remedy = "wait a moment; if they still differ, `quorker upgrade status` says why"
+        yield CheckResult("error", "versions", f"the levels differ: {_by_value(levels)}", remedy)
+    if len(set(versions.values())) > 1:
+        yield CheckResult("warning", "versions", _by_value(versions), "upgrade the others too")
+
+
+def _by_value(values: Mapping[int, str]) -> str:
+    """Group members by value, as in `0.1.0 at 1; 0.2.0 at 2, 3`."""
+    each = [
+        (value, [node for node in values if values[node] == value]) for value in sorted(set(values.values()))
+    ]
+    return "; ".join(f"{value} at {_listed(nodes)}" for value, nodes in each)
+
+
+def _clocks(ahead_ms: Mapping[int, float]) -> CheckResult:
+    first, last = (pick(ahead_ms, key=lambda node: ahead_ms[node]) for pick in (max, min))
+    apart = (ahead_ms[first] - ahead_ms[last]) / 1000
+    text = f"member {first} is {apart:.2f} s ahead of member {last}"
+    return judged(
+        "clocks", text, apart, 0.5, 5, "synchronize them with NTP, because schedules follow the leader's"
+    )
+
+
+def _settings(members: Sequence[Probe]) -> Iterator[CheckResult]:
+    reported = {
+        each.node: dict(each.status.settings) for each in members if each.status and each.status.settings
+    }
+    for name in dict.fromkeys(name for settings in reported.values() for name in settings):
+        values = {node: settings.get(name, "unknown") for node, settings in reported.items()}
+        if len(set(values.values())) > 1:
+            found = f"{name} differs: {_by_value(values)}"
+            yield CheckResult("warning", "settings", found, "start all members with the same settings")
+    for each in members:
+        guard = reported.get(each.node, {}).get("authentication", "")
+        hosts = [ip_address(host.partition("%")[0]) for host in each.hosts]
+        if guard == "none" and not all(host.is_loopback for host in hosts):
+            found = f"anyone who reaches member {each.text} can run jobs"
+            remedy = "use --secret-file or TLS instead of --insecure-no-auth"
+            yield CheckResult("error", "settings", found, remedy)
+        elif guard == "a secret" and any(host.is_global for host in hosts):
+            found = f"member {each.text} has a public address, and a secret does not encrypt"
+            yield CheckResult(
+                "warning", "settings", found, "use TLS: --tls-certificate, --tls-key, --tls-authority"
+            )

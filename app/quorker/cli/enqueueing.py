@@ -94,17 +94,14 @@ async def enqueue(
                 print_note(f"the job will fail unless the code changes, because {why}")
         existed: list[bool | None] = []
         (job_id,) = await run(connection, submit_jobs((new,), existed=existed))
-        if existed[0] and new.start and new.start.debounce:
+        is_debounced = existed[0] and new.start and new.start.debounce
+        if is_debounced:
             print_note(f"no job was created: job {job_id} is postponed, and has the new arguments")
-            await run(
-                connection, audit.write(client.actor, f"Debounce: job {job_id} of {task}", f"/jobs/{job_id}")
-            )
         elif existed[0]:
             print_note(f"no job was created: job {job_id} holds the unique key {new.unique_key!r}")
-        else:
-            await run(
-                connection, audit.write(client.actor, f"Enqueue: job {job_id} of {task}", f"/jobs/{job_id}")
-            )
+        if is_debounced or not existed[0]:
+            what = f"{'Debounce' if is_debounced else 'Enqueue'}: job {job_id} of {task}"
+            await run(connection, audit.write(client.actor, what, f"/jobs/{job_id}"))
         due = await read_back(f"job {job_id} is stored", lambda: _due(connection, job_id, new.queue))
         _note_unknown_options(request, declared, job)
         if job.wait is not None:
@@ -166,7 +163,7 @@ def _note_unknown_options(request: JobRequest, task: DeclaredTask | None, job: E
 async def _due(connection: Connection, job_id: str, queue: str) -> int:
     """Return when the stored job is due, or 0 for now. Prints a note if its queue has no worker."""
     found = await run(connection, reads.find_job(job_id, "local"))
-    for pause in SERVED_PAUSES:  # a new node announces its queues a moment later
+    for pause in SERVED_PAUSES:  # A worker that has just started needs a moment to announce its queues.
         if await run(connection, is_served(queue)):
             break
         await trio.sleep(pause)

@@ -5,12 +5,11 @@ from __future__ import annotations
 from typing import Annotated, Final, Literal
 
 from quorker.admin import history
-from quorker.admin.reads import run
 from quorker.admin.text import duration_text
-from quorker.cli.options import ClientOptions, client_program
+from quorker.cli.options import ClientOptions, command_group
 from quorker.cli.output import Fields, print_one
-from quorker.cli.resources import read, read_back
-from quorker.cli.values import DurationOption, option
+from quorker.cli.resources import read, write_and_show
+from quorker.cli.values import DurationOption, check_range, option
 from quorker.client.operations import Operation
 from quorker.values.checks import milliseconds
 from quorker_core.errors import InvalidInput
@@ -18,7 +17,7 @@ from quorker_core.jobs.queries.rows import HistoryStatusRow, RetentionRow
 
 LIMIT_MAX: Final = 10**9
 
-history_program = client_program("history", "Show and limit the finished jobs on disk.")
+history_program = command_group("history")
 
 
 def _fields(found: HistoryStatusRow) -> Fields:
@@ -92,14 +91,9 @@ async def forget_gaps(*, client: ClientOptions = ClientOptions()) -> None:
 
 
 def _checked(flag: str, given: int | None, unit: int = 1) -> int | None:
-    if given is not None and not 0 <= given <= LIMIT_MAX:
-        raise InvalidInput(f"{flag} is {given}: give 0 to {LIMIT_MAX}")
+    check_range(flag, given, 0, LIMIT_MAX)
     return None if given is None else given * unit
 
 
 async def _change(client: ClientOptions, change: Operation[None]) -> None:
-    async with client.connect(writes=True) as connection:
-        await run(connection, change)
-        found = await read_back("the change is made", lambda: run(connection, history.status()))
-    if found is not None:
-        print_one(client.output, found, _fields)
+    await write_and_show(client, change, "the change is made", history.status(), _fields)

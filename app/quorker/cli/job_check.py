@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections import Counter
+from collections.abc import Sequence
 from contextlib import redirect_stdout
 from functools import partial
 from pathlib import Path
@@ -43,24 +44,14 @@ def check(
         verdicts = [check_job(loaded, job) for job in jobs]
     if save is not None:
         _save(save, jobs)
-    counts = sorted(Counter((job.grant.task, job.version) for job in jobs).items())
-    versions = [{"task": task, "version": version, "jobs": count} for (task, version), count in counts]
+    checked = [(job.grant.task, verdict) for job, verdict in zip(jobs, verdicts, strict=True)]
+    versions = _tally("version", [(job.grant.task, job.version) for job in jobs])
+    ignored = _tally("place", [(task, place) for task, each in checked for place in each.ignored])
+    warnings = _tally("warning", [(task, text) for task, each in checked for text in each.warnings])
     mismatches = [
         {"id": job.grant.job_id, "task": job.grant.task, "problem": problem}
         for job, (problem, _, _) in zip(jobs, verdicts, strict=True)
         if problem
-    ]
-    unused = Counter(
-        (job.grant.task, place) for job, each in zip(jobs, verdicts, strict=True) for place in each.ignored
-    )
-    ignored = [
-        {"task": task, "place": place, "jobs": count} for (task, place), count in sorted(unused.items())
-    ]
-    doubts = Counter(
-        (job.grant.task, text) for job, each in zip(jobs, verdicts, strict=True) for text in each.warnings
-    )
-    warnings = [
-        {"task": task, "warning": text, "jobs": count} for (task, text), count in sorted(doubts.items())
     ]
     warned = sum(bool(each.warnings) for each in verdicts)
     print_result(
@@ -83,6 +74,13 @@ def check(
         + (f", {warned} of them with a warning" if warned else ""),
     )
     return EXIT_REFUSED if mismatches or (strict and warnings) else EXIT_OK
+
+
+def _tally(name: str, pairs: Sequence[tuple[str, str | int]]) -> list[dict[str, object]]:
+    """Count the jobs by task and by a second value, which the rows call `name`."""
+    return [
+        {"task": task, name: value, "jobs": jobs} for (task, value), jobs in sorted(Counter(pairs).items())
+    ]
 
 
 async def _read(app: App, client: ClientOptions) -> list[SavedJob]:

@@ -21,11 +21,11 @@ from quorker.admin.search_language import search_of, terms_of, value_of
 from quorker.admin.text import detail_fields, duration_text, instant_text, row_call
 from quorker.cli.enqueueing import enqueue
 from quorker.cli.job_check import check
-from quorker.cli.options import ChangeOptions, ClientOptions, client_program
+from quorker.cli.options import ChangeOptions, ClientOptions, command_group
 from quorker.cli.output import Format, print_fields, print_json, print_line, print_note, print_result
 from quorker.cli.resources import Resource, change_and_report, is_confirmed, note_staleness, read, show_each
 from quorker.cli.steps import list_steps, requeue_from, signal
-from quorker.cli.values import DurationOption, StateOption, option
+from quorker.cli.values import DurationOption, StateOption, check_range, option
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.queries.rows import JobRow, LogLineRow
 from quorker_core.jobs.records.lifecycle import ENDED, STATES
@@ -103,7 +103,7 @@ class SearchFilters(Filters):
     ] = None
 
     def terms(self) -> list[tuple[str, str]]:
-        if self.text is not None and not self.text.strip():  # probably a shell variable that is not set
+        if self.text is not None and not self.text.strip():  # Probably a shell variable that is not set.
             raise InvalidInput("--search is empty: write terms such as state:failed, or leave it out")
         if self.state and value_of(self.text or "", "state"):
             raise InvalidInput("the state is in both --state and --search: give it once")
@@ -129,7 +129,7 @@ def _argument_term(text: str) -> tuple[str, str]:
 
 # Commands that read -----------------------------------------------------------------------------
 
-job_program = client_program("job", "Enqueue, list, show and change jobs.")
+job_program = command_group("job")
 job_program.command(enqueue)
 job_program.command(check)
 job_program.command(list_steps, name="steps")
@@ -149,8 +149,7 @@ async def list_jobs(
     When more jobs match, a line on stderr names the --after of the next page.
     """
     search = which.search(wall_ms())
-    if limit < 1:
-        raise InvalidInput(f"--limit is {limit}: give at least 1")
+    check_range("--limit", limit, 1)
     rows, rest = await read(client, search_page(search, limit, after))
     JOBS.print(rows, client.output)
     if rest:
@@ -322,8 +321,7 @@ def _require_filters(verb: JobVerb, which: SearchFilters, states: States, limit:
     if not states:
         named = ", ".join(state.lower() for state in STATES)
         raise InvalidInput(f"to {verb.name} all that match, give their --state: {named}")
-    if limit is not None and limit < 1:
-        raise InvalidInput(f"--limit is {limit}: give at least 1")
+    check_range("--limit", limit, 1)
 
 
 for _verb, _help in (

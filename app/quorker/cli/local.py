@@ -18,7 +18,7 @@ from cyclopts.config import Env
 
 from quorker.cli.dashboard import LISTEN, pages_at
 from quorker.cli.options import VARIABLE_PREFIX, ClientOptions
-from quorker.cli.values import LevelOption, option
+from quorker.cli.values import LevelOption, check_range, option
 from quorker.runtime.importing import require_module
 from quorker.values.failure import sole_member
 from quorker_core.disk.storage_open import describe_storage
@@ -57,8 +57,7 @@ async def dev(app: str, *, options: DevOptions = DevOptions()) -> None:
     """
     from quorker.members.dev_server import DevMembers, DevServer  # Only this command needs it.
 
-    if not 1 <= options.nodes <= NODES_MAX:
-        raise InvalidInput(f"--nodes is {options.nodes}: give 1 to {NODES_MAX}")
+    check_range("--nodes", options.nodes, 1, NODES_MAX)
     require_module(app)
     with _directory(options) as directory:
         members = DevMembers(directory, app, _addresses(options), options.log_level)
@@ -98,8 +97,7 @@ def _addresses(options: DevOptions) -> list[str]:
 
     if not options.port:
         return free_addresses(options.nodes)
-    if not 1 <= options.port <= PORT_MAX:
-        raise InvalidInput(f"--port is {options.port}: give 0 to {PORT_MAX}")
+    check_range("--port", options.port, 0, PORT_MAX)
     ports = range(options.port, options.port + options.nodes)
     if taken := [port for port in ports if not is_free(port)]:
         raise InvalidInput(
@@ -116,13 +114,17 @@ class DemoOptions:
     blackout: Annotated[bool, option("Kill all members at once at the end.")] = True
 
 
+demo_program = Program(name="demo", result_action="return_value")
+
+
+@demo_program.default
 async def demo(*, options: DemoOptions = DemoOptions()) -> int:
     """Kill leaders, then all members, while jobs run. Then check every job.
 
     Three members run on this machine for less than a minute. Exit code 1 means that an acknowledged
     job was lost, is stuck or completed twice.
     """
-    from quorker.demo.story import Demo, Script  # late: the others do not need it
+    from quorker.demo.story import Demo, Script  # Only this command needs it.
 
     if options.jobs < 1 or options.kills < 0:
         raise InvalidInput("--jobs must be at least 1, --kills at least 0")
@@ -153,7 +155,7 @@ def describe(
     try:
         lines = describe_storage(files, entries)
         with errors_naming(files.root):
-            first = next(lines)  # by then everything has been read
+            first = next(lines)  # All files are read before the first line, so errors occur here.
         for line in chain([first], lines):
             print(line)
     finally:

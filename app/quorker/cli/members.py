@@ -7,7 +7,7 @@ from typing import Annotated, Final, TypeAlias
 import trio
 
 from quorker.admin.members import DONE, MemberRow, change_member, leaders_view, member_rows
-from quorker.cli.options import ClientOptions, client_program
+from quorker.cli.options import ClientOptions, command_group
 from quorker.cli.output import (
     Columns,
     print_note,
@@ -39,7 +39,7 @@ COLUMNS: Final[Columns[MemberRow]] = {
 }
 
 
-member_program = client_program("member", "List, add and remove members of the cluster.")
+member_program = command_group("member")
 
 
 async def seen_by_leader(client: ClientOptions) -> Status:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -14,9 +13,9 @@ from cyclopts import Parameter
 from cyclopts.config import Env
 
 from quorker.application import App
-from quorker.cli.config_file import Table
+from quorker.cli import serving
+from quorker.cli.config_file import ConfigTable
 from quorker.cli.dashboard import ServePages, pages_at
-from quorker.cli.first_process import continue_in_child
 from quorker.cli.options import (
     DEFAULT_ADDRESS,
     VARIABLE_IS_KNOWN,
@@ -33,14 +32,6 @@ from quorker.cli.options import (
     TlsCertificate,
     TlsKey,
 )
-from quorker.cli.serving import (
-    load_working_app,
-    notify_ready,
-    report_waiting,
-    serve,
-    until_stopped,
-    work_text,
-)
 from quorker.cli.values import (
     AS_DURATION,
     LevelOption,
@@ -51,9 +42,7 @@ from quorker.cli.values import (
     read_workers,
 )
 from quorker.connection_context import ConnectionContext, OpenConnection
-from quorker.runtime.closed_output import ignore_closed_output
 from quorker.runtime.environment import expand_home, tls_paths
-from quorker.telemetry.task_logging import log_tasks
 from quorker_core.errors import ConfigurationError
 from quorker_transport.member.config import Profile
 from quorker_transport.memory_pauses import tune_gc
@@ -141,7 +130,7 @@ class NodeOptions:
 
 node_program = Program(
     name="node",
-    config=[Env(VARIABLE_PREFIX, command=False), Table("node", NodeOptions)],
+    config=[Env(VARIABLE_PREFIX, command=False), ConfigTable("node", NodeOptions)],
     result_action="return_value",
 )
 
@@ -155,16 +144,14 @@ def node(app: str | None = None, *, options: NodeOptions = NodeOptions()) -> Non
     SIGTERM or Ctrl-C stops it after its running jobs. A second signal ends it at once: other
     members run its jobs again when its session expires.
     """
-    continue_in_child()
-    ignore_closed_output()
-    log_tasks(logging.getLevelNamesMapping()[options.log_level.upper()], options.log_format)
+    serving.prepare_process(options.log_level, options.log_format)
     if app is not None:
-        loaded = load_working_app(app, options.workers)
+        loaded = serving.load_working_app(app, options.workers)
     elif options.cluster is None:
         raise ConfigurationError("a member without APP needs the name of its cluster: --cluster NAME")
     else:
         loaded, options = App(options.cluster), replace(options, workers="0")
-    trio.run(serve, partial(_run_member, loaded, options))
+    trio.run(serving.serve, partial(_run_member, loaded, options))
 
 
 async def _run_member(app: App, options: NodeOptions, opened: list[OpenConnection]) -> None:
@@ -192,7 +179,7 @@ async def _run_member(app: App, options: NodeOptions, opened: list[OpenConnectio
         http=options.http,
     )
     pages = dashboard_of(options)
-    stopping = until_stopped(f"node {options.node_id}", at_eof=options.stop_at_eof)
+    stopping = serving.until_stopped(f"node {options.node_id}", at_eof=options.stop_at_eof)
     async with stopping as stop, trio.open_nursery() as starting:
         if options.rejoin_if_empty or (options.rejoin and options.join):
             starting.start_soon(_stop_waiting, stop, opened, starting.cancel_scope)
@@ -219,15 +206,15 @@ async def _serve_member(
         opened.append(connection)
         tune_gc()
         dashboard = "" if pages is None else await beside.start(_serve_pages, pages, connection, stop)
-        work = work_text(workers, queues or app.task_queues)
+        work = serving.work_text(workers, queues or app.task_queues)
         print(
             f"node {connection.node_id} is up: cluster {options.cluster or app.name}, {connection.address}, "
             f"data {options.data_dir}, {work}{dashboard} (Ctrl-C stops)",
             flush=True,
         )
-        notify_ready()
+        serving.notify_ready()
         await stop.wait()
-        report_waiting(connection, options.shutdown_timeout)
+        serving.report_waiting(connection, options.shutdown_timeout)
 
 
 def dashboard_of(options: NodeOptions) -> ServePages | None:

@@ -16,13 +16,13 @@ from typing import Annotated, Final, TypeAlias
 from cyclopts import App as Program
 from cyclopts import Group, Parameter
 
-from quorker.cli.config_file import Table
+from quorker.cli.config_file import ConfigTable
 from quorker.cli.output import Format
-from quorker.cli.values import AS_DURATION, WAIT_SECONDS_MIN, option, waiting_time
+from quorker.cli.program import PARTS
+from quorker.cli.values import AS_DURATION, WAIT_SECONDS_MIN, check_range, option, waiting_time
 from quorker.connection_context import client_name
 from quorker.runtime.environment import tls_paths
 from quorker.values.checks import author_or_default
-from quorker_core.errors import InvalidInput
 from quorker_transport.client.client import Client, open_client
 
 PARAMETERS: Final = "Parameters"
@@ -168,10 +168,16 @@ def client_program(name: str, text: str | None = None) -> Program:
     return Program(
         name=name,
         help=text,
-        config=Table("client", ClientOptions),
+        config=ConfigTable("client", ClientOptions),
         default_parameter=Parameter(negative=()),
         result_action="return_value",
     )
+
+
+def command_group(name: str) -> Program:
+    """Return a group of client commands, whose help is its summary in the list of commands."""
+    _, summary = PARTS[name]
+    return client_program(name, summary)
 
 
 @Parameter(name="*")
@@ -187,6 +193,5 @@ class PageOptions:
     def rows(self, output: Format) -> int | None:
         """Return the number of rows to print, or None for all rows. JSON output has all rows unless
         the user sets a limit."""
-        if self.limit is not None and self.limit < 1:
-            raise InvalidInput(f"--limit is {self.limit}: give at least 1")
+        check_range("--limit", self.limit, 1)
         return self.limit or (TABLE_ROWS if output == "table" else None)

@@ -47,11 +47,12 @@ def _print_commands(console: Console, options: ConsoleOptions, panel: HelpPanel)
     from rich.table import Column, Table
 
     entries = {entry.names[0]: entry for entry in panel.entries}
-    if not entries.keys() >= PARTS.keys():  # subcommands inherit this formatter
+    if not entries.keys() >= PARTS.keys():  # This is the help of a subcommand, which inherits this formatter.
         DefaultFormatter()(console, options, panel)
         return
     groups = {
-        heading: [entries.pop(name) for name in commands if name in entries] for heading, commands in COMMANDS
+        heading: [entries.pop(name) for name in commands if name in entries]
+        for heading, commands in COMMANDS.items()
     }
     groups[OTHER] += entries.values()
     lines: list[Table | str] = []
@@ -72,109 +73,82 @@ program = Program(
     result_action="return_value",
     group_commands=Group("Commands", help_formatter=_print_commands),
 )
-COMMANDS: Final = (
-    (
-        "Run your app",
-        {
-            "dev": (
-                "quorker.cli.local:dev_program",
-                "Run APP (MODULE:app) while you write it: members restart when a .py file changes.",
-            ),
-            "worker": (
-                "quorker.cli.worker:worker_program",
-                "Run the jobs of APP (MODULE:app) for the cluster at --address. A worker stores nothing.",
-            ),
-            "node": (
-                "quorker.cli.node:node_program",
-                "Run a cluster member that executes the tasks of APP (MODULE:app).",
-            ),
-            "dashboard": (
-                "quorker.cli.dashboard:dashboard_program",
-                "Show jobs, queues and members in a browser, and change them there.",
-            ),
-        },
-    ),
-    (
-        "Inspect and change jobs",
-        {
-            "status": (
-                "quorker.cli.status:status_program",
-                "Show the member that answers, its cluster, the stored jobs, and what needs attention.",
-            ),
-            "job": ("quorker.cli.jobs:job_program", "Enqueue, list, show and change jobs."),
-            "tail": (
-                "quorker.cli.tail:tail_program",
-                "Print every change of a job's state from now on, until Ctrl-C.",
-            ),
-            "queue": ("quorker.cli.cluster:queue_program", "List, pause, resume and purge queues."),
-            "workers": ("quorker.cli.cluster:workers_program", "List, pause and resume workers."),
-            "cron": ("quorker.cli.recurring:cron_program", "List, trigger, pause and remove recurring jobs."),
-            "batch": ("quorker.cli.batches:batch_program", "List, show and cancel batches of jobs."),
-            "task": (
-                "quorker.cli.cluster:task_program",
-                "Show how many jobs tasks have, and how long they wait and run.",
-            ),
-            "tenant": (
-                "quorker.cli.rules:tenant_program",
-                "List tenants, and set their weights, concurrency and quotas.",
-            ),
-            "limit": (
-                "quorker.cli.rules:limit_program",
-                "List, change and pause concurrency and rate limits.",
-            ),
-            "lock": ("quorker.cli.cluster:lock_program", "List the locks that are held."),
-        },
-    ),
-    (
-        "Operate the cluster",
-        {
-            "doctor": (
-                "quorker.cli.doctor:doctor_program",
-                "Check the members of a cluster, or with --data the disk, limits and settings of this machine.",
-            ),
-            "audit": (
-                "quorker.cli.cluster:audit_program",
-                "List who changed jobs, queues, workers and members, the newest change first.",
-            ),
-            "member": ("quorker.cli.members:member_program", "List, add and remove members of the cluster."),
-            "store": ("quorker.cli.cluster:store_program", "Show and change the limits of the job store."),
-            "history": ("quorker.cli.history:history_program", "Show and limit the finished jobs on disk."),
-            "backup": (
-                "quorker.cli.backups:backup_program",
-                "Back up the running cluster to FILE, to a pipe, or to standard output with -.",
-            ),
-            "restore": (
-                "quorker.cli.backups:restore_program",
-                "Make the data directory of a new cluster's member from FILE, or from standard input with -.",
-            ),
-            "upgrade": (
-                "quorker.cli.upgrades:upgrade_program",
-                "Show and control when the cluster starts to use what a new version brings.",
-            ),
-            "wal": (
-                "quorker.cli.local:wal_program",
-                "Check and describe the data directory of a stopped member, without changing it.",
-            ),
-        },
-    ),
-    (
-        OTHER,
-        {
-            "demo": (
-                "quorker.cli.local:demo",
-                "Kill leaders, then all members, while jobs run. Then check every job.",
-            ),
-            "server": ("quorker.cli.cluster:server_program", "The former name of `workers`."),
-        },
-    ),
-)
-"""The commands in the order of the help, each with its import path and the first sentence
-of its own help. Only the module of the command that is called is imported, because importing all of
-them takes a second. For the same reason, this module imports the rest of quorker only inside its
-functions."""
-PARTS: Final = {name: part for _, commands in COMMANDS for name, part in commands.items()}
-for _name, (_path, _summary) in PARTS.items():
-    program.command(_path, name=_name, help=_summary)
+COMMANDS: Final = {
+    "Run your app": {
+        "dev": (
+            "quorker.cli.local",
+            "Run APP (MODULE:app) while you write it: members restart when a .py file changes.",
+        ),
+        "worker": (
+            "quorker.cli.worker",
+            "Run the jobs of APP (MODULE:app) for the cluster at --address. A worker stores nothing.",
+        ),
+        "node": ("quorker.cli.node", "Run a cluster member that executes the tasks of APP (MODULE:app)."),
+        "dashboard": (
+            "quorker.cli.dashboard",
+            "Show jobs, queues and members in a browser, and change them there.",
+        ),
+    },
+    "Inspect and change jobs": {
+        "status": (
+            "quorker.cli.status",
+            "Show the member that answers, its cluster, the stored jobs, and what needs attention.",
+        ),
+        "job": ("quorker.cli.jobs", "Enqueue, list, show and change jobs."),
+        "tail": ("quorker.cli.tail", "Print every change of a job's state from now on, until Ctrl-C."),
+        "queue": ("quorker.cli.cluster", "List, pause, resume and purge queues."),
+        "workers": ("quorker.cli.cluster", "List, pause and resume workers."),
+        "cron": ("quorker.cli.recurring", "List, trigger, pause and remove recurring jobs."),
+        "batch": ("quorker.cli.batches", "List, show and cancel batches of jobs."),
+        "task": ("quorker.cli.cluster", "Show how many jobs tasks have, and how long they wait and run."),
+        "tenant": ("quorker.cli.rules", "List tenants, and set their weights, concurrency and quotas."),
+        "limit": ("quorker.cli.rules", "List, change and pause concurrency and rate limits."),
+        "lock": ("quorker.cli.cluster", "List the locks that are held."),
+    },
+    "Operate the cluster": {
+        "doctor": (
+            "quorker.cli.doctor",
+            "Check the members of a cluster, or with --data the disk, limits and settings of this machine.",
+        ),
+        "audit": (
+            "quorker.cli.cluster",
+            "List who changed jobs, queues, workers and members, the newest change first.",
+        ),
+        "member": ("quorker.cli.members", "List, add and remove members of the cluster."),
+        "store": ("quorker.cli.cluster", "Show and change the limits of the job store."),
+        "history": ("quorker.cli.history", "Show and limit the finished jobs on disk."),
+        "backup": (
+            "quorker.cli.backups",
+            "Back up the running cluster to FILE, to a pipe, or to standard output with -.",
+        ),
+        "restore": (
+            "quorker.cli.backups",
+            "Make the data directory of a new cluster's member from FILE, or from standard input with -.",
+        ),
+        "upgrade": (
+            "quorker.cli.upgrades",
+            "Show and control when the cluster starts to use what a new version brings.",
+        ),
+        "wal": (
+            "quorker.cli.local",
+            "Check and describe the data directory of a stopped member, without changing it.",
+        ),
+    },
+    OTHER: {
+        "demo": (
+            "quorker.cli.local",
+            "Kill leaders, then all members, while jobs run. Then check every job.",
+        ),
+        "server": ("quorker.cli.cluster", "The former name of `workers`."),
+    },
+}
+"""The commands in the order of the help, each with its module and the first sentence of its help.
+The module defines the command as `<name>_program`. Only the module of the command that is called is
+imported, because importing all of them takes a second. For the same reason, this module imports the
+rest of quorker only inside its functions."""
+PARTS: Final = {name: part for commands in COMMANDS.values() for name, part in commands.items()}
+for _name, (_module, _summary) in PARTS.items():
+    program.command(f"{_module}:{_name}_program", name=_name, help=_summary)
 sim.register(program)
 
 

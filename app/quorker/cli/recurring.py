@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
@@ -27,7 +28,7 @@ from quorker.admin.text import (
     zoned_text,
 )
 from quorker.application import load_app
-from quorker.cli.options import AppOption, ChangeOptions, ClientOptions, client_program
+from quorker.cli.options import AppOption, ChangeOptions, ClientOptions, command_group
 from quorker.cli.output import Columns, print_fields, print_note, print_rows
 from quorker.cli.resources import (
     Names,
@@ -86,7 +87,7 @@ RECURRING: Final = Resource[RecurringRow](
         "CALL": row_call,
     },
 )
-cron_program = client_program("cron", "List, trigger, pause and remove recurring jobs.")
+cron_program = command_group("cron")
 add_pause_commands(
     cron_program,
     RECURRING,
@@ -216,13 +217,13 @@ async def trigger(*ids: str, client: ClientOptions = ClientOptions()) -> None:
 
     The next slots do not change.
     """
-    made: dict[str, str | None] = {}
+    made: dict[str, str | None] = {}  # The id of each new job, or None for an unknown name.
     names = kinds.RECURRING.checked(ids)
     try:
         async with client.connect(writes=True) as connection:
             for name in names:
-                made[name] = await _triggered(connection, client.actor, name)
-    finally:  # what was enqueued has to be printed, also when the cluster stops answering
+                made[name] = await run(connection, _triggered(client.actor, name))
+    finally:  # Print the new jobs even if the cluster stops answering.
         rows = [{"id": name, "job_id": job_id} for name, job_id in made.items() if job_id]
         if rows or len(made) == len(names):
             print_rows(client.output, rows, {"RECURRING": itemgetter("id"), "JOB": itemgetter("job_id")})
@@ -230,14 +231,10 @@ async def trigger(*ids: str, client: ClientOptions = ClientOptions()) -> None:
         raise kinds.RECURRING.not_found(name for name, job_id in made.items() if not job_id)
 
 
-async def _triggered(connection: Connection, actor: str, name: str) -> str | None:
-    """Trigger a recurring job. Return the id of the new job, or None if the recurring job does not
-    exist."""
-    try:
-        job_id: str = await run(connection, changes.trigger_recurring(actor, name))
-    except RecurringNotFound:
-        return None
-    return job_id
+def _triggered(actor: str, name: str) -> Operation[str | None]:
+    with suppress(RecurringNotFound):
+        return (yield from changes.trigger_recurring(actor, name))
+    return None
 
 
 @cron_program.command

@@ -21,7 +21,17 @@ from quorker.admin.kinds import Kind
 from quorker.admin.reads import run
 from quorker.admin.text import count_text
 from quorker.cli.options import ChangeOptions, ClientOptions, PageOptions
-from quorker.cli.output import Columns, Format, ProgressNotes, print_json, print_note, print_rows, print_table
+from quorker.cli.output import (
+    Columns,
+    Fields,
+    Format,
+    ProgressNotes,
+    print_json,
+    print_note,
+    print_one,
+    print_rows,
+    print_table,
+)
 from quorker.cli.values import option
 from quorker.client.operations import Operation
 from quorker.records import Page
@@ -109,7 +119,7 @@ async def show_each(
     resource: Resource[T],
     ids: Sequence[str],
     read_one: Callable[[str], Operation[T]],
-    print_one: Callable[[T], None],
+    print_details: Callable[[T], None],
 ) -> None:
     """Print the details of each object in `ids`, then raise an error if any of them does not
     exist."""
@@ -127,12 +137,33 @@ async def show_each(
         resource.print(rows, client.output)
     for number, row in enumerate(rows if client.output == "table" else ()):
         print("\n" * (number > 0), end="")
-        print_one(row)
+        print_details(row)
     if len(rows) < len(names):
         raise resource.kind.not_found(name for name in names if name not in found)
 
 
 # Changes ----------------------------------------------------------------------------------------
+
+
+async def write(client: ClientOptions, operation: Operation[T]) -> T:
+    """Connect and run a change."""
+    async with client.connect(writes=True) as connection:
+        return await run(connection, operation)
+
+
+async def write_and_show(
+    client: ClientOptions,
+    change: Operation[None],
+    done: str,
+    show: Operation[T],
+    fields: Callable[[T], Fields],
+) -> None:
+    """Run a change, and print the `fields` of what `show` reads afterwards."""
+    async with client.connect(writes=True) as connection:
+        await run(connection, change)
+        found = await read_back(done, lambda: run(connection, show))
+    if found is not None:
+        print_one(client.output, found, fields)
 
 
 def is_confirmed(

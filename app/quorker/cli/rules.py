@@ -10,9 +10,9 @@ from quorker.admin.reads import run
 from quorker.admin.rows import LimitView
 from quorker.admin.rules import RuleView, TenantView
 from quorker.admin.text import age_text, duration_text
-from quorker.cli.options import ClientOptions, client_program
+from quorker.cli.options import ClientOptions, command_group
 from quorker.cli.output import Columns, print_note, print_one, print_result
-from quorker.cli.resources import add_list_command, read, read_back
+from quorker.cli.resources import add_list_command, read, read_back, write
 from quorker.cli.values import option
 from quorker_core.jobs.queries.rows import HeldKeyRow
 
@@ -37,8 +37,7 @@ async def _set(client: ClientOptions, kind: Kind, name: str, **settings: object)
 
 async def _reset(client: ClientOptions, kind: Kind, name: str) -> None:
     change = rules.reset_rule(client.actor, kind, name)
-    async with client.connect(writes=True) as connection:
-        changed = await run(connection, change)
+    changed = await write(client, change)
     text = f"{kind.noun} {name}: {'its rule is removed' if changed else 'it has no rule'}"
     print_result(client.output, {"id": name, "changed": changed}, text)
 
@@ -58,7 +57,7 @@ TENANT_COLUMNS: Final[Columns[TenantView]] = {
     "CONCURRENCY": lambda row: _or_dash(row.concurrency),
     "WAITING MAX": lambda row: _or_dash(row.waiting_max),
 }
-tenant_program = client_program("tenant", "List tenants, and set their weights, concurrency and quotas.")
+tenant_program = command_group("tenant")
 add_list_command(
     tenant_program,
     "ls",
@@ -125,7 +124,7 @@ HELD_COLUMNS: Final[Columns[HeldKeyRow]] = {
     "HELD BY": lambda row: row.job_id,
     "WAITING": lambda row: row.waiting,
 }
-limit_program = client_program("limit", "List, change and pause concurrency and rate limits.")
+limit_program = command_group("limit")
 add_list_command(
     limit_program,
     "ls",

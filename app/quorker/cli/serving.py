@@ -21,14 +21,24 @@ from quorker.cli.options import DESERTED_SECONDS
 from quorker.cli.program import failure_code
 from quorker.connection_context import OpenConnection
 from quorker.options import QueueChoice, WorkerSettings, WorkerSlots
+from quorker.runtime.closed_output import ignore_closed_output
 from quorker.runtime.loop_choice import enter_internal_loop
-from quorker.telemetry.task_logging import app_may_configure_logging
+from quorker.telemetry.task_logging import LogFormat, app_may_configure_logging, log_tasks
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, NotApplied
 from quorker_transport.client.client import Client
 
 logger = logging.getLogger("quorker.cli")
 
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+
+PASSED_ON: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+
+
+def prepare_process(log_level: str, log_format: LogFormat) -> None:
+    """Set up the process of a member or worker. Call this before the app is imported."""
+    _continue_in_child()
+    ignore_closed_output()
+    log_tasks(logging.getLevelNamesMapping()[log_level.upper()], log_format)
 
 
 async def serve(run: Callable[[list[OpenConnection]], Awaitable[None]]) -> None:
@@ -151,3 +161,35 @@ def work_text(workers: WorkerSlots | None, queues: QueueChoice | Sequence[str]) 
         return "no workers"
     named = [f"{name} ({queues[name]})" for name in queues] if isinstance(queues, Mapping) else queues
     return f"{slots} workers on {', '.join(named)}"
+
+
+# The duties of a container's first process ------------------------------------------------------
+
+
+def _continue_in_child() -> None:
+    """If this is process 1, fork and return only in the child. The parent forwards signals, reaps
+    orphans, and exits with the child's exit code.
+
+    Processes that tasks leave behind become children of process 1, and stay as zombies until it
+    waits for them. Call this before any thread starts.
+    """
+    if os.getpid() != 1:
+        return
+    signal.pthread_sigmask(signal.SIG_BLOCK, PASSED_ON)
+    child = os.fork()
+    if child:
+        for number in PASSED_ON:
+            signal.signal(number, lambda number, _: os.kill(child, number))
+    else:
+        os.setsid()  # Otherwise Ctrl-C would arrive twice: directly, and through process 1.
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, PASSED_ON)
+    if child:
+        os._exit(_reap_until_end_of(child))
+
+
+def _reap_until_end_of(child: int) -> int:
+    while True:
+        ended, status = os.wait()
+        if ended == child:
+            code = os.waitstatus_to_exitcode(status)
+            return code if code >= 0 else 128 - code

@@ -14,9 +14,10 @@ from quorker.admin.rows import QueueView
 from quorker.admin.text import age_text
 from quorker.cli.options import ClientOptions, client_program
 from quorker.cli.output import (
+    Columns,
     print_fields,
     print_json,
-    print_table,
+    print_rows,
 )
 from quorker.values.printable import printable
 from quorker_core.errors import (
@@ -36,6 +37,14 @@ COUNTS_SHOWN: Final = (
     *("failed", "quarantined", "succeeded", "deleted"),
 )
 
+
+QUEUE_COLUMNS: Final[Columns[QueueView]] = {
+    "QUEUE": lambda row: row.name,
+    "WAITING": lambda row: row.length,
+    "OLDEST": lambda row: age_text(row.waiting_since_wt),
+    "RUNNING": lambda row: row.fetched,
+    "PAUSED": lambda row: f"yes: {row.reason}" if row.paused else "no",
+}
 
 status_program = client_program("status")
 
@@ -133,17 +142,7 @@ def print_status(
     )
     if queues:
         print()
-        rows = [
-            (
-                row.name,
-                row.length,
-                age_text(row.waiting_since_wt),
-                row.fetched,
-                f"yes: {row.reason}" if row.paused else "no",
-            )
-            for row in queues
-        ]
-        print_table(("QUEUE", "WAITING", "OLDEST", "RUNNING", "PAUSED"), rows)
+        print_rows("table", queues, QUEUE_COLUMNS)
     if findings:
         print()
     for finding in findings:

@@ -7,12 +7,11 @@ from typing import Annotated, Final
 
 from quorker.admin import steps
 from quorker.admin.parsing import argument
-from quorker.admin.reads import run
 from quorker.admin.steps import StepRow
 from quorker.admin.text import count_text, duration_text, instant_text
 from quorker.cli.options import ChangeOptions, ClientOptions, PageOptions
 from quorker.cli.output import Columns, print_note, print_result, print_rows
-from quorker.cli.resources import read
+from quorker.cli.resources import read, write
 from quorker.cli.values import option
 from quorker.values.checks import shortened
 from quorker_core.errors import InvalidInput
@@ -54,8 +53,7 @@ async def signal(
 
     VALUE is JSON (42, true, '{"by": "ada"}') or else text.
     """
-    async with client.connect(writes=True) as connection:
-        await run(connection, steps.signal(client.actor, job_id, name, argument(value), unique))
+    await write(client, steps.signal(client.actor, job_id, name, argument(value), unique))
     print_result(client.output, {"id": job_id, "signal": name}, f"{job_id}  has the signal {name}")
 
 
@@ -68,7 +66,6 @@ async def requeue_from(ids: Sequence[str], place: str, has_filters: bool, client
         print_rows(client.output, rows, STEP_COLUMNS)
         print_note(f"would run {count_text(len(rows), 'step')} again; repeat without --dry-run")
         return
-    async with client.connect(writes=True) as connection:
-        result = await run(connection, steps.requeue_from(client.actor, ids[0], place))
+    result = await write(client, steps.requeue_from(client.actor, ids[0], place))
     document = [result.document()] if client.output == "json" else result.document()
     print_result(client.output, document, f"{result.id}  requeued from {place}")

@@ -15,7 +15,7 @@ from quorker.cli.jobs import Filters
 from quorker.cli.options import ClientOptions, client_program
 from quorker.cli.output import Format, print_note, print_result
 from quorker.cli.resources import note_staleness
-from quorker.cli.values import AS_DURATION, option
+from quorker.cli.values import AS_DURATION, check_range, option
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.queries.rows import JobRow
 from quorker_core.jobs.records.lifecycle import STATES
@@ -44,8 +44,7 @@ async def tail(
     which.search(now_wt=0)  # Refuse wrong filters before connecting.
     if not INTERVAL_MIN <= interval <= INTERVAL_MAX:  # This also refuses nan.
         raise InvalidInput(f"--interval is {interval:g}: give {INTERVAL_MIN:g} to {INTERVAL_MAX:g} seconds")
-    if limit is not None and limit < 1:
-        raise InvalidInput(f"--limit is {limit}: give at least 1")
+    check_range("--limit", limit, 1)
     left = math.inf if limit is None else limit
     output: Format = "table" if client.output == "table" else "jsonl"
 

@@ -14,7 +14,7 @@ import os
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import NoneType, SimpleNamespace
-from typing import Annotated, Any, Final, Literal, get_args, get_origin, get_type_hints, is_typeddict
+from typing import Annotated, Final, Literal, get_args, get_origin, get_type_hints, is_typeddict
 
 from quorker.admin.parsing import argument, exact_json
 from quorker.cli.output import print_note
@@ -43,7 +43,7 @@ def read_call(
     by_index = dict(enumerate(positional(signature)))
 
     def read(word: str, parameter: inspect.Parameter | None, name: str) -> object:
-        wanted = Any if function is None or parameter is None else _annotation_of(parameter, function)
+        wanted = object if function is None or parameter is None else _annotation_of(parameter, function)
         try:
             return _read_word(word, wanted, name)
         except InvalidInput as doubt:
@@ -76,20 +76,20 @@ def _annotation_of(parameter: inspect.Parameter, function: Callable[..., object]
     """Return the resolved annotation of one parameter. Each is resolved alone, because another may
     name a type that only type checkers import."""
     if parameter.annotation is parameter.empty:
-        return Any
+        return object
     holder = SimpleNamespace(__annotations__={"value": parameter.annotation})
     try:
         wanted = get_type_hints(holder, getattr(inspect.unwrap(function), "__globals__", {}))["value"]
         return wanted | None if parameter.default is None else wanted
     except (NameError, TypeError, AttributeError, SyntaxError):
-        return Any
+        return object
 
 
 def _read_word(word: str, wanted: object, name: str) -> object:
     """Return the reading that fits the annotation. Raises `InvalidInput` if there is a doubt."""
     is_text = _fits(word, wanted)
     if is_text and any(map(is_object, _options(wanted))) and str not in _options(wanted):
-        return word  # as JSON, a Decimal would lose digits
+        return word  # Keep it as text, because a Decimal would lose digits as a JSON number.
     try:
         value = exact_json(word)
     except InvalidInput as error:
@@ -166,11 +166,11 @@ def _fits_option(value: UserValue, wanted: object) -> bool:
     if is_object(kind):
         return is_convertible(value, wanted)
     if is_typeddict(kind) or issubclass(kind, Mapping):
-        key_type, item_type = parts if len(parts) == 2 else (Any, Any)
+        key_type, item_type = parts if len(parts) == 2 else (object, object)
         return given is dict and all(_fits(key, key_type) and _fits(value[key], item_type) for key in value)
     if kind is tuple:
         is_of_length = given is list and (not parts or Ellipsis in parts or len(parts) == len(value))
         return is_of_length and all(map(_fits, value, item_types(parts, len(value))))
     if issubclass(kind, Iterable) and issubclass(list, kind):
-        return given is list and all(_fits(item, parts[0] if parts else Any) for item in value)
+        return given is list and all(_fits(item, parts[0] if parts else object) for item in value)
     return True

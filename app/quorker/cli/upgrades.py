@@ -9,8 +9,9 @@ import trio
 from quorker.admin.changes import submit_audited
 from quorker.admin.reads import run
 from quorker.cli.members import seen_by_leader
-from quorker.cli.options import ClientOptions, client_program
+from quorker.cli.options import ClientOptions, command_group
 from quorker.cli.output import Fields, print_note, print_one, print_result
+from quorker.cli.resources import write
 from quorker.cli.status import raise_text
 from quorker.cli.values import option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_TIMEOUT, InvalidInput
@@ -22,9 +23,7 @@ from quorker_transport.connection import Connection, Status
 LOOK_SECONDS: Final = 0.1
 FINISH_SECONDS: Final = 10.0
 
-upgrade_program = client_program(
-    "upgrade", "Show and control when the cluster starts to use what a new version brings."
-)
+upgrade_program = command_group("upgrade")
 
 
 def _document(found: Status) -> dict[str, object]:
@@ -70,16 +69,14 @@ async def hold(
     """Keep the present level, so that every member can go back to the version before."""
     if not 0 < len(reason) <= NAME_CHARS_MAX:
         raise InvalidInput(f"--reason has {len(reason)} characters: give 1 to {NAME_CHARS_MAX}")
-    async with client.connect(writes=True) as connection:
-        await run(connection, submit_audited(client.actor, hold_level(reason), f"Hold the level: {reason}"))
+    await write(client, submit_audited(client.actor, hold_level(reason), f"Hold the level: {reason}"))
     print_result(client.output, {"held": reason}, "the level is held: `quorker upgrade release` ends that")
 
 
 @upgrade_program.command
 async def release(*, client: ClientOptions = ClientOptions()) -> None:
     """End `hold`: the level rises once all members have supported the next one for 5 minutes."""
-    async with client.connect(writes=True) as connection:
-        await run(connection, submit_audited(client.actor, hold_level(""), "Release the level"))
+    await write(client, submit_audited(client.actor, hold_level(""), "Release the level"))
     print_result(client.output, {"held": ""}, "the level is not held any more")
 
 

@@ -47,7 +47,7 @@ def _any_duration(kind: object, tokens: Sequence[Token]) -> Duration:
 def duration(kind: object, tokens: Sequence[Token]) -> Duration:
     """Parse 90, 90s, 250ms, 10m, 1h30m or 1d. Raises `InvalidInput`."""
     seconds = _any_duration(kind, tokens)
-    if seconds >= 10**DURATION_DIGITS_MAX:  # milliseconds must fit into a float
+    if seconds >= 10**DURATION_DIGITS_MAX:  # The number of milliseconds must fit into a float.
         raise InvalidInput(
             f"the duration {tokens[0].value[:20]}... is too long: write at most {DURATION_DIGITS_MAX} digits"
         )
@@ -78,6 +78,14 @@ def instant(kind: object, tokens: Sequence[Token]) -> datetime:
     if found.utcoffset() is None:
         raise InvalidInput(f"{text!r} has no time zone: for UTC write {found.isoformat()}+00:00")
     return found
+
+
+def check_range(flag: str, given: int | None, lowest: int, highest: int | None = None) -> None:
+    """Raise `InvalidInput` if an option was given a number outside of this range."""
+    if given is None or lowest <= given <= (given if highest is None else highest):
+        return
+    allowed = f"at least {lowest}" if highest is None else f"{lowest} to {highest}"
+    raise InvalidInput(f"{flag} is {given}: give {allowed}")
 
 
 def waiting_time(given: float, option: str, lowest: float = 0.0) -> float:

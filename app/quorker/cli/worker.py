@@ -3,21 +3,22 @@
 from __future__ import annotations
 
 import gc
-import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Final, cast
+from typing import Annotated, Final, cast
 
 import trio
 from cyclopts import App as Program
 from cyclopts import Parameter
 from cyclopts.config import Env
 
+from quorker.admin import reads
+from quorker.admin.reads import run
 from quorker.application import App
-from quorker.cli.config_file import Table, warn_about_client_address
-from quorker.cli.empty_queues import wait_until_empty
-from quorker.cli.first_process import continue_in_child
+from quorker.cli import serving
+from quorker.cli.config_file import ConfigTable, warn_about_client_address
 from quorker.cli.options import (
     DEFAULT_ADDRESS,
     VARIABLE_IS_KNOWN,
@@ -34,29 +35,20 @@ from quorker.cli.options import (
     TlsCertificate,
     TlsKey,
 )
-from quorker.cli.serving import (
-    keep_connecting,
-    load_working_app,
-    notify_ready,
-    report_waiting,
-    serve,
-    until_stopped,
-    work_text,
-)
 from quorker.cli.values import LevelOption, LogFormatOption, option, read_queues, read_workers
 from quorker.connection_context import OpenConnection, open_client_connection
 from quorker.options import ProcessLimits, read_worker_settings
-from quorker.runtime.closed_output import ignore_closed_output
 from quorker.runtime.environment import tls_paths
-from quorker.telemetry.task_logging import log_tasks
-from quorker_core.errors import InvalidInput
-
-if TYPE_CHECKING:
-    from quorker_transport.client.client import Client
+from quorker_core.errors import InvalidInput, OperationError
+from quorker_core.jobs.queries.rows import SessionRow
+from quorker_transport.client.client import Client
+from quorker_transport.connection import Connection
 
 CALL_SECONDS: Final = 30.0
 MANY_SLOTS: Final = 100
 OBJECTS_PER_JOB: Final = 100
+
+CHECK_SECONDS: Final = 0.5
 
 
 @Parameter(name="*")
@@ -101,7 +93,11 @@ class WorkerOptions:
 
 worker_program = Program(
     name="worker",
-    config=[Env(VARIABLE_PREFIX, command=False), Table("worker", WorkerOptions), warn_about_client_address],
+    config=[
+        Env(VARIABLE_PREFIX, command=False),
+        ConfigTable("worker", WorkerOptions),
+        warn_about_client_address,
+    ],
     result_action="return_value",
 )
 
@@ -113,10 +109,8 @@ def worker(app: str, *, options: WorkerOptions = WorkerOptions()) -> None:
     It waits for the cluster as long as needed. SIGTERM, SIGHUP or Ctrl-C stops it after its running
     jobs; those that take longer than --shutdown-timeout return to their queues.
     """
-    continue_in_child()
-    ignore_closed_output()
-    log_tasks(logging.getLevelNamesMapping()[options.log_level.upper()], options.log_format)
-    trio.run(serve, partial(_run_worker, load_working_app(app, options.workers), options))
+    serving.prepare_process(options.log_level, options.log_format)
+    trio.run(serving.serve, partial(_run_worker, serving.load_working_app(app, options.workers), options))
 
 
 def _collect_less_often(slots: int) -> None:
@@ -148,31 +142,57 @@ async def _run_worker(app: App, options: WorkerOptions, opened: list[OpenConnect
         CALL_SECONDS,
         options.http,
         wait=False,
-        warns=False,  # `keep_connecting` does
+        warns=False,  # `keep_connecting` prints the warning.
     )
     async with (
-        until_stopped("the worker", at_eof=options.stop_at_eof) as stop,
+        serving.until_stopped("the worker", at_eof=options.stop_at_eof) as stop,
         opening as connection,
         trio.open_nursery() as nursery,
     ):
         opened.append(connection)
-        work = work_text(workers, queues or app.task_queues)
+        work = serving.work_text(workers, queues or app.task_queues)
         ready = f"the worker is up: cluster {cluster} at {', '.join(addresses)}, {work} (Ctrl-C stops)"
         nursery.start_soon(_print_when_connected, cast("Client", connection.connection), cluster, ready)
         if options.exit_when_empty:
-            nursery.start_soon(_stop_when_empty, connection, plan.queues or app.task_queues, stop)
-        notify_ready()  # Report the start before connecting, because the members may start later.
+            nursery.start_soon(_stop_when_empty, connection.connection, plan.queues or app.task_queues, stop)
+        serving.notify_ready()  # Report the start before connecting, because the members may start later.
         await stop.wait()
         nursery.cancel_scope.cancel()
-        report_waiting(connection, options.shutdown_timeout)
+        serving.report_waiting(connection, options.shutdown_timeout)
 
 
-async def _stop_when_empty(opened: OpenConnection, queues: Sequence[str], stop: trio.Event) -> None:
-    await wait_until_empty(opened.connection, queues)
+async def _print_when_connected(client: Client, cluster: str, ready: str) -> None:
+    await serving.keep_connecting(client, cluster)
+    print(ready, flush=True)
+
+
+async def _stop_when_empty(connection: Connection, queues: Sequence[str], stop: trio.Event) -> None:
+    """Set `stop` when this worker has no job, and no job waits in one of its queues. Jobs in paused
+    queues do not count, and neither do jobs that are scheduled for later."""
+    while True:
+        with suppress(OperationError):  # A cluster that does not answer may still have jobs.
+            if await _is_empty(connection, queues):
+                break
+        await trio.sleep(CHECK_SECONDS)
     print("the worker stops because its queues are empty", flush=True)
     stop.set()
 
 
-async def _print_when_connected(client: Client, cluster: str, ready: str) -> None:
-    await keep_connecting(client, cluster)
-    print(ready, flush=True)
+async def _is_empty(connection: Connection, queues: Sequence[str]) -> bool:
+    """Return whether nothing is left to do. The worker is checked twice, because a job may move
+    from a queue to the worker meanwhile."""
+    if not await _is_idle(connection):
+        return False
+    rows = await run(connection, reads.queues())
+    has_jobs = any(row.name in queues and row.length and not row.paused for row in rows)
+    return not has_jobs and await _is_idle(connection)
+
+
+async def _is_idle(connection: Connection) -> bool:
+    """Return whether this worker has no job. The store also knows the jobs that are on their way
+    here."""
+    if not connection.session_id:
+        return False
+    found = await connection.query("session", {"session": connection.session_id}, consistency="linearizable")
+    session = SessionRow.of(found.value) if found.value else None
+    return session is not None and bool(session.queues) and not session.leases

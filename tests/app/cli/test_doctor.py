@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from quorker.cli import main
-from quorker.cli.cluster_checks import Probe, judge_cluster
+from quorker.cli.doctor import Probe, judge_cluster
 from quorker.cli.machine_checks import check_authentication, check_file_system, check_processor
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE

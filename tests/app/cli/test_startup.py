@@ -2,13 +2,14 @@
 
 import subprocess
 import sys
+from importlib import import_module
 from importlib.metadata import version
 
 import pytest
 
 import quorker
 from quorker import public_names
-from quorker.cli.program import PARTS, program
+from quorker.cli.program import PARTS
 
 NEEDED = {
     *(
@@ -42,10 +43,8 @@ def test_help_and_version_load_no_command(arguments, text):
 
 @pytest.mark.parametrize("name", PARTS)
 def test_list_of_commands_has_the_first_sentence_of_each(name):
-    path, summary = PARTS[name]
-    module, _, attribute = path.partition(":")
-    command = getattr(__import__(module, fromlist=[attribute]), attribute)
-    text = command.help if isinstance(command, type(program)) else command.__doc__
+    module, summary = PARTS[name]
+    text = getattr(import_module(module), f"{name}_program").help
     assert summary == " ".join(text.strip().partition("\n\n")[0].split())
 
 

@@ -1,21 +1,60 @@
-"""`quorker sim check` searches all states of a small Raft cluster."""
+"""Implements the two searches for a failure that need no profile: `quorker sim check` tries all
+states of a small Raft cluster, and `quorker sim test` runs a user's own simulation."""
 
 from __future__ import annotations
 
-from contextlib import nullcontext
+import traceback
 from dataclasses import asdict
+from pathlib import Path
 from typing import Annotated, Final
 
-from quorker.cli.output import print_json
-from quorker.cli.sim.runs import Bug, Output
-from quorker.cli.values import option
+from quorker.cli.output import print_json, print_result
+from quorker.cli.sim.runs import Bug, Output, check_writable, with_bug, writing
+from quorker.cli.values import check_range, option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
+from quorker_sim.campaign.shrink import describe
+from quorker_sim.custom.simulation import SEEDS, SHRINK_RUNS, SimulationRun, simulation_at
 from quorker_sim.exhaustive.search import STATES_MAX, Scope, search
-from quorker_sim.mutants.catalogue import mutant_named
-from quorker_sim.mutants.mutant import planted
 
 COUNT_MAX: Final = 7
 """No search with more members, elections, proposals or crashes could finish."""
+
+
+def run_tests(
+    simulation: Annotated[str, option("Your simulation, as FILE.py or FILE.py:NAME.")],
+    /,
+    *,
+    seeds: Annotated[int, option("Number of seeds to try.")] = SEEDS,
+    first: Annotated[int, option("The first seed.")] = 0,
+    runs: Annotated[int, option("Maximum number of runs for shrinking.")] = SHRINK_RUNS,
+    to: Annotated[Path, option("Scenario file for the shrunk run.")] = Path("shrunk.toml"),
+    output: Output = "table",
+) -> int:
+    """Test your own state machine or App under faults. Exit code 1 means a broken guarantee.
+
+    The first failing run is shrunk, printed as a story, and saved as a scenario file.
+    """
+    check_range("--seeds", seeds, 1)
+    check_writable(to)
+    found = simulation_at(simulation).search(range(first, first + seeds))
+    document = {"runs": found.runs, "faults": found.faults, "calls": dict(found.calls), "wrong": ""}
+    if found.failure is None:
+        found.require_success()
+        print_result(output, document, f"every guarantee held: {found}")
+        return EXIT_OK
+    seed, smallest = found.failure.case.seed, found.failure.shrink(runs)
+    with writing(to):
+        smallest.save_scenario(to)
+    story = smallest.outline().splitlines()
+    print_result(
+        output,
+        {**document, "wrong": str(smallest.violation), "seed": seed, "story": story, "file": str(to)},
+        f"seed {seed} breaks {found.failure.violation}",
+        f"shrunk to {describe(smallest.case)}:",
+        *("", *story, *_traceback_of(smallest), ""),
+        f"written: {to} (quorker sim replay {to})",
+    )
+    return EXIT_REFUSED
 
 
 def check(
@@ -42,7 +81,7 @@ def check(
     ):
         if not low <= value <= high:
             raise InvalidInput(f"{name} is {value}: give a number from {low} to {high:,}")
-    with planted(mutant_named(mutant, "--mutant")) if mutant else nullcontext():
+    with with_bug(mutant):
         result = search(Scope(voters, elections, proposals, crashes, instant_writes), max_states)
     if output != "table":
         print_json(asdict(result), output)
@@ -55,3 +94,11 @@ def check(
     else:
         print(f"Gave up after {result.states:,} safe states. Search a smaller scope, or raise --max-states.")
     return EXIT_OK if result.is_complete else EXIT_REFUSED
+
+
+def _traceback_of(run: SimulationRun) -> list[str]:
+    """Return the lines of the traceback, if an error other than a failed `assert` ended the run."""
+    error = run.violation.__cause__ if run.violation is not None else None
+    if error is None or isinstance(error, AssertionError):
+        return []
+    return ["", *"".join(traceback.format_exception(error, limit=-3, chain=False)).splitlines()]

@@ -15,7 +15,7 @@ from cyclopts import Parameter
 
 from quorker.cli.output import print_fields, print_json, print_note
 from quorker.cli.sim.runs import Output, writing
-from quorker.cli.values import DurationOption, option
+from quorker.cli.values import DurationOption, check_range, option
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.fuzz import (
     FuzzCampaign,
@@ -67,10 +67,8 @@ class FuzzOptions:
         for name in profiles:
             if name not in PROFILES:
                 raise InvalidInput(f"--profile {name!r} does not exist. Known: {','.join(PROFILES)}")
-        if self.seeds is not None and self.seeds < 1:
-            raise InvalidInput(f"--seeds is {self.seeds}: give at least 1")
-        if not 0 <= self.jobs <= JOBS_MAX:
-            raise InvalidInput(f"--jobs is {self.jobs}: give 0 to {JOBS_MAX}")
+        check_range("--seeds", self.seeds, 1)
+        check_range("--jobs", self.jobs, 0, JOBS_MAX)
         if self.time is not None and not self.time:
             raise InvalidInput("--time is 0: nothing would run")
         seeds = SEEDS if self.seeds is None and self.time is None else self.seeds

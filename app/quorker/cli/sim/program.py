@@ -7,13 +7,11 @@ from typing import Final
 from cyclopts import App as Program
 
 from quorker.cli.sim import HELP
-from quorker.cli.sim.check import check
+from quorker.cli.sim.check import check, run_tests
 from quorker.cli.sim.fuzz import fuzz
-from quorker.cli.sim.own_simulation import run_tests
-from quorker.cli.sim.pairs import pairs
 from quorker.cli.sim.run import check_determinism, keys, ls, mutants, run
 from quorker.cli.sim.runs import explain, html, replay, replay_recording, shrink
-from quorker.cli.sim.score import lines, score
+from quorker.cli.sim.score import lines, pairs, score
 
 VERBS: Final = (
     *(run, replay, shrink, explain, html),

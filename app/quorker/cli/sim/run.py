@@ -24,7 +24,7 @@ from quorker.cli.sim.runs import (
     run_traced,
     warn_unused,
 )
-from quorker.cli.values import option
+from quorker.cli.values import check_range, option
 from quorker.values.checks import shortened
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.determinism import check, everywhere
@@ -42,7 +42,7 @@ from quorker_sim.mutants.matrix import Row
 from quorker_sim.mutants.mutant import Mutant
 
 DESCRIPTION_WIDTH: Final = 90
-SEEDS: Final = 3  # of each profile in `check-determinism`
+SEEDS: Final = 3  # `check-determinism` runs this many seeds of each profile.
 
 
 def run(
@@ -270,8 +270,7 @@ def _cases(source: str | None, which: WhichRun, seeds: int | None) -> dict[str, 
     if source is not None or which.seed is not None:
         warn_unused("one run is named", seeds=seeds)
         return {source or which.name(None): which.case(source)}
-    if seeds is not None and seeds < 1:
-        raise InvalidInput(f"--seeds is {seeds}: give at least 1")
+    check_range("--seeds", seeds, 1)
     names = PROFILES if which.profile is None else [which.profile]
     runs = [WhichRun(seed=seed, profile=name) for name in names for seed in range(seeds or SEEDS)]
     return {each.name(None): each.case(None) for each in runs}

@@ -137,21 +137,15 @@ def with_bug(name: str) -> AbstractContextManager[None]:
 def check_writable(path: Path) -> None:
     """Raise `InvalidInput` if no file can be written at this path."""
     is_new = not path.exists() and not path.is_symlink()
-    with writing(str(path), "choose another with --to"):
+    with writing(path):
         path.open("a").close()
         if is_new:
             path.unlink()
 
 
-def write_page(path: Path, page: str) -> None:
-    """Write a page to a file. Raises `InvalidInput` if that fails."""
-    with writing(str(path), "choose another with --to"):
-        path.write_text(page, encoding="utf-8")
-
-
 @contextmanager
-def writing(target: str, remedy: str) -> Generator[None]:
-    """Turns an `OSError` inside the block into `InvalidInput`."""
+def writing(target: object, remedy: str = "choose another with --to") -> Generator[None]:
+    """Turn an `OSError` inside the block into `InvalidInput`."""
     try:
         yield
     except OSError as error:
@@ -305,7 +299,8 @@ def html(
     check_writable(to)
     with with_bug(mutant):
         story, report = story_of(which.case(source, mutant))
-    write_page(to, page_of(story, which.name(source), _subtitle(report, mutant)))
+    with writing(to):
+        to.write_text(page_of(story, which.name(source), _subtitle(report, mutant)), encoding="utf-8")
     wrong = str(report.violation or "")
     text = f"{to}: {len(story.events)} events" + (f"; breaks {wrong}" if wrong else "")
     print_result(output, {"file": str(to), "wrong": wrong, "events": len(story.events)}, text)
@@ -352,7 +347,7 @@ def shrink(
     except Interrupted as end:
         found, is_interrupted = end.found, True
     _print_found(found, to, output, mutant, is_interrupted)
-    with writing(str(to), "choose another with --to"):
+    with writing(to):
         save(_scenario(found, to.stem, mutant), to)
     if output == "table":
         print(f"written: {to} (quorker sim run {to}{f' --mutant {mutant}' if mutant else ''})")
@@ -409,7 +404,8 @@ def replay_recording(
     parts = [tell(recording) for recording in recordings]
     if to is not None:
         names = ", ".join(path.name for path in files)
-        write_page(to, page_of(merged(parts), "recorded members", names))
+        with writing(to):
+            to.write_text(page_of(merged(parts), "recorded members", names), encoding="utf-8")
     rows = [_row(recording, replayed) for recording, replayed in zip(recordings, parts, strict=True)]
     events = sum(len(replayed.story.events) for replayed in parts)
     if output != "table":

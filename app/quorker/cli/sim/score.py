@@ -1,5 +1,5 @@
-"""`quorker sim score` and `quorker sim lines` measure the simulator: the share of generated bugs
-that ordinary runs find, and the share of the code that they execute."""
+"""`quorker sim score`, `lines` and `pairs` measure the simulator: the share of generated bugs that
+ordinary runs find, the share of the code that they execute, and which features of a job meet."""
 
 from __future__ import annotations
 
@@ -7,18 +7,25 @@ from collections import Counter
 from dataclasses import asdict
 from typing import Annotated, Final
 
-from quorker.cli.output import print_fields, print_json
+from quorker.cli.output import print_fields, print_json, print_line, print_table
 from quorker.cli.sim.fuzz import FuzzOptions
 from quorker.cli.sim.runs import Output
-from quorker.cli.values import option
+from quorker.cli.values import check_range, option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
+from quorker_sim.campaign.pairs import OCCASIONS, Pairs, possible_pairs
+from quorker_sim.cases.expansion import FEATURES, PROFILES, expand
+from quorker_sim.cases.replay import seed_line
 from quorker_sim.score import mutations
 from quorker_sim.score.lines import GOALS, measure_lines
 from quorker_sim.score.measure import RAFT_RUNS, measure
 from quorker_sim.score.verdicts import MutantVerdict, Result, shares
 
-PROFILES: Final = "short,churn,damage,files,jobs,aimed,everything,features,tenants,steps,upgrades,real"
-PROFILES_OF_LINES: Final = f"product,workflows,history,{PROFILES}"
+PROFILES_OF_SCORE: Final = (
+    "short,churn,damage,files,jobs,aimed,everything,features,tenants,steps,upgrades,real"
+)
+PROFILES_OF_LINES: Final = f"product,workflows,history,{PROFILES_OF_SCORE}"
+
+SHOWN_MAX: Final = 10
 
 
 def score(
@@ -26,7 +33,7 @@ def score(
     sample: Annotated[int, option("How many mutants to try.")] = 250,
     sample_seed: Annotated[int, option("Seed that selects the mutants.")] = 0,
     only: Annotated[str, option("Beginnings of mutant names, such as raft/,session.py:120:")] = "",
-    profile: Annotated[str, option("Profiles, separated by commas.")] = PROFILES,
+    profile: Annotated[str, option("Profiles, separated by commas.")] = PROFILES_OF_SCORE,
     seeds: Annotated[int, option(f"Seeds of each profile; {RAFT_RUNS} times more without a job store.")] = 6,
     runs: Annotated[int, option(f"Runs for each mutant; {RAFT_RUNS} without a job store count as one.")] = 6,
     jobs: Annotated[int, option("Number of processes. 0: one for each core.")] = 0,
@@ -37,9 +44,8 @@ def score(
     Each mutant drops a condition, drops a statement or moves a bound. No file is changed.
     """
     plan = FuzzOptions(seeds=seeds, profile=profile, jobs=jobs).plan()
-    for name, value in (("--sample", sample), ("--runs", runs)):
-        if value < 1:
-            raise InvalidInput(f"{name} is {value}: give at least 1")
+    check_range("--sample", sample, 1)
+    check_range("--runs", runs, 1)
     prefixes = tuple(only.split(","))
     generated = mutations.generate(prefixes)
     for prefix in prefixes:
@@ -108,3 +114,52 @@ def lines(
         for file, numbers in each.missed.items() if missed else ():
             print(f"  {file}: {', '.join(map(str, numbers))}")
     return EXIT_OK if all(each.percent >= GOALS[each.package] for each in measured) else EXIT_REFUSED
+
+
+def pairs(
+    *,
+    seeds: Annotated[int, option("The most seeds of each profile.")] = 1000,
+    start: Annotated[int, option("First seed.")] = 0,
+    profile: Annotated[str, option("Profiles, separated by commas.")] = FEATURES.name,
+    output: Output = "table",
+) -> int:
+    """Run seeds until every pair of job features has met, and report the pairs.
+
+    Each pair must meet in one job, and in jobs that live through a snapshot, a restart and a change
+    of leader. The exit code is 1 if a pair is missing, or if a run breaks a guarantee.
+    """
+    names = FuzzOptions(seeds=seeds, start=start, profile=profile).plan().profiles
+    for name in names:
+        if not PROFILES[name].jobs or PROFILES[name].real:
+            raise InvalidInput(
+                f"--profile {name!r} has no simulated clients of a job store: try {FEATURES.name}"
+            )
+    found, runs, failures = Pairs(), 0, list[str]()
+    for seed, name in ((seed, name) for seed in range(start, start + seeds) for name in names):
+        runs += 1
+        if violation := found.run(expand(seed, PROFILES[name])).violation:
+            failures.append(f"{violation.oracle}: {seed_line(seed, name)}")
+        if not any(map(found.missing, OCCASIONS)):
+            break
+    missing = {occasion: found.missing(occasion) for occasion in OCCASIONS}
+    if output == "table":
+        _print_report(runs, missing, failures)
+    else:
+        print_json(
+            {"runs": runs, "pairs": len(possible_pairs()), "missing": missing, "failures": failures}, output
+        )
+    return EXIT_REFUSED if failures or any(missing.values()) else EXIT_OK
+
+
+def _print_report(runs: int, missing: dict[str, list[tuple[str, str]]], failures: list[str]) -> None:
+    total = len(possible_pairs())
+    print_line(f"Runs: {runs:,}. Pairs of features: {total:,}.")
+    print_table(
+        ("occasion", "met", "missing"),
+        [(name, total - len(each), len(each)) for name, each in missing.items()],
+    )
+    for occasion, unmet in missing.items():
+        for first, second in unmet[:SHOWN_MAX]:
+            print_line(f"never {occasion}: {first} and {second}")
+    for failure in failures:
+        print_line(f"failed: {failure}")

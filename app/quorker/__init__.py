@@ -1,4 +1,4 @@
-"""The public API: `App`, tasks, job handles, retry rules, and `current_job` for running tasks.
+"""The public API: `App`, tasks, job handles, `Retry`, and `current_job` for running tasks.
 
     from quorker import App, Retry, current_job
 

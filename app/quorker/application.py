@@ -4,22 +4,11 @@ from __future__ import annotations
 
 import inspect
 import sys
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import partial
 from types import MappingProxyType
-from typing import (
-    TYPE_CHECKING,
-    Any,
-    Final,
-    Literal,
-    ParamSpec,
-    Protocol,
-    TypeGuard,
-    TypeVar,
-    Unpack,
-    overload,
-)
+from typing import TYPE_CHECKING, Final, Literal, ParamSpec, Protocol, TypeGuard, TypeVar, Unpack, overload
 
 from quorker.batches import Batch, BatchHandle, Callbacks
 from quorker.client.app_connections import AppConnections
@@ -35,7 +24,7 @@ from quorker.connection_context import (
 )
 from quorker.filters import BUILT_IN, Filter, FilterChain, delays_of, require_filter
 from quorker.hooks import WorkerHooks
-from quorker.jobs import WAIT_SECONDS, Callback, JobHandle, find_unique, jobs_of
+from quorker.jobs import WAIT_SECONDS, AnyHandle, Callback, JobHandle, find_unique, jobs_of
 from quorker.locks import Lock
 from quorker.options import (
     SHUTDOWN_SECONDS,
@@ -85,6 +74,7 @@ from quorker.tasks import (
     refuse_method,
     where_it_runs,
 )
+from quorker.values.aliases import Args, CoroutineOf, Kwargs, UserFunction
 from quorker.values.checks import (
     Duration,
     checked_option,
@@ -100,8 +90,9 @@ from quorker.values.payload import PAYLOAD_BYTES_MAX
 from quorker.values.typed_values import typed_result
 from quorker_core.errors import ConfigurationError, InvalidInput, abridged
 from quorker_core.jobs.commands import bounds
+from quorker_core.packing import UserValue
 
-if TYPE_CHECKING:  # the less an import of quorker loads, the sooner worker processes start
+if TYPE_CHECKING:  # These are imported late, so that worker processes start sooner.
     from pathlib import Path
 
     from quorker.monitoring import Monitoring
@@ -180,7 +171,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         self._filters: list[Filter] = []
         self._chains: dict[str, FilterChain] = {}
 
-    if not TYPE_CHECKING:  # type checkers find wrong names only if they do not see this
+    if not TYPE_CHECKING:  # With `__getattr__`, type checkers would accept any attribute.
         __getattr__ = refuse_attribute
 
     def __repr__(self) -> str:
@@ -198,11 +189,6 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         named = [task.options.queue for task in self._tasks.values()]
         named += [each.command.job.queue for each in self._declared.values()]
         return tuple(dict.fromkeys([*(name for name in named if name != "default"), "default"]))
-
-    @property
-    def declared(self) -> Mapping[str, Declaration]:
-        """Return the recurring jobs that the code declares, by id."""
-        return MappingProxyType(self._declared)
 
     @property
     def schedules(self) -> Schedules:
@@ -241,22 +227,22 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
 
         return Monitoring(self)
 
-    def job(self, job_id: str) -> JobHandle[Any]:
+    def job(self, job_id: str) -> AnyHandle:
         """Return the handle of a job by its id, which can come from another process."""
         return JobHandle(checked_option("job id", job_id, bounds.JOB_ID), self)
 
-    def find_job(self, *, unique: str) -> JobHandle[Any] | None:
+    def find_job(self, *, unique: str) -> AnyHandle | None:
         """Return the job that holds this unique key, or None if the key is free."""
         return run_sync(self, "app.afind_job(...)", find_unique(self, unique))
 
-    async def afind_job(self, *, unique: str) -> JobHandle[Any] | None:
+    async def afind_job(self, *, unique: str) -> AnyHandle | None:
         """Like `find_job`, for async code."""
         return await run_async(self, find_unique(self, unique))
 
     @overload
     def enqueue_many(self, calls: Iterable[Callback[R]]) -> list[JobHandle[R]]: ...
     @overload
-    def enqueue_many(self, calls: Iterable[Callback[Any]]) -> list[JobHandle[Any]]: ...  # of several kinds
+    def enqueue_many(self, calls: Iterable[Callback[UserValue]]) -> list[AnyHandle]: ...  # for mixed results
     def enqueue_many(self, calls: Iterable[Callback[R]]) -> list[JobHandle[R]]:
         """Enqueue any number of calls: `task.call(...)`, chains such as `first.then(second)`, or
         tasks that need no arguments. Returns a handle for each, in order. The handle of a chain is
@@ -266,18 +252,18 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         `PartlyEnqueued` tells which calls are enqueued if a part fails. Also raises what
         `task.enqueue` raises.
         """
-        made = run_sync(
-            self, "app.aenqueue_many(...)", enqueue_calls(*jobs_of(calls, self), self.filters_for)
-        )
-        return [JobHandle(job_id, self, existed) for job_id, existed in made]
+        return run_sync(self, "app.aenqueue_many(...)", self._enqueueing(calls))
 
     @overload
     async def aenqueue_many(self, calls: Iterable[Callback[R]]) -> list[JobHandle[R]]: ...
     @overload
-    async def aenqueue_many(self, calls: Iterable[Callback[Any]]) -> list[JobHandle[Any]]: ...
+    async def aenqueue_many(self, calls: Iterable[Callback[UserValue]]) -> list[AnyHandle]: ...
     async def aenqueue_many(self, calls: Iterable[Callback[R]]) -> list[JobHandle[R]]:
         """Like `enqueue_many`, for async code."""
-        made = await run_async(self, enqueue_calls(*jobs_of(calls, self), self.filters_for))
+        return await run_async(self, self._enqueueing(calls))
+
+    def _enqueueing(self, calls: Iterable[Callback[R]]) -> Operation[list[JobHandle[R]]]:
+        made = yield from enqueue_calls(*jobs_of(calls, self), self.filters_for)
         return [JobHandle(job_id, self, existed) for job_id, existed in made]
 
     @overload
@@ -294,11 +280,11 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
     ) -> list[R | JobError]: ...
     def results(
         self,
-        jobs: Iterable[JobHandle[Any] | str],
+        jobs: Iterable[JobHandle[object] | str],
         timeout: Duration = WAIT_SECONDS,
         *,
         return_exceptions: bool = False,
-    ) -> list[Any]:
+    ) -> list[UserValue]:
         """Wait for jobs, given as handles or ids, and return their results in order. One request
         reads up to 1,000 results.
 
@@ -326,19 +312,18 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
     ) -> list[R | JobError]: ...
     async def aresults(
         self,
-        jobs: Iterable[JobHandle[Any] | str],
+        jobs: Iterable[JobHandle[object] | str],
         timeout: Duration = WAIT_SECONDS,
         *,
         return_exceptions: bool = False,
-    ) -> list[Any]:
+    ) -> list[UserValue]:
         """Like `results`, for async code."""
         return await run_async(self, self._reading_results(jobs, timeout, return_exceptions))
 
     def _reading_results(
-        self, jobs: Iterable[JobHandle[Any] | str], timeout: Duration, return_exceptions: bool
-    ) -> Operation[list[Any]]:
-        seconds = timeout_in_seconds(timeout)
-        return read_results(ids_of(jobs), seconds, self.read_result, return_exceptions=return_exceptions)
+        self, jobs: Iterable[JobHandle[object] | str], timeout: Duration, return_exceptions: bool
+    ) -> Operation[list[UserValue]]:
+        return read_results(ids_of(jobs), timeout_in_seconds(timeout), self.read_result, return_exceptions)
 
     def batch(
         self,
@@ -405,8 +390,6 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         seconds = None if timeout is None else milliseconds(timeout, "timeout") / 1000
         return Lock(self, LockRequest(resource, ttl_ms, seconds), on_lost)
 
-    # ---------------------------------------- filters
-
     def add_filter(self, added: Filter) -> None:
         """Call the hooks of this filter for all jobs that this app enqueues or runs. See
         `Filter`."""
@@ -416,37 +399,17 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         self._loops.add_filter(added)
         self._chains.clear()
 
-    def read_result(self, task: str, value: Any) -> Any:
-        """Convert a result to the annotated return type of its task. The result of a task that this
-        app does not know is returned unchanged."""
-        known = self._tasks.get(task)
-        return value if known is None else typed_result(known.function, value)
-
-    def loop_of(self, function: Callable[..., Any]) -> Loop:
-        """Return the event loop of an async task that has no `runs_in` of its own."""
-        return self._loops.loop_of(function)
-
-    def filters_for(self, task: str) -> FilterChain:
-        """Return the filters of the app and of the task, in order."""
-        chain = self._chains.get(task)
-        if chain is None:
-            own = self._tasks[task].filters if task in self._tasks else ()
-            chain = FilterChain((*BUILT_IN, *self._filters, *own))
-            if task in self._tasks:
-                self._chains[task] = chain
-        return chain
-
     # ---------------------------------------- registering
 
     @overload
-    def task(  # type: ignore[overload-overlap]  # the first match is meant: a coroutine function
-        self, function: Callable[P, Coroutine[Any, Any, R]], /
+    def task(  # type: ignore[overload-overlap]  # An `async def` matches here first.
+        self, function: Callable[P, CoroutineOf[R]], /
     ) -> AsyncTask[P, R]: ...
     @overload
     def task(self, function: Callable[P, R], /) -> SyncTask[P, R]: ...
     @overload
     def task(self, /, **options: Unpack[TaskOptions]) -> TaskDecorator: ...
-    def task(self, function: Callable[..., Any] | None = None, /, **options: Unpack[TaskOptions]) -> Any:
+    def task(self, function: UserFunction | None = None, /, **options: Unpack[TaskOptions]) -> object:
         """Register a function as a task: `@app.task`, or with options
         `@app.task(queue="mail", timeout=60)`.
 
@@ -459,7 +422,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         )
         filters = (*items_of("filters", filters), *delays_of(options.get("retry")))
 
-        def register(decorated: Callable[..., Any]) -> RegisteredTask:
+        def register(decorated: UserFunction) -> RegisteredTask:
             return self._register(decorated, name, settings, runs_in, filters)
 
         return register if function is None else register(function)
@@ -479,7 +442,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
 
     def _register(
         self,
-        function: Callable[..., Any],
+        function: UserFunction,
         name: str | None,
         options: JobSettings,
         where: RunsIn | None,
@@ -492,8 +455,9 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         name = checked_option("task name", name or own, bounds.TASK)
         runs_in = where_it_runs(function, name, where, self._runs_in)
         refuse_method(function, name, runs_in)
-        fields = (self, name, function, runs_in, options, inspect.signature(function), tuple(filters))
-        task: RegisteredTask = SyncTask(*fields) if runs_in in BESIDE_LOOPS else AsyncTask(*fields)
+        kind: type[RegisteredTask] = SyncTask if runs_in in BESIDE_LOOPS else AsyncTask
+        signature = inspect.signature(function)
+        task = kind(self, name, function, runs_in, options, signature=signature, filters=tuple(filters))
         if name in self._tasks:
             require_same_function(name, self._tasks[name].function, function)
         self._tasks[name] = task
@@ -507,9 +471,9 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         cron: str | None = None,
         /,
         *,
-        id: str | None = None,  # noqa: A002  # what users call it
-        args: Sequence[Any] = (),
-        kwargs: Mapping[str, Any] | None = None,
+        id: str | None = None,  # noqa: A002  # It hides a builtin, but is the natural name.
+        args: Args = (),
+        kwargs: Kwargs | None = None,
         **options: Unpack[RecurringOptions],
     ) -> RecurringDecorator:
         """Run a task on a schedule. Write `@app.recurring("0 3 * * *", tz="Europe/Berlin")` above a
@@ -534,9 +498,9 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         registering = taken_options(given, RegisteringOptions)
         read_options(given)  # refuses wrong options before the function is defined
         of_task = {name: given[name] for name in given if name not in ("unique", "tags", "headers")}
-        register: Any = self.task(**registering, **of_task)
+        register: UserFunction = self.task(**registering, **of_task)
 
-        def declare(target: Any) -> Any:
+        def declare(target: UserValue) -> UserValue:
             known = target if _is_task(target) else registered_django_task(self, target)
             if known is not None and registering:
                 raise ConfigurationError(
@@ -562,14 +526,6 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
                     f"{whereabouts(given.function)}; give one of them @app.recurring(..., id=...)"
                 )
         self._declared[recurring_id] = given
-
-    def load_imports(self) -> None:
-        """Import the modules that register tasks. Raises `ConfigurationError` if one is missing."""
-        for module in self.imports:
-            try:
-                import_or_explain(module)
-            except ConfigurationError as error:
-                raise ConfigurationError(f"App({self.name!r}, imports=...): {error}") from error
 
     # ---------------------------------------- connecting
 
@@ -768,7 +724,40 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         start_wt = None if start is None else instant_ms(start, "start")
         return AppUnderTest(self, open_memory(start_wt), queues_or_none(queues))
 
-    # ---------------------------------------- connections of this process
+    # ---------------------------------------- for other modules of quorker, not for users
+
+    @property
+    def declared(self) -> Mapping[str, Declaration]:
+        """Return the recurring jobs that the code declares, by id."""
+        return MappingProxyType(self._declared)
+
+    def read_result(self, task: str, value: UserValue) -> UserValue:
+        """Convert a result to the annotated return type of its task. The result of a task that this
+        app does not know is returned unchanged."""
+        known = self._tasks.get(task)
+        return value if known is None else typed_result(known.function, value)
+
+    def loop_of(self, function: UserFunction) -> Loop:
+        """Return the event loop of an async task that has no `runs_in` of its own."""
+        return self._loops.loop_of(function)
+
+    def filters_for(self, task: str) -> FilterChain:
+        """Return the filters of the app and of the task, in order."""
+        chain = self._chains.get(task)
+        if chain is None:
+            own = self._tasks[task].filters if task in self._tasks else ()
+            chain = FilterChain((*BUILT_IN, *self._filters, *own))
+            if task in self._tasks:
+                self._chains[task] = chain
+        return chain
+
+    def load_imports(self) -> None:
+        """Import the modules that register tasks. Raises `ConfigurationError` if one is missing."""
+        for module in self.imports:
+            try:
+                import_or_explain(module)
+            except ConfigurationError as error:
+                raise ConfigurationError(f"App({self.name!r}, imports=...): {error}") from error
 
 
 def _is_task(target: object) -> TypeGuard[RegisteredTask]:

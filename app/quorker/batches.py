@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import fields, replace
 from datetime import datetime
 from itertools import count
-from typing import Any, Final, Self, TypeAlias, TypeVar, cast
+from typing import Final, NoReturn, Self, TypeAlias, TypeVar, cast
 
 from quorker.body_scope import current_body
 from quorker.client.audit import audited_by_app
@@ -16,27 +16,36 @@ from quorker.client.enqueueing import fits_one_command, through_filters
 from quorker.client.gateway import QueryRequest, SubmitOne, refuse_blocking
 from quorker.client.large_batches import GATE_TASK, EnqueuedIds, submit_batch, submit_large_batch
 from quorker.client.large_values import store_arguments
-from quorker.client.operations import Host, Operation, read_anywhere, run_async, run_operation_sync, run_sync
+from quorker.client.operations import (
+    Operation,
+    OperationHost,
+    paged_jobs,
+    read_anywhere,
+    run_async,
+    run_operation_sync,
+    run_sync,
+)
 from quorker.errors import BatchNotFound, BatchPending, JobNotFound, JobPending
 from quorker.filters import FilterChain
-from quorker.jobs import WAIT_SECONDS, Callback, JobHandle, ReadResult, call_of, jobs_of, wait_finished
+from quorker.jobs import WAIT_SECONDS, AnyHandle, Callback, JobHandle, call_of, jobs_of, wait_finished
 from quorker.options import After
 from quorker.records import instant
-from quorker.results import likely_last, read_results
+from quorker.results import likely_last, read_results, seconds_until
 from quorker.values.checks import Duration, JobState, checked_states, timeout_in_seconds
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import CancelBatch, EnqueueBatch, NewJob
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
-from quorker_core.jobs.queries.rows import BatchRow
+from quorker_core.jobs.queries.rows import BatchRow, Fields
 from quorker_core.jobs.records.lifecycle import ENDED
+from quorker_core.packing import UserValue
 from quorker_transport.machine import this_machine
 
 logger = logging.getLogger("quorker.batches")
 
 T = TypeVar("T")
-Callbacks: TypeAlias = Callback[Any] | Sequence[Callback[Any]] | None
+Callbacks: TypeAlias = Callback[object] | Sequence[Callback[object]] | None
 """The callbacks of a batch."""
 PAGE_ROWS: Final = 200
 _numbers: Final = count(1)
@@ -80,7 +89,7 @@ class BatchHandle:
     All raise `BatchNotFound` if the cluster does not know the batch, or no longer.
     """
 
-    def __init__(self, host: Host, batch_id: str) -> None:
+    def __init__(self, host: OperationHost, batch_id: str) -> None:
         self._host = host
         self._id = batch_id
 
@@ -93,7 +102,7 @@ class BatchHandle:
         return self._id
 
     @property
-    def host(self) -> Host:
+    def host(self) -> OperationHost:
         return self._host
 
     @property
@@ -109,17 +118,14 @@ class BatchHandle:
         """Like `counts`, for async code."""
         return await run_async(self._host, read_counts(self.id))
 
-    def members(self, *, state: JobState | Sequence[JobState] = ()) -> list[JobHandle[Any]]:
+    def members(self, *, state: JobState | Sequence[JobState] = ()) -> list[AnyHandle]:
         """Return the jobs of the batch in the order in which they were enqueued, without expired
         jobs. With `state`, return only jobs in one of these states."""
-        operation = read_members(self.id, checked_states("state", state))
-        return self._handles(run_sync(self._host, "batch.amembers()", operation))
+        return self._handles(run_sync(self._host, "batch.amembers()", read_members(self.id, state)))
 
-    async def amembers(self, *, state: JobState | Sequence[JobState] = ()) -> list[JobHandle[Any]]:
+    async def amembers(self, *, state: JobState | Sequence[JobState] = ()) -> list[AnyHandle]:
         """Like `members`, for async code."""
-        return self._handles(
-            await run_async(self._host, read_members(self.id, checked_states("state", state)))
-        )
+        return self._handles(await run_async(self._host, read_members(self.id, state)))
 
     def wait_ended(self, timeout: Duration = WAIT_SECONDS) -> BatchCounts:
         """Wait up to `timeout` until all members have finished. Callbacks may still be
@@ -127,15 +133,15 @@ class BatchHandle:
 
         Raises `BatchPending` (a TimeoutError) when the time is up.
         """
-        return run_sync(
-            self._host, "batch.await_ended()", wait_until_ended(self.id, timeout_in_seconds(timeout))
-        )
+        return run_sync(self._host, "batch.await_ended()", wait_until_ended(self.id, timeout))
 
     async def await_ended(self, timeout: Duration = WAIT_SECONDS) -> BatchCounts:
         """Like `wait_ended`, for async code."""
-        return await run_async(self._host, wait_until_ended(self.id, timeout_in_seconds(timeout)))
+        return await run_async(self._host, wait_until_ended(self.id, timeout))
 
-    def results(self, timeout: Duration = WAIT_SECONDS, *, return_exceptions: bool = False) -> list[Any]:
+    def results(
+        self, timeout: Duration = WAIT_SECONDS, *, return_exceptions: bool = False
+    ) -> list[UserValue]:
         """Wait until all members have finished, and return their results in the order in which the
         members were enqueued.
 
@@ -147,19 +153,30 @@ class BatchHandle:
             return_exceptions: Put the error of a job in the place of its result, instead of raising
                 it.
         """
-        return run_sync(self._host, "batch.aresults()", self._reading_results(timeout, return_exceptions))
+        return run_sync(self._host, "batch.aresults()", self._results(timeout, return_exceptions))
 
     async def aresults(
         self, timeout: Duration = WAIT_SECONDS, *, return_exceptions: bool = False
-    ) -> list[Any]:
+    ) -> list[UserValue]:
         """Like `results`, for async code."""
-        return await run_async(self._host, self._reading_results(timeout, return_exceptions))
+        return await run_async(self._host, self._results(timeout, return_exceptions))
 
-    def _reading_results(self, timeout: Duration, return_exceptions: bool) -> Operation[list[Any]]:
-        seconds = timeout_in_seconds(timeout)
-        return read_batch_results(
-            self.id, seconds, self._host.read_result, return_exceptions=return_exceptions
-        )
+    def _results(self, duration: Duration, return_exceptions: bool) -> Operation[list[UserValue]]:
+        """Return the results of all members. A list without the expired ones would look complete,
+        so they are an error."""
+        batch_id, timeout = self.id, timeout_in_seconds(duration)
+        deadline = this_machine().job_clock.monotonic() + timeout
+        counts = yield from wait_until_ended(batch_id, timeout)
+        body, reading = current_body.get(), _read_members(batch_id)
+        members = (yield from reading) if body is None else (yield body.read_once("batch members", reading))
+        if len(members) < counts.total:
+            raise JobNotFound(
+                f"{counts.total - len(members)} of the {counts.total} jobs of batch {batch_id} have expired: give "
+                f"them a longer retention, or read the others with app.results(batch.members())"
+            )
+        job_ids = [job_id for job_id, task, _ in members if task != GATE_TASK]
+        left = seconds_until(deadline) if body is None else timeout
+        return (yield from read_results(job_ids, left, self._host.read_result, return_exceptions))
 
     def cancel(self) -> int:
         """Delete the batch's unfinished jobs, and return how many. Running jobs are stopped."""
@@ -172,7 +189,7 @@ class BatchHandle:
     def _cancellation(self) -> Operation[int]:
         return audited_by_app(cancel_batch(self.id), f"Cancel: batch {self.id}", f"/batches/{self.id}")
 
-    def _handles(self, job_ids: Sequence[str]) -> list[JobHandle[Any]]:
+    def _handles(self, job_ids: Sequence[str]) -> list[AnyHandle]:
         return [JobHandle(job_id, self._host) for job_id in job_ids]
 
 
@@ -186,12 +203,16 @@ class Batch(BatchHandle):
     """
 
     def __init__(
-        self, host: Host, name: str, callbacks: tuple[tuple[Callbacks, After], ...], retention_ms: int
+        self,
+        host: OperationHost,
+        name: str,
+        callbacks: tuple[tuple[Callbacks, After], ...],
+        retention_ms: int,
     ) -> None:
         super().__init__(host, "")
         self.name = name
-        self.jobs: list[JobHandle[Any]] = []
-        self.callbacks: list[JobHandle[Any]] = []
+        self.jobs: list[AnyHandle] = []
+        self.callbacks: list[AnyHandle] = []
         self._collected: list[NewJob] = []
         self._waiting = tuple([job for given, on in callbacks for job in _waiting(given, on, host)])
         if len(self._waiting) > bounds.CALLBACKS_MAX:
@@ -230,10 +251,10 @@ class Batch(BatchHandle):
             handle = self.collect(job._replace(parent_id=handle.id))
         return handle
 
-    def collect(self, job: NewJob) -> JobHandle[Any]:
+    def collect(self, job: NewJob) -> AnyHandle:
         """Return the handle of a job that the end of the block will enqueue."""
-        unmade = cast("Host", NotEnqueued(self.name))
-        handle: JobHandle[Any] = JobHandle(f"{self._prefix}{len(self._collected)}", unmade)
+        unmade = cast("OperationHost", NotEnqueued(self.name))
+        handle: AnyHandle = JobHandle(f"{self._prefix}{len(self._collected)}", unmade)
         self._collected.append(self._with_parent_by_position(job))
         self.jobs.append(handle)
         return handle
@@ -279,7 +300,7 @@ class Batch(BatchHandle):
     def _set_ids(self, ids: EnqueuedIds) -> None:
         self._id = ids[0]
         for handle, job_id in zip(self.jobs, ids[1], strict=True):
-            object.__setattr__(handle, "id", job_id)  # every earlier call on the handle was refused
+            object.__setattr__(handle, "id", job_id)  # Handles are frozen, but nobody could use this one yet.
             object.__setattr__(handle, "host", self._host)
         self.callbacks = self._handles(ids[2])
         if self.callbacks and not self.jobs:
@@ -298,13 +319,13 @@ class NotEnqueued:
     def __init__(self, batch: str) -> None:
         self._batch = batch
 
-    def __getattr__(self, name: str) -> Any:
+    def __getattr__(self, name: str) -> NoReturn:
         raise InvalidInput(
             f"this job does not exist yet: batch {self._batch!r} enqueues it at the end of its block"
         )
 
 
-def _waiting(given: Callbacks, on: After, host: Host) -> Iterable[NewJob]:
+def _waiting(given: Callbacks, on: After, host: OperationHost) -> Iterable[NewJob]:
     if given is None:
         return []
     callbacks = given if isinstance(given, Sequence) else [given]
@@ -335,23 +356,26 @@ def make_batch(command: EnqueueBatch, filters_for: Callable[[str], FilterChain])
 def read_counts(batch_id: str) -> Operation[BatchCounts]:
     found = yield from read_anywhere("batch", {"batch_id": batch_id})
     if found is None:
-        raise BatchNotFound(
-            f"no batch {batch_id} in this cluster: it was never created here, or it has expired"
-        )
+        raise no_such_batch(batch_id)
     return _counts(found)
 
 
-def _counts(found: Mapping[str, Any]) -> BatchCounts:
-    return BatchCounts(*[found[each.name] for each in fields(BatchCounts)])
+def no_such_batch(batch_id: str) -> BatchNotFound:
+    return BatchNotFound(f"no batch {batch_id} in this cluster: it was never created here, or it has expired")
+
+
+def _counts(found: Fields) -> BatchCounts:
+    return BatchCounts(**{each.name: found[each.name] for each in fields(BatchCounts)})
 
 
 def batch_info(row: BatchRow) -> BatchInfo:
     return BatchInfo(row.id, row.name, instant(row.created_wt), instant(row.completed_wt), _counts(row))
 
 
-def read_members(batch_id: str, states: Sequence[str]) -> Operation[list[str]]:
+def read_members(batch_id: str, wanted: JobState | Sequence[JobState]) -> Operation[list[str]]:
     """Return the ids of stored members in these states (() for all), in the order in which they
     were enqueued."""
+    states = checked_states("state", wanted)
     yield from read_counts(batch_id)
     members = yield from _read_members(batch_id)
     return [
@@ -359,47 +383,16 @@ def read_members(batch_id: str, states: Sequence[str]) -> Operation[list[str]]:
     ]
 
 
-def _read_members(batch_id: str) -> Operation[list[tuple[str, str, str]]]:
-    """Return the id, task and state of each stored member."""
-    found: list[tuple[str, str, str]] = []
-    after: int | None = 0
-    while after is not None:
-        page = yield from _members_after(batch_id, after)
-        found += [(row["id"], row["task"], row["state"]) for row in page["rows"]]
-        after = page["next"]
-    return found
+def _read_members(batch_id: str) -> Operation[list[tuple[str, str, str | None]]]:
+    """Return the id, task and state of each stored member. Durable jobs record this list."""
+    members = yield from paged_jobs("jobs_by_batch", batch_id=batch_id, count=PAGE_ROWS)
+    return [(each.id, each.task, each.state) for each in members]
 
 
-def read_batch_results(
-    batch_id: str, timeout: float, read: ReadResult, *, return_exceptions: bool
-) -> Operation[list[Any]]:
-    """Return the results of all members. A list without the expired ones would look complete, so
-    they are an error."""
-    deadline = this_machine().job_clock.monotonic() + timeout
-    counts = yield from wait_until_ended(batch_id, timeout)
-    body, reading = current_body.get(), _read_members(batch_id)
-    members = (yield from reading) if body is None else (yield body.read_once("batch members", reading))
-    if len(members) < counts.total:
-        raise JobNotFound(
-            f"{counts.total - len(members)} of the {counts.total} jobs of batch {batch_id} have expired: give them "
-            f"a longer retention, or read the others with app.results(batch.members())"
-        )
-    job_ids = [job_id for job_id, task, _ in members if task != GATE_TASK]
-    left = max(0.0, deadline - this_machine().job_clock.monotonic()) if body is None else timeout
-    return (yield from read_results(job_ids, left, read, return_exceptions=return_exceptions))
-
-
-def _members_after(batch_id: str, after: int) -> Operation[dict[str, Any]]:
-    """Return a page of members as `rows`. `next` says where the next page starts, and is None at
-    the end."""
-    args = {"batch_id": batch_id, "count": PAGE_ROWS, "newest_first": False, "after": after}
-    page: dict[str, Any] = yield QueryRequest("jobs_by_batch", args)
-    return page
-
-
-def wait_until_ended(batch_id: str, timeout: float) -> Operation[BatchCounts]:
+def wait_until_ended(batch_id: str, duration: Duration) -> Operation[BatchCounts]:
     """Wait until all jobs of the batch have finished, including jobs that are added or requeued
-    meanwhile, and return its counts. Raises `BatchPending` after `timeout` seconds."""
+    meanwhile, and return its counts. Raises `BatchPending` after `duration`."""
+    timeout = timeout_in_seconds(duration)
     if (body := current_body.get()) is not None:
         return _counts((yield body.batch_counts(batch_id, timeout)))
     deadline = this_machine().job_clock.monotonic() + timeout
@@ -407,7 +400,7 @@ def wait_until_ended(batch_id: str, timeout: float) -> Operation[BatchCounts]:
         counts = yield from read_counts(batch_id)
         if not counts.pending:
             return counts
-        if this_machine().job_clock.monotonic() >= deadline:
+        if not seconds_until(deadline):
             raise BatchPending(
                 f"{counts.pending} of {counts.total} jobs of batch {batch_id} did not finish within {timeout:g} s"
             )
@@ -418,12 +411,11 @@ def wait_until_ended(batch_id: str, timeout: float) -> Operation[BatchCounts]:
 def _wait_for_members(batch_id: str, deadline: float) -> Operation[None]:
     after: int | None = 0
     while after is not None:
-        page = yield from _members_after(batch_id, after)
+        args = {"batch_id": batch_id, "count": PAGE_ROWS, "newest_first": False, "after": after}
+        page = yield QueryRequest("jobs_by_batch", args)
         unfinished = [row for row in page["rows"] if row["state"] not in ENDED]
         if unfinished:
-            yield wait_finished(
-                likely_last(unfinished), max(0.0, deadline - this_machine().job_clock.monotonic())
-            )
+            yield wait_finished(likely_last(unfinished), seconds_until(deadline))
         else:
             after = page["next"]
 

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from datetime import datetime
@@ -11,7 +11,9 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol, TypeAlias, TypeVar, overload
 
 from quorker.errors import NotInJob
+from quorker.values.aliases import Annotation, Args, CoroutineOf, Kwargs
 from quorker.values.checks import Duration
+from quorker_core.packing import Decoded, UserValue
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -46,31 +48,35 @@ class RunningBody(Protocol):
     @property
     def is_called_by_owner(self) -> bool: ...
     @property
-    def step_coroutines(self) -> dict[Any, str]: ...
+    def step_coroutines(self) -> dict[UserValue, str]: ...
     def misuse(self, problem: str) -> NoReturn: ...
-    def on_thread(self, ended: Future[Any], *, is_daemon: bool) -> None: ...
+    def on_thread(self, ended: Future[T], *, is_daemon: bool) -> None: ...
     def on_unrecorded_call(self, *, is_repeated: bool) -> None: ...
     def on_late_call(self) -> None: ...
     def gateway_of(self, app: Any) -> Any: ...
     async def now(self) -> datetime: ...
     async def uuid(self) -> UUID: ...
-    async def publish(self, name: str, value: Any) -> None: ...
-    async def step(self, step: Any, key: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any: ...
+    async def publish(self, name: str, value: object) -> None: ...
+    async def step(self, step: Any, key: str, args: Args, kwargs: Kwargs) -> UserValue: ...
     async def sleep(self, duration: Duration | None, until: datetime | None) -> None: ...
     async def receive(
-        self, name: str, kind: Any, timeout: Duration | None, until: datetime | None
-    ) -> Any: ...
+        self, name: str, kind: Annotation, timeout: Duration | None, until: datetime | None
+    ) -> UserValue: ...
     async def wait_any(
-        self, choices: Sequence[Any], timeout: Duration | None, until: datetime | None
-    ) -> Any: ...
+        self, choices: Sequence[UserValue], timeout: Duration | None, until: datetime | None
+    ) -> UserValue: ...
     async def results(
-        self, job_ids: Sequence[str], timeout: float, read: Callable[[str, Any], Any], return_exceptions: bool
-    ) -> list[Any]: ...
-    async def batch_counts(self, batch_id: str, timeout: float) -> Mapping[str, Any]: ...
-    async def read_once(self, name: str, operation: Any) -> Any: ...
-    async def gather(self, branches: Sequence[Any]) -> list[Any]: ...
+        self,
+        job_ids: Sequence[str],
+        timeout: float,
+        read: Callable[[str, UserValue], UserValue],
+        return_exceptions: bool,
+    ) -> list[UserValue]: ...
+    async def batch_counts(self, batch_id: str, timeout: float) -> Mapping[str, Decoded]: ...
+    async def read_once(self, name: str, operation: Any) -> UserValue: ...
+    async def gather(self, branches: Sequence[UserValue]) -> list[UserValue]: ...
     async def commit(self) -> None: ...
-    async def restart(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> NoReturn: ...
+    async def restart(self, args: Args, kwargs: Kwargs) -> NoReturn: ...
 
 
 class ThreadOrigin(NamedTuple):
@@ -143,7 +149,7 @@ def line_of(frame: FrameType) -> str:
     return f"{frame.f_code.co_filename}:{frame.f_lineno}"
 
 
-def run_now(call: Coroutine[Any, Any, T]) -> T:
+def run_now(call: CoroutineOf[T]) -> T:
     """Return the result of a call in a sync body, which blocks instead of suspending."""
     try:
         call.send(None)
@@ -218,12 +224,12 @@ class DurableCalls:
         """Like `uuid`, for async code."""
         return await _body("auuid").uuid()
 
-    def publish(self, name: str, value: Any) -> None:
+    def publish(self, name: str, value: object) -> None:
         """Record a value that `job.published(name)` returns from now on, such as the stage of an
         order. It may be plain data, or an object such as a dataclass."""
         run_now(_sync_body("publish").publish(name, value))
 
-    async def apublish(self, name: str, value: Any) -> None:
+    async def apublish(self, name: str, value: object) -> None:
         """Like `publish`, for async code."""
         await _body("apublish").publish(name, value)
 
@@ -246,11 +252,21 @@ class DurableCalls:
     ) -> T: ...
     @overload
     def receive(
-        self, name: str, kind: Any = ..., *, timeout: Duration | None = None, until: datetime | None = None
-    ) -> Any: ...
+        self,
+        name: str,
+        kind: Annotation = ...,
+        *,
+        timeout: Duration | None = None,
+        until: datetime | None = None,
+    ) -> UserValue: ...
     def receive(
-        self, name: str, kind: Any = Any, *, timeout: Duration | None = None, until: datetime | None = None
-    ) -> Any:
+        self,
+        name: str,
+        kind: Annotation = Any,
+        *,
+        timeout: Duration | None = None,
+        until: datetime | None = None,
+    ) -> UserValue:
         """Wait for the next signal with this name without holding a worker, and return its value.
 
         Args:
@@ -267,11 +283,21 @@ class DurableCalls:
     ) -> T: ...
     @overload
     async def areceive(
-        self, name: str, kind: Any = ..., *, timeout: Duration | None = None, until: datetime | None = None
-    ) -> Any: ...
+        self,
+        name: str,
+        kind: Annotation = ...,
+        *,
+        timeout: Duration | None = None,
+        until: datetime | None = None,
+    ) -> UserValue: ...
     async def areceive(
-        self, name: str, kind: Any = Any, *, timeout: Duration | None = None, until: datetime | None = None
-    ) -> Any:
+        self,
+        name: str,
+        kind: Annotation = Any,
+        *,
+        timeout: Duration | None = None,
+        until: datetime | None = None,
+    ) -> UserValue:
         """Like `receive`, for async code."""
         return await _body("areceive").receive(name, kind, timeout, until)
 
@@ -313,12 +339,12 @@ class DurableCalls:
         """Like `commit`, for async code."""
         await _body("acommit").commit()
 
-    def restart(self, /, *args: Any, **kwargs: Any) -> NoReturn:
+    def restart(self, /, *args: object, **kwargs: object) -> NoReturn:
         """Start the job again with these arguments, the newest version and no step records. It
         keeps its id and its unread signals. A branch cannot call this."""
         run_now(_sync_body("restart").restart(args, kwargs))
         raise AssertionError("a restart always unwinds the body")
 
-    async def arestart(self, /, *args: Any, **kwargs: Any) -> NoReturn:
+    async def arestart(self, /, *args: object, **kwargs: object) -> NoReturn:
         """Like `restart`, for async code."""
         await _body("arestart").restart(args, kwargs)

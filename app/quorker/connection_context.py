@@ -7,11 +7,11 @@ caller's event loop, so that they can share clients and pools with that code.
 
 from __future__ import annotations
 
-import concurrent.futures
 import logging
 import os
 import threading
 from collections.abc import AsyncGenerator, Callable, Sequence
+from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from types import TracebackType
@@ -28,7 +28,7 @@ from quorker.client.gateway import (
 )
 from quorker.options import WorkerSettings
 from quorker.runtime.importing import OpenedDuringImport, locate_function
-from quorker.runtime.late_imports import platform, trio
+from quorker.runtime.late_imports import asyncio, platform, trio
 from quorker.runtime.loop_choice import enter_internal_loop
 from quorker.runtime.unsupported import refuse_green_threads, refuse_system
 from quorker.tasks import AppHost
@@ -37,8 +37,7 @@ from quorker.values.failure import error_line, sole_member, type_names
 from quorker_core.errors import ConfigurationError
 from quorker_transport.connection import Connection, Status
 
-if TYPE_CHECKING:  # clients and worker processes do not need these
-    import asyncio
+if TYPE_CHECKING:  # Clients and worker processes start sooner without these imports.
     from pathlib import Path
 
     from quorker.runtime.environment import ClientSettings
@@ -68,7 +67,7 @@ class OpenConnection:
     ) -> None:
         self.address = address
         self.node_id = node_id
-        self.monitor: Monitor | None = None  # with `http=`
+        self.monitor: Monitor | None = None  # It exists only with the option `http=`.
         self._gateway = gateway
         self._worker = worker
 
@@ -313,7 +312,7 @@ async def attach(
         )
         app.add_gateway(gateway)
         try:
-            if settings.slots and not node_id:  # a member knows itself
+            if settings.slots and not node_id:  # A member reports its own version and memory.
                 from quorker.worker.worker import report_worker
 
                 nursery.start_soon(report_worker, connection)
@@ -414,7 +413,7 @@ class ConnectionContext:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool | None:
         if self._thread is not None:
-            thread, self._thread = self._thread, None  # it may be opened again, in another event loop
+            thread, self._thread = self._thread, None  # The context may be opened again later.
             await thread.astop()
             return None
         assert self._context is not None
@@ -437,8 +436,8 @@ class LoopThread:
 
     def __init__(self, open_on_trio: Open) -> None:
         self._open = open_on_trio
-        self._opened: concurrent.futures.Future[OpenConnection] = concurrent.futures.Future()
-        self._closed: concurrent.futures.Future[None] = concurrent.futures.Future()
+        self._opened: Future[OpenConnection] = Future()
+        self._closed: Future[None] = Future()
         self._error: BaseException | None = None
         self._token: trio.lowlevel.TrioToken | None = None
         self._scope = trio.CancelScope()
@@ -466,8 +465,6 @@ class LoopThread:
     async def astart(self) -> OpenConnection:
         """Start the thread like `start`, from asyncio. This does not use the loop's thread pool,
         which may be exhausted."""
-        import asyncio
-
         self._host = asyncio.get_running_loop()
         try:
             self._begin()
@@ -488,8 +485,6 @@ class LoopThread:
 
     async def astop(self) -> None:
         """Like `stop`, on asyncio."""
-        import asyncio
-
         if os.getpid() == self._process:
             self._run_there(self._stop.set)
             await asyncio.shield(asyncio.wrap_future(self._closed))
@@ -514,7 +509,7 @@ class LoopThread:
 
     def _abandon(self) -> None:
         """Stop opening the connection, because nobody waits for it any more."""
-        if not self._opened.cancel():  # it ended at the same moment
+        if not self._opened.cancel():  # Opening has just finished, so the connection must be closed.
             self._run_there(self._stop.set)
 
     def _run_there(self, act: Callable[[], object]) -> None:
@@ -553,7 +548,7 @@ class LoopThread:
                 raise
             self._fail(error)
 
-    def _on_opened(self, opened: concurrent.futures.Future[OpenConnection]) -> None:
+    def _on_opened(self, opened: Future[OpenConnection]) -> None:
         if opened.cancelled():
             self._run_there(self._stop.set)
             self._run_there(self._scope.cancel)
@@ -582,7 +577,7 @@ def lifespan(
     connection = connection.without_waiting()
 
     @asynccontextmanager
-    async def around(asgi_app: Any) -> AsyncGenerator[Any]:
+    async def around(asgi_app: object) -> AsyncGenerator[object]:
         async with (
             nullcontext() if outer is None else outer(asgi_app) as outer_state,
             nullcontext() if app.is_connected else connection,

@@ -15,13 +15,14 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, overload
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, overload
 
 from quorker.body_scope import DurableCalls, current_step
 from quorker.errors import NotInJob
 from quorker.retry import own_headers
 from quorker.runtime.late_imports import trio
 from quorker.values.checks import checked_option
+from quorker.values.printable import without_surrogates
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.frozen import record
 from quorker_core.jobs.commands.catalogue import JobGrant, WriteJournal
@@ -36,6 +37,7 @@ from quorker_core.jobs.commands.job_log import (
 )
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
+from quorker_core.packing import UserValue
 from quorker_core.session_terms import Resolve
 
 
@@ -54,8 +56,8 @@ class StopState(Protocol):
 class ReadsParent(Protocol):
     """Reads the result of the parent of a job."""
 
-    def result(self) -> Any: ...
-    async def aresult(self) -> Any: ...
+    def result(self) -> UserValue: ...
+    async def aresult(self) -> UserValue: ...
 
 
 @record
@@ -134,7 +136,7 @@ def job_context(
 
 
 _running: ContextVar[JobContext | Callable[[], JobContext]] = ContextVar("quorker_current_job")
-in_job: Final[Callable[[], Any]] = partial(_running.get, None)
+in_job: Final[Callable[[], object]] = partial(_running.get, None)
 """Returns a true value inside a job. Every enqueue asks, so this is cheaper than `current_job`."""
 
 
@@ -163,9 +165,9 @@ class CurrentJob(DurableCalls):
     parent_batch_id: str | None
     tenant: str | None
 
-    if not TYPE_CHECKING:  # type checkers find wrong names only if they do not see this
+    if not TYPE_CHECKING:  # With `__getattr__`, type checkers would accept any attribute.
 
-        def __getattr__(self, name: str) -> Any:
+        def __getattr__(self, name: str) -> object:
             if name not in CurrentJob.__annotations__:
                 raise AttributeError(f"current_job has no attribute {name!r}", name=name)
             return getattr(self._running, name)
@@ -175,7 +177,7 @@ class CurrentJob(DurableCalls):
         job = _running.get(None)
         return job() if job is not None and callable(job) else job
 
-    def parent_result(self) -> Any:
+    def parent_result(self) -> UserValue:
         """Return the result of the job that this job has waited for (`then`, `using(after=...)`).
         The call never waits for that job.
 
@@ -184,7 +186,7 @@ class CurrentJob(DurableCalls):
         """
         return self._running.parent.result()
 
-    async def aparent_result(self) -> Any:
+    async def aparent_result(self) -> UserValue:
         """Like `parent_result`, for async code."""
         return await self._running.parent.aresult()
 
@@ -284,7 +286,6 @@ class JobLogHandler(logging.Handler):
 
 # ---------------------------------------- progress and log lines
 
-Submit: TypeAlias = Callable[[WriteJournal, Resolve], None]
 
 GATE_PREFIX: Final = "batch-gate-"
 """The jobs of a large batch wait for an internal job whose id begins with this prefix. Tasks do not
@@ -312,7 +313,7 @@ class JobLogWriter:
         self._wake = wake
         self._lock = threading.Lock()
         self._progress: ProgressReport | None = None
-        self._lines: list[str] = []  # an empty deque is ten times as large
+        self._lines: list[str] = []  # A deque would take ten times the memory while empty.
         self._chars = 0
         self._dropped = 0
 
@@ -321,10 +322,10 @@ class JobLogWriter:
         checked_option("progress(done)", done, amount)
         if total is not None:
             checked_option("progress(total)", total, amount)
-        self.add(Notes((done, total, _clean(message)[:PROGRESS_CHARS_MAX]), (), 0))
+        self.add(Notes((done, total, without_surrogates(str(message))[:PROGRESS_CHARS_MAX]), (), 0))
 
     def log(self, text: str) -> None:
-        self.add(Notes(None, tuple(map(_cut, _clean(text).splitlines() or [""])), 0))
+        self.add(Notes(None, tuple(map(_cut, without_surrogates(str(text)).splitlines() or [""])), 0))
 
     def add(self, notes: Notes) -> None:
         with self._lock:
@@ -361,11 +362,6 @@ class JobLogWriter:
         return notes
 
 
-def _clean(text: str) -> str:
-    """Return the text with lone surrogates escaped, because the store refuses them."""
-    return str(text).encode(errors="backslashreplace").decode()
-
-
 def _cut(line: str) -> str:
     if len(line) <= LINE_CHARS_MAX:
         return line
@@ -386,7 +382,7 @@ class JobLogSender:
     """Sends the logs of all jobs of a worker together, at most once a second. Create it in the
     worker's event loop."""
 
-    def __init__(self, submit: Submit) -> None:
+    def __init__(self, submit: Callable[[WriteJournal, Resolve], None]) -> None:
         self._submit = submit
         self._loop = trio.lowlevel.current_trio_token()
         self._has_notes = trio.Event()
@@ -422,7 +418,7 @@ class JobLogSender:
         if notes is None:
             return
 
-        def on_answer(value: Any, error: QuorkerError | None) -> None:
+        def on_answer(value: object, error: QuorkerError | None) -> None:
             """Handle the store's reply to progress and log lines. If it refuses them, another
             worker has the job or the store is full, so they are dropped."""
             job_log.is_sending = False
@@ -431,6 +427,6 @@ class JobLogSender:
         self._submit(WriteJournal(job_log.grant.job_id, job_log.grant.token, *notes), on_answer)
 
     def _wake(self) -> None:
-        """Wake `send_all`. Any thread may call this."""
+        """Wake `send_all`. UserValue thread may call this."""
         with suppress(trio.RunFinishedError):
             self._loop.run_sync_soon(lambda: self._has_notes.set())

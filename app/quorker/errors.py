@@ -26,7 +26,7 @@ from __future__ import annotations
 
 from quorker.values.failure import Failure
 from quorker.values.printable import printable_lines
-from quorker_core.errors import *  # so users find all errors here
+from quorker_core.errors import *  # Users import all errors from this module.
 
 
 class BadPayload(InvalidInput):

@@ -19,11 +19,11 @@ from quorker.retry import (
     RETRIES_ASKED_FOR,
     DelayFunction,
     Retry,
+    chosen_delay_ms,
     is_kept,
     may_retry,
     own_headers,
     require_own,
-    wants_failure,
 )
 from quorker.values.checks import Duration, milliseconds
 from quorker.values.failure import MESSAGE_CHARS_MAX, Failure
@@ -33,6 +33,7 @@ from quorker_core.frozen import record
 from quorker_core.jobs.commands.bounds import RESULT_BYTES_MAX
 from quorker_core.jobs.commands.catalogue import JobGrant, NewJob
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
+from quorker_core.packing import UserValue
 
 
 class Filter:
@@ -95,11 +96,11 @@ class Enqueuing:
     def tags(self) -> tuple[str, ...]:
         return self.job.tags
 
-    def arguments(self) -> tuple[list[Any], dict[str, Any]]:
+    def arguments(self) -> tuple[list[UserValue], dict[str, UserValue]]:
         """Return a copy of the positional and keyword arguments."""
         return decode_call(self.job.args)
 
-    def change(self, **options: Any) -> None:
+    def change(self, **options: UserValue) -> None:
         """Change options of the job, as `task.using` does. Headers are added to its own. Raises
         `InvalidInput`."""
         added = options.pop("headers", None)
@@ -117,7 +118,7 @@ class Enqueuing:
         found.pop("is_key_removed", None)
         batch = found.pop("batch", None)
         if batch is not None:
-            found["batch_id"] = batch.id  # raises while its block runs
+            found["batch_id"] = batch.id  # This raises if the batch is still collecting jobs.
         kept = tuple([pair for pair in self.job.headers if is_kept(pair[0])])
         if "retry_headers" in found:
             kept = found.pop("retry_headers") + tuple([pair for pair in kept if pair[0] == HIDDEN_HEADER])
@@ -145,7 +146,7 @@ class Performing:
         self._args = args
         self.cancelled: str | None = None
 
-    def arguments(self) -> tuple[list[Any], dict[str, Any]]:
+    def arguments(self) -> tuple[list[UserValue], dict[str, UserValue]]:
         """Return a copy of the positional and keyword arguments."""
         return decode_call(self._args)
 
@@ -168,7 +169,7 @@ class Performed:
     is_suspended: bool = False
 
     @property
-    def result(self) -> Any:
+    def result(self) -> UserValue:
         """Return the task's result, or None if it failed."""
         return None if self.packed is None else decode_result(self.packed)
 
@@ -180,7 +181,7 @@ class Succeed:
     packed: bytes
 
     @property
-    def result(self) -> Any:
+    def result(self) -> UserValue:
         return decode_result(self.packed)
 
 
@@ -197,7 +198,7 @@ class Fail:
 @record
 class Delete:
     """The job is deleted. If the attempt failed, `after` is its failure, which stays in the job's
-    history."""
+    timeline."""
 
     reason: str
     after: Failure | None = None
@@ -235,7 +236,7 @@ class Election:
         """Return the attempt's own failure or None, whatever the filters have decided."""
         return self._failure
 
-    def succeed(self, result: Any = None) -> None:
+    def succeed(self, result: object = None) -> None:
         """Let the job succeed with this result. Raises `BadPayload`."""
         self.outcome = Succeed(encode_result(result, bytes_max=self._result_bytes_max))
 
@@ -256,7 +257,7 @@ class Election:
         self.outcome = Fail(failure, retry, delay_ms)
 
     def delete(self, reason: str) -> None:
-        """Delete the job. A failure stays in its history."""
+        """Delete the job. A failure stays in its timeline."""
         self.outcome = Delete(reason, self._failure)
 
     def give_back(self) -> None:
@@ -284,7 +285,7 @@ HOOK_ERRORS: Final = (Exception, SystemExit)
 because it would end the member."""
 
 
-class RetryRules(Filter):
+class RetryOnErrors(Filter):
     """Applies `Retry(on=, not_on=)` in the worker, because the store does not know exception
     types."""
 
@@ -303,7 +304,6 @@ class RetryDelays(Filter):
 
     def __init__(self, function: DelayFunction) -> None:
         self.function = function
-        self._wants_failure = wants_failure(function)
 
     def electing(self, election: Election) -> None:
         outcome, retry = election.outcome, election.job.attempt
@@ -311,14 +311,12 @@ class RetryDelays(Filter):
             return
         if retry > int(dict(election.all_headers).get(RETRIES_ASKED_FOR, 0)):
             return
-        function: Callable[..., Any] = self.function
         try:
-            delay = function(retry, outcome.failure) if self._wants_failure else function(retry)
-            delay_ms = None if delay is None else milliseconds(delay, "its answer")
+            delay_ms = chosen_delay_ms(self.function, retry, outcome.failure)
         except Exception:
             logger.exception(
                 "%r gave no delay for retry %d of job %s: using the default delay",
-                function,
+                self.function,
                 retry,
                 election.job.id,
             )
@@ -353,7 +351,7 @@ class FilterChain:
         in_worker = (*self.electing, *self.applied, *(hook for pair in pairs for hook in pair))
         self.has_async_worker_hooks = any(map(inspect.iscoroutinefunction, in_worker))
         self.is_for_clients = bool(self.enqueuing or self.enqueued)
-        others = [each for each in self.filters if not isinstance(each, RetryRules | RetryDelays)]
+        others = [each for each in self.filters if not isinstance(each, RetryOnErrors | RetryDelays)]
         self.elects_failures_only = not any(_hook(each, "electing") for each in others)
         self.ignores_success = self.elects_failures_only and not self.around_attempts and not self.applied
 
@@ -365,7 +363,7 @@ def _hook(of: Filter, name: str) -> Hook | None:
     return None if getattr(type(of), name) is getattr(Filter, name) else getattr(of, name)
 
 
-BUILT_IN: Final = (RetryRules(),)
+BUILT_IN: Final = (RetryOnErrors(),)
 NO_FILTERS: Final = FilterChain(BUILT_IN)
 
 
@@ -375,7 +373,7 @@ class CallHooks:
     errors are logged, not raised."""
 
     hooks: tuple[Hook, ...]
-    argument: Any
+    argument: object
     is_after: bool = False
 
 
@@ -390,7 +388,7 @@ async def call_hooks(call: CallHooks) -> None:
             log_error(hook)
 
 
-async def call_hook(hook: Hook, argument: Any) -> None:
+async def call_hook(hook: Hook, argument: object) -> None:
     answer = hook(argument)
     if answer is not None:
         await answer

@@ -5,27 +5,30 @@ from __future__ import annotations
 
 import inspect
 import logging
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Sequence
 from contextlib import AbstractContextManager, ExitStack, asynccontextmanager, contextmanager
 from contextvars import Context, copy_context
 from functools import partial
-from typing import Any, Final, TypeAlias, TypeVar, cast, overload
+from typing import Final, TypeAlias, TypeVar, cast, overload
 
 from quorker.runtime.app_origin import TracedApp
 from quorker.runtime.django_connections import with_own_connections
 from quorker.runtime.late_imports import trio
 from quorker.runtime.loop_choice import Loop, LoopChoice
 from quorker.telemetry.task_logging import app_may_configure_logging
+from quorker.values.aliases import CoroutineOf, UserFunction
 from quorker_core.errors import ConfigurationError
+from quorker_core.packing import UserValue
 
 logger = logging.getLogger("quorker.worker")
-Hook = TypeVar("Hook", bound=Callable[[], Any])
-RunOnAsyncio: TypeAlias = Callable[[Callable[[], Coroutine[Any, Any, Any]]], Awaitable[Any]]
-WorkerHook: TypeAlias = tuple[Callable[[], Any], Loop | None]
+Hook = TypeVar("Hook", bound=Callable[[], object])
+RunOnAsyncio: TypeAlias = Callable[[Callable[[], CoroutineOf[UserValue]]], Awaitable[UserValue]]
+WorkerHook: TypeAlias = tuple[UserFunction, Loop | None]
 
-_LOOP_VARIABLE: Final = "current_async_library_cvar"  # of sniffio: it differs between the loops
-_at_process_start: Final[list[Callable[[], Any]]] = []
-_at_process_stop: Final[list[Callable[[], Any]]] = []
+# sniffio keeps the name of the running event loop in it.
+_LOOP_VARIABLE: Final = "current_async_library_cvar"
+_at_process_start: Final[list[UserFunction]] = []
+_at_process_stop: Final[list[UserFunction]] = []
 
 
 class WorkerHooks(TracedApp):
@@ -34,8 +37,8 @@ class WorkerHooks(TracedApp):
 
     def __init__(self, name: str, loops: LoopChoice) -> None:
         super().__init__(name)
-        self.process_hooks: list[Callable[[], Any]] = []
-        self.job_hooks: list[Callable[[], Any]] = []
+        self.process_hooks: list[UserFunction] = []
+        self.job_hooks: list[UserFunction] = []
         self._loops = loops
         self._at_worker_start: list[WorkerHook] = []
         self._at_worker_stop: list[WorkerHook] = []
@@ -44,9 +47,7 @@ class WorkerHooks(TracedApp):
     def on_worker_start(self, function: Hook, *, runs_in: Loop | None = None) -> Hook: ...
     @overload
     def on_worker_start(self, *, runs_in: Loop | None = None) -> Callable[[Hook], Hook]: ...
-    def on_worker_start(
-        self, function: Callable[[], Any] | None = None, *, runs_in: Loop | None = None
-    ) -> Any:
+    def on_worker_start(self, function: UserFunction | None = None, *, runs_in: Loop | None = None) -> object:
         """Run the function when a worker starts, before its first job. If it raises, the worker
         does not start.
 
@@ -59,16 +60,14 @@ class WorkerHooks(TracedApp):
     def on_worker_stop(self, function: Hook, *, runs_in: Loop | None = None) -> Hook: ...
     @overload
     def on_worker_stop(self, *, runs_in: Loop | None = None) -> Callable[[Hook], Hook]: ...
-    def on_worker_stop(
-        self, function: Callable[[], Any] | None = None, *, runs_in: Loop | None = None
-    ) -> Any:
+    def on_worker_stop(self, function: UserFunction | None = None, *, runs_in: Loop | None = None) -> object:
         """Run the function when a worker has stopped its jobs. `runs_in` is as for
         `on_worker_start`."""
         return self._add_worker_hook(self._at_worker_stop, function, runs_in)
 
     def _add_worker_hook(
-        self, hooks: list[WorkerHook], function: Callable[[], Any] | None, runs_in: Loop | None
-    ) -> Any:
+        self, hooks: list[WorkerHook], function: UserFunction | None, runs_in: Loop | None
+    ) -> object:
         def add(hook: Hook) -> Hook:
             is_async = inspect.iscoroutinefunction(inspect.unwrap(hook)) or inspect.iscoroutinefunction(hook)
             if runs_in is not None and (runs_in not in ("asyncio", "trio") or not is_async):
@@ -109,7 +108,7 @@ class WorkerHooks(TracedApp):
             )
         return self._add_hook(self.job_hooks, function)
 
-    def _add_hook(self, hooks: list[Callable[[], Any]], function: Hook) -> Hook:
+    def _add_hook(self, hooks: list[UserFunction], function: Hook) -> Hook:
         hooks.append(function)
         self.note_setup_module()
         return function
@@ -125,7 +124,7 @@ class WorkerHooks(TracedApp):
         """
         of_sync_hooks = Context()
 
-        async def call(function: Callable[[], Any], runs_in: Loop | None) -> None:
+        async def call(function: UserFunction, runs_in: Loop | None) -> None:
             if runs_in is None and not inspect.iscoroutinefunction(function):
                 of_sync_hooks.run(adopt_variables, copy_context())
                 before = of_sync_hooks.copy()
@@ -166,24 +165,22 @@ async def _call_quietly(call: Awaitable[None]) -> None:
         logger.exception("a function for the end of the worker failed")
 
 
-def hook_name(function: Callable[[], Any]) -> str:
+def hook_name(function: UserFunction) -> str:
     """Return a name that the hook has in every process."""
     return getattr(function, "__qualname__", type(function).__qualname__)
 
 
-def with_job_hooks(
-    app: object, function: Callable[..., Any], *, is_async: bool = False
-) -> Callable[..., Any]:
+def with_job_hooks(app: object, function: UserFunction, *, is_async: bool = False) -> UserFunction:
     """Return the function of a task, wrapped in the `around_job` hooks of the app."""
     if not isinstance(app, WorkerHooks) or not app.job_hooks:
         return function
     hooks = app.job_hooks
 
-    def call(*args: Any, **kwargs: Any) -> Any:
+    def call(*args: object, **kwargs: object) -> object:
         with _inside_hooks(hooks):
             return function(*args, **kwargs)
 
-    async def acall(*args: Any, **kwargs: Any) -> Any:
+    async def acall(*args: object, **kwargs: object) -> object:
         with _inside_hooks(hooks):
             return await function(*args, **kwargs)
 
@@ -191,7 +188,7 @@ def with_job_hooks(
 
 
 @contextmanager
-def _inside_hooks(hooks: Sequence[Callable[[], Any]]) -> Generator[None]:
+def _inside_hooks(hooks: Sequence[UserFunction]) -> Generator[None]:
     """Run the block inside the hooks. A hook cannot suppress an exception: otherwise a hook that
     forgets to raise an error again would turn each failed job into a successful one."""
     with ExitStack() as stack:
@@ -202,12 +199,12 @@ def _inside_hooks(hooks: Sequence[Callable[[], Any]]) -> Generator[None]:
         yield
 
 
-def _exit_without_suppressing(manager: AbstractContextManager[object], *error: Any) -> None:
+def _exit_without_suppressing(manager: AbstractContextManager[object], *error: UserValue) -> None:
     manager.__exit__(*error)
 
 
-def _context_manager_of(hook: Callable[[], Any]) -> AbstractContextManager[object]:
-    made: Any = hook()
+def _context_manager_of(hook: UserFunction) -> AbstractContextManager[object]:
+    made = hook()
     if inspect.isgenerator(made):
         steps = cast("Generator[object]", made)
         return contextmanager(lambda: steps)()
@@ -229,8 +226,7 @@ def start_process() -> None:
 
 def stop_process() -> None:
     """Call the `on_process_stop` hooks, and log their errors."""
-    functions: Sequence[Callable[[], Any]] = _at_process_stop
-    for function in functions:
+    for function in _at_process_stop:
         try:
             function()
         except Exception:

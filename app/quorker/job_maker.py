@@ -8,9 +8,8 @@ unchanged.
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping, Sequence
 from operator import attrgetter
-from typing import Any, Final
+from typing import Final
 
 from quorker.client.enqueueing import warn_about_missing_key
 from quorker.context import current_job, in_job
@@ -18,6 +17,7 @@ from quorker.errors import BadPayload
 from quorker.limits import KeyMaker, StartPlan, debounced, start_plan, with_tenant
 from quorker.options import ELSEWHERE, JobSettings
 from quorker.task_options import UsingOptions
+from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.checks import checked_option
 from quorker.values.hidden import header_words
 from quorker.values.payload import decode_call, encode_call
@@ -37,7 +37,7 @@ _limits_of: Final = attrgetter("concurrency", "rate", "ordered", "expires_ms", "
 class ArgumentEncoder:
     """Checks and encodes the arguments of calls of one function."""
 
-    def __init__(self, task: str, function: Callable[..., Any], signature: inspect.Signature) -> None:
+    def __init__(self, task: str, function: UserFunction, signature: inspect.Signature) -> None:
         self._task = task
         self._function = function
         self._signature = signature
@@ -45,7 +45,7 @@ class ArgumentEncoder:
         # This is known at the first call, because types may be defined below the task.
         self._takes_objects: bool | None = None
 
-    def encode(self, args: Sequence[Any], kwargs: Mapping[str, Any], bytes_max: int) -> bytes:
+    def encode(self, args: Args, kwargs: Kwargs, bytes_max: int) -> bytes:
         """Return the arguments as they are stored. Raises `BadPayload`."""
         shape = (len(args), *kwargs)
         if shape not in self._valid_shapes:
@@ -64,7 +64,7 @@ class ArgumentEncoder:
         typed_arguments(self._function, *decode_call(packed))
         return packed
 
-    def _require_call(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+    def _require_call(self, args: Args, kwargs: Kwargs) -> None:
         try:
             self._signature.bind(*args, **kwargs)
         except TypeError as error:
@@ -93,7 +93,7 @@ class JobMaker:
     def __init__(
         self,
         task: str,
-        function: Callable[..., Any],
+        function: UserFunction,
         signature: inspect.Signature,
         options: JobSettings,
         like: JobMaker | None = None,
@@ -123,18 +123,18 @@ class JobMaker:
         if self._start is not None:
             self._template = self._template._replace(start=self._start.fixed)
 
-    def make(self, args: Sequence[Any], kwargs: Mapping[str, Any], bytes_max: int) -> NewJob:
+    def make(self, args: Args, kwargs: Kwargs, bytes_max: int) -> NewJob:
         """Return the job of a call. Raises `BadPayload`, or `InvalidInput` for a wrong key."""
         template = self._template
         job = NewJob(template.task, self._encoder.encode(args, kwargs, bytes_max), *options_of(template))
         if self._start is not None and template.start is None:
-            job = job._replace(start=self._start.rules_of(args, kwargs))
+            job = job._replace(start=self._start.of_call(args, kwargs))
         if self._unique is not None:
             key = checked_option("unique", self._unique.key_of(args, kwargs), bounds.KEY)
             job = job._replace(unique_key=key)
         elif template.unique_ms and not template.unique_key and not self._options.is_key_removed:
             warn_about_missing_key(template.task)
-        if self._options.debouncing is not None and not job.unique_ms:  # `unique_for` overrides it
+        if self._options.debouncing is not None and not job.unique_ms:  # `unique_for` turns debouncing off.
             job = debounced(job, self._options.debouncing)
         if self._tenant is not None:
             return with_tenant(job, self._tenant.key_of(args, kwargs))

@@ -5,7 +5,7 @@ Each leads to the other: enqueueing a call returns a handle, and `handle.then` t
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
@@ -24,13 +24,13 @@ from typing import (
 
 from quorker.body_scope import DefaultTimeout, current_body
 from quorker.client.audit import audited_by_app
-from quorker.client.blockers import read_blockers
+from quorker.client.blockers import describe_unfinished, read_blockers
 from quorker.client.enqueueing import make_jobs, require_whole_chain
 from quorker.client.gateway import Gateway, QueryRequest, SubmitEach, SubmitOne, WaitFinished, refuse_blocking
 from quorker.client.large_values import load, load_patiently
 from quorker.client.operations import (
-    Host,
     Operation,
+    OperationHost,
     read_anywhere,
     run_async,
     run_operation,
@@ -48,10 +48,10 @@ from quorker.client.step_records import (
 from quorker.context import GATE_PREFIX, current_job
 from quorker.errors import BadPayload, JobCancelled, JobFailed, JobNotFound, JobPending
 from quorker.options import After
-from quorker.records import Blocker, JobLog, Progress, instant, job_log, job_progress
-from quorker.retry import Retry
+from quorker.records import Blocker, JobLog, Progress, job_log, job_progress
 from quorker.runtime.app_origin import require_same_cluster
 from quorker.runtime.hints import no_attribute
+from quorker.values.aliases import Annotation
 from quorker.values.checks import (
     Duration,
     JobState,
@@ -60,7 +60,6 @@ from quorker.values.checks import (
     start_instant,
     timeout_in_seconds,
 )
-from quorker.values.failure import error_line
 from quorker.values.payload import decode_result
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.frozen import record
@@ -74,22 +73,23 @@ from quorker_core.jobs.commands.catalogue import (
     RescheduleJob,
     RestoreJob,
     SignalJob,
+    StepRecord,
 )
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
-from quorker_core.jobs.queries.rows import JobDetailRow, JobLogRow
-from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED, NO_WORKER, UNFINISHED
+from quorker_core.jobs.queries.rows import Fields, JobDetailRow, JobLogRow
+from quorker_core.jobs.records.lifecycle import ENDED, UNFINISHED
+from quorker_core.packing import Decoded, UserValue
 from quorker_transport.machine import this_machine
 
 T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
 Expected = JobState | Sequence[JobState]
 Change: TypeAlias = DeleteJob | RequeueJob | RescheduleJob | CancelJob | SignalJob
-ReadResult: TypeAlias = Callable[[str, Any], Any]
+ReadResult: TypeAlias = Callable[[str, UserValue], UserValue]
 """Takes the name of a task and a decoded result, and converts the result to the task's return
 type."""
 
 WAIT_SECONDS: Final = DefaultTimeout(60)
-WORKERS_READ_MAX: Final = 500
 
 
 _INSTEAD: Final = {
@@ -114,12 +114,12 @@ class JobHandle(Generic[R_co]):
     """
 
     id: str
-    host: Host = field(repr=False, compare=False)
+    host: OperationHost = field(repr=False, compare=False)
     existed: bool | None = field(default=None, repr=False, compare=False)
 
-    if not TYPE_CHECKING:  # type checkers find wrong names only if they do not see this
+    if not TYPE_CHECKING:  # With `__getattr__`, type checkers would accept any attribute.
 
-        def __getattr__(self, name: str) -> Any:
+        def __getattr__(self, name: str) -> NoReturn:
             raise no_attribute(self, name, _INSTEAD.get(name, ""))
 
     def state(self) -> str:
@@ -135,19 +135,14 @@ class JobHandle(Generic[R_co]):
         """Wait up to `timeout` for the job to finish, and return what its task returned.
 
         Raises `JobFailed`, `JobCancelled`, or when the time is up `JobPending` (a TimeoutError)
-        with the current state of the job. In the body of a durable task, the wait holds no worker
-        and has no default timeout.
+        with the state of the job and its blockers. In the body of a durable task, the wait holds no
+        worker and has no default timeout.
         """
-        operation = job_result(self.id, timeout_in_seconds(timeout), self.host.read_result)
-        result: R_co = run_sync(self.host, "job.aresult()", operation)
-        return result
+        return run_sync(self.host, "job.aresult()", self._result(timeout))
 
     async def aresult(self, timeout: Duration = WAIT_SECONDS) -> R_co:
         """Like `result`, for async code."""
-        result: R_co = await run_async(
-            self.host, job_result(self.id, timeout_in_seconds(timeout), self.host.read_result)
-        )
-        return result
+        return await run_async(self.host, self._result(timeout))
 
     def blockers(self) -> list[Blocker]:
         """Return why the job is not running: each pause, limit, wait or missing worker that holds
@@ -176,7 +171,7 @@ class JobHandle(Generic[R_co]):
         """Like `log`, for async code."""
         return job_log(await run_async(self.host, _journal(self.id, after)))
 
-    def signal(self, name: str, value: Any = None, *, unique: str | None = None) -> bool:
+    def signal(self, name: str, value: object = None, *, unique: str | None = None) -> bool:
         """Send a signal to a durable job. Returns False if the job has finished or is being undone.
 
         Args:
@@ -186,7 +181,7 @@ class JobHandle(Generic[R_co]):
         """
         return run_sync(self.host, "job.asignal(...)", change_job(new_signal(self.id, name, value, unique)))
 
-    async def asignal(self, name: str, value: Any = None, *, unique: str | None = None) -> bool:
+    async def asignal(self, name: str, value: object = None, *, unique: str | None = None) -> bool:
         """Like `signal`, for async code."""
         return await run_async(self.host, change_job(new_signal(self.id, name, value, unique)))
 
@@ -201,8 +196,8 @@ class JobHandle(Generic[R_co]):
     @overload
     def published(self, name: str, kind: type[T]) -> T | None: ...
     @overload
-    def published(self, name: str, kind: Any = ...) -> Any: ...
-    def published(self, name: str, kind: Any = Any) -> Any:
+    def published(self, name: str, kind: Annotation = ...) -> UserValue: ...
+    def published(self, name: str, kind: Annotation = Any) -> UserValue:
         """Return the newest value that a durable job has given to `current_job.publish` under this
         name, or None if there is none yet. Raises `BadPayload` if it is not of the type `kind`."""
         return run_sync(self.host, "job.apublished(...)", job_published(self.id, name, kind))
@@ -210,8 +205,8 @@ class JobHandle(Generic[R_co]):
     @overload
     async def apublished(self, name: str, kind: type[T]) -> T | None: ...
     @overload
-    async def apublished(self, name: str, kind: Any = ...) -> Any: ...
-    async def apublished(self, name: str, kind: Any = Any) -> Any:
+    async def apublished(self, name: str, kind: Annotation = ...) -> UserValue: ...
+    async def apublished(self, name: str, kind: Annotation = Any) -> UserValue:
         """Like `published`, for async code."""
         return await run_async(self.host, job_published(self.id, name, kind))
 
@@ -302,6 +297,9 @@ class JobHandle(Generic[R_co]):
         """Like `then`, for async code."""
         return JobHandle((await run_async(self.host, self._following(call, on)))[0], self.host)
 
+    def _result(self, timeout: Duration) -> Operation[R_co]:
+        return job_result(self.id, timeout_in_seconds(timeout), self.host.read_result)
+
     def _cancellation(self) -> Operation[bool]:
         return self._audited("Cancel", cancel_job(self.id))
 
@@ -326,7 +324,7 @@ class JobHandle(Generic[R_co]):
     def _audited(self, verb: str, change: Operation[T]) -> Operation[T]:
         return audited_by_app(change, f"{verb}: job {self.id}", f"/jobs/{self.id}")
 
-    def _following(self, call: Callback[Any], on: After) -> Operation[list[str]]:
+    def _following(self, call: Callback[object], on: After) -> Operation[list[str]]:
         return make_jobs((call_of(call, self.host).following(self.id, on),), self.host.filters_for)
 
 
@@ -341,9 +339,9 @@ def job_state(job_id: str) -> Operation[str]:
     return str((yield from read_job(job_id))["state"])
 
 
-def read_job(job_id: str, query: str = "job", **args: Any) -> Operation[dict[str, Any]]:
+def read_job(job_id: str, query: str = "job", **args: object) -> Operation[Fields]:
     """Return the answer to a query about one job. Raises `JobNotFound`."""
-    found: dict[str, Any] | None = yield from read_anywhere(query, {"job_id": job_id, **args})
+    found: Fields | None = yield from read_anywhere(query, {"job_id": job_id, **args})
     if found is None:
         raise no_such_job(job_id)
     return found
@@ -364,11 +362,16 @@ def _journal(job_id: str, after: int = 0) -> Operation[JobLogRow]:
 
 def change_job(command: Change) -> Operation[bool]:
     """Return whether the job changed, False in an unexpected state. Raises `JobNotFound`."""
+    return bool((yield from _reply_to(command)))
+
+
+def _reply_to(command: Change | RestoreJob) -> Operation[Decoded]:
+    """Return the store's reply to a change, or None if the state of the job does not allow it."""
     try:
-        return bool((yield SubmitOne(command)))
+        return (yield SubmitOne(command))
     except Rejected as refused:
         if refused.reason == "wrong_state":
-            return False
+            return None
         if refused.reason == "not_found":
             raise JobNotFound(refused.detail) from None
         raise
@@ -387,15 +390,14 @@ def cancel_job(job_id: str, expected: tuple[str, ...] = ()) -> Operation[bool]:
 
 def restore_job(job_id: str) -> Operation[list[str]]:
     """Restore a deleted job and its continuations. Returns their ids, or [] if the job is not
-    deleted. Raises `JobNotFound` or `Rejected`."""
-    try:
-        _, continuations = yield SubmitOne(RestoreJob(job_id))
-    except Rejected as refused:
-        if refused.reason == "wrong_state":
-            return []
-        if refused.reason == "not_found":
-            raise JobNotFound(refused.detail) from None
-        raise
+    deleted. Raises `JobNotFound` or `Rejected`.
+
+    The store restores one job for each command and replies with its continuations, so that no
+    command takes long.
+    """
+    if (reply := (yield from _reply_to(RestoreJob(job_id)))) is None:
+        return []
+    _, continuations = reply
     return [job_id, *(yield from restore_jobs(continuations))]
 
 
@@ -417,31 +419,31 @@ def restore_jobs(job_ids: Iterable[str]) -> Operation[list[str]]:
     return restored
 
 
-def job_steps(job_id: str) -> Operation[list[StepInfo]]:
+def _stored_steps(job_id: str) -> Operation[list[StepRecord]]:
     stored = yield from read_steps(job_id)
     if stored is None:
         raise no_such_job(job_id)
+    return stored.records
+
+
+def job_steps(job_id: str) -> Operation[list[StepInfo]]:
     steps: list[StepInfo] = []
-    for step in stored.records:
-        info = yield from step_info(step)
-        steps.append(info)
+    for step in (yield from _stored_steps(job_id)):
+        steps.append((yield from step_info(step)))  # noqa: PERF401  # A comprehension cannot yield.
     return steps
 
 
-def job_published(job_id: str, name: str, kind: Any) -> Operation[Any]:
-    stored = yield from read_steps(job_id)
-    if stored is None:
-        raise no_such_job(job_id)
-    return (yield from read_published(stored.records, name, kind))
+def job_published(job_id: str, name: str, kind: Annotation) -> Operation[UserValue]:
+    return (yield from read_published((yield from _stored_steps(job_id)), name, kind))
 
 
-def find_unique(host: Host, key: str) -> Operation[JobHandle[Any] | None]:
+def find_unique(host: OperationHost, key: str) -> Operation[AnyHandle | None]:
     args = {"key": checked_option("unique", key, bounds.KEY)}
     job_id = yield QueryRequest("unique_key_holder", args, "linearizable")
     return None if job_id is None else JobHandle(job_id, host)
 
 
-def job_result(job_id: str, timeout: float, read: ReadResult) -> Operation[Any]:
+def job_result(job_id: str, timeout: float, read: ReadResult) -> Operation[UserValue]:
     if (body := current_body.get()) is not None:
         return (yield body.results([job_id], timeout, read, False))[0]
     if running := current_job.get():
@@ -449,7 +451,7 @@ def job_result(job_id: str, timeout: float, read: ReadResult) -> Operation[Any]:
     clock = this_machine().job_clock
     deadline = clock.monotonic() + timeout
     found = yield from _wait(job_id, timeout)
-    if found["state"] not in ENDED:  # this member had not applied the enqueueing yet
+    if found["state"] not in ENDED:  # The wait ended at once, because the member did not know the job yet.
         found = yield from _wait(job_id, timeout)
     return (yield from result_of(found, read, partial(load, seconds=deadline - clock.monotonic())))
 
@@ -464,19 +466,28 @@ def _refuse_own_line(job_id: str, running_id: str) -> Operation[None]:
         )
 
 
-def _wait(job_id: str, timeout: float) -> Operation[dict[str, Any]]:
-    """Return the job after the wait. Raises `JobPending`, which says what is known of an unfinished
-    job."""
+def _wait(job_id: str, timeout: float) -> Operation[Fields]:
+    """Return the job after the wait, or raise `JobPending`."""
     try:
         yield wait_finished(job_id, timeout)
         return (yield from read_job(job_id))
     except JobPending as pending:
-        found = yield from _read_pending(job_id, pending)
-        if found["state"] in ENDED:
-            return found
-        is_stuck = found["state"] == ENQUEUED and not (yield from is_served(found["queue"]))
-        hint = ", from which no worker takes jobs" if is_stuck else ""
-        raise JobPending(f"{pending}; {known_text(found, hint)}") from None
+        return (yield from read_after_timeout(job_id, str(pending)))
+
+
+def read_after_timeout(job_id: str, problem: str) -> Operation[Fields]:
+    """Return a job that has finished just after a wait timed out. Otherwise raise `JobPending` with
+    `problem`, and with what holds the job if the store answers."""
+    try:
+        job = JobDetailRow.of((yield from read_job(job_id, "job_details")))
+        if job.state in ENDED:
+            return job
+        problem += f"; {(yield from describe_unfinished(job))}"
+    except JobNotFound:
+        raise
+    except QuorkerError:
+        pass
+    raise JobPending(problem) from None
 
 
 def wait_finished(job_id: str, timeout: float) -> WaitFinished:
@@ -488,20 +499,9 @@ def wait_finished(job_id: str, timeout: float) -> WaitFinished:
     return WaitFinished(job_id, timeout, waiting.queue, (waiting.id, waiting.fence))
 
 
-def _read_pending(job_id: str, pending: JobPending) -> Operation[dict[str, Any]]:
-    """Read a job after the wait timed out. If the store does not answer, the caller still learns
-    that the time was up."""
-    try:
-        return (yield from read_job(job_id, "job_details"))
-    except JobNotFound:
-        raise
-    except QuorkerError:
-        raise pending from None
-
-
 def result_of(
-    found: Mapping[str, Any], read: ReadResult, load_result: Callable[[bytes | None], Operation[bytes]]
-) -> Operation[Any]:
+    found: Fields, read: ReadResult, load_result: Callable[[bytes | None], Operation[bytes]]
+) -> Operation[UserValue]:
     """Return the result of a finished job. Raises `JobFailed` or `JobCancelled`."""
     job_id = found["id"]
     if found["state"] == "Succeeded":
@@ -512,7 +512,7 @@ def result_of(
     raise error_of(job_id, state["name"], state)
 
 
-def error_of(job_id: str, state: str, details: Mapping[str, Any]) -> JobFailed | JobCancelled:
+def error_of(job_id: str, state: str, details: Fields) -> JobFailed | JobCancelled:
     """Return the error for a job that has finished without a result. `details` has the `reason` and
     the `data` of its state."""
     reason, data = details["reason"], details["data"]
@@ -534,16 +534,16 @@ class Parent:
         self._gateway = gateway
         self._read = read
 
-    def result(self) -> Any:
+    def result(self) -> UserValue:
         """Return the parent's result to sync code. `CurrentJob.parent_result` lists the errors."""
         refuse_blocking("await current_job.aparent_result()")
         return run_operation_sync(self._reading(), self._gateway)
 
-    async def aresult(self) -> Any:
+    async def aresult(self) -> UserValue:
         """Like `result`, for async code."""
         return await run_operation(self._reading(), self._gateway)
 
-    def _reading(self) -> Operation[Any]:
+    def _reading(self) -> Operation[UserValue]:
         """Read the parent's result without waiting. The parent finished before this job was
         granted, and a linearizable read sees that."""
         job_id, parent_id = self._grant.job_id, self._grant.parent_id
@@ -567,61 +567,6 @@ class Parent:
         return (yield from result_of(found, self._read, read_file))
 
 
-# ---------------------------------------- unfinished jobs
-
-
-def is_served(queue: str) -> Operation[bool]:
-    """Return whether a worker takes jobs from this queue, or True if that is unknown."""
-    try:
-        sessions = yield QueryRequest("sessions", {"start": 0, "count": WORKERS_READ_MAX})
-        announced = yield QueryRequest("servers", {})
-    except QuorkerError:
-        return True
-    return len(sessions) == WORKERS_READ_MAX or workers_of(queue, sessions, announced) > 0
-
-
-def workers_of(
-    queue: str, sessions: Iterable[Mapping[str, Any]], announced: Iterable[Mapping[str, Any]]
-) -> int:
-    """Return how many workers take jobs from a queue, including paused workers.
-
-    `sessions` and `announced` are the answers to the queries `sessions` and `servers`: the latter
-    lists programs that use the storage API.
-    """
-    working = [*(row for row in sessions if row["slots"]), *announced]
-    return sum(queue in row["queues"] for row in working)
-
-
-def known_text(found: Mapping[str, Any], hint: str = "") -> str:
-    """Return the state of an unfinished job, from a reply to `job_details`: `it is Scheduled, retry
-    1 of 10 at 2027-01-01 12:00:00 UTC; last failure: ...`. `hint` follows the state."""
-    lease, parent, error = found["lease"], found["parent"], found["error"]
-    match found["state"]:
-        case "Scheduled" if found["due_wt"]:
-            about = f", {_retry_text(found)}at {instant(found['due_wt']):%Y-%m-%d %H:%M:%S} UTC"
-            about += f": {NO_WORKER}" if found["history"][0]["reason"] == NO_WORKER else ""
-        case "Enqueued" if found.get("behind"):
-            about = f" behind job {found['behind']}, which has the same ordered key"
-        case "Enqueued":
-            about = f" in queue {found['queue']}"
-        case "Processing" if lease:
-            about = f" at {lease['worker']}"
-        case "Awaiting" if parent:
-            about = f", after {parent['id']}, which is {parent['state'] or 'gone'}"
-        case "Awaiting" if found["history"] and found["history"][0]["reason"]:
-            about = f": {found['history'][0]['reason']}"
-        case _:
-            about = ""
-    last = f"; last failure: {error_line(*error)}" if error else ""
-    return f"it {'is ' + found['state'] if found['state'] else 'has no state yet'}{about}{hint}{last}"
-
-
-def _retry_text(found: Mapping[str, Any]) -> str:
-    policy = found["retry"]
-    retries = Retry().max if policy is None else policy["attempts"]
-    return f"retry {found['failures']} of {retries} " if found["failures"] else ""
-
-
 # ---------------------------------------- calls
 
 
@@ -634,8 +579,8 @@ class Call(Generic[R_co]):
     """
 
     job: NewJob
-    parent: Call[Any] | None = None
-    host: Host | None = field(default=None, repr=False)
+    parent: Call[object] | None = None
+    host: OperationHost | None = field(default=None, repr=False)
     enqueue_seconds: float | None = field(default=None, repr=False)
 
     def then(self, call: Callback[T], on: After = "success") -> Call[T]:
@@ -659,19 +604,19 @@ class Call(Generic[R_co]):
         host = self._own_host()
         return await run_async(host, self._enqueueing(host))
 
-    def _own_host(self) -> Host:
+    def _own_host(self) -> OperationHost:
         if self.host is None:
             raise InvalidInput(f"this call of {self.job.task} belongs to no app: make it with task.call(...)")
         return self.host
 
-    def _enqueueing(self, host: Host) -> Operation[JobHandle[R_co]]:
+    def _enqueueing(self, host: OperationHost) -> Operation[JobHandle[R_co]]:
         jobs = jobs_of([self], host).jobs
         require_whole_chain(jobs)
         existed: list[bool | None] = []
         ids = yield from make_jobs(jobs, host.filters_for, self.enqueue_seconds, existed)
         return JobHandle(ids[-1], host, existed[-1])
 
-    if not TYPE_CHECKING:  # type checkers refuse the operator only if they do not see this
+    if not TYPE_CHECKING:  # Type checkers should refuse `|`, so they must not see this.
 
         def __or__(self, other: object) -> NoReturn:
             raise TypeError("calls have no `|`: write first.then(second)")
@@ -716,7 +661,7 @@ def call_of(given: Callback[T], host: object) -> Call[T]:
 def _as_call(given: Callback[T]) -> Call[T]:
     if isinstance(given, Call):
         return given
-    call: Any = getattr(given, "call", None)
+    call = getattr(given, "call", None)
     if call is None:
         raise InvalidInput(f"{given!r} is no call: write task.call(...), or a task that needs no arguments")
     try:
@@ -733,7 +678,7 @@ class JobsOfCalls(NamedTuple):
     positions: list[int]
 
 
-def jobs_of(given: Iterable[Callback[Any]], host: object) -> JobsOfCalls:
+def jobs_of(given: Iterable[Callback[object]], host: object) -> JobsOfCalls:
     """Return the jobs of the calls and of the earlier links of their chains. Raises `InvalidInput`.
 
     A call that several chains share becomes one job. Each job comes after its parent, which it
@@ -742,8 +687,8 @@ def jobs_of(given: Iterable[Callback[Any]], host: object) -> JobsOfCalls:
     if not hasattr(given, "__iter__"):
         raise InvalidInput("enqueue_many takes a list: write [task.call(...), ...]")
     jobs: list[NewJob] = []
-    positions: dict[Call[Any], int] = {}
-    listed: dict[Call[Any], int] = {}
+    positions: dict[Call[object], int] = {}
+    listed: dict[Call[object], int] = {}
     for number, call in enumerate(map(_as_call, given)):
         if listed.setdefault(call, number) != number:
             raise InvalidInput(
@@ -757,9 +702,9 @@ def jobs_of(given: Iterable[Callback[Any]], host: object) -> JobsOfCalls:
     return JobsOfCalls(tuple(jobs), [positions[call] for call in listed])
 
 
-def _new_links(call: Call[Any] | None, known: dict[Call[Any], int]) -> list[Call[Any]]:
+def _new_links(call: Call[object] | None, known: dict[Call[object], int]) -> list[Call[object]]:
     """Return the links of a chain that have no job yet, the first link first."""
-    links: list[Call[Any]] = []
+    links: list[Call[object]] = []
     while call is not None and call not in known:
         links.append(call)
         call = call.parent

@@ -6,18 +6,20 @@ from __future__ import annotations
 import inspect
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator
 from copy import copy
 from dataclasses import dataclass
 from string import Formatter
-from typing import Any, Final, Literal, TypeAlias
+from typing import Final, Literal, TypeAlias
 
+from quorker.values.aliases import Args, Kwargs
 from quorker.values.checks import SPELLINGS_MS, UNIT_PATTERN, Duration, checked_option, milliseconds
 from quorker.values.hints import fields_of, is_record, positional, with_fields
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import NewJob, StartRules
+from quorker_core.packing import UserValue
 
 ArgumentKey: TypeAlias = str | Callable[..., object]
 """A format string with arguments of the task, or a function that gets them."""
@@ -127,7 +129,7 @@ class Debounce:
             )
 
 
-def read_rate(value: Any) -> Rate:
+def read_rate(value: object) -> Rate:
     """Return the `Rate` for a rate or its text, such as "10/s" or "1/30s". Raises
     `InvalidInput`."""
     if isinstance(value, Rate):
@@ -147,7 +149,7 @@ def read_limit(value: Limit | int) -> Limit:
     return Limit(checked_option("concurrency", value, _LIMIT))
 
 
-def _check_names(key: Any, group: str | None, what: str) -> None:
+def _check_names(key: object, group: str | None, what: str) -> None:
     if key is not None and not callable(key) and (not isinstance(key, str) or not key):
         raise InvalidInput(f"{what}(key={key!r}): give a format string such as '{{customer}}' or a function")
     if group is not None:
@@ -156,29 +158,29 @@ def _check_names(key: Any, group: str | None, what: str) -> None:
 
 @record
 class StartPlan:
-    """Makes the start rules of a task's jobs. `rules` has everything but the key, which `key` makes
-    from the arguments."""
+    """Makes the start conditions of a task's jobs. `start` has everything but the key, which `key`
+    makes from the arguments."""
 
-    rules: StartRules
+    start: StartRules
     group: str
     key: KeyMaker | None
 
     @property
     def fixed(self) -> StartRules | None:
-        """Return the rules of every job, if they do not depend on arguments."""
+        """Return the conditions of every job, if they do not depend on arguments."""
         if self.key is None:
-            is_limited = self.rules.limit or self.rules.rate or self.rules.ordered
-            return self.rules._replace(key=self.group if is_limited else "")
+            is_limited = self.start.limit or self.start.rate or self.start.ordered
+            return self.start._replace(key=self.group if is_limited else "")
         return None
 
-    def rules_of(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> StartRules:
-        """Return the rules of a valid call. Raises `InvalidInput` if its key cannot be made."""
+    def of_call(self, args: Args, kwargs: Kwargs) -> StartRules:
+        """Return the conditions of a valid call. Raises `InvalidInput` for a wrong key."""
         assert self.key is not None
         text = f"{self.group}/{self.key.key_of(args, kwargs)}"
-        return self.rules._replace(key=checked_option(f"limit key of {self.group}", text, bounds.KEY))
+        return self.start._replace(key=checked_option(f"limit key of {self.group}", text, bounds.KEY))
 
 
-def _one_of(task: str, what: str, limit: Limit | Ordered | None, rate: Rate | None) -> Any:
+def _one_of(task: str, what: str, limit: Limit | Ordered | None, rate: Rate | None) -> UserValue:
     """Return the key or group that a limit and a rate share, because a job has only one."""
     of_limit, of_rate = getattr(limit, what, None), getattr(rate, what, None)
     if of_limit and of_rate and of_limit != of_rate:
@@ -199,7 +201,7 @@ def start_plan(
     expires_ms: int,
     expires_wt: int,
 ) -> StartPlan | None:
-    """Return how a task's jobs get their start rules, or None if nothing limits them. Raises
+    """Return how a task's jobs get their start conditions, or None if nothing limits them. Raises
     `InvalidInput`."""
     if concurrency is None and rate is None and ordered is None and not expires_ms and not expires_wt:
         return None
@@ -208,19 +210,18 @@ def start_plan(
             f"task {task} has both ordered= and a concurrency or mutex, but a job has one limit key, and the "
             f"jobs of an ordered key run one at a time: remove one of the options"
         )
-    rules = StartRules(
-        "",
-        concurrency.n if concurrency else 0,
-        rate.n if rate else 0,
-        milliseconds(rate.per, "Rate(per)") if rate else 0,
-        rate.burst if rate else 1,
-        expires_ms,
-        expires_wt,
+    start = StartRules(
+        limit=concurrency.n if concurrency else 0,
+        rate=rate.n if rate else 0,
+        rate_ms=milliseconds(rate.per, "Rate(per)") if rate else 0,
+        burst=rate.burst if rate else 1,
+        within_ms=expires_ms,
+        by_wt=expires_wt,
         ordered=ordered.on_failure if ordered else "",
     )
     key = _one_of(task, "key", concurrency or ordered, rate)
     group = _one_of(task, "group", concurrency or ordered, rate)
-    return StartPlan(rules, group or task, key and KeyMaker("limit key", task, key, signature))
+    return StartPlan(start, group or task, key and KeyMaker("limit key", task, key, signature))
 
 
 def with_tenant(job: NewJob, tenant: str | None) -> NewJob:
@@ -255,7 +256,7 @@ def debounced(job: NewJob, debounce: Debounce) -> NewJob:
 
 # ---------------------------------------- keys with arguments
 
-_FORM: Final = r"\s*+(?:[.\[!:](?:[^{}]|\{\w*\})*+)?"  # of a field, behind its name
+_FORM: Final = r"\s*+(?:[.\[!:](?:[^{}]|\{\w*\})*+)?"  # matches what follows the name of a field
 _BRACES: Final = re.compile(
     rf"(\{{)?\{{\s*+(?P<name>[^\W\d]\w*+)(?:(?P<form>{_FORM})|[^{{}}]*+)\}}(?(1)\}})|[{{}}]"
 )
@@ -283,7 +284,7 @@ class KeyMaker:
             )
         self._names = self._checked_names(self.key)
 
-    def key_of(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
+    def key_of(self, args: Args, kwargs: Kwargs) -> str:
         """Return the key of a valid call. Raises `InvalidInput` if it cannot be made of the
         arguments."""
         try:
@@ -305,8 +306,8 @@ class KeyMaker:
             )
         return str(made)
 
-    def _by_name(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
-        if not self._is_variadic:  # `bind` is slow
+    def _by_name(self, args: Args, kwargs: Kwargs) -> dict[str, UserValue]:
+        if not self._is_variadic:  # This avoids `Signature.bind`, which is slow.
             return {**self._defaults, **dict(zip(self._positional, args, strict=False)), **kwargs}
         bound = self.signature.bind(*args, **kwargs)
         bound.apply_defaults()
@@ -338,7 +339,7 @@ def _keywords_of(function: Callable[..., object]) -> set[str]:
     """Return the parameters of a key function that can be given by name."""
     try:
         parameters = inspect.signature(function).parameters.values()
-    except ValueError:  # as for `str`
+    except ValueError:  # Some builtins, such as `str`, have no signature.
         return set()
     return {each.name for each in parameters if each.kind in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY)}
 
@@ -347,7 +348,7 @@ def _is_text(key: object) -> bool:
     return isinstance(key, str) and bool(key)
 
 
-def _with_keywords(bound: inspect.BoundArguments, signature: inspect.Signature) -> dict[str, Any]:
+def _with_keywords(bound: inspect.BoundArguments, signature: inspect.Signature) -> dict[str, UserValue]:
     """Return all arguments by name, also those in `**kwargs`."""
     found = dict(bound.arguments)
     for name, parameter in signature.parameters.items():
@@ -389,26 +390,25 @@ def literal_key(text: str) -> str:
 # sorted, or of any other value, stays the same.
 
 _SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
-_SEQUENCES: Final[tuple[Any, ...]] = (list, tuple)
-_UNORDERED_DICTS: Final[tuple[Any, ...]] = (dict, defaultdict, Counter)  # The order of an OrderedDict counts.
+_UNORDERED_DICTS: Final = (dict, defaultdict, Counter)  # An OrderedDict keeps its order.
 
 
-class _SortedSet(frozenset[Any]):
+class _SortedSet(frozenset[object]):
     __slots__ = ()
 
-    def __iter__(self) -> Iterator[Any]:
+    def __iter__(self) -> Iterator[object]:
         return iter(sorted(super().__iter__(), key=_rank))
 
     def __repr__(self) -> str:
         return "{" + ", ".join(map(repr, self)) + "}" if self else "set()"
 
 
-def in_fixed_order(value: Any) -> Any:
+def in_fixed_order(value: UserValue) -> UserValue:
     """Return an equal value in which all dicts and sets are sorted. The original is unchanged."""
-    kind: Any = value.__class__
+    kind = value.__class__
     if kind in _SCALARS:
         return value
-    if kind in _SEQUENCES:
+    if kind in (list, tuple):
         return kind(map(in_fixed_order, value))
     if kind in (set, frozenset):
         return _SortedSet(map(in_fixed_order, value))
@@ -424,7 +424,7 @@ def in_fixed_order(value: Any) -> Any:
     return with_fields(copy(value), changed) if changed else value
 
 
-def _rank(value: Any) -> tuple[int, Any]:
+def _rank(value: object) -> tuple[int, UserValue]:
     if isinstance(value, (int, float)):
         return 0, value
     return (1, value) if isinstance(value, str) else (2, repr(value))

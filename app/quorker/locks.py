@@ -23,7 +23,7 @@ from quorker.client.lock_requests import (
     notify_lost,
     why_over,
 )
-from quorker.client.operations import Host, Operation, run_operation, run_operation_sync
+from quorker.client.operations import Operation, OperationHost, run_operation, run_operation_sync
 from quorker.errors import LockLost
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.commands.catalogue import ReleaseLock
@@ -74,9 +74,9 @@ class HeldLock:
 class Lock:
     """Holds a lock during one block at a time. `app.lock(...)` makes it."""
 
-    def __init__(self, host: Host, wish: LockRequest, on_lost: OnLost | None) -> None:
+    def __init__(self, host: OperationHost, request: LockRequest, on_lost: OnLost | None) -> None:
         self._host = host
-        self._request = wish
+        self._request = request
         self._on_lost = on_lost
         self._held: HeldLock | None = None
         self._gateway: Gateway
@@ -118,20 +118,20 @@ class Lock:
         """Take the lock, and let the event loop of the connection watch it."""
         hold, name = Hold(self._request, self._on_lost), self._request.resource
         holding = gateway.start(HoldLock(hold))
-        holding.future.add_done_callback(hold.on_ended)
+        holding.add_done_callback(hold.on_ended)
         try:
             held: GrantedLock = yield hold.granted
         except BaseException:
-            holding.future.cancel()
+            holding.cancel()
             raise
 
         def why_lost() -> str:
             return hold.why_lost or gateway.why_lost(name, held)
 
         def release() -> Operation[str]:
-            holding.run_there(hold.release.set)
+            gateway.run_there(hold.release.set)
             try:
-                return str((yield holding.future))
+                return str((yield holding))
             except QuorkerError as error:
                 return str(error)
 
@@ -147,7 +147,7 @@ class Lock:
         watch = LockWatch(name, held, self._on_lost)
 
         def release() -> Operation[str]:
-            lock.see_lost()  # the store may accept a release that is slightly late
+            lock.see_lost()  # The store may accept the release although the lock has just expired.
             watch.end()
             try:
                 yield SubmitOne(ReleaseLock(name, held.token))
@@ -169,7 +169,7 @@ class LockWatch:
         self._on_lost = on_lost
         self._ended = threading.Event()
         self._thread = threading.Thread(target=self._watch, name="quorker-lock", daemon=True)
-        if on_lost is not None and held.until_ms:  # an in-memory store has its own clock
+        if on_lost is not None and held.until_ms:  # A lock of an in-memory store has no end in real time.
             self._thread.start()
 
     def end(self) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -25,6 +25,7 @@ from quorker_core.member.state_machine import (
     pack_value,
     unpack_value,
 )
+from quorker_core.packing import UserValue
 from quorker_core.wire.handshake import Secret
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection, Status
@@ -35,7 +36,7 @@ from quorker_transport.network.tls import TlsPaths
 
 __all__ = ["MachineConnection", "MachineError", "Rejected", "StateMachine", "connect", "open_member"]
 
-COMMANDS_AT_ONCE: Final = 48  # their largest results fit into one message from a member
+COMMANDS_AT_ONCE: Final = 48  # So many results of the largest size fit into one message.
 
 
 class MachineConnection:
@@ -45,7 +46,7 @@ class MachineConnection:
         self._connection = connection
         self._in_flight = trio.Semaphore(COMMANDS_AT_ONCE)
 
-    async def submit(self, command: object, *, timeout: float | None = None) -> Any:
+    async def submit(self, command: object, *, timeout: float | None = None) -> UserValue:
         """Apply a command exactly once, and return what `apply` returned.
 
         The command is sent again until a leader answers or `timeout` seconds have passed. After
@@ -58,7 +59,7 @@ class MachineConnection:
         except Rejected as refusal:
             raise error_for_caller(refusal) from None
 
-    async def read(self, query: object = None, *, linearizable: bool = True) -> Any:
+    async def read(self, query: object = None, *, linearizable: bool = True) -> UserValue:
         """Return what `read` returns for a state that has every command acknowledged before this
         call. With `linearizable=False`, the member answers without a leader, from a state that may
         be old."""
@@ -83,7 +84,7 @@ async def open_member(
     members: Mapping[int, str] | None = None,
     listen: str | None = None,
     cluster: str = "default",
-    **settings: Any,
+    **settings: UserValue,
 ) -> AsyncGenerator[MachineConnection]:
     """Run a member of `machine`'s cluster during the block.
 
@@ -124,7 +125,8 @@ async def connect(
         secret=secret,
         tls=tls,
         cluster=cluster_name(machine, cluster),
-        name=f"client-{this_machine().random.getrandbits(64):016x}",  # Equal names replace each other.
+        # A client ends other sessions of its name.
+        name=f"client-{this_machine().random.getrandbits(64):016x}",
         default_timeout=timeout,
         follows_leader=True,
     ) as client:

@@ -5,7 +5,6 @@ A read costs what it returns, however many jobs are stored.
 
 from __future__ import annotations
 
-import builtins
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
@@ -18,7 +17,7 @@ from quorker.admin.search import JobSearch, condition, search_page
 from quorker.admin.search_language import search_of, terms_of, value_of
 from quorker.batches import BatchInfo, batch_info
 from quorker.client.gateway import ReadStatus
-from quorker.client.operations import Operation, run_async, run_sync
+from quorker.client.operations import Operation, converted, run_async, run_sync
 from quorker.options import known_options
 from quorker.records import (
     AwaitingJob,
@@ -132,9 +131,7 @@ class Monitoring:
         """Like `statistics`, for async code."""
         return await run_async(self._host, reads.statistics())
 
-    def history(
-        self, what: Ended, unit: Unit = "hour", count: int = 24
-    ) -> builtins.list[tuple[datetime, int]]:
+    def history(self, what: Ended, unit: Unit = "hour", count: int = 24) -> list[tuple[datetime, int]]:
         """Return how many jobs ended this way in each of the last `count` hours or days (UTC),
         newest first.
 
@@ -147,17 +144,15 @@ class Monitoring:
         """
         return run_sync(self._host, "app.monitoring.ahistory(...)", reads.history(what, unit, count))
 
-    async def ahistory(
-        self, what: Ended, unit: Unit = "hour", count: int = 24
-    ) -> builtins.list[tuple[datetime, int]]:
+    async def ahistory(self, what: Ended, unit: Unit = "hour", count: int = 24) -> list[tuple[datetime, int]]:
         """Like `history`, for async code."""
         return await run_async(self._host, reads.history(what, unit, count))
 
-    def queues(self, *, first: int = 5) -> builtins.list[QueueInfo]:
+    def queues(self, *, first: int = 5) -> list[QueueInfo]:
         """Return the queues by name, each with its `first` jobs (at most 100)."""
         return run_sync(self._host, "app.monitoring.aqueues()", _queues(first))
 
-    async def aqueues(self, *, first: int = 5) -> builtins.list[QueueInfo]:
+    async def aqueues(self, *, first: int = 5) -> list[QueueInfo]:
         """Like `queues`, for async code."""
         return await run_async(self._host, _queues(first))
 
@@ -211,11 +206,12 @@ class Monitoring:
     def awaiting_jobs(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[AwaitingJob]:
         """Return the jobs that wait for another job or a batch, the oldest first, each with the
         state of its parent."""
-        return run_sync(self._host, "app.monitoring.aawaiting_jobs()", _awaiting(limit, after))
+        page = _page(awaiting_job, reads.awaiting_jobs(_limit(limit), after))
+        return run_sync(self._host, "app.monitoring.aawaiting_jobs()", page)
 
     async def aawaiting_jobs(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[AwaitingJob]:
         """Like `awaiting_jobs`, for async code."""
-        return await run_async(self._host, _awaiting(limit, after))
+        return await run_async(self._host, _page(awaiting_job, reads.awaiting_jobs(_limit(limit), after)))
 
     def batches(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[BatchInfo]:
         """Return the batches, newest first, and how their members have ended."""
@@ -227,27 +223,27 @@ class Monitoring:
         """Like `batches`, for async code."""
         return await run_async(self._host, _page(batch_info, reads.batches(_limit(limit), after)))
 
-    def locks(self) -> builtins.list[LockInfo]:
+    def locks(self) -> list[LockInfo]:
         """Return the locks that are held."""
-        return run_sync(self._host, "app.monitoring.alocks()", _all(lock_info, reads.locks()))
+        return run_sync(self._host, "app.monitoring.alocks()", converted(lock_info, reads.locks()))
 
-    async def alocks(self) -> builtins.list[LockInfo]:
+    async def alocks(self) -> list[LockInfo]:
         """Like `locks`, for async code."""
-        return await run_async(self._host, _all(lock_info, reads.locks()))
+        return await run_async(self._host, converted(lock_info, reads.locks()))
 
-    def limits(self) -> builtins.list[LimitInfo]:
+    def limits(self) -> list[LimitInfo]:
         """Return the keys that limit jobs now, by name."""
-        return run_sync(self._host, "app.monitoring.alimits()", _all(limit_info, reads.limits()))
+        return run_sync(self._host, "app.monitoring.alimits()", converted(limit_info, reads.limits()))
 
-    async def alimits(self) -> builtins.list[LimitInfo]:
+    async def alimits(self) -> list[LimitInfo]:
         """Like `limits`, for async code."""
-        return await run_async(self._host, _all(limit_info, reads.limits()))
+        return await run_async(self._host, converted(limit_info, reads.limits()))
 
-    def workers(self) -> builtins.list[WorkerInfo]:
+    def workers(self) -> list[WorkerInfo]:
         """Return the connected processes, the longest connected first."""
         return run_sync(self._host, "app.monitoring.aworkers()", _workers())
 
-    async def aworkers(self) -> builtins.list[WorkerInfo]:
+    async def aworkers(self) -> list[WorkerInfo]:
         """Like `workers`, for async code."""
         return await run_async(self._host, _workers())
 
@@ -278,11 +274,8 @@ class Monitoring:
             after: The cursor of the previous page.
             operators_only: Leave out the routine changes of apps, such as `job.cancel()`.
         """
-        return run_sync(
-            self._host,
-            "app.monitoring.aaudit()",
-            audit.entries(_limit(limit), after, routine=not operators_only),
-        )
+        page = audit.entries(_limit(limit), after, routine=not operators_only)
+        return run_sync(self._host, "app.monitoring.aaudit()", page)
 
     async def aaudit(
         self, *, limit: int = JOBS_PER_PAGE, after: str = "", operators_only: bool = False
@@ -302,9 +295,9 @@ class Monitoring:
     def _found(
         self, method: str, search: SearchOptions, limit: int, after: str
     ) -> Operation[Page[JobSummary]]:
-        wanted = _search(self._host.gateway().now_wt(), **known_options(method, search, SearchOptions))
-        checked_option("limit", limit, _LIMIT)
-        rows, following = yield from search_page(wanted, limit, after, self._names)
+        known_options(method, search, SearchOptions)
+        wanted = _search(search, self._host.gateway().now_wt())
+        rows, following = yield from search_page(wanted, _limit(limit), after, self._names)
         return Page(tuple(map(job_summary, rows)), following)
 
     def _names(self, task: str) -> Sequence[str]:
@@ -312,35 +305,23 @@ class Monitoring:
         return () if registered is None else [each.name for each in positional(registered.signature)]
 
 
-def _search(
-    now_wt: int,
-    state: States = (),
-    task: str = "",
-    queue: str = "",
-    tag: str = "",
-    error: str = "",
-    where: Mapping[str, object] | None = None,
-    created: Span = (None, None),
-    changed: Span = (None, None),
-    longer: Duration | None = None,
-    search: str = "",
-) -> JobSearch:
+def _search(given: SearchOptions, now_wt: int) -> JobSearch:
+    text, states, longer = given.get("search", ""), given.get("state", ()), given.get("longer")
+    created, changed = given.get("created", (None, None)), given.get("changed", (None, None))
     options = {
-        "state": ",".join(checked_states("state", state)).lower(),
-        "task": task,
-        "queue": queue,
-        "tag": tag,
-        "error": error,
+        "state": ",".join(checked_states("state", states)).lower(),
+        "task": given.get("task"),
+        "queue": given.get("queue"),
+        "tag": given.get("tag"),
+        "error": given.get("error"),
         "longer": "" if longer is None else f"{milliseconds(longer, 'longer')}ms",
     }
-    if state and value_of(search, "state"):
+    if states and value_of(text, "state"):
         raise InvalidInput("the state is in both state= and search=: give it once")
-    found = search_of(
-        [*((name, value) for name, value in options.items() if value), *terms_of(search)], now_wt
-    )
+    found = search_of([*((name, value) for name, value in options.items() if value), *terms_of(text)], now_wt)
     return replace(
         found,
-        where=(*found.where, *(condition(path, value) for path, value in (where or {}).items())),
+        where=(*found.where, *(condition(*each) for each in (given.get("where") or {}).items())),
         created_from=_bound(max, found.created_from, "created", created[0]),
         created_until=_bound(min, found.created_until, "created", created[1]),
         changed_from=_bound(max, found.changed_from, "changed", changed[0]),
@@ -368,7 +349,7 @@ def _job(job_id: str) -> Operation[JobDetails]:
 
 def _queues(first: int) -> Operation[list[QueueInfo]]:
     checked_option("first", first, bounds.whole("first", 0, 100))
-    return _all(queue_info, reads.queues(first=first))
+    return converted(queue_info, reads.queues(first=first))
 
 
 def _task(name: str, sample: int) -> Operation[TaskStats]:
@@ -395,14 +376,6 @@ def _limit(limit: int) -> int:
 
 def _page(convert: Callable[[R], T], read: Operation[Page[R]]) -> Operation[Page[T]]:
     return (yield from read).map(convert)
-
-
-def _all(convert: Callable[[R], T], read: Operation[Page[R]]) -> Operation[list[T]]:
-    return list((yield from _page(convert, read)))
-
-
-def _awaiting(limit: int, after: str) -> Operation[Page[AwaitingJob]]:
-    return _page(awaiting_job, reads.awaiting_jobs(_limit(limit), after))
 
 
 # The names in 0.2.0

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from operator import attrgetter
-from typing import Any, Final, Literal, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import Final, Literal, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from quorker.limits import (
     ArgumentKey,
@@ -22,6 +22,7 @@ from quorker.limits import (
 )
 from quorker.retry import KEPT_HEADERS, RETRIES_ASKED_FOR, RETRY_NOT_ON, RETRY_ON, Retry, is_kept
 from quorker.runtime.cpus import usable_cpus
+from quorker.values.aliases import Annotation, Kwargs, Options
 from quorker.values.checks import (
     Duration,
     checked_option,
@@ -42,6 +43,7 @@ from quorker_core.jobs.commands.catalogue import (
     SlotAllocation,
 )
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
+from quorker_core.packing import UserValue
 
 Retention: TypeAlias = Duration | Mapping[Literal["Succeeded", "Deleted", "Failed"], Duration]
 """How long jobs are kept after they succeeded or were deleted; or a time for each final state."""
@@ -59,7 +61,7 @@ class Collector(Protocol):
     def id(self) -> str: ...
     @property
     def is_open(self) -> bool: ...
-    def collect(self, job: NewJob) -> Any: ...
+    def collect(self, job: NewJob) -> UserValue: ...
 
 
 class DurableOptions(NamedTuple):
@@ -91,7 +93,7 @@ class JobSettings(NamedTuple):
     retention_ms: int | RetentionByEnd = 0
     batch_id: str = ""
     unique_of: ArgumentKey | None = None  # makes the key of each call if `unique_key` is empty
-    is_key_removed: bool = False  # by `using(unique=None)`
+    is_key_removed: bool = False  # `using(unique=None)` sets this.
     retry_headers: tuple[tuple[str, str], ...] = ()
     concurrency: Limit | None = None
     rate: Rate | None = None
@@ -103,12 +105,12 @@ class JobSettings(NamedTuple):
     batch: Collector | None = None
     enqueue_seconds: float | None = None
     hide: tuple[str, ...] = ()  # see `quorker.values.hidden`
-    version: int = 0  # of a durable task, and 0 for other tasks
+    version: int = 0  # It is 0 unless the task is durable.
     durable: DurableOptions = DurableOptions()
 
     def new_job(self, task: str, args: bytes) -> NewJob:
         """Return the job of an encoded call."""
-        fields: dict[str, Any] = dict(zip(_SHARED, _shared_values(self), strict=True))
+        fields: Options = dict(zip(_SHARED, _shared_values(self), strict=True))
         hidden = ((HIDDEN_HEADER, " ".join(self.hide)),) if self.hide else ()
         fields["headers"] = self.retry_headers + hidden + self.headers
         return NewJob(task, args, **fields)
@@ -117,7 +119,7 @@ class JobSettings(NamedTuple):
 _DURABLE: Final = ("version", "children", "deadline")
 _SHARED: Final = tuple(name for name in JobSettings._fields if name in NewJob._fields)
 _shared_values: Final = attrgetter(*_SHARED)
-_WITHOUT: Final[Mapping[str, Mapping[str, Any]]] = {
+_WITHOUT: Final[Mapping[str, Kwargs]] = {
     "timeout": {"timeout_ms": 0},
     "unique": {"unique_key": "", "unique_of": None, "is_key_removed": True},
     "concurrency": {"concurrency": None},
@@ -130,7 +132,7 @@ _WITHOUT: Final[Mapping[str, Mapping[str, Any]]] = {
 """Passing None for one of these options sets these fields, which removes the task's own value."""
 
 
-def known_options(function: str, given: Mapping[str, Any], known: Any) -> dict[str, Any]:
+def known_options(function: str, given: Kwargs, known: Annotation) -> Options:
     """Return the keyword arguments as a dict. Raises `TypeError`, as Python does, for a name that
     the `TypedDict` `known` lacks."""
     for name in given:
@@ -159,14 +161,14 @@ ELSEWHERE: Final[Mapping[str, str]] = {
 """What to write for options that tasks have in Celery, RQ and Dramatiq."""
 
 
-def taken_options(given: dict[str, Any], kind: Any) -> dict[str, Any]:
+def taken_options(given: Options, kind: Annotation) -> Options:
     """Remove the options that the `TypedDict` `kind` declares from `given`, and return them."""
     return {name: given.pop(name) for name in kind.__optional_keys__ & given.keys()}
 
 
 def read_options(
-    given: Mapping[str, Any], signature: inspect.Signature | None = None, order: Ordered | None = None
-) -> dict[str, Any]:
+    given: Kwargs, signature: inspect.Signature | None = None, order: Ordered | None = None
+) -> Options:
     """Return the fields of `JobSettings` for options as users write them. Raises `InvalidInput`.
 
     With the `signature` of the task, its arguments can be part of a `unique` key. If the task has
@@ -182,8 +184,9 @@ def read_options(
         raise InvalidInput(
             "debounce= holds the key until the job starts: leave out unique_for and unique_while"
         )
-    found: dict[str, Any] = {}
-    for name, value in {"mutex": None, **given}.items():  # `concurrency` overrides mutex=False
+    found: Options = {}
+    # With `mutex` first, `concurrency` overrides mutex=False.
+    for name, value in {"mutex": None, **given}.items():
         if value is None:
             found = {**_WITHOUT.get(name, {}), **found}
         elif name == "unique" and signature is not None:
@@ -197,7 +200,7 @@ def read_options(
     return found
 
 
-def take_durable(given: dict[str, Any]) -> dict[str, Any]:
+def take_durable(given: Options) -> Options:
     """Remove the options of durable tasks from `given`, and return them as fields of `JobSettings`.
     Raises `InvalidInput`."""
     is_durable = checked_option("durable", given.pop("durable", False), bounds.flag("durable"))
@@ -217,12 +220,12 @@ def take_durable(given: dict[str, Any]) -> dict[str, Any]:
     return {"version": version, "durable": DurableOptions(children, deadline_ms)}
 
 
-def _read_unique(key: ArgumentKey, signature: inspect.Signature) -> dict[str, Any]:
+def _read_unique(key: ArgumentKey, signature: inspect.Signature) -> Options:
     made = key if callable(key) else template_of(key, signature)
     return _READERS["unique"](key) if made is None else {"unique_key": "", "unique_of": made}
 
 
-def _read_key(option: str, value: Any) -> ArgumentKey:
+def _read_key(option: str, value: UserValue) -> ArgumentKey:
     if not callable(value) and not (isinstance(value, str) and value):
         raise InvalidInput(
             f"{option}={value!r}: give a name as a string, a format string such as '{{customer}}', or a function"
@@ -231,18 +234,18 @@ def _read_key(option: str, value: Any) -> ArgumentKey:
     return key
 
 
-def _read_ordered(value: Any) -> dict[str, Any]:
+def _read_ordered(value: Ordered | ArgumentKey) -> Options:
     return {"ordered": value if isinstance(value, Ordered) else Ordered(_read_key("ordered", value))}
 
 
-def _read_debounce(value: Any) -> dict[str, Any]:
+def _read_debounce(value: Debounce | Duration) -> Options:
     """Read a debounce, with its durations in seconds so that workers can publish it as JSON."""
     given = value if isinstance(value, Debounce) else Debounce(value)
     at_most = None if given.at_most is None else in_seconds(given.at_most, "at_most")
     return {"debouncing": Debounce(in_seconds(given.wait, "debounce"), at_most), "unique_ms": 0}
 
 
-def _read_mutex(value: Any) -> dict[str, Any]:
+def _read_mutex(value: object) -> Options:
     if value not in (True, False):
         raise InvalidInput(
             f"mutex={value!r}: write True or False, and concurrency=Limit(1, key=...) for a key"
@@ -250,7 +253,7 @@ def _read_mutex(value: Any) -> dict[str, Any]:
     return {"concurrency": Limit(1) if value else None}
 
 
-def _read_expires(value: Duration | datetime) -> dict[str, Any]:
+def _read_expires(value: Duration | datetime) -> Options:
     if isinstance(value, datetime):
         return {"expires_ms": 0, "expires_wt": max(1, instant_ms(value, "expires"))}
     ms = milliseconds(value, "expires")
@@ -259,20 +262,20 @@ def _read_expires(value: Duration | datetime) -> dict[str, Any]:
     return {"expires_ms": ms, "expires_wt": 0}
 
 
-def _read_retry(value: Any) -> dict[str, Any]:
+def _read_retry(value: object) -> Options:
     if not isinstance(value, Retry):
         raise InvalidInput(f"retry={value!r}: write {_retry_meant(value)}")
     return {"retry": value.policy(), "retry_headers": value.headers()}
 
 
-def _retry_meant(value: Any) -> str:
+def _retry_meant(value: object) -> str:
     """Return what to write instead of a value that is no `Retry`."""
     if isinstance(value, int):
         return "Retry()" if value is True else f"Retry(max={value})" if value else "NO_RETRY"
     return f"Retry(delays={value!r})" if isinstance(value, (list, tuple)) else "Retry(max=3)"
 
 
-def _read_retention(value: Retention) -> dict[str, Any]:
+def _read_retention(value: Retention) -> Options:
     """Convert a retention option to job fields. The store takes 0 for its default, so a retention
     of 0 becomes a millisecond."""
     if not isinstance(value, Mapping):
@@ -288,7 +291,7 @@ def _read_retention(value: Retention) -> dict[str, Any]:
     return {"retention_ms": RetentionByEnd(*each) if value else 0}
 
 
-def _read_headers(value: Mapping[str, str]) -> dict[str, Any]:
+def _read_headers(value: Mapping[str, str]) -> Options:
     taken = [name for name in mapping_of("headers", value) if is_kept(name)]
     if taken:
         raise InvalidInput(
@@ -298,7 +301,7 @@ def _read_headers(value: Mapping[str, str]) -> dict[str, Any]:
     return {"headers": checked_option("headers", tuple(value.items()), _OWN_HEADERS)}
 
 
-def _read_after(value: Any) -> dict[str, Any]:
+def _read_after(value: UserValue) -> Options:
     """Read the parent, which is a job, a job collected for the same batch, or a batch."""
     if isinstance(value, (list, tuple, set)):
         raise InvalidInput(
@@ -309,7 +312,7 @@ def _read_after(value: Any) -> dict[str, Any]:
     return {"parent_id": checked_option("after", parent_id, bounds.PARENT_ID if is_ours else bounds.JOB_ID)}
 
 
-def _read_batch(value: Any) -> dict[str, Any]:
+def _read_batch(value: UserValue) -> Options:
     """Read the option that names a batch. A batch whose block is still running has no id yet, so
     the id is read again when the job is enqueued."""
     if hasattr(value, "collect"):
@@ -318,7 +321,7 @@ def _read_batch(value: Any) -> dict[str, Any]:
     return {"batch": None, "batch_id": batch_id}
 
 
-def _read_timeout(value: Duration) -> dict[str, Any]:
+def _read_timeout(value: Duration) -> Options:
     """Convert a timeout option to job fields, in which 0 means no timeout."""
     ms = milliseconds(value, "timeout")
     if not ms:
@@ -334,13 +337,13 @@ def read_waiting_time(value: Duration, name: str) -> float:
     return ms / 1000
 
 
-def _read_unique_while(value: UniqueWhile) -> dict[str, Any]:
-    if value not in tuple(_WINDOWS):  # not a lookup: the value may be an unhashable list
+def _read_unique_while(value: UniqueWhile) -> Options:
+    if value not in tuple(_WINDOWS):  # A dict lookup would raise `TypeError` for a list.
         raise InvalidInput(f"unique_while is {value!r}: write {' or '.join(_WINDOWS)}")
     return {"unique_ms": _WINDOWS[value]}
 
 
-def _read_priority(value: int) -> dict[str, Any]:
+def _read_priority(value: int) -> Options:
     return {"priority": checked_option("priority", value, _PRIORITY)}
 
 
@@ -351,7 +354,7 @@ _OWN_HEADERS: Final = bounds.many(
 )
 _HIDDEN: Final = bounds.many("hide", bounds.text("name", 1, 100), 0, 32)
 _ENDS: Final = ("Succeeded", "Deleted", "Failed")
-_READERS: Final[dict[str, Callable[[Any], dict[str, Any]]]] = {
+_READERS: Final[dict[str, Callable[[UserValue], Options]]] = {
     "queue": lambda value: {"queue": checked_option("queue", value, bounds.SIMPLE_QUEUE)},
     "priority": _read_priority,
     "timeout": _read_timeout,
@@ -382,7 +385,7 @@ _READERS: Final[dict[str, Callable[[Any], dict[str, Any]]]] = {
 T = TypeVar("T")
 WorkerSlots: TypeAlias = int | Mapping[str, int]
 """Says how many jobs run at a time, in total or for each queue: `{"mail": 4, "default": 16}`."""
-Workers = WorkerSlots  # its former name
+Workers = WorkerSlots  # the former name of `WorkerSlots`
 QueueChoice: TypeAlias = Sequence[str] | Mapping[str, int]
 """Lists a worker's queues with the most urgent first, or with weights: `{"mail": 3, "default":
 1}`."""

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Literal, TypeAlias
 
 from quorker.admin.rows import worker_info
-from quorker.client.operations import Host, Operation, run_async, run_sync
+from quorker.client.operations import Operation, OperationHost, converted, run_async, run_sync
 from quorker.records import QueueInfo, WorkerInfo, queue_info
 from quorker.runtime.late_imports import LateModule
 from quorker.values.checks import Duration, author_or_default
@@ -31,17 +31,17 @@ class Queues:
     While a queue is paused, workers take no jobs from it; running jobs continue.
     """
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: OperationHost) -> None:
         self._host = host
 
     def list(self) -> builtins.list[QueueInfo]:
         """Return the queues by name, with their numbers of waiting and running jobs and their
         pauses."""
-        return run_sync(self._host, "app.queues.alist()", _queues())
+        return run_sync(self._host, "app.queues.alist()", converted(queue_info, reads.queues()))
 
     async def alist(self) -> builtins.list[QueueInfo]:
         """Like `list`, for async code."""
-        return await run_async(self._host, _queues())
+        return await run_async(self._host, converted(queue_info, reads.queues()))
 
     def pause(self, name: str, *, reason: str = "", author: str | None = None) -> bool:
         """Pause a queue, even one that has never had jobs.
@@ -111,7 +111,7 @@ class Workers:
     A paused worker finishes its running jobs and takes no others, even after it is restarted.
     """
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: OperationHost) -> None:
         self._host = host
 
     def list(self) -> builtins.list[WorkerInfo]:
@@ -150,10 +150,6 @@ class Workers:
 
 Servers = Workers
 """This is the former name of `Workers`."""
-
-
-def _queues() -> Operation[list[QueueInfo]]:
-    return [queue_info(row) for row in (yield from reads.queues())]
 
 
 def _workers() -> Operation[list[WorkerInfo]]:

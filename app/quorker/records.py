@@ -8,7 +8,7 @@ from typing import Final, Generic, TypeVar
 
 from quorker.errors import BadPayload
 from quorker.retry import RETRY_NOT_ON, RETRY_ON, Retry
-from quorker.values.payload import DEPTH_MAX, UserValue, call_values, decode_result, measure_depth
+from quorker.values.payload import DEPTH_MAX, call_values, decode_result, measure_depth
 from quorker.values.references import reference_in
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
@@ -22,6 +22,7 @@ from quorker_core.jobs.queries.rows import (
     RetryRow,
     TaskStatsRow,
 )
+from quorker_core.packing import UserValue
 
 T = TypeVar("T")
 U = TypeVar("U")
@@ -67,7 +68,7 @@ def unknown_page(after: str) -> InvalidInput:
 
 @record
 class StateEntry:
-    """Describes one state in the history of a job. `data` depends on the state: a failure has
+    """Describes one state in the timeline of a job. `data` depends on the state: a failure has
     `error_type` and `message`, for example.
 
     `log_index` is the index of the log entry that caused the change. It is the same on every

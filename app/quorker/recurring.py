@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from dataclasses import fields
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
-from typing import Any, Final, NamedTuple, TypedDict
+from typing import Final, NamedTuple, TypedDict
 
 from quorker.options import Misfire
 from quorker.records import instant
 from quorker.retry import MANAGED
-from quorker.runtime.late_imports import cron_rules
+from quorker.runtime.late_imports import cron_calendar
+from quorker.values.aliases import UserFunction
 from quorker.values.checks import Duration, checked_option, instant_ms, milliseconds
 from quorker.values.payload import call_values
 from quorker.values.references import refuse_large
@@ -21,6 +22,7 @@ from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import NewJob, decode, encode
 from quorker_core.jobs.queries.rows import RecurringRow
 from quorker_core.jobs.schedules.commands import EVERY_MIN_MS, RECURRING_ID, SetDatedRecurring, SetRecurring
+from quorker_core.packing import UserValue
 
 logger = logging.getLogger("quorker.recurring")
 
@@ -64,7 +66,7 @@ class Declaration(NamedTuple):
     """A recurring job that code declares, and the function of its task."""
 
     command: SetRecurring
-    function: Callable[..., Any]
+    function: UserFunction
 
 
 def read_timing(
@@ -99,33 +101,33 @@ def read_timing(
     return _with_dates(RecurringTiming("", "UTC", every_ms, misfire, grace_ms), start_date, end_date)
 
 
-def _checked_cron(cron: Any, tz: Any) -> tuple[str, str]:
+def _checked_cron(cron: object, tz: object) -> tuple[str, str]:
     """Check a cron expression, and return it with the name of its time zone. Raises `InvalidInput`,
     which names the wrong field and its valid values."""
     if not isinstance(cron, str) or not isinstance(tz, str | tzinfo | None):
         raise InvalidInput(f'cron={cron!r}, tz={tz!r}: write text, as in "0 3 * * *" and "Europe/Berlin"')
-    zone = cron_rules.zone_name(UTC if tz is None else tz)
-    cron_rules.check(cron, zone)
+    zone = cron_calendar.zone_name(UTC if tz is None else tz)
+    cron_calendar.check(cron, zone)
     return cron, zone
 
 
 def _with_dates(timing: RecurringTiming, start: date | None, end: date | None) -> RecurringTiming:
     """Return the timing with its start and end dates. An end in the past is allowed, because code
     stays deployed after that date."""
-    zone = cron_rules.zone_of(timing.zone)
+    zone = cron_calendar.zone_of(timing.zone)
     start_wt = 0 if start is None else _date_ms("start_date", start, time.min, zone)
     end_wt = 0 if end is None else _date_ms("end_date", end, time(23, 59, 59, 999_000, fold=1), zone)
     if start_wt and end_wt:
         if end_wt < start_wt:
             raise InvalidInput(f"end_date={end} is before start_date={start}")
-        if timing.cron and not cron_rules.slots(timing.cron, timing.zone, start_wt - 1, end_wt, 1):
+        if timing.cron and not cron_calendar.slots(timing.cron, timing.zone, start_wt - 1, end_wt, 1):
             raise InvalidInput(
                 f"cron {timing.cron!r} has no slot from start_date={start} to end_date={end}, so it would never fire"
             )
     return timing._replace(start_wt=start_wt, end_wt=end_wt)
 
 
-def _date_ms(option: str, value: Any, time_of_day: time, zone: tzinfo) -> int:
+def _date_ms(option: str, value: object, time_of_day: time, zone: tzinfo) -> int:
     """Return the instant of a datetime, or that of `time_of_day` on a date."""
     if not isinstance(value, date):
         raise InvalidInput(
@@ -148,22 +150,22 @@ def definition(recurring_id: str, job: NewJob, timing: RecurringTiming) -> SetRe
             f"or after=, and cannot be debounced"
         )
     refuse_large(job.args, f"recurring job {recurring_id!r}")
-    command: SetRecurring = SetDatedRecurring(recurring_id, job, *timing)
+    command: SetRecurring = SetDatedRecurring(recurring_id, job, **timing._asdict())
     if not timing.start_wt and not timing.end_wt:  # clusters below level 5 know only this command
-        command = SetRecurring(
-            recurring_id, job, timing.cron, timing.zone, timing.every_ms, timing.misfire, timing.grace_ms
-        )
+        command = SetRecurring(**{each.name: getattr(command, each.name) for each in fields(SetRecurring)})
     try:
         decode(encode(command))
     except BadCommand as error:
         raise InvalidInput(f"recurring job {recurring_id!r}: {error.reason}") from None
-    for mistake in cron_rules.mistakes(timing.cron):  # not refused, because such schedules are in use
+    for mistake in cron_calendar.mistakes(
+        timing.cron
+    ):  # They are only logged, because releases accepted them.
         logger.warning("recurring job %s: %s", recurring_id, mistake)
     return command
 
 
 def declaration(
-    recurring_id: str, job: NewJob, timing: RecurringTiming, app: str, function: Callable[..., Any]
+    recurring_id: str, job: NewJob, timing: RecurringTiming, app: str, function: UserFunction
 ) -> Declaration:
     """Return a recurring job that the code of this app declares; a header names the app. Raises
     `InvalidInput`."""
@@ -171,7 +173,7 @@ def declaration(
     return Declaration(definition(checked_id(recurring_id), marked, timing), function)
 
 
-def checked_id(recurring_id: Any) -> str:
+def checked_id(recurring_id: object) -> str:
     """Return the id of a recurring job if it is valid. Raises `InvalidInput`."""
     return checked_option("recurring id", recurring_id, RECURRING_ID)
 
@@ -199,8 +201,8 @@ class RecurringJob:
     misfire: Misfire
     grace: timedelta
     task: str
-    args: list[Any] | None
-    kwargs: dict[str, Any] | None
+    args: list[UserValue] | None
+    kwargs: dict[str, UserValue] | None
     queue: str
     priority: int
     created: datetime
@@ -266,11 +268,12 @@ def coming_slots(row: RecurringRow, count: int, now_wt: int) -> list[datetime]:
     zone = zone_of(row)
     planned = row.next_wt
     if row.every_ms:
-        found = _intervals(planned or _first_interval(row, now_wt), row.every_ms, count)
+        first = planned or _first_interval(row, now_wt)
+        found = [first + number * row.every_ms for number in range(count)]
     elif planned is None:
-        found = cron_rules.slots(row.cron, row.zone, now_wt, bounds.INSTANT_MAX, count)
+        found = cron_calendar.slots(row.cron, row.zone, now_wt, bounds.INSTANT_MAX, count)
     else:
-        found = [planned, *cron_rules.slots(row.cron, row.zone, planned, bounds.INSTANT_MAX, count - 1)]
+        found = [planned, *cron_calendar.slots(row.cron, row.zone, planned, bounds.INSTANT_MAX, count - 1)]
     return [datetime.fromtimestamp(slot / 1000, zone) for slot in found if slot <= (row.end_wt or slot)]
 
 
@@ -278,10 +281,6 @@ def _first_interval(row: RecurringRow, now_wt: int) -> int:
     anchor, every = row.anchor_wt, row.every_ms
     passed_ms = now_wt - anchor if row.start_wt else max(0, now_wt - anchor)
     return anchor + (passed_ms // every + 1) * every
-
-
-def _intervals(first: int, every_ms: int, count: int) -> list[int]:
-    return [first + number * every_ms for number in range(count)]
 
 
 def managing_app(row: RecurringRow) -> str:
@@ -292,6 +291,6 @@ def managing_app(row: RecurringRow) -> str:
 def zone_of(row: RecurringRow) -> tzinfo:
     """Return the time zone of a recurring job, or UTC if this machine does not know that zone."""
     try:
-        return cron_rules.zone_of(row.zone)
-    except cron_rules.BadSchedule:
+        return cron_calendar.zone_of(row.zone)
+    except cron_calendar.BadSchedule:
         return UTC

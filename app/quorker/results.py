@@ -2,30 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final, TypeAlias
+from collections.abc import Iterable, Sequence
+from typing import Final, TypeAlias
 
 from quorker.body_scope import current_body
 from quorker.client.gateway import QueryRequest
 from quorker.client.large_values import load
 from quorker.client.operations import Operation
 from quorker.errors import JobCancelled, JobFailed, JobNotFound, JobPending
-from quorker.jobs import JobHandle, ReadResult, error_of, known_text, no_such_job, read_job, wait_finished
+from quorker.jobs import JobHandle, ReadResult, error_of, no_such_job, read_after_timeout, wait_finished
 from quorker.values.checks import checked_option
 from quorker.values.payload import decode_result
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.queries.rows import Fields
 from quorker_core.jobs.records.lifecycle import AWAITING, ENDED, SUCCEEDED
+from quorker_core.packing import UserValue
 from quorker_transport.connection import Consistency
 from quorker_transport.machine import this_machine
 
 JobError: TypeAlias = JobFailed | JobCancelled | JobNotFound
 """With `return_exceptions`, one of these errors takes the place of a missing result."""
-Row: TypeAlias = Mapping[str, Any]
 PAGE_JOBS: Final = bounds.JOBS_PER_COMMAND_MAX
 
 
-def ids_of(jobs: Iterable[JobHandle[Any] | str]) -> list[str]:
+def ids_of(jobs: Iterable[JobHandle[object] | str]) -> list[str]:
     """Return the ids of a list of handles or ids. Raises `InvalidInput`."""
     if isinstance(jobs, str) or not hasattr(jobs, "__iter__"):
         raise InvalidInput(f"results takes a list of jobs or of their ids, not {jobs!r}")
@@ -36,24 +37,29 @@ def ids_of(jobs: Iterable[JobHandle[Any] | str]) -> list[str]:
 
 
 def read_results(
-    job_ids: Sequence[str], timeout: float, read: ReadResult, *, return_exceptions: bool
-) -> Operation[list[Any]]:
+    job_ids: Sequence[str], timeout: float, read: ReadResult, return_exceptions: bool
+) -> Operation[list[UserValue]]:
     """Wait for the jobs and return their results in order. `timeout` is for all jobs together."""
     if (body := current_body.get()) is not None:
         return list((yield body.results(job_ids, timeout, read, return_exceptions)))
     deadline = this_machine().job_clock.monotonic() + timeout
-    results: list[Any] = []
-    rows: dict[str, Row | None] = {}
+    problem = f"not all of the {len(job_ids)} jobs finished within {timeout:g} s"
+    results: list[UserValue] = []
+    rows: dict[str, Fields | None] = {}
     for position, job_id in enumerate(job_ids):
         if job_id not in rows:
             rows = yield from _read_rows(job_ids[position : position + PAGE_JOBS])
         while _is_unfinished(rows[job_id]):
             unfinished = [row for row in rows.values() if row is not None and _is_unfinished(row)]
-            yield from _wait(likely_last(unfinished), deadline, f"the {len(job_ids)} jobs", timeout)
+            awaited_id = likely_last(unfinished)
+            try:
+                yield wait_finished(awaited_id, seconds_until(deadline))
+            except JobPending:
+                yield from read_after_timeout(awaited_id, f"{problem}; job {awaited_id} did not")
             rows |= yield from _read_rows([row["id"] for row in unfinished])
         row = rows[job_id]
         if row is not None and row["state"] == SUCCEEDED:
-            packed = yield from load(row["result"], seconds=deadline - this_machine().job_clock.monotonic())
+            packed = yield from load(row["result"], seconds=seconds_until(deadline))
             results.append(read(row["task"], decode_result(packed)))
             continue
         error = no_such_job(job_id) if row is None else error_of(job_id, row["state"], row)
@@ -63,7 +69,11 @@ def read_results(
     return results
 
 
-def likely_last(unfinished: Sequence[Row]) -> str:
+def seconds_until(deadline: float) -> float:
+    return max(0.0, deadline - this_machine().job_clock.monotonic())
+
+
+def likely_last(unfinished: Sequence[Fields]) -> str:
     """Return the id of the job to wait for, so that few waits are needed for all of them.
 
     Jobs mostly finish in their order. A job that waits for another one is passed over, because it
@@ -74,22 +84,11 @@ def likely_last(unfinished: Sequence[Row]) -> str:
     return job_id
 
 
-def _is_unfinished(row: Row | None) -> bool:
+def _is_unfinished(row: Fields | None) -> bool:
     return row is not None and row["state"] not in ENDED
 
 
-def _wait(job_id: str, deadline: float, what: str, timeout: float) -> Operation[None]:
-    try:
-        yield wait_finished(job_id, max(0.0, deadline - this_machine().job_clock.monotonic()))
-    except JobPending:
-        found = yield from read_job(job_id, "job_details")
-        if found["state"] not in ENDED:
-            raise JobPending(
-                f"not all of {what} finished within {timeout:g} s; job {job_id} did not: {known_text(found)}"
-            ) from None
-
-
-def _read_rows(job_ids: Sequence[str]) -> Operation[dict[str, Row | None]]:
+def _read_rows(job_ids: Sequence[str]) -> Operation[dict[str, Fields | None]]:
     """Return a row for each job, or None for an unknown job. Only a linearizable read proves that a
     job is unknown."""
     rows = yield from _query_rows(job_ids, "local")
@@ -98,18 +97,13 @@ def _read_rows(job_ids: Sequence[str]) -> Operation[dict[str, Row | None]]:
     )
 
 
-def _query_rows(job_ids: Sequence[str], consistency: Consistency) -> Operation[dict[str, Row | None]]:
-    rows: list[Row | None] = []
+def _query_rows(job_ids: Sequence[str], consistency: Consistency) -> Operation[dict[str, Fields | None]]:
+    rows: list[Fields | None] = []
     while len(rows) < len(job_ids):  # an answer ends early if the results are large
         rest = list(job_ids[len(rows) :])
         try:
             rows += yield QueryRequest("job_results", {"job_ids": rest}, consistency)
         except (InvalidInput, Rejected):  # members before 0.3.0 lack this query
             for job_id in rest:
-                rows.append((yield from _query_old_member(job_id, consistency)))  # it yields
+                rows += [(yield QueryRequest("job_details", {"job_id": job_id}, consistency))]
     return dict(zip(job_ids, rows, strict=True))
-
-
-def _query_old_member(job_id: str, consistency: Consistency) -> Operation[Row | None]:
-    row: Row | None = yield QueryRequest("job_details", {"job_id": job_id}, consistency)
-    return row

@@ -7,8 +7,9 @@ import inspect
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Final, Literal, TypeAlias
+from typing import Final, Literal, TypeAlias
 
+from quorker.values.aliases import UserFunction
 from quorker.values.checks import Duration, checked_option, items_of, milliseconds
 from quorker.values.failure import Failure, qualified_name
 from quorker_core.errors import InvalidInput
@@ -16,7 +17,7 @@ from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import RetryPolicy
 
 
-def wants_failure(function: Callable[..., Any]) -> bool:
+def wants_failure(function: UserFunction) -> bool:
     """Return whether the function takes the failure too, or only the number of the retry. Raises
     `InvalidInput` if it takes neither."""
     if inspect.iscoroutinefunction(function):
@@ -36,7 +37,13 @@ def wants_failure(function: Callable[..., Any]) -> bool:
     )
 
 
-def require_own(function: Callable[..., Any] | None, own: Callable[..., Any] | None) -> None:
+def chosen_delay_ms(function: UserFunction, retry: int, failure: Failure) -> int | None:
+    """Call a `DelayFunction`. Raises its errors, and `InvalidInput` for a wrong answer."""
+    delay = function(retry, failure) if wants_failure(function) else function(retry)
+    return None if delay is None else milliseconds(delay, "its answer")
+
+
+def require_own(function: UserFunction | None, own: UserFunction | None) -> None:
     """Raise `InvalidInput` unless a retry function is the one that the task declares, because a
     function cannot be stored with a job."""
     if function is not None and function is not own:
@@ -52,7 +59,7 @@ it has a second required parameter."""
 ErrorKind: TypeAlias = type[BaseException] | str
 RETRY_ON: Final = "retry-on"
 RETRY_NOT_ON: Final = "retry-not-on"
-RETRIES_ASKED_FOR: Final = "quorker-retries"  # for how many retries the function of the task is called
+RETRIES_ASKED_FOR: Final = "quorker-retries"  # says how many retries get their delay from a function
 KEPT_HEADERS: Final = "quorker-"  # prefix of quorker's own headers
 MANAGED: Final = "quorker-managed"
 
@@ -111,21 +118,20 @@ class Retry:
                 f"say how long each is"
             )
         jitter = self.base is not None if self.jitter is None else self.jitter
-        checked_option("Retry(on_exceed)", self.on_exceed, bounds.on_exceed)
         return RetryPolicy(
-            checked_option("Retry(max)", self.max, bounds.whole("attempts", 0, bounds.RETRIES_MAX)),
-            tuple(milliseconds(delay, "Retry(delays)") for delay in listed),
-            0 if self.base is None else milliseconds(self.base, "Retry(base)"),
-            0 if self.cap is None else milliseconds(self.cap, "Retry(cap)"),
-            self.on_exceed,
-            checked_option("Retry(jitter)", jitter, bounds.flag("jitter")),
+            attempts=checked_option("Retry(max)", self.max, bounds.whole("attempts", 0, bounds.RETRIES_MAX)),
+            delays_ms=tuple(milliseconds(delay, "Retry(delays)") for delay in listed),
+            base_ms=0 if self.base is None else milliseconds(self.base, "Retry(base)"),
+            cap_ms=0 if self.cap is None else milliseconds(self.cap, "Retry(cap)"),
+            on_exceed=checked_option("Retry(on_exceed)", self.on_exceed, bounds.on_exceed),
+            jitter=checked_option("Retry(jitter)", jitter, bounds.flag("jitter")),
         )
 
     def _listed(self) -> tuple[Duration, ...]:
         if callable(self.delays):
             wants_failure(self.delays)
             return ()
-        if isinstance(self.delays, str):  # its characters would be taken for the waits
+        if isinstance(self.delays, str):  # Each character would count as a delay.
             raise InvalidInput(f"Retry(delays={self.delays!r}): give a list of waits, [{self.delays!r}]")
         try:
             return tuple(self.delays)
@@ -173,7 +179,7 @@ def _names(what: str, kinds: Sequence[ErrorKind]) -> str:
     return " ".join([_name(what, kind) for kind in items_of(what, kinds)])
 
 
-def _name(what: str, kind: Any) -> str:
+def _name(what: str, kind: object) -> str:
     if isinstance(kind, str):
         return kind
     if isinstance(kind, type) and issubclass(kind, BaseException):

@@ -4,14 +4,13 @@ changes are recorded in the audit trail."""
 from __future__ import annotations
 
 import builtins
-from collections.abc import Callable
 from datetime import datetime
-from typing import TYPE_CHECKING, TypedDict, TypeVar, Unpack
+from typing import TYPE_CHECKING, TypedDict, Unpack
 
-from quorker.client.operations import Host, Operation, run_async, run_sync
+from quorker.client.operations import Operation, OperationHost, converted, run_async, run_sync
 from quorker.limits import Rate
 from quorker.options import known_options
-from quorker.records import Page, instant
+from quorker.records import instant
 from quorker.runtime.late_imports import LateModule
 from quorker.values.checks import author_or_default
 from quorker_core.frozen import record
@@ -21,9 +20,6 @@ if TYPE_CHECKING:
     from quorker_core.jobs.queries.rows import HeldKeyRow
 else:  # `import quorker` loads this module, and most processes never change a rule
     rules = LateModule("quorker.admin.rules")
-
-T = TypeVar("T")
-RowT = TypeVar("RowT")
 
 
 class TenantSettings(TypedDict, total=False):
@@ -93,16 +89,16 @@ class Tenants:
     """The tenants of the cluster, by name. The name "*" stands for the defaults of all tenants.
     Methods that begin with `a` are for async code."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: OperationHost) -> None:
         self._host = host
 
     def list(self) -> builtins.list[TenantInfo]:
         """Return the tenants that have unfinished jobs or a rule, by name."""
-        return run_sync(self._host, "app.tenants.alist()", _records(_tenant_info, rules.tenants()))
+        return run_sync(self._host, "app.tenants.alist()", converted(_tenant_info, rules.tenants()))
 
     async def alist(self) -> builtins.list[TenantInfo]:
         """Like `list`, for async code."""
-        return await run_async(self._host, _records(_tenant_info, rules.tenants()))
+        return await run_async(self._host, converted(_tenant_info, rules.tenants()))
 
     def set(self, name: str, **settings: Unpack[TenantSettings]) -> None:
         """Change the given settings of a tenant, and keep its other settings. They also apply to
@@ -137,24 +133,24 @@ class Limits:
     keys. Only jobs with `concurrency`, `mutex`, `rate` or `ordered` have a limit key.
     """
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: OperationHost) -> None:
         self._host = host
 
     def list(self) -> builtins.list[LimitRule]:
         """Return the rules, by name. `app.monitoring.limits()` returns the keys in use."""
-        return run_sync(self._host, "app.limits.alist()", _records(_limit_rule, rules.limit_rules()))
+        return run_sync(self._host, "app.limits.alist()", converted(_limit_rule, rules.limit_rules()))
 
     async def alist(self) -> builtins.list[LimitRule]:
         """Like `list`, for async code."""
-        return await run_async(self._host, _records(_limit_rule, rules.limit_rules()))
+        return await run_async(self._host, converted(_limit_rule, rules.limit_rules()))
 
     def held(self) -> builtins.list[HeldKey]:
         """Return the ordered keys that a failed or quarantined job holds."""
-        return run_sync(self._host, "app.limits.aheld()", _records(_held_key, rules.held_keys()))
+        return run_sync(self._host, "app.limits.aheld()", converted(_held_key, rules.held_keys()))
 
     async def aheld(self) -> builtins.list[HeldKey]:
         """Like `held`, for async code."""
-        return await run_async(self._host, _records(_held_key, rules.held_keys()))
+        return await run_async(self._host, converted(_held_key, rules.held_keys()))
 
     def set(self, name: str, **settings: Unpack[LimitSettings]) -> None:
         """Change the given settings of a rule, and keep its other settings. They also apply to the
@@ -181,10 +177,6 @@ class Limits:
         return rules.reset_rule(author_or_default(None), rules.LIMIT, name)
 
 
-def _records(convert: Callable[[RowT], T], read: Operation[Page[RowT]]) -> Operation[list[T]]:
-    return [*map(convert, (yield from read))]
-
-
 def _tenant_info(row: rules.TenantView) -> TenantInfo:
     return TenantInfo(
         name=row.name,
@@ -199,7 +191,7 @@ def _tenant_info(row: rules.TenantView) -> TenantInfo:
 
 
 def _limit_rule(row: rules.RuleView) -> LimitRule:
-    return LimitRule(row.name, row.concurrency, row.rate, row.burst, row.paused)
+    return LimitRule(row.name, row.concurrency, rate=row.rate, burst=row.burst, paused=row.paused)
 
 
 def _held_key(row: HeldKeyRow) -> HeldKey:

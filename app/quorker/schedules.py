@@ -8,13 +8,13 @@ from __future__ import annotations
 import builtins
 from collections.abc import Mapping
 from datetime import datetime
-from typing import Any, Final, TypeAlias, Unpack
+from typing import Final, TypeAlias, Unpack
 
 from quorker.client.audit import audited_by_app
 from quorker.client.gateway import QueryRequest, SubmitOne
 from quorker.client.operations import PAGE_ROWS, Operation, read_anywhere, run_async, run_sync
 from quorker.errors import RecurringNotFound
-from quorker.jobs import Callback, JobHandle, call_of
+from quorker.jobs import AnyHandle, Callback, JobHandle, call_of
 from quorker.options import known_options
 from quorker.recurring import (
     Declaration,
@@ -38,6 +38,7 @@ from quorker_core.jobs.schedules.commands import (
     SetRecurring,
     TriggerRecurring,
 )
+from quorker_core.packing import Decoded
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Consistency
 
@@ -61,7 +62,7 @@ class Schedules:
     def set(
         self,
         recurring_id: str,
-        call: Callback[Any],
+        call: Callback[object],
         *,
         cron: str | None = None,
         **timing: Unpack[TimingOptions],
@@ -77,46 +78,39 @@ class Schedules:
             call: What to enqueue: a `task.call(...)`, or a task that needs no arguments.
             cron: A cron expression, as for `App.recurring`.
         """
-        change = _setting(_definition(self._host, "set", recurring_id, call, cron, timing))
-        return bool(run_sync(self._host, "app.schedules.aset(...)", change))
+        change = self._set("set", recurring_id, call, cron, timing)
+        return run_sync(self._host, "app.schedules.aset(...)", change)
 
     async def aset(
         self,
         recurring_id: str,
-        call: Callback[Any],
+        call: Callback[object],
         *,
         cron: str | None = None,
         **timing: Unpack[TimingOptions],
     ) -> bool:
         """Like `set`, for async code."""
-        return bool(
-            await run_async(
-                self._host, _setting(_definition(self._host, "aset", recurring_id, call, cron, timing))
-            )
-        )
+        return await run_async(self._host, self._set("aset", recurring_id, call, cron, timing))
 
     def remove(self, recurring_id: str) -> bool:
         """Remove a recurring job, and return whether it existed. Jobs that it has created stay.
 
         A recurring job that code declares comes back when a member or worker with that code starts.
         """
-        removal = _removal(recurring_id)
-        return bool(run_sync(self._host, "app.schedules.aremove(...)", removal))
+        return run_sync(self._host, "app.schedules.aremove(...)", self._remove(recurring_id))
 
     async def aremove(self, recurring_id: str) -> bool:
         """Like `remove`, for async code."""
-        return bool(await run_async(self._host, _removal(recurring_id)))
+        return await run_async(self._host, self._remove(recurring_id))
 
-    def trigger(self, recurring_id: str) -> JobHandle[Any]:
+    def trigger(self, recurring_id: str) -> AnyHandle:
         """Enqueue one job of a recurring job now, even while it is paused. Its next slot does not
         change."""
-        change = self._change("Trigger", TriggerRecurring(checked_id(recurring_id)))
-        return JobHandle(run_sync(self._host, "app.schedules.atrigger(...)", change), self._host)
+        return run_sync(self._host, "app.schedules.atrigger(...)", self._trigger(recurring_id))
 
-    async def atrigger(self, recurring_id: str) -> JobHandle[Any]:
+    async def atrigger(self, recurring_id: str) -> AnyHandle:
         """Like `trigger`, for async code."""
-        change = self._change("Trigger", TriggerRecurring(checked_id(recurring_id)))
-        return JobHandle(await run_async(self._host, change), self._host)
+        return await run_async(self._host, self._trigger(recurring_id))
 
     def pause(self, recurring_id: str, *, reason: str = "", author: str | None = None) -> bool:
         """Skip the slots of a recurring job until it is resumed.
@@ -128,25 +122,19 @@ class Schedules:
             reason: Why it is paused. The dashboard and the commands show this text.
             author: Who paused it. The default is USER@HOST.
         """
-        change = self._change("Pause", _pause(recurring_id, reason, author))
-        return bool(run_sync(self._host, "app.schedules.apause(...)", change))
+        return run_sync(self._host, "app.schedules.apause(...)", self._pause(recurring_id, reason, author))
 
     async def apause(self, recurring_id: str, *, reason: str = "", author: str | None = None) -> bool:
         """Like `pause`, for async code."""
-        return bool(await run_async(self._host, self._change("Pause", _pause(recurring_id, reason, author))))
+        return await run_async(self._host, self._pause(recurring_id, reason, author))
 
     def resume(self, recurring_id: str) -> bool:
         """Let a recurring job fire again from its next slot on. Returns whether it was paused."""
-        change = self._change("Resume", PauseRecurring(checked_id(recurring_id), False))
-        return bool(run_sync(self._host, "app.schedules.aresume(...)", change))
+        return run_sync(self._host, "app.schedules.aresume(...)", self._resume(recurring_id))
 
     async def aresume(self, recurring_id: str) -> bool:
         """Like `resume`, for async code."""
-        return bool(
-            await run_async(
-                self._host, self._change("Resume", PauseRecurring(checked_id(recurring_id), False))
-            )
-        )
+        return await run_async(self._host, self._resume(recurring_id))
 
     def get(self, recurring_id: str) -> RecurringJob:
         """Return the recurring job as the cluster stores it."""
@@ -176,49 +164,48 @@ class Schedules:
         checked_option("count", count, _SLOTS)
         return coming_slots(await run_async(self._host, self._read(recurring_id)), count, wall_ms())
 
-    def _change(self, verb: str, command: Change) -> Operation[Any]:
+    def _set(
+        self, method: str, recurring_id: str, given: Callback[object], cron: str | None, timing: TimingOptions
+    ) -> Operation[bool]:
+        options = known_options(f"Schedules.{method}", timing, TimingOptions)
+        call = call_of(given, self._host)
+        if call.parent is not None:
+            raise InvalidInput(
+                f"recurring job {recurring_id!r}: its call waits for another one, which is no job"
+            )
+        command = definition(checked_id(recurring_id), call.job, read_timing(cron, **options))
+        return _audited("Set", recurring_id, store_recurring(command))
+
+    def _remove(self, recurring_id: str) -> Operation[bool]:
+        return _audited("Remove", recurring_id, _submit(RemoveRecurring(checked_id(recurring_id))))
+
+    def _trigger(self, recurring_id: str) -> Operation[AnyHandle]:
+        job_id = yield from self._change("Trigger", TriggerRecurring(checked_id(recurring_id)))
+        return JobHandle(job_id, self._host)
+
+    def _pause(self, recurring_id: str, reason: str, author: str | None) -> Operation[bool]:
+        pause = PauseRecurring(checked_id(recurring_id), True, *reason_and_author(reason, author))
+        return self._change("Pause", pause)
+
+    def _resume(self, recurring_id: str) -> Operation[bool]:
+        return self._change("Resume", PauseRecurring(checked_id(recurring_id), False))
+
+    def _change(self, verb: str, command: Change) -> Operation[Decoded]:
         return _audited(verb, command.recurring_id, change_recurring(command, self._host.declared))
 
     def _read(self, recurring_id: str) -> Operation[RecurringRow]:
         return read_recurring(checked_id(recurring_id), self._host.declared)
 
 
-def _definition(
-    host: object,
-    method: str,
-    recurring_id: str,
-    given: Callback[Any],
-    cron: str | None,
-    timing: TimingOptions,
-) -> SetRecurring:
-    options = known_options(f"Schedules.{method}", timing, TimingOptions)
-    call = call_of(given, host)
-    if call.parent is not None:
-        raise InvalidInput(f"recurring job {recurring_id!r}: its call waits for another one, which is no job")
-    return definition(checked_id(recurring_id), call.job, read_timing(cron, **options))
-
-
-def _pause(recurring_id: str, reason: str, author: str | None) -> PauseRecurring:
-    return PauseRecurring(checked_id(recurring_id), True, *reason_and_author(reason, author))
-
-
 # ---------------------------------------- requests to the store
 
 
-def _setting(command: SetRecurring) -> Operation[bool]:
-    return _audited("Set", command.recurring_id, store_recurring(command))
-
-
-def _removal(recurring_id: str) -> Operation[bool]:
-    return _audited("Remove", recurring_id, _submit(RemoveRecurring(checked_id(recurring_id))))
-
-
-def _audited(verb: str, recurring_id: str, change: Operation[Any]) -> Operation[Any]:
+def _audited(verb: str, recurring_id: str, change: Operation[Decoded]) -> Operation[Decoded]:
     return audited_by_app(change, f"{verb}: recurring job {recurring_id}")
 
 
-def _submit(command: RemoveRecurring) -> Operation[Any]:
-    return (yield SubmitOne(command))
+def _submit(command: RemoveRecurring) -> Operation[bool]:
+    return bool((yield SubmitOne(command)))
 
 
 def store_recurring(command: SetRecurring) -> Operation[bool]:
@@ -235,7 +222,7 @@ def store_recurring(command: SetRecurring) -> Operation[bool]:
     )
 
 
-def change_recurring(command: Change, declared: Mapping[str, Declaration]) -> Operation[Any]:
+def change_recurring(command: Change, declared: Mapping[str, Declaration]) -> Operation[Decoded]:
     """Apply a command to a recurring job, and return its value. Raises `RecurringNotFound`.
 
     A declared recurring job may not be stored yet, because that needs a leader. Then it is stored

@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from functools import partial, update_wrapper
-from typing import Any, Final, Generic, ParamSpec, TypedDict, TypeVar, Unpack, overload
+from typing import Any, Final, Generic, ParamSpec, TypeAlias, TypedDict, TypeVar, Unpack, overload
 
 from quorker.body_scope import RunningBody, calling_body, line_of, run_now
 from quorker.options import known_options, read_options
 from quorker.retry import Retry
+from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.checks import Duration, checked_option
 from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.jobs.commands import bounds
+from quorker_core.packing import UserValue
 
 P = ParamSpec("P")
 R = TypeVar("R")
-Replacement = TypeVar("Replacement", bound=Callable[..., Any])
+Replacement = TypeVar("Replacement", bound=UserFunction)
 _NAMED: Final = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
 _NAME: Final = bounds.text("name", 1, 100)
 RESULT: Final = "result"
@@ -32,7 +34,7 @@ class StepOptions(TypedDict, total=False):
     """When a failed try is repeated. Default: `Retry()`, which has 10 retries."""
     timeout: Duration | None
     """How long one try may take. Default: no limit."""
-    undo: Callable[..., Any] | None
+    undo: UserFunction | None
     """A step with the same parameters, which runs if the job is cancelled or fails permanently. A
     further parameter named `result` gets the result of this step, or None if it has none."""
 
@@ -46,15 +48,15 @@ class Step(Generic[P, R]):
                 f"{function!r:.60} is no function: write a `def`, and make that the step"
             )
         update_wrapper(self, function, updated=())
-        self.function: Callable[..., Any] = function
-        self.replacement: Callable[..., Any] | None = None
+        self.function: UserFunction = function
+        self.replacement: UserFunction | None = None
         self.signature = inspect.signature(function)
         self.name = checked_option("step name", options.get("name") or function.__name__, _NAME)
         self.is_async: bool = inspect.iscoroutinefunction(function)
         checked = read_options({"retry": options.get("retry"), "timeout": options.get("timeout")})
         self.timeout: float | None = checked["timeout_ms"] / 1000 or None
         self.retry = options.get("retry") or Retry()
-        self.undo: Step[..., Any] | None = self._checked_undo(options.get("undo"))
+        self.undo: AnyStep | None = self._checked_undo(options.get("undo"))
         if self.retry.on_exceed != "fail":
             raise InvalidInput(f"step {self.name} raises StepFailed after its last try: leave out on_exceed=")
         if next(iter(self.signature.parameters), "") in ("self", "cls"):
@@ -63,17 +65,17 @@ class Step(Generic[P, R]):
                 f"gets what it needs as arguments"
             )
 
-    def _checked_undo(self, given: Any) -> Step[..., Any] | None:
+    def _checked_undo(self, given: UserValue) -> AnyStep | None:
         if given is None:
             return None
-        undo: Step[..., Any] = given if given.__class__ is Step else Step(given)
+        undo: AnyStep = given if given.__class__ is Step else Step(given)
         if undo.is_async != self.is_async:
             raise ConfigurationError(
                 f"step {self.name} and its undo {undo.name} must both be sync or both async"
             )
         return undo
 
-    def undo_takes_result(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
+    def undo_takes_result(self, args: Args, kwargs: Kwargs) -> bool:
         """Return whether the undo has a parameter `result` that is not among these arguments of the
         step. Raises `TypeError` if they do not fit the undo."""
         if self.undo is None or RESULT in self.signature.parameters:
@@ -108,7 +110,7 @@ class Step(Generic[P, R]):
         `key`, which each call of this step in the job must choose differently."""
         return partial(self._call, calling_body(), checked_option("key", key, _NAME))
 
-    def _call(self, known: RunningBody | None, key: str, /, *args: Any, **kwargs: Any) -> Any:
+    def _call(self, known: RunningBody | None, key: str, /, *args: object, **kwargs: object) -> UserValue:
         body = known or calling_body()
         if body is None:
             return (self.replacement or self.function)(*args, **kwargs)
@@ -119,16 +121,17 @@ class Step(Generic[P, R]):
             return run_now(body.step(self, key, args, kwargs))
         call: Any = self._await(body, key, args, kwargs)
         call.__qualname__ = self.name
-        here: Any = inspect.currentframe()  # Once a task runs the coroutine, nobody knows its line.
+        here: Any = inspect.currentframe()  # Errors name the line of the call, which is unknown later.
         body.step_coroutines[call] = line_of(here.f_back if key else here.f_back.f_back)
         del here  # A frame that refers to itself would wait for the garbage collector.
         return call
 
-    async def _await(
-        self, body: RunningBody, key: str, args: Sequence[Any], kwargs: Mapping[str, Any]
-    ) -> Any:
+    async def _await(self, body: RunningBody, key: str, args: Args, kwargs: Kwargs) -> object:
         """Run the step in the branch that awaits it, which `gather` may have started since."""
         return await (calling_body() or body).step(self, key, args, kwargs)
+
+
+AnyStep: TypeAlias = Step[..., Any]
 
 
 class DeclaresSteps:
@@ -138,8 +141,8 @@ class DeclaresSteps:
     def step(self, function: Callable[P, R], /) -> Step[P, R]: ...
     @overload
     def step(self, /, **options: Unpack[StepOptions]) -> Callable[[Callable[P, R]], Step[P, R]]: ...
-    def step(self, function: Callable[..., Any] | None = None, /, **options: Unpack[StepOptions]) -> Any:
+    def step(self, function: UserFunction | None = None, /, **options: Unpack[StepOptions]) -> object:
         """Make a function a step of durable tasks: `@app.step`, or with options
         `@app.step(undo=refund, timeout=30)`. Raises `InvalidInput` for a wrong option."""
-        decorate: Any = partial(Step, **known_options("App.step", options, StepOptions))
+        decorate: UserFunction = partial(Step, **known_options("App.step", options, StepOptions))
         return decorate if function is None else decorate(function)

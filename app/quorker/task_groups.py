@@ -8,8 +8,8 @@ defaults of that App. The stand-in passes all calls of its tasks on to the inclu
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Mapping, Sequence
-from typing import Any, ParamSpec, TypeVar, Unpack, overload
+from collections.abc import Callable
+from typing import ParamSpec, TypeVar, Unpack, overload
 
 from quorker.application import App
 from quorker.client.gateway import Gateway
@@ -21,9 +21,11 @@ from quorker.runtime.loop_choice import Loop
 from quorker.steps import DeclaresSteps
 from quorker.task_options import JobOptions, RecurringOptions, TaskOptions
 from quorker.tasks import AsyncTask, RecurringDecorator, SyncTask, Task, TaskDecorator, own_name
+from quorker.values.aliases import Args, CoroutineOf, Kwargs, Options, UserFunction
 from quorker.values.checks import checked_option
 from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.commands import bounds
+from quorker_core.packing import UserValue
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -44,7 +46,7 @@ class TaskGroup(DeclaresSteps):
         self._defaults = known_options("TaskGroup", defaults, JobOptions)
         self._stand_in = _StandIn(repr(self))
         self._stand_in.task(**self._defaults)  # refuses wrong values here, not at the first task
-        self._declarations: list[Callable[[App], Any]] = []
+        self._declarations: list[Callable[[App], object]] = []
 
     def __repr__(self) -> str:
         return f"TaskGroup({self.prefix!r})"
@@ -57,17 +59,17 @@ class TaskGroup(DeclaresSteps):
         return self._stand_in.including_app() or self._stand_in
 
     @overload
-    def task(  # type: ignore[overload-overlap]  # the first match is meant: a coroutine function
-        self, function: Callable[P, Coroutine[Any, Any, R]], /
+    def task(  # type: ignore[overload-overlap]  # An `async def` matches here first.
+        self, function: Callable[P, CoroutineOf[R]], /
     ) -> AsyncTask[P, R]: ...
     @overload
     def task(self, function: Callable[P, R], /) -> SyncTask[P, R]: ...
     @overload
     def task(self, /, **options: Unpack[TaskOptions]) -> TaskDecorator: ...
-    def task(self, function: Callable[..., Any] | None = None, /, **options: Unpack[TaskOptions]) -> Any:
+    def task(self, function: UserFunction | None = None, /, **options: Unpack[TaskOptions]) -> object:
         """Declare a task. It takes the same options as `App.task`."""
 
-        def decorate(target: Callable[..., Any]) -> Any:
+        def decorate(target: UserFunction) -> object:
             given = self._options_of(target, options)
             return self._declare(lambda app: app.task(**given)(target))
 
@@ -78,9 +80,9 @@ class TaskGroup(DeclaresSteps):
         cron: str | None = None,
         /,
         *,
-        id: str | None = None,  # noqa: A002  # what users call it
-        args: Sequence[Any] = (),
-        kwargs: Mapping[str, Any] | None = None,
+        id: str | None = None,  # noqa: A002  # It hides a builtin, but is the natural name.
+        args: Args = (),
+        kwargs: Kwargs | None = None,
         **options: Unpack[RecurringOptions],
     ) -> RecurringDecorator:
         """Run a task on a schedule. It takes the same options as `App.recurring`.
@@ -93,13 +95,13 @@ class TaskGroup(DeclaresSteps):
             kwargs: The keyword arguments of each job.
         """
 
-        def decorate(target: Any) -> Any:
+        def decorate(target: UserValue) -> UserValue:
             is_task = isinstance(target, Task)
             is_of_django = is_django_task(target)
-            given: Any = options if is_task or is_of_django else self._options_of(target, options)
-            call: dict[str, Any] = {"id": id and self._prefixed(id), "args": args, "kwargs": kwargs}
+            given: Kwargs = options if is_task or is_of_django else self._options_of(target, options)
+            call: Options = {"id": id and self._prefixed(id), "args": args, "kwargs": kwargs}
 
-            def declare(app: App) -> Any:
+            def declare(app: App) -> object:
                 schedule = app.recurring(cron, **call, **given)
                 # A Django task belongs to its backend's App. The stand-in only checks the options.
                 return target if app is self._stand_in and is_of_django else schedule(target)
@@ -117,14 +119,14 @@ class TaskGroup(DeclaresSteps):
         for declare in self._declarations:
             declare(app)
 
-    def _declare(self, declare: Callable[[App], Any]) -> Any:
+    def _declare(self, declare: Callable[[App], object]) -> object:
         task = declare(self._stand_in)
         self._declarations.append(declare)
         for app in self._stand_in.apps:
             declare(app)
         return task
 
-    def _options_of(self, function: Callable[..., Any], options: Mapping[str, Any]) -> dict[str, Any]:
+    def _options_of(self, function: UserFunction, options: Kwargs) -> Options:
         return {
             **self._defaults,
             **options,
@@ -178,10 +180,10 @@ class _StandIn(App):
         app = self.including_app()
         return super().filters_for(task) if app is None else app.filters_for(task)
 
-    def read_result(self, task: str, value: Any) -> Any:
+    def read_result(self, task: str, value: UserValue) -> UserValue:
         app = self.including_app()
         return super().read_result(task, value) if app is None else app.read_result(task, value)
 
-    def loop_of(self, function: Callable[..., Any]) -> Loop:
+    def loop_of(self, function: UserFunction) -> Loop:
         app = self.including_app()
         return super().loop_of(function) if app is None else app.loop_of(function)

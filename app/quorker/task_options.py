@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
-from typing import Any, TypedDict
+from typing import TypedDict
 
 from quorker.batches import BatchHandle
 from quorker.filters import Filter
@@ -116,7 +116,7 @@ class UsingOptions(LimitOptions, LabelOptions, total=False):
     """Start the job after this time at the earliest."""
     at: datetime | None
     """Start the job at this instant (an aware datetime) at the earliest."""
-    after: JobHandle[Any] | BatchHandle | str | None
+    after: JobHandle[object] | BatchHandle | str | None
     """Start the job when this job or batch has finished."""
     on: After | None
     """How `after` must have finished. Default: "success"."""

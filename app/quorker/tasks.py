@@ -4,14 +4,14 @@ job for a worker."""
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass, field
 from typing import (
     TYPE_CHECKING,
     Any,
     Final,
     Generic,
+    NoReturn,
     ParamSpec,
     Protocol,
     Self,
@@ -24,7 +24,7 @@ from typing import (
 from quorker.client.enqueueing import make_jobs
 from quorker.client.gateway import Gateway
 from quorker.client.large_values import with_large_arguments
-from quorker.client.operations import Host, Operation, run_operation, run_sync
+from quorker.client.operations import Operation, OperationHost, run_operation, run_sync
 from quorker.filters import Filter, RetryDelays
 from quorker.hooks import RunOnAsyncio, with_job_hooks
 from quorker.job_maker import JobMaker
@@ -36,17 +36,18 @@ from quorker.runtime.app_origin import AppIdentity, require_same_cluster
 from quorker.runtime.hints import no_attribute
 from quorker.runtime.loop_choice import Loop
 from quorker.task_options import UsingOptions
+from quorker.values.aliases import CoroutineOf, Options, UserFunction
 from quorker.values.folders import LARGE_BYTES_MAX
 from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.jobs.commands.catalogue import NewJob
 
 P = ParamSpec("P")
 R = TypeVar("R")
-COPIES_MAX: Final = 64  # that `using` remembers
+COPIES_MAX: Final = 64  # how many of its results `using` keeps for reuse
 _SIMPLE: Final = frozenset({str, int, float, bool, type(None)})
 
 
-class AppHost(Host, Protocol):
+class AppHost(OperationHost, Protocol):
     """Describes an `App` to its tasks, schedules, connections and workers, which cannot import it
     because it imports them."""
 
@@ -60,8 +61,8 @@ class AppHost(Host, Protocol):
     imports: Sequence[str]
     setup_modules: list[str]
     is_made_after_django: bool
-    process_hooks: list[Any]
-    job_hooks: list[Any]
+    process_hooks: list[UserFunction]
+    job_hooks: list[UserFunction]
 
     @property
     def tasks(self) -> Mapping[str, RegisteredTask]: ...
@@ -71,7 +72,7 @@ class AppHost(Host, Protocol):
     def declared(self) -> Mapping[str, Declaration]: ...
     @property
     def is_connected(self) -> bool: ...
-    def loop_of(self, function: Callable[..., Any]) -> Loop: ...
+    def loop_of(self, function: UserFunction) -> Loop: ...
     def load_imports(self) -> None: ...
     def during_worker(
         self, run_on_asyncio: RunOnAsyncio, run_on_trio: RunOnAsyncio
@@ -85,59 +86,57 @@ def result_limit(app: AppHost) -> int:
     return LARGE_BYTES_MAX if app.large_values else app.payload_bytes_max
 
 
-@dataclass(frozen=True, slots=True, eq=False, init=False)
 class Task(Generic[P, R]):
     """A task is a registered function. `P` are its parameters, and `R` is its return type.
 
     Methods that begin with `a` are for async code.
     """
 
-    host: AppHost = field(repr=False)
-    name: str
-    function: Callable[..., Any] = field(repr=False)
-    _runs_in: RunsIn | None = field(repr=False)  # None if the app chooses the event loop
-    options: JobSettings
-    signature: inspect.Signature = field(repr=False)
-    filters: tuple[Filter, ...] = field(repr=False)
-    _maker: JobMaker = field(init=False, repr=False)
-    _copies: dict[object, Any] = field(init=False, repr=False)
+    __slots__ = (
+        "_copies",
+        "_maker",
+        "_runs_in",
+        "filters",
+        "function",
+        "host",
+        "name",
+        "options",
+        "signature",
+    )
 
     def __init__(
         self,
         host: AppHost,
         name: str,
-        function: Callable[..., Any],
+        function: UserFunction,
         runs_in: RunsIn | None,
         options: JobSettings,
         signature: inspect.Signature,
         filters: tuple[Filter, ...] = (),
         maker: JobMaker | None = None,
     ) -> None:
-        made: dict[str, Any] = {
-            "host": host,
-            "name": name,
-            "function": function,
-            "_runs_in": runs_in,
-            "options": options,
-            "signature": signature,
-            "filters": filters,
-            "_maker": maker or JobMaker(name, function, signature, options),
-            "_copies": {},
-        }
-        for attribute, value in made.items():
-            object.__setattr__(self, attribute, value)
+        self.host: Final = host
+        self.name: Final = name
+        self.function: Final = function
+        self.options: Final = options
+        self.signature: Final = signature
+        self.filters: Final = filters
+        self._runs_in: RunsIn | None = runs_in  # None if the app chooses the event loop
+        self._maker = maker or JobMaker(name, function, signature, options)
+        self._copies: dict[object, Self] = {}
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}(name={self.name!r}, options={self.options!r})"
 
     @property
     def runs_in(self) -> RunsIn:
         """Return where a worker runs the function: "asyncio", "trio", "process" or "thread"."""
         return self._runs_in or self.host.loop_of(self.function)
 
-    if not TYPE_CHECKING:  # type checkers find wrong names only if they do not see this
+    if not TYPE_CHECKING:  # With `__getattr__`, type checkers would accept any attribute.
 
-        def __getattr__(self, name: str) -> Any:
-            task = (
-                "" if name == "function" else self.function.__name__
-            )  # a copy is created without its function
+        def __getattr__(self, name: str) -> NoReturn:
+            task = "" if name == "function" else self.function.__name__  # A copy begins without attributes.
             raise no_attribute(self, name, _INSTEAD.get(name, "").format(task=task))
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
@@ -174,7 +173,7 @@ class Task(Generic[P, R]):
         ids = yield from make_jobs((job,), self.host.filters_for, self.options.enqueue_seconds, existed)
         return JobHandle(ids[0], self.host, existed[0])
 
-    def job_function(self) -> Callable[..., Any]:
+    def job_function(self) -> UserFunction:
         """Return what a job calls: the function, inside the `around_job` hooks of the app."""
         return with_job_hooks(self.host, self.function, is_async=self._runs_in in (None, *ON_LOOPS))
 
@@ -200,7 +199,7 @@ class Task(Generic[P, R]):
         """
         kinds = (*map(type, options.values()),)
         key = (kinds, *options.items()) if _SIMPLE.issuperset(kinds) else None
-        known: Self | None = self._copies.get(key)
+        known = self._copies.get(key)
         if known is not None:
             return known
         changes = read_options(
@@ -220,12 +219,19 @@ class Task(Generic[P, R]):
             self._copies[key] = made
         return made
 
-    def with_options(self, changes: dict[str, Any]) -> Self:
+    def with_options(self, changes: Options) -> Self:
         """Return a copy with other `JobSettings`."""
         options = self.options._replace(**changes)
         maker = JobMaker(self.name, self.function, self.signature, options, like=self._maker)
         return type(self)(
-            self.host, self.name, self.function, self._runs_in, options, self.signature, self.filters, maker
+            self.host,
+            self.name,
+            self.function,
+            self._runs_in,
+            options,
+            signature=self.signature,
+            filters=self.filters,
+            maker=maker,
         )
 
     def require_own_delays(self, retry: Retry) -> None:
@@ -279,9 +285,9 @@ class AsyncTask(Task[P, R]):
 
     __slots__ = ()
 
-    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> CoroutineOf[R]:
         """Call the function here, without a job. Await the returned coroutine."""
-        coroutine: Coroutine[Any, Any, R] = self.function(*args, **kwargs)
+        coroutine: CoroutineOf[R] = self.function(*args, **kwargs)
         return coroutine
 
 
@@ -303,15 +309,15 @@ _INSTEAD: Final = {
 
 # ---------------------------------------- creating tasks
 
-AnyTask = TypeVar("AnyTask", bound=RegisteredTask)
+TaskT = TypeVar("TaskT", bound=RegisteredTask)
 
 
 class TaskDecorator(Protocol):
     """What `@app.task(...)` with options returns."""
 
     @overload
-    def __call__(  # type: ignore[overload-overlap]  # the first match is meant: a coroutine function
-        self, function: Callable[P, Coroutine[Any, Any, R]]
+    def __call__(  # type: ignore[overload-overlap]  # An `async def` matches here first.
+        self, function: Callable[P, CoroutineOf[R]]
     ) -> AsyncTask[P, R]: ...
     @overload
     def __call__(self, function: Callable[P, R]) -> SyncTask[P, R]: ...
@@ -324,7 +330,7 @@ class DjangoTask(Protocol):
     def module_path(self) -> str: ...
 
 
-AnyDjangoTask = TypeVar("AnyDjangoTask", bound=DjangoTask)
+DjangoTaskT = TypeVar("DjangoTaskT", bound=DjangoTask)
 
 
 class RecurringDecorator(Protocol):
@@ -332,12 +338,12 @@ class RecurringDecorator(Protocol):
     task."""
 
     @overload
-    def __call__(self, target: AnyTask) -> AnyTask: ...
+    def __call__(self, target: TaskT) -> TaskT: ...
     @overload
-    def __call__(self, target: AnyDjangoTask) -> AnyDjangoTask: ...
+    def __call__(self, target: DjangoTaskT) -> DjangoTaskT: ...
     @overload
-    def __call__(  # type: ignore[overload-overlap]  # the first match is meant: a coroutine function
-        self, target: Callable[P, Coroutine[Any, Any, R]]
+    def __call__(  # type: ignore[overload-overlap]  # An `async def` matches here first.
+        self, target: Callable[P, CoroutineOf[R]]
     ) -> AsyncTask[P, R]: ...
     @overload
     def __call__(self, target: Callable[P, R]) -> SyncTask[P, R]: ...
@@ -347,7 +353,7 @@ ON_LOOPS: Final = ("trio", "asyncio")
 BESIDE_LOOPS: Final = ("process", "thread")
 
 
-def own_name(function: Callable[..., Any]) -> str:
+def own_name(function: UserFunction) -> str:
     """Return the name of a function. Raises `ConfigurationError` for a callable object, which
     worker processes could not find by name."""
     if not hasattr(function, "__qualname__") or not callable(function):
@@ -358,7 +364,7 @@ def own_name(function: Callable[..., Any]) -> str:
     return function.__name__
 
 
-def refuse_method(function: Callable[..., Any], task: str, runs_in: RunsIn | None) -> None:
+def refuse_method(function: UserFunction, task: str, runs_in: RunsIn | None) -> None:
     """Raise `ConfigurationError` for a method, unless it is bound to an object of this process."""
     owner = function.__qualname__.rpartition(".")[0]
     is_in_class = bool(owner) and not owner.endswith("<locals>")
@@ -373,7 +379,7 @@ def refuse_method(function: Callable[..., Any], task: str, runs_in: RunsIn | Non
 
 
 def where_it_runs(
-    function: Callable[..., Any], task: str, wanted: RunsIn | None, default: RunsIn | None
+    function: UserFunction, task: str, wanted: RunsIn | None, default: RunsIn | None
 ) -> RunsIn | None:
     """Return where a function runs, or None if the app chooses its event loop later. Raises
     `ConfigurationError` if it cannot run there. `default` is the `runs_in` of the app.

@@ -83,7 +83,9 @@ async def test_job_waits_until_a_worker_has_its_task(serve: Serve, memory: Memor
             memory.advance(30_000)
             await wait_all_tasks_blocked()
             assert await job.astate() == "Scheduled"
-        with pytest.raises(JobPending, match=r"it is Scheduled, at .* UTC: no server has its task$"):
+        with pytest.raises(
+            JobPending, match=r"it is Scheduled. .*No worker of queue default has the task added"
+        ):
             await job.aresult(timeout=0)
         async with serve(release.new):
             memory.advance(30_000)

@@ -19,7 +19,7 @@ Serve = Callable[..., AbstractAsyncContextManager[OpenConnection]]
 
 
 @pytest.mark.trio
-async def test_job_pending_names_the_state_of_the_job(
+async def test_job_pending_names_the_state_and_the_blockers(
     app: App, serve: Serve, autojump_clock: trio.abc.Clock
 ) -> None:
     @app.task(retry=Retry(max=4, delays=[3600]))
@@ -31,15 +31,13 @@ async def test_job_pending_names_the_state_of_the_job(
         with pytest.raises(JobPending) as caught:
             await job.aresult(timeout=10)
         assert re.fullmatch(
-            rf"job {job.id} did not finish within 10 s; it is Scheduled, retry 1 of 4 at \d{{4}}-\d\d-\d\d "
-            r"\d\d:\d\d:\d\d UTC; last failure: ConnectionError: no route to host",
+            rf"job {job.id} did not finish within 10 s; it is Scheduled. Attempt 1 has failed, and the "
+            r"next attempt is due at [\d :-]{19} UTC. Last failure: ConnectionError: no route to host",
             str(caught.value),
         )
-        with pytest.raises(
-            JobPending, match=r"it is Enqueued in queue mail, from which no worker takes jobs$"
-        ):
+        with pytest.raises(JobPending, match=r"it is Enqueued. No worker takes jobs from queue mail.$"):
             await (await ask.using(queue="mail").aenqueue()).aresult(timeout=1)
-        with pytest.raises(JobPending, match=f"it is Awaiting, after {job.id}, which is Scheduled$"):
+        with pytest.raises(JobPending, match=f"it is Awaiting. .* of job {job.id}, which is Scheduled.$"):
             await (await ask.using(after=job).aenqueue()).aresult(timeout=1)
 
 
@@ -50,7 +48,9 @@ async def test_job_of_the_storage_api_is_pending_while_it_lives(
     async with serve(app) as attached:
         submit = attached.connection.submit
         job = app.job(await submit(CreateJob("", "mail", b"", "default", (), 3_600_000)))
-        with pytest.raises(JobPending, match=r"did not finish within 3 s; it has no state yet$"):
+        with pytest.raises(
+            JobPending, match=r"did not finish within 3 s; it has no state yet. .* the storage API.$"
+        ):
             await job.aresult(timeout=3)
         for state in ("Enqueued", "Being packed"):
             await submit(SetJobState(job.id, state, "", ()))

@@ -19,11 +19,11 @@ from quorker.client.operations import Operation
 from quorker.limits import TENANT_NAME, read_rate
 from quorker.records import Page
 from quorker.values.checks import UNIT_MS, checked_option, milliseconds
-from quorker.values.payload import UserValue
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.queries.rows import Fields, HeldKeyRow, ReplyRow, RuleRow, RuleUseRow, TenantRow
 from quorker_core.jobs.tenants.commands import RULE_KIND, SetRule
+from quorker_core.packing import UserValue
 
 T = TypeVar("T")
 

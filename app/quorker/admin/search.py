@@ -21,7 +21,7 @@ from quorker.client.gateway import QueryRequest
 from quorker.client.operations import Operation
 from quorker.records import unknown_page
 from quorker.values.hidden import shown_values
-from quorker.values.payload import DEPTH_MAX, UserValue, encode_result
+from quorker.values.payload import DEPTH_MAX, encode_result
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.queries.rows import JobRow, SearchPage
@@ -33,6 +33,7 @@ from quorker_core.jobs.queries.search import (
     ROWS_MAX,
     is_like,
 )
+from quorker_core.packing import UserValue
 
 TASK_PATTERN: Final = bounds.matching("task", "[A-Za-z0-9_.:*?-]", bounds.TASK_CHARS_MAX)
 """A name, or a pattern in which `*` stands for any text and `?` for any one character."""

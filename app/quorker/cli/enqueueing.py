@@ -22,9 +22,10 @@ from quorker.cli.resources import read_back
 from quorker.cli.task_arguments import read_call
 from quorker.cli.values import AS_DURATION, DurationOption, instant, option, waiting_time
 from quorker.client import audit
+from quorker.client.blockers import is_served
 from quorker.client.enqueueing import submit_jobs
 from quorker.client.operations import ConnectionHost
-from quorker.jobs import JobHandle, is_served
+from quorker.jobs import JobHandle
 from quorker.tasks import RegisteredTask
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.commands.catalogue import NewJob

@@ -20,8 +20,8 @@ from quorker.admin.parsing import argument, exact_json
 from quorker.cli.output import print_note
 from quorker.values.conversion import is_convertible
 from quorker.values.hints import UNIONS, is_object, item_types, positional
-from quorker.values.payload import UserValue
 from quorker_core.errors import InvalidInput, abridged
+from quorker_core.packing import UserValue
 
 _CONSTANTS: Final = {"True": True, "False": False, "None": None}
 _BROKEN_JSON: Final = re.compile(r'\s*[\[{]+\s*"')

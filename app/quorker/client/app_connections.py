@@ -25,7 +25,7 @@ class AppConnections:
 
     def __init__(self) -> None:
         self._gateways: list[Gateway] = []
-        self._left_behind = False  # Connections stayed in the parent when this process was forked.
+        self._left_behind = False  # True in a forked process whose connections stayed in the parent
 
     @property
     @abstractmethod

@@ -39,9 +39,10 @@ def write(actor: str, what: str, path: str = "", *, routine: bool = False) -> Op
 
 def _append(text: str, routine: bool) -> Operation[None]:
     try:
-        yield SubmitOne(AppendAudit(text, routine), WRITE_SECONDS)  # a full disk or store accepts it
+        # The store accepts this even when it is full.
+        yield SubmitOne(AppendAudit(text, routine), WRITE_SECONDS)
     except Rejected:  # the cluster is below level 5
-        from quorker_core.jobs.operators import audit  # The rules of the store are slow to import.
+        from quorker_core.jobs.operators import audit  # This module is slow to import.
 
         key = audit.ROUTINE_AUDIT_KEY if routine else audit.AUDIT_KEY
         calls = (

@@ -13,11 +13,13 @@ from urllib.parse import quote
 from quorker.client.gateway import QueryRequest
 from quorker.client.operations import Operation
 from quorker.records import Blocker, instant
-from quorker_core.errors import InvalidInput, Rejected
+from quorker.values.failure import error_line
+from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.queries.rows import BlockerRow, JobDetailRow, StateRow
-from quorker_core.jobs.records.lifecycle import AWAITING, FAILURES, QUARANTINED, WAITING
+from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, FAILURES, QUARANTINED, WAITING
 
+WORKERS_READ_MAX: Final = 500
 _QUEUE: Final = "/queues?name={subject}"
 _LIMIT: Final = "/limits?name={subject}"
 _JOB: Final = "/jobs/{subject}"
@@ -143,10 +145,33 @@ def read_blockers(job: JobDetailRow) -> Operation[list[Blocker]]:
         rows = yield QueryRequest("job_blockers", {"job_id": job.id})
     except (InvalidInput, Rejected):  # Members before 0.4.0 do not know the query.
         first = (yield QueryRequest("state", {"job_id": job.behind})) if job.behind else None
-        seen = _seen_in_details(job, StateRow.of(first).name if first else "")
+        seen = list(_seen_in_details(job, StateRow.of(first).name if first else ""))
+        if job.state == ENQUEUED and not (yield from is_served(job.queue)):
+            seen.append(BlockerRow(code="no_worker", subject=job.queue))
         return [_in_words(job, each) for each in seen] or [_unknown(job)]
     facts = map(BlockerRow.of, rows or ())
     return [_in_words(job, each) if each.code in _TEXTS else _unknown(job) for each in facts]
+
+
+def describe_unfinished(job: JobDetailRow) -> Operation[str]:
+    """Return the state of a job with its blockers and its last failure, for `JobPending`."""
+    state = f"it is {job.state}" if job.state else "it has no state yet"
+    worker = f" at {job.lease.worker}" if job.lease else ""
+    summaries = [each.summary for each in (yield from read_blockers(job))]
+    failure = [f"Last failure: {error_line(*job.error)}"] if job.error else []
+    return " ".join([f"{state}{worker}.", *summaries, *failure])
+
+
+def is_served(queue: str) -> Operation[bool]:
+    """Return whether a worker or a program that uses the storage API takes jobs from this queue,
+    even if it is paused. Return True if that is unknown."""
+    try:
+        sessions = yield QueryRequest("sessions", {"start": 0, "count": WORKERS_READ_MAX})
+        announced = yield QueryRequest("servers", {})
+    except QuorkerError:
+        return True
+    working = [*(row for row in sessions if row["slots"]), *announced]
+    return len(sessions) == WORKERS_READ_MAX or any(queue in row["queues"] for row in working)
 
 
 def _seen_in_details(job: JobDetailRow, state_of_first: str) -> Iterator[BlockerRow]:
@@ -167,7 +192,8 @@ def _seen_in_details(job: JobDetailRow, state_of_first: str) -> Iterator[Blocker
 
 def _unknown(job: JobDetailRow) -> Blocker:
     summary, remedy, link = _TEXTS["unknown"]
-    return Blocker("unknown", "", summary, remedy, link.format(queue=quote(job.queue, safe="")), 0)
+    link = link.format(queue=quote(job.queue, safe=""))
+    return Blocker("unknown", "", summary=summary, remedy=remedy, link=link, until_wt=0)
 
 
 def _in_words(job: JobDetailRow, facts: BlockerRow) -> Blocker:
@@ -197,4 +223,4 @@ def _in_words(job: JobDetailRow, facts: BlockerRow) -> Blocker:
         job=job.id, subject=shlex.quote(subject), paused=shlex.quote(facts.detail), higher=facts.limit + 1
     )
     link = ("/batches/{subject}" if is_batch else link).format(subject=quote(subject, safe=""))
-    return Blocker(facts.code, subject, summary, remedy, link, facts.until_wt)
+    return Blocker(facts.code, subject, summary=summary, remedy=remedy, link=link, until_wt=facts.until_wt)

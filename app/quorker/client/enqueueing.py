@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import cache, partial
 from itertools import accumulate
 from operator import attrgetter
-from typing import Final
+from typing import Final, TypeAlias
 
 from quorker.body_scope import current_body
 from quorker.client.gateway import SubmitOne
@@ -38,23 +38,22 @@ from quorker_core.wire.records import pack
 
 logger = logging.getLogger("quorker.enqueue")
 
-_PARENT_ID_BYTES: Final = 16  # a job grows by less than this when a position is replaced by an id
+_PARENT_ID_BYTES: Final = 16  # A job grows by less than this when its parent gets an id.
+FiltersFor: TypeAlias = Callable[[str], FilterChain]
+SubmitJobs: TypeAlias = Callable[[tuple[NewJob, ...]], Operation[list[str]]]
 _args_of: Final = attrgetter("args")
 _key_of: Final = attrgetter("unique_key")
 
 
 def make_jobs(
     jobs: tuple[NewJob, ...],
-    filters_for: Callable[[str], FilterChain],
+    filters_for: FiltersFor,
     timeout: float | None = None,
     existed: list[bool | None] | None = None,
 ) -> Operation[list[str]]:
     """Enqueue jobs through the filters of their tasks, and return their ids in order. `timeout` is
     in seconds. If `existed` is given, the `JobHandle.existed` of each job is appended to it."""
-    for job in jobs:
-        if filters_for(job.task).is_for_clients:
-            return through_filters(jobs, filters_for, partial(submit_jobs, timeout=timeout, existed=existed))
-    return submit_jobs(jobs, timeout, existed)
+    return through_filters(jobs, filters_for, partial(submit_jobs, timeout=timeout, existed=existed))
 
 
 def submit_jobs(
@@ -85,19 +84,22 @@ def why_not_made(refused: Rejected) -> Rejected | JobNotFound:
 
 
 def through_filters(
-    jobs: tuple[NewJob, ...],
-    filters_for: Callable[[str], FilterChain],
-    submit: Callable[[tuple[NewJob, ...]], Operation[list[str]]],
-    stored: Sequence[str] = (),
+    jobs: tuple[NewJob, ...], filters_for: FiltersFor, submit: SubmitJobs, stored: Sequence[str] = ()
 ) -> Operation[list[str]]:
     """Submit jobs as the filters of their tasks changed them. Returns their ids.
 
     If `submit` sends several commands, it adds the ids to `stored` as it goes. Should it fail, the
     filters of these first jobs still learn that the jobs were enqueued.
     """
-    chains = [filters_for(job.task) for job in jobs]
-    if not any(chain.is_for_clients for chain in chains):
-        return (yield from submit(jobs))
+    for job in jobs:
+        if filters_for(job.task).is_for_clients:
+            return _with_hooks(jobs, [filters_for(each.task) for each in jobs], submit, stored)
+    return submit(jobs)
+
+
+def _with_hooks(
+    jobs: tuple[NewJob, ...], chains: list[FilterChain], submit: SubmitJobs, stored: Sequence[str]
+) -> Operation[list[str]]:
     if (body := current_body.get()) is not None and not body.is_live:
         return (yield from submit(jobs))  # The filters have seen these jobs before the replay.
     calls = [Enqueuing(job) for job in jobs]
@@ -130,7 +132,7 @@ def fits_one_command(command: EnqueueJobs | EnqueueBatch) -> bool:
     if len(command.jobs) > JOBS_PER_COMMAND_MAX:
         return False
     if type(command) is EnqueueJobs and len(pack((command.OP, command.jobs))) <= GROUP_BYTES_MAX:
-        return True  # it fits even with the defaults, which `encode` takes long to leave out
+        return True  # This quick estimate is never too small, and `encode` is slow.
     return len(pack(encode(command))) <= max([GROUP_BYTES_MAX, *(2 * len(job.args) for job in command.jobs)])
 
 
@@ -173,7 +175,7 @@ def jobs_of_part(jobs: Sequence[NewJob], part: range, ids: Sequence[str]) -> tup
 
 
 def enqueue_calls(
-    jobs: tuple[NewJob, ...], positions: Sequence[int], filters_for: Callable[[str], FilterChain]
+    jobs: tuple[NewJob, ...], positions: Sequence[int], filters_for: FiltersFor
 ) -> Operation[list[tuple[str, bool | None]]]:
     """Enqueue the jobs of a list of calls. For the job at each of `positions`, return its id and
     whether it existed.
@@ -245,7 +247,7 @@ def submit_unique(
     return list(ids), list(existed)
 
 
-@cache  # once for each task
+@cache  # The warning appears once for each task.
 def warn_about_missing_key(task: str) -> None:
     logger.warning(
         "task %s has unique_for= or unique_while=, but a job was enqueued without a key, so the job is not "

@@ -6,20 +6,21 @@ A `Request` is data, so a worker process can send it through its pipe.
 
 from __future__ import annotations
 
-import concurrent.futures
 import sys
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
+from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from copy import copy
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, TypeVar
 
 from quorker.body_scope import current_body
 from quorker.client.lock_requests import GrantedLock, Hold, LockRequest, hold_lock, take_lock, why_lost
 from quorker.errors import BlockingCall, JobPending, NotConnected
 from quorker.runtime.app_origin import AppIdentity
-from quorker.runtime.late_imports import in_trio_run, trio
+from quorker.runtime.late_imports import asyncio, in_trio_run, trio
+from quorker.values.aliases import CoroutineOf
 from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected, Unknown
 from quorker_core.frozen import record
 from quorker_core.jobs.commands.catalogue import (
@@ -30,12 +31,11 @@ from quorker_core.jobs.commands.catalogue import (
     EnqueueUnique,
     LendPlace,
 )
+from quorker_core.packing import Decoded, UserValue
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Consistency
 
-if TYPE_CHECKING:  # worker processes do not need these
-    import asyncio
-
+if TYPE_CHECKING:  # Worker processes start sooner without these imports.
     from quorker_transport.client.coalescing import OnAnswer
     from quorker_transport.client.direct_sender import DirectSender
     from quorker_transport.client.session_driver import SessionDriver
@@ -67,7 +67,7 @@ class QueryRequest:
     """Requests the value of a query."""
 
     name: str
-    args: dict[str, Any]
+    args: dict[str, Decoded]
     consistency: Consistency = "local"
 
 
@@ -112,7 +112,7 @@ class RunThere:
     """Requests that an async function runs in the connection's event loop. This request cannot be
     sent to another process."""
 
-    run: Callable[[], Awaitable[Any]]
+    run: Callable[[], Awaitable[object]]
 
 
 KEEP_SLOT_SECONDS: Final = 1.0
@@ -129,11 +129,11 @@ class Gateway(Protocol):
         """Return the name of the cluster that the requests go to."""
         ...
 
-    def request(self, request: Request, /) -> Coroutine[Any, Any, Any]:
+    def request(self, request: Request, /) -> CoroutineOf[Decoded]:
         """Return the result of a request to async code, on trio or asyncio."""
         ...
 
-    def request_blocking(self, request: Request, /) -> Any:
+    def request_blocking(self, request: Request, /) -> Decoded:
         """Return the result of a request to sync code. The caller checks that no event loop runs in
         this thread."""
         ...
@@ -147,7 +147,7 @@ class Gateway(Protocol):
         ...
 
 
-async def perform(connection: Connection, request: LoopRequest) -> Any:
+async def perform(connection: Connection, request: LoopRequest) -> Decoded:
     """Run a request in the event loop of the connection, and return its result."""
     match request:
         case SubmitOne(command, timeout):
@@ -173,8 +173,8 @@ async def perform(connection: Connection, request: LoopRequest) -> Any:
             return await run()
 
 
-async def _submit_each(connection: Connection, commands: Sequence[Command]) -> list[Any]:
-    values: list[Any] = [None] * len(commands)
+async def _submit_each(connection: Connection, commands: Sequence[Command]) -> list[Decoded]:
+    values: list[Decoded] = [None] * len(commands)
     errors: list[QuorkerError] = []
 
     async def submit(position: int, command: Command) -> None:
@@ -201,7 +201,7 @@ async def _wait_in_job(connection: Connection, request: WaitFinished) -> None:
         nursery.start_soon(_lend_place, connection, *request.lease, request.job_id)
         try:
             await _wait_lending_slot(connection, request)
-        except Exception as error:  # noqa: BLE001  # raised again below, without the nursery's wrapping
+        except Exception as error:  # noqa: BLE001  # The nursery would wrap it in an exception group.
             failure = error
         nursery.cancel_scope.cancel()
     if failure is not None:
@@ -221,7 +221,7 @@ class InheritedGateways(Protocol):
 
     is_importing: bool
 
-    def gateway_of(self, identity: AppIdentity, tasks: Mapping[str, Any]) -> Gateway | None:
+    def gateway_of(self, identity: AppIdentity, tasks: Mapping[str, UserValue]) -> Gateway | None:
         """Return the gateway to the cluster of an App, or None if the worker does not know that
         cluster."""
         ...
@@ -230,15 +230,10 @@ class InheritedGateways(Protocol):
 _inherited: list[InheritedGateways] = []
 
 
-def inherit_gateway(gateways: InheritedGateways) -> None:
-    """Make this a worker process: its tasks send their requests through the worker that started
-    it."""
-    _inherited[:] = [gateways]
-
-
-def disinherit_gateway() -> None:
-    """Forget the worker's gateways, in a process that a worker process has forked."""
-    _inherited.clear()
+def inherit_gateway(gateways: InheritedGateways | None) -> None:
+    """Make this a worker process: its tasks send their requests through the worker that started it.
+    None undoes that, in a process that a task has forked."""
+    _inherited[:] = [] if gateways is None else [gateways]
 
 
 def inherited_gateways() -> InheritedGateways | None:
@@ -302,7 +297,7 @@ class _Call:
         self.scope = None if type(request) is SubmitOne else trio.CancelScope()
 
 
-_Answered: TypeAlias = "tuple[asyncio.Future[Any], Any, Exception | None]"
+_Answered: TypeAlias = "tuple[asyncio.Future[object], object, Exception | None]"
 _NOT_SENT: Final = "the connection was closed before the request was sent"
 _NOT_ANSWERED: Final = "the connection was closed before the answer arrived"
 
@@ -310,9 +305,12 @@ _NOT_ANSWERED: Final = "the connection was closed before the answer arrived"
 class LoopGateway:
     """The gateway of a connection that runs in a trio loop. Create it in that loop.
 
-    Waking another thread costs more than a request. So the requests of one turn of an asyncio loop
-    cross together, and so do their answers. With the `driver` of the connection's session, commands
-    need no trio task. With `direct`, sync callers send their commands themselves.
+    A caller in that loop awaits the connection itself. Other callers hand the loop a `_Call`.
+
+    Waking another thread costs more than a request, so there are three shortcuts (decision 29). The
+    requests of one turn of an asyncio loop cross together, and so do their answers. With the
+    `driver` of the connection's session, commands need no trio task. With `direct`, sync callers
+    send their commands themselves.
 
     `enqueue_seconds` is how long new jobs may wait for the cluster unless their call has a timeout;
     None means the default of the connection. `clients` reach the other members of the cluster.
@@ -337,7 +335,7 @@ class LoopGateway:
         self._nursery = nursery
         self._driver = driver
         self._direct = direct
-        self._unsent: dict[asyncio.AbstractEventLoop, list[tuple[_Call, asyncio.Future[Any]]]] = {}
+        self._unsent: dict[asyncio.AbstractEventLoop, list[tuple[_Call, asyncio.Future[object]]]] = {}
         # Only the loop of the connection uses these two:
         self._running: set[_Call] = set()
         self._answered: dict[asyncio.AbstractEventLoop, list[_Answered]] = {}
@@ -346,32 +344,37 @@ class LoopGateway:
 
     # ---------------------------------------- in the caller's thread
 
-    def request(self, request: LoopRequest) -> Coroutine[Any, Any, Any]:
+    def request(self, request: LoopRequest) -> CoroutineOf[Decoded]:
         if not self.is_loop_of_caller():
             return self._from_asyncio(request) if async_library() == "asyncio" else self._from_trio(request)
-        if type(request) is SubmitOne:  # each coroutine in between would cost as much as encoding the command
-            timeout = request.timeout if self._enqueue_seconds is None else self._timeout_of(request)
-            return self.connection.submit(request.command, timeout=timeout)
+        if type(request) is SubmitOne:  # `perform` does not know the default timeout for enqueueing.
+            return self.connection.submit(request.command, timeout=self._timeout_of(request))
         return perform(self.connection, request)
 
-    def request_blocking(self, request: LoopRequest) -> Any:
-        if self._direct is not None and type(request) is SubmitOne:
-            answer = self._direct.submit(request.command, self._timeout_of(request))
-            if answer is not None and answer[1] is None:
-                return answer[0]
-            if answer is not None and answer[1] is not None:
-                raise self._explained(request.command, answer[1])
-        return self._from_thread(request)
+    def request_blocking(self, request: LoopRequest) -> Decoded:
+        if self._direct is None or type(request) is not SubmitOne:
+            return self._from_thread(request)
+        answer = self._direct.submit(request.command, self._timeout_of(request))
+        if answer is None:  # The client is busy, so nothing was sent.
+            return self._from_thread(request)
+        value, error = answer
+        if error is not None:
+            raise self._explained(request.command, error)
+        return value
 
-    def start(self, request: LoopRequest) -> CrossLoopRequest:
+    def start(self, request: LoopRequest) -> Future[Decoded]:
         """Start a request in the event loop of the connection, from any code. Cancel its future to
         cancel the request."""
-        future: concurrent.futures.Future[Any] = concurrent.futures.Future()
+        future: Future[object] = Future()
         call = _Call(request, partial(_settle_future, future))
-        scope = call.scope  # the callback must not hold the future: see `wait_for`
+        scope = call.scope  # The callback must not form a reference cycle (see `wait_for`).
         future.add_done_callback(lambda done: self._cancel(scope if done.cancelled() else None))
         _run_in_loop(self.token, self._start_calls, [call])
-        return CrossLoopRequest(future, self.token)
+        return future
+
+    def run_there(self, act: Callable[[], object]) -> None:
+        """Run `act` in the event loop of the connection, unless that has ended."""
+        _run_in_loop_if_any(self.token, act)
 
     def is_loop_of_caller(self) -> bool:
         """Return whether the caller runs in the event loop of the connection."""
@@ -393,26 +396,26 @@ class LoopGateway:
         if (driver := self._driver) is not None:
             with suppress(NotConnected, Unknown):
                 error = self._from_thread(RunThere(partial(driver.explain, command, error)))
-        return copy(error)  # the caller's frame holds the original: see `wait_for`
+        return copy(error)  # Raising the original would form a reference cycle (see `wait_for`).
 
-    def _from_thread(self, request: LoopRequest) -> Any:
-        future = self.start(request).future
+    def _from_thread(self, request: LoopRequest) -> Decoded:
+        future = self.start(request)
         try:
             return future.result()
         finally:
             future.cancel()
-            del future  # see `wait_for`
+            del future  # This avoids a reference cycle (see `wait_for`).
 
-    async def _from_trio(self, request: LoopRequest) -> Any:
-        future = self.start(request).future
+    async def _from_trio(self, request: LoopRequest) -> Decoded:
+        future = self.start(request)
         try:
             return await wait_for(future)
         finally:
             future.cancel()
-            del future  # see `wait_for`
+            del future  # This avoids a reference cycle (see `wait_for`).
 
-    async def _from_asyncio(self, request: LoopRequest) -> Any:
-        loop: asyncio.AbstractEventLoop = sys.modules["asyncio"].get_running_loop()
+    async def _from_asyncio(self, request: LoopRequest) -> Decoded:
+        loop = asyncio.get_running_loop()
         future = loop.create_future()
         call = _Call(request, partial(self._answer_asyncio, loop, future))
         if loop not in self._unsent:
@@ -424,7 +427,7 @@ class LoopGateway:
         finally:
             if future.cancelled():
                 self._cancel(call.scope)
-            del future, call  # see `wait_for`
+            del future, call  # This avoids a reference cycle (see `wait_for`).
 
     def _send_turn(self, loop: asyncio.AbstractEventLoop) -> None:
         turn = self._unsent.pop(loop)
@@ -435,7 +438,7 @@ class LoopGateway:
 
     def _cancel(self, scope: trio.CancelScope | None) -> None:
         if scope is not None:
-            _run_in_loop_if_any(self.token, scope.cancel)
+            self.run_there(scope.cancel)
 
     # ---------------------------------------- in the loop of the connection
 
@@ -444,7 +447,7 @@ class LoopGateway:
         for call in calls:
             try:
                 self._start_call(call)
-            except Exception as error:  # noqa: BLE001  # raised in the caller; here it would end the loop
+            except Exception as error:  # noqa: BLE001  # The caller gets it, and the loop continues.
                 self._finish(call, None, error)
 
     def _start_call(self, call: _Call) -> None:
@@ -470,7 +473,9 @@ class LoopGateway:
             self._finish(call, None, Unknown(_NOT_ANSWERED))
             raise
 
-    def _on_command_answer(self, call: _Call, command: Command, value: Any, error: Exception | None) -> None:
+    def _on_command_answer(
+        self, call: _Call, command: Command, value: object, error: Exception | None
+    ) -> None:
         if isinstance(error, (NotApplied, Rejected)) and self._driver is not None:
             self._nursery.start_soon(self._explain, self._driver, call, command, error)
         else:
@@ -491,17 +496,17 @@ class LoopGateway:
             for call in [call for call in self._running if type(call.request) is SubmitOne]:
                 self._finish(call, None, Unknown(_NOT_ANSWERED))
 
-    def _finish(self, call: _Call, value: Any, error: Exception | None) -> None:
+    def _finish(self, call: _Call, value: object, error: Exception | None) -> None:
         if call in self._running:
             self._running.remove(call)
             call.on_answer(value, error)
-            del call.on_answer  # it holds the future: see `wait_for`
+            del call.on_answer  # This avoids a reference cycle (see `wait_for`).
 
     def _answer_asyncio(
         self,
         loop: asyncio.AbstractEventLoop,
-        future: asyncio.Future[Any],
-        value: Any,
+        future: asyncio.Future[object],
+        value: object,
         error: Exception | None,
     ) -> None:
         """Collect an answer. It is delivered in the next turn, or at once if no other is due."""
@@ -510,7 +515,7 @@ class LoopGateway:
         if not self._running:
             self._deliver_answers()
         elif is_first:
-            _run_in_loop_if_any(self.token, self._deliver_answers)
+            self.run_there(self._deliver_answers)
 
     def _deliver_answers(self) -> None:
         while self._answered:
@@ -519,19 +524,7 @@ class LoopGateway:
                 loop.call_soon_threadsafe(_settle_on_asyncio, answers)
 
 
-@record
-class CrossLoopRequest:
-    """A request that runs in another event loop. Cancelling its future cancels it there."""
-
-    future: concurrent.futures.Future[Any]
-    token: trio.lowlevel.TrioToken
-
-    def run_there(self, act: Callable[[], object]) -> None:
-        """Run `act` in the event loop of the connection, unless that has ended."""
-        _run_in_loop_if_any(self.token, act)
-
-
-def _settle_future(future: concurrent.futures.Future[Any], value: Any, error: Exception | None) -> None:
+def _settle_future(future: Future[object], value: object, error: Exception | None) -> None:
     if not future.set_running_or_notify_cancel():
         return
     if error is None:
@@ -550,7 +543,7 @@ def _settle_on_asyncio(answers: list[_Answered]) -> None:
             future.set_exception(error)
 
 
-async def wait_for(future: concurrent.futures.Future[T]) -> T:
+async def wait_for(future: Future[T]) -> T:
     """Return the result of a future that another thread or event loop settles, for all async code.
 
     An error holds the frames that it passed. If one of them held the future, which holds the error,
@@ -558,8 +551,6 @@ async def wait_for(future: concurrent.futures.Future[T]) -> T:
     """
     try:
         if async_library() == "asyncio":
-            import asyncio
-
             return await asyncio.wrap_future(future)
         done = trio.Event()
         here = trio.lowlevel.current_trio_token()
@@ -578,10 +569,8 @@ def _run_in_loop(token: trio.lowlevel.TrioToken, act: Callable[..., object], *ar
 
 
 def _run_in_loop_if_any(token: trio.lowlevel.TrioToken, act: Callable[[], object]) -> None:
-    try:
+    with suppress(trio.RunFinishedError):
         token.run_sync_soon(act)
-    except trio.RunFinishedError:
-        return
 
 
 async def _lend_place(connection: Connection, job_id: str, token: int, awaited_id: str) -> None:

@@ -25,7 +25,7 @@ from concurrent.futures import Future, InvalidStateError
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import cache, partial
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 from urllib.parse import quote
 
 from quorker.body_scope import current_body
@@ -42,10 +42,10 @@ from quorker_core.jobs.restore_keys import LARGE_VALUES_KEY, RESTORE_KEY
 from quorker_transport.machine import this_machine
 
 T = TypeVar("T")
-CALL_SECONDS: Final = 30.0  # for a caller without a timeout
+CALL_SECONDS: Final = 30.0  # applies if the caller has no timeout
 CALL_SECONDS_MIN: Final = 3.0
 BYTES_PER_SECOND_MIN: Final = 1 << 20
-SHARE_OF_TIMEOUT: Final = 0.9  # that a job may spend on reading its arguments
+SHARE_OF_TIMEOUT: Final = 0.9  # Reading the arguments may take this share of a job's timeout.
 RETRY_SECONDS: Final = 1.0
 
 
@@ -53,7 +53,7 @@ class ArgumentsUnavailable(Postponed):
     """A job cannot read its arguments or its parent's result during an outage of the folder."""
 
 
-def in_thread(function: Callable[..., T], *args: Any, seconds: float) -> Operation[T]:
+def in_thread(function: Callable[..., T], *args: object, seconds: float) -> Operation[T]:
     """Call a blocking function without blocking an event loop. Raises `FolderUnavailable` after
     `seconds`."""
     future = start_in_thread(partial(function, *args), seconds)
@@ -84,7 +84,7 @@ def with_large_arguments(job: NewJob, url: str, seconds: float | None) -> NewJob
 
 def store_arguments(jobs: tuple[NewJob, ...], timeout: float | None = None) -> Operation[tuple[NewJob, ...]]:
     """Write the large arguments of these jobs, and return the jobs to send. Raises `NotApplied`."""
-    if current_body.get() is not None:  # A body writes them later, unless it is only replaying.
+    if current_body.get() is not None:  # A durable job writes them when it records the call.
         return jobs
     stored = list(jobs)
     for position, job in enumerate(jobs):
@@ -164,7 +164,7 @@ def cluster_directory() -> Operation[str]:
     field = {"key": LARGE_VALUES_KEY, "field": f"directory {began}"}
     name: str | None = yield QueryRequest("hash_value", field)
     if name is None:
-        with suppress(Rejected):  # Another process was first.
+        with suppress(Rejected):  # Another process has just chosen the name.
             yield replace_field(field["field"], None, _random_name())
         name = yield QueryRequest("hash_value", field, "linearizable")
     if name is None:
@@ -191,7 +191,7 @@ def _random_name() -> str:
 # A call to a frozen bucket or mount cannot be interrupted. So its caller gets an error at the time
 # limit, and the thread is left behind. It is a daemon thread, and does not keep the process alive.
 
-CALLS_MAX: Final = 32  # at a time, including those that were left behind
+CALLS_MAX: Final = 32  # the most threads at a time, including those that were left behind
 in_virtual_time: Final = ContextVar("quorker_in_virtual_time", default=False)
 """This is true while a test drains its jobs. Its clock would jump while a thread works."""
 
@@ -218,7 +218,7 @@ def _supervise(call: Callable[[], T], future: Future[T], seconds: float, counts_
             folders.import_drivers()
         _daemon(_run, call, future, seconds).join(seconds)
         why = f"did not answer within {seconds:.3g} s"
-    except Exception as error:  # noqa: BLE001  # or the caller would wait forever
+    except Exception as error:  # noqa: BLE001  # The caller must not wait forever.
         why = f"cannot be used: {error!r}"
     with suppress(InvalidStateError):
         future.set_exception(FolderUnavailable(f"the folder of App(large_values=...) {why}"))

@@ -7,24 +7,27 @@ live ends only with that.
 
 from __future__ import annotations
 
-import concurrent.futures
 import logging
 import math
 from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from quorker.errors import LockTimeout
 from quorker.runtime.late_imports import trio
 from quorker_core.errors import NotApplied, QuorkerError, Rejected
 from quorker_core.jobs.commands.catalogue import AcquireLock, ReleaseLock
+from quorker_core.jobs.queries.rows import TicketRow
+from quorker_core.packing import Decoded
 from quorker_core.session_terms import LEASE_SHARE
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import Connection, Consistency
 
 log = logging.getLogger("quorker.app.lock_line")
-JOIN_SECONDS: Final = 30.0  # for the store's reply, even if the request has a shorter timeout
+JOIN_SECONDS: Final = 30.0  # The store has this long to reply, even if the lock's timeout is shorter.
 POLL_SECONDS: Final = 0.05
 WATCH_SECONDS: Final = 0.2
 RELEASE_SECONDS: Final = 1.0
@@ -62,12 +65,12 @@ class Hold:
 
     def __init__(self, request: LockRequest, on_lost: OnLost | None) -> None:
         self.request = request
-        self.granted: concurrent.futures.Future[GrantedLock] = concurrent.futures.Future()
+        self.granted: Future[GrantedLock] = Future()
         self.release = trio.Event()
         self._on_lost = on_lost
         self.why_lost = ""
 
-    def on_ended(self, ended: concurrent.futures.Future[str]) -> None:
+    def on_ended(self, ended: Future[str]) -> None:
         """Record that the event loop no longer watches the lock, and pass any error to a caller
         that still waits for the lock."""
         self.why_lost = self.why_lost or "its connection was closed"
@@ -137,7 +140,7 @@ class _Joining:
         self._request = request
         self._loop = trio.lowlevel.current_trio_token()
         self._answered = trio.Event()
-        self._value: Any = None
+        self._value: Decoded = None
         self._error: QuorkerError | None = None
         self._is_abandoned = False
 
@@ -163,7 +166,7 @@ class _Joining:
             raise LockTimeout(self._error.detail)
         raise self._error
 
-    def _resolve(self, value: Any, error: QuorkerError | None) -> None:
+    def _resolve(self, value: Decoded, error: QuorkerError | None) -> None:
         self._value, self._error = value, error
         self._answered.set()
         if self._is_abandoned and error is None:
@@ -178,15 +181,15 @@ async def _wait_turn(connection: Connection, request: LockRequest, ticket: int) 
     yet granted."""
     # A local read may be outdated, and the time to live must not count from too late an instant.
     consistency: Consistency = "linearizable" if request.ttl_ms else "local"
-    args = {"resource": request.resource, "ticket": ticket}
+    args: dict[str, object] = {"resource": request.resource, "ticket": ticket}
     since_ms = monotonic_ms()
     with trio.move_on_after(math.inf if request.timeout is None else request.timeout):
         while True:
             requested_ms = monotonic_ms()
             found = await _query_ticket(connection, args, consistency)
-            if found["token"]:
-                return found["token"], since_ms
-            if not found["waiting"]:
+            if found.token:
+                return found.token, since_ms
+            if not found.waiting:
                 raise NotApplied(f"the session ended while it waited for {request.resource}: try again")
             since_ms = requested_ms
             await trio.sleep(POLL_SECONDS)
@@ -194,18 +197,14 @@ async def _wait_turn(connection: Connection, request: LockRequest, ticket: int) 
 
 
 async def _query_ticket(
-    connection: Connection, args: dict[str, Any], consistency: Consistency
-) -> dict[str, Any]:
+    connection: Connection, args: dict[str, object], consistency: Consistency
+) -> TicketRow:
     """Query the state of a ticket. Retry while there is no majority, because no lock can be granted
     then."""
     while True:
-        try:
-            answer = await connection.query("lock_ticket", args, consistency=consistency)
-        except NotApplied:
-            await trio.sleep(POLL_SECONDS)
-        else:
-            found: dict[str, Any] = answer.value
-            return found
+        with suppress(NotApplied):
+            return TicketRow.of((await connection.query("lock_ticket", args, consistency=consistency)).value)
+        await trio.sleep(POLL_SECONDS)
 
 
 async def _held(connection: Connection, request: LockRequest, token: int, since_ms: int) -> GrantedLock:
@@ -254,7 +253,7 @@ async def release_lock(connection: Connection, resource: str, number: int, secon
     answered = trio.Event()
     refused: list[str] = []
 
-    def resolve(_: Any, error: QuorkerError | None) -> None:
+    def resolve(_: object, error: QuorkerError | None) -> None:
         if isinstance(error, Rejected):
             refused.append(error.detail)
         answered.set()

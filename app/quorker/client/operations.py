@@ -5,7 +5,7 @@ Sync and async code run the same operation, so each call is written once.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Generator, Mapping
+from collections.abc import Callable, Generator, Iterable
 from concurrent.futures import Future
 from functools import partial
 from types import CoroutineType
@@ -15,35 +15,39 @@ from quorker.body_scope import run_now
 from quorker.client.gateway import Gateway, QueryRequest, Request, perform, refuse_blocking, wait_for
 from quorker.client.lock_requests import GrantedLock, why_lost
 from quorker.filters import NO_FILTERS, CallHooks, FilterChain, call_hooks, call_hooks_blocking
+from quorker.values.aliases import CoroutineOf
 from quorker_core.frozen import record
+from quorker_core.jobs.queries.rows import Fields, JobPage, JobRow
+from quorker_core.packing import Decoded, UserValue
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Consistency
 
 T = TypeVar("T")
-OperationRequest: TypeAlias = Request | CallHooks | Future[Any] | Coroutine[Any, Any, Any]
+R = TypeVar("R")
+OperationRequest: TypeAlias = Request | CallHooks | Future[Any] | CoroutineOf[object]
 """A coroutine is a recorded call of the durable job that runs the operation."""
-Operation: TypeAlias = Generator[OperationRequest, Any, T]
+Operation: TypeAlias = Generator[OperationRequest, Decoded, T]
 
 PAGE_ROWS: Final = 500
 
 
-class Host(Protocol):
+class OperationHost(Protocol):
     """Runs operations for handles, queues and locks. It is an App, or a bare connection.
 
     Code that needs the tasks of an App takes an `AppHost` instead.
     """
 
     def gateway(self) -> Gateway: ...
-    def read_result(self, task: str, value: Any) -> Any: ...
+    def read_result(self, task: str, value: UserValue) -> UserValue: ...
     def filters_for(self, task: str) -> FilterChain: ...
 
 
-def run_async(host: Host, operation: Operation[T]) -> Coroutine[Any, Any, T]:
+def run_async(host: OperationHost, operation: Operation[T]) -> CoroutineOf[T]:
     """Run an operation in async code."""
     return run_operation(operation, host.gateway())
 
 
-def run_sync(host: Host, instead: str, operation: Operation[T]) -> T:
+def run_sync(host: OperationHost, instead: str, operation: Operation[T]) -> T:
     """Run an operation in sync code. `instead` names the async method, for the error inside an
     event loop."""
     refuse_blocking(f"await {instead}")
@@ -65,7 +69,7 @@ async def run_operation(operation: Operation[T], gateway: Gateway) -> T:
         value: T = end.value
         return value
     finally:
-        del step  # it may hold an error: see `quorker.client.gateway.wait_for`
+        del step  # This avoids a reference cycle with an error (see `gateway.wait_for`).
 
 
 def run_operation_sync(operation: Operation[T], gateway: Gateway) -> T:
@@ -82,10 +86,10 @@ def run_operation_sync(operation: Operation[T], gateway: Gateway) -> T:
         value: T = end.value
         return value
     finally:
-        del step  # it may hold an error: see `quorker.client.gateway.wait_for`
+        del step  # This avoids a reference cycle with an error (see `gateway.wait_for`).
 
 
-def _answer(request: OperationRequest, gateway: Gateway) -> Coroutine[Any, Any, Any]:
+def _answer(request: OperationRequest, gateway: Gateway) -> CoroutineOf[object]:
     match request:
         case CallHooks():
             return call_hooks(request)
@@ -94,10 +98,10 @@ def _answer(request: OperationRequest, gateway: Gateway) -> Coroutine[Any, Any, 
         case CoroutineType():
             return request
         case _:
-            return gateway.request(request)  # type: ignore[arg-type]  # every coroutine is native
+            return gateway.request(request)  # type: ignore[arg-type]  # The case above takes all coroutines.
 
 
-def _answer_blocking(request: OperationRequest, gateway: Gateway) -> Any:
+def _answer_blocking(request: OperationRequest, gateway: Gateway) -> Decoded:
     match request:
         case CallHooks():
             return call_hooks_blocking(request)
@@ -106,10 +110,10 @@ def _answer_blocking(request: OperationRequest, gateway: Gateway) -> Any:
         case CoroutineType():
             return run_now(request)
         case _:
-            return gateway.request_blocking(request)  # type: ignore[arg-type]  # as above
+            return gateway.request_blocking(request)  # type: ignore[arg-type]  # The case above takes all coroutines.
 
 
-def read_anywhere(query: str, args: dict[str, Any]) -> Operation[Any]:
+def read_anywhere(query: str, args: dict[str, object]) -> Operation[Decoded]:
     """Return the answer to a query. A local answer of None is confirmed by a linearizable read,
     because the member may lag."""
     consistencies: tuple[Consistency, ...] = ("local", "linearizable")
@@ -121,7 +125,7 @@ def read_anywhere(query: str, args: dict[str, Any]) -> Operation[Any]:
 
 
 def all_rows(
-    of: Callable[[Mapping[str, Any]], T], query: str, rows: int = PAGE_ROWS, **args: Any
+    of: Callable[[Fields], T], query: str, rows: int = PAGE_ROWS, **args: object
 ) -> Operation[list[T]]:
     """Return every row of a query, `rows` at a time. Rows that come or go in the meantime may hide
     another one."""
@@ -133,10 +137,27 @@ def all_rows(
             return found
 
 
+def converted(convert: Callable[[R], T], read: Operation[Iterable[R]]) -> Operation[list[T]]:
+    """Run an operation that reads rows, and convert each of them."""
+    return [*map(convert, (yield from read))]
+
+
+def paged_jobs(query: str, consistency: Consistency = "local", **args: object) -> Operation[list[JobRow]]:
+    """Return all jobs of a query that has a cursor, the oldest first."""
+    jobs: list[JobRow] = []
+    after: int | None = 0
+    while after is not None:
+        page_args = {"count": PAGE_ROWS, **args, "newest_first": False, "after": after}
+        page = JobPage.of((yield QueryRequest(query, page_args, consistency)))
+        jobs += page.rows
+        after = page.next
+    return jobs
+
+
 @record
 class ConnectionHost:
-    """Implements both `Host` and `Gateway`, so that async code can run operations with a connection
-    but no App."""
+    """Implements both `OperationHost` and `Gateway`, so that async code can run operations with a
+    connection but no App."""
 
     connection: Connection
 
@@ -147,16 +168,16 @@ class ConnectionHost:
     def gateway(self) -> ConnectionHost:
         return self
 
-    def read_result(self, task: str, value: Any) -> Any:
+    def read_result(self, task: str, value: UserValue) -> UserValue:
         return value
 
     def filters_for(self, task: str) -> FilterChain:
         return NO_FILTERS
 
-    async def request(self, request: Request) -> Any:
+    async def request(self, request: Request) -> Decoded:
         return await perform(self.connection, request)
 
-    def request_blocking(self, request: Request) -> Any:
+    def request_blocking(self, request: Request) -> object:
         raise NotImplementedError("a bare connection takes requests in async code only")
 
     def now_wt(self) -> int:

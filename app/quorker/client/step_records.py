@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from quorker.client.gateway import QueryRequest
 from quorker.client.large_values import load
 from quorker.client.operations import Operation
 from quorker.errors import BadPayload
 from quorker.records import instant
+from quorker.values.aliases import Annotation
 from quorker.values.checks import checked_option
 from quorker.values.failure import Failure
 from quorker.values.payload import PAYLOAD_BYTES_MAX, decode_result, encode_result
@@ -18,6 +19,7 @@ from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.steps.commands import SignalJob, StepRecord
+from quorker_core.packing import Decoded, UserValue
 from quorker_core.replay import has_name
 
 
@@ -42,7 +44,7 @@ class StepInfo:
     kind: str
     state: str
     tries: int
-    value: Any
+    value: UserValue
     failure: Failure | None
     jobs: tuple[str, ...]
     started: datetime | None
@@ -79,7 +81,7 @@ def failure_of(step: StepRecord) -> Failure | None:
     return Failure(tuple(error_types), message, trace)
 
 
-def stored_record(row: Any) -> StepRecord:
+def stored_record(row: Decoded) -> StepRecord:
     """Decode a record from the store. Checking it again would take most of a replay's time."""
     step = StepRecord(*row)
     return step._replace(jobs=tuple(step.jobs), signals=tuple(step.signals), children=tuple(step.children))
@@ -115,7 +117,7 @@ def published_name(name: str) -> str:
     return f"publish:{checked_option('publish(name)', name, bounds.NAME)}"
 
 
-def read_published(records: list[StepRecord], name: str, kind: Any) -> Operation[Any]:
+def read_published(records: list[StepRecord], name: str, kind: Annotation) -> Operation[UserValue]:
     """Return the newest value that these records publish under the name, or None. Raises
     `BadPayload` if it is not of this type."""
     wanted = published_name(name)
@@ -127,12 +129,12 @@ def read_published(records: list[StepRecord], name: str, kind: Any) -> Operation
 
 def checked_place(place: str) -> str:
     """Return the place from which a job is to run again. Raises `InvalidInput`."""
-    if not place:  # to the store, that means an ordinary requeue
+    if not place:  # The store would take "" for a requeue without a step.
         raise InvalidInput("the step is empty: give one that `quorker job steps` lists, such as charge#2")
     return checked_option("from_step", place, bounds.PLACE)
 
 
-def new_signal(job_id: str, name: str, value: Any, unique: str | None) -> SignalJob:
+def new_signal(job_id: str, name: str, value: object, unique: str | None) -> SignalJob:
     """Return the command that sends a signal. Raises `InvalidInput`."""
     name = checked_option("signal(name)", name, bounds.NAME)
     key = "" if unique is None else checked_option("signal(unique)", unique, bounds.KEY)

@@ -7,6 +7,7 @@ from there, one chunk at a time.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterable
+from concurrent.futures import Future
 from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
@@ -16,7 +17,7 @@ import trio
 from starlette.types import Message, Receive, Scope, Send
 
 from quorker.application import App
-from quorker.client.gateway import CrossLoopRequest, LoopGateway, RunThere
+from quorker.client.gateway import LoopGateway, RunThere
 from quorker.dashboard.mounted import Allowed, Sites, admit, refuse_strangers, unavailable
 from quorker.errors import NotConnected
 
@@ -69,7 +70,7 @@ class SyncBody:
     """
 
     gateway: LoopGateway
-    running: CrossLoopRequest
+    running: Future[object]
     next_message: RunThere
 
     def __iter__(self) -> Generator[bytes]:
@@ -79,7 +80,7 @@ class SyncBody:
 
     def close(self) -> None:
         """End the request in the event loop of the connection."""
-        self.running.future.cancel()
+        self.running.cancel()
 
 
 class AsyncBody:

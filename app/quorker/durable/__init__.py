@@ -27,7 +27,7 @@ requests block instead, so `run_now` can run them without an event loop. It is i
     key_order   replays steps with keys in their first order
     threads     follows the threads of a body, and stops a body that is stuck on one
     digests     compares arguments
+    loops       hides the differences between asyncio and trio
+    frames      finds the line of a mistake in the user's code
     checking    replays stored jobs with new code, for `quorker job check`
-
-`frames` and `loops` look at what Python is running.
 """

@@ -7,14 +7,19 @@ order, and adding or removing one is never a mismatch.
 
 from __future__ import annotations
 
+import gc
+import inspect
 import math
+from collections.abc import Iterator
 
 from quorker.durable.branch import Branch
-from quorker.durable.loops import seconds_to_timeout
+from quorker.durable.frames import awaited
+from quorker.durable.loops import concurrently, loop_time
 from quorker.durable.run import BodyRun, recorded
 from quorker.values.failure import describe
 from quorker_core.jobs.commands.bounds import DURATION_MAX
 from quorker_core.jobs.steps.commands import StepRecord
+from quorker_core.packing import UserValue
 from quorker_core.wire.records import pack
 
 
@@ -61,7 +66,7 @@ async def watch_timeouts(branch: Branch, place: str, due_wt: int = 0) -> None:
     if not run.code.is_async or run.only_replays or run.gateway is None or run.report is not None:
         return
     with branch.uninterrupted(place):
-        seconds = await seconds_to_timeout(branch.coroutine)
+        seconds = await _seconds_to_timeout(branch.coroutine)
     is_new = (alarm := f"timeout@{place}") not in run.records
     if seconds * 1000 > DURATION_MAX or (is_new and 0 < due_wt <= run.now_wt() + seconds * 1000):
         return
@@ -75,3 +80,36 @@ async def watch_timeouts(branch: Branch, place: str, due_wt: int = 0) -> None:
         record = await _alarm(run, alarm, math.ceil(seconds * 1000))
     if record.state != "waiting":
         branch.misuse(problem)
+
+
+async def _seconds_to_timeout(coroutine: object) -> float:
+    """Return the time until the first `asyncio.timeout` or cancel scope ends that is open in this
+    coroutine of the calling task, or infinity if there is none.
+
+    Python shows the open `with` blocks of a coroutine only while that is suspended. So another task
+    looks at them while the caller waits.
+    """
+    deadlines = [math.inf]
+
+    async def collect() -> None:
+        for inner in awaited(coroutine):
+            deadlines.extend(_deadlines_in(inner))
+
+    await concurrently([collect])
+    return max(0.0, min(deadlines) - loop_time())
+
+
+def _deadlines_in(coroutine: object) -> Iterator[float]:
+    """Yield the deadlines of the open `with` blocks. A coroutine refers to the exit method of each
+    of them, and the garbage collector can list what an object refers to."""
+    for method in gc.get_referents(coroutine):
+        if not inspect.ismethod(method) or method.__name__ not in ("__exit__", "__aexit__"):
+            continue
+        manager: UserValue = method.__self__
+        package, name = type(manager).__module__.partition(".")[0], type(manager).__name__
+        if package == "contextlib":
+            yield from _deadlines_in(getattr(manager, "gen", None))
+        elif (package, name) == ("asyncio", "Timeout") and manager.when() is not None:
+            yield manager.when()
+        elif package in ("trio", "anyio") and name == "CancelScope":
+            yield manager.deadline

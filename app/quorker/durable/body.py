@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import inspect
-import sys
 import uuid
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, Final, NamedTuple, NoReturn
+from typing import Final, NamedTuple, NoReturn, TypeVar
 
+from quorker.batches import no_such_batch
 from quorker.body_scope import DefaultTimeout, Suspended, current_body
 from quorker.client.gateway import QueryRequest
 from quorker.client.operations import Operation
@@ -25,24 +25,29 @@ from quorker.durable.run import recorded
 from quorker.durable.step_calls import call_step, is_own
 from quorker.durable.store_calls import RecordingGateway
 from quorker.durable.threads import ThreadWork
-from quorker.errors import BadPayload, BatchNotFound, BatchPending, JobPending, WaitTimeout
+from quorker.errors import BadPayload, BatchPending, JobPending, WaitTimeout
 from quorker.job_maker import ArgumentEncoder
-from quorker.jobs import JobHandle, ReadResult, error_of, no_such_job
-from quorker.steps import Step
+from quorker.jobs import AnyHandle, JobHandle, ReadResult, error_of, no_such_job
+from quorker.runtime.late_imports import asyncio
+from quorker.steps import AnyStep
 from quorker.tasks import AppHost
+from quorker.values.aliases import Annotation, Args, Kwargs, UserFunction
 from quorker.values.checks import Duration, checked_option, instant_ms, milliseconds
-from quorker.values.failure import RECORDED, describe, error_line
+from quorker.values.failure import RECORDED, describe, one_line
 from quorker.values.payload import decode_result, encode_result
 from quorker.values.typed_values import checked_value, is_never_stored, primitive_value
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
+from quorker_core.jobs.queries.rows import Fields
 from quorker_core.jobs.records.lifecycle import SUCCEEDED
 from quorker_core.jobs.steps.commands import JobEnd, StepKind, StepRecord
+from quorker_core.packing import Decoded, UserValue
 from quorker_core.replay import GATHER
 from quorker_core.wire.records import pack
 from quorker_transport.machine import this_machine
 
+T = TypeVar("T")
 AHEAD_JOBS: Final = 100
 AHEAD_MS: Final = 10_000
 """Each job that ends a wait costs a replay. So in a long list, a body first waits for `AHEAD_JOBS`
@@ -95,7 +100,7 @@ class TimedWaits:
 
 
 class Body:
-    """Makes the recorded calls of one branch. `scope.DurableCalls` documents them."""
+    """Makes the recorded calls of one branch. `body_scope.DurableCalls` documents them."""
 
     def __init__(self, branch: Branch) -> None:
         self.branch = branch
@@ -129,7 +134,7 @@ class Body:
         self.branch.require_running()
         self.branch.misuse(problem)
 
-    def on_thread(self, ended: Future[Any], *, is_daemon: bool) -> None:
+    def on_thread(self, ended: Future[T], *, is_daemon: bool) -> None:
         if not self._run.is_over:
             self._run.threads.append(ThreadWork(ended, self.branch.line(), is_daemon))
 
@@ -159,9 +164,7 @@ class Body:
         gateway.require_own_cluster()
         return gateway
 
-    async def step(
-        self, step: Step[..., Any], key: str, args: Sequence[Any], kwargs: Mapping[str, Any]
-    ) -> Any:
+    async def step(self, step: AnyStep, key: str, args: Args, kwargs: Kwargs) -> UserValue:
         return await call_step(self.branch, step, key, args, kwargs)
 
     # ---------------------------------------- recorded values
@@ -176,7 +179,7 @@ class Body:
 
         return uuid.UUID(await self._once("uuid", draw))
 
-    async def publish(self, name: str, value: Any) -> None:
+    async def publish(self, name: str, value: object) -> None:
         def encode() -> bytes:
             plain = primitive_value(value, f"publish({name!r})")
             return encode_result(plain, bytes_max=self._run.code.value_bytes_max)
@@ -184,7 +187,7 @@ class Body:
         packed = encode()  # A replay must raise the same errors.
         await self._once(published_name(name), lambda: packed, packed)
 
-    async def read_once(self, name: str, operation: Operation[Any]) -> Any:
+    async def read_once(self, name: str, operation: Operation[object]) -> Decoded:
         """Record the answer of a query as a step."""
 
         async def read() -> bytes:
@@ -192,7 +195,7 @@ class Body:
 
         return await self._once(name, read)
 
-    async def _once(self, name: str, make: Callable[[], Any], expected: bytes | None = None) -> Any:
+    async def _once(self, name: str, make: UserFunction, expected: bytes | None = None) -> Decoded:
         """Return a recorded value. If there is none, `make` returns it packed, or awaits it."""
         record = self.branch.find(place := self.branch.reach(name), b"")
         with self.branch.uninterrupted(place):
@@ -217,12 +220,14 @@ class Body:
             self.branch, StepRecord("sleep", "sleep", state="waiting", delay_ms=delay_ms, due_wt=due_wt)
         )
 
-    async def receive(self, name: str, kind: Any, timeout: Duration | None, until: datetime | None) -> Any:
+    async def receive(
+        self, name: str, kind: Annotation, timeout: Duration | None, until: datetime | None
+    ) -> UserValue:
         names = [checked_option("receive(name)", name, bounds.NAME)]
         waits = TimedWaits(self.branch, timeout, until)
         if isinstance(kind, (int, float, str, timedelta)):
             self.misuse(f"receive({name!r}, {kind!r}): give a type, or write timeout={kind!r}")
-        if is_never_stored(kind):  # Each signal would be consumed and skipped.
+        if is_never_stored(kind):  # Otherwise the job would skip every signal.
             self.misuse(
                 f"receive({name!r}): no signal can be a {getattr(kind, '__name__', kind)}: receive plain data, "
                 f"a dataclass or a pydantic model"
@@ -237,8 +242,10 @@ class Body:
             record = await waits.wait(f"receive again:{name}", "receive", signals=names)
         raise recorded(WaitTimeout(f"no signal {name!r} arrived {waits.limit}"))
 
-    async def wait_any(self, choices: Sequence[Any], timeout: Duration | None, until: datetime | None) -> Any:
-        jobs: list[JobHandle[Any]] = [each for each in choices if each.__class__ is JobHandle]
+    async def wait_any(
+        self, choices: Sequence[UserValue], timeout: Duration | None, until: datetime | None
+    ) -> UserValue:
+        jobs: list[AnyHandle] = [each for each in choices if each.__class__ is JobHandle]
         names = [checked_option("wait_any", each, bounds.NAME) for each in choices if isinstance(each, str)]
         if not 0 < len(jobs) + len(names) == len(choices) <= bounds.PAIRS_MAX:
             self.misuse(
@@ -257,8 +264,8 @@ class Body:
 
     async def results(
         self, job_ids: Sequence[str], timeout: float, read: ReadResult, return_exceptions: bool
-    ) -> list[Any]:
-        waits, results = TimedWaits(self.branch, timeout), list[Any]()
+    ) -> list[UserValue]:
+        waits, results = TimedWaits(self.branch, timeout), list[UserValue]()
         for position, job_id in enumerate(job_ids):
             if not position % AHEAD_JOBS and position + AHEAD_JOBS <= len(job_ids):
                 await waits.wait("results", "all", job_ids[position : position + AHEAD_JOBS], ms_max=AHEAD_MS)
@@ -286,7 +293,7 @@ class Body:
             record = await waits.wait("error", "job", [job_id])
         return None if record is None else (record.place, JobEnd(*decode_result(record.value)))
 
-    async def _result_or_error(self, job_id: str, place: str, end: JobEnd, read: ReadResult) -> Any:
+    async def _result_or_error(self, job_id: str, place: str, end: JobEnd, read: ReadResult) -> UserValue:
         if end.state != SUCCEEDED:
             details = {"reason": end.reason, "data": dict(end.data)}
             return recorded(error_of(job_id, end.state, details) if end.state else no_such_job(job_id))
@@ -297,7 +304,7 @@ class Body:
         except BadPayload as error:
             self._run.wrong_result(place, error)
 
-    async def batch_counts(self, batch_id: str, timeout: float) -> Mapping[str, Any]:
+    async def batch_counts(self, batch_id: str, timeout: float) -> Fields:
         record = await TimedWaits(self.branch, timeout).wait(
             "wait_ended", "job", [BATCH_REFERENCE + batch_id]
         )
@@ -305,22 +312,18 @@ class Body:
             raise recorded(BatchPending(f"batch {batch_id} did not finish within {timeout:g} s"))
         end = JobEnd(*decode_result(record.value))
         if not end.state:
-            raise recorded(
-                BatchNotFound(
-                    f"no batch {batch_id} in this cluster: it was never created here, or it has expired"
-                )
-            )
-        counts: dict[str, Any] = {"pending": 0, **dict(end.data)}
+            raise recorded(no_such_batch(batch_id))
+        counts: dict[str, Decoded] = {"pending": 0, **dict(end.data)}
         return {**counts, "total": sum(counts.values()), "state": end.state}
 
     # ---------------------------------------- the course of the job
 
-    async def gather(self, branches: Sequence[Any]) -> list[Any]:
+    async def gather(self, branches: Sequence[UserValue]) -> list[UserValue]:
         try:
             place, endings = await self._run_branches(branches)
         finally:
             for each in filter(inspect.iscoroutine, branches):
-                each.close()  # Python would warn about those that have not started.
+                each.close()  # Python warns about coroutines that never start.
         errors = [ending.error for ending in endings if ending.error is not None]
         if any(isinstance(error, Suspended) for error in errors):
             await watch_timeouts(self.branch, place)
@@ -329,7 +332,7 @@ class Body:
             raise errors[0]
         return [ending.value for ending in endings]
 
-    async def _run_branches(self, branches: Sequence[Any]) -> tuple[str, list[Ending]]:
+    async def _run_branches(self, branches: Sequence[UserValue]) -> tuple[str, list[Ending]]:
         if not all(map(inspect.iscoroutine if self.is_async else _is_sync_function, branches)):
             self.misuse(
                 "gather takes functions, as in gather(lambda: fetch(1), lambda: fetch(2)), and in an async body "
@@ -357,7 +360,7 @@ class Body:
         await self.branch.record(StepRecord("commit", "commit"))
         self._run.to_undo[:] = [call for call in self._run.to_undo if call.place in self._run.records]
 
-    async def restart(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> NoReturn:
+    async def restart(self, args: Args, kwargs: Kwargs) -> NoReturn:
         self._refuse_branch("restart")
         code = self._run.code
         encoder = ArgumentEncoder(self._run.grant.task, code.function, inspect.signature(code.function))
@@ -384,11 +387,11 @@ def _read_success(job_id: str) -> Operation[tuple[bytes | None, str] | None]:
 class Ending(NamedTuple):
     """How a branch has ended: with a value, an error, or `Suspended` as its error."""
 
-    value: Any = None
+    value: UserValue = None
     error: BaseException | None = None
 
 
-async def run_branch(body: Body, start: Callable[[], Any]) -> Ending:
+async def run_branch(body: Body, start: UserFunction) -> Ending:
     """Run the code of a branch. What it returns or raises after it was suspended is ignored."""
     branch, ending = body.branch, Ending()
     outer = current_body.set(body)
@@ -400,11 +403,7 @@ async def run_branch(body: Body, start: Callable[[], Any]) -> Ending:
     except Exception as error:  # noqa: BLE001  # raised again when all branches have ended
         ending = Ending(error=recorded(error) if _is_recorded_refusal(error) else error)
     except BaseException as error:
-        stopping = (
-            (Suspended, sys.modules["asyncio"].CancelledError)
-            if branch.has_stopped_itself()
-            else (Suspended,)
-        )
+        stopping = (Suspended, asyncio.CancelledError) if branch.has_stopped_itself() else (Suspended,)
         if BaseExceptionGroup("", [error]).split((*stopping, Exception))[1] is None:
             branch.is_suspended = True
         elif is_own(error):
@@ -414,9 +413,8 @@ async def run_branch(body: Body, start: Callable[[], Any]) -> Ending:
     finally:
         current_body.reset(outer)
     if ending.error is not None and (branch.run.only_replays or RECORDED in vars(ending.error)):
-        failure = describe(ending.error)
         with suppress(Suspended):  # No retry would get the branch past this error.
-            branch.require_complete(f"raises {error_line(failure.kind, failure.message)}")
+            branch.require_complete(f"raises {one_line(describe(ending.error))}")
     return Ending(error=Suspended()) if branch.is_suspended or branch.run.report else ending
 
 

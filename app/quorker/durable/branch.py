@@ -10,19 +10,11 @@ from contextlib import contextmanager, nullcontext, suppress
 from typing import Final, NoReturn
 
 from quorker.body_scope import Suspended, line_of
-from quorker.durable.frames import (
-    AsyncioTask,
-    caller,
-    coroutine_of,
-    frames_of,
-    own_frames,
-    raise_until_left,
-    running_asyncio_task,
-    stop_tracing,
-)
+from quorker.durable.frames import frames_of, own_frames, raise_until_left, stop_tracing
+from quorker.durable.loops import caller, coroutine_of, running_asyncio_task
 from quorker.durable.run import BodyRun
 from quorker.durable.threads import interrupt_body
-from quorker.runtime.late_imports import in_trio_run, trio
+from quorker.runtime.late_imports import asyncio, in_trio_run, trio
 from quorker_core.jobs.commands.catalogue import Command, StepRecord
 from quorker_core.replay import keyed_place
 
@@ -45,9 +37,9 @@ class Branch:
         self.coroutine: Awaitable[object] | None = None  # It is set while the code of an async branch runs.
         self.is_running = False
         self.is_suspended = False
-        self.is_repeating = False  # An earlier run has passed the code after its latest call.
+        self.is_repeating = False  # True while the branch runs code that an earlier run has passed
         self._owner = caller(run.code.is_async)
-        self._cancelled_task: AsyncioTask | None = None  # It is set if the branch has cancelled its own task.
+        self._cancelled_task: asyncio.Task[object] | None = None  # set if the branch has cancelled it
         self._swallowed = self._repeated = 0
         self._asyncio_task = running_asyncio_task() if run.code.is_async else None
         is_on_trio = run.code.is_async and self._asyncio_task is None and in_trio_run()
@@ -252,7 +244,7 @@ class Branch:
                 run.code.abandon(run.park())
                 return
 
-    def _stop_owner_on_asyncio(self, task: AsyncioTask) -> None:
+    def _stop_owner_on_asyncio(self, task: asyncio.Task[object]) -> None:
         if self.is_running and self.run.running_steps:
             task.get_loop().call_later(STUCK_SECONDS, self._stop_owner_on_asyncio, task)
         elif self.is_running:

@@ -8,13 +8,13 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from contextvars import Context
 from itertools import cycle
-from typing import Any, Final, NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
 import trio
 
 from quorker.body_scope import Suspended, run_now
 from quorker.client.gateway import Gateway, QueryRequest
-from quorker.client.operations import PAGE_ROWS, Operation
+from quorker.client.operations import Operation, paged_jobs
 from quorker.client.step_records import read_steps
 from quorker.context import JobLogWriter, enter_job, job_context
 from quorker.durable.closing import calls_to_undo
@@ -58,7 +58,7 @@ _STATES: Final = (AWAITING, SCHEDULED, ENQUEUED, PROCESSING, AWAITING, QUARANTIN
 _REMOVED: Final = "{} was removed: a later call with its name and arguments would quarantine the job"
 _CHANGED: Final = "{} has moved, or has another time or value: if you have removed this call, an equal later call gets its record"
 GUESSES_MAX: Final = 200
-_SIGNAL_VALUES: Final[tuple[Any, ...]] = (1, "1", True, [], {}, None)
+_SIGNAL_VALUES: Final[tuple[object, ...]] = (1, "1", True, [], {}, None)
 """A `receive` skips the values that do not fit its type, so it gets these in turn."""
 
 
@@ -79,13 +79,9 @@ def read_unfinished(app: AppHost) -> Operation[list[SavedJob]]:
     durable = {name for name, task in app.tasks.items() if task.options.version}
     tasks: dict[str, str] = {}
     for state in _STATES:
-        after = 0
-        while after is not None:
-            args = {"state": state, "count": PAGE_ROWS, "newest_first": False, "after": after}
-            page = yield QueryRequest("jobs_by_state", args, "linearizable")
-            tasks |= {row["id"]: row["task"] for row in page["rows"]}
-            durable |= {row["task"] for row in page["rows"] if PARKED in row["data"]}
-            after = page["next"]
+        rows = yield from paged_jobs("jobs_by_state", "linearizable", state=state)
+        tasks |= {row.id: row.task for row in rows}
+        durable |= {row.task for row in rows if PARKED in row.data}
     jobs: list[SavedJob] = []
     for job_id, task in tasks.items():
         if task in durable and (job := (yield from _read_job(job_id))) is not None:
@@ -190,7 +186,7 @@ def _arguments(task: RegisteredTask, job: SavedJob) -> tuple[Sequence[object], M
 
 
 def _replay(task: RegisteredTask, run: BodyRun, args: Sequence[object], kwargs: Mapping[str, object]) -> None:
-    parent = Parent(run.grant, cast("Gateway", None), task.host.read_result)  # It reads only records.
+    parent = Parent(run.grant, cast("Gateway", None), task.host.read_result)  # A replay needs no gateway.
     enter_job(job_context(run.grant, JobLogWriter(lambda: None), parent, _NeverStopped(), time.monotonic()))
 
     async def main() -> None:

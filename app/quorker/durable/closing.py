@@ -28,7 +28,7 @@ async def record_policy(run: BodyRun) -> None:
 async def close(run: BodyRun) -> NoReturn:
     """Deal with the children, run the undos, and end the run."""
     branch, calls = Branch(run), calls_to_undo(run)
-    run.waits.clear()  # The waits of the body have lost their meaning.
+    run.waits.clear()  # The job no longer waits for what its body waited for.
     await _end_children(branch, has_undos=bool(calls))
     for call in calls:
         await _undo(branch, call)
@@ -72,7 +72,7 @@ def _enqueues_to_end(run: BodyRun, *, has_undos: bool) -> list[StepRecord]:
         return []
     kept = set[str]()
     if has_failed or policy == "wait":
-        kept |= run.continuations  # They start only after this job has ended.
+        kept |= run.continuations  # Continuations start only after this job has ended.
     if has_failed:
         last_commands = takewhile(lambda each: each.kind == "command", records)
         kept |= run.made_in_handlers.intersection(each.place for each in last_commands)

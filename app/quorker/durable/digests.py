@@ -8,19 +8,21 @@ Digests are stored with running jobs: a change to this format would quarantine a
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from dataclasses import fields, is_dataclass
 from enum import Enum
 from hashlib import blake2b
-from typing import Any, Final
+from typing import Final
 
 from quorker.errors import BadPayload
 from quorker.jobs import JobHandle
+from quorker.values.aliases import Annotation, Args, Kwargs
 from quorker.values.hints import URL_MARK, is_object
 from quorker.values.payload import DEPTH_MAX, measure_depth
+from quorker_core.packing import UserValue
 
 SCALARS: Final = frozenset({str, bytes, int, float, bool, type(None)})
-_EMPTY_FACTORIES: Final[tuple[Any, ...]] = (list, dict, set, tuple, frozenset)
+_EMPTY_FACTORIES: Final[tuple[type, ...]] = (list, dict, set, tuple, frozenset)
 _DIGEST_BYTES: Final = 8
 
 
@@ -29,7 +31,7 @@ def digest_of(value: object) -> bytes:
     return blake2b(_text(value, 0).encode(), digest_size=_DIGEST_BYTES).digest()
 
 
-def call_digest(signature: inspect.Signature, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+def call_digest(signature: inspect.Signature, args: Args, kwargs: Kwargs) -> bytes:
     """Return the digest of a call. Raises `TypeError` if the call does not fit the signature."""
     given, parameters = signature.bind(*args, **kwargs).arguments, signature.parameters
     if not SCALARS.issuperset(map(type, given.values())):
@@ -37,14 +39,14 @@ def call_digest(signature: inspect.Signature, args: Sequence[Any], kwargs: Mappi
     return digest_of(_without_defaults((name, given[name], parameters[name].default) for name in given))
 
 
-def _without_defaults(named: Iterable[tuple[str, Any, Any]]) -> dict[str, Any]:
+def _without_defaults(named: Iterable[tuple[str, object, object]]) -> dict[str, object]:
     return {
         name: value for name, value, default in named if type(value) is not type(default) or value != default
     }
 
 
-def _text(value: Any, depth: int) -> str:
-    kind: Any = value.__class__
+def _text(value: UserValue, depth: int) -> str:
+    kind = value.__class__
     if kind in SCALARS:
         return ascii(value)
     if depth > DEPTH_MAX:
@@ -64,11 +66,11 @@ def _text(value: Any, depth: int) -> str:
     return _text(_plain(value), depth + 1)
 
 
-def _dict_text(texts: Mapping[Any, str], depth: int) -> str:
+def _dict_text(texts: Mapping[UserValue, str], depth: int) -> str:
     return "{" + ",".join(sorted([f"{_text(key, depth + 1)}:{text}" for key, text in texts.items()])) + "}"
 
 
-def _model_text(model: Any, depth: int) -> str:
+def _model_text(model: UserValue, depth: int) -> str:
     """Describe a pydantic model. Its own `exclude_defaults` calls default factories and includes
     computed fields, so the digest of a stored model could change from one day to the next."""
     named = [
@@ -77,7 +79,7 @@ def _model_text(model: Any, depth: int) -> str:
         if not field.exclude
     ]
     texts: dict[str, str] = {}
-    extra: dict[str, Any] = model.model_extra or {}
+    extra: dict[str, UserValue] = model.model_extra or {}
     for name, value in (_without_defaults(named) | extra).items():
         try:
             texts[name] = _text(value, depth + 1)
@@ -86,9 +88,9 @@ def _model_text(model: Any, depth: int) -> str:
     return _dict_text(texts, depth)
 
 
-def _plain(value: Any) -> Any:
+def _plain(value: UserValue) -> object:
     """Return simpler data for a value that is no container."""
-    kind: Any = value.__class__
+    kind = value.__class__
     if issubclass(kind, Enum):
         return value.value
     if issubclass(kind, (bytes, bytearray, memoryview)):
@@ -101,7 +103,7 @@ def _plain(value: Any) -> Any:
     )
 
 
-def _field_defaults(kind: Any) -> Mapping[str, Any] | None:
+def _field_defaults(kind: Annotation) -> Mapping[str, object] | None:
     """Return the default of each field of a class, or None if the class has no fields."""
     if hasattr(kind, "_field_defaults"):
         return {name: kind._field_defaults.get(name, inspect.Parameter.empty) for name in kind._fields}
@@ -121,6 +123,6 @@ def _field_defaults(kind: Any) -> Mapping[str, Any] | None:
     return None
 
 
-def _default(value: Any, factory: Any) -> Any:
+def _default(value: object, factory: UserValue) -> object:
     """Return the default of a field. Other factories may return another value each time."""
     return factory() if factory in _EMPTY_FACTORIES else value

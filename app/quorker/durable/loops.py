@@ -3,32 +3,58 @@
 from __future__ import annotations
 
 import contextvars
-import gc
-import math
 import sys
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+import threading
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Final, TypeAlias, TypeVar
 
-from quorker.durable.frames import awaited, running_asyncio_task
-from quorker.runtime.late_imports import trio
+from quorker.runtime.late_imports import asyncio, in_trio_run, trio
 
 T = TypeVar("T")
-Call: TypeAlias = Callable[[], Coroutine[object, object, None]]
-_background: Final[set[object]] = set()  # asyncio refers to its tasks only weakly.
+Caller: TypeAlias = "asyncio.Task[object] | trio.lowlevel.Task | int"
+"""Code runs in an async task, or else in the thread with this id."""
+Start: TypeAlias = Callable[[], Coroutine[object, object, None]]
+_background: Final[set[object]] = set()  # keeps tasks alive, which asyncio does not
+
+
+def running_asyncio_task() -> asyncio.Task[object] | None:
+    """Return the asyncio task that calls this, or None. In tests, asyncio runs inside of trio."""
+    module = sys.modules.get("asyncio")
+    return module.current_task() if module and module._get_running_loop() else None
+
+
+def caller(is_async: bool) -> Caller:
+    """Return the async task that calls this, or else the id of the thread."""
+    if is_async and (task := running_asyncio_task()) is not None:
+        return task
+    return trio.lowlevel.current_task() if is_async and in_trio_run() else threading.get_ident()
+
+
+def coroutine_of(task: Caller) -> object:
+    """Return the outermost coroutine of an async task, or None for a thread."""
+    if isinstance(task, int):
+        return None
+    return task.coro if isinstance(task, trio.lowlevel.Task) else task.get_coro()
+
+
+def loop_time() -> float:
+    task = running_asyncio_task()
+    return trio.current_time() if task is None else task.get_loop().time()
 
 
 async def yield_to_loop() -> None:
-    await (trio if running_asyncio_task() is None else sys.modules["asyncio"]).sleep(0)
+    sleep = trio.sleep if running_asyncio_task() is None else asyncio.sleep
+    await sleep(0)
 
 
-async def concurrently(calls: Sequence[Call]) -> None:
+async def concurrently(calls: Sequence[Start]) -> None:
     """Run each call in a task of its own, and wait for all of them."""
     if running_asyncio_task() is None:
         async with trio.open_nursery() as nursery:
             for call in calls:
                 nursery.start_soon(call)
         return
-    async with sys.modules["asyncio"].TaskGroup() as group:
+    async with asyncio.TaskGroup() as group:
         for call in calls:
             group.create_task(call())
 
@@ -36,43 +62,13 @@ async def concurrently(calls: Sequence[Call]) -> None:
 async def in_thread(call: Callable[[], T]) -> T:
     if running_asyncio_task() is None:
         return await trio.to_thread.run_sync(call, abandon_on_cancel=True)
-    result: T = await sys.modules["asyncio"].to_thread(call)
-    return result
+    return await asyncio.to_thread(call)
 
 
-def start_in_background(call: Call) -> None:
+def start_in_background(call: Start) -> None:
     """Start a call that raises nothing, and do not wait for it."""
     if (task := running_asyncio_task()) is None:
         trio.lowlevel.spawn_system_task(call, context=contextvars.copy_context())
     else:
         _background.add(started := task.get_loop().create_task(call()))
         started.add_done_callback(_background.discard)
-
-
-async def seconds_to_timeout(coroutine: object) -> float:
-    """Return the time until the first `asyncio.timeout` or cancel scope ends that is open in this
-    coroutine of the calling task. Return infinity if there is none."""
-    deadlines = [math.inf]
-
-    async def look() -> None:  # Python shows the open `with` blocks only of a suspended coroutine.
-        deadlines.extend(each for inner in awaited(coroutine) for each in _deadlines_in(inner))
-
-    await concurrently([look])
-    task = running_asyncio_task()
-    now: float = trio.current_time() if task is None else task.get_loop().time()
-    return max(0.0, min(deadlines) - now)
-
-
-def _deadlines_in(coroutine: object) -> Iterator[float]:
-    """Yield the deadlines of the open `with` blocks, whose exit methods are in the frame."""
-    for method in gc.get_referents(coroutine):
-        if type(method).__name__ != "method" or method.__name__ not in ("__exit__", "__aexit__"):
-            continue
-        manager = method.__self__
-        package, name = type(manager).__module__.partition(".")[0], type(manager).__name__
-        if package == "contextlib":
-            yield from _deadlines_in(getattr(manager, "gen", None))
-        elif (package, name) == ("asyncio", "Timeout") and manager.when() is not None:
-            yield manager.when()
-        elif package in ("trio", "anyio") and name == "CancelScope":
-            yield manager.deadline

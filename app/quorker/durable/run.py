@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
 from types import MappingProxyType
-from typing import Any, Final, NamedTuple, NoReturn, TypeVar, cast
+from typing import Final, NamedTuple, NoReturn, TypeVar, cast
 
 from quorker.body_scope import StepObserver, Suspended, current_body
 from quorker.client.gateway import Gateway, QueryRequest, SubmitOne, async_library, wait_for
@@ -21,7 +21,8 @@ from quorker.durable.key_order import KeyOrder
 from quorker.durable.loops import in_thread, start_in_background, yield_to_loop
 from quorker.durable.threads import ThreadWork, wait_for_threads
 from quorker.options import DurableOptions
-from quorker.steps import Step
+from quorker.steps import AnyStep
+from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.failure import RECORDED, Failure
 from quorker.values.folders import LARGE_BYTES_MAX
 from quorker.values.printable import printable
@@ -38,6 +39,7 @@ from quorker_core.jobs.steps.commands import (
     WriteStep,
     has_room_for_step,
 )
+from quorker_core.packing import UserValue
 from quorker_core.replay import Matcher
 from quorker_transport.machine import this_machine
 
@@ -47,7 +49,7 @@ T = TypeVar("T")
 AnyError = TypeVar("AnyError", bound=Exception)
 RELEASE_MS: Final = 5_000
 CALLS_PER_TURN: Final = 200
-_IMMEDIATE: Final = ("step", "command")  # the kinds of records that are no waits
+_IMMEDIATE: Final = ("step", "command")  # Records of these kinds never wait.
 CROWDED_BYTES: Final = STEP_BYTES_MAX * 3 // 4
 CROWDED_VALUE_BYTES: Final = 256
 """Once the records of a job have `CROWDED_BYTES`, all values above this size go to files."""
@@ -73,18 +75,18 @@ class BodyCode(NamedTuple):
     `large_values`, if there is one. `lost` has the failures of tries that took their process or
     thread with them, by place and number."""
 
-    function: Callable[..., Any]
+    function: UserFunction
     is_async: bool
     bytes_max: int
     large_values: str = ""
     options: DurableOptions = DurableOptions()
     lost: Mapping[tuple[str, int], Failure] = MappingProxyType({})
-    observer: StepObserver | None = None  # It also sees steps in threads without the job's context.
+    observer: StepObserver | None = None  # It is called around each try of a step, in any thread.
     abandon: Callable[[Command], None] | None = None  # gives up the thread of the body, and sends its report
     is_alone: bool = False  # No other job runs in this process at the same time.
     runs_steps: bool = True
     has_signals: bool = False  # The job may use SIGALRM.
-    replays_at_end: bool = False  # Tests do this to find bodies that are not deterministic.
+    replays_at_end: bool = False  # Tests replay a finished body to check that it is deterministic.
 
     @property
     def value_bytes_max(self) -> int:
@@ -94,12 +96,12 @@ class BodyCode(NamedTuple):
 class StepCall(NamedTuple):
     """One call of a step. `id` is its idempotency key."""
 
-    step: Step[..., Any]
+    step: AnyStep
     place: str
     digest: bytes
     id: str
-    args: Sequence[Any]
-    kwargs: Mapping[str, Any]
+    args: Args
+    kwargs: Kwargs
 
 
 class BodyRun:
@@ -123,19 +125,19 @@ class BodyRun:
         self.deadline_wt = 0
         self.interrupted = ""  # says which call the body has cancelled
         self.running_steps = 0
-        self.step_coroutines: dict[Any, str] = {}  # those of async steps, with the lines of the calls
-        self.is_past_deadline = False  # A step has been told so.
+        self.step_coroutines: dict[UserValue, str] = {}  # the line of each call of an async step
+        self.is_past_deadline = False  # A step has seen that the job's deadline has passed.
         self.has_ended = False  # The body has given its result or its error to the worker.
         self.is_over = False  # The run has ended in any way.
         self.threads: list[ThreadWork] = []
         self.can_interrupt = False  # A signal reaches the thread of the body.
-        self.changed: list[str] = []  # the places of waits and values that the code now gives otherwise
+        self.changed: list[str] = []  # the places at which the code has another time or value than the record
         # A replay collects these for `closing`. The sets have the places of enqueues.
         self.to_undo: list[StepCall] = []
-        self.made_in_handlers: set[str] = set()  # in an `except` or `finally` block
-        self.continuations: set[str] = set()  # of this job
+        self.made_in_handlers: set[str] = set()  # enqueues inside an `except` or `finally` block
+        self.continuations: set[str] = set()  # enqueues of jobs that wait for this job
         self._has_begun_step = self._is_cancelled = False
-        self._context = copy_context()  # for threads of the body, which lack it
+        self._context = copy_context()  # Threads of the body find the job through this copy.
         self._seen_wt = 0  # An earlier run has seen the waits that ended until then.
         self._polled = 0, 0
         self._keyed_steps: list[Future[None]] = []
@@ -181,7 +183,7 @@ class BodyRun:
 
     async def read(self, operation: Operation[T]) -> T:
         """Run an operation without recording it. If it fails, the run ends."""
-        gateway = cast("Gateway", self.gateway)  # A run without one only reads large values.
+        gateway = cast("Gateway", self.gateway)  # A run without a gateway only reads files.
         body = current_body.set(None)
         try:
             if self.code.is_async:
@@ -243,7 +245,7 @@ class BodyRun:
 
     async def read_file(self, reference: bytes | None) -> bytes:
         """Return a value that may be large. Its file is then kept as long as this job."""
-        reader = self.grant.job_id if self.gateway else ""  # A check of the code writes nothing.
+        reader = self.grant.job_id if self.gateway else ""  # `quorker job check` must leave no marker.
         return await self.read(load(reference, reader))
 
     def _on_refused(self, place: str, error: QuorkerError) -> NoReturn:
@@ -277,7 +279,8 @@ class BodyRun:
             return False
         now_wt = self.now_wt()
         self.is_past_deadline |= 0 < self.deadline_wt <= now_wt
-        second = int(this_machine().job_clock.monotonic()), now_wt // 1000  # A test may move only one.
+        # A test may advance only one of the two clocks.
+        second = int(this_machine().job_clock.monotonic()), now_wt // 1000
         if second != self._polled and not self._is_cancelled:
             self._polled = second
             self._poll(self.gateway)

@@ -5,11 +5,9 @@ from __future__ import annotations
 import inspect
 import logging
 import sys
-from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from copy import deepcopy
 from functools import cache, partial
-from typing import Any
 
 from quorker.body_scope import Suspended, process_body, run_now
 from quorker.client.gateway import Gateway
@@ -19,13 +17,13 @@ from quorker.durable.body import Body, Ending, run_branch
 from quorker.durable.branch import Branch
 from quorker.durable.closing import close, record_policy
 from quorker.durable.digests import digest_of
-from quorker.durable.frames import running_asyncio_task
-from quorker.durable.loops import yield_to_loop
+from quorker.durable.loops import running_asyncio_task, yield_to_loop
 from quorker.durable.run import BodyCode, BodyRun
 from quorker.durable.threads import allow_interrupts, follow_threads
 from quorker.errors import BadPayload
 from quorker.hooks import with_job_hooks
 from quorker.tasks import ON_LOOPS, RegisteredTask
+from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker_core.jobs.commands.catalogue import Command, JobGrant
 
 
@@ -41,16 +39,16 @@ def code_of(task: RegisteredTask) -> BodyCode:
     host = task.host
     return BodyCode(
         task.function,
-        task.runs_in in ON_LOOPS,
-        host.payload_bytes_max,
-        host.large_values,
-        task.options.durable,
+        is_async=task.runs_in in ON_LOOPS,
+        bytes_max=host.payload_bytes_max,
+        large_values=host.large_values,
+        options=task.options.durable,
     )
 
 
 def durable_function(
     task: RegisteredTask, grant: JobGrant, gateway: Gateway | None = None, *, replays_at_end: bool = False
-) -> Callable[..., Any]:
+) -> UserFunction:
     """Return what a worker calls in place of the function of a durable task. `app.testing()` sets
     `replays_at_end`, and runs one sync job at a time, as a worker process does."""
     code = code_of(task)
@@ -59,26 +57,26 @@ def durable_function(
     return body_function(task.host, code, grant, gateway or task.host.gateway())
 
 
-def body_function(app: object, code: BodyCode, grant: JobGrant, gateway: Gateway) -> Callable[..., Any]:
+def body_function(app: object, code: BodyCode, grant: JobGrant, gateway: Gateway) -> UserFunction:
     """Return a function that runs the body inside the app's `around_job` hooks. It raises
     `RunEnded` outside of the hooks, which must not take a wait for an error."""
     run = BodyRun(code, grant, gateway)
 
-    def finish(result: Any) -> Any:
+    def finish(result: object) -> object:
         if run.report is not None:
             raise RunEnded(run.report)
         return result
 
-    def call(*args: Any, **kwargs: Any) -> Any:
+    def call(*args: object, **kwargs: object) -> object:
         return finish(with_job_hooks(app, lambda: run_now(_run(run, args, kwargs)))())
 
-    async def acall(*args: Any, **kwargs: Any) -> Any:
+    async def acall(*args: object, **kwargs: object) -> object:
         return finish(await with_job_hooks(app, _run, is_async=True)(run, args, kwargs))
 
     return acall if code.is_async else call
 
 
-async def _run(run: BodyRun, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+async def _run(run: BodyRun, args: Args, kwargs: Kwargs) -> object:
     """Return the result of the body or raise its error, unless the run gets a `report`."""
     try:
         await run.load()
@@ -102,7 +100,7 @@ async def _run(run: BodyRun, args: Sequence[Any], kwargs: Mapping[str, Any]) -> 
         run.is_over, run.has_ended = True, run.report is None
 
 
-async def _replay_again(run: BodyRun, result: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+async def _replay_again(run: BodyRun, result: object, args: Args, kwargs: Kwargs) -> None:
     run.only_replays = True
     run.start_from(run.records.values())
     again = await replay(run, args, kwargs)
@@ -113,7 +111,7 @@ async def _replay_again(run: BodyRun, result: Any, args: Sequence[Any], kwargs: 
             run.warn("the body returns another result when it is replayed: move what can vary into steps")
 
 
-async def replay(run: BodyRun, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Ending:
+async def replay(run: BodyRun, args: Args, kwargs: Kwargs) -> Ending:
     """Run the body once. Raises `Suspended` if the run has got its report, as after a mismatch."""
     body = Body(Branch(run))
     follow_threads()
@@ -167,7 +165,7 @@ def _drop_replayed_lines() -> None:
     logger or handler, and those belong to the app."""
     make = logging.getLogRecordFactory()
 
-    def make_record(*args: Any, **kwargs: Any) -> logging.LogRecord:
+    def make_record(*args: object, **kwargs: object) -> logging.LogRecord:
         record = make(*args, **kwargs)
         if current_job.is_replaying and str(record.name).partition(".")[0] != "quorker":
             record.levelno = logging.NOTSET - 1

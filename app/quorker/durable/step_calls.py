@@ -6,14 +6,13 @@ import inspect
 import logging
 import math
 import signal
-import sys
 import threading
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, ExitStack
 from copy import deepcopy
 from functools import partial
 from types import CodeType, FrameType
-from typing import Any, Final, TypeVar, cast
+from typing import Final, TypeVar, cast
 
 from quorker.body_scope import (
     Abandoned,
@@ -27,29 +26,28 @@ from quorker.body_scope import (
 from quorker.client.step_records import failure_of
 from quorker.durable.branch import Branch
 from quorker.durable.digests import SCALARS, call_digest
-from quorker.durable.frames import running_asyncio_task
 from quorker.durable.key_order import KeyOrder
+from quorker.durable.loops import running_asyncio_task
 from quorker.durable.run import CROWDED_VALUE_BYTES, BodyRun, StepCall, recorded
 from quorker.errors import BadPayload, ResultNotStored, StepFailed
-from quorker.retry import may_retry, wants_failure
-from quorker.runtime.late_imports import trio
-from quorker.steps import RESULT, Step
+from quorker.retry import chosen_delay_ms, may_retry
+from quorker.runtime.late_imports import asyncio, trio
+from quorker.steps import RESULT, AnyStep
 from quorker.telemetry import sentry
-from quorker.values.checks import milliseconds
-from quorker.values.failure import Failure, error_line, exception_of, qualified_name, raised_failure
+from quorker.values.aliases import Args, Kwargs, UserFunction
+from quorker.values.failure import Failure, exception_of, one_line, qualified_name, raised_failure
 from quorker.values.payload import decode_result
 from quorker.values.references import MARK
 from quorker.values.typed_values import packed_result, require_storable_result, typed_result
 from quorker_core.jobs.steps.commands import StepRecord, StepState
+from quorker_core.replay import is_keyed
 from quorker_core.wire.records import pack
 from quorker_transport.machine import this_machine
 
 logger = logging.getLogger("quorker.worker")
 
 
-async def call_step(
-    branch: Branch, step: Step[..., Any], key: str, args: Sequence[Any], kwargs: Mapping[str, Any]
-) -> Any:
+async def call_step(branch: Branch, step: AnyStep, key: str, args: Args, kwargs: Kwargs) -> object:
     """Return the result of a step, from its record or by running it. Raises `StepFailed`."""
     run, digest = branch.run, _checked_digest(branch, step, args, kwargs)
     place = branch.reach_key(step.name, key) if key else branch.reach(step.name, digest)
@@ -58,34 +56,29 @@ async def call_step(
         run.to_undo.append(_copied(call))
     if key:
         with run.counting_step():
-            if branch.is_called_by_owner:
-                return await _keyed_result(branch, call)
-            return await _result_in_turn(branch, call)
-    record = branch.find(place, digest)
-    with branch.uninterrupted(place):
-        while record is None or record.state == "due":
-            branch.require_live()
-            record = await try_step(run, call, record)
-        await run.let_others_run()
-        return await result_of(branch, call, record)
+            return await (_result if branch.is_called_by_owner else _result_in_turn)(branch, call)
+    with branch.uninterrupted(place):  # Only a step with a key may be cancelled, as in a race.
+        return await _result(branch, call)
 
 
-async def _keyed_result(branch: Branch, call: StepCall, order: KeyOrder | None = None) -> Any:
-    """Return the result of a step with a key. The body may cancel such a step, as in a race."""
+async def _result(branch: Branch, call: StepCall, order: KeyOrder | None = None) -> object:
+    """Return the result of a step, after running it unless its record has an outcome."""
     record = branch.find(call.place, call.digest)
     while record is None or record.state == "due":
         branch.require_live()
         record = await try_step(branch.run, call, record, order)
+    if not is_keyed(call.place):
+        await branch.run.let_others_run()
     return await result_of(branch, call, record)
 
 
-async def _result_in_turn(branch: Branch, call: StepCall) -> Any:
-    """Like `_keyed_result`, for a step that may run beside others in tasks or threads."""
+async def _result_in_turn(branch: Branch, call: StepCall) -> object:
+    """Like `_result`, for a step that may run beside others in tasks or threads."""
     order, place = branch.run.key_order, call.place
     try:
         if not order.queue(place):
             await order.wait_turn(place)
-        result = await _keyed_result(branch, call, order)
+        result = await _result(branch, call, order)
     except StepFailed:
         await order.wait_turn(place)
         raise
@@ -96,9 +89,7 @@ async def _result_in_turn(branch: Branch, call: StepCall) -> Any:
         order.leave(place)
 
 
-def _checked_digest(
-    branch: Branch, step: Step[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
-) -> bytes:
+def _checked_digest(branch: Branch, step: AnyStep, args: Args, kwargs: Kwargs) -> bytes:
     """Return the digest of a call. Refuse a call that could not be recorded or undone."""
     try:
         require_storable_result(step.function)
@@ -108,7 +99,7 @@ def _checked_digest(
     if step.undo is not None:
         try:
             require_storable_result(step.undo.function)
-            result: dict[str, Any] = {RESULT: None} if step.undo_takes_result(args, kwargs) else {}
+            result: dict[str, object] = {RESULT: None} if step.undo_takes_result(args, kwargs) else {}
             step.undo.signature.bind(*args, **kwargs, **result)
         except (BadPayload, TypeError) as error:
             branch.misuse(
@@ -125,7 +116,7 @@ def _copied(call: StepCall) -> StepCall:
     return call._replace(args=deepcopy(call.args), kwargs=deepcopy(call.kwargs))
 
 
-async def result_of(branch: Branch, call: StepCall, record: StepRecord) -> Any:
+async def result_of(branch: Branch, call: StepCall, record: StepRecord) -> object:
     """Return the result in the record of a step, or raise `StepFailed`, or wait for its retry."""
     if (failure := failure_of(branch.ended(record))) is not None:
         error = StepFailed(call.place, failure)
@@ -183,7 +174,7 @@ def is_own(error: BaseException) -> bool:
     if isinstance(error, BaseExceptionGroup):
         return all(map(is_own, cast("BaseExceptionGroup[BaseException]", error).exceptions))
     package = type(error).__module__.partition(".")[0]
-    if (task := running_asyncio_task()) and isinstance(error, sys.modules["asyncio"].CancelledError):
+    if (task := running_asyncio_task()) and isinstance(error, asyncio.CancelledError):
         return not task.cancelling()
     if package == "trio":
         return trio.current_effective_deadline() != -math.inf
@@ -191,14 +182,14 @@ def is_own(error: BaseException) -> bool:
 
 
 def _failed_record(call: StepCall, failure: Failure, tries: int, began: float) -> StepRecord:
-    """Report a failed try, and return its record as the step's retry rule decides it."""
+    """Report a failed try, and return its record as the step's `Retry` decides it."""
     delay_ms = _retry_delay_ms(call, tries, failure)
     sentry.report(failure)
     with sentry.no_events():
         logger.warning(
             "step %s failed in try %d %s: %s",
             *(call.place, tries, "for good" if delay_ms is None else "and is tried again"),
-            error_line(failure.kind, failure.message),
+            one_line(failure),
             exc_info=exception_of(failure),
         )
     record = _new_record(
@@ -210,12 +201,11 @@ def _failed_record(call: StepCall, failure: Failure, tries: int, began: float) -
 def _new_record(call: StepCall, state: StepState, value: bytes, tries: int, began: float) -> StepRecord:
     return StepRecord(
         call.place,
-        "step",
-        call.digest,
-        state,
-        value,
-        tries,
-        round((this_machine().job_clock.monotonic() - began) * 1000),
+        digest=call.digest,
+        state=state,
+        value=value,
+        tries=tries,
+        ran_ms=round((this_machine().job_clock.monotonic() - began) * 1000),
         has_undo=call.step.undo is not None,
     )
 
@@ -228,18 +218,17 @@ def _retry_delay_ms(call: StepCall, tries: int, failure: Failure) -> int | None:
     if failure.kind == qualified_name(ResultNotStored) or not may_retry(retry.headers(), failure.error_types):
         return None
     default_ms = retry_delay_ms(retry.policy(), call.id, tries)
-    function: Callable[..., Any] | None = retry.function
-    if default_ms is None or function is None:
+    if default_ms is None or retry.function is None:
         return default_ms
     try:
-        delay = function(tries, failure) if wants_failure(function) else function(tries)
-        return default_ms if delay is None else milliseconds(delay, "its answer")
+        delay_ms = chosen_delay_ms(retry.function, tries, failure)
+        return default_ms if delay_ms is None else delay_ms
     except Exception:
-        logger.exception("%r gave no delay for step %s: using the default delay", function, call.place)
+        logger.exception("%r gave no delay for step %s: using the default delay", retry.function, call.place)
         return default_ms
 
 
-async def _perform(run: BodyRun, call: StepCall, tries: int) -> Any:
+async def _perform(run: BodyRun, call: StepCall, tries: int) -> object:
     """Call the function of a step. Inside it, calls are not recorded."""
     step, running = call.step, RunningStep(call.id, run.version, run.step_should_stop)
     start = partial(step.replacement or step.function, *call.args, **call.kwargs)
@@ -262,10 +251,8 @@ async def _perform(run: BodyRun, call: StepCall, tries: int) -> Any:
             process_body.append(hidden)
 
 
-async def _within_timeout(
-    run: BodyRun, step: Step[..., Any], this_try: StepTry, start: Callable[[], Any]
-) -> Any:
-    async def await_start() -> Any:  # A replacement of an async step may be a sync function.
+async def _within_timeout(run: BodyRun, step: AnyStep, this_try: StepTry, start: UserFunction) -> object:
+    async def await_start() -> object:  # A replacement of an async step may be a sync function.
         return await value if inspect.isawaitable(value := start()) else value
 
     if step.timeout is None:
@@ -283,7 +270,7 @@ async def _within_timeout(
 # `quorker.worker.step_watch`.
 
 T = TypeVar("T")
-Function = TypeVar("Function", bound=Callable[..., Any])
+Function = TypeVar("Function", bound=Callable[..., object])
 _POSTPONE_SECONDS: Final = 0.001
 CANCELS_MAX: Final = 4
 """asyncio cancels a task only once, and a driver may then wait for its query again when it closes
@@ -303,8 +290,6 @@ async def await_within(seconds: float, start: Callable[[], Awaitable[T]], late: 
         with trio.move_on_after(seconds):
             return await start()
         raise late
-    import asyncio
-
     limit = asyncio.timeout(seconds)
     try:
         async with AsyncExitStack() as limits:

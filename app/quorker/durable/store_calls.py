@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Coroutine, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, NoReturn
+from typing import NoReturn
 
 from quorker.body_scope import current_body, run_now
 from quorker.client.gateway import Request, SubmitOne
@@ -18,6 +18,7 @@ from quorker.durable.digests import call_digest, digest_of
 from quorker.durable.run import recorded
 from quorker.errors import BadPayload
 from quorker.tasks import AppHost
+from quorker.values.aliases import CoroutineOf
 from quorker.values.payload import decode_call, decode_result
 from quorker.values.typed_values import typed_arguments
 from quorker_core.errors import Rejected
@@ -32,6 +33,7 @@ from quorker_core.jobs.commands.catalogue import (
     SignalJob,
     StepRecord,
 )
+from quorker_core.packing import Decoded
 
 
 def enqueue_name(jobs: Sequence[NewJob]) -> str:
@@ -69,12 +71,12 @@ class RecordingGateway:
                 f"to its own cluster {own.cluster!r}: make this call in a step"
             )
 
-    def request(self, request: Request) -> Coroutine[Any, Any, Any]:
+    def request(self, request: Request) -> CoroutineOf[Decoded]:
         if not isinstance(request, SubmitOne):
             self._refuse()
         return self._submit(request.command)
 
-    def request_blocking(self, request: Request) -> Any:
+    def request_blocking(self, request: Request) -> Decoded:
         return run_now(self.request(request))
 
     def now_wt(self) -> int:
@@ -91,8 +93,8 @@ class RecordingGateway:
             "for them"
         )
 
-    async def _submit(self, command: Command) -> Any:
-        if type(command) is EnqueueJobs:  # Filters or new code may add a key: use one form of reply.
+    async def _submit(self, command: Command) -> Decoded:
+        if type(command) is EnqueueJobs:  # The record must stay valid if new code adds a unique key.
             job_ids, _ = await self._submit(EnqueueUnique(command.jobs))
             return job_ids
         run, (name, compared) = self._branch.run, self._describe(command)

@@ -70,7 +70,7 @@ def follow_threads() -> None:
         return origin.body.on_thread(ended, is_daemon=thread.daemon)
 
     def submit_work(
-        pool: ThreadPoolExecutor, call: Callable[..., T], /, *args: Any, **kwargs: Any
+        pool: ThreadPoolExecutor, call: Callable[..., T], /, *args: object, **kwargs: object
     ) -> Future[T]:
         if (origin := _origin()) is None:
             return submit(pool, call, *args, **kwargs)

@@ -25,11 +25,11 @@ from quorker_transport.client.client import open_client
 
 POLL_SECONDS: Final = 0.1
 CHECK_SECONDS: Final = 0.5
-SETTLE_MS: Final = 200  # an editor or a checkout writes several files
+SETTLE_MS: Final = 200  # Changes within this time count as one, such as those of a checkout.
 LEADER_SECONDS: Final = 10.0
-SHUTDOWN_SECONDS: Final = 2  # for running jobs: the developer wants to see the new code
+SHUTDOWN_SECONDS: Final = 2  # Running jobs get little time, so that the new code starts soon.
 FILES_NAMED: Final = 5
-_CHATTER: Final = " INFO quorker_transport."  # connections between members break at every restart
+_CHATTER: Final = " INFO quorker_transport."  # These lines are hidden: each restart causes many.
 _CHECK: Final = (
     "import sys; from quorker.application import load_app; print(next(iter(load_app(sys.argv[1]).tasks), ''))"
 )
@@ -214,7 +214,8 @@ async def _wait_leader(address: str) -> None:
     """Wait until the member at `address` knows a leader, for at most `LEADER_SECONDS`."""
     with trio.move_on_after(LEADER_SECONDS):
         async with open_client([address], observer=True) as client:
-            while (await client.status()).leader == NOBODY:  # noqa: ASYNC110  # in another process
+            # No event can signal this, because the member is another process.
+            while (await client.status()).leader == NOBODY:  # noqa: ASYNC110
                 await trio.sleep(POLL_SECONDS)
 
 
@@ -232,7 +233,7 @@ def source_changes(root: Path) -> AsyncGenerator[set[str]]:
 
 
 async def _reported_changes(root: Path) -> AsyncGenerator[set[str]]:
-    from watchfiles import awatch  # an extra
+    from watchfiles import awatch  # an optional dependency
 
     def is_source(_: object, path: str) -> bool:
         return _is_source(os.path.relpath(path, root))
@@ -270,7 +271,7 @@ def _states(root: str) -> Iterator[tuple[str, tuple[int, int]]]:
         for path in (os.path.join(directory, name) for name in names if name.endswith(".py")):
             try:
                 found = os.stat(path)
-            except FileNotFoundError:  # just removed
+            except FileNotFoundError:  # The file has just been removed.
                 continue
             yield os.path.relpath(path, root), (found.st_mtime_ns, found.st_size)
 

@@ -27,7 +27,7 @@ _PROGRAM: Final = (
 _PR_SET_PDEATHSIG: Final = 1
 _READ_BYTES: Final = 65536
 _LOG_LINES_SHOWN: Final = 20
-_STOP_SECONDS: Final = 2.0  # the last member has no majority to close its session
+_STOP_SECONDS: Final = 2.0  # The last member cannot stop cleanly, because it has no majority.
 
 
 class MemberNotStarted(ConfigurationError):
@@ -255,7 +255,7 @@ def run_member() -> int:
     starter, *arguments = sys.argv[1:]
     _die_with(int(starter))
     until_ready = _UntilReady(open(sys.stdout.fileno(), "wb", closefd=False))  # noqa: SIM115
-    sys.stdout = until_ready  # the name keeps it alive while `print` still uses it
+    sys.stdout = until_ready  # The variable keeps the stream open while `print` still uses it.
     return main(arguments, is_program=True)
 
 

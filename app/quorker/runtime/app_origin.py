@@ -10,12 +10,14 @@ from __future__ import annotations
 import os
 import sys
 import weakref
-from collections.abc import Callable
 from contextlib import suppress
+from inspect import currentframe
 from types import FrameType
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from quorker.runtime.frameworks import django_settings_module
 from quorker.runtime.importing import MAIN, MAIN_IN_CHILD
+from quorker.values.aliases import UserFunction
 from quorker_core.errors import InvalidInput
 
 
@@ -30,9 +32,7 @@ class AppIdentity(NamedTuple):
 
 _apps: Final[weakref.WeakKeyDictionary[TracedApp, None]] = weakref.WeakKeyDictionary()
 """The Apps of this process, the oldest first."""
-_registering: Final[weakref.WeakKeyDictionary[Callable[..., Any], dict[str, str]]] = (
-    weakref.WeakKeyDictionary()
-)
+_registering: Final[weakref.WeakKeyDictionary[UserFunction, dict[str, str]]] = weakref.WeakKeyDictionary()
 """The module that first registered each function, by the name of the task."""
 
 
@@ -86,14 +86,14 @@ def find_app(identity: AppIdentity) -> TracedApp | None:
     return max(named, key=likeness, default=None)
 
 
-def note_registration(function: Callable[..., Any], task: str) -> None:
+def note_registration(function: UserFunction, task: str) -> None:
     """Remember that the module which is being imported has made this function a task."""
     if (frame := _top_level_frame()) is not None:
         with suppress(TypeError):  # Not every callable allows weak references.
             _registering.setdefault(function, {}).setdefault(task, frame.f_globals["__name__"])
 
 
-def registering_module(function: Callable[..., Any], task: str) -> str | None:
+def registering_module(function: UserFunction, task: str) -> str | None:
     """Return the module whose import made this function a task, if an import did."""
     return _registering[function].get(task) if function in _registering else None
 
@@ -114,8 +114,7 @@ def require_same_cluster(host: object, other: object, what: str) -> None:
 
 def _top_level_frame() -> FrameType | None:
     """Return the frame of the innermost module whose top-level code is running in this thread."""
-    python: Any = sys  # the function is documented, despite its name
-    frame: FrameType | None = python._getframe()
+    frame = currentframe()
     while frame is not None and not _is_top_level(frame):
         frame = frame.f_back
     return frame
@@ -126,12 +125,6 @@ def _is_top_level(frame: FrameType) -> bool:
     same name, but does not count because it cannot be imported."""
     module = sys.modules.get(frame.f_globals.get("__name__", ""))
     return frame.f_code.co_name == "<module>" and getattr(module, "__dict__", None) is frame.f_globals
-
-
-def django_settings_module() -> str:
-    """Return the module from which Django has loaded its settings, or "" if there is none."""
-    settings: Any = getattr(sys.modules.get("django.conf"), "settings", None)
-    return (settings is not None and settings.configured and settings.SETTINGS_MODULE) or ""
 
 
 def _has_django_loaded_before(modules: list[str]) -> bool:

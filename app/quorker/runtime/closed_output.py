@@ -6,13 +6,16 @@ from __future__ import annotations
 import errno
 import io
 import sys
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from _typeshed import ReadableBuffer
 
 
 class _OpenEnded(io.FileIO):
     """Drops what is written to a closed pipe or a closed terminal."""
 
-    def write(self, data: Any) -> int:
+    def write(self, data: ReadableBuffer) -> int:
         try:
             return super().write(data)
         except OSError as error:
@@ -29,7 +32,7 @@ def ignore_closed_output() -> None:
 def _open_ended(stream: Any) -> Any:
     """Return a stream that ignores a closed reader. A stream that the program has replaced
     stays."""
-    if type(stream) is not io.TextIOWrapper or not isinstance(stream.buffer, io.BufferedWriter | io.FileIO):  # pyright: ignore[reportUnknownMemberType]  # of bytes
+    if type(stream) is not io.TextIOWrapper or not isinstance(stream.buffer, io.BufferedWriter | io.FileIO):  # pyright: ignore[reportUnknownMemberType]  # The type of the buffer is not declared.
         return stream
     text: Any = stream
     text.flush()

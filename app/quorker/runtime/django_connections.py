@@ -27,6 +27,7 @@ from types import SimpleNamespace
 from typing import Any, Final, TypeVar
 
 from quorker.runtime.frameworks import is_django_project
+from quorker.values.aliases import Kwargs
 
 logger = logging.getLogger("quorker.worker")
 T = TypeVar("T")
@@ -71,7 +72,7 @@ def django_request_scope() -> AbstractAsyncContextManager[None]:
 
 @asynccontextmanager
 async def _own_database_thread() -> AsyncGenerator[None]:
-    asgiref: Any = import_module("asgiref.sync")
+    asgiref = import_module("asgiref.sync")
     async with asgiref.ThreadSensitiveContext():
         try:
             yield
@@ -102,15 +103,18 @@ async def with_own_connections(
         _owner.reset(token)
 
 
+def open_django_connections() -> list[Any]:
+    """Return the connections that this thread has."""
+    return _handler().all(initialized_only=True) if uses_django_databases() else []
+
+
 def connections_of_thread() -> dict[str, object]:
-    """Return the connections that this thread has, by alias."""
-    opened: list[Any] = _handler().all(initialized_only=True) if uses_django_databases() else []
-    return {each.alias: each for each in opened}
+    return {each.alias: each for each in open_django_connections()}
 
 
 def has_database_in_memory() -> bool:
     """Return whether SQLite keeps a database in memory, where a new connection may not find it."""
-    databases: Mapping[str, Any] = _handler().settings if uses_django_databases() else {}
+    databases: Mapping[str, Kwargs] = _handler().settings if uses_django_databases() else {}
     names = [str(each.get("NAME")) for each in databases.values()]
     return any(re.search("[:=]memory", name) for name in names)
 

@@ -45,7 +45,7 @@ def client_settings() -> ClientSettings:
             "Only the commands read quorker.toml"
         )
     secret_file = path("SECRET_FILE")
-    open_secrets(secret_file)  # raises here, not in the background
+    open_secrets(secret_file)  # A file that cannot be read should fail this call, not the connection.
     return ClientSettings(
         tuple(filter(None, addresses)),
         os.environ.get("QUORKER_CLUSTER") or None,

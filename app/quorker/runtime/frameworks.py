@@ -11,21 +11,33 @@ from collections.abc import Mapping
 from importlib import import_module
 from typing import Any, Final
 
+from quorker.values.aliases import Kwargs
+
 _BACKEND_MODULE: Final = "quorker.contrib.django.backend"
 _TASK_MODULES: Final = ("django.tasks.base", "django_tasks.base")
 
 
 def is_django_project() -> bool:
     """Return whether this process has loaded the settings of a Django project."""
-    settings: Any = getattr(sys.modules.get("django.conf"), "settings", None)
+    settings = getattr(sys.modules.get("django.conf"), "settings", None)
     return settings is not None and bool(settings.configured)
+
+
+def django_settings_module() -> str:
+    """Return the module from which Django has loaded its settings, or "" if there is none."""
+    return (is_django_project() and sys.modules["django.conf"].settings.SETTINGS_MODULE) or ""
+
+
+def is_django_ready() -> bool:
+    registry = getattr(sys.modules.get("django.apps"), "apps", None)
+    return registry is not None and registry.ready
 
 
 def connect_from_settings(app: object) -> None:
     """Open the connection of the App, if the setting TASKS says how to open it."""
     if not is_django_project():
         return
-    backends: Mapping[str, Any] = getattr(sys.modules["django.conf"].settings, "TASKS", {})
+    backends: Mapping[str, Kwargs] = getattr(sys.modules["django.conf"].settings, "TASKS", {})
     if any({"app", "open"} <= backend.get("OPTIONS", {}).keys() for backend in backends.values()):
         import_module(_BACKEND_MODULE).open_connection_of(app)
 
@@ -54,8 +66,8 @@ def connect_in_app_context(app: object) -> None:
     Commands of the `flask` program have an application context, but no request that would open the
     connection. It is opened on demand, so that a command such as a migration needs no cluster.
     """
-    flask: Any = sys.modules.get("flask")
-    if hasattr(flask, "has_app_context") and flask.has_app_context():
+    flask = sys.modules.get("flask")
+    if flask is not None and hasattr(flask, "has_app_context") and flask.has_app_context():
         opener = flask.current_app.extensions.get(EXTENSION)
         if getattr(opener, "app", None) is app:
             opener.open()

@@ -20,7 +20,7 @@ import inspect
 import os
 import re
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from enum import IntEnum
 from functools import lru_cache
@@ -28,7 +28,10 @@ from importlib.machinery import ModuleSpec, PathFinder
 from importlib.util import find_spec, resolve_name
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, Final, NamedTuple, cast
+from typing import Final, NamedTuple, cast
+
+from quorker.values.aliases import UserFunction
+from quorker_core.packing import UserValue
 
 _NEVER_ENTERED: Final = sys.stdlib_module_names | {
     "__main__",
@@ -72,7 +75,7 @@ class ImportGraph:
         self._imports: dict[str, list[_Import]] = {}
         self._is_project: dict[str, bool] = {}
 
-    def packages_of(self, function: Callable[..., Any]) -> dict[str, LibraryUse]:
+    def packages_of(self, function: UserFunction) -> dict[str, LibraryUse]:
         """Return the top-level packages that the function's module imports, directly or through
         other modules of the project."""
         inner = inspect.unwrap(function)
@@ -94,10 +97,10 @@ class ImportGraph:
                 waiting += [(module, LibraryUse(min(need, use.need), name)) for module, need in needs]
         return packages
 
-    def _own_imports(self, function: Callable[..., Any]) -> list[tuple[str, Need]]:
-        namespace: Mapping[str, Any] = getattr(function, "__globals__", {})
+    def _own_imports(self, function: UserFunction) -> list[tuple[str, Need]]:
+        namespace: Mapping[str, UserValue] = getattr(function, "__globals__", {})
         written = self._imports_in_file(namespace.get("__file__"), namespace.get("__package__"))
-        if written is None:  # It was typed at a prompt or in a notebook.
+        if written is None:  # The function was typed at a prompt or in a notebook.
             return [(name, Need.CERTAIN) for name in (*_used_in(namespace), *packages_named_by(function))]
         return [
             *[(each.module, Need.LIKELY if each.is_optional else Need.CERTAIN) for each in written],
@@ -126,10 +129,10 @@ class ImportGraph:
         return self._files[path, package]
 
 
-def packages_named_by(function: Callable[..., Any]) -> set[str]:
+def packages_named_by(function: UserFunction) -> set[str]:
     """Return the top-level packages that the function's own code imports or refers to."""
     inner = inspect.unwrap(function)
-    namespace: Mapping[str, Any] = getattr(inner, "__globals__", {})
+    namespace: Mapping[str, UserValue] = getattr(inner, "__globals__", {})
     steps = list(_instructions(inner.__code__)) if hasattr(inner, "__code__") else []
     used = {step.argval: namespace.get(step.argval) for step in steps if step.opname == "LOAD_GLOBAL"}
     imported = [step.argval for step in steps if step.opname == "IMPORT_NAME"]
@@ -188,7 +191,7 @@ def _requires_trio(package: str) -> bool:
         return False
 
 
-def _used_in(namespace: Mapping[str, Any]) -> Iterator[str]:
+def _used_in(namespace: Mapping[str, UserValue]) -> Iterator[str]:
     """Yield the modules whose objects a loaded module holds. This works without its source."""
     for value in list(namespace.values()):
         kind = type(cast(object, value))  # `isinstance` would evaluate Django's lazy objects.

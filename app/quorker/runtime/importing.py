@@ -9,12 +9,13 @@ import inspect
 import os
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from importlib.machinery import PathFinder, SourceFileLoader
 from types import ModuleType
-from typing import Any, Final
+from typing import Final
 
 from quorker.runtime.late_imports import import_the_rest
+from quorker.values.aliases import UserFunction
 from quorker_core.errors import ConfigurationError
 from quorker_core.frozen import record
 from quorker_core.jobs.commands.new_job import JobGrant
@@ -58,7 +59,7 @@ def locate_module(name: str) -> ModuleLocation:
     return ModuleLocation(MAIN_IN_CHILD, os.path.realpath(file))
 
 
-def locate_function(function: Callable[..., Any], task_name: str) -> ModuleLocation:
+def locate_function(function: UserFunction, task_name: str) -> ModuleLocation:
     """Return the module where a worker process finds this function. Raises `ConfigurationError`."""
     if "<locals>" in function.__qualname__ or "<lambda>" in function.__qualname__:
         raise ConfigurationError(
@@ -77,9 +78,8 @@ def import_located(where: ModuleLocation) -> ModuleType:
     known = sys.modules.get(where.name)
     if known is not None and getattr(known, "__file__", None) == where.file:
         return known
-    loader = (
-        None if where.file.endswith(".pyc") else SourceFileLoader(where.name, where.file)
-    )  # as for app.wsgi
+    # Python would find no loader for a source file with another ending, such as app.wsgi.
+    loader = None if where.file.endswith(".pyc") else SourceFileLoader(where.name, where.file)
     spec = importlib.util.spec_from_file_location(where.name, where.file, loader=loader)
     if spec is None or spec.loader is None:
         raise ConfigurationError(f"{where.file} cannot be imported: it is not a Python file")
@@ -158,8 +158,8 @@ def import_or_explain(module_name: object) -> ModuleType:
 
 def _remedy_for_django(error: Exception) -> str:
     """Explain an error that comes from using Django before it is set up. Return "" for others."""
-    errors: Any = sys.modules.get("django.core.exceptions")
-    conf: Any = sys.modules.get("django.conf")
+    errors = sys.modules.get("django.core.exceptions")
+    conf = sys.modules.get("django.conf")
     if errors is None or conf is None:
         return ""
     has_settings = conf.settings.configured or os.environ.get("DJANGO_SETTINGS_MODULE")
@@ -183,12 +183,12 @@ def _no_module(name: str) -> ConfigurationError:
     return ConfigurationError(f"no module {name!r} here (in {os.getcwd()} or on the Python path)")
 
 
-def is_same_function(one: Callable[..., Any], other: Callable[..., Any]) -> bool:
+def is_same_function(one: UserFunction, other: UserFunction) -> bool:
     """Return whether two functions have the same module and name, as they do after a reload."""
     return (one.__module__, one.__qualname__) == (other.__module__, other.__qualname__)
 
 
-def require_same_function(task_name: str, known: Callable[..., Any], other: Callable[..., Any]) -> None:
+def require_same_function(task_name: str, known: UserFunction, other: UserFunction) -> None:
     """Raises `ConfigurationError` if a second function takes the name of a task."""
     if is_same_function(known, other):
         return
@@ -203,7 +203,7 @@ def require_same_function(task_name: str, known: Callable[..., Any], other: Call
     )
 
 
-def _is_imported_twice(one: Callable[..., Any], other: Callable[..., Any]) -> bool:
+def _is_imported_twice(one: UserFunction, other: UserFunction) -> bool:
     """Return whether these are one function, whose module has two names."""
     places = [
         (each.__code__.co_filename, each.__code__.co_firstlineno)
@@ -213,7 +213,7 @@ def _is_imported_twice(one: Callable[..., Any], other: Callable[..., Any]) -> bo
     return one.__module__ != other.__module__ and len(places) == 2 and places[0] == places[1]
 
 
-def whereabouts(function: Callable[..., Any]) -> str:
+def whereabouts(function: UserFunction) -> str:
     return f"{function.__module__}.{function.__qualname__}"
 
 
@@ -221,7 +221,7 @@ class OpenedDuringImport(ConfigurationError):
     """A module opened a node or a client while a worker process imported it."""
 
 
-IMPORT_TRIES_MAX: Final = 120  # an hour, at half a minute each
+IMPORT_TRIES_MAX: Final = 120  # This takes an hour, with half a minute between tries.
 _BEGAN: Final = time.time()
 
 
@@ -248,8 +248,8 @@ def is_unfinished_change(grant: JobGrant, script: str) -> bool:
 def _loaded_files() -> Iterator[str]:
     """Yield the files of imported modules. `__file__` is not used, because it can be any text."""
     for module in list(sys.modules.values()):
-        spec: Any = getattr(module, "__dict__", {}).get("__spec__")
-        if getattr(spec, "has_location", False) and isinstance(spec.origin, str):
+        spec = getattr(module, "__dict__", {}).get("__spec__")
+        if spec is not None and getattr(spec, "has_location", False) and isinstance(spec.origin, str):
             yield spec.origin
 
 
@@ -258,6 +258,6 @@ def _has_changed(file: str) -> bool:
         found = os.stat(file)
     except FileNotFoundError:
         return True
-    except OSError:  # a file inside an archive
+    except OSError:  # The module is inside an archive.
         return False
-    return max(found.st_mtime, found.st_ctime) > _BEGAN  # a copy may keep the time of its original
+    return max(found.st_mtime, found.st_ctime) > _BEGAN  # A copied file may keep its old mtime.

@@ -1,18 +1,18 @@
 """Delays the import of slow modules that declaring tasks does not need.
 
 Trio alone takes longer to import than all the rest. Modules that `import quorker` loads take it
-from here, which imports it at its first use.
+from here, which imports it at its first use. So do modules that need asyncio only for some apps.
 """
 
 from __future__ import annotations
 
 import sys
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from quorker.runtime.unsupported import is_patcher_imported, refuse_green_threads
 
-__all__ = ["cron_rules", "import_the_rest", "in_trio_run", "platform", "trio"]
+__all__ = ["asyncio", "cron_calendar", "import_the_rest", "in_trio_run", "platform", "trio"]
 
 _REST: Final = (
     "trio",
@@ -34,7 +34,7 @@ class LateModule:
     def __init__(self, module_name: str) -> None:
         self._module_name = module_name
 
-    def __getattr__(self, name: str) -> Any:
+    def __getattr__(self, name: str) -> object:
         if name.startswith("_"):  # `inspect` and `copy` try such names on everything
             raise AttributeError(name)
         module = import_module(self._module_name)
@@ -43,13 +43,15 @@ class LateModule:
 
 
 if TYPE_CHECKING:
+    import asyncio
     import platform
 
     import trio
 
-    from quorker_core.jobs.schedules import cron as cron_rules
+    from quorker_core.jobs.schedules import cron as cron_calendar
 else:
-    cron_rules, platform, trio = map(LateModule, ("quorker_core.jobs.schedules.cron", "platform", "trio"))
+    asyncio, platform, trio = map(LateModule, ("asyncio", "platform", "trio"))
+    cron_calendar = LateModule("quorker_core.jobs.schedules.cron")
 
 
 def import_the_rest() -> None:
@@ -73,5 +75,5 @@ def in_trio_run() -> bool:
     return is_running is not None and is_running()
 
 
-if is_patcher_imported():  # explains the failure before another module imports trio
+if is_patcher_imported():  # This gives a clear error before trio fails on the patched modules.
     import_the_rest()

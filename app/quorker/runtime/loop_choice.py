@@ -25,15 +25,14 @@ from __future__ import annotations
 import dis
 import inspect
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
-from quorker.runtime.late_imports import in_trio_run
+from quorker.runtime.late_imports import asyncio, in_trio_run
+from quorker.values.aliases import UserFunction
 
 if TYPE_CHECKING:
-    import asyncio
-
     from quorker.runtime.import_graph import ImportGraph, LibraryUse
 
 logger = logging.getLogger("quorker.worker")
@@ -71,13 +70,13 @@ class LoopChoice:
     def __init__(self, default: Loop | None) -> None:
         self._default = None if default is None else Choice(default, "App(runs_in=...) says so")
         self._graph: ImportGraph | None = None
-        self._packages: dict[Callable[..., Any], dict[str, LibraryUse]] = {}
-        self._own_choices: dict[Callable[..., Any], Choice | None] = {}
-        self._added: dict[str, tuple[Callable[..., Any], str | None]] = {}
-        self._unread: list[Callable[..., Any]] = []
+        self._packages: dict[UserFunction, dict[str, LibraryUse]] = {}
+        self._own_choices: dict[UserFunction, Choice | None] = {}
+        self._added: dict[str, tuple[UserFunction, str | None]] = {}
+        self._unread: list[UserFunction] = []
         self._trio_of_program: Choice | None = None
 
-    def add(self, function: Callable[..., Any], name: str, runs_in: str | None = None) -> None:
+    def add(self, function: UserFunction, name: str, runs_in: str | None = None) -> None:
         """Count a task or a hook as part of the program, if it is async. `name` is for the log."""
         if inspect.iscoroutinefunction(function):
             self._unread.append(function)
@@ -88,7 +87,7 @@ class LoopChoice:
         for name in ("performing", "performed", "electing", "applied"):
             self.add(getattr(type(added), name), f"{type(added).__name__}.{name}")
 
-    def loop_of(self, function: Callable[..., Any]) -> Loop:
+    def loop_of(self, function: UserFunction) -> Loop:
         """Return the event loop that runs the function."""
         return self._choose(function).loop
 
@@ -104,16 +103,16 @@ class LoopChoice:
             more = f" and {len(names) - _NAMES_LOGGED} more" if len(names) > _NAMES_LOGGED else ""
             logger.info("%s runs %s%s, because %s", loop, ", ".join(names[:_NAMES_LOGGED]), more, reason)
 
-    def _choose(self, function: Callable[..., Any]) -> Choice:
+    def _choose(self, function: UserFunction) -> Choice:
         return self._default or self._own_choice(function) or self._choice_of_program()
 
-    def _own_choice(self, function: Callable[..., Any]) -> Choice | None:
+    def _own_choice(self, function: UserFunction) -> Choice | None:
         """Return the event loop that the function and its module ask for, if any."""
         if function not in self._own_choices:
             self._own_choices[function] = self._trio_import(function) or self._other_choice(function)
         return self._own_choices[function]
 
-    def _trio_import(self, function: Callable[..., Any]) -> Choice | None:
+    def _trio_import(self, function: UserFunction) -> Choice | None:
         """Return the choice of trio if the function or its module needs trio."""
         from quorker.runtime.import_graph import Need, packages_named_by
 
@@ -125,7 +124,7 @@ class LoopChoice:
             return Choice("trio", f"the module {use.importer} imports trio")
         return None
 
-    def _other_choice(self, function: Callable[..., Any]) -> Choice | None:
+    def _other_choice(self, function: UserFunction) -> Choice | None:
         from quorker.runtime.nested_loops import starts_asyncio_loop
 
         packages = self._packages_of(function)
@@ -145,7 +144,7 @@ class LoopChoice:
                 self._trio_of_program = Choice("trio", f"the app uses trio elsewhere: {found.reason}")
         return self._trio_of_program or Choice("asyncio", "no task, hook or filter needs trio")
 
-    def _packages_of(self, function: Callable[..., Any]) -> dict[str, LibraryUse]:
+    def _packages_of(self, function: UserFunction) -> dict[str, LibraryUse]:
         if function not in self._packages:
             from quorker.runtime.import_graph import ImportGraph
 
@@ -154,7 +153,7 @@ class LoopChoice:
         return self._packages[function]
 
 
-def _cannot_run_on_asyncio(function: Callable[..., Any], packages: Collection[str]) -> bool:
+def _cannot_run_on_asyncio(function: UserFunction, packages: Collection[str]) -> bool:
     """Return whether the function never awaits, and may call code that refuses an asyncio loop."""
     code = getattr(function, "__code__", None)
     if code is None or any(step.opname == "SEND" for step in dis.get_instructions(code)):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import sys
 from functools import cache
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.errors import ConfigurationError
 
@@ -26,7 +26,7 @@ def is_patcher_imported() -> bool:
 def refuse_green_threads() -> None:
     """Raises `ConfigurationError` if gevent or eventlet has patched the modules of Python."""
     for library, (module, question) in _PATCHERS.items():
-        patcher: Any = sys.modules.get(module)
+        patcher = sys.modules.get(module)
         if patcher is not None and any(map(getattr(patcher, question), _NEEDED)):
             raise ConfigurationError(
                 f"{library} has patched Python's sockets and threads, and quorker needs the real ones: leave out the "
@@ -36,7 +36,7 @@ def refuse_green_threads() -> None:
 
 def refuse_system() -> None:
     """Raises `ConfigurationError` where jobs cannot run, and warns where that is not tested."""
-    import platform  # see `quorker.runtime.late_imports`
+    import platform  # It is slow to import.
 
     if platform.system() == "Windows":
         raise ConfigurationError(

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeAlias
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from typing import Any, TypeAlias, TypeVar
 
+T = TypeVar("T")
 UserFunction: TypeAlias = Callable[..., Any]
 """A function of the user, such as a task, a step or a hook. It may be an `async def`."""
 Args: TypeAlias = Sequence[Any]
@@ -13,3 +14,7 @@ Kwargs: TypeAlias = Mapping[str, Any]
 """The keyword arguments of a call of such a function."""
 Annotation: TypeAlias = Any
 """A class or another type annotation in the user's code, such as `Order` or `list[int] | None`."""
+CoroutineOf: TypeAlias = Coroutine[Any, Any, T]
+"""What an `async def` that returns a `T` gives when it is called, for any event loop."""
+Options: TypeAlias = dict[str, Any]
+"""Keyword options by name, such as those of `@app.task`. Each name has a type of its own."""

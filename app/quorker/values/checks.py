@@ -8,13 +8,14 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from itertools import pairwise
-from typing import Any, Final, Literal, TypeAlias, TypeVar
+from typing import Final, Literal, TypeAlias, TypeVar
 
 from quorker.runtime.late_imports import platform
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.records.lifecycle import STATES
+from quorker_core.packing import UserValue
 
 T = TypeVar("T")
 Duration: TypeAlias = float | timedelta | str
@@ -58,13 +59,13 @@ def milliseconds(value: Duration, what: str) -> int:
 
 def in_seconds(value: Duration, what: str) -> float:
     """Return a duration as seconds. `what` names the option in the error."""
-    seconds: Any = value
+    seconds: UserValue = value
     if isinstance(value, timedelta):
         seconds = value.total_seconds()
     elif isinstance(value, str):
         seconds = parse_duration(value)
     is_number = isinstance(seconds, int | float) and not isinstance(seconds, bool)
-    if not is_number or not 0 <= seconds * 1000 <= bounds.DURATION_MAX:  # False for NaN
+    if not is_number or not 0 <= seconds * 1000 <= bounds.DURATION_MAX:  # NaN fails both comparisons.
         given = f"{value:g}" if isinstance(value, float) else repr(value)
         raise InvalidInput(
             f'{what} is {given}: give seconds or a duration such as "90s", "10m" or "1h30m" (the units are '
@@ -89,7 +90,7 @@ def timeout_in_seconds(timeout: Duration) -> float:
 
 def instant_ms(value: datetime, what: str) -> int:
     """Return an aware datetime as milliseconds since the epoch."""
-    given: Any = value
+    given: object = value
     if not isinstance(given, datetime):
         raise InvalidInput(f"{what}={value!r}: write a datetime, as in datetime(2027, 1, 1, tzinfo=UTC)")
     if value.utcoffset() is None:
@@ -127,7 +128,7 @@ def checked_states(what: str, given: str | Sequence[str]) -> tuple[str, ...]:
     return tuple([name.capitalize() for name in names])
 
 
-def checked_option(what: str, value: Any, check: bounds.Check[T]) -> T:
+def checked_option(what: str, value: object, check: bounds.Check[T]) -> T:
     """Return `value` if it is within the bounds of a command. `what` names the option in the
     error."""
     try:
@@ -136,18 +137,18 @@ def checked_option(what: str, value: Any, check: bounds.Check[T]) -> T:
         raise InvalidInput(f"{what}={value!r}: {error.reason}") from None
 
 
-def items_of(what: str, given: Any) -> tuple[Any, ...]:
+def items_of(what: str, given: object) -> tuple[UserValue, ...]:
     """Return the items of a list. Text is refused, although Python would take its letters for
     items."""
     if isinstance(given, Iterable) and not isinstance(given, (str, bytes, type)):
-        return tuple(given)  # pyright: ignore[reportUnknownVariableType, reportUnknownArgumentType]  # of anything
+        return tuple(given)  # pyright: ignore[reportUnknownVariableType, reportUnknownArgumentType]  # The items have unknown types.
     shown = given.__name__ if isinstance(given, type) else repr(given)
     raise InvalidInput(f"{what}={shown}: write a list, [{shown}]")
 
 
-def mapping_of(what: str, given: Any) -> Mapping[Any, Any]:
+def mapping_of(what: str, given: object) -> Mapping[UserValue, UserValue]:
     if isinstance(given, Mapping):
-        return given  # pyright: ignore[reportUnknownVariableType]  # of anything
+        return given  # pyright: ignore[reportUnknownVariableType]  # The items have unknown types.
     raise InvalidInput(f'{what}={given!r}: write a dict, as in {{"name": "value"}}')
 
 
@@ -165,7 +166,7 @@ def author_or_default(author: str | None) -> str:
         return checked_option("author", author, _AUTHOR)
     try:
         user = getpass.getuser()
-    except (OSError, KeyError):  # a user without a name, as in some containers
+    except (OSError, KeyError):  # In some containers, the user has no name.
         user = "somebody"
     return f"{user}@{platform.node()}"[: bounds.NAME_CHARS_MAX]
 

@@ -13,6 +13,7 @@ from functools import lru_cache
 from typing import Any, Final, Literal
 
 from quorker.errors import BadPayload
+from quorker.values.aliases import Annotation, UserFunction
 from quorker.values.hints import (
     URL_MARK,
     content_types,
@@ -29,12 +30,15 @@ from quorker.values.hints import (
 )
 from quorker.values.marks import Marked, marks_in, named_class
 from quorker_core.errors import ConfigurationError
+from quorker_core.packing import Decoded, UserValue
 
 logger = logging.getLogger("quorker.tasks")
-_COLLECTIONS: Final[dict[Any, Any]] = {tuple: tuple, set: set, frozenset: frozenset}
+_COLLECTIONS: Final[dict[type, UserFunction]] = {tuple: tuple, set: set, frozenset: frozenset}
 
 
-def to_data(value: Any, wanted: Any, where: str, order: Literal["deterministic"] | None = None) -> Any:
+def to_data(
+    value: UserValue, wanted: Annotation, where: str, order: Literal["deterministic"] | None = None
+) -> Decoded:
     """Return the primitive data of a value. Raises `BadPayload`."""
     try:
         to_builtins = _msgspec(where, wanted).to_builtins
@@ -43,7 +47,7 @@ def to_data(value: Any, wanted: Any, where: str, order: Literal["deterministic"]
         raise BadPayload(f"{where}: {type(value).__name__} is not encodable: {error}") from None
 
 
-def to_type(data: Any, wanted: Any, where: str) -> Any:
+def to_type(data: Decoded, wanted: Annotation, where: str) -> UserValue:
     """Return decoded data as a value of this type. Raises `BadPayload`."""
     if data is None:
         return None
@@ -67,7 +71,7 @@ def to_type(data: Any, wanted: Any, where: str) -> Any:
         raise BadPayload(f"{where} is no {type_name(wanted)}: {error}{got}") from error
 
 
-def to_field(data: Any, hint: Any, where: str) -> Any:
+def to_field(data: Decoded, hint: Annotation, where: str) -> UserValue:
     """Return the data of a field as its value. Primitive data is not checked, because a validator
     may have given it another type."""
     has_objects = any(is_object(leaf) for each in members(hint) for leaf in leaves(each))
@@ -77,7 +81,7 @@ def to_field(data: Any, hint: Any, where: str) -> Any:
 # ---------------------------------------- unions
 
 
-def _to_one_of(data: Any, wanted: Any, where: str, choices: Sequence[Any]) -> Any:
+def _to_one_of(data: Decoded, wanted: Annotation, where: str, choices: Sequence[Annotation]) -> UserValue:
     """Convert to the member of a union that fits best."""
     for part in sorted(choices, key=lambda part: _misfit(data, part)):
         with suppress(BadPayload):
@@ -85,7 +89,7 @@ def _to_one_of(data: Any, wanted: Any, where: str, choices: Sequence[Any]) -> An
     raise BadPayload(f"{where} is no {type_name(wanted)}")
 
 
-def _misfit(data: Any, part: Any) -> tuple[int, bool, int, int]:
+def _misfit(data: Decoded, part: Annotation) -> tuple[int, bool, int, int]:
     """Rank a member of a union. Marks decide first. Then data stays unchanged if the union has its
     type, as for `UUID | str`. Then the class wins that drops the fewest keys, and then the one that
     needs the fewest defaults."""
@@ -99,7 +103,7 @@ def _misfit(data: Any, part: Any) -> tuple[int, bool, int, int]:
     return unknown_marks, True, len(dropped), len(missing)
 
 
-def rivals(data: Any, wanted: Any) -> list[Any]:
+def rivals(data: Decoded, wanted: Annotation) -> list[Annotation]:
     """Return the classes of a union that fit unmarked data equally well, and better than all other
     members."""
     fitting = [each for each in members(wanted) if is_convertible(data, each)]
@@ -107,7 +111,7 @@ def rivals(data: Any, wanted: Any) -> list[Any]:
     return [each for each in fitting if _misfit(data, each) == best and object_classes(each)]
 
 
-def is_convertible(data: Any, wanted: Any) -> bool:
+def is_convertible(data: Decoded, wanted: Annotation) -> bool:
     """Return whether primitive data can be made an object of this type."""
     try:
         return to_type(data, wanted, "the value") is not None
@@ -118,11 +122,11 @@ def is_convertible(data: Any, wanted: Any) -> bool:
 # ---------------------------------------- containers and records that msgspec cannot convert whole
 
 
-def _containers_for(data: Any, wanted: Any) -> list[Any]:
+def _containers_for(data: Decoded, wanted: Annotation) -> list[Annotation]:
     return [each for each in members(wanted) if content_types(each, data) is not None]
 
 
-def _by_parts(data: Any, wanted: Any, where: str, refusal: Exception | None = None) -> Any:
+def _by_parts(data: Decoded, wanted: Annotation, where: str, refusal: Exception | None = None) -> UserValue:
     """Convert each item of a container, or each field of a record."""
     kind, parts = split(wanted)
     if data.__class__ in (list, dict) and (types := content_types(wanted, data)) is not None:
@@ -144,7 +148,7 @@ def _by_parts(data: Any, wanted: Any, where: str, refusal: Exception | None = No
     raise BadPayload(f"{where} cannot be made a {type_name(wanted)}: {refusal}") from refusal
 
 
-def _by_fields(data: Any, wanted: Any, where: str) -> Any:
+def _by_fields(data: Decoded, wanted: Annotation, where: str) -> UserValue:
     kind, fields = split(wanted)[0], fields_of(wanted)
     if data.__class__ is list and hasattr(kind, "_fields"):
         data = dict(zip([each.key for each in fields], data, strict=False))
@@ -162,7 +166,7 @@ def _by_fields(data: Any, wanted: Any, where: str) -> Any:
 # ---------------------------------------- marks
 
 
-def _to_marked_class(marked: Marked, wanted: Any, where: str) -> Any:
+def _to_marked_class(marked: Marked, wanted: Annotation, where: str) -> UserValue:
     declared, (sent, *_) = object_classes(wanted), marked.mark.classes
     kind = named_class(marked.mark, list(declared))
     if kind is None and len(equal := rivals(marked.data, wanted)) > 1:
@@ -200,7 +204,7 @@ def warn_once(message: str) -> None:
 # ---------------------------------------- the libraries
 
 
-def _dumped(value: Any) -> Any:
+def _dumped(value: UserValue) -> UserValue:
     """Return the primitive data of a pydantic model or URL; msgspec converts all other objects."""
     if hasattr(value, "model_dump"):
         return value.model_dump(by_alias=True, round_trip=True)
@@ -209,7 +213,7 @@ def _dumped(value: Any) -> Any:
     raise TypeError(f"{type(value).__name__} is no dataclass, attrs or pydantic object")
 
 
-def _validated(wanted: Any, value: Any) -> Any:
+def _validated(wanted: Annotation, value: UserValue) -> UserValue:
     if hasattr(wanted, "model_validate"):
         return wanted.model_validate(value)
     if hasattr(wanted, URL_MARK):
@@ -217,9 +221,9 @@ def _validated(wanted: Any, value: Any) -> Any:
     raise TypeError(f"nothing makes a {type_name(wanted)} of plain data")
 
 
-def _msgspec(where: str, wanted: Any) -> Any:
+def _msgspec(where: str, wanted: Annotation) -> Any:
     try:
-        import msgspec  # late: apps that pass only primitive data need not install it
+        import msgspec  # Apps that pass only primitive data need not install it.
     except ImportError:
         raise ConfigurationError(
             f"{where} is a {type_name(wanted)}: objects need `pip install 'quorker[typed]'`"

@@ -5,11 +5,12 @@ from __future__ import annotations
 import traceback
 from collections.abc import Sequence
 from types import FrameType, TracebackType
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from quorker.values.printable import printable
+from quorker.values.printable import printable, without_surrogates
 from quorker.values.remote_errors import named_class, outline, stand_in
 from quorker_core.errors import QuorkerError
+from quorker_core.packing import Decoded
 
 KIND_CHARS_MAX: Final = 200
 MESSAGE_CHARS_MAX: Final = 1_000
@@ -22,7 +23,7 @@ attribute of the exception, and the last of its `error_types`."""
 _NO_ASYNCIO: Final = (
     "no running event loop",
     "There is no current event loop",
-    "'NoneType' object has no attribute 'create_future'",  # of asyncio.Queue and asyncio.Event
+    "'NoneType' object has no attribute 'create_future'",  # from asyncio.Queue and asyncio.Event
     "trio.run received unrecognized yield message",
 )
 """These messages begin the errors that asyncio code gets outside of an asyncio loop."""
@@ -71,7 +72,7 @@ class RaisedFailure(Failure):
     error: BaseException | None = None
     is_reported = False
 
-    def __reduce__(self) -> tuple[type[Failure], tuple[Any, ...]]:
+    def __reduce__(self) -> tuple[type[Failure], tuple[object, ...]]:
         return Failure, tuple(self)  # An exception may not allow pickling or copying.
 
 
@@ -84,7 +85,7 @@ def exception_of(failure: Failure) -> BaseException:
     return named_class(module or "builtins", name)(failure.message)
 
 
-def failure_to_wire(failure: Failure, *, is_reported: bool) -> tuple[Any, ...]:
+def failure_to_wire(failure: Failure, *, is_reported: bool) -> tuple[object, ...]:
     """Return the fields with which a worker process sends a failure to its worker."""
     return *failure, outline(exception_of(failure)), is_reported
 
@@ -93,7 +94,7 @@ def failure_from_wire(
     error_types: Sequence[str],
     message: str,
     trace: str,
-    outlined: Sequence[Any] = (),
+    outlined: Sequence[Decoded] = (),
     is_reported: bool = False,
 ) -> Failure:
     failure = RaisedFailure(tuple(error_types), message, trace)
@@ -130,8 +131,12 @@ def error_line(kind: str, message: str) -> str:
     return text if len(text) <= LINE_CHARS_MAX else f"{text[: LINE_CHARS_MAX - 1]}…"
 
 
+def one_line(failure: Failure) -> str:
+    return error_line(failure.kind, failure.message)
+
+
 def type_names(kind: type[BaseException]) -> tuple[str, ...]:
-    """Return the names by which retry rules find an exception type: `ValueError`,
+    """Return the names by which `Retry(on=...)` finds an exception type: `ValueError`,
     `requests.exceptions.Timeout`, then its bases."""
     bases = [base for base in kind.__mro__ if issubclass(base, BaseException)]
     return tuple(qualified_name(base) for base in bases[:TYPES_MAX])
@@ -147,7 +152,7 @@ def sole_member(error: BaseException) -> BaseException:
     """Return the only exception in a group of one, at any depth; other exceptions as they are."""
     if not isinstance(error, BaseExceptionGroup):
         return error
-    group: BaseExceptionGroup[BaseException] = error  # pyright: ignore[reportUnknownVariableType]  # narrowed to Unknown
+    group: BaseExceptionGroup[BaseException] = error  # pyright: ignore[reportUnknownVariableType]  # pyright lacks the type of the members.
     return sole_member(group.exceptions[0]) if len(group.exceptions) == 1 else group
 
 
@@ -162,7 +167,7 @@ def _message_of(error: BaseException) -> str:
         text += ' (trio code needs a trio task: an async def with @app.task(runs_in="trio"))'
     elif text.startswith(_BLOCKS_ASYNCIO):
         text += ' (this call blocks, and the task runs on asyncio: await its async form, make the task a sync function, or set runs_in="trio")'
-    return _clean(text)[:MESSAGE_CHARS_MAX]
+    return without_surrogates(text)[:MESSAGE_CHARS_MAX]
 
 
 def _user_traceback(error: BaseException) -> TracebackType | None:
@@ -170,14 +175,14 @@ def _user_traceback(error: BaseException) -> TracebackType | None:
     while step is not None and _is_runner(step.tb_frame):
         step = step.tb_next
     if step is None and not isinstance(error, QuorkerError):
-        return error.__traceback__  # a bug in a runner
+        return error.__traceback__  # The error is not in the user's code, so all frames are shown.
     return step
 
 
 def _trace_of(error: BaseException) -> str:
     """Return the traceback from the user's code on. If it is too long, most of its end is kept,
     which says what was raised and where."""
-    text = _clean("".join(traceback.format_exception(type(error), error, _user_traceback(error))))
+    text = without_surrogates("".join(traceback.format_exception(type(error), error, _user_traceback(error))))
     data = text.encode()
     if len(data) <= TRACE_BYTES_MAX:
         return text
@@ -188,9 +193,3 @@ def _trace_of(error: BaseException) -> str:
 def _is_runner(frame: FrameType) -> bool:
     """Return whether this code only calls the task, or imports its module."""
     return str(frame.f_globals.get("__name__")).partition(".")[0] in _RUNNERS
-
-
-def _clean(text: str) -> str:
-    """Return text without lone surrogates, which the store refuses. Undecodable file names contain
-    them."""
-    return text.encode(errors="backslashreplace").decode()

@@ -23,9 +23,9 @@ from quorker_core.errors import ConfigurationError, InvalidInput, abridged
 logger = logging.getLogger("quorker.tasks")
 T = TypeVar("T")
 LARGE_BYTES_MAX: Final = 32 << 20  # A result must fit into one frame from a worker process.
-READ_BY: Final = ".read-by-"  # between the name of a file and the id of a job that needs it
+READ_BY: Final = ".read-by-"  # A marker is named FILE.read-by-JOB_ID.
 _LASTING: Final = (FileNotFoundError, FileExistsError, IsADirectoryError, NotADirectoryError, PermissionError)
-_urls: list[str] = []  # of all Apps in this process
+_urls: list[str] = []  # the folders of all Apps in this process
 
 
 class FolderUnavailable(OSError):
@@ -150,7 +150,7 @@ def _read(url: str, reference: Reference, reader: str) -> bytes:
 def import_drivers() -> None:
     """Import fsspec and the drivers of all folders. That can take seconds, which are no outage."""
     for url in _urls:
-        with suppress(ImportError, ValueError):  # `_open` reports it
+        with suppress(ImportError, ValueError):  # `_open` reports these errors later.
             import_module("fsspec").get_filesystem_class(url.partition("://")[0] if "://" in url else "file")
 
 

@@ -14,12 +14,15 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Final
 
+from quorker.values.aliases import Args, Kwargs
 from quorker.values.hints import positional
 from quorker.values.payload import call_values
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
+from quorker_core.jobs.queries.rows import Fields
+from quorker_core.packing import UserValue
 
 
 class _Shown(str):
@@ -60,15 +63,15 @@ def words_for(name: str, signature: inspect.Signature) -> tuple[str, ...]:
     return name, str([each.name for each in by_position].index(name))
 
 
-def hidden_in(row: Mapping[str, Any]) -> frozenset[str]:
+def hidden_in(row: Fields) -> frozenset[str]:
     """Return the names and positions of the hidden arguments in a row of the store."""
     headers: Mapping[str, str] = row.get("headers", {})
     return frozenset(row.get("hidden", headers.get(HIDDEN_HEADER, "")).split())
 
 
 def without_hidden(
-    args: Sequence[Any], kwargs: Mapping[str, Any], hidden: frozenset[str]
-) -> tuple[list[Any], dict[str, Any]]:
+    args: Args, kwargs: Kwargs, hidden: frozenset[str]
+) -> tuple[list[UserValue], dict[str, UserValue]]:
     """Return the arguments with `SHOWN` in place of each value that the words `hidden` name."""
     rest = next((position for position in range(len(args)) if f"*{position}" in hidden), len(args))
     visible = kwargs.keys() - hidden
@@ -84,7 +87,7 @@ def without_hidden(
     )
 
 
-def shown_values(row: Mapping[str, Any]) -> tuple[list[Any] | None, dict[str, Any] | None]:
+def shown_values(row: Fields) -> tuple[list[UserValue] | None, dict[str, UserValue] | None]:
     """Return the arguments in a row of the store, with hidden values replaced."""
     args, kwargs = call_values(row)
     return (args, kwargs) if args is None or kwargs is None else without_hidden(args, kwargs, hidden_in(row))

@@ -12,18 +12,21 @@ from functools import lru_cache
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
 
+from quorker.values.aliases import Annotation
+from quorker_core.packing import Decoded, UserValue
+
 UNIONS: Final = (Union, UnionType)
 URL_MARK: Final = "unicode_string"  # Only the URL classes of pydantic have this method.
-_VALUES: Final = (date, time, timedelta, Enum, set, frozenset)  # a datetime is a date
-_IMPORTED_VALUES: Final = (("decimal", "Decimal"), ("uuid", "UUID"))  # code that names one has imported it
+_VALUES: Final = (date, time, timedelta, Enum, set, frozenset)  # `date` includes its subclass `datetime`.
+_IMPORTED_VALUES: Final = (("decimal", "Decimal"), ("uuid", "UUID"))  # They count only if they are imported.
 _RECORD_ATTRIBUTES: Final = (
-    *("__attrs_attrs__", "__struct_fields__", "model_validate"),  # of attrs, msgspec and pydantic
-    "_fields",  # of named tuples
+    *("__attrs_attrs__", "__struct_fields__", "model_validate"),  # attrs, msgspec and pydantic
+    "_fields",  # named tuples
 )
 _CLASSES_MAX: Final = 4096
 
 
-def is_object(leaf: Any) -> bool:
+def is_object(leaf: Annotation) -> bool:
     """Return whether this is a class whose values are converted to primitive data and back."""
     if not inspect.isclass(leaf):
         return False
@@ -31,17 +34,17 @@ def is_object(leaf: Any) -> bool:
     return is_record(leaf) or issubclass(leaf, values)
 
 
-def is_record(kind: Any) -> bool:
+def is_record(kind: Annotation) -> bool:
     """Return whether the objects of this class consist of named fields."""
     return _is_record(kind)
 
 
 @lru_cache(_CLASSES_MAX)
-def _is_record(kind: Any) -> bool:
+def _is_record(kind: Annotation) -> bool:
     return dataclasses.is_dataclass(kind) or any(hasattr(kind, name) for name in _RECORD_ATTRIBUTES)
 
 
-def leaves(hint: Any) -> Generator[Any]:
+def leaves(hint: Annotation) -> Generator[Annotation]:
     """Yield the types that an annotation consists of."""
     kind, parts = split(hint)
     yield kind
@@ -49,14 +52,14 @@ def leaves(hint: Any) -> Generator[Any]:
         yield from leaves(part)
 
 
-def split(wanted: Any) -> tuple[Any, tuple[Any, ...]]:
+def split(wanted: Any) -> tuple[Annotation, tuple[Annotation, ...]]:
     """Return `list` and `(int,)` for `list[int]`."""
     if get_origin(wanted) is Annotated:
         wanted = get_args(wanted)[0]
     return get_origin(wanted) or wanted, get_args(wanted)
 
 
-def members(wanted: Any) -> list[Any]:
+def members(wanted: Annotation) -> list[Annotation]:
     """Return the members of a union, or else the annotation itself. Aliases are resolved."""
     kind, parts = split(wanted)
     if kind in UNIONS:
@@ -66,20 +69,20 @@ def members(wanted: Any) -> list[Any]:
     return [wanted]
 
 
-def object_classes(wanted: Any) -> dict[type[Any], Any]:
+def object_classes(wanted: Annotation) -> dict[type, Annotation]:
     """Return the annotation of each member that is an object, by its class. Sets do not count."""
     kinds = [(split(each)[0], each) for each in members(wanted)]
     return {kind: each for kind, each in kinds if is_object(kind) and kind not in (set, frozenset)}
 
 
-def item_types(parts: tuple[Any, ...], count: int) -> tuple[Any, ...]:
+def item_types(parts: tuple[Annotation, ...], count: int) -> tuple[Annotation, ...]:
     """Return the types of `count` items of `tuple[parts]`; `Any` for items without one."""
     if parts[1:] == (Ellipsis,):
         return parts[:1] * count
     return (*parts, *(Any,) * count)[:count]
 
 
-def content_types(wanted: Any, container: Any) -> list[Any] | None:
+def content_types(wanted: Annotation, container: UserValue) -> list[Annotation] | None:
     """Return the type of each item of a collection, or of each value of a dict. Return None if the
     annotation is not for such a container."""
     kind, parts = split(wanted)
@@ -94,7 +97,7 @@ def content_types(wanted: Any, container: Any) -> list[Any] | None:
     return [parts[-1]] * len(container) if parts else None
 
 
-def with_tuples(value: Any, wanted: Any) -> Any:
+def with_tuples(value: Decoded, wanted: Annotation) -> UserValue:
     """Return the value with tuples instead of lists where the annotation has tuples. Other plain
     data is unchanged."""
     kind, parts = split(wanted)
@@ -110,13 +113,13 @@ def with_tuples(value: Any, wanted: Any) -> Any:
     return value
 
 
-def _part_for(value: Any, parts: tuple[Any, ...]) -> Any:
+def _part_for(value: object, parts: tuple[Annotation, ...]) -> Annotation:
     """Return the part of a union that fits. A list stays a list if the union has lists."""
     kinds = {split(part)[0]: part for part in parts if part is not NoneType}
     return next(iter(kinds.values())) if len(kinds) == 1 else kinds.get(type(value), kinds.get(tuple))
 
 
-def type_name(wanted: Any) -> str:
+def type_name(wanted: Annotation) -> str:
     return str(getattr(wanted, "__name__", wanted))
 
 
@@ -127,12 +130,12 @@ class StoredField(NamedTuple):
     """A stored field of a record."""
 
     name: str
-    key: str  # in the stored data
-    hint: Any
-    is_argument: bool = True  # of the constructor
+    key: str  # the name of the field in the stored data
+    hint: Annotation
+    is_argument: bool = True  # whether the constructor takes the field
 
 
-def fields_of(wanted: Any) -> list[StoredField]:
+def fields_of(wanted: Annotation) -> list[StoredField]:
     """Return the fields of a record class, with the type arguments of `Box[int]` filled in."""
     kind, parts = split(wanted)
     given = dict(zip(getattr(kind, "__parameters__", ()), parts, strict=False))
@@ -140,7 +143,7 @@ def fields_of(wanted: Any) -> list[StoredField]:
     return [each._replace(hint=_filled(each.hint, given)) for each in fields] if given else fields
 
 
-def with_fields(record: Any, values: Mapping[str, Any]) -> Any:
+def with_fields(record: UserValue, values: Mapping[str, object]) -> UserValue:
     """Set fields without calling validators, also in frozen classes. Use the returned record."""
     if issubclass(record.__class__, tuple):
         return record._replace(**values)
@@ -151,7 +154,7 @@ def with_fields(record: Any, values: Mapping[str, Any]) -> Any:
     return record
 
 
-def _filled(hint: Any, given: Mapping[Any, Any]) -> Any:
+def _filled(hint: Any, given: Mapping[Annotation, Annotation]) -> Annotation:
     if isinstance(hint, TypeVar):
         return given.get(hint, Any)
     variables = getattr(hint, "__parameters__", ()) if get_origin(hint) else ()
@@ -159,7 +162,7 @@ def _filled(hint: Any, given: Mapping[Any, Any]) -> Any:
 
 
 @lru_cache(_CLASSES_MAX)
-def _own_fields(kind: Any) -> list[StoredField]:
+def _own_fields(kind: Annotation) -> list[StoredField]:
     if hasattr(kind, "model_validate"):
         return [
             StoredField(name, each.serialization_alias or name, each.annotation)
@@ -179,7 +182,7 @@ def _own_fields(kind: Any) -> list[StoredField]:
 
 
 @lru_cache(_CLASSES_MAX)
-def _hints_of(kind: Any) -> dict[str, Any]:
+def _hints_of(kind: Annotation) -> dict[str, Annotation]:
     try:
         return get_type_hints(kind, include_extras=not hasattr(kind, "__required_keys__"))
     except (NameError, TypeError):  # msgspec reports it when it converts to this class.

@@ -11,17 +11,19 @@ from contextlib import suppress
 from typing import Any, Final, Union
 
 from quorker.errors import BadPayload
+from quorker.values.aliases import Annotation
 from quorker.values.conversion import to_data, to_field, to_type, warn_once
 from quorker.values.hints import content_types, fields_of, is_object, is_record, members, object_classes
 from quorker.values.marks import Mark, class_name, has_room_for_mark, with_mark
 from quorker.values.payload import as_decoded
+from quorker_core.packing import Decoded, UserValue
 
 _PLAIN: Final = frozenset({type(None), bool, int, float, str, bytes})
 _COLLECTIONS: Final = (list, tuple, set, frozenset)
 _FAILED: Final = object()
 
 
-def marked_data(value: Any, wanted: Any, where: str) -> Any:
+def marked_data(value: UserValue, wanted: Annotation, where: str) -> Decoded:
     """Return the primitive data of a value that has this annotation, with the marks that it needs.
     Raises `BadPayload`."""
     data = to_data(value, wanted, where)
@@ -30,22 +32,22 @@ def marked_data(value: Any, wanted: Any, where: str) -> Any:
     return _marked(value, data, wanted, where, is_forced=False)
 
 
-def marked_for_any_type(value: Any, data: Any, where: str) -> Any:
+def marked_for_any_type(value: UserValue, data: Decoded, where: str) -> Decoded:
     """Return the data with a mark on each record, because only the receiver has an annotation."""
     return _marked(value, data, Any, where, is_forced=True)
 
 
-def _marked(value: Any, data: Any, wanted: Any, where: str, *, is_forced: bool) -> Any:
+def _marked(value: UserValue, data: Decoded, wanted: Annotation, where: str, *, is_forced: bool) -> Decoded:
     """Return the data with marks. `is_forced` adds them even where `wanted` does not need them."""
-    kind: Any = value.__class__
+    kind = value.__class__
     if kind in _PLAIN:
         return data
     if is_record(kind) or not issubclass(kind, (dict, *_COLLECTIONS)):
         return _marked_object(value, data, wanted, where, is_forced=is_forced)
     choices = [types for each in members(wanted) if (types := content_types(each, value)) is not None]
-    hints: list[Any] = [Union[each] for each in zip(*choices, strict=True)] or [Any] * len(value)  # noqa: UP007
+    hints: list[Annotation] = [Union[each] for each in zip(*choices, strict=True)] or [Any] * len(value)  # noqa: UP007
 
-    def marked_item(item: Any, hint: Any) -> Any:
+    def marked_item(item: UserValue, hint: Annotation) -> Decoded:
         own = to_data(item, hint, where, "deterministic" if wanted is Any else None)
         return _marked(item, own, hint, where, is_forced=is_forced or len(choices) > 1)
 
@@ -58,12 +60,12 @@ def _marked(value: Any, data: Any, wanted: Any, where: str, *, is_forced: bool) 
     return marked if issubclass(kind, (list, tuple)) else _in_order_of(data, marked)
 
 
-def _in_order_of(data: Any, marked: list[Any]) -> list[Any]:
+def _in_order_of(data: Decoded, marked: list[object]) -> list[object]:
     positions = {repr(as_decoded(each)): position for position, each in enumerate(data)}
     return sorted(marked, key=lambda each: positions.get(repr(as_decoded(each)), 0))
 
 
-def _require_clear_keys(value: Any, data: Any, wanted: Any, where: str) -> None:
+def _require_clear_keys(value: UserValue, data: Decoded, wanted: Annotation, where: str) -> None:
     """Raise `BadPayload` if a key of a dict would arrive as another class. It has no room for a
     mark."""
     hints = [each.__args__[0] for each in members(wanted) if len(getattr(each, "__args__", ())) == 2]
@@ -77,12 +79,14 @@ def _require_clear_keys(value: Any, data: Any, wanted: Any, where: str) -> None:
             )
 
 
-def _marked_object(value: Any, data: Any, wanted: Any, where: str, *, is_forced: bool) -> Any:
-    kind: Any = value.__class__
+def _marked_object(
+    value: UserValue, data: Decoded, wanted: Annotation, where: str, *, is_forced: bool
+) -> Decoded:
+    kind = value.__class__
     declared = object_classes(wanted)
     is_forced = is_forced and is_record(kind) and (has_room_for_mark(data) or data == {})
     if not is_forced and not issubclass(kind, tuple(declared)):
-        return data  # It is converted to the annotated type, like a dict.
+        return data  # The receiver converts the value to the annotated type.
     arrived = _arrival(data, wanted)
     if not is_record(kind):
         is_other_member = kind in declared and arrived.__class__ is not kind and is_object(arrived.__class__)
@@ -107,10 +111,12 @@ def _marked_object(value: Any, data: Any, wanted: Any, where: str, *, is_forced:
     return with_mark(data, Mark([*map(class_name, classes)], fields))
 
 
-def _wrong_fields(value: Any, arrived: Any, data: Any, wanted: Any, where: str) -> dict[str, Any]:
+def _wrong_fields(
+    value: UserValue, arrived: UserValue, data: Decoded, wanted: Annotation, where: str
+) -> dict[str, object]:
     """Return the data of the fields that a record does not get back from its own constructor."""
     again = to_data(arrived, wanted, where)
-    wrong: dict[str, Any] = {}
+    wrong: dict[str, object] = {}
     has_changed_field = False
     for field in fields_of(wanted):
         sent, got = getattr(value, field.name, None), getattr(arrived, field.name, None)
@@ -129,11 +135,11 @@ def _wrong_fields(value: Any, arrived: Any, data: Any, wanted: Any, where: str) 
     return wrong
 
 
-def _has_same_entry(one: Any, other: Any, key: str) -> bool:
+def _has_same_entry(one: Decoded, other: Decoded, key: str) -> bool:
     return one.__class__ is other.__class__ is dict and key in one and one[key] == other.get(key)
 
 
-def _require_same_state(value: Any, arrived: Any, wanted: Any, where: str) -> None:
+def _require_same_state(value: UserValue, arrived: UserValue, wanted: Annotation, where: str) -> None:
     """Raise `BadPayload` if the constructor has derived an attribute from a field that it got
     wrong."""
     sent, got = _attributes(value), _attributes(arrived)
@@ -147,40 +153,40 @@ def _require_same_state(value: Any, arrived: Any, wanted: Any, where: str) -> No
             )
 
 
-def _attributes(record: Any) -> dict[str, Any]:
+def _attributes(record: object) -> dict[str, object]:
     return {**getattr(record, "__dict__", {}), **(getattr(record, "__pydantic_private__", None) or {})}
 
 
-def _arrival(data: Any, wanted: Any) -> Any:
+def _arrival(data: Decoded, wanted: Annotation) -> UserValue:
     """Return what the receiver makes of the data, or `_FAILED`."""
     with suppress(Exception):  # Validators may raise anything. The receiver reports it.
         return to_type(as_decoded(data), wanted, "the value")
     return _FAILED
 
 
-def _is_same(value: Any, arrived: Any, data: Any) -> bool:
+def _is_same(value: UserValue, arrived: UserValue, data: Decoded) -> bool:
     return _classes(value) == _classes(arrived) and _has_data(arrived, data)
 
 
-def _has_data(value: Any, data: Any) -> bool:
+def _has_data(value: UserValue, data: Decoded) -> bool:
     with suppress(BadPayload):
         return bool(to_data(value, Any, "the value") == data)
     return False
 
 
-def _is_equal(one: Any, other: Any) -> bool:
+def _is_equal(one: object, other: object) -> bool:
     """Compare by data if possible, because `==` of a class may ignore fields."""
     try:
         return bool(to_data(one, Any, "", "deterministic") == to_data(other, Any, "", "deterministic"))
     except BadPayload:
-        with suppress(Exception):  # as for arrays
+        with suppress(Exception):  # NumPy arrays, for example, raise here.
             return bool(one == other)
     return False
 
 
-def _classes(value: Any) -> Any:
+def _classes(value: UserValue) -> object:
     """Return the classes of all objects in a value, in a structure that can be compared."""
-    kind: Any = value.__class__
+    kind = value.__class__
     if kind in _PLAIN:
         return None
     if is_record(kind):

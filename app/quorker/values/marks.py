@@ -11,7 +11,9 @@ wrapper is visible to other programs.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
+
+from quorker_core.packing import Decoded
 
 _LABEL: Final = "quorker:class"
 _WRAPPED: Final = "quorker:value"
@@ -23,15 +25,15 @@ class Mark(NamedTuple):
 
     classes: Sequence[str]
     """The `module:qualname` of its class, and then of its base classes."""
-    fields: Mapping[str, Any]
+    fields: Mapping[str, Decoded]
     """The data of the fields that its constructor gets wrong. They are set afterwards."""
 
 
-class Marked(dict[Any, Any]):
+class Marked(dict[Decoded, Decoded]):
     """A decoded map that had a mark. `data` is what was marked."""
 
     mark: Mark
-    data: Any
+    data: Decoded
 
 
 class _SecondKey(str):
@@ -44,21 +46,21 @@ class _SecondKey(str):
         return self is other
 
 
-def with_mark(data: Any, mark: Mark) -> dict[Any, Any]:
+def with_mark(data: Decoded, mark: Mark) -> dict[Decoded, Decoded]:
     """Return what to encode for this data with a mark."""
-    entries: dict[Any, Any] = data if has_room_for_mark(data) else {_WRAPPED: data}
+    entries: dict[Decoded, Decoded] = data if has_room_for_mark(data) else {_WRAPPED: data}
     return {_SecondKey(next(iter(entries))): [_LABEL, *mark], **entries}
 
 
-def has_room_for_mark(data: Any) -> bool:
+def has_room_for_mark(data: Decoded) -> bool:
     """Return whether the data can be marked without a wrapper."""
     return data.__class__ is dict and type(next(iter(data), None)) is str
 
 
-def decoded_map(pairs: Sequence[tuple[Any, Any]]) -> dict[Any, Any]:
+def decoded_map(pairs: Sequence[tuple[Decoded, Decoded]]) -> dict[Decoded, Decoded]:
     """Return the dict for the entries of a msgpack map: a `Marked` if it has a mark."""
     entries = dict(pairs)
-    first: Any = pairs[0][1] if len(pairs) > 1 and pairs[0][0] == pairs[1][0] else None
+    first: Decoded = pairs[0][1] if len(pairs) > 1 and pairs[0][0] == pairs[1][0] else None
     if first.__class__ is not list or [*map(type, first[:3])] != [str, list, dict] or first[0] != _LABEL:
         return entries
     data = entries.get(_WRAPPED, entries)
@@ -67,18 +69,18 @@ def decoded_map(pairs: Sequence[tuple[Any, Any]]) -> dict[Any, Any]:
     return marked
 
 
-def marks_in(data: Any) -> Iterator[Mark]:
+def marks_in(data: Decoded) -> Iterator[Mark]:
     """Yield the marks in decoded data."""
-    waiting: list[Any] = [data]
+    waiting: list[Decoded] = [data]
     for each in waiting:
-        kind: Any = each.__class__
+        kind = each.__class__
         if kind is Marked:
             yield each.mark
         elif kind in (list, dict):
             waiting += each if kind is list else each.values()
 
 
-def with_marks_again(data: Any) -> Any:
+def with_marks_again(data: Decoded) -> Decoded:
     """Return what to encode, so that decoded data keeps its marks."""
     if data.__class__ is Marked:
         return with_mark(data.data, Mark(data.mark.classes, with_marks_again(data.mark.fields)))
@@ -87,11 +89,11 @@ def with_marks_again(data: Any) -> Any:
     return [*map(with_marks_again, data)] if data.__class__ is list else data
 
 
-def class_name(kind: type[Any]) -> str:
+def class_name(kind: type) -> str:
     return f"{kind.__module__}:{kind.__qualname__}"
 
 
-def named_class(mark: Mark, known: Sequence[type[Any]]) -> type[Any] | None:
+def named_class(mark: Mark, known: Sequence[type]) -> type | None:
     """Return the most specific class of the mark among the known ones and their subclasses.
 
     Nothing is imported, so data cannot choose code. The module only decides between classes of the

@@ -8,30 +8,34 @@ import re
 from collections.abc import Callable, Collection, Mapping, Sequence, Sized
 from dataclasses import fields, is_dataclass
 from itertools import chain
-from typing import Any, Final, NoReturn, TypeAlias, cast
-
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
+from typing import Final, NoReturn, cast
 
 from quorker.errors import BadPayload
 from quorker.values.folders import LARGE_BYTES_MAX
 from quorker.values.marks import LABEL_BYTES, Marked, decoded_map
 from quorker.values.references import LargeValue, reference_in
 from quorker_core.jobs.commands.bounds import WIDE_PAYLOAD_MAX
-
-_codec: Any = msgpack
-UserValue: TypeAlias = Any
-"""An argument, result or signal of a job. Only the user's code knows its type."""
+from quorker_core.jobs.queries.rows import Fields
+from quorker_core.packing import (
+    EXTENSION_TYPES,
+    Decoded,
+    UnpackException,
+    UserValue,
+    new_packer,
+    packb,
+    unpackb,
+)
 
 PAYLOAD_BYTES_MAX: Final = 64 * 1024
 DEPTH_MAX: Final = 100
-_LEVELS_MAX: Final = DEPTH_MAX + 3  # with the lists of the call itself
+_LEVELS_MAX: Final = DEPTH_MAX + 3  # The call itself adds levels around the arguments.
 EXPANDED_BYTES_MAX: Final = 2 * WIDE_PAYLOAD_MAX
-NO_RESULT: Final[bytes] = _codec.packb(None)
-_packer: Final[Any] = _codec.Packer()  # for scalars: threads may share it
+NO_RESULT: Final = packb(None)
+_packer: Final = new_packer()  # Threads may share it, because it packs only scalars.
 _SCALARS: Final = frozenset({bytes, str, int, bool, type(None)})
 PRIMITIVE_TYPES: Final = (
     *(type(None), bool, int, float, str, bytes, bytearray, memoryview, list, tuple, dict),
-    *(_codec.Timestamp, _codec.ExtType),
+    *EXTENSION_TYPES,
 )
 _NUMBERS: Final = frozenset({int, float, bool, type(None)})
 _TEXT: Final = frozenset({str})
@@ -41,17 +45,17 @@ _INT_MAX: Final = 2**64 - 1
 # A float64 whose exponent is all ones is a NaN or an infinity; only then is the slow walk worth it.
 _SUSPECT_FLOAT: Final = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")
 _ADVICE: Final = {
-    "datetime": "pass value.isoformat() or value.timestamp()",
-    "date": "pass value.isoformat()",
-    "time": "pass value.isoformat()",
-    "timedelta": "pass value.total_seconds()",
-    "Decimal": "pass str(value)",
-    "UUID": "pass str(value)",
-    "set": "pass sorted(value) or list(value)",
-    "frozenset": "pass sorted(value) or list(value)",
-    "generator": "pass list(value)",
-    "complex": "pass [value.real, value.imag]",
-    "JobHandle": "pass value.id",
+    "datetime": "use value.isoformat() or value.timestamp()",
+    "date": "use value.isoformat()",
+    "time": "use value.isoformat()",
+    "timedelta": "use value.total_seconds()",
+    "Decimal": "use str(value)",
+    "UUID": "use str(value)",
+    "set": "use sorted(value) or list(value)",
+    "frozenset": "use sorted(value) or list(value)",
+    "generator": "use list(value)",
+    "complex": "use [value.real, value.imag]",
+    "JobHandle": "use value.id",
 }
 
 
@@ -64,7 +68,7 @@ def encode_call(args: Sequence[object], kwargs: Mapping[str, object], *, bytes_m
     else:
         packed = _pack([list(args), dict(kwargs)], "the arguments", bytes_max)
     if packed is None:
-        _refuse(_first_fault_of_call(args, kwargs), "the arguments", "cannot be encoded")
+        _refuse(_first_fault_of_call(args, kwargs), "the arguments")
     if len(packed) > bytes_max:
         _refuse_beyond_files("the arguments", len(packed), bytes_max)
         raise BadPayload(
@@ -74,19 +78,19 @@ def encode_call(args: Sequence[object], kwargs: Mapping[str, object], *, bytes_m
     return packed
 
 
-def decode_call(data: bytes) -> tuple[list[Any], dict[str, Any]]:
+def decode_call(data: bytes) -> tuple[list[UserValue], dict[str, UserValue]]:
     """Return the arguments of a call. Raises `BadPayload` for bytes that `encode_call` did not
     write."""
-    call: Any = _unpack(data, "the arguments of this job")
+    call = _unpack(data, "the arguments of this job")
     args, kwargs = call if call.__class__ is list and len(call) == 2 else (None, None)
     if args.__class__ is not list or kwargs.__class__ is not dict or (kwargs and _has_other_keys(kwargs)):
         raise BadPayload(
             "the arguments of this job are not [positional, keyword]: another program wrote them"
         )
-    return cast("tuple[list[Any], dict[str, Any]]", (args, kwargs))
+    return cast("tuple[list[UserValue], dict[str, UserValue]]", (args, kwargs))
 
 
-def readable_call(data: bytes) -> tuple[list[Any], dict[str, Any]]:
+def readable_call(data: bytes) -> tuple[list[UserValue], dict[str, UserValue]]:
     """Decode arguments for display and searches. Raises `BadPayload` also if 0.1.0 stored them
     nested too deeply to show."""
     call = decode_call(data)
@@ -95,7 +99,7 @@ def readable_call(data: bytes) -> tuple[list[Any], dict[str, Any]]:
     return call
 
 
-def call_values(row: Mapping[str, Any]) -> tuple[list[Any] | None, dict[str, Any] | None]:
+def call_values(row: Fields) -> tuple[list[UserValue] | None, dict[str, UserValue] | None]:
     """Return the arguments in a row of the store. Both are None if they were cut, or written by
     another program. Large arguments appear as one text with the size and path of their file."""
     if reference := reference_in(row["args"]):
@@ -108,7 +112,7 @@ def call_values(row: Mapping[str, Any]) -> tuple[list[Any] | None, dict[str, Any
         return None, None
 
 
-def _has_other_keys(keywords: Any) -> bool:
+def _has_other_keys(keywords: Decoded) -> bool:
     return not _TEXT.issuperset(map(type, keywords))
 
 
@@ -116,7 +120,7 @@ def encode_result(value: object, *, bytes_max: int) -> bytes:
     """Return the bytes of a result. Raises `BadPayload`."""
     packed = NO_RESULT if value is None else _pack(value, "result", bytes_max)
     if packed is None:
-        _refuse(_first_fault(value, "result", 0), "result", "cannot be encoded")
+        _refuse(_first_fault(value, "result", 0), "result")
     if len(packed) > bytes_max:
         _refuse_beyond_files("the result", len(packed), bytes_max)
         raise BadPayload(
@@ -126,16 +130,16 @@ def encode_result(value: object, *, bytes_max: int) -> bytes:
     return packed
 
 
-def decode_result(data: bytes) -> Any:
+def decode_result(data: bytes) -> UserValue:
     """Return the value of a result; None for no bytes. Raises `BadPayload`."""
     return _unpack(data, "the result of this job") if data else None
 
 
-def as_decoded(data: object) -> Any:
+def as_decoded(data: object) -> Decoded:
     """Return primitive data as its receiver gets it. Raises `BadPayload`."""
-    packed = _packed(_codec.packb, data)
+    packed = _packed(packb, data)
     if packed is None:
-        _refuse(_first_fault(data, "the value", 0), "the value", "cannot be encoded")
+        _refuse(_first_fault(data, "the value", 0), "the value")
     return _unpack(packed, "the value")
 
 
@@ -147,10 +151,10 @@ def measure_depth(value: object, where: str, bytes_max: int = 0) -> int:
     Every item takes a byte at least, so this walk ends after `EXPANDED_BYTES_MAX` items, or after
     `bytes_max` items if that is more.
     """
-    level: list[Any] = [value]
+    level: list[UserValue] = [value]
     size = 0
     for depth in range(_LEVELS_MAX):
-        inside: list[Collection[Any]] = []
+        inside: list[Collection[object]] = []
         for each in level:
             if isinstance(each, (str, bytes, bytearray, memoryview)):
                 size += len(cast("Sized", each))
@@ -168,7 +172,7 @@ def measure_depth(value: object, where: str, bytes_max: int = 0) -> int:
     return _LEVELS_MAX
 
 
-def _contents(value: Any) -> tuple[Collection[Any], ...]:
+def _contents(value: UserValue) -> tuple[Collection[object], ...]:
     """Return the collections of values that are directly inside a value."""
     kind = value.__class__
     if issubclass(kind, dict):
@@ -184,7 +188,7 @@ def _pack(value: object, where: str, bytes_max: int) -> bytes | None:
     """Return the packed value, or None if something in it must be refused."""
     if measure_depth(value, where, bytes_max) == _LEVELS_MAX:
         return None
-    packed = _packed(_codec.packb, value)
+    packed = _packed(packb, value)
     if packed is None:
         return None
     if _SUSPECT_FLOAT.search(packed) and _first_fault(value, "", 0):
@@ -203,17 +207,17 @@ def _is_decodable(packed: bytes) -> bool:
     """Return whether the bytes can be unpacked. msgpack packs keys that it cannot unpack, such as
     tuples, which would otherwise fail only in the worker."""
     try:
-        _codec.unpackb(packed, strict_map_key=False)
-    except (ValueError, TypeError, _codec.exceptions.UnpackException):
+        unpackb(packed, strict_map_key=False)
+    except (ValueError, TypeError, UnpackException):
         return False
     return True
 
 
-def _is_too_deep(value: Any) -> bool:
+def _is_too_deep(value: object) -> bool:
     """Return whether an argument nests more than `DEPTH_MAX` lists and dicts."""
-    level: list[Any] = [value]
+    level: list[UserValue] = [value]
     for _ in range(_LEVELS_MAX):
-        inside: list[Any] = [
+        inside: list[UserValue] = [
             each if type(each) is list else each.values() for each in level if type(each) in _NESTING
         ]
         if not inside:
@@ -222,16 +226,16 @@ def _is_too_deep(value: Any) -> bool:
     return True
 
 
-def _unpack(data: bytes, what: str) -> Any:
+def _unpack(data: bytes, what: str) -> Decoded:
     packed = data.data if type(data) is LargeValue else data
     try:
         if LABEL_BYTES in packed:
-            return _codec.unpackb(packed, strict_map_key=False, object_pairs_hook=decoded_map)
-        return _codec.unpackb(packed, strict_map_key=False)
-    except (ValueError, TypeError, _codec.exceptions.UnpackException) as error:
+            return unpackb(packed, strict_map_key=False, object_pairs_hook=decoded_map)
+        return unpackb(packed, strict_map_key=False)
+    except (ValueError, TypeError, UnpackException) as error:
         if reference := reference_in(data):
             raise BadPayload(f"{what}: the large value {reference} is not available here") from None
-        raise BadPayload(f"{what} cannot be decoded: {error or type(error).__name__}") from error
+        raise BadPayload(f"{what} cannot be decoded: {str(error) or type(error).__name__}") from error
 
 
 def _refuse_beyond_files(what: str, size: int, bytes_max: int) -> None:
@@ -242,13 +246,13 @@ def _refuse_beyond_files(what: str, size: int, bytes_max: int) -> None:
         )
 
 
-def _refuse(fault: str | None, where: str, why: str) -> NoReturn:
-    raise BadPayload(fault or f"{where} {why}")
+def _refuse(fault: str | None, where: str) -> NoReturn:
+    raise BadPayload(fault or f"{where} cannot be encoded")
 
 
 def _first_fault_of_call(args: Sequence[object], kwargs: Mapping[str, object]) -> str | None:
     places = [(f"args[{index}]", value) for index, value in enumerate(args)]
-    places += [(name, value) for name, value in kwargs.items()]
+    places += kwargs.items()
     return next((fault for where, value in places if (fault := _first_fault(value, where, 0))), None)
 
 
@@ -257,7 +261,7 @@ def _first_fault(value: object, where: str, depth: int) -> str | None:
     if depth > DEPTH_MAX:
         return f"{where[:60]}...: nested more than {DEPTH_MAX} levels deep (or it contains itself)"
     if isinstance(value, Mapping):
-        return _first_fault_of_mapping(cast("Any", value), where, depth)
+        return _first_fault_of_mapping(cast("Mapping[object, object]", value), where, depth)
     if isinstance(value, (list, tuple)):
         items = enumerate(cast("Sequence[object]", value))
         return next(
@@ -266,7 +270,7 @@ def _first_fault(value: object, where: str, depth: int) -> str | None:
     return _fault_of_scalar(value, where)
 
 
-def _first_fault_of_mapping(value: Mapping[Any, Any], where: str, depth: int) -> str | None:
+def _first_fault_of_mapping(value: Mapping[object, object], where: str, depth: int) -> str | None:
     if not isinstance(value, dict):
         return f"{where}: {type(value).__name__} is not encodable; pass dict(value)"
     for key, item in value.items():
@@ -290,7 +294,7 @@ def _fault_of_scalar(value: object, where: str) -> str | None:
         return f"{where}: NaN is not encodable; pass None" if math.isnan(value) else None
     if isinstance(value, str):
         return _fault_of_text(value, where)
-    if isinstance(value, _codec.Timestamp | _codec.ExtType):
+    if isinstance(value, EXTENSION_TYPES):
         return None
     return f"{where}: {type(value).__name__} is not encodable; {_advice(value)}"
 
@@ -306,7 +310,7 @@ def _fault_of_text(value: str, where: str) -> str | None:
 def _advice(value: object) -> str:
     name = type(value).__name__
     if name in _ADVICE:
-        return f"use {_ADVICE[name].removeprefix('pass ')}"
+        return _ADVICE[name]
     if hasattr(value, "__dataclass_fields__"):
         return "use dataclasses.asdict(value)"
     if hasattr(value, "__fspath__"):

@@ -36,6 +36,11 @@ def printable_lines(text: str) -> str:
     return "\n    ".join(map(printable, text.expandtabs().split("\n")))
 
 
+def without_surrogates(text: str) -> str:
+    """Escape lone surrogates, which the store refuses. Undecodable file names contain them."""
+    return text.encode(errors="backslashreplace").decode()
+
+
 def with_joiners(text: str) -> str:
     """Restore the joiners within words and emoji that `repr` has escaped in this text."""
     return _ESCAPED_JOINER.sub(lambda found: chr(int(found[1], 16)), text)

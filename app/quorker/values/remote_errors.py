@@ -13,7 +13,9 @@ from collections.abc import Generator, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from types import FunctionType, TracebackType
-from typing import Any, Final, cast
+from typing import Final, NamedTuple, cast
+
+from quorker_core.packing import Decoded
 
 EXCEPTIONS_MAX: Final = 20
 """An outline has at most this many exceptions, counting causes and the members of groups."""
@@ -21,35 +23,48 @@ FRAMES_MAX: Final = 200
 TEXT_CHARS_MAX: Final = 4_000
 
 
-def outline(error: BaseException) -> list[Any]:
+class Outline(NamedTuple):
+    """An exception as primitive data. Each frame is a module, a file, a function and a line."""
+
+    module: str
+    name: str
+    message: str
+    notes: Sequence[str]
+    frames: Sequence[tuple[str, str, str, int]]
+    cause: Outline | None
+    context: Outline | None
+    members: Sequence[Outline]
+
+
+def outline(error: BaseException) -> Sequence[object]:
     """Return the exception as primitive data, from which `stand_in` builds a similar exception."""
     seen: set[int] = set()
 
-    def outline_of(each: BaseException | None) -> list[Any] | None:
+    def outline_of(each: BaseException | None) -> Outline | None:
         if each is None or id(each) in seen or len(seen) == EXCEPTIONS_MAX:
             return None
         seen.add(id(each))
         frames = [
-            [
+            (
                 _text(frame.f_globals.get("__name__")),
                 _text(frame.f_code.co_filename),
                 frame.f_code.co_name,
                 line or 0,
-            ]
+            )
             for frame, line in traceback.walk_tb(each.__traceback__)
         ]
         message, members = _message_and_members(each)
         notes = getattr(each, "__notes__", None)
-        return [
-            _text(type(each).__module__),
-            _text(type(each).__qualname__),
-            _text(message),
-            [*map(_text, cast("list[object]", notes)[:EXCEPTIONS_MAX])] if type(notes) is list else [],
-            frames[-FRAMES_MAX:],
-            outline_of(each.__cause__),
-            None if each.__suppress_context__ else outline_of(each.__context__),
-            [*filter(None, map(outline_of, members))],
-        ]
+        return Outline(
+            module=_text(type(each).__module__),
+            name=_text(type(each).__qualname__),
+            message=_text(message),
+            notes=[*map(_text, cast("list[object]", notes)[:EXCEPTIONS_MAX])] if type(notes) is list else [],
+            frames=frames[-FRAMES_MAX:],
+            cause=outline_of(each.__cause__),
+            context=None if each.__suppress_context__ else outline_of(each.__context__),
+            members=[*filter(None, map(outline_of, members))],
+        )
 
     return outline_of(error) or []
 
@@ -67,9 +82,9 @@ def _text(value: object) -> str:
     return "<it cannot be shown>"
 
 
-def stand_in(outlined: Sequence[Any]) -> Exception:
+def stand_in(outlined: Sequence[Decoded]) -> Exception:
     """Build an exception from an `outline`."""
-    module, name, message, notes, frames, cause, context, members = outlined
+    module, name, message, notes, frames, cause, context, members = Outline(*outlined)
     kind = named_class(module, name, ExceptionGroup if members else Exception)
     error = kind(message, [*map(stand_in, members)]) if members else kind(message)
     for note in notes:

@@ -10,13 +10,13 @@ from __future__ import annotations
 
 import inspect
 import sys
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from functools import lru_cache, partial
 from types import NoneType
 from typing import Any, Final, NamedTuple, TypeAlias, get_type_hints
 
 from quorker.errors import BadPayload, ResultNotStored
-from quorker.values.aliases import Args, Kwargs, UserFunction
+from quorker.values.aliases import Annotation, Args, Kwargs, UserFunction
 from quorker.values.conversion import rivals, to_data, to_type, warn_once
 from quorker.values.failure import qualified_name
 from quorker.values.hints import UNIONS, is_object, leaves, positional, split, type_name, with_tuples
@@ -24,9 +24,10 @@ from quorker.values.marking import marked_data, marked_for_any_type
 from quorker.values.marks import Marked
 from quorker.values.payload import PAYLOAD_BYTES_MAX, PRIMITIVE_TYPES, encode_result, measure_depth
 from quorker_core.errors import ConfigurationError, QuorkerError
+from quorker_core.packing import Decoded, UserValue
 
 Arguments: TypeAlias = tuple[Args, Kwargs]
-_UNITS: Final[dict[type[Any], str]] = {
+_UNITS: Final[dict[type, str]] = {
     str: "characters",
     bytes: "bytes",
     **dict.fromkeys((list, tuple, dict, set), "items"),
@@ -37,18 +38,18 @@ _FUNCTIONS_MAX: Final = 4096
 class _Tuples(NamedTuple):
     """Wraps an annotation for which the only conversion is from lists back to tuples."""
 
-    hint: Any
+    hint: Annotation
 
 
 class _Types(NamedTuple):
     """Holds the types to which a function's arguments and result are converted. None means that no
     conversion is needed."""
 
-    positions: tuple[Any, ...]
-    rest: Any  # of *args
-    names: Mapping[str, Any]
-    others: Any  # of **kwargs
-    result: Any
+    positions: tuple[Annotation, ...]
+    rest: Annotation  # the type of *args
+    names: Mapping[str, Annotation]
+    others: Annotation  # the type of **kwargs
+    result: Annotation
 
 
 _NO_OBJECTS: Final = _Types((), None, {}, None, None)
@@ -60,21 +61,19 @@ def takes_objects(function: UserFunction) -> bool:
     return any(not isinstance(each, (_Tuples, NoneType)) for each in types.names.values())
 
 
-def primitive_arguments(
-    function: UserFunction, args: Sequence[Any], kwargs: Mapping[str, Any], bytes_max: int = 0
-) -> Arguments:
+def primitive_arguments(function: UserFunction, args: Args, kwargs: Kwargs, bytes_max: int = 0) -> Arguments:
     """Return the arguments with objects as primitive data. Raises `BadPayload`."""
     return _converted(_types_of(function), args, kwargs, partial(_to_primitive, bytes_max=bytes_max))
 
 
-def typed_arguments(function: UserFunction, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Arguments:
+def typed_arguments(function: UserFunction, args: Args, kwargs: Kwargs) -> Arguments:
     """Return the arguments converted to the annotated types of the function. Raises
     `BadPayload`."""
     types = _types_of(function)
     return (args, kwargs) if types is _NO_OBJECTS else _converted(types, args, kwargs, _to_type)
 
 
-def packed_result(function: UserFunction, value: Any, bytes_max: int, of: str = "job") -> bytes:
+def packed_result(function: UserFunction, value: object, bytes_max: int, of: str = "job") -> bytes:
     """Return the bytes of the result of a job or step. Raises `ResultNotStored`, which nothing
     retries, because the work is done."""
     try:
@@ -86,10 +85,10 @@ def packed_result(function: UserFunction, value: Any, bytes_max: int, of: str = 
         ) from None
 
 
-def _kind_and_size(value: Any) -> str:
+def _kind_and_size(value: UserValue) -> str:
     """Describe a value as `list of 3 items` or `shop.models.Order`. Counting other objects could
     run code."""
-    kind: type[Any] = value.__class__
+    kind: type = value.__class__
     unit = next((_UNITS[each] for each in kind.__mro__ if each in _UNITS), "")
     return f"{qualified_name(kind)} of {len(value)} {unit}" if unit else qualified_name(kind)
 
@@ -108,7 +107,7 @@ def require_storable_result(function: UserFunction) -> None:
         )
 
 
-def is_never_stored(wanted: Any) -> bool:
+def is_never_stored(wanted: Annotation) -> bool:
     """Return whether no value of this type can be stored. A list of anything can, because it may be
     empty."""
     kind, parts = split(wanted)
@@ -119,12 +118,12 @@ def is_never_stored(wanted: Any) -> bool:
     return inspect.isclass(kind) and wanted is not Any and not _may_be_stored(kind)
 
 
-def _may_be_stored(kind: type[Any]) -> bool:
+def _may_be_stored(kind: type) -> bool:
     try:
         is_primitive = issubclass(kind, PRIMITIVE_TYPES) or any(
             issubclass(each, kind) for each in PRIMITIVE_TYPES
         )
-    except TypeError:  # a protocol
+    except TypeError:  # `issubclass` refuses most protocols.
         return True
     return (
         is_primitive
@@ -134,7 +133,7 @@ def _may_be_stored(kind: type[Any]) -> bool:
     )
 
 
-def primitive_result(function: UserFunction, value: Any, bytes_max: int = 0) -> Any:
+def primitive_result(function: UserFunction, value: object, bytes_max: int = 0) -> UserValue:
     """Return the result as primitive data, if the annotation names an object. Raises
     `ConfigurationError` for a coroutine."""
     require_no_coroutine(value)
@@ -142,13 +141,13 @@ def primitive_result(function: UserFunction, value: Any, bytes_max: int = 0) -> 
     return value if wanted is None else _to_primitive(value, wanted, "result", bytes_max)
 
 
-def typed_result(function: UserFunction, value: Any) -> Any:
+def typed_result(function: UserFunction, value: object) -> UserValue:
     """Return the result converted to the annotated type of the function. Raises `BadPayload`."""
     wanted = _types_of(function).result
     return value if wanted is None else _to_type(value, wanted, "result")
 
 
-def primitive_value(value: Any, where: str) -> Any:
+def primitive_value(value: object, where: str) -> Decoded:
     """Return a value that has no annotation as primitive data. Sets are sorted, so that each
     process gets the same data. Raises `BadPayload`."""
     if _fits(value, sys.maxsize):
@@ -162,14 +161,14 @@ def primitive_value(value: Any, where: str) -> Any:
     return data
 
 
-def _fits(data: Any, bytes_max: int) -> bool:
+def _fits(data: object, bytes_max: int) -> bool:
     try:
         return bool(encode_result(data, bytes_max=bytes_max))
     except BadPayload:
         return False
 
 
-def checked_value(value: Any, wanted: Any, where: str) -> Any:
+def checked_value(value: UserValue, wanted: Annotation, where: str) -> UserValue:
     """Return primitive data as a value of this type. Unlike for arguments, primitive types are
     checked too. Raises `BadPayload`."""
     if value.__class__ is Marked and wanted in (Any, object, dict):
@@ -191,7 +190,7 @@ def checked_value(value: Any, wanted: Any, where: str) -> Any:
 
 
 def _converted(
-    types: _Types, args: Sequence[Any], kwargs: Mapping[str, Any], convert: Callable[[Any, Any, str], Any]
+    types: _Types, args: Args, kwargs: Kwargs, convert: Callable[[object, Annotation, str], object]
 ) -> Arguments:
     positions = types.positions + (types.rest,) * (len(args) - len(types.positions))
     return (
@@ -217,10 +216,10 @@ def _types_of(function: UserFunction) -> _Types:
     others = next((wanted.get(each.name) for each in parameters if each.kind is each.VAR_KEYWORD), None)
     names = {each.name: wanted.get(each.name) for each in parameters}
     positions = tuple([wanted.get(each.name) for each in positional(signature)])
-    return _Types(positions, rest, names, others, wanted.get("return"))
+    return _Types(positions, rest=rest, names=names, others=others, result=wanted.get("return"))
 
 
-def _wanted(hint: Any) -> Any:
+def _wanted(hint: Annotation) -> Annotation:
     """Return the annotation if it names objects, a `_Tuples` if only tuples need converting, and
     None for primitive data."""
     found = list(leaves(hint))
@@ -229,14 +228,14 @@ def _wanted(hint: Any) -> Any:
     return _Tuples(hint) if tuple in found else None
 
 
-def _to_primitive(value: Any, wanted: Any, where: str, bytes_max: int = 0) -> Any:
+def _to_primitive(value: object, wanted: Annotation, where: str, bytes_max: int = 0) -> object:
     if wanted is None or value is None or isinstance(wanted, _Tuples):
         return value
     measure_depth(value, where, bytes_max)  # the conversion copies every part as often as it occurs
     return marked_data(value, wanted, where)
 
 
-def _to_type(value: Any, wanted: Any, where: str) -> Any:
+def _to_type(value: object, wanted: Annotation, where: str) -> UserValue:
     if wanted is None:
         return value
     return with_tuples(value, wanted.hint) if isinstance(wanted, _Tuples) else to_type(value, wanted, where)

@@ -17,20 +17,15 @@ from __future__ import annotations
 import logging
 import os
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import lru_cache, reduce
 from importlib import import_module
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from quorker.hooks import WorkerHooks, hook_name
 from quorker.jobs import ReadResult
-from quorker.runtime.app_origin import (
-    AppIdentity,
-    all_apps,
-    django_settings_module,
-    find_app,
-    registering_module,
-)
+from quorker.runtime.app_origin import AppIdentity, all_apps, find_app, registering_module
+from quorker.runtime.frameworks import django_settings_module, is_django_ready
 from quorker.runtime.importing import (
     MAIN,
     ModuleLocation,
@@ -40,9 +35,11 @@ from quorker.runtime.importing import (
     locate_module,
 )
 from quorker.tasks import AppHost
+from quorker.values.aliases import UserFunction
 from quorker.worker.child_protocol import ChildCall
 from quorker.worker.log_forwarding import describe_loggers
 from quorker_core.errors import ConfigurationError
+from quorker_core.packing import Decoded, UserValue
 
 logger = logging.getLogger("quorker.worker")
 
@@ -50,7 +47,7 @@ logger = logging.getLogger("quorker.worker")
 class AppSetup(NamedTuple):
     """What a worker process does to load the app. All fields are primitive data, for the pipe."""
 
-    identity: Sequence[Any]  # an `AppIdentity`
+    identity: Sequence[Decoded]  # an `AppIdentity`
     modules: Sequence[Sequence[str]]  # the name and the file of each `ModuleLocation`
     imports: Sequence[str]
     uses_django: bool
@@ -58,7 +55,7 @@ class AppSetup(NamedTuple):
     is_django_first: bool
     process_hooks: Sequence[str]
     job_hooks: Sequence[str]
-    loggers: Sequence[Sequence[Any]]  # each is a `LoggerSetup`
+    loggers: Sequence[Sequence[Decoded]]  # each is a `LoggerSetup`
 
 
 def describe_app(app: AppHost) -> AppSetup:
@@ -68,7 +65,7 @@ def describe_app(app: AppHost) -> AppSetup:
         identity=app.identity,
         modules=[(module.name, module.file) for module in modules],
         imports=app.imports,
-        uses_django=_is_django_ready(),
+        uses_django=is_django_ready(),
         django_settings=django_settings_module(),
         is_django_first=app.is_made_after_django,
         process_hooks=[*map(hook_name, app.process_hooks)],
@@ -85,7 +82,7 @@ def _main_script(app: AppHost) -> list[ModuleLocation]:
         return []
     try:
         return [locate_module(MAIN)]
-    except ConfigurationError:  # it is an interactive prompt; `require_hooks` reports its hooks
+    except ConfigurationError:  # An interactive prompt has no file to import.
         return []
 
 
@@ -114,15 +111,10 @@ def _import_if_possible(where: ModuleLocation) -> None:
         logger.warning("this worker process runs without %s: %s", where.file or where.name, error)
 
 
-def _is_django_ready() -> bool:
-    registry: Any = getattr(sys.modules.get("django.apps"), "apps", None)
-    return registry is not None and registry.ready
-
-
 def _set_up_django() -> None:
     """Call `django.setup()`, unless only the main script configures the settings."""
     has_settings = "DJANGO_SETTINGS_MODULE" in os.environ or import_module("django.conf").settings.configured
-    if has_settings and not _is_django_ready():
+    if has_settings and not is_django_ready():
         import_module("django").setup()
 
 
@@ -138,7 +130,7 @@ def require_hooks(setup: AppSetup) -> WorkerHooks | None:
     return app
 
 
-def _missing(expected: Sequence[str], hooks: Sequence[Any]) -> list[str]:
+def _missing(expected: Sequence[str], hooks: Sequence[UserFunction]) -> list[str]:
     registered = set(map(hook_name, hooks))
     return [name for name in expected if name not in registered]
 
@@ -168,7 +160,7 @@ class TaskLocation(NamedTuple):
 
 
 @lru_cache(_TASKS_MAX)
-def locate_task(function: Callable[..., Any], name: str) -> TaskLocation:
+def locate_task(function: UserFunction, name: str) -> TaskLocation:
     """In the worker: return where a worker process finds a task. Raises `ConfigurationError`."""
     own_module = locate_function(function, name)
     found = _attribute(sys.modules.get(function.__module__), function.__qualname__)
@@ -178,7 +170,7 @@ def locate_task(function: Callable[..., Any], name: str) -> TaskLocation:
     return TaskLocation(own_module if registering is None else locate_module(registering), "")
 
 
-def _is_same(found: Any, function: Any) -> bool:
+def _is_same(found: object, function: object) -> bool:
     """Return whether calls of both do the same. Django's tasks run in copies of one function."""
     parts = ("__code__", "__closure__", "__defaults__", "__kwdefaults__", "__globals__")
     is_copy = hasattr(function, "__code__") and all(
@@ -187,15 +179,15 @@ def _is_same(found: Any, function: Any) -> bool:
     return is_copy or bool(found == function)
 
 
-def _attribute(module: object, qualname: str) -> Any:
+def _attribute(module: object, qualname: str) -> UserValue:
     return reduce(lambda owner, name: getattr(owner, name, None), qualname.split("."), module)
 
 
-def _function_of(found: Any) -> Any:
+def _function_of(found: UserValue) -> UserValue:
     return found.function if hasattr(found, "host") else found
 
 
-def find_task(call: ChildCall, name: str, app: Any) -> tuple[Callable[..., Any], ReadResult]:
+def find_task(call: ChildCall, name: str, app: UserValue) -> tuple[UserFunction, ReadResult]:
     """In a worker process: return the function, and the converter for results of its app. The
     worker chose the task; payloads name no code. `app` is None if no import makes the App."""
     module = import_located(ModuleLocation(call.module_name, call.module_file))
@@ -213,10 +205,10 @@ def find_task(call: ChildCall, name: str, app: Any) -> tuple[Callable[..., Any],
     return found, (lambda task, value: value) if app is None else app.read_result
 
 
-def _registered(name: str, module: str, where: str, own_app: Any) -> Any:
+def _registered(name: str, module: str, where: str, own_app: object) -> UserValue:
     """Return the task of this name that the module has registered, in the worker's App or else in a
     task group."""
-    apps: list[Any] = [own_app, *reversed(all_apps())]
+    apps: list[object] = [own_app, *reversed(all_apps())]
     for app in apps:
         task = getattr(app, "tasks", {}).get(name)
         if task is not None and module in (registering_module(task.function, name), task.function.__module__):

@@ -17,15 +17,18 @@ from concurrent.futures import Future
 from contextlib import asynccontextmanager, nullcontext, suppress
 from contextvars import Context, ContextVar, copy_context
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import trio
 
 from quorker.filters import FilterChain, Hook
 from quorker.hooks import RunOnAsyncio, adopt_variables
 from quorker.runtime.django_connections import with_own_connections
+from quorker.runtime.late_imports import asyncio
 from quorker.runtime.loop_choice import Loop
+from quorker.values.aliases import UserFunction
 from quorker.worker.loops import CLEAN_UP_SECONDS, AsyncioLoop, open_loose_nursery, outcome_of
+from quorker_core.packing import UserValue
 
 logger = logging.getLogger("quorker.worker")
 
@@ -34,7 +37,7 @@ class _HookCall:
     """One call of a hook. The hook gets the caller's context variables, and the caller gets those
     that the hook sets."""
 
-    def __init__(self, function: Callable[[], Awaitable[Any]]) -> None:
+    def __init__(self, function: Callable[[], Awaitable[object]]) -> None:
         self._function = function
         self._trio = trio.lowlevel.current_trio_token()
         self._ended = trio.Event()
@@ -82,14 +85,14 @@ class HookTasks:
         self._turn: _Turn | None = None
         self._asyncio_call: _HookCall | None = None
 
-    async def run_on_trio(self, function: Callable[[], Awaitable[Any]]) -> None:
+    async def run_on_trio(self, function: Callable[[], Awaitable[object]]) -> None:
         if self._to_trio is None:
             self._to_trio, calls = trio.open_memory_channel[_HookCall](math.inf)
             self._nursery.start_soon(_serve_on_trio, calls)
         self._to_trio.send_nowait(call := _HookCall(function))
         await call.wait()
 
-    async def run_on_asyncio(self, function: Callable[[], Awaitable[Any]]) -> None:
+    async def run_on_asyncio(self, function: Callable[[], Awaitable[object]]) -> None:
         if self._turn is None:
             self._turn = _Turn()
             self._nursery.start_soon(self._keep_asyncio_task, self._turn)
@@ -99,11 +102,10 @@ class HookTasks:
         await call.wait()
 
     async def _keep_asyncio_task(self, turn: _Turn) -> None:
-        import asyncio
-
         try:
             await self._asyncio_loop.run(lambda: _serve_on_asyncio(turn))
-        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001  # raised by a waiting hook
+        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001
+            # The hook that is waiting raises it.
             logger.warning(
                 "the asyncio task of the start hooks has ended early (%r): stop hooks get a new one", error
             )
@@ -121,7 +123,8 @@ class HookTasks:
 async def _serve_on_trio(calls: trio.MemoryReceiveChannel[_HookCall]) -> None:
     while True:
         call = None
-        with trio.CancelScope(shield=True):  # from the scopes that hooks have left open
+        # A cancel scope that a hook has left open must not end this task.
+        with trio.CancelScope(shield=True):
             call = await anext(calls, None)
         if call is None:
             return
@@ -129,10 +132,8 @@ async def _serve_on_trio(calls: trio.MemoryReceiveChannel[_HookCall]) -> None:
 
 
 async def _serve_on_asyncio(turn: _Turn) -> None:
-    import asyncio
-
     while True:
-        anyio: Any = sys.modules.get("anyio")
+        anyio = sys.modules.get("anyio")
         with nullcontext() if anyio is None else anyio.CancelScope(shield=True):
             following = await asyncio.shield(asyncio.wrap_future(turn))
         if following is None:
@@ -181,18 +182,16 @@ def with_asyncio_hooks(chain: FilterChain, loop_of: Callable[[Hook], Loop], run:
 
 class _AsyncioHook:
     def __init__(self, hook: Hook, run: RunOnAsyncio) -> None:
-        self._hook: Any = hook
+        self._hook: UserFunction = hook
         self._run = run
         self.__self__ = getattr(hook, "__self__", None)  # The log uses these two names.
         self.__name__ = hook.__name__
 
-    async def __call__(self, argument: Any) -> None:
-        import asyncio
-
+    async def __call__(self, argument: object) -> None:
         if (shared := _context_of_hooks.get()) is None:
             _context_of_hooks.set(shared := Context())
 
-        async def call(before: Context) -> dict[ContextVar[Any], Any]:
+        async def call(before: Context) -> dict[ContextVar[UserValue], UserValue]:
             for variable, value in before.items():
                 variable.set(value)
             await with_own_connections(f"the hook {self.__name__}", partial(self._hook, argument))
@@ -200,13 +199,13 @@ class _AsyncioHook:
                 each: value for each, value in copy_context().items() if before.get(each, _UNSET) is not value
             }
 
-        async def call_in_shared_context() -> Any:
+        async def call_in_shared_context() -> object:
             outcome = await asyncio.create_task(outcome_of(partial(call, copy_context())), context=shared)
             return outcome()
 
         try:
             changed = await self._run(call_in_shared_context)
-        except asyncio.CancelledError as error:  # It is no `Exception`, and would end the worker.
+        except asyncio.CancelledError as error:  # As a `BaseException`, it would end the worker.
             raise RuntimeError(f"the hook {self.__name__} was cancelled") from error
         for variable, value in changed.items():
             variable.set(value)

@@ -103,13 +103,14 @@ class Attempts:
                 ended = ended or await self._executor.run(task, job, run)
         except RunEnded as suspended:
             ended = Done(b"", suspended.report)
-        except BaseException as error:  # noqa: BLE001  # what is not the task's is raised again
+        except BaseException as error:  # noqa: BLE001  # `_failure` raises again what must end the worker.
             job.scope = None  # From here on, stopping this job must not cancel the runner's next one.
             if filtered is not None and part_for_worker(error) is not None:
                 await filtered.follow_at_shutdown("the worker is shutting down")
             ended = self._failure(job, error)
         job.scope = None
-        returned_early = job.knows_time_is_up and isinstance(ended, Done)  # before trio noticed
+        # It saw its timeout before trio did.
+        returned_early = job.knows_time_is_up and isinstance(ended, Done)
         if ended is None or returned_early:
             ended = _timed_out(task, timeout)
         if filtered is not None:
@@ -250,7 +251,7 @@ class FilteredAttempt:
         packed = ended.result if isinstance(ended, Done) and not is_suspended else None
         failure = ended if isinstance(ended, Failure) else None
         seconds = trio.current_time() - self._began
-        performed = Performed(self._job, seconds, packed, failure, stopped, is_suspended)
+        performed = Performed(self._job, seconds, packed, failure, stopped=stopped, is_suspended=is_suspended)
         await call_hooks(CallHooks(tuple(self._to_follow), performed, is_after=True))
 
     async def follow_at_shutdown(self, stopped: str) -> None:
@@ -281,9 +282,8 @@ def part_for_worker(error: BaseException) -> BaseException | None:
 def _is_for_worker(error: BaseException) -> bool:
     match error:
         case trio.Cancelled():
-            return (
-                trio.current_effective_deadline() == -math.inf
-            )  # or the task raised an old `Cancelled` again
+            # A task may also raise an old `Cancelled` again, although nothing is cancelled.
+            return trio.current_effective_deadline() == -math.inf
         case KeyboardInterrupt():
             return _is_ctrl_c(error)
         case _:

@@ -31,7 +31,7 @@ STREAK_MIN: Final = 16
 WINDOW_SECONDS: Final = 0.05
 HOLD_SECONDS: Final = 0.15
 PREFETCH_MAX: Final = 256
-TASKS_MAX: Final = 64  # So many names always fit into a command.
+TASKS_MAX: Final = 64  # This many task names always fit into a command.
 
 
 @dataclass(slots=True, eq=False)
@@ -81,7 +81,7 @@ class Backlog:
         self.busy = 0
         self.held: deque[GrantedJob] = deque()
         self._ready: deque[GrantedJob] = deque()
-        self._share = 0  # of the held jobs for each slot, when the latest ones arrived
+        self._share = 0  # held jobs for each slot, counted when the latest jobs arrived
 
     def add(self, jobs: Iterable[GrantedJob]) -> None:
         for job in jobs:
@@ -161,7 +161,7 @@ class RecentJobs:
         """Begin to measure anew."""
         self._worked = 0.0  # This clock advances only while the worker has jobs.
         self._latest_end = -math.inf
-        self._short_ends: deque[float] = deque(maxlen=PREFETCH_MAX)  # on that clock
+        self._short_ends: deque[float] = deque(maxlen=PREFETCH_MAX)  # times on the clock `_worked`
         self._streaks: dict[str, int] = {}
 
     def add(self, task: str, arrived: float, began: float, ended: float) -> None:

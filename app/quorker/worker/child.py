@@ -15,11 +15,12 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import closing
 from functools import partial
-from typing import Any, Final, NoReturn
+from typing import Final, NoReturn
 
-from quorker.client.gateway import Request, disinherit_gateway, inherit_gateway
+from quorker.client.gateway import Request, inherit_gateway
 from quorker.client.large_values import reading_arguments
 from quorker.client.lock_requests import GrantedLock, why_over
 from quorker.context import JobLogWriter, enter_job, job_context
@@ -38,11 +39,12 @@ from quorker.runtime.late_imports import import_the_rest
 from quorker.tasks import RegisteredTask
 from quorker.telemetry import sentry
 from quorker.telemetry.task_logging import LogFormat, app_may_configure_logging, log_tasks
+from quorker.values.aliases import UserFunction
 from quorker.values.failure import (
     describe,
-    error_line,
     failure_from_wire,
     failure_to_wire,
+    one_line,
     raised_failure,
     timed_out,
 )
@@ -57,6 +59,7 @@ from quorker.worker.child_protocol import (
     IS_SHUTTING_DOWN,
     OF_APP,
     ChildCall,
+    Frame,
     PipeFrameReader,
     pack_frame,
     request_to_wire,
@@ -66,10 +69,11 @@ from quorker.worker.databases import prepare_fork, watch_transactions
 from quorker.worker.fork_server import Descriptors, serve_forks
 from quorker.worker.log_forwarding import follow_loggers
 from quorker.worker.reset import Reset
-from quorker.worker.step_watch import StepNote, noting
+from quorker.worker.step_watch import noting
 from quorker.worker.watchdog_process import kill_with_descendants, now
 from quorker_core.jobs.commands.catalogue import encode
 from quorker_core.jobs.commands.new_job import JobGrant
+from quorker_core.packing import Decoded
 from quorker_transport.clock import wall_ms
 
 _READ_BYTES: Final = 65536
@@ -79,7 +83,7 @@ THREADS_SECONDS: Final = 1.0
 _LEFT: Final = -1
 _LOADED: Final = ("done", b"")
 
-import_the_rest()  # now the folders of the app come last in sys.path
+import_the_rest()  # The app's modules cannot hide these yet, as its folders are last in sys.path.
 
 
 class WorkerPipe:
@@ -90,9 +94,9 @@ class WorkerPipe:
         self._read_fd = read_fd
         self._write_fd = write_fd
         self._descriptors = [read_fd, write_fd]
-        self._arrived: queue.SimpleQueue[Sequence[Any] | None] = queue.SimpleQueue()
+        self._arrived: queue.SimpleQueue[Frame | None] = queue.SimpleQueue()
         self._write_lock = threading.Lock()
-        self._answers: dict[int, queue.SimpleQueue[Any]] = {}
+        self._answers: dict[int, queue.SimpleQueue[object]] = {}
         self._numbers = itertools.count()
         self._is_closed = False
         self.is_busy = False
@@ -117,11 +121,11 @@ class WorkerPipe:
         task."""
         return not self._is_closed and self._write_fd != _LEFT
 
-    def receive(self) -> Sequence[Any] | None:
+    def receive(self) -> Frame | None:
         """Return the next frame, or None if the worker closed the pipe."""
         return self._arrived.get()
 
-    def request(self, request: Sequence[Any]) -> Any:
+    def request(self, request: Sequence[object]) -> object:
         """Return the worker's reply. Leftover threads of earlier tasks send requests too, so each
         reply goes to the thread that sent the request."""
         if self._write_fd == _LEFT:
@@ -133,7 +137,7 @@ class WorkerPipe:
                 "this worker process is exiting and cannot reach the cluster through its worker: make the call "
                 "inside `with app.connect(address):`"
             )
-        number, answer = next(self._numbers), queue.SimpleQueue[Any]()
+        number, answer = next(self._numbers), queue.SimpleQueue[object]()
         self._answers[number] = answer
         self.send("request", number, request)
         return answer.get()
@@ -141,13 +145,13 @@ class WorkerPipe:
     def leave(self) -> None:
         """Close the pipe in a process that a task has forked. Otherwise the worker would not notice
         the end of the worker process."""
-        if self._write_fd == _LEFT:  # in a nested fork, the numbers may belong to files of the task
+        if self._write_fd == _LEFT:  # After a second fork, the descriptors may belong to other files.
             return
         for descriptor in self._descriptors:
             os.close(descriptor)
         self._write_fd = _LEFT
         self._write_lock = threading.Lock()
-        self._arrived.put(None)  # ends this process if it returns from the task
+        self._arrived.put(None)  # The forked process ends if it returns from the task.
 
     @not_interrupted  # After half a frame, the worker could not read any later one.
     def send(self, kind: str, *fields: object) -> None:
@@ -196,10 +200,10 @@ class PipeGateway:
         self._pipe = pipe
         self._identity = identity
 
-    async def request(self, request: Request) -> Any:
+    async def request(self, request: Request) -> Decoded:
         return self.request_blocking(request)
 
-    def request_blocking(self, request: Request) -> Any:
+    def request_blocking(self, request: Request) -> Decoded:
         wire = request_to_wire(request)
         return unwrap_answer(
             self._pipe.request(wire if self._identity is None else [OF_APP, self._identity, wire])
@@ -305,7 +309,7 @@ class WorkerProcess:
 
     def preload(
         self, modules: Sequence[ModuleLocation], setup: AppSetup | None, *, forks: bool = False
-    ) -> tuple[Any, ...]:
+    ) -> Frame:
         """Load the app and import these modules. `forks` says that this is the fork server."""
         self.is_importing = True
         try:
@@ -319,7 +323,7 @@ class WorkerProcess:
             self.is_importing = False
         return _LOADED
 
-    def load(self, where: ModuleLocation, setup: AppSetup | None) -> tuple[Any, ...]:
+    def load(self, where: ModuleLocation, setup: AppSetup | None) -> Frame:
         """Load the app, import the module of a task and call the `on_process_start` hooks."""
         if (outcome := self.preload([where], setup)) != _LOADED:
             return outcome
@@ -327,8 +331,7 @@ class WorkerProcess:
         try:
             start_process()
         except BaseException as error:  # noqa: BLE001  # the job waits for another process
-            failure = describe(error)
-            return "unready", error_line(failure.kind, failure.message)
+            return "unready", one_line(describe(error))
         if not self._follows_loggers and setup is not None:
             self._follows_loggers = True
             follow_loggers(setup.loggers, self._pipe.send_log)
@@ -344,31 +347,34 @@ class WorkerProcess:
             import_located(where)
             self._app = require_hooks(setup)
         except BaseException:
-            self._pipe.send("spent")  # Django, for one, cannot be set up again after a failure
+            self._pipe.send("spent")  # Some libraries, such as Django, cannot be set up a second time.
             raise
 
-    def run(self, call: ChildCall, grant: JobGrant) -> tuple[Any, ...]:
+    def run(self, call: ChildCall, grant: JobGrant) -> Frame:
         """Run one attempt of the task that `call` names."""
-        with sentry.job_scope(grant):
-            return self._attempt(call, grant)
+        with sentry.job_scope(grant), closing(PipeJobLog(self._pipe)) as job_log:
+            return self._attempt(call, grant, job_log)
 
-    def _durable(self, task: Callable[..., Any], call: ChildCall, grant: JobGrant) -> Callable[..., Any]:
+    def _durable(self, task: UserFunction, call: ChildCall, grant: JobGrant) -> UserFunction:
         own = (
             self._gateway if self._setup is None else self.gateway_of(AppIdentity(*self._setup.identity), {})
         )
         self._gateway.cluster = (own or self._gateway).cluster
         lost = {(place, number): failure_from_wire(*failure) for place, number, failure in call.lost}
         code = BodyCode(
-            task, False, call.step_bytes_max, call.large_values, DurableOptions(*call.durable), lost
+            task,
+            is_async=False,
+            bytes_max=call.step_bytes_max,
+            large_values=call.large_values,
+            options=DurableOptions(*call.durable),
+            lost=lost,
+            observer=noting(lambda note: self._pipe.send("step", *note)),
+            is_alone=True,
+            has_signals=True,
         )
-        code = code._replace(is_alone=True, has_signals=True, observer=noting(self._send_step_note))
         return body_function(self._app, code, grant, self._gateway)
 
-    def _send_step_note(self, note: StepNote) -> None:
-        self._pipe.send("step", *note)
-
-    def _attempt(self, call: ChildCall, grant: JobGrant) -> tuple[Any, ...]:
-        job_log = PipeJobLog(self._pipe)
+    def _attempt(self, call: ChildCall, grant: JobGrant, job_log: PipeJobLog) -> Frame:
         try:
             task, read_result = find_task(call, grant.task, self._app)
             if call.large_values:  # An App that a factory makes may not exist in this process.
@@ -383,14 +389,11 @@ class WorkerProcess:
             )
             result = packed_result(task, function(*args, **kwargs), call.result_bytes_max)
         except RunEnded as ended:
-            job_log.close()
             return "suspended", encode(ended.report)
         except BaseException as error:  # noqa: BLE001  # whatever a task raises is an outcome
-            job_log.close()
             failure = raised_failure(error)
             return "failed", *failure_to_wire(failure, is_reported=sentry.report(failure))
-        job_log.close()
-        if stopping.knows_time_is_up:  # it may have returned early, and the worker has not killed it yet
+        if stopping.knows_time_is_up:  # A task that has seen its timeout may return half a result.
             return "failed", *timed_out(grant.task, call.timeout)
         return "done", result
 
@@ -438,7 +441,7 @@ def main(log_level: int = 0, log_format: LogFormat = "text") -> None:
     prepare_exit()
 
 
-def _load(process: WorkerProcess, frame: Sequence[Any]) -> tuple[Any, ...]:
+def _load(process: WorkerProcess, frame: Frame) -> Frame:
     kind, modules, described = frame
     setup = described and AppSetup(*described)
     with app_may_configure_logging():
@@ -452,7 +455,7 @@ def _serve_run(
     pipe: WorkerPipe,
     stop_signals: StopSignals,
     call: ChildCall,
-    following: Sequence[Sequence[Any]],
+    following: Sequence[Sequence[Decoded]],
     start_by: float,
 ) -> None:
     """Run the jobs of one order. The clock is read only after the previous outcome was written,
@@ -471,7 +474,7 @@ def _serve_run(
             return
 
 
-def _send_outcome(pipe: WorkerPipe, stop_signals: StopSignals, outcome: tuple[Any, ...]) -> None:
+def _send_outcome(pipe: WorkerPipe, stop_signals: StopSignals, outcome: Frame) -> None:
     if stop_signals.has_arrived:
         stop_signals.has_arrived = False
         pipe.send("signalled")
@@ -535,7 +538,7 @@ class Forks:
     def _leave_worker(self) -> None:
         if not self._is_for_worker:
             self._pipe.leave()
-            disinherit_gateway()
+            inherit_gateway(None)
             self._stop_signals.restore_defaults()
         self._let_sigterm()
 
@@ -552,7 +555,7 @@ def die_with_descendants() -> NoReturn:
 
 def prepare_exit() -> None:
     """Run the stop hooks, and make sure that the process ends."""
-    last_resort = threading.Timer(DISMISS_SECONDS + 1, die_with_descendants)  # if the worker is gone
+    last_resort = threading.Timer(DISMISS_SECONDS + 1, die_with_descendants)  # The worker may be gone.
     last_resort.daemon = True
     last_resort.start()
     stop_process()

@@ -31,9 +31,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Awaitable, Sequence
-from typing import Any, Final, NamedTuple
-
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
+from typing import Final, NamedTuple, TypeAlias
 
 from quorker.client.gateway import (
     Gateway,
@@ -50,9 +48,10 @@ from quorker.client.lock_requests import LockRequest
 from quorker.errors import JobPending, LockTimeout, NotConnected
 from quorker_core.errors import Busy, InvalidInput, NotApplied, ProtocolError, QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import decode, encode
+from quorker_core.packing import Decoded, UnpackException, packb, unpackb
 from quorker_core.wire.records import list_of
 
-_codec: Any = msgpack
+Frame: TypeAlias = Sequence[Decoded]
 _LENGTH: Final = struct.Struct(">I")
 FRAME_BYTES_MAX: Final = 64 * 1024 * 1024
 DISMISS_SECONDS: Final = 10.0
@@ -69,15 +68,15 @@ class ChildCall(NamedTuple):
     qualname: str
     result_bytes_max: int
     timeout: float | None  # seconds, counted after the import of its module
-    grant: Sequence[Any]  # the fields of a `JobGrant`
+    grant: Sequence[Decoded]  # the fields of a `JobGrant`
     large_values: str = ""  # the folder of the App
     step_bytes_max: int = 0  # limits the result of a step, and is 0 unless the task is durable
-    durable: Sequence[Any] = ()  # the fields of `DurableOptions`
-    lost: Sequence[Any] = ()  # the place, number and failure of each try that has lost its process
+    durable: Sequence[Decoded] = ()  # the fields of `DurableOptions`
+    lost: Sequence[Decoded] = ()  # the place, number and failure of each try that has lost its process
 
 
 def pack_frame(kind: str, *fields: object) -> bytes:
-    body: bytes = _codec.packb([kind, *fields])
+    body = packb([kind, *fields])
     return _LENGTH.pack(len(body)) + body
 
 
@@ -87,10 +86,10 @@ class PipeFrameReader:
     def __init__(self) -> None:
         self._buffer = bytearray()
 
-    def feed(self, data: bytes | bytearray) -> list[Sequence[Any]]:
+    def feed(self, data: bytes | bytearray) -> list[Frame]:
         """Return the complete frames, in order. Raises `ProtocolError`."""
         self._buffer += data
-        frames: list[Sequence[Any]] = []
+        frames: list[Frame] = []
         while len(self._buffer) >= _LENGTH.size:
             (size,) = _LENGTH.unpack_from(self._buffer)
             if size > FRAME_BYTES_MAX:
@@ -103,10 +102,10 @@ class PipeFrameReader:
         return frames
 
 
-def _unpack(body: bytes) -> Sequence[Any]:
+def _unpack(body: bytes) -> Frame:
     try:
-        frame: Any = _codec.unpackb(body, strict_map_key=False)
-    except (ValueError, _codec.exceptions.UnpackException) as error:
+        frame = unpackb(body, strict_map_key=False)
+    except (ValueError, UnpackException) as error:
         raise ProtocolError(f"a broken frame between a worker and its worker process: {error}") from error
     if not list_of(frame):
         raise ProtocolError("an empty frame between a worker and its worker process")
@@ -125,7 +124,7 @@ OF_APP: Final = "of_app"
 """`[OF_APP, identity, request]` is a request for the cluster of an App."""
 
 
-def request_to_wire(request: Request) -> list[Any]:
+def request_to_wire(request: Request) -> list[object]:
     match request:
         case SubmitOne(command, timeout):
             return ["submit", encode(command), timeout]
@@ -143,7 +142,7 @@ def request_to_wire(request: Request) -> list[Any]:
             )
 
 
-def _lock_to_wire(lock: LockRequest) -> list[Any]:
+def _lock_to_wire(lock: LockRequest) -> list[object]:
     if not lock.ttl_ms:
         raise InvalidInput(
             f"a worker process may be killed while it holds {lock.resource}: give a ttl, after which the "
@@ -152,7 +151,7 @@ def _lock_to_wire(lock: LockRequest) -> list[Any]:
     return ["lock", *lock]
 
 
-def request_from_wire(wire: Any) -> Request:
+def request_from_wire(wire: Decoded) -> Request:
     """Return the request that `request_to_wire` has encoded. Raises `ProtocolError` or
     `BadCommand`."""
     match wire:
@@ -170,16 +169,16 @@ def request_from_wire(wire: Any) -> Request:
             raise ProtocolError("a worker process asked for something unknown")
 
 
-async def answer_request(gateway: Gateway, wire: Any) -> list[Any]:
+async def answer_request(gateway: Gateway, wire: Decoded) -> list[object]:
     """Run a request, and return `["value", value]` or `["error", kind, arguments]`."""
 
-    async def send() -> Any:
+    async def send() -> object:
         return await gateway.request(request_from_wire(wire))
 
     return await answer_of(send())
 
 
-async def answer_of(request: Awaitable[Any]) -> list[Any]:
+async def answer_of(request: Awaitable[object]) -> list[object]:
     """Return the value or the error of a request in its wire form."""
     try:
         return ["value", await request]
@@ -188,7 +187,7 @@ async def answer_of(request: Awaitable[Any]) -> list[Any]:
         return ["error", *((type(error).__name__, list(error.args)) if known else ("", [str(error)]))]
 
 
-def unwrap_answer(answer: Any) -> Any:
+def unwrap_answer(answer: Decoded) -> Decoded:
     """Return the value of a reply. Raises its error."""
     match answer:
         case ["value", value]:

@@ -28,7 +28,7 @@ from quorker.runtime.importing import Postponed
 from quorker.telemetry.task_logging import task_log_options
 from quorker.values.failure import Failure, failure_from_wire, timed_out
 from quorker.worker.backlog import PrefetchRun
-from quorker.worker.child_protocol import DISMISS_SECONDS, ChildCall, PipeFrameReader, pack_frame
+from quorker.worker.child_protocol import DISMISS_SECONDS, ChildCall, Frame, PipeFrameReader, pack_frame
 from quorker.worker.fork_server import ForkedProcess, request_fork
 from quorker.worker.log_forwarding import write_forwarded
 from quorker.worker.step_watch import PROCESS_DIED, StepNote
@@ -38,6 +38,7 @@ from quorker_core.errors import ProtocolError
 from quorker_core.frozen import record
 from quorker_core.jobs.commands.catalogue import Command, decode
 from quorker_core.jobs.commands.new_job import JobGrant
+from quorker_core.packing import Decoded
 from quorker_transport.threads import in_thread
 
 logger = logging.getLogger("quorker.worker")
@@ -60,7 +61,7 @@ _CAUSES: Final = {
 }
 _CRASHES: Final = (signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGFPE, signal.SIGILL)
 
-AnswerRequest: TypeAlias = Callable[[Any], Awaitable[Any]]
+AnswerRequest: TypeAlias = Callable[[Decoded], Awaitable[object]]
 """Carries out a request of the task in the worker process; takes and returns the wire form."""
 OnNotes: TypeAlias = Callable[[Notes | StepNote], object]
 """Takes progress and log lines of the task, and the notes about its steps."""
@@ -100,15 +101,15 @@ class Child:
 
     def __init__(self, process: trio.Process | ForkedProcess, nursery: trio.Nursery) -> None:
         self.is_spent = False  # It was killed, or a job has changed it permanently.
-        self.was_signalled = False  # during its latest job
-        self.jobs = 0  # so far
+        self.was_signalled = False  # True if a stop signal arrived during its latest job
+        self.jobs = 0  # how many jobs it has run
         self.jitter = random.random()
         self.loaded: set[tuple[str, str]] = set()  # the name and the file of modules
         self._process = process
         self._to_child = cast("FdStream", process.stdin)
         self._from_child = cast("FdStream", process.stdout)
         self._reader = PipeFrameReader()
-        self._frames: deque[Sequence[Any]] = deque()
+        self._frames: deque[Frame] = deque()
         self._order = ChildOrder()
         self._is_disconnected = False
         self._nursery = nursery
@@ -123,11 +124,12 @@ class Child:
         also ends the programs that a task has started.
         """
         entries: list[object] = [*sys.path]
-        path = json.dumps([each for each in entries if isinstance(each, str)])  # Python skips all else
+        path = json.dumps([each for each in entries if isinstance(each, str)])  # Imports use only strings.
         command = [python_executable(), "-c", _STARTER, path, *map(str, task_log_options())]
         pipes: Any = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "pass_fds": pass_fds}
         start = partial(trio.lowlevel.open_process, command, start_new_session=True, **pipes)
-        process = await in_thread(trio.run, start)  # in this loop it would wait for a thread of the program
+        # Trio needs a thread for this, and the app may occupy all of this loop's.
+        process = await in_thread(trio.run, start)
         return await cls(process, nursery)._wait_ready(f"with {command[0]} (from sys.executable)")
 
     @classmethod
@@ -202,7 +204,7 @@ class Child:
             return NoOutcome.DIED
         return frame
 
-    async def _answer(self, scope: trio.CancelScope, number: int, answering: Awaitable[Any]) -> None:
+    async def _answer(self, scope: trio.CancelScope, number: int, answering: Awaitable[object]) -> None:
         """Send the reply to one request. This runs in a task of its own, because a leftover thread
         may wait for longer than its job runs."""
         with scope, suppress(trio.BrokenResourceError, trio.ClosedResourceError):
@@ -231,7 +233,7 @@ class Child:
         for scope in self._answering:
             scope.cancel()
 
-    async def _receive(self) -> Sequence[Any] | NoOutcome:
+    async def _receive(self) -> Frame | NoOutcome:
         """Return the next frame, or why none will come. `pool.py` explains the rules of runs."""
         order = self._order
         while not self._frames:

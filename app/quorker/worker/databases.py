@@ -24,6 +24,8 @@ from contextlib import suppress
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
+from quorker.runtime.django_connections import open_django_connections
+
 _users: Final[WeakKeyDictionary[Any, threading.Thread]] = WeakKeyDictionary()
 """The thread that last used each session and each connection of SQLAlchemy."""
 _OPEN_POOLS: Final = (("psycopg_pool", "ConnectionPool"), ("psycopg_pool", "AsyncConnectionPool"))
@@ -41,14 +43,14 @@ def watch_transactions() -> None:
     _listen(session, ("do_orm_execute",), _note_user_of_session)
 
 
-def _listen(target: Any, events: tuple[str, ...], listener: Callable[..., None]) -> None:
-    event: Any = sys.modules.get("sqlalchemy.event")
-    if target is not None and not event.contains(target, events[0], listener):
+def _listen(target: object, events: tuple[str, ...], listener: Callable[..., None]) -> None:
+    event = sys.modules.get("sqlalchemy.event")
+    if event and target is not None and not event.contains(target, events[0], listener):
         for name in events:
             event.listen(target, name, listener)
 
 
-def _note_user(used: Any, *_: object) -> None:
+def _note_user(used: object, *_: object) -> None:
     _users[used] = threading.current_thread()
 
 
@@ -74,7 +76,7 @@ def _alive(references: Iterable[Callable[[], Any]]) -> list[Any]:
     return [found for reference in references if (found := reference()) is not None]
 
 
-def _is_left_behind(used: Any) -> bool:
+def _is_left_behind(used: object) -> bool:
     """Return whether no other thread can still be using a session or a connection."""
     user = _users.get(used)
     users = [user] if user else [each for each in threading.enumerate() if each.name != "quorker-pipe"]
@@ -83,10 +85,10 @@ def _is_left_behind(used: Any) -> bool:
 
 def _end_django_transactions() -> None:
     """Close Django's connections that are in a transaction, broken or too old."""
-    for connection in _django_connections():
+    for connection in open_django_connections():
         if connection.in_atomic_block or not connection.autocommit:
             connection.close()
-            del sys.modules["django.db"].connections[connection.alias]  # or it would still be in its block
+            del sys.modules["django.db"].connections[connection.alias]  # Django would reuse the old state.
         else:
             connection.close_if_unusable_or_obsolete()
 
@@ -94,17 +96,10 @@ def _end_django_transactions() -> None:
 def close_dead_connections() -> None:
     """Close Django's dead connections. The database may have restarted while the process was
     idle."""
-    for connection in _django_connections():
+    for connection in open_django_connections():
         with suppress(Exception):  # Django forgets a connection even if closing it fails
             if connection.connection is not None and not connection.is_usable():
                 connection.close()
-
-
-def _django_connections() -> list[Any]:
-    django: Any = sys.modules.get("django.db")
-    if django is None or not sys.modules["django.conf"].settings.configured:
-        return []
-    return list(django.connections.all(initialized_only=True))
 
 
 def _loaded(module: str, name: str) -> Any:
@@ -129,9 +124,10 @@ def prepare_fork() -> None:
 def _close_pools() -> None:
     """Close the connections and pools of Django and SQLAlchemy. They connect again when they are
     used."""
-    for connection in _django_connections():
+    for connection in open_django_connections():
         connection.close()
-        if connection.alias in getattr(connection, "_connection_pools", ()):  # `.pool` would create one
+        # Reading `.pool` would create a pool.
+        if connection.alias in getattr(connection, "_connection_pools", ()):
             connection.close_pool()
     end_transactions(of_all_threads=True)
     for connection in _instances("sqlalchemy.engine", "Connection"):

@@ -125,7 +125,7 @@ class Executor:
     ) -> object:
         code = code_of(task)._replace(lost=lost, observer=noting(watch.note_of_thread), abandon=watch.abandon)
         function = body_function(task.host, code, grant, self._gateway or task.host.gateway())
-        args, kwargs = typed_arguments(task.function, *decode_call(packed))  # A run may change them.
+        args, kwargs = typed_arguments(task.function, *decode_call(packed))  # Each run gets fresh arguments.
         return await self._run_in_thread(partial(function, *args, **kwargs))
 
     async def _answer_child(self, stopping: StopState, request: object) -> object:

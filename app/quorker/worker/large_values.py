@@ -17,7 +17,7 @@ import logging
 import math
 import re
 from itertools import chain, repeat
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 from urllib.parse import unquote
 
 import trio
@@ -164,7 +164,7 @@ def _other_members() -> Operation[list[int]]:
     return [each for each in status["members"] if status["last"] and each != status["member"]]
 
 
-def _ask(member: int | None, name: str, args: dict[str, Any]) -> QueryRequest:
+def _ask(member: int | None, name: str, args: dict[str, object]) -> QueryRequest:
     """Return a request for another member's answer, or with None for that of our own member."""
     if member is None:
         return QueryRequest(name, args, "linearizable")
@@ -202,7 +202,7 @@ def _step_values(job_id: str, member: int | None) -> Operation[list[bytes]]:
 def _large_arguments(task: str, member: int | None) -> Operation[list[bytes]]:
     """Return the references in the jobs of a task. A search by task walks the jobs in the order of
     their creation, so it misses no job that changes its state between two pages."""
-    search: dict[str, Any] = {"task": task, "args_hold": [PREFIX], "count": PAGE_ROWS}
+    search: dict[str, object] = {"task": task, "args_hold": [PREFIX], "count": PAGE_ROWS}
     values: list[bytes] = []
     while True:
         page = yield _ask(member, "search_jobs", search)

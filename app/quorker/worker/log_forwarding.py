@@ -13,9 +13,10 @@ import json
 import logging
 import sys
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from quorker.telemetry.task_logging import DefaultHandler, about_current_job, all_loggers, only_collects
+from quorker_core.packing import Decoded
 
 
 class LoggerSetup(NamedTuple):
@@ -38,7 +39,7 @@ def describe_loggers() -> list[LoggerSetup]:
     ]
 
 
-def follow_loggers(loggers: Sequence[Sequence[Any]], send: Callable[[str, str], bool]) -> None:
+def follow_loggers(loggers: Sequence[Sequence[Decoded]], send: Callable[[str, str], bool]) -> None:
     """In a worker process: give its loggers what they lack, compared with those of the worker.
 
     `send` takes the name of a logger and a record, and returns whether the worker is listening.

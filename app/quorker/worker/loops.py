@@ -12,28 +12,28 @@ import operator
 import threading
 import time
 import types
-from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
+from collections.abc import AsyncGenerator, Callable, Generator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from contextvars import copy_context
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias, TypeVar
+from typing import Final, Self, TypeAlias, TypeVar
 
 import sniffio
 import trio
 
 from quorker.client.gateway import async_library
 from quorker.runtime.importing import Postponed
+from quorker.runtime.late_imports import asyncio
 from quorker.runtime.loop_choice import host_loop
+from quorker.values.aliases import CoroutineOf, UserFunction
 from quorker_core.errors import abridged
 from quorker_transport.threads import in_thread
 
-if TYPE_CHECKING:  # It is slow to import, and not all apps have asyncio tasks.
-    import asyncio
-
 logger = logging.getLogger("quorker.worker")
 CLEAN_UP_SECONDS: Final = 5.0
-Start: TypeAlias = Callable[[], Coroutine[Any, Any, Any]]
+Start: TypeAlias = Callable[[], CoroutineOf[object]]
 
 
 class AsyncioLoop:
@@ -54,7 +54,7 @@ class AsyncioLoop:
         """Return whether tasks run on the program's own asyncio loop."""
         return self._borrowed is not None and self._borrowed.is_running()
 
-    async def run(self, start: Start) -> Any:
+    async def run(self, start: Start) -> object:
         """Run a coroutine function on the asyncio loop, and return its result or raise its error.
         It gets a copy of the caller's context variables, which filters may have set.
 
@@ -88,8 +88,6 @@ class AsyncioLoop:
         if self._borrowed is not None and self.is_borrowed:
             return self._borrowed
         if self._loop is None:
-            import asyncio
-
             self._loop = asyncio.new_event_loop()
             self._thread = threading.Thread(
                 target=_serve, args=(self._loop,), name="quorker-asyncio", daemon=True
@@ -114,7 +112,7 @@ class _AsyncioCall:
     def __init__(self, start: Start) -> None:
         self.start = start
         self.ended = trio.Event()
-        self.task: asyncio.Task[Callable[[], Any]] | None = None
+        self.task: asyncio.Task[Callable[[], object]] | None = None
         self.context = copy_context()
         if sniffio.current_async_library_cvar.get():  # anyio.run sets it to "trio".
             self.context.run(sniffio.current_async_library_cvar.set, None)
@@ -183,9 +181,6 @@ def _serve(loop: asyncio.AbstractEventLoop) -> None:
     KeyboardInterrupt and SystemExit of subtasks leave the event loop too. The code that awaits
     these subtasks also gets them.
     """
-    import asyncio
-    from concurrent.futures import ThreadPoolExecutor
-
     with asyncio.Runner(loop_factory=lambda: loop) as runner:
         while True:
             try:
@@ -198,16 +193,14 @@ def _serve(loop: asyncio.AbstractEventLoop) -> None:
                 )
 
 
-async def outcome_of(start: Start) -> Callable[[], Any]:
+async def outcome_of(start: Start) -> Callable[[], object]:
     """Await the coroutine, and return a function that returns its result or raises its error.
     Raising a `SystemExit` here would end the loop for all jobs."""
-    import asyncio
-
     try:
         result = await start()
     except asyncio.CancelledError:
         raise
-    except BaseException as error:  # noqa: BLE001  # raised again on the other side
+    except BaseException as error:  # noqa: BLE001  # The trio task that waits raises it again.
         return partial(_raise, error)
     return lambda: result
 
@@ -329,10 +322,10 @@ BLOCKING_SECONDS: Final = 1.0  # a leader that is silent for this long may be re
 @types.coroutine
 def watch_steps(
     task: str,
-    attempt: Coroutine[Any, Any, T],
-    perform: Callable[..., Any] = operator.call,
+    attempt: CoroutineOf[T],
+    perform: UserFunction = operator.call,
     before_wait: Callable[[], None] = lambda: None,
-) -> Generator[Any, Any, T]:
+) -> Generator[object, object, T]:
     """Await the attempt, and log a warning for each step that blocks the event loop.
 
     A blocked worker cannot renew its leases, and the warning names the task that is to blame. There
@@ -341,8 +334,8 @@ def watch_steps(
     Each step is called through `perform`, which can give the attempt its own context variables.
     `before_wait` is called whenever the attempt is about to wait.
     """
-    step: Callable[[Any], Any] = attempt.send
-    value: Any = None
+    step: UserFunction = attempt.send
+    value: object = None
     while True:
         since = time.monotonic()
         try:
@@ -355,7 +348,7 @@ def watch_steps(
         before_wait()
         try:
             step, value = attempt.send, (yield requested)
-        except BaseException as error:  # noqa: BLE001  # the attempt decides what comes of it
+        except BaseException as error:  # noqa: BLE001  # It is raised again inside the attempt.
             step, value = attempt.throw, error
 
 

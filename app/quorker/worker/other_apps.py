@@ -18,7 +18,7 @@ import logging
 import os
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any, Protocol, cast, runtime_checkable
+from typing import Protocol, cast, runtime_checkable
 
 from quorker.client.gateway import Gateway, Request, WaitFinished
 from quorker.client.operations import Operation, all_rows, run_operation
@@ -28,6 +28,7 @@ from quorker.runtime.importing import whereabouts
 from quorker.tasks import AppHost
 from quorker.worker.child_protocol import FIND_CLUSTER, OF_APP, answer_of, answer_request, request_from_wire
 from quorker.worker.reloaders import WorkerGateway
+from quorker_core.packing import Decoded
 
 logger = logging.getLogger("quorker.worker")
 
@@ -47,7 +48,7 @@ class RequestRouter:
         self._gateway = gateway
         self._in_this_cluster: set[AppIdentity] = set()
 
-    async def answer(self, wire: Any) -> list[Any]:
+    async def answer(self, wire: Decoded) -> list[object]:
         """Carry out a request, and return the reply in its wire form."""
         if wire[0] == FIND_CLUSTER:
             return await answer_of(self._find_cluster(AppIdentity(*wire[1]), wire[2]))
@@ -94,7 +95,7 @@ class RequestRouter:
         files = {each.__code__.co_filename for each in functions if inspect.isfunction(each)}
         return identity.file != self._app.identity.file and identity.file in map(os.path.realpath, files)
 
-    async def _request(self, identity: AppIdentity, wire: Any) -> Any:
+    async def _request(self, identity: AppIdentity, wire: Decoded) -> object:
         gateway, request = self._gateway_of(identity), request_from_wire(wire)
         if gateway is None:
             raise NotConnected(f"the connection of app {identity.name!r} was closed in this worker")
@@ -102,7 +103,7 @@ class RequestRouter:
             return await self._wait_elsewhere(gateway, replace(request, slot_of=""), request.slot_of)
         return await gateway.request(request)
 
-    async def _wait_elsewhere(self, gateway: Gateway, request: Request, queue: str) -> Any:
+    async def _wait_elsewhere(self, gateway: Gateway, request: Request, queue: str) -> object:
         """Wait for a job of another cluster, and let this worker take one more job meanwhile."""
         with self._gateway.connection.lend_slot(queue):
             return await gateway.request(request)

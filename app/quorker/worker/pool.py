@@ -28,7 +28,7 @@ from quorker.client.gateway import wait_for
 from quorker.errors import ResultNotStored
 from quorker.options import ProcessLimits
 from quorker.runtime.importing import CodeChanged, ModuleLocation, Postponed, is_unfinished_change
-from quorker.values.failure import Failure, error_line, qualified_name, timed_out
+from quorker.values.failure import Failure, one_line, qualified_name, timed_out
 from quorker.worker.app_loading import AppSetup
 from quorker.worker.backlog import PrefetchRun
 from quorker.worker.child_protocol import ChildCall, pack_frame
@@ -86,7 +86,7 @@ async def open_child_pool(
             pool.nursery.start_soon(pool.retire_idle)
             yield pool
             pool.nursery.cancel_scope.cancel()
-    finally:  # a process that was starting is idle now or gone, and `renew` cannot restart the watchdog
+    finally:  # The nursery has ended, so nothing starts a process or the watchdog any more.
         try:
             await pool.dismiss_idle()
         finally:
@@ -123,7 +123,7 @@ class ChildPool:
         self._idle: list[tuple[Child, float]] = []
         self._has_idle = trio.Event()
         self._waiting: deque[Future[Child]] = deque()
-        self.ended: Counter[str] = Counter()  # processes, by reason
+        self.ended: Counter[str] = Counter()  # counts the ended processes by reason
 
     async def run(
         self,
@@ -378,7 +378,7 @@ class ProcessStarter:
                 f"connections in an on_process_start hook, or when they are first used"
             )
         if not isinstance(loaded, Done):
-            why = error_line(loaded.kind, loaded.message) if isinstance(loaded, Failure) else "it died"
+            why = one_line(loaded) if isinstance(loaded, Failure) else "it died"
             raise ChildProcessError(f"the fork server could not import the app: {why}")
         await server.send_order(pack_frame("fork", descriptor), ChildOrder())
         return self._requests
@@ -406,13 +406,12 @@ def _postpone_if_interrupted(call: ChildCall, failure: Failure) -> None:
     grant = JobGrant(*call.grant)
     has_done_its_work = failure.kind == qualified_name(ResultNotStored)
     if not has_done_its_work and grant.deliveries - grant.attempt < INTERRUPTIONS_MAX:
-        why = error_line(failure.kind, failure.message)
+        why = one_line(failure)
         raise Postponed(f"it failed after a stop signal to all processes, and returns to its queue: {why}")
 
 
 def _import_failed(call: ChildCall, failure: Failure) -> Failure:
     """Return the failure of an import, or raise `CodeChanged` if a later import may succeed."""
     if is_unfinished_change(JobGrant(*call.grant), call.module_file):
-        why = error_line(failure.kind, failure.message)
-        raise CodeChanged(f"its module cannot be imported while its code changes: {why}")
+        raise CodeChanged(f"its module cannot be imported while its code changes: {one_line(failure)}")
     return failure

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import sys
 import threading
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 from quorker.client.gateway import Gateway, QueryRequest
+from quorker.durable.frames import frames_of_thread
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_transport.connection import Connection
@@ -38,13 +39,8 @@ def only_restarts_the_app() -> bool:
     """Return whether the main thread waits for changes of the code."""
     if sys.modules.keys().isdisjoint(_MODULES):
         return False
-    python: Any = sys  # the function is documented, despite its name
-    frame = python._current_frames().get(threading.main_thread().ident)
-    while frame is not None:
-        if (frame.f_globals.get("__name__"), frame.f_code.co_name) in WAIT_FOR_CHANGES:
-            return True
-        frame = frame.f_back
-    return False
+    frames = frames_of_thread(threading.main_thread().ident or 0)
+    return any((each.f_globals.get("__name__"), each.f_code.co_name) in WAIT_FOR_CHANGES for each in frames)
 
 
 async def is_served_elsewhere(grant: JobGrant, gateway: WorkerGateway) -> bool:
@@ -55,5 +51,5 @@ async def is_served_elsewhere(grant: JobGrant, gateway: WorkerGateway) -> bool:
     except QuorkerError:
         return False
     own = gateway.connection.session_id
-    others: list[dict[str, Any]] = [each for each in found if each["id"] != own and each["slots"]]
+    others = [each for each in found if each["id"] != own and each["slots"]]
     return any(grant.queue in each["queues"] and grant.task in each["tasks"] for each in others)

@@ -81,7 +81,7 @@ class Reports:
         self._job_logs = job_logs
         self._has_more_work = has_more_work
         self._recent = recent
-        self._successes: list[tuple[JobGrant, bytes]] = []  # that are not sent yet
+        self._successes: list[tuple[JobGrant, bytes]] = []  # not sent yet
 
     async def send(self, job: GrantedJob, outcome: Outcome, chain: FilterChain) -> None:
         """Report an outcome. A success waits up to `LINGER_SECONDS` if prefetched jobs follow."""
@@ -134,7 +134,7 @@ class Reports:
         if reply.arrived is not None:
             await reply.arrived.wait()
             await call_applied_hooks(chain, job.context(), outcome, reply.value, reply.error)
-            self._job_logs.forget(job.grant)  # A context that is made this late opens it again.
+            self._job_logs.forget(job.grant)  # `job.context()` may have opened the log again.
 
 
 async def call_applied_hooks(
@@ -152,7 +152,7 @@ def command_of(outcome: Outcome, grant: JobGrant) -> Command:
     """Return the command that reports the outcome. With the token of the attempt, the store refuses
     it if another worker has the job."""
     match outcome:
-        case Succeed():  # to take it apart here would cost more than the command
+        case Succeed():  # A pattern with fields would slow down this frequent case.
             return CompleteJob(grant.job_id, grant.token, bytes(outcome.packed))
         case Fail(failure, may_retry, delay_ms):
             error = failure.kind, failure.message, failure.trace
@@ -174,7 +174,7 @@ async def undo_before_deletion(gateway: WorkerGateway, grant: JobGrant, deletion
         is_cancelled, _ = await gateway.request(SubmitOne(cancel))
     except QuorkerError as error:
         is_closing = grant.steps is not None and bool(grant.steps.closing)
-        is_cancelled = not is_closing or not isinstance(error, Rejected)  # or else the next run decides
+        is_cancelled = not is_closing or not isinstance(error, Rejected)  # If unsure, the next run decides.
     if is_cancelled:
         return ReleaseJob(grant.job_id, grant.token)
     failure = deletion.after or Failure(("JobCancelled",), f"a filter deleted the job: {deletion.reason}", "")

@@ -31,7 +31,9 @@ T = TypeVar("T")
 State: TypeAlias = dict[str, dict[Any, Any]]
 """The settings of the process, by kind and name."""
 _SIGNALS: Final = sorted(map(int, signal.valid_signals()))
-_raw_handler: Final[Any] = getattr(sys.modules.get("_signal"), "getsignal", signal.getsignal)
+_raw_handler: Final[Callable[[int], object]] = getattr(
+    sys.modules.get("_signal"), "getsignal", signal.getsignal
+)
 """Returns the handler of a signal. `signal.getsignal` converts each handler to an enum, which for
 all signals takes longer than a short job."""
 
@@ -64,7 +66,7 @@ class Reset:
                 _restore(self._expected)
                 self._fingerprint = _fingerprint()
             end_transactions()
-        except Exception as error:  # noqa: BLE001  # drivers of databases raise their own
+        except Exception as error:  # noqa: BLE001  # Each database driver has its own errors.
             logger.info(
                 "replacing a worker process that cannot be reset after a job: %s", abridged(repr(error))
             )
@@ -83,7 +85,7 @@ def _fingerprint() -> object:
     return environment, [*map(_raw_handler, _SIGNALS)], [*warnings.filters], _process_settings()
 
 
-def _process_settings() -> dict[str, Any]:
+def _process_settings() -> dict[str, object]:
     return {
         "directory": _working_directory(),
         "umask": _umask(),
@@ -107,7 +109,7 @@ def _restore(state: State) -> None:
         if signal.getsignal(number) is not handler:
             signal.signal(number, handler)
     if os.environ != state["environment"]:
-        for name in os.environ.keys() - state["environment"].keys():  # Other threads read the rest.
+        for name in os.environ.keys() - state["environment"].keys():  # `clear()` would disturb other threads.
             del os.environ[name]
         os.environ.update(state["environment"])
         time.tzset()
@@ -132,7 +134,7 @@ def _observing_imports(on_import: Callable[[State, State], None]) -> Generator[N
     machinery: Any = sys.modules["_frozen_importlib"]
     find_and_load = machinery._find_and_load
 
-    def observed(name: str, *rest: Any) -> Any:
+    def observed(name: str, *rest: object) -> object:
         if name in sys.modules or threading.current_thread() is not threading.main_thread():
             return find_and_load(name, *rest)
         before = _read_state()

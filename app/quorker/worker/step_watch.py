@@ -57,7 +57,7 @@ def noting(send: Callable[[StepNote], object]) -> Callable[[StepTry], AbstractCo
 class _Running(NamedTuple):
     overdue_at: float
     observers: ExitStack
-    context: Context  # of the observers
+    context: Context  # The observers run in this context.
 
 
 class StepWatch:
@@ -65,7 +65,7 @@ class StepWatch:
 
     def __init__(self) -> None:
         self.scope = trio.CancelScope()
-        self.report: Command | None = None  # of a body that is stuck after its run has ended
+        self.report: Command | None = None  # set if the run has ended while its thread is stuck
         self._loop = trio.lowlevel.current_trio_token()
         self._running: dict[StepTry, _Running] = {}
         self._is_abandoned = False  # Threads read this.

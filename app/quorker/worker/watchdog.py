@@ -16,10 +16,10 @@ import trio
 from quorker.worker import watchdog_process
 from quorker.worker.watchdog_process import IDLE, LEASE, ORDER, VERDICT, now
 
-WORKER_FIRST_SECONDS: Final = 0.1  # a responsive worker stops the job itself before this
+WORKER_FIRST_SECONDS: Final = 0.1  # The watchdog waits this much longer, so that the worker can act first.
 RENEW_SECONDS: Final = 1.0
 RENEW_SECONDS_MIN: Final = 0.02
-SAME_SECONDS: Final = 0.002  # the clock of leases counts in milliseconds
+SAME_SECONDS: Final = 0.002  # Smaller changes of a lease's end are only rounding.
 READ_BYTES: Final = 4096 * VERDICT.size
 
 
@@ -102,7 +102,7 @@ class Watchdog:
             if not self._ends:
                 self._has_work = trio.Event()
             await self._has_work.wait()
-            with suppress(OSError):  # the next job reports it, and this tries again
+            with suppress(OSError):  # The next job reports the error, and the next round tries again.
                 self.start()
             self._send_lease()
             self._read_verdicts()  # A full pipe would block the watchdog.
@@ -110,18 +110,18 @@ class Watchdog:
             await trio.sleep(min(RENEW_SECONDS, max(RENEW_SECONDS_MIN, left / 4)))
 
     def _send_lease(self) -> None:
-        end = now() + self._lease_seconds()  # reading the clock first never gives too late an instant
+        end = now() + self._lease_seconds()  # The clock is read first, so the end can only be too early.
         if abs(end - self._lease_sent) > SAME_SECONDS:
             self._lease_sent = end
             self._send(LEASE, end)
 
     def _send(self, group: int, end: float) -> None:
         if self._process is None:
-            return  # it could not be started, and `renew` tries again
+            return  # The watchdog could not be started, and `renew` tries again.
         assert self._process.stdin is not None
         try:
             os.write(self._process.stdin.fileno(), ORDER.pack(group, end))
-        except OSError:  # it is dead or stuck: `start` makes another one
+        except OSError:  # The watchdog is dead or stuck, and `start` replaces it.
             self._process.kill()
 
     def _read_verdicts(self) -> None:

@@ -26,7 +26,7 @@ timed out."""
 LEASE: Final = 0
 IDLE: Final = 0.0
 STEP_SECONDS: Final = 0.05
-_SEARCHES_MAX: Final = 100  # a program of another user cannot be stopped, and may start others forever
+_SEARCHES_MAX: Final = 100  # A program that cannot be stopped may start new ones forever.
 _READ_BYTES: Final = 4096 * ORDER.size
 _CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
@@ -127,6 +127,6 @@ def _signal(target: int, number: int) -> None:
 
 if __name__ == "__main__":
     for stop in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(stop, signal.SIG_IGN)  # like worker processes: the worker handles it
+        signal.signal(stop, signal.SIG_IGN)  # Only the worker acts on stop signals.
     os.set_blocking(0, False)
     watch(0, 1)

@@ -110,7 +110,7 @@ async def serve_jobs(
         try:
             yield worker
             await worker.shut_down(settings.shutdown_seconds, REPORT_SECONDS)
-            jobs.patience = TEAR_DOWN_SECONDS  # they have been cancelled already
+            jobs.patience = TEAR_DOWN_SECONDS  # `shut_down` has already waited for the jobs.
         except BaseException:
             jobs.tasks.cancel_scope.cancel()
             with trio.CancelScope(shield=True):
@@ -163,7 +163,7 @@ class Worker:
         self._job_logs = job_logs
         self._attempts = Attempts(gateway, app, executor, is_alone=settings.is_alone)
         self._variables = copy_context()  # Each job gets a copy of these context variables.
-        self._jobs: dict[int, GrantedJob] = {}  # all that have not ended, by token
+        self._jobs: dict[int, GrantedJob] = {}  # the jobs that have not ended, by token
         self._backlog = Backlog(settings.slots)
         self._recent = RecentJobs()
         self._idle_runners = trio.lowlevel.ParkingLot()
@@ -174,7 +174,7 @@ class Worker:
         self._interrupted: list[JobGrant] = []
         self._became_idle = trio.lowlevel.ParkingLot()
         self._shutdown = threading.Event()  # Jobs in threads read it.
-        self._is_replaced = False  # by the process that a reloader has started
+        self._is_replaced = False  # True once the child process of a reloader runs the jobs
 
     @property
     def running(self) -> list[JobGrant]:
@@ -230,7 +230,7 @@ class Worker:
                 "job %s (%s) ignored cancellation: returned to its queue, but the task is still running",
                 *(grant.job_id, grant.task),
             )
-        for grant in (*self._interrupted, *self.running):  # Earlier, they could have come back here.
+        for grant in (*self._interrupted, *self.running):  # Only now can they not be granted here again.
             self._handle.release_nowait(grant)
         with trio.move_on_after(report_within):
             await self._handle.wait_reported()
@@ -377,7 +377,7 @@ class Worker:
             self._count(job, outcome, began)
             await self._reports.send(job, outcome, chain)
         except BaseException:
-            job.stop("the worker is shutting down")  # The task may still run in a thread that reads it.
+            job.stop("the worker is shutting down")  # A task in a thread sees this as `is_cancelled`.
             self._job_logs.close(grant)
             self._interrupted.append(grant)  # The worker has stopped the job, so it did not fail.
             raise

@@ -24,7 +24,7 @@ from quorker import (
     Unknown,
     current_job,
 )
-from quorker.client import bulk_enqueue
+from quorker.client import enqueueing
 from quorker.client.gateway import QueryRequest, SubmitOne
 from quorker.client.large_batches import GATE_MINUTES
 from quorker.members.loopback_addresses import free_addresses
@@ -98,7 +98,7 @@ def quorker():
 @pytest.fixture
 def small_commands(monkeypatch):
     """Lets ten jobs fill a command, so that few jobs need several commands."""
-    monkeypatch.setattr(bulk_enqueue, "JOBS_PER_COMMAND_MAX", 10)
+    monkeypatch.setattr(enqueueing, "JOBS_PER_COMMAND_MAX", 10)
 
 
 @pytest.fixture

@@ -144,4 +144,4 @@ def test_request_ends_although_its_body_is_never_read(shop, tmp_path):
     web.after_request(lambda response: bodies.append(response.response) or response)
     with shop.node(tmp_path, profile="fast", workers=0):
         assert web.test_client().head("/quorker/queues", buffered=True).status_code == 200
-        assert bodies[0].running.future.done()
+        assert bodies[0].running.done()

@@ -453,7 +453,7 @@ def test_pending_job_says_where_it_waits(app, store):
     def flow():
         current_job.receive("paid")
 
-    with pytest.raises(JobPending, match="waits at receive:paid#1"):
+    with pytest.raises(JobPending, match="waits for the signal paid"):
         flow.enqueue().result(1)
 
 

@@ -420,7 +420,7 @@ def test_job_stops_in_a_sleep_that_is_longer_than_the_timeout_around_it(app, sto
     assert "sleep#1 waits inside asyncio.timeout" in reason(store)
 
 
-@pytest.mark.parametrize("slow", ["seconds_to_timeout", "_alarm"])
+@pytest.mark.parametrize("slow", ["_seconds_to_timeout", "_alarm"])
 def test_job_stops_when_a_timeout_fires_while_its_wait_begins(app, store, monkeypatch, slow):
     scope = trio.CancelScope()
 

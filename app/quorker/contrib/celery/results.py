@@ -134,7 +134,7 @@ class ResultConsumer(_asynchronous.BaseResultConsumer):  # type: ignore[misc]
 
     def _start(self, function: Callable[..., Awaitable[Found]], *args: object) -> Future[Found]:
         client: ClusterClient = self.backend.client
-        future = client.gateway.start(RunThere(partial(function, client, *args))).future
+        future: Future[Found] = client.gateway.start(RunThere(partial(function, client, *args)))
         future.add_done_callback(self._on_done)
         return future
 

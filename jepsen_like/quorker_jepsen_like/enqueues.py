@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
 from quorker.admin.search import JobSearch, search_page
 from quorker.client.operations import ConnectionHost, run_operation
 from quorker.demo.story import read_jobs as read_records
+from quorker.demo.story import wait_settled
 from quorker.demo.verdict import JobRecord
+from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection
 
 EVERYTHING: Final = 1 << 31
@@ -38,6 +40,14 @@ def judge_calls(asked: CallOutcomes, records: Mapping[str, JobRecord]) -> tuple[
         if job_id in records
     )
     return sum(count > 1 for count in made.values()), ghosts + swapped
+
+
+async def settled_jobs(addresses: Iterable[str]) -> dict[str, JobRecord]:
+    """Wait until the cluster has finished its jobs, and return all of them."""
+    async with open_client([*addresses], name="judge") as connection:
+        await connection.query("clock", {}, consistency="linearizable")
+        await wait_settled(connection)
+        return await read_jobs(connection)
 
 
 async def read_jobs(connection: Connection) -> dict[str, JobRecord]:

@@ -109,9 +109,7 @@ class FleetPlan:
             await trio.sleep_forever()
 
     async def _idle(self) -> int:
-        await self._clients[0].query(
-            "state", {"job_id": "none"}, consistency="linearizable"
-        )  # it is up to date
+        await self._clients[0].query("clock", {}, consistency="linearizable")  # The member catches up.
         before = (await self._clients[0].status()).applied_index
         await trio.sleep(IDLE_SECONDS)
         return max(0, (await self._clients[0].status()).applied_index - before - IDLE_ENTRIES)

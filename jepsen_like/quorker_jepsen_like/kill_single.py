@@ -19,23 +19,21 @@ import trio
 
 from quorker.application import App
 from quorker.demo.ledger import read_ledger
-from quorker.demo.story import wait_settled
 from quorker.demo.verdict import Kill, RunVerdict, counted, judge
 from quorker_core.errors import NotApplied, Unknown
-from quorker_jepsen_like.enqueues import CallOutcomes, judge_calls, read_jobs
+from quorker_jepsen_like.enqueues import CallOutcomes, judge_calls, settled_jobs
 from quorker_jepsen_like.processes import ProcessCluster
 from quorker_jepsen_like.recorded_tasks import recorded_app
 from quorker_jepsen_like.runner import Say, exit_code_of, parser_of, report_plan
-from quorker_transport.client.client import open_client
 
 WORKERS: Final = ("--workers", "4")
 CLIENTS: Final = 3
-CALLS_PER_CLIENT: Final = 2  # at the same time
+CALLS_PER_CLIENT: Final = 2  # concurrent calls
 BALLAST_BYTES_MAX: Final = 48 << 10
 PAUSE_SECONDS_MAX: Final = 0.04
 TASKS: Final = ("deliver",) * 5 + ("compute",)
 JOB_SECONDS: Final = (0.0, 0.002, 0.01, 0.05, 0.2)
-START_SHARE: Final = 0.25  # of the kills hit the member before it listens
+START_SHARE: Final = 0.25  # the share of kills that hit the member before it listens
 START_SECONDS: Final = (0.2, 1.2)
 WORK_SECONDS: Final = (0.0, 0.6)
 
@@ -114,9 +112,7 @@ class KillPlan:
 
     async def judge(self) -> KillVerdict:
         outcomes = self._outcomes
-        async with open_client([self.cluster.addresses[1]], name="judge") as connection:
-            await wait_settled(connection)
-            records = await read_jobs(connection)
+        records = await settled_jobs(self.cluster.addresses.values())
         jobs = judge(outcomes.acknowledged, records, read_ledger(self.cluster.ledger), self._kills)
         doubled, ghosts = judge_calls(outcomes, records)
         return KillVerdict(

@@ -15,6 +15,7 @@ from typing import Final, TypeAlias
 
 import trio
 
+from quorker_sim.faults.network import links_around
 from quorker_transport.network.endpoint import parse_endpoint
 
 Pair: TypeAlias = tuple[int, int]
@@ -157,22 +158,5 @@ class Proxies:
     def of(self, pairs: Iterable[Pair]) -> list[Proxy]:
         return [self.between[pair] for pair in pairs]
 
-    # ------------------------------------------------------------------ which links
-
-    def to(self, node: int) -> list[Pair]:
-        return [(other, node) for other in self.nodes if other != node]
-
-    def from_(self, node: int) -> list[Pair]:
-        return [(node, other) for other in self.nodes if other != node]
-
     def around(self, node: int) -> list[Pair]:
-        return self.to(node) + self.from_(node)
-
-    def across(self, sides: int, *spared: int) -> list[Pair]:
-        """Return the links in both directions between two groups. Bit i of `sides` is the group of
-        node i."""
-        return [
-            (one, other)
-            for one, other in self.between
-            if (sides >> one ^ sides >> other) & 1 and one not in spared and other not in spared
-        ]
+        return links_around(node, self.nodes)

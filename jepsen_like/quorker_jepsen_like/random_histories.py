@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from random import Random
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 from quorker_sim.linearizability.histories import LineKind, Operation
 from quorker_sim.linearizability.search import FencedLock, Model, Register, TextMap
@@ -24,7 +24,7 @@ duration."""
 class Thing(Protocol):
     """Describes a shared object, together with a client that chooses operations on it."""
 
-    def act(self, random: Random, number: int) -> tuple[str, Any, Any]:
+    def act(self, random: Random, number: int) -> tuple[str, object, object]:
         """Perform a random operation, and return its function, argument and result."""
         ...
 
@@ -35,9 +35,9 @@ class LiveRegister:
 
     def __init__(self, values: int = 0) -> None:
         self._values = values
-        self._past: list[Any] = [None]
+        self._past: list[int | None] = [None]
 
-    def act(self, random: Random, number: int) -> tuple[str, Any, Any]:
+    def act(self, random: Random, number: int) -> tuple[str, object, object]:
         function, now = random.choice(("read", "write", "cas")), self._past[-1]
         new = random.randrange(self._values) if self._values else number
         if function == "read":
@@ -53,7 +53,7 @@ class LiveText:
     def __init__(self) -> None:
         self._text = ""
 
-    def act(self, random: Random, number: int) -> tuple[str, Any, Any]:
+    def act(self, random: Random, number: int) -> tuple[str, object, object]:
         if random.random() < 0.5:
             return "get", None, self._text
         self._text = str(number)
@@ -64,7 +64,7 @@ class LiveLock:
     def __init__(self) -> None:
         self._token = 0
 
-    def act(self, random: Random, number: int) -> tuple[str, Any, Any]:
+    def act(self, random: Random, number: int) -> tuple[str, object, object]:
         if not self._token:
             self._token = number + 1
             return "acquire", None, self._token

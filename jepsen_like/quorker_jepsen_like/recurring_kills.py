@@ -14,26 +14,24 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import trio
 
 from quorker.application import App
 from quorker.demo.ledger import read_ledger
-from quorker.demo.story import wait_settled
-from quorker.demo.verdict import RunVerdict, counted
+from quorker.demo.verdict import JobRecord, RunVerdict, counted
 from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
-from quorker_jepsen_like.enqueues import read_jobs
+from quorker_jepsen_like.enqueues import settled_jobs
 from quorker_jepsen_like.processes import ProcessCluster
 from quorker_jepsen_like.recorded_tasks import recorded_app
 from quorker_jepsen_like.runner import Say, exit_code_of, parser_of, report_plan
 from quorker_jepsen_like.waiting import poll
-from quorker_transport.client.client import open_client
 
 EVERY_SECOND: Final = "* * * * * *"
 SECOND_MS: Final = 1000
 OPTIONS: Final = ("--workers", "8")
-GAP_SECONDS: Final = (1.0, 3.0)  # between the election of a leader and its kill
+GAP_SECONDS: Final = (1.0, 3.0)  # the time between the election of a leader and its kill
 CATCH_UP_SECONDS: Final = 60.0
 
 
@@ -69,7 +67,7 @@ class SlotVerdict(RunVerdict):
 
 
 def judge_slots(
-    spans: Mapping[str, Lifetime], jobs: Mapping[str, Mapping[str, Any]], ran: Iterable[str], kills: int
+    spans: Mapping[str, Lifetime], jobs: Mapping[str, JobRecord], ran: Iterable[str], kills: int
 ) -> SlotVerdict:
     """Check that each slot made exactly one job. `jobs` has all jobs of the store, and `ran` the
     job of each recorded run."""
@@ -125,10 +123,7 @@ class SlotPlan:
             await self.cluster.start(leader)
 
     async def judge(self) -> SlotVerdict:
-        async with open_client([*self.cluster.addresses.values()], name="judge") as connection:
-            await connection.query("clock", {}, consistency="linearizable")
-            await wait_settled(connection)
-            jobs = await read_jobs(connection)
+        jobs = await settled_jobs(self.cluster.addresses.values())
         ran = [execution.job_id for execution in read_ledger(self.cluster.ledger)]
         return judge_slots(self._spans, jobs, ran, self._kills)
 

@@ -69,20 +69,30 @@ async def run_plan(plan: Plan[V]) -> V:
         return await plan.judge()
 
 
-async def report_plan(make: Callable[[Path], Plan[V]], seed: int, say: Say) -> V:
-    """Run a plan in a temporary directory, and print its verdict. The directory of a run that fails
-    is kept."""
+async def in_new_directory(run: Callable[[Path], Awaitable[V]], say: Say) -> V:
+    """Call `run` with a temporary directory, and print its verdict. The directory of a run that
+    fails is kept."""
     directory = Path(tempfile.mkdtemp(prefix="quorker-run-"))
-    say(f"seed {seed}; if the run fails, its logs and data stay in {directory}")
-    plan = make(directory)
-    verdict = await run_plan(plan)
+    say(f"  if the run fails, its logs and data stay in {directory}")
+    verdict = await run(directory)
     if verdict.is_good:
         shutil.rmtree(directory)
-    else:
-        say(plan.cluster.logs())
     for line in verdict.lines():
         say(line)
     return verdict
+
+
+async def report_plan(make: Callable[[Path], Plan[V]], seed: int, say: Say) -> V:
+    """Run a plan in a temporary directory. Print its verdict, and the members' logs if it fails."""
+
+    async def run(directory: Path) -> V:
+        verdict = await run_plan(plan := make(directory))
+        if not verdict.is_good:
+            say(plan.cluster.logs())
+        return verdict
+
+    say(f"seed {seed}")
+    return await in_new_directory(run, say)
 
 
 def exit_code_of(run: Callable[..., Awaitable[RunVerdict]], *arguments: object) -> int:

@@ -36,7 +36,7 @@ from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection
 
 OPTIONS: Final = ("--workers", "4")
-MEASURED: Final = 1  # runs all the time
+MEASURED: Final = 1  # the member that is never restarted
 CLOSED_LOG: Final = 2
 DEPLOYED: Final = (2, 3)
 ROUND_SECONDS: Final = 60.0
@@ -46,7 +46,7 @@ READ_AFTER_SECONDS: Final = 15.0  # most jobs have ended by then
 POLL_SECONDS: Final = 10.0
 WRONG_SECONDS: Final = 15.0
 AHEAD_SECONDS: Final = (-365 * 86400.0, -3600.0, -5.0, 5.0, 3600.0, 365 * 86400.0)
-COMPUTED_SHARE: Final = 0.01  # of the jobs run in worker processes
+COMPUTED_SHARE: Final = 0.01  # the share of jobs that run in worker processes
 WORK_SECONDS: Final = {"deliver": 0.002, "compute": 0.1}
 GROWTH_MAX: Final = 0.1
 
@@ -60,7 +60,7 @@ class Gauges(NamedTuple):
     disk_mib: float
 
 
-NOISE: Final = Gauges(8, 8, 4, 40)  # differences that mean nothing: snapshots come and go, callers reconnect
+NOISE: Final = Gauges(8, 8, 4, 40)  # Snapshots and reconnections cause differences up to these.
 
 
 def measure(pid: int, data: Path) -> Gauges:
@@ -146,7 +146,7 @@ class SoakPlan:
         self._acknowledged: list[str] = []
         self._refused = 0
         self._waiting: deque[tuple[float, str]] = deque()  # when to read the record of the job
-        self._enqueued_at: dict[str, float] = {}  # of those that are not read yet
+        self._enqueued_at: dict[str, float] = {}  # for the jobs that are not read yet
         self._unread: set[str] = set()
         self._records: dict[str, JobRecord | None] = {}
         self._samples: list[Gauges] = []

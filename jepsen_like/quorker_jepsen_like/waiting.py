@@ -11,7 +11,7 @@ import trio
 T = TypeVar("T")
 
 PATIENCE_SECONDS: Final = 15.0
-PROCESS_PATIENCE_SECONDS: Final = 60.0  # other processes have to start first
+PROCESS_PATIENCE_SECONDS: Final = 60.0  # long, because it includes the start of processes
 POLL_SECONDS: Final = 0.01
 
 

@@ -15,6 +15,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind
 from quorker_sim.cases.data import slots_of
 from quorker_sim.cases.scenario import Heading, Scenario, Seeds
+from quorker_sim.faults.network import PARTITIONS
 from quorker_transport.member.config import TIMINGS
 
 CHAOS_SECONDS_MAX: Final = 10.0
@@ -23,13 +24,7 @@ FAULTS: Final = frozenset(
         FaultKind.CRASH,
         FaultKind.POWER_CUT,
         FaultKind.PAUSE,
-        FaultKind.ISOLATE,
-        FaultKind.DEAF,
-        FaultKind.MUTE,
-        FaultKind.SPLIT,
-        FaultKind.BRIDGE,
-        FaultKind.LINK,
-        FaultKind.RING,
+        *PARTITIONS,
         FaultKind.FLAPPING,
         FaultKind.CLOG,
         FaultKind.SWIZZLE,

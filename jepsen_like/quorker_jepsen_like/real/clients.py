@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import dataclass, field
 from itertools import count
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -25,6 +25,7 @@ from quorker_core.jobs.commands.catalogue import (
     SetRangeInHash,
 )
 from quorker_core.jobs.commands.new_job import NewJob
+from quorker_core.packing import Decoded
 from quorker_jepsen_like.enqueues import CallOutcomes
 from quorker_jepsen_like.links import Proxies
 from quorker_jepsen_like.real.case import TimeScale
@@ -113,12 +114,12 @@ class CallLog:
         return next(self._numbers)
 
     async def call(
-        self, function: str, argument: Any, key: Hashable, answer: Callable[[], Awaitable[Any]]
-    ) -> Any:
+        self, function: str, argument: object, key: Hashable, answer: Callable[[], Awaitable[object]]
+    ) -> Decoded:
         """Records a call and returns its answer, None for a failed or unknown call."""
         process = self.number()
 
-        def note(kind: LineKind, value: Any) -> None:
+        def note(kind: LineKind, value: Decoded) -> None:
             self.lines.append(HistoryLine(process, kind, function, value, key))
             self.timed.append((trio.current_time(), self.lines[-1]))
 
@@ -204,7 +205,7 @@ class ScenarioWorkload:
         """Enqueue the jobs of an operation in one command."""
         requested = self.record.asked
         numbers = [self.record.number() for _ in range(op.count)]
-        requested.unknown.update(numbers)  # until an answer comes
+        requested.unknown.update(numbers)  # They stay unknown unless an answer comes.
         jobs = tuple(self._new_job(number, op) for number in numbers)
 
         def note(kind: LineKind, value: object) -> None:

@@ -9,20 +9,18 @@ import time
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
-from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
 
 import trio
 
 from quorker.demo.verdict import Kill
-from quorker_jepsen_like.links import Pair, Proxies, Proxy
+from quorker_jepsen_like.links import Proxies, Proxy
 from quorker_jepsen_like.processes import ProcessCluster, running
 from quorker_jepsen_like.real.case import TimeScale
 from quorker_sim.cases.case import QUEUES, Case, Fault, FaultKind, Target
-from quorker_sim.faults.network import unseen
+from quorker_sim.faults.network import PARTITIONS, links_cut_by, swizzled
 from quorker_sim.world.kernel import MS
-from quorker_sim.world.randomness import Stream
 
 OPTIONS: Final = ("--workers", "8", "--queues", ",".join(QUEUES))
 
@@ -147,17 +145,8 @@ class RealNemesis:
 
     def _handlers(self) -> dict[FaultKind, Callable[[int, Fault], Awaitable[None]]]:
         links = self._links
-        cuts: dict[FaultKind, Callable[[int, Fault], list[Pair]]] = {
-            FaultKind.ISOLATE: lambda node, _: links.around(node),
-            FaultKind.DEAF: lambda node, _: links.to(node),
-            FaultKind.MUTE: lambda node, _: links.from_(node),
-            FaultKind.SPLIT: lambda _, fault: links.across(fault.amount),
-            FaultKind.BRIDGE: lambda node, fault: links.across(fault.amount, node),
-            FaultKind.LINK: self._one_link,
-            FaultKind.RING: lambda _, fault: unseen(self._shuffled(fault)),
-        }
         return {
-            **{kind: partial(self._cut, pairs) for kind, pairs in cuts.items()},
+            **dict.fromkeys(PARTITIONS, self._cut),
             FaultKind.CRASH: lambda node, fault: self._cluster.crash(node, self._length(fault)),
             FaultKind.POWER_CUT: self._power_cut,
             FaultKind.PAUSE: self._pause,
@@ -195,8 +184,9 @@ class RealNemesis:
 
     # ------------------------------------------------------------------ links
 
-    async def _cut(self, pairs: Callable[[int, Fault], list[Pair]], node: int, fault: Fault) -> None:
-        await self._cut_for(self._links.of(pairs(node, fault)), self._length(fault))
+    async def _cut(self, node: int, fault: Fault) -> None:
+        pairs = links_cut_by(fault, node, self._links.nodes, self._case.seed)
+        await self._cut_for(self._links.of(pairs), self._length(fault))
 
     async def _cut_for(self, links: list[Proxy], seconds: float) -> None:
         for link in links:
@@ -206,10 +196,6 @@ class RealNemesis:
         finally:
             for link in links:
                 link.heal()
-
-    def _one_link(self, node: int, fault: Fault) -> list[Pair]:
-        other = fault.peer or fault.amount % self._case.voters + 1
-        return [] if other == node else [(node, other)]
 
     async def _flapping(self, node: int, fault: Fault) -> None:
         """Alternately isolate and reconnect the target. If the target is the leader, each isolation
@@ -231,12 +217,9 @@ class RealNemesis:
                 link.unclog()
 
     async def _swizzle(self, _: int, fault: Fault) -> None:
-        draw, half = self._draw(fault), max(1, fault.for_ns // 2)
-        chosen = self._shuffled(fault)[: (self._case.voters + 1) // 2]
         async with trio.open_nursery() as nursery:
-            for node in chosen:
-                begin, end = draw.below(min(half, 1 << 32)), half + draw.below(min(half, 1 << 32))
-                nursery.start_soon(self._clog_between, node, begin, end)
+            for node, begin_ns, end_ns in swizzled(fault, self._links.nodes, self._case.seed):
+                nursery.start_soon(self._clog_between, node, begin_ns, end_ns)
 
     async def _clog_between(self, node: int, begin_ns: int, end_ns: int) -> None:
         await trio.sleep(self._pace.seconds(begin_ns))
@@ -246,11 +229,3 @@ class RealNemesis:
         for link in links:
             link.reset()
         await trio.lowlevel.checkpoint()
-
-    def _draw(self, fault: Fault) -> Stream:
-        return Stream(self._case.seed, "fault", fault.kind, fault.at_ns, fault.amount)
-
-    def _shuffled(self, fault: Fault) -> list[int]:
-        order = list(self._cluster.addresses)
-        self._draw(fault).shuffle(order)
-        return order

@@ -10,9 +10,7 @@ starts. Keys that only tune the simulator are named in a warning.
 from __future__ import annotations
 
 import argparse
-import shutil
 import sys
-import tempfile
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
@@ -22,14 +20,13 @@ from typing import Final
 import trio
 
 from quorker.demo.ledger import Execution, read_ledger
-from quorker.demo.story import wait_settled
 from quorker.demo.verdict import JobRecord, RunVerdict, completions, counted, is_lost, is_stuck
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
-from quorker_jepsen_like.enqueues import judge_calls, read_jobs
+from quorker_jepsen_like.enqueues import judge_calls, settled_jobs
 from quorker_jepsen_like.real.case import CHAOS_SECONDS_MAX, left_out, pace_of, require_possible
 from quorker_jepsen_like.real.clients import DEFINITE_SECONDS, CallLog, ScenarioWorkload
 from quorker_jepsen_like.real.nemesis import LinkedCluster, RealNemesis
-from quorker_jepsen_like.runner import Say, run_plan
+from quorker_jepsen_like.runner import Say, in_new_directory, run_plan
 from quorker_sim.cases.case import Op, OpKind
 from quorker_sim.cases.scenario import Scenario, load, shipped
 from quorker_sim.linearizability import search as linearizability
@@ -188,10 +185,7 @@ async def judge_cluster(cluster: LinkedCluster, workload: ScenarioWorkload) -> R
     async with trio.open_nursery() as nursery:
         for node in cluster.addresses:
             nursery.start_soon(_probe, cluster, node, workload)
-    async with open_client([*cluster.addresses.values()], name="judge") as connection:
-        await connection.query("clock", {}, consistency="linearizable")
-        await wait_settled(connection)
-        records = await read_jobs(connection)
+    records = await settled_jobs(cluster.addresses.values())
     return judge(workload.record, records, read_ledger(cluster.ledger))
 
 
@@ -212,17 +206,15 @@ def run_one(scenario: Scenario, seed: int, chaos_seconds_max: float, say: Say) -
     unused = left_out(scenario)
     if unused:
         say(f"  warning: real processes do not act on these keys: {', '.join(unused)}")
-    directory = tempfile.mkdtemp(prefix="quorker-real-")
-    say(f"  if the run fails, its history, logs and data stay in {directory}")
-    found = trio.run(run_real, scenario, seed, Path(directory), chaos_seconds_max)
-    say(f"  {'faults':<60}{', '.join(f'{kind} {count}' for kind, count in found.struck.items())}")
-    for line in found.verdict.lines():
-        say(line)
-    broken = found.verdict.broken
+
+    async def run(directory: Path) -> RealVerdict:
+        found = await run_real(scenario, seed, directory, chaos_seconds_max)
+        say(f"  {'faults':<60}{', '.join(f'{kind} {count}' for kind, count in found.struck.items())}")
+        return found.verdict
+
+    broken = trio.run(in_new_directory, run, say).broken
     held = "all hold, without the keys in the warning" if unused else "all hold"
     say(f"  {'guarantees':<60}{'; '.join(broken) or held}")
-    if not broken:
-        shutil.rmtree(directory)
     return not broken
 
 

@@ -15,8 +15,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from importlib import import_module
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
+from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import expand
 from quorker_sim.cases.replay import case_of, token_of
@@ -97,7 +98,7 @@ def check(cases: Mapping[str, Case], places: Sequence[Interpreter]) -> list[Dive
             for (name, case), token, run in zip(cases.items(), tokens, runs, strict=True)
             if has_app or not case.application
         ]
-        others: list[Any] = ask(interpreter, {"cases": [token for _, token, _ in able]}) if able else []
+        others = ask(interpreter, {"cases": [token for _, token, _ in able]}) if able else []
         differences.extend(
             _first_difference((name, token), (wanted, interpreter), (one, other))
             for (name, token, one), other in zip(able, others, strict=True)
@@ -161,7 +162,7 @@ def _environment(hash_seed: str) -> dict[str, str]:
 # ---------------------------------------------------------------------- child processes
 
 
-def ask(place: Interpreter, question: dict[str, Any], answer: str = CHILD) -> Any:
+def ask(place: Interpreter, question: Mapping[str, object], answer: str = CHILD) -> Decoded:
     """Send `question` to a child process as JSON, and return the decoded reply. The child runs the
     Python code in `answer`."""
     child = subprocess.run(
@@ -180,7 +181,7 @@ def ask(place: Interpreter, question: dict[str, Any], answer: str = CHILD) -> An
 def answer_stdin() -> None:
     """Run the cases from standard input, and print their traces as JSON. The child process calls
     this."""
-    question: dict[str, Any] = json.load(sys.stdin)
+    question = json.load(sys.stdin)
     if "stretch" in question:
         first, last = question["stretch"]
         trace = _Listening(first, last)
@@ -192,7 +193,7 @@ def answer_stdin() -> None:
     json.dump([_left_behind(case_of(token)[0]) for token in question["cases"]], sys.stdout)
 
 
-def _left_behind(case: Case) -> dict[str, Any]:
+def _left_behind(case: Case) -> dict[str, object]:
     trace = Trace()
     report = run_case(case, trace=trace)
     return {"digest": report.digest, "checkpoints": trace.checkpoints, "violation": str(report.violation)}
@@ -202,7 +203,7 @@ def _left_behind(case: Case) -> dict[str, Any]:
 
 
 def _first_difference(
-    case: tuple[str, str], places: tuple[Interpreter, Interpreter], runs: tuple[Any, Any]
+    case: tuple[str, str], places: tuple[Interpreter, Interpreter], runs: tuple[Decoded, Decoded]
 ) -> Divergence:
     pairs = zip(runs[0]["checkpoints"], runs[1]["checkpoints"], strict=False)
     equal = 0

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from itertools import combinations, pairwise
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.levels import NEWEST
@@ -19,7 +19,7 @@ from quorker_sim.clients.drawn_values import DURABLE
 from quorker_sim.oracles.job_checks import JobOracles
 from quorker_sim.runs.cluster import build, run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
-from quorker_sim.runs.phases import Phases
+from quorker_sim.runs.phases import AnyPhases
 from quorker_sim.stories.trace import Trace
 
 IN_ONE_JOB: Final = "in one job"
@@ -55,9 +55,9 @@ class Pairs:
 
     def run(self, case: Case) -> RunReport:
         """Run a case with a job store, and count its meetings."""
-        clusters: list[Phases[Any]] = []
+        clusters: list[AnyPhases] = []
 
-        def keep(case: Case, trace: Trace) -> Phases[Any]:
+        def keep(case: Case, trace: Trace) -> AnyPhases:
             clusters.append(build(case, trace))
             return clusters[-1]
 

@@ -18,13 +18,15 @@ from quorker_sim.cases.case import (
     ClockKnobs,
     CustomStep,
     Fault,
+    FieldValues,
     JobsKnobs,
     NetworkKnobs,
     Op,
     RunReport,
     Trap,
 )
-from quorker_sim.cases.limits import OF_MEMBERSHIP, is_meaningful
+from quorker_sim.cases.limits import is_meaningful
+from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import key
@@ -292,7 +294,7 @@ def _unusual_knobs(case: Case) -> list[tuple[str, str, Any]]:
     """Return the section, name and default of every knob that is not at its default."""
     found: list[tuple[str, str, Any]] = []
     for section in fields(case):
-        knobs: Any = getattr(case, section.name)
+        knobs = getattr(case, section.name)
         found += [
             (section.name, each.name, each.default)
             for each in (fields(knobs) if is_dataclass(knobs) else ())
@@ -334,7 +336,7 @@ def _smaller_clock(clock: ClockKnobs) -> Candidates[ClockKnobs]:
         yield replace(clock, wall_offset_ms=offset_ms), f"a wall clock that is wrong by {offset_ms} ms"
 
 
-ITEMS: Final[dict[str, Any]] = {
+ITEMS: Final[dict[str, Callable[..., Candidates[object]]]] = {
     "plan": _smaller_fault,
     "traps": _smaller_trap,
     "ops": _smaller_op,
@@ -446,7 +448,7 @@ def _with_knob(case: Case, section: str, name: str, value: object) -> Case:
 
 def _changed(record: T, name: str, value: object) -> T:
     """Return a copy of the record in which the field `name` has this value."""
-    changes: dict[str, Any] = {name: value}
+    changes: FieldValues = {name: value}
     return replace(record, **changes)  # type: ignore[type-var]  # a dataclass, whichever
 
 

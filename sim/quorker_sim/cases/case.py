@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import KW_ONLY, dataclass, field, replace
 from enum import StrEnum
-from typing import Final, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import NEWEST
@@ -18,6 +18,8 @@ from quorker_sim.world.kernel import MS, SECOND, US
 from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.violation import Violation
 
+FieldValues: TypeAlias = dict[str, Any]
+"""Holds values for the fields of a record by name. Each value has the type of its field."""
 HOUR_MS: Final = 3_600_000
 HOUR_NS: Final = HOUR_MS * MS
 FASTEST_PPM: Final = 90_000  # no clock may be wrong by more, at its start or later
@@ -66,8 +68,8 @@ class FaultKind(StrEnum):
     BRIDGE = "bridge"  # two groups that both see the target; `amount` is one of them
     LINK = "link"  # one direction is cut, from the target to `peer`
     CLOG = "clog"  # all messages to and from the target are held until the end
-    RING = "ring"  # each node hears from a majority, and no two the same one; drawn from `amount`
-    FLAPPING = "flapping"  # isolated and back every `amount`; "leader": whichever node leads by then
+    RING = "ring"  # each node reaches a different majority; `amount` seeds the order
+    FLAPPING = "flapping"  # the target is isolated and reconnected every `amount`
     SWIZZLE = "swizzle"  # half of the nodes, clogged at random moments and unclogged in another order
     FILTER = "filter"  # one kind of message to and from the target is lost
     THROTTLE = "throttle"  # the target's links carry `amount` bytes a second
@@ -78,7 +80,7 @@ class FaultKind(StrEnum):
     FSYNC_ERROR = "fsync-error"  # the next fsync fails, and the process ends
     WALL_JUMP = "wall-jump"  # the wall clock jumps by `amount`, for good
     CLOCK_RATE = "clock-rate"  # the monotonic clock is `amount` too fast, for good
-    WALL_STEP = "wall-step"  # as wall-jump, by so little that other members believe it
+    WALL_STEP = "wall-step"  # like wall-jump, but so small that other members accept the time
     CLOCK_WRONG_FOR_GOOD = "clock-wrong-for-good"  # the wall clock is wrong by `amount` until the end
     WALL_STROBE = "wall-strobe"  # the wall clock jumps forth and back by `amount`, again and again
     WALL_SLEW = "wall-slew"  # the wall clock gains `amount`
@@ -95,9 +97,9 @@ class FaultKind(StrEnum):
     LINE_RESET = "line-reset"  # the target's connections to clients break
     LINE_STALL = "line-stall"  # the target's connections to clients deliver nothing until the end
     LOSE_SUFFIX = "lose-suffix"  # the target crashes, and its disk has lost the last `amount` entries
-    SPOIL_SNAPSHOT = "spoil-snapshot"  # it crashes; snapshot and log are unreadable, term and vote are not
+    SPOIL_SNAPSHOT = "spoil-snapshot"  # it crashes, and loses its snapshot and log but not its vote
     WIPE = "wipe"  # the target crashes and comes back with an empty disk
-    ROLL_BACK = "roll-back"  # at the end it crashes, on its disk of the beginning; `amount` 1: unnoticed
+    ROLL_BACK = "roll-back"  # it crashes at the end, with its disk as it was; `amount` 1: unnoticed
     UPGRADE = "upgrade"  # stopped, and started with the next version; `amount` 1: it crashes instead
     DOWNGRADE = "downgrade"  # the same with the version before, if its disk allows that
     FILE_ROT = "file-rot"  # one bit of durable data flips; this and the next four need disk.files = true
@@ -153,7 +155,7 @@ class Fault:
     for_ns: int
     target: Target = Target.ANY
     node: int = 1
-    amount: int = 0  # what it means is said at the kind
+    amount: int = 0  # its meaning depends on `kind`
     peer: int = 0  # of `link` and `slow-pair`: the other node; left out, it is drawn from `amount`
 
 
@@ -173,7 +175,7 @@ class OpKind(StrEnum):
     """An operation: `propose` and `read` on bare members, membership changes on any, all others by
     the clients of `[jobs]`."""
 
-    PROPOSE = "propose"  # one or more entries
+    PROPOSE = "propose"  # propose one or more entries
     READ = "read"  # a linearizable read through `node`
     ADD_VOTER = "add-voter"  # `node` becomes a voter
     ADD_LEARNER = "add-learner"  # `node` becomes a learner: it receives the log and has no vote
@@ -183,24 +185,24 @@ class OpKind(StrEnum):
     ENQUEUE = "enqueue"  # create one job
     SEND = "send"  # enqueue jobs that ask for nothing but a task, in commands of their own
     LOCK = "lock"  # acquire a lock and hold it for a while
-    DELETE = "delete"  # a job that this client made
-    REQUEUE = "requeue"  # a job that this client made
+    DELETE = "delete"  # delete a job that this client made
+    REQUEUE = "requeue"  # requeue a job that this client made
     CLOSE = "close"  # the client ends its session and opens another one
     CHAIN = "chain"  # enqueue jobs that wait for each other, all or none
     BRIEF = "brief"  # enqueue a job that is evicted soon after it ended
-    RESCHEDULE = "reschedule"  # a job that this client made, by up to 127 ms
+    RESCHEDULE = "reschedule"  # delay a job that this client made by up to 127 ms
     EDIT = "edit"  # a job that this client made gets other arguments
-    PAUSE_QUEUE = "pause-queue"  # or resume the queue
+    PAUSE_QUEUE = "pause-queue"  # pause or resume a queue
     PULL = "pull"  # fetch jobs instead of having them pushed
     COLLECT = "collect"  # write counters, sets, lists, hashes and servers in one batch
     LEASED_LOCK = "leased-lock"  # acquire a lock with a time to live
     READ_LOCAL = "read-local"  # read a counter or the state of a job, from the member's memory
-    READ_LINEAR = "read-linear"  # the same, linearizable
+    READ_LINEAR = "read-linear"  # the same read, but linearizable
     CONTRACT = "contract"  # make storage API calls about jobs, queues and locks, in any order
     OFFER = "offer"  # create a job and enqueue it, in two storage API calls
     FETCH = "fetch"  # take the next job by storage API; renew, acknowledge, requeue or forget it
     OWNED_LOCK = "owned-lock"  # acquire a lock by storage API, with an owner instead of a session
-    READ_JOB = "read-job"  # the data and parameters of a job
+    READ_JOB = "read-job"  # read the data and parameters of a job
     RECUR = "recur"  # declare, pause, resume, trigger or remove a recurring job
     BATCH = "batch"  # enqueue jobs, and callbacks that wait for their end, all or none
     JOIN = "join"  # enqueue one more job for a batch that this client made
@@ -244,12 +246,12 @@ class Op:
     draw: int = within(1, 0, DRAW_MAX)  # its details are drawn from this number
     count: int = within(1, 1, 1_000)  # how many entries or jobs
     replaces: int = 1  # the voter that leaves
-    job: int = within(1, 0, DRAW_MAX)  # or batch: which of those that this client made, counted round
+    job: int = within(1, 0, DRAW_MAX)  # which of this client's jobs or batches; wraps around
     queue: str = one_of(*QUEUES)
-    both_queues: bool = False  # of `other` too
+    both_queues: bool = False  # pull from the queue `other` too
     paused: bool = True
     priority: int = within(0, -100, 100)
-    timeout: int = within(0, 0, 1_000)  # of the job, in multiples of jobs.work; 0: none
+    timeout: int = within(0, 0, 1_000)  # the job's timeout, in multiples of jobs.work; 0: none
     delay_ms: int = within(0, 0, HOUR_MS)
     unique: bool = False  # at most one job of this `key` at a time
     key: int = within(0, 0, DRAW_MAX)
@@ -258,8 +260,8 @@ class Op:
     poison: bool = False  # the job kills its worker, if that has a process of its own
     patience_ms: int = within(10_000, 0, HOUR_MS)  # how long the client waits for an answer
     resource: int = within(0, 0, DRAW_MAX)  # which lock
-    wait: bool = False  # until the lock is free
-    release: bool = False  # before its time to live is over
+    wait: bool = False  # wait until the lock is free
+    release: bool = False  # release the lock before its time to live is over
     hold_ms: int = within(50, 0, HOUR_MS)
     ttl_ms: int = within(100, 0, HOUR_MS)
     after_ms: int = within(5, 0, HOUR_MS)  # how long it waits
@@ -272,7 +274,7 @@ class Op:
     grace_ms: int = within(1_000, 0, HOUR_MS)
     start_ms: int = within(0, 0, HOUR_MS)  # the start date, from now; 0: none. Dates need level 5
     end_ms: int = within(0, 0, HOUR_MS)  # the end date, from now; 0: none
-    limited: bool = False  # one at a time, together with other jobs of the client
+    limited: bool = False  # its jobs share a mutex with other limited jobs
     action: str = one_of(*ACTIONS)
 
 
@@ -313,7 +315,7 @@ class RaftKnobs:
     lazy_commit: bool = False  # as in real members, a new commit index waits for entries or for `announce`
     announce_ms: int = within(0, 0, 1_000)  # after this time, a lazy leader sends a new commit index
     max_inflight_bytes: int = within(8 << 20, 1, 1 << 30)  # sent to one follower and not acknowledged
-    max_apply_bytes: int = within(4 << 20, 1, 1 << 30)  # of the entries that are applied at once
+    max_apply_bytes: int = within(4 << 20, 1, 1 << 30)  # the size of the entries applied at once
 
 
 @dataclass(frozen=True, slots=True)
@@ -324,7 +326,7 @@ class NetworkKnobs:
     median_ns: int = within(MS, 0, 10 * SECOND)
     loss_ppm: int = chance()
     duplicate_ppm: int = chance()
-    late_ppm: int = chance()  # of messages that arrive up to `late_max` later
+    late_ppm: int = chance()  # the share of messages that arrive up to `late_max` later
     late_max_ns: int = within(0, 0, HOUR_NS)
     in_order: bool = False  # as over one TCP connection: no message overtakes another of its link
     bytes_per_s: int = within(0, 0, 1 << 40)  # of each link; 0: unlimited
@@ -348,14 +350,14 @@ class DiskKnobs:
 class MachineKnobs:
     """The settings of the replicated state machine in a simulated run."""
 
-    snapshot_every: int = within(0, 0, MANY)  # applied entries; 0: never
-    keep_entries: int = within(0, 0, MANY)  # behind a snapshot
+    snapshot_every: int = within(0, 0, MANY)  # applied entries between two snapshots; 0: never
+    keep_entries: int = within(0, 0, MANY)  # entries that the log keeps behind a snapshot
     apply_ns: int = within(0, 0, SECOND)
     chunk_bytes: int = within(1 << 16, 1, MANY)  # a job store writes and reads snapshots in such chunks
     keep_bytes: int = within(0, 0, 1 << 30)  # of the log of a job store in memory; 0: all since the snapshot
     snapshot_bytes: int = within(16 << 20, 1, 1 << 30)  # a job store saves a snapshot after this much log
     spaced_snapshots: bool = False  # a job store also waits for as much log as its last snapshot had bytes
-    snapshot_failure_ppm: int = chance()  # that a job store cannot save a snapshot during the chaos
+    snapshot_failure_ppm: int = chance()  # the chance that a snapshot fails during the chaos
     batch_bytes: int = within(1 << 20, 1, 8 << 20)  # of the commands in one entry of a job store
     pending_bytes: int = within(16 << 20, 1, 16 << 20)  # of commands waiting at the leader during the chaos
 
@@ -366,22 +368,22 @@ class SizeKnobs:
 
     unpacked_jobs: int = within(0, 0, MANY)  # changed jobs before the store packs them as bytes
     option_sets: int = within(0, 0, MANY)  # sets of options that packed jobs share
-    bucket_rows: int = within(0, 0, MANY)  # in one bucket of a sorted index; at least 2
-    chunk_items: int = within(0, 0, MANY)  # in one chunk of a queue or of the packed jobs
+    bucket_rows: int = within(0, 0, MANY)  # rows in one bucket of a sorted index; at least 2
+    chunk_items: int = within(0, 0, MANY)  # items in one chunk of a queue or of the packed jobs
     reseal_every: int = within(0, 0, MANY)  # changed items before their chunk is made compact again
-    joined_bytes: int = within(0, 0, MANY)  # of a chunk that is stored as one object
-    segment_items: int = within(0, 0, MANY)  # in one row of a snapshot
-    segment_chars: int = within(0, 0, MANY)  # of a collection in one row of a snapshot
-    snapshot_rows: int = within(0, 0, MANY)  # that are encoded at once
-    sync_bytes: int = within(0, 0, MANY)  # of a snapshot file between two fsyncs
+    joined_bytes: int = within(0, 0, MANY)  # the size of a chunk that is stored as one object
+    segment_items: int = within(0, 0, MANY)  # items in one row of a snapshot
+    segment_chars: int = within(0, 0, MANY)  # characters of a collection in one row of a snapshot
+    snapshot_rows: int = within(0, 0, MANY)  # snapshot rows that are encoded at once
+    sync_bytes: int = within(0, 0, MANY)  # bytes of a snapshot file between two fsyncs
     session_window: int = within(0, 0, MANY)  # unanswered commands of a session
-    group_commands: int = within(0, 0, MANY)  # that a session sends together
-    group_bytes: int = within(0, 0, MANY)  # that a session sends together
+    group_commands: int = within(0, 0, MANY)  # the most that a session sends together
+    group_bytes: int = within(0, 0, MANY)  # the most that a session sends together
     overtaking_commands: int = within(0, 0, MANY)  # urgent commands that a refused session sends together
     slots_per_step: int = within(0, 0, MANY)  # missed slots of a recurring job that fire together
-    digests: int = within(0, 0, MANY)  # of past entries, which a member keeps to compare them
-    unconfirmed_reads: int = within(0, 0, MANY)  # that a member tracks to know the age of its state
-    ended_sessions: int = within(0, 0, MANY)  # whose routes a leader remembers
+    digests: int = within(0, 0, MANY)  # digests of past entries that a member keeps for comparisons
+    unconfirmed_reads: int = within(0, 0, MANY)  # reads that a member tracks to know the age of its state
+    ended_sessions: int = within(0, 0, MANY)  # ended sessions whose routes a leader remembers
     log_marks: int = within(0, 0, MANY)  # quarters of machine.keep_bytes kept for a follower; at least 4
 
 
@@ -390,11 +392,11 @@ class JobsKnobs:
     """The members have a job store, and there are clients that work."""
 
     clients: int = within(3, 1, 16)
-    colocated: int = 1  # so many clients live in the process of the member of their number
+    colocated: int = 1  # clients 1 to this number run inside the member with the same number
     visitors: int = within(0, 0, 15)  # the last clients take no jobs, and close idle sessions
-    ttl_ms: int = within(1_000, 1_000, HOUR_MS)  # of sessions
+    ttl_ms: int = within(1_000, 1_000, HOUR_MS)  # the time to live of sessions
     retransmit_ms: int = within(150, 1, HOUR_MS)
-    stuck_ms: int = within(400, 1, HOUR_MS)  # until a client turns to another member
+    stuck_ms: int = within(400, 1, HOUR_MS)  # the silence after which a client tries another member
     slots: int = within(2, 1, 1_024)
     work_ms: int = within(60, 0, 5_000)  # a job takes up to four times as long
     reliable: bool = False  # every job takes exactly `work`, and then succeeds
@@ -403,11 +405,11 @@ class JobsKnobs:
     history_max: int = within(50, 1, 50)
     invisibility_ms: int = within(300_000, 1, 24 * HOUR_MS)
     pending_groups: int = within(0, 0, 1_000)  # groups of commands that may wait at the leader; 0: as usual
-    max_lost_deliveries: int = within(10, 1, 1_000)  # then a job is quarantined
+    max_lost_deliveries: int = within(10, 1, 1_000)  # a job that loses this many workers is quarantined
     supports: int = within(NEWEST, FIRST_LEVEL, NEWEST)  # the highest level of the members at the start
     upgrades_to: int = within(NEWEST, FIRST_LEVEL + 1, NEWEST)  # their highest level after an `upgrade`
-    max_jobs: int = within(1_000_000, 1, 1_000_000)  # in the store
-    least_retention_ms: int = within(0, 0, HOUR_MS)  # of ended jobs in a full store
+    max_jobs: int = within(1_000_000, 1, 1_000_000)  # the most jobs in the store
+    least_retention_ms: int = within(0, 0, HOUR_MS)  # how long a full store keeps ended jobs
     max_locks: int = within(100_000, 1, 100_000)  # this limit and max_jobs end with the chaos
     durable_jobs: int = within(0, 0, 100)  # with random step records; above 0, `jobs` draws durable ones too
     max_bytes: int = within(0, 0, 1 << 30)  # of the store during the chaos, without the model; 0: as usual
@@ -419,7 +421,7 @@ class JobsKnobs:
 class Case:
     """Describes one simulated run completely, so that it can be repeated."""
 
-    seed: int = within(0, 0, (1 << 63) - 1)  # decides all that is drawn; with several runs, of the first
+    seed: int = within(0, 0, (1 << 63) - 1)  # decides every random draw; with several runs, the first seed
     voters: int = 3
     spares: int = 0  # nodes outside the first configuration, for changes of the membership
     chaos_ns: int = within(SECOND, 1, HOUR_NS)  # how long things go wrong; then all faults end
@@ -433,7 +435,7 @@ class Case:
     plan: tuple[Fault, ...] = ()
     traps: tuple[Trap, ...] = ()
     ops: tuple[Op, ...] = ()
-    dead_in_calm: int = 0  # so many members never come back
+    dead_in_calm: int = 0  # this many members never come back
     thorough: bool = False  # check every invariant of the core after every step
     jobs: JobsKnobs | None = None
     steady: bool = False  # after the recovery, check that a leader stays while it can and goes when it must
@@ -463,9 +465,19 @@ class Case:
         return (0, *members, *changes)
 
 
+def with_jobs(case: Case, **knobs: Any) -> Case:
+    """Return the case with these settings of its job store."""
+    assert case.jobs is not None
+    return replace(case, jobs=replace(case.jobs, **knobs))
+
+
+def with_ops(case: Case, more: Iterable[Op]) -> Case:
+    return replace(case, ops=by_time((*case.ops, *more)))
+
+
 def at_level(case: Case, level: int) -> Case:
     """Return the case with members that support no level above `level` at the start."""
-    return case if case.jobs is None else replace(case, jobs=replace(case.jobs, supports=level))
+    return case if case.jobs is None else with_jobs(case, supports=level)
 
 
 TimedT = TypeVar("TimedT", Fault, Op, CustomStep)

@@ -16,7 +16,8 @@ from functools import cache
 from typing import Any, Final, TypeAlias, TypeVar, cast, get_args, get_origin, get_type_hints
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import DRAW_MAX, ClockKnobs, JobsKnobs, Op, OpKind
+from quorker_core.packing import Decoded
+from quorker_sim.cases.case import DRAW_MAX, ClockKnobs, FieldValues, JobsKnobs, Op, OpKind
 from quorker_sim.cases.fault_rules import rule_of
 from quorker_sim.cases.numbered_ops import FORMER_KEYS, op_from_number, parts_of
 from quorker_sim.cases.units import (
@@ -31,7 +32,9 @@ from quorker_sim.cases.units import (
 )
 
 T = TypeVar("T")
-Table: TypeAlias = dict[str, Any]
+Table: TypeAlias = dict[str, Decoded]
+TypeHint: TypeAlias = Any
+"""The annotation of a field, such as `int` or `tuple[Fault, ...]`, or the class of a record."""
 
 READABLE: Final = True
 RAW: Final = False
@@ -47,19 +50,19 @@ class FieldSpec:
     key: str
     kind: Any
     unit: Unit
-    default: Any  # MISSING for a required value
-    words: tuple[str, ...]  # the allowed texts, if limited
+    default: object  # MISSING for a required value
+    words: tuple[str, ...]  # the allowed words; empty if any text is allowed
     range: tuple[int, int] | None
 
 
 @cache
-def slots_of(cls: Any, form: bool = READABLE) -> tuple[FieldSpec, ...]:
+def slots_of(cls: TypeHint, form: bool = READABLE) -> tuple[FieldSpec, ...]:
     """Return the fields of a record."""
     hints = get_type_hints(cls)
     return tuple(_slot(cls, each, hints[each.name], form) for each in fields(cls))
 
 
-def _slot(cls: type[Any], each: Field[Any], kind: Any, form: bool) -> FieldSpec:
+def _slot(cls: type, each: Field[object], kind: TypeHint, form: bool) -> FieldSpec:
     default = each.default if each.default_factory is MISSING else each.default_factory()
     key, unit = each.name, WHOLE
     for suffix, meaning in UNITS.items():
@@ -76,13 +79,13 @@ def slots_of_op(kind: OpKind, form: bool = READABLE) -> tuple[FieldSpec, ...]:
     return tuple(slot for slot in slots_of(Op, form) if slot.attribute in parts_of(kind))
 
 
-def _slots_for(cls: Any, kind: Any, form: bool) -> tuple[FieldSpec, ...]:
+def _slots_for(cls: type, kind: object, form: bool) -> tuple[FieldSpec, ...]:
     if cls is not Op or not isinstance(kind, OpKind):
         return slots_of(cls, form)
     return (*(slot for slot in slots_of(Op, form) if slot.default is MISSING), *slots_of_op(kind, form))
 
 
-def _unit(slot: FieldSpec, kind: Any, form: bool) -> Unit:
+def _unit(slot: FieldSpec, kind: TypeHint, form: bool) -> Unit:
     """Return the unit of a field. The unit of a fault's amount depends on its kind."""
     return rule_of(kind).unit if form is READABLE and slot.attribute == "amount" else slot.unit
 
@@ -90,22 +93,22 @@ def _unit(slot: FieldSpec, kind: Any, form: bool) -> Unit:
 # ---------------------------------------------------------------------- to tables
 
 
-def to_table(item: Any, form: bool = READABLE) -> Table:
+def to_table(item: object, form: bool = READABLE) -> Table:
     """Return the object as a table, without default values."""
     kind = getattr(item, "kind", None)
     slots = _slots_for(item.__class__, kind, form)
     given = [slot for slot in slots if getattr(item, slot.attribute) != slot.default]
     if isinstance(item, Op) and given[-1].default is MISSING and given[-1] is not slots[-1]:
-        given.append(slots[-1])  # without any such key, it would be read as `amount = 1`
+        given.append(slots[-1])  # Without an option, it would be read as `amount = 1`.
     table = {slot.key: _write(getattr(item, slot.attribute), _unit(slot, kind, form), form) for slot in given}
     if isinstance(item, JobsKnobs):
         table |= {"supports": item.supports, "upgrades_to": item.upgrades_to}
     return table
 
 
-def _write(value: Any, unit: Unit, form: bool) -> Any:
+def _write(value: Any, unit: Unit, form: bool) -> object:
     if isinstance(value, tuple):
-        return [_write(each, unit, form) for each in cast("Sequence[Any]", value)]
+        return [_write(each, unit, form) for each in cast("Sequence[object]", value)]
     if is_dataclass(value):
         return to_table(value, form)
     if isinstance(value, Enum):
@@ -121,7 +124,7 @@ def from_table(cls: type[T], table: object, where: str, form: bool = READABLE) -
     `where`."""
     if not isinstance(table, Mapping):
         raise InvalidInput(f"{where}: {table!r} is not a table")
-    given, kind = dict(cast("Mapping[str, Any]", table)), None
+    given, kind = dict(cast("Table", table)), None
     if cls is JobsKnobs and "housed" in given:  # the key for `colocated` in 0.1.0
         given["colocated"] = given.pop("housed")
     if cls is Op and given.get("kind") in list(OpKind):
@@ -132,7 +135,7 @@ def from_table(cls: type[T], table: object, where: str, form: bool = READABLE) -
     for key in given:
         if key not in allowed:
             raise InvalidInput(f"{where}: unknown key {key!r}; allowed: {', '.join(allowed)}")
-    values: dict[str, Any] = {}
+    values: FieldValues = {}
     for slot in slots:
         if slot.key in given:
             unit, value = _unit(slot, values.get("kind"), form), given[slot.key]
@@ -148,7 +151,7 @@ def _with_names(given: Table, kind: OpKind, where: str, form: bool) -> Table:
     own = {slot.key for slot in slots_of_op(kind, form)}
     amount = given.pop("amount", None)
     if isinstance(amount, Mapping):
-        named = cast("Mapping[str, Any]", amount)
+        named = cast("Table", amount)
         return {**given, **{FORMER_KEYS.get(key, key): value for key, value in named.items()}}
     if amount is None and own & given.keys():
         return given
@@ -159,7 +162,7 @@ def _with_names(given: Table, kind: OpKind, where: str, form: bool) -> Table:
     return {**{key: value for key, value in said.items() if key in own}, **given}
 
 
-def _read(slot: FieldSpec, kind: Any, value: Any, where: str, unit: Unit, form: bool) -> Any:
+def _read(slot: FieldSpec, kind: Any, value: object, where: str, unit: Unit, form: bool) -> object:
     if get_origin(kind) is tuple:
         if not is_list(value):
             raise InvalidInput(f"{where}: {value!r} is not a list")
@@ -168,7 +171,7 @@ def _read(slot: FieldSpec, kind: Any, value: Any, where: str, unit: Unit, form: 
     if get_origin(kind) is types.UnionType:
         kind = next(each for each in get_args(kind) if each is not types.NoneType)
     if is_dataclass(kind):
-        return from_table(cast("type[Any]", kind), value, where, form)
+        return from_table(cast("type[object]", kind), value, where, form)
     if isinstance(kind, type) and issubclass(kind, Enum):
         return kind(_allowed([str(each.value) for each in kind], value, where))
     if kind is int:
@@ -178,7 +181,7 @@ def _read(slot: FieldSpec, kind: Any, value: Any, where: str, unit: Unit, form: 
     return _allowed(slot.words, value, where) if slot.words else value
 
 
-def _allowed(words: list[str] | tuple[str, ...], value: Any, where: str) -> Any:
+def _allowed(words: list[str] | tuple[str, ...], value: object, where: str) -> object:
     if value not in words:
         raise InvalidInput(f"{where}: {value!r} is not allowed; one of: {', '.join(words)}")
     return value

@@ -71,12 +71,12 @@ class Profile:
     damage_max: int = 0  # how often disks lose synced data, at most
     files_ppm: int = 30_000  # share of runs in which disks are files
     steady_ppm: int = 100_000  # share of the possible runs with a steady phase
-    slower: int = 1  # factor for heartbeats and elections
+    slower: int = 1  # multiplies the heartbeat interval and the election timeout
     mixed: bool = False  # clients use every feature in every run
     upgrades: bool = False  # members of two versions; in the end all are new, and the level rises
     bursts: bool = False  # clients send their requests in bursts
     tenant_ops_max: int = 0  # operations of each kind for tenants, order, debounce and rules
-    aimed_ops_max: int = 0  # blended jobs and surveys; twice as many operations are chosen from the state
+    aimed_ops_max: int = 0  # drawn jobs and surveys; there are twice as many aimed operations
     drawn_ops_max: int = 0  # jobs and commands that are drawn from their declarations
     durable_ppm: int = 0  # share of the runs with those operations in which jobs may be durable
     real: bool = False  # the real members and clients run
@@ -148,9 +148,8 @@ AIMED: Final = replace(
     durable_ppm=250_000,
 )
 """Most of these runs have one member, so that their time goes into the rules of the job store."""
-PACED: Final = Profile(
-    "paced", (3,), (20_000, 60_000), 24, 160, 200_000, slower=8
-)  # at a real cluster's pace
+PACED: Final = Profile("paced", (3,), (20_000, 60_000), 24, 160, 200_000, slower=8)
+"""These runs have the timeouts of a real cluster."""
 FILES: Final = Profile("files", (3, 3, 3, 5, 2, 1), (300, 900), 16, 40, 150_000, files_ppm=MILLION)
 UPGRADES: Final = Profile(
     "upgrades",

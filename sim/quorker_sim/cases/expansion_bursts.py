@@ -13,8 +13,8 @@ from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import NEWEST
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Target, at_level, by_time
 from quorker_sim.cases.expansion_faults import with_plan
-from quorker_sim.cases.limits import OF_MEMBERSHIP
 from quorker_sim.cases.numbered_ops import op_from_number
+from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.world.kernel import MS, US
 from quorker_sim.world.naming import FILTERED
 from quorker_sim.world.randomness import Stream
@@ -22,7 +22,7 @@ from quorker_sim.world.randomness import Stream
 K = OpKind
 WORD: Final = 1 << 16
 WORK_MS_MAX: Final = 400  # longer jobs would mostly end after the chaos
-APPENDS: Final = [*FILTERED.values()].index("AppendEntries")  # the amount of a filter for them
+APPENDS: Final = [*FILTERED.values()].index("AppendEntries")  # makes a filter fault drop appends
 
 
 def in_bursts(case: Case) -> Case:

@@ -5,11 +5,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.upgrade import CHECK_MS
-from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, Target, by_time
+from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, Target, by_time, with_jobs, with_ops
 from quorker_sim.cases.expansion_faults import with_plan
 from quorker_sim.cases.fault_rules import rule_of
 from quorker_sim.cases.numbered_ops import op_from_number
@@ -38,12 +38,12 @@ def with_more_operations(case: Case, ops_max: int) -> Case:
     draw = Stream(seed, "asks, further")
     if draw.chance(700_000):
         some = draw.sample(FURTHER, draw.between(2, 5))
-        case = _with_ops(case, _draw_ops(draw, case, some, draw.between(ops_max // 4, ops_max)))
+        case = with_ops(case, _draw_ops(draw, case, some, draw.between(ops_max // 4, ops_max)))
     case = _by_storage_api(case)
     if (draw := Stream(seed, "room at the leader")).chance(100_000):
-        case = _with_jobs(case, pending_groups=draw.between(1, 4))
+        case = with_jobs(case, pending_groups=draw.between(1, 4))
     if (draw := Stream(seed, "lost deliveries")).chance(200_000):
-        case = _with_jobs(case, max_lost_deliveries=draw.between(1, 2))
+        case = with_jobs(case, max_lost_deliveries=draw.between(1, 2))
     for purpose, share_ppm, kinds, fewest, most in (
         ("recurring", 300_000, (K.RECUR,), 3, 16),
         ("in batches", 250_000, IN_BATCHES, 4, few),
@@ -52,17 +52,8 @@ def with_more_operations(case: Case, ops_max: int) -> Case:
         ("plain jobs", 400_000, (K.SEND, K.EDIT), 4, 12),
     ):
         if (draw := Stream(seed, f"asks, {purpose}")).chance(share_ppm):
-            case = _with_ops(case, _draw_ops(draw, case, kinds, draw.between(fewest, most)))
+            case = with_ops(case, _draw_ops(draw, case, kinds, draw.between(fewest, most)))
     return _under_limits(case)
-
-
-def _with_ops(case: Case, more: Sequence[Op]) -> Case:
-    return replace(case, ops=by_time((*case.ops, *more)))
-
-
-def _with_jobs(case: Case, **knobs: Any) -> Case:
-    assert case.jobs is not None
-    return replace(case, jobs=replace(case.jobs, **knobs))
 
 
 def _draw_ops(draw: Stream, case: Case, kinds: Sequence[OpKind], count: int) -> list[Op]:
@@ -94,7 +85,7 @@ def _by_storage_api(case: Case) -> Case:
         else op
         for op in case.ops
     ]
-    return _with_jobs(replace(case, ops=tuple(ops)), invisibility_ms=draw.choice((300_000, 1_500, 300)))
+    return with_jobs(replace(case, ops=tuple(ops)), invisibility_ms=draw.choice((300_000, 1_500, 300)))
 
 
 def _under_limits(case: Case) -> Case:
@@ -163,7 +154,7 @@ def with_every_operation(case: Case) -> Case:
     ]
     strikes = [_strike(draw, case, kind) for kind in STRIKES]
     knobs = {"invisibility_ms": draw.choice((1_500, 300)), "max_lost_deliveries": draw.between(2, 4)}
-    return _with_jobs(with_plan(replace(case, ops=by_time(ops)), strikes), **knobs)
+    return with_jobs(with_plan(replace(case, ops=by_time(ops)), strikes), **knobs)
 
 
 def _strike(draw: Stream, case: Case, kind: FaultKind) -> Fault:
@@ -195,13 +186,13 @@ def using_level_5(case: Case, *, always_administers: bool) -> Case:
     operator = Stream(case.seed, "operator")
     if not (operator.chance(250_000) or always_administers):
         return case
-    return _with_ops(case, _draw_ops(operator, case, (K.ADMINISTER,), operator.between(4, 16)))
+    return with_ops(case, _draw_ops(operator, case, (K.ADMINISTER,), operator.between(4, 16)))
 
 
 def with_durable_jobs(case: Case, count: int) -> Case:
     """Return the case with durable jobs. The reference model does not know them, and is off."""
     case = replace(case, dead_in_calm=0, events_max=case.events_max + 10_000 * count)
-    return _with_jobs(case, durable_jobs=count, work_ms=20)
+    return with_jobs(case, durable_jobs=count, work_ms=20)
 
 
 def with_drawn_operations(case: Case, most: int, durable_ppm: int) -> Case:
@@ -221,8 +212,8 @@ def with_drawn_operations(case: Case, most: int, durable_ppm: int) -> Case:
     rules = _draw_ops(draw, replace(case, chaos_ns=case.chaos_ns // 4), (K.SET_RULE,), draw.below(5))
     case = replace(case, events_max=case.events_max + 2_000 * len(ops))
     if draw.chance(400_000):  # Some drawn jobs then kill their workers, and are soon quarantined.
-        case = _with_jobs(case, max_lost_deliveries=draw.between(1, 2))
-    return _with_backlog(_with_ops(case, [*ops, *rules]))
+        case = with_jobs(case, max_lost_deliveries=draw.between(1, 2))
+    return _with_backlog(with_ops(case, [*ops, *rules]))
 
 
 def after_warm_up(case: Case) -> Case:
@@ -244,14 +235,14 @@ def _with_backlog(case: Case) -> Case:
     if not draw.chance(400_000):
         return case
     visitors, work_ms = case.jobs.clients - draw.between(1, 2), draw.log_uniform(5, 40)
-    return _with_jobs(case, slots=1, visitors=visitors, work_ms=work_ms)
+    return with_jobs(case, slots=1, visitors=visitors, work_ms=work_ms)
 
 
 def with_tenants(case: Case, each_max: int) -> Case:
     """Return the case with jobs of tenants, ordered and debounced jobs, and changes of rules."""
     draw = Stream(case.seed, "tenants")
     for kind in (K.TENANT, K.ORDERED, K.DEBOUNCE, K.SET_RULE):
-        case = _with_ops(case, _draw_ops(draw, case, (kind,), draw.between(1, each_max)))
+        case = with_ops(case, _draw_ops(draw, case, (kind,), draw.between(1, each_max)))
     return _with_backlog(case)
 
 
@@ -267,5 +258,5 @@ def with_aimed_operations(case: Case, each_max: int) -> Case:
         (K.COLLECT, 2 * each_max),
         (K.CONTRACT, each_max // 2),
     ):
-        case = _with_ops(case, _draw_ops(draw, case, (kind, kind), draw.between(most // 2, most)))
-    return _with_jobs(case, max_jobs=draw.between(40, 100)) if draw.chance(250_000) else case
+        case = with_ops(case, _draw_ops(draw, case, (kind, kind), draw.between(most // 2, most)))
+    return with_jobs(case, max_jobs=draw.between(40, 100)) if draw.chance(250_000) else case

@@ -7,18 +7,18 @@ a full window, chunk or store would never run.
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from quorker_core.member.config import APPLY_BYTES, INFLIGHT_BYTES, KEEP_BYTES
 from quorker_core.raft.config import RaftConfig
-from quorker_sim.cases.case import Case, MachineKnobs, RaftKnobs, SizeKnobs
+from quorker_sim.cases.case import Case, FieldValues, MachineKnobs, RaftKnobs, SizeKnobs, with_jobs
 from quorker_sim.world.randomness import Stream
 
 KnobsT = TypeVar("KnobsT", RaftKnobs, MachineKnobs, SizeKnobs)
 
 PROMPT_PPM: Final = 150_000  # the share of bare Raft runs with the slow checks of promptness
 PROMPT_JOBS_PPM: Final = 500_000
-SMALL: Final[dict[type[Any], dict[str, tuple[int, int]]]] = {
+SMALL: Final[dict[type, dict[str, tuple[int, int]]]] = {
     RaftKnobs: {"max_inflight_bytes": (100, 4_000), "max_apply_bytes": (50, 2_000)},
     MachineKnobs: {
         "snapshot_bytes": (1_000, 16_000),
@@ -74,14 +74,8 @@ def with_settings(case: Case, *, may_fill_store: bool) -> Case:
     )
     assert case.jobs is not None
     if may_fill_store and draw.chance(60_000) and not case.jobs.durable_jobs:
-        return with_small_store(case, draw.between(6_000, 16_000))
+        return with_jobs(case, max_bytes=draw.between(6_000, 16_000))
     return case
-
-
-def with_small_store(case: Case, max_bytes: int) -> Case:
-    """Return the case with a store of `max_bytes`, which the reference model cannot follow."""
-    assert case.jobs is not None
-    return replace(case, jobs=replace(case.jobs, max_bytes=max_bytes))
 
 
 def _real_raft(knobs: RaftKnobs, draw: Stream) -> RaftKnobs:
@@ -101,7 +95,5 @@ def _real_raft(knobs: RaftKnobs, draw: Stream) -> RaftKnobs:
 
 def _lowered(knobs: KnobsT, draw: Stream, share_ppm: int) -> KnobsT:
     ranges = SMALL[type(knobs)]
-    small: dict[str, Any] = {
-        name: draw.log_uniform(*ranges[name]) for name in ranges if draw.chance(share_ppm)
-    }
+    small: FieldValues = {name: draw.log_uniform(*ranges[name]) for name in ranges if draw.chance(share_ppm)}
     return replace(knobs, **small)

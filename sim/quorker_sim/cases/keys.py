@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import MISSING, dataclass, is_dataclass
 from enum import Enum, EnumType
-from typing import Any, Final, get_args, get_origin
+from typing import Final, get_args, get_origin
 
 from quorker_sim.cases.case import Case, FaultKind, OpKind, Point, Target
 from quorker_sim.cases.data import FieldSpec, slots_of, slots_of_op
@@ -57,7 +57,7 @@ def _meaning(cls: type) -> str:
     return " ".join((cls.__doc__ or "").split())
 
 
-def _rows_of(cls: Any) -> Iterator[tuple[str, ...]]:
+def _rows_of(cls: type) -> Iterator[tuple[str, ...]]:
     comments = dict(_COMMENT.findall(inspect.getsource(cls)))
     for slot in slots_of(cls):
         if _record_in(slot.kind) is None:

@@ -101,8 +101,8 @@ def _out_of_range(record: Any) -> Iterator[str]:
             continue
         value, (low, high) = getattr(record, slot.attribute), slot.range
         if not low <= value <= high:
-            value, low, high = map(slot.unit.write, (value, low, high))
-            yield f"{slot.key}: {value} must be from {low} to {high}"
+            write = slot.unit.write
+            yield f"{slot.key}: {write(value)} must be from {write(low)} to {write(high)}"
 
 
 def _of_size(case: Case) -> Iterator[str]:

@@ -8,13 +8,14 @@ from typing import Any, Final, TypeAlias
 
 from quorker_sim.cases.case import ACTIONS, QUEUES, Op, OpKind
 
-Parts: TypeAlias = Mapping[str, tuple[int, Sequence[Any]]]
+Parts: TypeAlias = Mapping[str, tuple[int, Sequence[object]]]
 """Maps each field to the first bit that encodes it, and to its values in the order of those
 bits."""
 
 WHOLE: Final = (0, range(1 << 62))
 FLAG: Final = (False, True)
-CRONS: Final = 7 * ("* * * * * *", "*/2 * * * * *") + ("* * * * * *", "61 * * * *")  # the last is refused
+# The last one is invalid.
+CRONS: Final = 7 * ("* * * * * *", "*/2 * * * * *") + ("* * * * * *", "61 * * * *")
 ACTS: Final = ("every", "cron", "pause", "resume", "trigger", "remove", "every", "every")
 
 K = OpKind
@@ -35,7 +36,7 @@ PARTS: Final[Mapping[OpKind, Parts]] = {
         "jitter": (11, FLAG),
         "patience_ms": (12, (80, 400, 2_000, 10_000)),
         "asks_existed": (0, (False,)),  # one value, so that old numbers keep their meaning
-        "poison": (20, FLAG),  # no seed draws so high a number
+        "poison": (20, FLAG),  # Seeds never draw numbers with this bit.
     },
     K.SEND: {"count": (0, range(1, 5)), "queue": (2, QUEUES)},
     K.BULK: {"count": (0, range(2, 10)), "queue": (3, QUEUES)},
@@ -83,8 +84,8 @@ def op_from_number(at_ns: int, kind: OpKind, node: int, number: int = 1) -> Op:
     return Op(at_ns, kind, node, **{name: _decoded(part, number) for name, part in parts})
 
 
-def _decoded(part: tuple[int, Sequence[Any]], number: int) -> Any:
+def _decoded(part: tuple[int, Sequence[object]], number: int) -> Any:
     shift, values = part
-    if part is WHOLE:  # its length does not fit the 32 bits of Python in a browser
+    if part is WHOLE:  # `len` would overflow in a browser, where Python has 32 bits.
         return number
     return values[number >> shift & len(values) - 1]

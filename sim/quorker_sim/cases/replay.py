@@ -9,16 +9,14 @@ from __future__ import annotations
 import base64
 import shlex
 import zlib
-from dataclasses import replace
 from hashlib import blake2b
 from pathlib import Path
-from typing import Any, Final
-
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
+from typing import Final
 
 import quorker_core
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Case
+from quorker_core.packing import UnpackException, packb, unpackb
+from quorker_sim.cases.case import Case, with_jobs
 from quorker_sim.cases.data import RAW, from_table, to_table
 from quorker_sim.cases.limits import check_case
 
@@ -26,12 +24,11 @@ PREFIX: Final = "rs1:"
 CASE_BYTES_MAX: Final = 1 << 24
 LEVELS_OF_0_2: Final = {"supports": 3, "upgrades_to": 4}
 """These levels were the defaults up to version 0.2.0, so tokens of those versions omit them."""
-_codec: Any = msgpack
 
 
 def token_of(case: Case) -> str:
     """Return a replay token, which encodes the whole case as printable text without spaces."""
-    packed: bytes = _codec.packb([code_hash(), to_table(case, RAW)])
+    packed: bytes = packb([code_hash(), to_table(case, RAW)])
     return PREFIX + base64.b85encode(zlib.compress(packed, 9)).decode()
 
 
@@ -45,15 +42,14 @@ def case_of(token: str) -> tuple[Case, str]:
         packed = inflater.decompress(base64.b85decode(token.removeprefix(PREFIX)), CASE_BYTES_MAX)
         if not inflater.eof:  # cut short, or larger than any case
             raise ValueError("incomplete")
-        code, table = _codec.unpackb(packed)
-    except (ValueError, TypeError, zlib.error, _codec.UnpackException):
+        code, table = unpackb(packed)
+    except (ValueError, TypeError, zlib.error, UnpackException):
         raise InvalidInput("this replay token is damaged: copy all of it, in single quotes") from None
     case = from_table(Case, table, "token", RAW)
     if case.jobs is not None:
-        omitted: dict[str, Any] = {
-            key: level for key, level in LEVELS_OF_0_2.items() if key not in table["jobs"]
-        }
-        case = replace(case, jobs=replace(case.jobs, **omitted))
+        case = with_jobs(
+            case, **{key: level for key, level in LEVELS_OF_0_2.items() if key not in table["jobs"]}
+        )
     check_case(case, "token")
     return case, _warning(code)
 

@@ -39,8 +39,9 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.expansion_settings import SMALL
 from quorker_sim.cases.fault_rules import DAMAGE, rule_of, without_idle_faults
-from quorker_sim.cases.limits import OF_BARE_MEMBERS, OF_MEMBERSHIP, UNNOTICED, VOTERS_MIN
+from quorker_sim.cases.limits import OF_BARE_MEMBERS, UNNOTICED, VOTERS_MIN
 from quorker_sim.cases.numbered_ops import parts_of
+from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.world.kernel import MS, SECOND, US
 
 SEED_MAX: Final = 15
@@ -52,7 +53,7 @@ CLIENT_OP_KINDS: Final = tuple(
     kind for kind in OpKind if kind not in {*OF_BARE_MEMBERS, *OF_MEMBERSHIP, OpKind.USE}
 )
 
-CHOICES: Final[dict[type[Any], dict[str, Sequence[Any]]]] = {
+CHOICES: Final[dict[type, dict[str, Sequence[object]]]] = {
     RaftKnobs: {
         "election_ms": (60, 30, 120),
         "heartbeat_ms": (12, 6),
@@ -122,7 +123,7 @@ CHOICES: Final[dict[type[Any], dict[str, Sequence[Any]]]] = {
         "least_retention_ms": (0, 200),
         "max_locks": (100_000, 1),
         "durable_jobs": (0,),  # They would switch the reference model off.
-        "max_bytes": (0,),  # So would this limit.
+        "max_bytes": (0,),  # This limit would switch the reference model off.
         "compare_entries": (True,),
         "expire_all": (True,),
     },
@@ -131,7 +132,7 @@ CHOICES: Final[dict[type[Any], dict[str, Sequence[Any]]]] = {
 
 
 @cache
-def _knobs(cls: Any) -> st.SearchStrategy[Any]:
+def _knobs(cls: type) -> st.SearchStrategy[Any]:
     return st.builds(cls, **{name: st.sampled_from(values) for name, values in CHOICES[cls].items()})
 
 
@@ -203,7 +204,7 @@ def _cases(draw: st.DrawFn, chaos_ms: int, ops_max: int, *, has_jobs: bool) -> C
         jobs = draw(_knobs(JobsKnobs))
         clients = jobs.clients
         colocated = min(jobs.colocated, voters, clients)
-        visitors = min(jobs.visitors, max(0, clients - colocated - 1))  # somebody must work
+        visitors = min(jobs.visitors, max(0, clients - colocated - 1))  # One client must run jobs.
         jobs = replace(jobs, colocated=colocated, visitors=visitors)
         raft = replace(raft, election_ms=3 * raft.election_ms, heartbeat_ms=3 * raft.heartbeat_ms)
         requested = client_ops(chaos_ms, clients, nodes, spares)
@@ -303,11 +304,11 @@ def _draw_ops(
     return st.sampled_from(kinds).flatmap(by_kind.__getitem__)
 
 
-def details_of(kind: OpKind, node: st.SearchStrategy[int]) -> dict[str, st.SearchStrategy[Any]]:
+def details_of(kind: OpKind, node: st.SearchStrategy[int]) -> dict[str, st.SearchStrategy[object]]:
     """Return a separate strategy for each field of the operation, so that each field shrinks by
     itself."""
     defaults = {each.name: each.default for each in fields(Op)}
-    found: dict[str, st.SearchStrategy[Any]] = {}
+    found: dict[str, st.SearchStrategy[object]] = {}
     for name, (_, values) in parts_of(kind).items():
         if name == "replaces":
             found[name] = node

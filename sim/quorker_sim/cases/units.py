@@ -10,8 +10,9 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from decimal import Decimal
-from typing import Any, Final, TypeGuard
+from typing import Final, TypeGuard
 
+from quorker_core.packing import Decoded
 from quorker_sim.world.naming import FILTERED
 from quorker_sim.world.randomness import MILLION
 
@@ -40,11 +41,11 @@ class Unit:
     `hint` says what is allowed."""
 
     hint: str
-    read: Callable[[Any], int]
-    write: Callable[[int], Any]
+    read: Callable[[object], int]
+    write: Callable[[int], object]
 
 
-def is_list(value: object) -> TypeGuard[list[Any]]:
+def is_list(value: object) -> TypeGuard[list[Decoded]]:
     """Return whether the value is a list, without checking its items."""
     return isinstance(value, list)
 
@@ -82,7 +83,7 @@ def _is_number(value: object, *kinds: type) -> bool:
     return isinstance(value, kinds) and not isinstance(value, bool)
 
 
-def _read_fraction(value: Any) -> int:
+def _read_fraction(value: Decoded) -> int:
     if not _is_number(value, int, float):
         raise BadValue("is not a fraction; write a number such as 0.02")
     parts = Decimal(repr(value)) * MILLION
@@ -108,7 +109,7 @@ def _write_nodes(group: int) -> list[int]:
     return [node for node in range(group.bit_length()) if group >> node & 1]
 
 
-def _read_whole(value: Any) -> int:
+def _read_whole(value: Decoded) -> int:
     if not _is_number(value, int):
         raise BadValue("is not a whole number")
     return int(value)

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.case import Op, OpKind
+from quorker_sim.cases.case import FieldValues, Op, OpKind
 from quorker_sim.clients.drawn_requests import KINDS, DrawnRequests
 from quorker_sim.clients.job_requests import OF_CHAINS
 from quorker_sim.oracles.job_checks import EDITED, name_in
@@ -80,7 +80,7 @@ class AimedRequests(DrawnRequests):
             (c.RequeueJob(job.id) if spec.unique_key else c.EditJob(job.id, name_in(spec.args) + EDITED),),
             (c.CancelBatch(spec.batch_id, 0) if spec.batch_id else c.RestoreJob(job.id),),
         )
-        references: tuple[dict[str, Any], ...] = (
+        references: tuple[FieldValues, ...] = (
             {"parent_id": job.id, "on": draw.choice(OF_CHAINS)},
             {"unique_key": spec.unique_key, "unique_ms": spec.unique_ms, "batch_id": spec.batch_id},
         )

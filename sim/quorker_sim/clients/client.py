@@ -8,7 +8,7 @@ locks that it believes to hold to the oracle `Beliefs`.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.capacity import LEAST_RETENTION, SETTINGS_KEY
@@ -16,14 +16,16 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_group
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import Cancelled, LockGrant, Notice
+from quorker_core.packing import Decoded
 from quorker_core.running_jobs import RunningJobs
 from quorker_core.session import SessionState
+from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import QUEUES, Op, OpKind
 from quorker_sim.clients.aimed_requests import AimedRequests
 from quorker_sim.clients.drawn_requests import DrawnRequests
 from quorker_sim.clients.job_requests import JobRequests
 from quorker_sim.clients.ordering import PLAIN, POISON, OrderingClient
-from quorker_sim.clients.requests import OUTCOME_MS, Resolve, StoreRequests, handler_of
+from quorker_sim.clients.requests import OUTCOME_MS, StoreRequests, handler_of
 from quorker_sim.clients.session_client import Dialer, SessionClient
 from quorker_sim.clients.storage_api_requests import StorageApiRequests
 from quorker_sim.members.member_node import MemberNode
@@ -37,12 +39,12 @@ from quorker_sim.world.randomness import key, mix
 
 IDLE_MS: Final = 100
 SHUTDOWN_NS: Final = 500 * MS
-GRANTED: Final = -1  # in place of the ticket, once the lock is granted
+GRANTED: Final = -1  # replaces the ticket once the lock is granted
 REBORN_NS: Final = 40 * MS
-FAIL, RELEASE = 8, 9  # ways to report a job, of ten; the others complete it
+FAIL, RELEASE = 8, 9  # Of ten drawn outcomes of a job, the other eight succeed.
 RELIABLE: Final = 256  # the draw of a job that takes `work_ms` and succeeds
-POSTPONE_MS: Final = (0, 0, 30)  # delays of released jobs, in turn
-RETRY_MS: Final = (None, 0, 10)  # delays of retries, in turn
+POSTPONE_MS: Final = (0, 0, 30)  # the delays with which jobs are released
+RETRY_MS: Final = (None, 0, 10)  # the delays that failed jobs ask for
 
 
 class SimClient(SessionClient, OrderingClient):
@@ -77,10 +79,10 @@ class SimClient(SessionClient, OrderingClient):
         self._work_key = key(world.case.seed, "work", number)
         self._executing: dict[int, JobGrant] = {}
         self._completed: list[int] = []  # tokens that will be reported together
-        self._locks: dict[str, int] = {}  # resource -> token
-        self._wanted: dict[str, int] = {}  # resource -> ticket; 0 until it is known
-        self._leaving = False  # it has closed its session
-        self._ends = False  # its process ends, so it opens no other session
+        self._locks: dict[str, int] = {}  # the token for each resource
+        self._wanted: dict[str, int] = {}  # the ticket for each resource, or 0 until it is known
+        self._leaving = False  # true once the client has closed its session
+        self._ends = False  # true if the process ends, and so opens no other session
 
     # ------------------------------------------------------------------ process
 
@@ -130,7 +132,7 @@ class SimClient(SessionClient, OrderingClient):
             self.oracles.lease_gaps.on_opened(nonce, session_id)
         super().on_opened(nonce, session_id)
 
-    def on_reply(self, session_id: int, seq: int, reply: Any) -> None:
+    def on_reply(self, session_id: int, seq: int, reply: Decoded) -> None:
         if session_id and session_id == self.session.session_id:
             self.oracles.lease_gaps.on_reply(session_id, seq, reply)
         super().on_reply(session_id, seq, reply)
@@ -146,17 +148,15 @@ class SimClient(SessionClient, OrderingClient):
                 self._stop(token)
             case LockGrant(resource, token, ticket):
                 self.store_requests.on_locked(ticket)
-                if (
-                    self._wanted.get(resource) == ticket
-                ):  # else it no longer waits; restarted members repeat this
+                if self._wanted.get(resource) == ticket:  # A restarted member repeats old grants.
                     self._wanted[resource] = GRANTED
                     self._on_locked(resource, token)
             case str() as reason:
                 self._on_lost(reason)
         self._flush()
 
-    def on_answer(self, number: int, index: int, value: Any) -> None:
-        del value  # judged where it was read
+    def on_answer(self, number: int, index: int, value: Decoded) -> None:
+        del value  # The member has already checked the value.
         self._note_received()
         self.store_requests.on_answer(number, index)
 
@@ -191,7 +191,7 @@ class SimClient(SessionClient, OrderingClient):
         now, real_time = self.now_ms, self.oracles.real_time
         floor = real_time.newest
 
-        def resolved(value: Any, error: QuorkerError | None) -> None:
+        def resolved(value: Decoded, error: QuorkerError | None) -> None:
             if error is None:
                 self.seen = max(self.seen, real_time.on_answered(self.session.session_id, seq, floor))
             if resolve is not None:
@@ -224,7 +224,7 @@ class SimClient(SessionClient, OrderingClient):
         self._narrate(f"starts {grant.job_id} by {grant.token}")
         word = RELIABLE if self._knobs.reliable else mix(self._work_key ^ grant.token)
         work_ns = MS if self.calm else self._knobs.work_ms * MS * (word & 1023) >> 8
-        if grant.timeout_ms:  # it stops in time, whatever its clock says
+        if grant.timeout_ms:  # The job stops in time, even with a wrong clock.
             work_ns = min(work_ns, grant.timeout_ms * MS * 8 // 10)
         self._after(work_ns, lambda: self._worked(grant, word))
 
@@ -237,7 +237,7 @@ class SimClient(SessionClient, OrderingClient):
         self._beliefs.let_go(grant.job_id, grant.token)
         if not self.worker.on_finished(grant.token):
             return
-        if stopped and word >> 10 & 1:  # some are stopped too late and report anyway
+        if stopped and word >> 10 & 1:  # Some stopped jobs report anyway.
             self._report(grant, RELEASE)
         else:
             self._report(grant, (word >> 12) % 10 if not self.calm else 0)
@@ -247,7 +247,7 @@ class SimClient(SessionClient, OrderingClient):
         if way == FAIL:
             retry_ms = RETRY_MS[grant.token % len(RETRY_MS)]
             if retry_ms is None and grant.args.startswith(PLAIN):
-                retry_ms = 20  # they have no policy of their own, and the store's takes long
+                retry_ms = 20  # Plain jobs would get the store's long default delay.
             command = c.FailJob(grant.job_id, grant.token, "Error", "it happens", "", delay_ms=retry_ms)
         elif way == RELEASE:
             command = c.ReleaseJob(grant.job_id, grant.token, POSTPONE_MS[grant.token % len(POSTPONE_MS)])
@@ -310,7 +310,7 @@ class SimClient(SessionClient, OrderingClient):
             return
         self._wanted[resource] = 0
 
-        def on_answer(value: Any, error: QuorkerError | None) -> None:
+        def on_answer(value: Decoded, error: QuorkerError | None) -> None:
             if error is not None:
                 del self._wanted[resource]
                 return

@@ -10,10 +10,11 @@ from collections.abc import Callable, Collection, Iterator
 from dataclasses import MISSING, fields
 from functools import cache
 from types import NoneType, UnionType
-from typing import Any, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
 
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.wire_form import field_count
+from quorker_sim.cases.data import TypeHint
 
 RecordT = TypeVar("RecordT")
 
@@ -22,28 +23,28 @@ class Field(NamedTuple):
     """Describes a field. `types` has its alternatives other than None and `nested`."""
 
     name: str
-    types: tuple[Any, ...]
-    nested: type[Any] | None
-    default: Any
+    types: tuple[TypeHint, ...]
+    nested: type | None
+    default: object
 
     @property
     def is_required(self) -> bool:
         return self.default is MISSING
 
 
-def alternatives(hint: Any) -> tuple[Any, ...]:
+def alternatives(hint: object) -> tuple[TypeHint, ...]:
     """Return the members of a union without None, or else the type itself."""
     members = get_args(hint) if get_origin(hint) in (Union, UnionType) else (hint,)
     return tuple(each for each in members if each is not NoneType)
 
 
-def fields_of(record_type: Any) -> tuple[Field, ...]:
+def fields_of(record_type: TypeHint) -> tuple[Field, ...]:
     """Return the fields of a command, or of a named tuple in a command."""
-    return _read_fields(record_type)
+    return _read_fields(record_type)  # mypy refuses classes as arguments of a cached function.
 
 
 @cache
-def _read_fields(record_type: Any) -> tuple[Field, ...]:
+def _read_fields(record_type: TypeHint) -> tuple[Field, ...]:
     if hasattr(record_type, "_fields"):
         defaults = {name: record_type._field_defaults.get(name, MISSING) for name in record_type._fields}
     else:
@@ -56,7 +57,7 @@ def _read_fields(record_type: Any) -> tuple[Field, ...]:
     return tuple(found)
 
 
-def options_of(record_type: Any, level: int) -> tuple[str, ...]:
+def options_of(record_type: TypeHint, level: int) -> tuple[str, ...]:
     """Return the names of the options that a level accepts."""
     names: list[str] = []
     for field in fields_of(record_type)[: field_count(record_type, level)]:
@@ -67,7 +68,7 @@ def options_of(record_type: Any, level: int) -> tuple[str, ...]:
     return tuple(names)
 
 
-def options_in(record: Any) -> Iterator[str]:
+def options_in(record: object) -> Iterator[str]:
     """Yield the names of the options that differ from their defaults in this record."""
     for field in fields_of(record.__class__):
         value = getattr(record, field.name)
@@ -78,11 +79,14 @@ def options_in(record: Any) -> Iterator[str]:
 
 
 def build(
-    record_type: type[RecordT], options: Collection[str], value_of: Callable[[Field], Any], prefix: str = ""
+    record_type: type[RecordT],
+    options: Collection[str],
+    value_of: Callable[[Field], object],
+    prefix: str = "",
 ) -> RecordT:
     """Return a record whose required fields and `options` have the values that `value_of` gives.
     It receives each field under its dotted name."""
-    values: dict[str, Any] = {}
+    values: dict[str, object] = {}
     for field in fields_of(record_type):
         name = prefix + field.name
         if field.is_required or name in options:

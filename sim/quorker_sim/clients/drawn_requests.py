@@ -12,18 +12,19 @@ commands that a real client could have sent by chance.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import ALL_TENANTS, BadCommand
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.tenants.handlers import SETTINGS
+from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
 from quorker_sim.clients.declarations import Field, build, fields_of, job_options, options_of
-from quorker_sim.clients.drawn_values import DURABLE, RULE_NAMES, TENANTS, WAIT_MS_MAX, Values
+from quorker_sim.clients.drawn_values import DURABLE, RULE_NAMES, TENANTS, WAIT_MS_MAX, Sources, Values
 from quorker_sim.clients.ordering import POISON
 from quorker_sim.clients.requests import OUTCOME_MS, Made, Requester, Requests
 from quorker_sim.oracles.general.calls import enqueued_by
@@ -35,7 +36,7 @@ LENDINGS: Final = 5
 LEND_EVERY_MS: Final = 15
 NEWEST_OPTIONS: Final = 4
 POISON_PPM: Final = 100_000
-TRIES_MAX: Final = 10  # to draw a command whose fields fit together
+TRIES_MAX: Final = 10  # attempts to draw a command whose fields fit together
 NOT_DRAWN: Final[dict[str, tuple[type[c.Command], ...]]] = {
     "Members send them.": (
         c.AdvanceRecurring, c.ClaimDigest, c.ExpireRecords, c.ExpireSessions, c.Maintain, c.RecallJobs,
@@ -194,10 +195,12 @@ class DrawnRequests(Requests):
         """Set a rule. Mostly, commands with several jobs that it governs then press against it."""
         draw = self.draw(op, "set rule")
         rule = self._send(c.SetRule, draw)
-        for position in range(draw.below(4)) if isinstance(rule, c.SetRule) and not rule.reset else ():
+        if not isinstance(rule, c.SetRule) or rule.reset:
+            return
+        for position in range(draw.below(4)):
             self.client.later(5 + position * draw.choice((0, 10)), partial(self._press_against, rule, draw))
 
-    def _press_against(self, rule: Any, draw: Stream) -> None:
+    def _press_against(self, rule: c.SetRule, draw: Stream) -> None:
         if rule.kind == "tenant":
             rules = c.StartRules(tenant=draw.choice(TENANTS) if rule.name == ALL_TENANTS else rule.name)
         else:
@@ -228,7 +231,7 @@ class DrawnRequests(Requests):
         while swarm.options and draw.chance(300_000):
             options ^= {draw.choice(swarm.options)}
 
-        def value_of(field: Field) -> Any:
+        def value_of(field: Field) -> object:
             seed = self.case.seed
             shared_by = series if key(seed, "series", series, field.name) % 2 else kind
             is_own = draw.chance(150_000)
@@ -248,7 +251,7 @@ class DrawnRequests(Requests):
     def _send(self, kind: type[c.Command], draw: Stream, job: Job | None = None) -> c.Command | None:
         made: list[Made] = []
 
-        def on_answer(value: Any, error: QuorkerError | None) -> None:
+        def on_answer(value: Decoded, error: QuorkerError | None) -> None:
             ids = [job_id for _, job_id in enqueued_by(command, value)] if command and error is None else []
             self.client.on_enqueued([order for _, order in made], ids, error)
 
@@ -281,7 +284,7 @@ class DrawnRequests(Requests):
                 return command
         return None
 
-    def _sources(self, draw: Stream, job: Job | None) -> dict[Any, Callable[[], Any]]:
+    def _sources(self, draw: Stream, job: Job | None) -> Sources:
         """Return the functions that draw the values which depend on the run."""
         oracles = self.client.oracles
         store = oracles.current_store()
@@ -306,7 +309,7 @@ class DrawnRequests(Requests):
             oracles.on_requested(self.client.wall_ms() + 2 * WAIT_MS_MAX)
             return self.client.wall_ms()
 
-        sources: dict[Any, Callable[[], Any]] = {
+        sources: Sources = {
             "job_id": lambda: job_id,
             "job_ids": lambda: draw.choice((job_id, any_job_id() or job_id)),
             "parent_id": parent_id,

@@ -7,7 +7,7 @@ job. A new field needs an entry here only if its type does not say which values 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, Literal, get_args, get_origin
+from typing import Any, Final, Literal, TypeAlias, get_args, get_origin
 
 from quorker_core.jobs.commands.bounds import ALL_TENANTS, UNTIL_START
 from quorker_core.jobs.records.lifecycle import STATES
@@ -15,12 +15,14 @@ from quorker_sim.cases.case import QUEUES
 from quorker_sim.clients.declarations import Field, alternatives, build, fields_of
 from quorker_sim.world.randomness import Stream
 
+Sources: TypeAlias = dict[object, Callable[[], Any]]
+"""Maps the name or the type of a field to a function that draws a value of that type."""
 DURABLE: Final = "durable"  # the name of a task
 TENANTS: Final = ("a", "a", "b", "c")
 LIMIT_KEYS: Final = ("a", "a", "b/1")
 RULE_NAMES: Final = {"tenant": (ALL_TENANTS, ALL_TENANTS, *TENANTS), "limit": (*LIMIT_KEYS, "b", "a/1 0 1")}
 SIGNALS: Final = ("left", "right")
-POOLS: Final[Mapping[str, Sequence[Any]]] = {
+POOLS: Final[Mapping[str, Sequence[object]]] = {
     "NewJob.queue": QUEUES[1:],
     "NewJob.priority": (-1, 1, 2),
     "NewJob.timeout_ms": (100, 1_000),
@@ -53,7 +55,7 @@ POOLS: Final[Mapping[str, Sequence[Any]]] = {
     "expected_states": STATES,
 }
 """Has the values of a field, or of the items of a tuple, by `Record.field` or by `field`."""
-_BY_TYPE: Final[Mapping[Any, Sequence[Any]]] = {
+_BY_TYPE: Final[Mapping[type, Sequence[object]]] = {
     bool: (False, True),
     int: (1, 1, 2, 3),
     float: (0.0, 1.0, 2.0),
@@ -66,15 +68,15 @@ class Values:
     """Draws the values of one record. `sources` computes those that depend on the run, by field
     name or by type."""
 
-    def __init__(self, record_type: type[Any], sources: Mapping[Any, Callable[[], Any]]) -> None:
+    def __init__(self, record_type: type, sources: Sources) -> None:
         self._owner = record_type.__name__
         self._sources = sources
 
-    def of(self, field: Field, draw: Stream) -> Any:
+    def of(self, field: Field, draw: Stream) -> object:
         """Return a value for the field. An option does not get its default."""
         return self._of_type(field, draw.choice(field.types), draw)
 
-    def _of_type(self, field: Field, hint: Any, draw: Stream) -> Any:
+    def _of_type(self, field: Field, hint: Any, draw: Stream) -> object:
         name, items = field.name, get_args(hint)
         if get_origin(hint) is tuple:
             items = items[:1] * draw.between(1, 3) if items[-1] is ... else items

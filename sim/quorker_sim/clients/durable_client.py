@@ -15,21 +15,22 @@ from quorker_core.errors import QuorkerError, Rejected
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.steps.commands import ENCLOSABLE, StepRecord
 from quorker_core.replay import UNDO
+from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import QUEUES, Op, OpKind
 from quorker_sim.clients.client import SimClient
 from quorker_sim.clients.drawn_values import DURABLE, SIGNALS
-from quorker_sim.clients.requests import OUTCOME_MS, PATIENCE_MS, Resolve
+from quorker_sim.clients.requests import OUTCOME_MS, PATIENCE_MS
 from quorker_sim.oracles.job_checks import EDITED, name_in
 from quorker_sim.world.kernel import MS
 
 OUTDATED: Final = 2  # the client that runs an older version of the task
 NAMES: Final = (*SIGNALS, *2 * SIGNALS[:1])  # Signals of one name should often meet.
-RECORDS_MAX: Final = 10  # of one job
-ENDS_PPM: Final = 200_000  # after each record
+RECORDS_MAX: Final = 10  # the most step records of one job
+ENDS_PPM: Final = 200_000  # the chance that a run ends after a record
 INTERRUPTED_PPM: Final = 90_000
 DELETED_PPM: Final = 60_000
-REQUEUED_PPM: Final = 150_000  # after a run
-CANCELLED_PPM: Final = 150_000  # just before a report
+REQUEUED_PPM: Final = 150_000  # the chance of a requeue after a run
+CANCELLED_PPM: Final = 150_000  # the chance of a cancel just before a report
 
 
 class DurableClient(SimClient):
@@ -87,7 +88,7 @@ class DurableClient(SimClient):
             self._send_later(100, c.SignalJob(grant.job_id, self._draw.choice(NAMES), value, key))
         self._continue(grant, None, None)
 
-    def _continue(self, grant: c.JobGrant, _: Any, error: QuorkerError | None) -> None:
+    def _continue(self, grant: c.JobGrant, _: object, error: QuorkerError | None) -> None:
         self.later(self._draw.log_uniform(1, 20), partial(self._advance, grant, has_failed=error is not None))
 
     def _advance(self, grant: c.JobGrant, *, has_failed: bool) -> None:
@@ -111,7 +112,7 @@ class DurableClient(SimClient):
         else:
             self.submit(self._write(grant, records), OUTCOME_MS, partial(self._continue, grant))
 
-    def _note_refusal(self, _: Any, error: QuorkerError | None) -> None:
+    def _note_refusal(self, _: object, error: QuorkerError | None) -> None:
         if isinstance(error, Rejected):
             self.note("stale step record refused")
 

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import make_dataclass, replace
 from functools import partial
 from typing import Annotated, Any, Final
 
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.commands.bounds import MISFIRE, ON, UNTIL_START
+from quorker_core.jobs.commands.bounds import ON, UNTIL_START
 from quorker_core.jobs.commands.catalogue import Command
+from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
 from quorker_sim.clients.requests import Made, Requester, Requests
 from quorker_sim.model.strange import DURATION_MAX, EXTREME, MALFORMED
@@ -20,9 +21,9 @@ from quorker_sim.world.randomness import Stream
 OF_CHAINS: Final[tuple[ON, ...]] = ("success", "any", "any", "deleted")
 OF_BATCHES: Final[tuple[ON, ...]] = ("success", "success", "any", "failure")
 BRIEF_MS: Final = 150
-KEPT: Final = 4  # of its newest batches
+KEPT: Final = 4  # how many recent batches a client remembers
 MANY_QUEUES: Final = 300
-SMALL: Final = 1 << 12  # below this, a job's number means little patience
+SMALL: Final = 1 << 12  # Jobs with numbers below this have short request timeouts.
 ONCE: Final = c.RetryPolicy(attempts=0)
 LIMITS: Final = ("mutex", "pool", "rate", "both", "mixed", "")
 """All clients share these limit keys."""
@@ -42,7 +43,7 @@ class JobRequests(Requests):
         super().__init__(client, case)
         self._batches: list[str] = []
         self._least_ms = spread_ms(case) // CAUGHT_UP_MAX
-        self._strange = 0  # sent so far
+        self._strange = 0  # how many odd commands were sent so far
 
     def forget(self) -> None:
         self._batches.clear()
@@ -161,7 +162,7 @@ class JobRequests(Requests):
             self._cancel(self._batches[op.job % len(self._batches)], 0)
 
     def _cancel(self, batch_id: str, after: int) -> None:
-        def on_answer(value: Any, error: QuorkerError | None) -> None:
+        def on_answer(value: Decoded, error: QuorkerError | None) -> None:
             if error is None and value[1] is not None:
                 self._cancel(batch_id, value[1])
 
@@ -175,7 +176,7 @@ class JobRequests(Requests):
         retention_ms = BRIEF_MS if draw.chance(200_000) else 0
         jobs = tuple([job for job, _ in members])
 
-        def on_answer(value: Any, error: QuorkerError | None) -> None:
+        def on_answer(value: Decoded, error: QuorkerError | None) -> None:
             if error is None:
                 batch_id, ids, callback_ids = value
                 self._batches = [*self._batches, batch_id][-KEPT:]
@@ -189,7 +190,7 @@ class JobRequests(Requests):
         if draw.chance(300_000):
             job = job._replace(retry=ONCE)
         if draw.chance(50_000):
-            order.shared = True  # a member of that batch may stand for it
+            order.shared = True  # Another job with this key may be returned instead.
             job = job._replace(unique_key=f"batch {draw.below(2)}")
         if draw.chance(200_000):
             order.brief = True
@@ -264,12 +265,11 @@ class JobRequests(Requests):
         job = c.NewJob(op.name, queue=op.queue, retry=RETRIES, unique_key=unique_key, start=start)
         by_cron = op.act == "cron" and least_ms <= 1_000
         cron, interval_ms = (op.cron, 0) if by_cron else ("", max(op.interval_ms, least_ms))
-        misfire: MISFIRE = op.misfire  # type: ignore[assignment]  # one of its words
-        fields = op.name, job, cron, "UTC", interval_ms, misfire, op.grace_ms
-        if not op.start_ms and not op.end_ms:
-            return c.SetRecurring(*fields)
-        now = self.client.wall_ms()
-        return c.SetDatedRecurring(*fields, op.start_ms and now + op.start_ms, op.end_ms and now + op.end_ms)
+        declare: Callable[..., Command] = c.SetRecurring
+        if op.start_ms or op.end_ms:
+            start_wt, end_wt = (ms and self.client.wall_ms() + ms for ms in (op.start_ms, op.end_ms))
+            declare = partial(c.SetDatedRecurring, start_wt=start_wt, end_wt=end_wt)
+        return declare(op.name, job, cron, every_ms=interval_ms, misfire=op.misfire, grace_ms=op.grace_ms)
 
     # ------------------------------------------------------------------ odd commands
 
@@ -293,11 +293,11 @@ def spread_ms(case: Case) -> int:
     return max(offsets) - min(offsets) + jumps
 
 
-def unchecked(value: Any) -> Any:
+def unchecked(value: object) -> object:
     return value
 
 
-def record_of(wire: Sequence[Any]) -> Command:
+def record_of(wire: Sequence[Decoded]) -> Command:
     """Return a command with this wire form, even if no such command exists."""
     number, *values = wire
     fields = [(f"value_{position}", Annotated[Any, unchecked]) for position in range(len(values))]
@@ -306,7 +306,7 @@ def record_of(wire: Sequence[Any]) -> Command:
     return made
 
 
-def _frozen(value: Any) -> Any:
+def _frozen(value: Decoded) -> object:
     return tuple(map(_frozen, value)) if type(value) is list else value  # pyright: ignore[reportUnknownArgumentType]  # any list
 
 

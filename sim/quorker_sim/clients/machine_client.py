@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from quorker_core.errors import NotApplied, QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.outcome import Notice
@@ -16,12 +16,13 @@ from quorker_core.member.state_machine import (
     pack_value,
     unpack_value,
 )
+from quorker_core.packing import Decoded, UserValue
 from quorker_sim.clients.session_client import Dialer, SessionClient
 from quorker_sim.members.machine_node import MachineQuery
 from quorker_sim.members.member_node import MemberNode
 from quorker_sim.world.clock import NodeClock
 
-Done: TypeAlias = Callable[[Any, QuorkerError | None], None]
+Done: TypeAlias = Callable[[UserValue, QuorkerError | None], None]
 PATIENCE_MS: Final = 2_000
 
 
@@ -71,7 +72,7 @@ class MachineClient(SessionClient):
         self._open_calls[self._calls] = done
         self.later(0, partial(send, self._calls))
 
-    def _finish(self, number: int, packed: Any, error: QuorkerError | None) -> None:
+    def _finish(self, number: int, packed: Decoded, error: QuorkerError | None) -> None:
         self._reads.pop(number, None)
         done = self._open_calls.pop(number, None)
         if done is not None and error is None:
@@ -94,7 +95,7 @@ class MachineClient(SessionClient):
     def _is_waiting(self) -> bool:
         return super()._is_waiting or bool(self._reads)
 
-    def on_answer(self, number: int, index: int, value: Any) -> None:
+    def on_answer(self, number: int, index: int, value: Decoded) -> None:
         if not super()._is_waiting:  # A member that is cut off still answers stale reads.
             self._note_received()
         self.seen = max(self.seen, index)

@@ -4,21 +4,22 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.errors import NotApplied, QuorkerError, Rejected
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.new_job import NewJob, RetryPolicy
+from quorker_core.packing import Decoded
+from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import JobsKnobs, Op, OpKind
-from quorker_sim.clients.requests import Resolve
 from quorker_sim.oracles.job_checks import JobOracles, Order
 
-POISON: Final = "poison"  # kills its worker, if that has its own process
+POISON: Final = "poison"  # a task that kills its worker, unless that runs in a member
 RETRIES: Final = (
     RetryPolicy(attempts=2, delays_ms=(20, 40)),
     RetryPolicy(attempts=2, base_ms=20, cap_ms=30, jitter=True),
 )
-PLAIN: Final = b"plain "  # how arguments of jobs without options begin
+PLAIN: Final = b"plain "  # the prefix of the arguments of jobs without options
 
 
 class OrderingClient(ABC):
@@ -38,7 +39,7 @@ class OrderingClient(ABC):
     def enqueue(self, op: Op) -> Order:
         job, order = self.new_job(op)
 
-        def on_answer(value: Any, error: QuorkerError | None) -> None:
+        def on_answer(value: Decoded, error: QuorkerError | None) -> None:
             self.on_enqueued((order,), value[0] if kind is c.EnqueueUnique and value else value, error)
 
         of_level_5 = c.EnqueueFollowUps if self._ordered % 4 == 3 else c.EnqueueUnique
@@ -69,7 +70,7 @@ class OrderingClient(ABC):
         )
         return job, order
 
-    def on_enqueued(self, orders: Sequence[Order], value: Any, error: QuorkerError | None) -> None:
+    def on_enqueued(self, orders: Sequence[Order], value: Decoded, error: QuorkerError | None) -> None:
         if error is None:
             self.known_jobs.extend(value)
             fate = "acknowledged"

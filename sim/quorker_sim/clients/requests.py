@@ -8,11 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Final, Protocol, TypeAlias
 
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.catalogue import Command
+from quorker_core.packing import Decoded
+from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import QUEUES, Case, Op, OpKind
 from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.network.connection import SimConnection, SimQuery
@@ -20,7 +22,7 @@ from quorker_sim.oracles.job_checks import JobOracles, Order
 from quorker_sim.world.randomness import Stream
 
 PATIENCE_MS: Final = 600
-OUTCOME_MS: Final = 24 * 3600 * 1000  # for answers that a client needs
+OUTCOME_MS: Final = 24 * 3600 * 1000  # the timeout of commands whose outcome a client must know
 KEYS: Final = ("one", "two")
 PRECONDITIONS: Final[tuple[c.Precondition, ...]] = (
     c.SetHolds("one", "a"),
@@ -31,7 +33,6 @@ TASKS: Final = (("mail.send", "report"), ("report", "task"), ("task",))
 """Workers declare one of these task lists. Most jobs are a "task", and a worker runs any job."""
 
 Made: TypeAlias = tuple[c.NewJob, Order]
-Resolve: TypeAlias = Callable[[Any, QuorkerError | None], None]
 
 
 class Requester(Protocol):
@@ -53,7 +54,7 @@ class Requester(Protocol):
     def submit(self, command: Command, patience_ms: int, resolve: Resolve | None = None) -> None: ...
     def subscribe(self) -> None: ...
     def new_job(self, op: Op) -> Made: ...
-    def on_enqueued(self, orders: Sequence[Order], value: Any, error: QuorkerError | None) -> None: ...
+    def on_enqueued(self, orders: Sequence[Order], value: Decoded, error: QuorkerError | None) -> None: ...
     def on_grant(self, grant: c.JobGrant) -> None: ...
     def note(self, what: str) -> None: ...
 
@@ -108,9 +109,9 @@ class StoreRequests(Requests):
 
     def __init__(self, client: Requester, case: Case) -> None:
         super().__init__(client, case)
-        self._reads: dict[int, tuple[SimQuery, int]] = {}  # number -> (query, oldest allowed index)
+        self._reads: dict[int, tuple[SimQuery, int]] = {}  # with the oldest allowed index
         self._numbers = 0
-        self._given_up: set[int] = set()  # tickets with which it stopped waiting
+        self._given_up: set[int] = set()  # the tickets of locks that it no longer waits for
         self._reported: c.JobGrant | None = None
 
     def forget(self) -> None:
@@ -128,7 +129,7 @@ class StoreRequests(Requests):
     def pull_from(self, queues: tuple[str, ...], count: int) -> None:
         self.submit(c.FetchJobs(queues, count), self._on_fetched, OUTCOME_MS)
 
-    def _on_fetched(self, value: Any, error: QuorkerError | None) -> None:
+    def _on_fetched(self, value: Decoded, error: QuorkerError | None) -> None:
         for wire in value if error is None else ():
             self.client.on_grant(c.grant_from_wire(wire))
 
@@ -175,7 +176,7 @@ class StoreRequests(Requests):
         """Acquire a lock that expires unless it is released before."""
         resource = f"leased {op.resource}"
 
-        def on_answer(value: Any, error: QuorkerError | None) -> None:
+        def on_answer(value: Decoded, error: QuorkerError | None) -> None:
             if error is None and op.release:
                 self.submit(c.ReleaseLock(resource, value[1]))
 
@@ -196,7 +197,7 @@ class StoreRequests(Requests):
         """Wait for a lock, and then give up whatever the reply was."""
         request = PendingLock(f"resource {op.resource}")
 
-        def on_answer(value: Any, error: QuorkerError | None) -> None:
+        def on_answer(value: Decoded, error: QuorkerError | None) -> None:
             if error is None:
                 state, request.number = value
                 if request.given_up:

@@ -9,9 +9,10 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.jobs.commands.outcome import Notice
+from quorker_core.packing import Decoded
 from quorker_core.session import ClientSession, SessionConfig, SessionState
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import JobsKnobs
@@ -73,7 +74,7 @@ class SessionClient(ABC):
     def on_notice(self, notice: Notice) -> None: ...
 
     @abstractmethod
-    def on_answer(self, number: int, index: int, value: Any) -> None: ...
+    def on_answer(self, number: int, index: int, value: Decoded) -> None: ...
 
     @abstractmethod
     def close(self) -> None:
@@ -242,7 +243,7 @@ class SessionClient(ABC):
             self._narrate(f"has session {session_id}")
         self._flush()
 
-    def on_reply(self, session_id: int, seq: int, reply: Any) -> None:
+    def on_reply(self, session_id: int, seq: int, reply: Decoded) -> None:
         self._note_received()
         if session_id and session_id == self.session.session_id:
             self.session.on_reply(seq, reply)

@@ -7,15 +7,16 @@ sends random calls.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
+from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case, Op
 from quorker_sim.clients.requests import Requester, Requests
 from quorker_sim.world.randomness import Stream
 
-KEPT: Final = 4  # of its newest tokens and ids
+KEPT: Final = 4  # how many recent tokens and ids a client remembers
 OWN_IDS: Final = ("own-0", "own-1", "own-2")
 QUEUES: Final = ("contract", "contract", "default", "other")
 OF_A_WORKER: Final = (("contract",), ("contract", "default"), ("other", "contract"))
@@ -39,10 +40,10 @@ class StorageApiRequests(Requests):
         for known in (self._tokens, self._lock_tokens, self._made):
             known.clear()
 
-    def _do(self, op: Any, then: Callable[[Any], object]) -> None:
+    def _do(self, op: c.StorageCall, then: Callable[[Decoded], object]) -> None:
         """Send a call, and pass its value to `then`."""
 
-        def on_answer(value: Any, error: QuorkerError | None) -> None:
+        def on_answer(value: Decoded, error: QuorkerError | None) -> None:
             if error is None:
                 self._learn((op,), (value,))
                 then(value)
@@ -71,7 +72,7 @@ class StorageApiRequests(Requests):
         """Fetch the next job and work on it for a while."""
         draw = self.draw(op, "asks by contract", "fetch")
 
-        def work(fetched: tuple[str, Any, int] | None) -> None:
+        def work(fetched: tuple[str, str, int] | None) -> None:
             if fetched is None:
                 return
             job_id, _, token = fetched
@@ -104,7 +105,7 @@ class StorageApiRequests(Requests):
         """Report a granted job as a fetched one, and a fetched job as a granted one."""
         draw = self.draw(op, "asks by contract", "mix up")
 
-        def report(fetched: tuple[str, Any, int] | None) -> None:
+        def report(fetched: tuple[str, str, int] | None) -> None:
             if fetched is not None:
                 job_id, _, token = fetched
                 self.client.note("token reported by another kind of call")
@@ -144,7 +145,7 @@ class StorageApiRequests(Requests):
             self._do(ops[0], lambda _: None)
             return
 
-        def on_answer(values: Any, error: QuorkerError | None) -> None:
+        def on_answer(values: Decoded, error: QuorkerError | None) -> None:
             if error is None:
                 self._learn(ops, values)
 
@@ -198,7 +199,7 @@ class StorageApiRequests(Requests):
         known = (*OWN_IDS, *self._made)
         return known[number % len(known)]
 
-    def _learn(self, ops: Sequence[Any], values: Sequence[Any]) -> None:
+    def _learn(self, ops: Sequence[c.Command], values: Sequence[Decoded]) -> None:
         """Keep ids and tokens from answers."""
         for op, value in zip(ops, values, strict=True):
             if isinstance(op, c.CreateJob) and not op.job_id:

@@ -27,6 +27,7 @@ from quorker.client.gateway import Gateway, LoopGateway, async_library, wait_for
 from quorker.options import WorkerSettings
 from quorker.tasks import RegisteredTask, Task, result_limit
 from quorker.testing.stepped_loop import SteppedAsyncioLoop, SteppedLoop, open_stepped_loop
+from quorker.values.aliases import UserFunction
 from quorker.values.failure import Failure
 from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done as Returned
@@ -34,12 +35,10 @@ from quorker.worker.executor import Executor
 from quorker.worker.worker import serve_jobs
 from quorker_core.errors import InvalidInput, QuorkerError, Unknown
 from quorker_sim.custom.handles import Done
-from quorker_sim.real.application.program import GRACE_SECONDS
-from quorker_sim.real.application.tasks import Members
 from quorker_sim.real.application.workload import replacements
 from quorker_sim.real.devices import Process
 from quorker_sim.real.threads import call_in_loop, is_simulated_thread, run_in_thread
-from quorker_sim.stories.story import EventKind
+from quorker_sim.real.worker import GRACE_SECONDS, Members
 from quorker_transport.connection import Connection
 from quorker_transport.machine import running_on, this_machine
 
@@ -56,13 +55,13 @@ class AppProcess:
 
     @property
     def is_running(self) -> bool:
-        return not self._process.is_dead and not self._process.stopping.is_set()
+        return self._process.is_running
 
-    def call(self, function: Callable[[], Any], seconds: float, done: Done) -> None:
+    def call(self, function: UserFunction, seconds: float, done: Done) -> None:
         with running_on(self._process.machine):
             self._nursery.start_soon(self._call, function, seconds, done)
 
-    async def _call(self, function: Callable[[], Any], seconds: float, done: Done) -> None:
+    async def _call(self, function: UserFunction, seconds: float, done: Done) -> None:
         run = self._asyncio_loop.run if inspect.iscoroutinefunction(function) else run_in_thread
         ended: tuple[object, Exception | None] = None, Unknown("the process ended, or the time ran out")
         try:
@@ -72,7 +71,7 @@ class AppProcess:
             done(*((None, Unknown("the process died")) if self._process.is_dead else ended))
 
 
-async def _outcome_of(start: Callable[[], Any]) -> tuple[object, Exception | None]:
+async def _outcome_of(start: UserFunction) -> tuple[object, Exception | None]:
     """Return the value or the error that a caller must expect. Other errors end the run."""
     try:
         return await start(), None
@@ -114,18 +113,14 @@ class _Narrator:
         self, task: RegisteredTask, job: GrantedJob, run: PrefetchRun | None, /
     ) -> Returned | Failure:
         attempt = f"{task.name} as job {job.grant.job_id}"
-        self._tell(f"starts {attempt}")
+        self._process.tell(f"starts {attempt}")
         try:
             ended = await self._executor.run(task, job, run)
         except Exception as error:
-            self._tell(f"fails in {attempt}: {error!r}")
+            self._process.tell(f"fails in {attempt}: {error!r}")
             raise
-        self._tell(f"finishes {attempt}")
+        self._process.tell(f"finishes {attempt}")
         return ended
-
-    def _tell(self, text: str) -> None:
-        if not self._process.is_dead:
-            self._process.site.tell(self._process.name, EventKind.OPERATION, text)
 
 
 class _ProcessGateway(LoopGateway):

@@ -6,10 +6,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.member.state_machine import StateMachine, pack_value, unpack_value
+from quorker_core.packing import UserValue
 from quorker_sim.custom.handles import ClientCall, SimulatedClient, SimulatedCluster
 from quorker_sim.custom.parts import Oracle
 from quorker_sim.linearizability.histories import Operation
@@ -30,7 +31,7 @@ class Linearizable(Oracle):
     """
 
     def __init__(
-        self, model: type[StateMachine] | None = None, *, key: Callable[[Any], Hashable] | None = None
+        self, model: type[StateMachine] | None = None, *, key: Callable[[UserValue], Hashable] | None = None
     ) -> None:
         self._model, self._key = model, key
 

@@ -7,11 +7,12 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, Final, Literal, TypeAlias
+from typing import Final, Literal, TypeAlias
 
 import simpy
 
 from quorker_core.errors import InvalidInput, NotApplied, Unknown
+from quorker_core.packing import UserValue
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs
 from quorker_sim.cases.limits import check_fault
 from quorker_sim.stories.story import NOTHING, RUN, EventKind, Story
@@ -23,7 +24,7 @@ PATIENT_MS: Final = 20_000  # the timeout in `setup` and `check`, when no fault 
 REFUSAL_MS: Final = 20  # so that time passes in a loop that retries while its client is down
 VERBS: Final = {"submit": "submits", "read": "reads", "read locally": "reads locally", "call": "calls"}
 Verb: TypeAlias = Literal["submit", "read", "read locally", "call"]
-Done: TypeAlias = Callable[[Any, Exception | None], None]
+Done: TypeAlias = Callable[[UserValue, Exception | None], None]
 """Receives the value or the error of a call."""
 
 
@@ -35,13 +36,13 @@ class ClientCall:
     """The number of the client, from 1."""
     verb: Verb
     """The method of the client: "submit", "read", "read locally" or "call"."""
-    request: Any
+    request: UserValue
     """The command, the query, or a tuple of the function and its arguments."""
     called_ns: int
     """The true time of the call."""
     returned_ns: int | None = None
     """The true time of the answer, or None while the call is open."""
-    value: Any = None
+    value: UserValue = None
     """The result, if the call succeeded."""
     error: Exception | None = None
     """The error, such as `Rejected`, `NotApplied` or `Unknown`."""
@@ -119,7 +120,7 @@ class SimulatedCluster(ABC):
 
     @property
     @abstractmethod
-    def machine(self) -> Any:
+    def machine(self) -> UserValue:
         """Return the state machine of the member that has applied the most. Do not change it."""
 
     def sleep(self, ms: float) -> simpy.Timeout:

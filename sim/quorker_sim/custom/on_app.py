@@ -19,13 +19,11 @@ from trio.testing import MockClock
 
 from quorker import App
 from quorker_core.errors import InvalidInput, NotApplied
-from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, PROCESSING, SCHEDULED
 from quorker_core.jobs.store import JobStore
-from quorker_core.raft.messages import Entry
 from quorker_sim.cases.application import KINDS
-from quorker_sim.cases.case import Case, Fault, JobsKnobs, Op, by_time
+from quorker_sim.cases.case import Case, Fault, JobsKnobs, by_time
 from quorker_sim.cases.expansion import REAL, expand
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.real_stack import draw_fault
@@ -36,7 +34,7 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.cluster import POLL_SECONDS, RealCluster
 from quorker_sim.real.devices import Process
 from quorker_sim.real.faults import Strike
-from quorker_sim.real.workload import BackupContents, TakenBackup
+from quorker_sim.real.workload import RealWorkload
 from quorker_sim.stories.story import NOTHING
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import SECOND, SimKernel, when_processed
@@ -124,8 +122,8 @@ class AppRun(RealCluster):
         raise Violation("event budget", f"a process never lets time pass at {site.now_ns()} ns")
 
 
-class _AppWorkload:
-    """Implements `RealWorkload`, without backups and without oracles of its own."""
+class _AppWorkload(RealWorkload):
+    """Serves the App. It takes no backups, and has no oracles of its own."""
 
     def __init__(self, run: AppRun) -> None:
         self._run = run
@@ -156,19 +154,6 @@ class _AppWorkload:
 
     async def judge(self, store: JobStore) -> None:
         await self._run.finish("check", self._run.director.check)
-
-    def acknowledged(self) -> list[str]:
-        return []
-
-    def perform(self, op: Op) -> None: ...
-
-    def on_entry(self, node: int, entry: Entry, outcome: ApplyResult | None) -> None: ...
-
-    def on_backup(self, backup: TakenBackup, contents: BackupContents) -> None: ...
-
-    def on_restored(self, backup: TakenBackup) -> None: ...
-
-    def begin_recovery(self) -> None: ...
 
 
 class _AppHandle(SimulatedCluster):

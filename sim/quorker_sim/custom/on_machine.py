@@ -11,9 +11,9 @@ from simpy.events import ProcessGenerator
 from quorker_core.errors import InvalidInput
 from quorker_core.member.state_machine import StateMachine
 from quorker_core.raft.messages import NodeId
-from quorker_sim.cases.case import Case, Fault, Op
+from quorker_sim.cases.case import Case, Fault
 from quorker_sim.cases.expansion import JOBS, expand
-from quorker_sim.cases.limits import OF_MEMBERSHIP
+from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.custom.director import Director, Part
 from quorker_sim.custom.handles import ClientCall, Done, SimulatedCluster
 from quorker_sim.members.host import leader_of
@@ -74,9 +74,6 @@ class MachineRun(MachineCluster):
     def live(self) -> None:
         super().live()
         self.phase("check", self.case.calm_ns, _Hooks("check", self.director.check))
-
-    def perform(self, op: Op) -> None:
-        """Do nothing, because a case with a simulation has only changes of the members."""
 
     def on_applied(self, node_id: NodeId, index: int, machine: StateMachine) -> None:
         self.director.on_applied(machine)

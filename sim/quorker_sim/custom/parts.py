@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from typing import Any
 
 from simpy.events import ProcessGenerator
 
+from quorker_core.packing import UserValue
 from quorker_sim.custom.handles import ClientCall, SimulatedClient, SimulatedCluster
 from quorker_sim.world.randomness import Stream
 
@@ -21,7 +21,7 @@ class Oracle:
     def setup(self, client: SimulatedClient) -> ProcessGenerator | None:
         """Prepare the run, before any request or fault. This may be a simpy process."""
 
-    def on_applied(self, machine: Any) -> None:
+    def on_applied(self, machine: UserValue) -> None:
         """Check a member's state machine after it has applied a log entry."""
 
     def on_returned(self, call: ClientCall) -> None:

@@ -95,7 +95,7 @@ class Simulation:
         if isinstance(self._target, type):
             case = machine_case(seed, self._members)
         else:
-            from quorker_sim.custom.on_app import app_case  # which imports the whole of quorker
+            from quorker_sim.custom.on_app import app_case  # late, because it is slow
 
             case = app_case(seed, self._members)
         case = replace(case, custom=by_time(self._draw_steps(case)), simulation=self._reference())
@@ -103,7 +103,7 @@ class Simulation:
 
     def cases(self) -> SearchStrategy[Case]:
         """Return a Hypothesis strategy for cases, which shrinks to few faults and requests."""
-        from quorker_sim.cases.strategies import custom_cases  # which imports Hypothesis
+        from quorker_sim.cases.strategies import custom_cases  # Hypothesis is optional
 
         return custom_cases(self.case(0), self._counts(), self._faults)
 
@@ -183,7 +183,7 @@ class Simulation:
         if isinstance(self._target, type):
             cluster = MachineRun(case, trace, self._target, self._parts)
             return report_of(cluster), cluster.director.cluster.history
-        from quorker_sim.custom.on_app import AppRun  # which imports the whole of quorker
+        from quorker_sim.custom.on_app import AppRun  # late, because it is slow
 
         real = AppRun(case, trace, self._target, self._parts)
         return report_of_real(real), real.director.cluster.history

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.levels import NEWEST
@@ -22,6 +22,9 @@ from quorker_sim.cases.case import DiskKnobs
 from quorker_sim.world.kernel import SECOND, Callback, SimKernel
 from quorker_sim.world.randomness import LATENCIES, key, latency_ns, mix
 
+SnapshotState: TypeAlias = Any
+"""The content of a snapshot. Each kind of member has its own: bytes for a store, and a number for
+bare Raft."""
 WRITE_MAX_NS: Final = 2 * SECOND
 
 
@@ -33,7 +36,7 @@ class DurableLog:
         "votes",
     )  # fmt: skip
 
-    def __init__(self, hard_state: HardState, snapshot: SnapshotMeta, state: Any) -> None:
+    def __init__(self, hard_state: HardState, snapshot: SnapshotMeta, state: SnapshotState) -> None:
         self.hard_state = hard_state
         self.commit_synced = hard_state.commit_index
         self.snapshot = snapshot
@@ -41,7 +44,7 @@ class DurableLog:
         self.first = snapshot.index + 1
         self.entries: list[Entry] = []
         self.votes: dict[int, int] = {}  # every vote that this member has cast, by term
-        self.lost: dict[int, int] = {}  # index -> term of damaged entries
+        self.lost: dict[int, int] = {}  # the term of each damaged entry, by index
         self.is_damaged = False  # true once this disk has been damaged in the run
         self.level = 0  # the level that a build needs to open this disk, or 0
 
@@ -59,7 +62,7 @@ class DurableLog:
         """Return whether this entry was ever durable, even if damage has destroyed it since."""
         return self.holds(index, term) or self.lost.get(index) == term
 
-    def write(self, record: Persist, state: Any) -> str:
+    def write(self, record: Persist, state: SnapshotState) -> str:
         """Makes a record durable. Returns what is wrong with it, or ""."""
         if record.truncate_from is not None:
             if record.truncate_from <= self.snapshot.index:
@@ -75,7 +78,7 @@ class DurableLog:
             self._keep(record.hard_state, record.must_sync)
         return ""
 
-    def install(self, snapshot: SnapshotMeta, state: Any) -> None:
+    def install(self, snapshot: SnapshotMeta, state: SnapshotState) -> None:
         """Replace the snapshot, unless the new snapshot is older. Later entries are kept only if
         the log agrees with the new snapshot."""
         if snapshot.index < self.snapshot.index:
@@ -119,7 +122,7 @@ class DurableLog:
         state = self.hard_state
         self.hard_state = replace(state, commit_index=self.commit_synced)
 
-    def become(self, found: DurableState, state: Any) -> None:
+    def become(self, found: DurableState, state: SnapshotState) -> None:
         """Take over the state that a recovery has read, without checking it."""
         self.snapshot, self.state = found.snapshot, state
         self.first = found.snapshot.index + 1
@@ -156,7 +159,7 @@ class SimDisk:
         self.supports = NEWEST  # the highest level that the installed build can apply
         self.slowness = 1
         self.stalled = self.failing = False
-        self._lane: deque[tuple[Persist, Any, int]] = deque()  # (record, snapshot state, issued at)
+        self._lane: deque[tuple[Persist, SnapshotState, int]] = deque()
         self._flushing = 0
         self._flush_id: int = 0  # the current fsync; completions of others are ignored
         self.on_durable: Callable[[Persist, str], None] = _unowned
@@ -190,13 +193,13 @@ class SimDisk:
         written."""
         self.durable.level = max(self.durable.level, level)
 
-    def save_snapshot(self, meta: SnapshotMeta, state: Any) -> bool:
+    def save_snapshot(self, meta: SnapshotMeta, state: SnapshotState) -> bool:
         """Store `state` as the snapshot that `meta` describes, and return whether that
         succeeded."""
         self.durable.install(meta, state)
         return True
 
-    def load_snapshot(self) -> Any:
+    def load_snapshot(self) -> SnapshotState:
         """Return the state in the newest snapshot. If the snapshot is unreadable, call
         `on_broken()` and return None."""
         return self.durable.state
@@ -214,7 +217,7 @@ class SimDisk:
         """Return when the oldest undurable record was issued, in the node's milliseconds."""
         return self._lane[0][2] if self._lane else None
 
-    def submit(self, record: Persist, state: Any, now_ms: int) -> None:
+    def submit(self, record: Persist, state: SnapshotState, now_ms: int) -> None:
         self._lane.append((record, state, now_ms))
         if not self._flushing:
             self._flush()

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.disk.filesystem import DiskFull
 from quorker_core.disk.identity import IDENT, Identity
@@ -24,7 +24,7 @@ from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import DataLoss, HardState, SnapshotMeta
 from quorker_sim.cases.case import DiskKnobs
 from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem, Image
-from quorker_sim.disks.disk import DurableLog, SimDisk
+from quorker_sim.disks.disk import DurableLog, SimDisk, SnapshotState
 from quorker_sim.disks.storage_ledger import NO_SNAPSHOT, StorageLedger, StoredData, held_by
 from quorker_sim.world.kernel import MS, Callback, SimKernel
 from quorker_sim.world.randomness import key, mix
@@ -88,7 +88,7 @@ class DiskCopy:
     durable: DurableLog
     acknowledged: StorageLedger
     opened: tuple[bytes, int] = (b"", 0)
-    doubtful: tuple[tuple[Persist, Any], ...] = ()
+    doubtful: tuple[tuple[Persist, SnapshotState], ...] = ()
     doubtful_snapshot: tuple[SnapshotMeta, bytes] | None = None
 
 
@@ -122,7 +122,7 @@ class FileDisk(SimDisk):
         self._node_id = node_id
         self._opened = (b"", 0)  # directory id, incarnation
         self._acknowledged = StorageLedger()
-        self._doubtful: list[tuple[Persist, Any]] = []  # records interrupted by a crash
+        self._doubtful: list[tuple[Persist, SnapshotState]] = []  # records interrupted by a crash
         self._doubtful_snapshot: tuple[SnapshotMeta, bytes] | None = None
         self._healed = False
         self.trust = Trust(others_help=len(durable.snapshot.conf_state.voters) > 2)
@@ -217,9 +217,7 @@ class FileDisk(SimDisk):
         if storage is None or storage.failure:
             return 0
         if self.trouble.calls_left is None:
-            self.trouble.calls_left = self._below(
-                2 if self._below(2) else 10
-            )  # an append makes only two calls
+            self.trouble.calls_left = self._below(2 if self._below(2) else 10)  # An append makes 2 calls.
         try:
             if count:
                 self._write_files(storage, self._group())
@@ -414,7 +412,7 @@ class FileDisk(SimDisk):
 
     # ------------------------------------------------------------------ writing
 
-    def _write_files(self, storage: LogStorage, group: Sequence[tuple[Persist, Any]]) -> None:
+    def _write_files(self, storage: LogStorage, group: Sequence[tuple[Persist, SnapshotState]]) -> None:
         for record, state in group:
             if record.snapshot is not None:
                 self._receive(storage, record.snapshot, self._encode(state))
@@ -426,12 +424,12 @@ class FileDisk(SimDisk):
             writer.add(chunk)
         writer.finish()
 
-    def _add_to_ledger(self, ledger: StorageLedger, record: Persist, state: Any) -> None:
+    def _add_to_ledger(self, ledger: StorageLedger, record: Persist, state: SnapshotState) -> None:
         if record.snapshot is not None:
             ledger.received[record.snapshot] = self._encode(state)
         ledger.write(record)
 
-    def _group(self) -> list[tuple[Persist, Any]]:
+    def _group(self) -> list[tuple[Persist, SnapshotState]]:
         return [self._lane[position][:2] for position in range(self._flushing)]
 
     def _sync_group(self) -> bool:
@@ -466,7 +464,7 @@ class FileDisk(SimDisk):
 
     # ------------------------------------------------------------------ snapshots
 
-    def save_snapshot(self, meta: SnapshotMeta, state: Any) -> bool:
+    def save_snapshot(self, meta: SnapshotMeta, state: SnapshotState) -> bool:
         storage, data = self.storage, self._encode(state)
         assert storage is not None
         self._doubtful_snapshot = (meta, data)
@@ -481,7 +479,7 @@ class FileDisk(SimDisk):
             self.durable.install(meta, state)
         return saved
 
-    def load_snapshot(self) -> Any:
+    def load_snapshot(self) -> SnapshotState:
         """Load the newest snapshot. A damaged file ends the process, and the next process uses the
         snapshot before it."""
         storage, meta = self.storage, self.durable.snapshot
@@ -515,7 +513,7 @@ class FileDisk(SimDisk):
         if len(self.fs.open_paths) > OPEN_FILES_MAX and not self.damaged:
             raise Violation("bounded memory [L6]", f"{self._name} keeps {self.fs.open_paths} open")
 
-    def _attempt(self, act: Callable[[], Any]) -> bool:
+    def _attempt(self, act: Callable[[], object]) -> bool:
         """Call `act`, and return whether it succeeded. Any storage failure other than a full disk
         also ends the process."""
         try:
@@ -544,14 +542,14 @@ class FileDisk(SimDisk):
 
     # ------------------------------------------------------------------ bytes and draws
 
-    def _encode(self, state: Any) -> bytes:
+    def _encode(self, state: SnapshotState) -> bytes:
         """Return the state as snapshot bytes. A bare member's state is a number, which is padded to
         fill several sectors."""
         if isinstance(state, bytes):
             return state
         return b"" if state == self._empty else state.to_bytes(8, "big") + bytes(state % 4 * CHUNK_BYTES)
 
-    def _decode(self, data: bytes) -> Any:
+    def _decode(self, data: bytes) -> SnapshotState:
         if not data:
             return self._empty
         return data if isinstance(self._empty, bytes) else int.from_bytes(data[:8], "big")

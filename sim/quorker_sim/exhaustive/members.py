@@ -7,7 +7,7 @@ from collections.abc import Hashable, Iterable
 from copy import deepcopy
 from dataclasses import dataclass, replace
 from enum import Enum
-from typing import Any, Final, Literal, TypeAlias, cast
+from typing import Final, Literal, TypeAlias, cast
 
 from quorker_core.raft.config import RaftConfig
 from quorker_core.raft.core import Raft
@@ -160,9 +160,9 @@ def _fingerprint(value: object) -> Hashable:
     if isinstance(value, dict):
         return frozenset(map(_fingerprint, cast("dict[object, object]", value).items()))
     if isinstance(value, set | frozenset):
-        return frozenset(map(_fingerprint, cast("Iterable[Any]", value)))
+        return frozenset(map(_fingerprint, cast("Iterable[object]", value)))
     if isinstance(value, list | tuple | deque):
-        return tuple(map(_fingerprint, cast("Iterable[Any]", value)))
+        return tuple(map(_fingerprint, cast("Iterable[object]", value)))
     names = [name for kind in type(value).__mro__ for name in getattr(kind, "__slots__", ())]
     names += getattr(value, "__dict__", ())
     return type(value), *(_fingerprint(getattr(value, name)) for name in names if name not in TIMER_FIELDS)

@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import cached_property
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_core.raft.effects import Role
@@ -31,7 +31,7 @@ from quorker_sim.stories.story import EventKind, Story, StoryEvent
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import Callback
 
-LAST: Final = 1 << 30  # the rank of what happens after everything else of an instant
+LAST: Final = 1 << 30  # An event of this rank runs after all others of its instant.
 COLUMNS: Final = (
     "id", "role", "term", "voted_for", "commit_index", "applied_index", "last_index", "is_paused",
 )  # fmt: skip
@@ -120,7 +120,7 @@ class Run:
     def events(self) -> list[StoryEvent]:
         return self.story.events
 
-    def table(self, *kinds: EventKind | str) -> list[dict[str, Any]]:
+    def table(self, *kinds: EventKind | str) -> list[dict[str, object]]:
         """Return the events of these kinds, or all, as rows for a data frame."""
         wanted = [EventKind(kind) for kind in kinds] or list(EventKind)
         return [
@@ -193,7 +193,7 @@ class Moment:
         """Return the highest index that any leader has committed."""
         return self._view.commit_index
 
-    def table(self) -> list[dict[str, Any]]:
+    def table(self) -> list[dict[str, object]]:
         """Return the members as rows for a data frame."""
         return [{name: getattr(node, name) for name in COLUMNS} for node in self.nodes]
 
@@ -215,7 +215,8 @@ def _cluster_at(case: Case, at_ns: int) -> ClusterAtInstant:
     world = cluster.world
     world.kernel.after(at_ns, _stop, rank=LAST)
     try:
-        with resized(case.sizes), suppress(Violation, *BUGS):  # the whole run has reported these
+        # The full run has already reported these errors.
+        with resized(case.sizes), suppress(Violation, *BUGS):
             cluster.live()
     except _Reached:
         is_over = False

@@ -6,10 +6,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import matplotlib.pyplot as plt
 
+from quorker_sim.campaign.shrink import ShrinkStep
 from quorker_sim.experiments.experiment import Run
 from quorker_sim.experiments.lease_skew import LEASE_MS, LeaseTime, Overlap, bound_ms
 from quorker_sim.mutants.hunt import hunt
@@ -18,18 +19,20 @@ from quorker_sim.stories.spans import StorySpan, spans_of
 from quorker_sim.stories.story import EventKind, StoryEvent
 from quorker_sim.world.kernel import MS
 
+Drawing: TypeAlias = Any
+"""A figure or its axes. The annotations of matplotlib are incomplete."""
 _plot: Any = plt
 TERM_COLOURS: Final = ("#4c78a8", "#f58518", "#54a24b", "#b279a2", "#eeca3b", "#72b7b2", "#ff9da6", "#9d755d")
 ROLE_HEIGHTS: Final = {"leader": 0.62, "candidate": 0.4, "pre-candidate": 0.4}
 FOLLOWER_HEIGHT: Final = 0.18
 FAULT_COLOUR: Final = "#d62728"
 MESSAGE_COLOURS: Final = {"pre-vote": "#9467bd", "vote": "#008080", "log entry or heartbeat": "#888888"}
-MESSAGES_MAX: Final = 1_500  # more arrows are unreadable
+MESSAGES_MAX: Final = 1_500  # A figure with more arrows would be unreadable.
 
 
 def members_over_time(
     run: Run, begin_ms: float = 0, end_ms: float | None = None, *, messages: bool = False
-) -> Any:
+) -> Drawing:
     """Plot one row for each member, in which the color shows its term and the height its role.
 
     Gaps are crashes, red bands faults, dots commits. `messages` adds arrows.
@@ -60,7 +63,7 @@ def members_over_time(
     return axes
 
 
-def _draw_span(axes: Any, span: StorySpan, lanes: dict[str, int], window: tuple[int, int]) -> None:
+def _draw_span(axes: Drawing, span: StorySpan, lanes: dict[str, int], window: tuple[int, int]) -> None:
     begin, end = max(span.from_ns, window[0]), min(span.to_ns, window[1])
     if begin >= end:
         return
@@ -88,7 +91,7 @@ def _draw_span(axes: Any, span: StorySpan, lanes: dict[str, int], window: tuple[
 
 
 def _draw_messages(
-    axes: Any, events: Sequence[StoryEvent], lanes: dict[str, int], window: tuple[int, int]
+    axes: Drawing, events: Sequence[StoryEvent], lanes: dict[str, int], window: tuple[int, int]
 ) -> None:
     sent = {event.number: event for event in events if event.kind is EventKind.SEND and event.lane in lanes}
     for purpose, colour in MESSAGE_COLOURS.items():
@@ -112,7 +115,7 @@ def _purpose(sent: StoryEvent) -> str:
     return "pre-vote" if "would" in sent.text else "vote"
 
 
-def overlaps(rows: Iterable[Overlap]) -> Any:
+def overlaps(rows: Iterable[Overlap]) -> Drawing:
     """Plot the measured overlaps of two holders against wall clock skew, with the theoretical
     maximum as lines."""
     found = list(rows)
@@ -141,7 +144,7 @@ def overlaps(rows: Iterable[Overlap]) -> Any:
     return axes
 
 
-def detection(found: dict[str, Sequence[int | None]]) -> Any:
+def detection(found: dict[str, Sequence[int | None]]) -> Drawing:
     """Plot, for each bug, the share of searches that had found it after a number of runs. None
     stands for a search that failed."""
     _, axes = _plot.subplots(figsize=(8, 4.2))
@@ -155,7 +158,7 @@ def detection(found: dict[str, Sequence[int | None]]) -> Any:
     return axes
 
 
-def sizes(steps: Sequence[Any]) -> Any:
+def sizes(steps: Sequence[ShrinkStep]) -> Drawing:
     """Plot how a failing case shrank: what was left after each number of runs."""
     _, axes = _plot.subplots(figsize=(8, 3.2))
     runs = [step.runs for step in steps]
@@ -175,6 +178,6 @@ def searches(mutant: Mutant, count: int = 10, runs_max: int = 60) -> list[int | 
     return [each.runs if each.violation else None for each in found]
 
 
-def _tidy_axes(axes: Any) -> None:
+def _tidy_axes(axes: Drawing) -> None:
     for side in ("top", "right"):
         axes.spines[side].set_visible(False)

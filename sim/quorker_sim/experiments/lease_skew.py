@@ -8,14 +8,15 @@ the lease after its last renewal.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.jobs.kernel.store import KernelStore
 from quorker_core.member.replica import Replica
+from quorker_core.packing import Decoded
 from quorker_core.session_terms import LEASE_SHARE
 from quorker_core.wire.records import group_names
 from quorker_sim.cases.case import (
@@ -31,7 +32,7 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.members.member_node import MemberNode
 from quorker_sim.members.world import SimWorld
-from quorker_sim.mutants.mutant import around
+from quorker_sim.mutants.mutant import Original, around
 from quorker_sim.network.connection import SimConnection
 from quorker_sim.oracles.beliefs import Beliefs, Believer
 from quorker_sim.runs.cluster import collection_paused
@@ -96,7 +97,7 @@ def measure_one(lease_time: LeaseTime, skew_ms: int, seed: int) -> Overlap:
 def holder_cut_off(skew_ms: int, seed: int) -> Case:
     """Return a case of three members with a client each. One member is cut off repeatedly while its
     client works."""
-    start_ns = SECOND + 4 * skew_ms * MS  # younger leases hide the skew
+    start_ns = SECOND + 4 * skew_ms * MS  # The skew shows only in older leases.
     cuts = tuple(
         Fault(start_ns + number * 2 * CUT_NS, FaultKind.ISOLATE, CUT_NS, Target.ANY, HOLDER)
         for number in range(CUTS)
@@ -133,7 +134,7 @@ class MeasuredBeliefs(Beliefs):
         super().__init__(world)
         self.longest_ns = 0
         self.handovers = 0
-        self._believed: dict[str, dict[int, int]] = {}  # what -> token -> since, true time
+        self._believed: dict[str, dict[int, int]] = {}  # the start of each hold, by resource and token
         self._tokens: dict[str, int] = {}
 
     def hold(self, what: str, token: int, holder: Believer) -> None:
@@ -165,7 +166,7 @@ def submitter_time() -> Generator[None]:
     the leader's clock decides when the lease has expired."""
     stamps: dict[tuple[int, int], int] = {}
 
-    def on_submit(submit: Any, self: MemberNode, connection: SimConnection, group: bytes) -> None:
+    def on_submit(submit: Original, self: MemberNode, connection: SimConnection, group: bytes) -> None:
         session_id, seqs = group_names(group)
         wall_ms = self.clock.wall_ms(self.world.kernel.now) - EPOCH_MS
         for seq in seqs:
@@ -173,7 +174,7 @@ def submitter_time() -> Generator[None]:
         submit(self, connection, group)
 
     def apply_commands(
-        renew: Any, self: KernelStore, session_id: int, acked_below: int, numbered: Any
+        renew: Original, self: KernelStore, session_id: int, acked_below: int, numbered: Decoded
     ) -> None:
         session = self.sessions.get(session_id)
         before = None if session is None else session.expires_lt
@@ -183,7 +184,7 @@ def submitter_time() -> Generator[None]:
             sent = max((stamps.get((session_id, seq), 0) for seq, _ in numbered), default=0)
             session.expires_lt = max(before, sent + session.ttl_ms)
 
-    def latest_stamp(stamp: Any, self: Replica) -> tuple[int, int]:
+    def latest_stamp(stamp: Callable[..., tuple[int, int]], self: Replica) -> tuple[int, int]:
         lt, wt = stamp(self)
         return max(lt, self.wall_ms - EPOCH_MS), wt
 

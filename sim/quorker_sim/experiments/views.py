@@ -22,7 +22,7 @@ class NodeView:
     id: int
     role: str
     term: int
-    voted_for: int  # 0: nobody
+    voted_for: int  # 0 if the member has not voted
     commit_index: int
     applied_index: int
     log: tuple[Entry, ...]

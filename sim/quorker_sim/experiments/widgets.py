@@ -6,19 +6,20 @@ import html
 from dataclasses import replace
 from importlib import import_module
 from io import BytesIO
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import matplotlib.pyplot as plt
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Case, FaultKind, Target
+from quorker_sim.cases.case import Case, FaultKind, FieldValues, Target
 from quorker_sim.cases.limits import check_case
 from quorker_sim.experiments.experiment import Run, run
 from quorker_sim.experiments.figures import members_over_time
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.world.kernel import MS
 
-_widgets: Any = import_module("ipywidgets")  # it has no type annotations
+Widget: TypeAlias = Any  # ipywidgets has no type annotations.
+_widgets = import_module("ipywidgets")
 FAULTS: Final = ("crash", "pause", "isolate", "deaf", "mute", "disk-stall", "fsync-error", "power-cut")
 """The faults that need no setting besides their target and their duration."""
 
@@ -36,7 +37,7 @@ class Timeline:
         return f'<iframe title="Timeline of the run" style="{style}" srcdoc="{html.escape(page)}"></iframe>'
 
 
-def explore(original: Run) -> Any:
+def explore(original: Run) -> Widget:
     """Return a widget that repeats a run and plots it whenever you move one of its controls.
 
     The controls set the seed, Raft's timeouts and the first fault of the plan.
@@ -65,7 +66,7 @@ def explore(original: Run) -> Any:
     return _widgets.VBox([panel, verdict, picture])
 
 
-def _controls(case: Case) -> dict[str, Any]:
+def _controls(case: Case) -> dict[str, Widget]:
     if not case.plan:
         raise InvalidInput("this run has no fault to change: add a [[plan]] table to its scenario")
     fault, end_ms = case.plan[0], case.chaos_ns // MS
@@ -80,16 +81,16 @@ def _controls(case: Case) -> dict[str, Any]:
     }
 
 
-def _slider(label: str, value: int, low: int, high: int) -> Any:
+def _slider(label: str, value: int, low: int, high: int) -> Widget:
     low, high = min(low, value), max(high, value)
     return _widgets.IntSlider(value, low, high, description=label, continuous_update=False)
 
 
-def _menu(label: str, value: str, choices: tuple[str, ...]) -> Any:
+def _menu(label: str, value: str, choices: tuple[str, ...]) -> Widget:
     return _widgets.Dropdown(value=value, options=sorted({value, *choices}), description=label)
 
 
-def _changed(case: Case, values: dict[str, Any]) -> Case:
+def _changed(case: Case, values: FieldValues) -> Case:
     raft = replace(case.raft, election_ms=values["election"], heartbeat_ms=values["heartbeat"])
     kind = FaultKind(values["kind"])
     target = Target.ANY if kind is FaultKind.POWER_CUT else Target(values["target"])

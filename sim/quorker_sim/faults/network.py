@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import TypeAlias
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import permutations
+from typing import Final, TypeAlias
 
 import simpy
 from simpy.events import ProcessGenerator
@@ -20,6 +21,8 @@ Pairs: TypeAlias = list[tuple[NodeId, NodeId]]
 End: TypeAlias = Callable[[], None]
 Strike: TypeAlias = Callable[[MemberHost, Fault], End | None]
 """Begins a fault, and returns the function that ends it."""
+K = FaultKind
+PARTITIONS: Final = (K.ISOLATE, K.DEAF, K.MUTE, K.SPLIT, K.BRIDGE, K.LINK, K.RING)
 
 
 def missed() -> None:
@@ -64,27 +67,11 @@ class NetworkFaults(Faults):
 
     # ------------------------------------------------------------------ cuts
 
-    def isolate(self, node: MemberHost, _: Fault) -> End:
-        return self._cut(self._around(node))
+    def strikes(self) -> dict[FaultKind, Strike]:
+        return super().strikes() | dict.fromkeys(PARTITIONS, self._partition)
 
-    def deaf(self, node: MemberHost, _: Fault) -> End:
-        return self._cut(self._to(node))
-
-    def mute(self, node: MemberHost, _: Fault) -> End:
-        return self._cut(self._from(node))
-
-    def split(self, _: MemberHost, fault: Fault) -> End:
-        return self._cut(self._across(fault, ()))
-
-    def bridge(self, node: MemberHost, fault: Fault) -> End:
-        return self._cut(self._across(fault, (node.id,)))
-
-    def link(self, node: MemberHost, fault: Fault) -> End:
-        other = self._other(fault)
-        return missed if other == node.id else self._cut([(node.id, other)])
-
-    def ring(self, _: MemberHost, fault: Fault) -> End:
-        return self._cut(unseen(self._shuffled(fault)))
+    def _partition(self, node: MemberHost, fault: Fault) -> End:
+        return self._cut(links_cut_by(fault, node.id, list(self._nodes), self._world.case.seed))
 
     def _cut(self, pairs: Pairs) -> End:
         if not pairs:
@@ -107,7 +94,7 @@ class NetworkFaults(Faults):
                 heal()
             else:
                 leader = leader_of(self._nodes) if fault.target is Target.LEADER else None
-                cuts.append(self.isolate(leader or node, fault))
+                cuts.append(self._cut(self._around(leader or node)))
             return max(fault.amount, 1) * MS
 
         return self._repeat(flip, heal)
@@ -122,11 +109,9 @@ class NetworkFaults(Faults):
     def swizzle(self, _: MemberHost, fault: Fault) -> None:
         """Hold back the messages of half of the members from random moments on, and release the
         members in another order."""
-        draw, kernel = self._draw(fault), self._world.kernel
-        half = max(1, fault.for_ns // 2)
-        for node_id in self._shuffled(fault)[: (len(self._nodes) + 1) // 2]:
+        kernel = self._world.kernel
+        for node_id, begin, end in swizzled(fault, list(self._nodes), self._world.case.seed):
             pairs = self._around(self._nodes[node_id])
-            begin, end = draw.below(min(half, 1 << 32)), half + draw.below(min(half, 1 << 32))
             kernel.process(self._clog_between(pairs, kernel.timeout(begin), kernel.timeout(end)))
 
     def _clog_between(self, pairs: Pairs, begin: simpy.Timeout, end: simpy.Timeout) -> ProcessGenerator:
@@ -165,7 +150,7 @@ class NetworkFaults(Faults):
 
     def slow_pair(self, node: MemberHost, fault: Fault) -> End:
         """Delays messages between two members by `amount` µs."""
-        other = self._other(fault)
+        other = peer_of(fault, len(self._nodes))
         if other == node.id:
             return missed
         hardships = self._world.network.hardships([(node.id, other), (other, node.id)])
@@ -186,37 +171,57 @@ class NetworkFaults(Faults):
             if sender.raft is not None:
                 sender.on_connection_lost(receiver.id)
 
-    # ------------------------------------------------------------------ links
-
-    def _to(self, node: MemberHost) -> Pairs:
-        return [(other, node.id) for other in self._nodes if other != node.id]
-
-    def _from(self, node: MemberHost) -> Pairs:
-        return [(node.id, other) for other in self._nodes if other != node.id]
-
     def _around(self, node: MemberHost) -> Pairs:
-        return self._to(node) + self._from(node)
+        return links_around(node.id, list(self._nodes))
 
-    def _across(self, fault: Fault, spared: tuple[NodeId, ...]) -> Pairs:
-        """Return all links between two groups. Bit i of `amount` is the group of node i."""
-        return [
-            (one, other)
-            for one in self._nodes
-            for other in self._nodes
-            if (fault.amount >> one ^ fault.amount >> other) & 1 and one not in spared and other not in spared
-        ]
 
-    def _other(self, fault: Fault) -> NodeId:
-        """Return the other end of a fault between two members."""
-        return fault.peer or fault.amount % len(self._nodes) + 1
+# ---------------------------------------------------------------------- which links a fault strikes
 
-    def _draw(self, fault: Fault) -> Stream:
-        return Stream(self._world.case.seed, "fault", fault.kind, fault.at_ns, fault.amount)
 
-    def _shuffled(self, fault: Fault) -> list[NodeId]:
-        order = list(self._nodes)
-        self._draw(fault).shuffle(order)
-        return order
+def links_cut_by(fault: Fault, node: NodeId, nodes: Sequence[NodeId], seed: int) -> Pairs:
+    """Return the directed links that a partition cuts if its target is `node`."""
+    match fault.kind:
+        case K.DEAF:
+            return [pair for pair in links_around(node, nodes) if pair[1] == node]
+        case K.MUTE:
+            return [pair for pair in links_around(node, nodes) if pair[0] == node]
+        case K.SPLIT:
+            return links_across(fault.amount, nodes)
+        case K.BRIDGE:
+            return [pair for pair in links_across(fault.amount, nodes) if node not in pair]
+        case K.LINK:
+            peer = peer_of(fault, len(nodes))
+            return [] if peer == node else [(node, peer)]
+        case K.RING:
+            return unseen(draws_of(fault, seed).sample(nodes, len(nodes)))
+        case _:
+            return links_around(node, nodes)
+
+
+def links_around(node: NodeId, nodes: Sequence[NodeId]) -> Pairs:
+    others = [other for other in nodes if other != node]
+    return [(other, node) for other in others] + [(node, other) for other in others]
+
+
+def links_across(sides: int, nodes: Sequence[NodeId]) -> Pairs:
+    """Return all links between two groups. Bit i of `sides` is the group of node i."""
+    return [(one, other) for one, other in permutations(nodes, 2) if (sides >> one ^ sides >> other) & 1]
+
+
+def peer_of(fault: Fault, count: int) -> NodeId:
+    """Return the other end of a fault between two of `count` members."""
+    return fault.peer or fault.amount % count + 1
+
+
+def draws_of(fault: Fault, seed: int) -> Stream:
+    return Stream(seed, "fault", fault.kind, fault.at_ns, fault.amount)
+
+
+def swizzled(fault: Fault, nodes: Sequence[NodeId], seed: int) -> Iterator[tuple[NodeId, int, int]]:
+    """Yield each member that a swizzle clogs, with the nanoseconds until that begins and ends."""
+    draw, half = draws_of(fault, seed), max(1, fault.for_ns // 2)
+    for node in draws_of(fault, seed).sample(nodes, (len(nodes) + 1) // 2):
+        yield node, draw.below(min(half, 1 << 32)), half + draw.below(min(half, 1 << 32))
 
 
 def unseen(ring: Sequence[NodeId]) -> Pairs:

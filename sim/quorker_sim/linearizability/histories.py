@@ -12,7 +12,9 @@ from collections.abc import Hashable, Iterable, Iterator, Mapping
 from dataclasses import asdict, dataclass
 from enum import StrEnum
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Final, cast
+
+from quorker_core.packing import UserValue
 
 
 class LineKind(StrEnum):
@@ -20,7 +22,7 @@ class LineKind(StrEnum):
 
     INVOKE = "invoke"
     OK = "ok"
-    FAIL = "fail"  # it certainly has no effect
+    FAIL = "fail"  # The call certainly had no effect.
     INFO = "info"  # the outcome is unknown
 
 
@@ -32,7 +34,7 @@ class HistoryLine:
     process: int
     kind: LineKind
     function: str
-    value: Any = None
+    value: UserValue = None
     key: Hashable = None
 
 
@@ -47,8 +49,8 @@ class Operation:
 
     process: int
     function: str
-    argument: Any
-    result: Any
+    argument: UserValue
+    result: UserValue
     called: int
     returned: int | None
     key: Hashable = None
@@ -67,11 +69,11 @@ class MalformedHistory(ValueError):
     """Raised for a history that no run can have produced."""
 
 
-def _hashable(value: Any) -> Hashable:
+def _hashable(value: UserValue) -> Hashable:
     if isinstance(value, list | tuple):
-        return tuple(map(_hashable, cast("Iterable[Any]", value)))
+        return tuple(map(_hashable, cast("Iterable[object]", value)))
     if isinstance(value, Mapping):
-        return frozenset(map(_hashable, cast("Mapping[str, Any]", value).items()))
+        return frozenset(map(_hashable, cast("Mapping[str, object]", value).items()))
     if isinstance(value, Hashable):
         return value
     raise MalformedHistory(f"{value!r} is not hashable: use numbers, texts, lists or maps")
@@ -113,7 +115,7 @@ def _ended(
         yield _operation(call, LineKind.FAIL, called, place)
 
 
-def _operation(call: HistoryLine, result: Any, called: int, returned: int | None) -> Operation:
+def _operation(call: HistoryLine, result: UserValue, called: int, returned: int | None) -> Operation:
     return Operation(call.process, call.function, call.value, result, called, returned, call.key)
 
 
@@ -154,7 +156,7 @@ def _register_lines(lines: Iterable[str]) -> Iterator[HistoryLine]:
         yield HistoryLine(int(process), LineKind(kind), function, _register_value(value))
 
 
-def _register_value(text: str) -> Any:
+def _register_value(text: str) -> UserValue:
     if text in ("nil", UNKNOWN):
         return None
     numbers = tuple(int(number) for number in re.findall(r"-?\d+", text))

@@ -16,8 +16,9 @@ from enum import StrEnum
 from functools import cached_property
 from itertools import chain
 from random import Random
-from typing import Any, Final, NamedTuple, Protocol, runtime_checkable
+from typing import Final, NamedTuple, Protocol, runtime_checkable
 
+from quorker_core.packing import UserValue
 from quorker_sim.linearizability.histories import LineKind, Operation
 from quorker_sim.linearizability.state_uses import StateUses, Use, Wildcard, mask_of
 
@@ -28,7 +29,7 @@ STEPS_A_TURN: Final = 2_000
 class Verdict(StrEnum):
     LINEARIZABLE = "linearizable"
     NOT_LINEARIZABLE = "not linearizable"
-    UNKNOWN = "unknown"  # the search was abandoned: never a success
+    UNKNOWN = "unknown"  # The search gave up, which never counts as a success.
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,11 +109,11 @@ class _Search:
         )
         first = _Order(0, model.start(), 0)
         self._longest: _Order = first
-        self._longest_before: _Order = first  # when this turn began
-        self._seen: set[tuple[int, Hashable]] = set()  # on the path, or known to lead nowhere
+        self._longest_before: _Order = first  # the longest order that was found before this attempt
+        self._seen: set[tuple[int, Hashable]] = set()  # states on the current path, or known dead ends
         self._path = [(first, iter([first]))]
         self._luck, self._shuffled_share = Random(0), 0.0
-        self._progress_at = self._retreat_at = 0  # in steps
+        self._progress_at = self._retreat_at = 0  # the number of steps at the last progress
 
     def run(self, until_steps: int) -> None:
         """Continue the search until it has a verdict or has made `until_steps` steps in total."""
@@ -249,7 +250,7 @@ class Model(Protocol):
 
     def start(self) -> Hashable: ...
 
-    def step(self, state: Any, operation: Operation) -> Hashable | None: ...
+    def step(self, state: UserValue, operation: Operation) -> Hashable | None: ...
 
 
 @runtime_checkable
@@ -272,7 +273,7 @@ class Register:
     def start(self) -> Hashable:
         return (None,)
 
-    def step(self, state: Any, operation: Operation) -> Hashable | None:
+    def step(self, state: UserValue, operation: Operation) -> Hashable | None:
         known = operation.returned is not None
         match operation.function:
             case "read":
@@ -293,7 +294,7 @@ class Register:
         has_failed = operation.returned is not None and operation.result is LineKind.FAIL
         return Use(gives=Wildcard.SAME) if has_failed else Use((old,), (new,))
 
-    def _compare_and_set(self, state: Any, operation: Operation, known: bool) -> Hashable | None:
+    def _compare_and_set(self, state: UserValue, operation: Operation, known: bool) -> Hashable | None:
         old, new = operation.argument
         matches = state == (old,)
         if known and matches is (operation.result is LineKind.FAIL):
@@ -310,7 +311,7 @@ class TextMap:
     def start(self) -> Hashable:
         return ""
 
-    def step(self, state: Any, operation: Operation) -> Hashable | None:
+    def step(self, state: UserValue, operation: Operation) -> Hashable | None:
         match operation.function:
             case "get":
                 return state if operation.returned is None or state == operation.result else None
@@ -343,7 +344,7 @@ class FencedLock:
     def start(self) -> Hashable:
         return (0, 0)
 
-    def step(self, state: Any, operation: Operation) -> Hashable | None:
+    def step(self, state: UserValue, operation: Operation) -> Hashable | None:
         holder, largest = state
         match operation.function:
             case "acquire":

@@ -59,7 +59,8 @@ class StateUses:
             if use.needs is not Wildcard.ANY and operations[number].returned is not None:
                 self._needing[use.needs].append(number)
         self._reads_of_texts = self._starts_of_texts() if self._giving[Wildcard.LONGER] else []
-        if self._giving[Wildcard.ANY] or self._giving[Wildcard.LONGER]:  # any state may come from these
+        # These operations may produce any state.
+        if self._giving[Wildcard.ANY] or self._giving[Wildcard.LONGER]:
             self._needing.clear()
         ranked = sorted((use.rank, number) for number, use in enumerate(uses) if use.rank is not None)
         self._after = {
@@ -119,7 +120,7 @@ class StateUses:
             early = [number for number in numbers if _return_of(operations[number]) < first_call]
             if early and state != self._start:
                 return early
-        latest = Stretch(-inf, -inf, ())  # of those so far, the one that lasts longest
+        latest = Stretch(-inf, -inf, ())  # the operation so far that returns last
         stretches = sorted(self._stretches())
         for stretch in stretches:
             if stretch.first_return < latest.last_call and latest.first_return < stretch.last_call:

@@ -11,25 +11,29 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, TypeVar
+from functools import partial
+from typing import Any, Final, TypeAlias, TypeVar
 
 from quorker_core.raft import effects as e
 from quorker_core.raft.config import RaftConfig
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import InstallSnapshot, NodeId, SnapshotMeta, VoteResponse
 from quorker_sim.cases.case import DURABLE, PERSIST_ISSUED, RELEASED, Point, RaftKnobs
-from quorker_sim.disks.disk import SimDisk
+from quorker_sim.disks.disk import SimDisk, SnapshotState
 from quorker_sim.members.observer import Observer
 from quorker_sim.members.world import SimWorld
+from quorker_sim.network.links import Delivery
 from quorker_sim.stories.story import EventKind
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, Callback, ignore
 from quorker_sim.world.naming import name_of
 
 NO_TIMER: Final = 1 << 62  # later than any deadline
-ANNOUNCING: Final = 1 << 62  # above any commit index
+ANNOUNCING: Final = 1 << 62  # higher than any commit index
 AT_SENDING: Final = frozenset({Point.BEFORE_SEND, Point.AFTER_SEND, Point.VOTED})
 
+Performers: TypeAlias = dict[type, Callable[[Any], None]]
+"""Maps each class of effects to the function that performs an effect of that class."""
 HostT = TypeVar("HostT", bound="MemberHost")
 
 
@@ -54,14 +58,18 @@ class MemberHost(ABC):
         self.on_read: Callable[[NodeId, int], None] = ignore
         self.now_ms = 0  # the time that was last passed to the core
         self.inbox = self.observer.inbox()  # what arrived while the process was frozen
-        self._received: dict[SnapshotMeta, Any] = {}  # snapshots whose bytes arrived, not written yet
-        self.loadable: dict[SnapshotMeta, Any] = {}  # snapshots that are on disk and not in the machine yet
+        self._received: dict[
+            SnapshotMeta, SnapshotState
+        ] = {}  # snapshots whose bytes arrived, not written yet
+        self.loadable: dict[
+            SnapshotMeta, SnapshotState
+        ] = {}  # snapshots that are on disk and not in the machine yet
         self._timer_ms = NO_TIMER
         self._timers = 0  # counts the timers that were set; only the last one fires
         self._armed = world.traps.armed
         self._is_lazy = world.case.raft.lazy_commit
         self._announced_index = 0  # `ANNOUNCING` while an announcement is scheduled
-        self._perform: dict[type, Callable[[Any], None]] = {
+        self._perform: Performers = {
             e.Send: self._send,
             e.Persist: self._persist,
             e.RoleChanged: self._role_changed,
@@ -89,7 +97,7 @@ class MemberHost(ABC):
         """Return the last index applied to the state machine."""
 
     @abstractmethod
-    def performers(self) -> dict[type, Callable[[Any], None]]:
+    def performers(self) -> Performers:
         """Return the functions for the effects that only this kind of member has."""
 
     @abstractmethod
@@ -219,7 +227,7 @@ class MemberHost(ABC):
 
     # ------------------------------------------------------------------ inputs
 
-    def deliver(self, item: tuple[Any, Any]) -> None:
+    def deliver(self, item: Delivery) -> None:
         """Receive a message from the network, with its snapshot's content."""
         raft = self.raft
         if raft is None:
@@ -253,20 +261,25 @@ class MemberHost(ABC):
         self.observer.on_read_began(context)
         return self.ask(lambda raft: raft.read(context))
 
+    def after(self, delay_ns: int, act: Callable[[], object]) -> None:
+        """Call `act` after `delay_ns`, unless the process has crashed by then. A frozen process
+        makes the call when it resumes."""
+        incarnation = self.incarnation
+
+        def do(call: Callback) -> None:
+            if incarnation != self.incarnation:
+                return
+            if self.paused:
+                self.inbox.append(lambda: do(call))
+            else:
+                act()
+
+        self._kernel.after(delay_ns, do)
+
     def later(self, delay_ns: int, question: Callable[[Raft], None]) -> None:
         """Give the core an input after a delay. It never arrives during an effect, or after a
         restart."""
-        incarnation = self.incarnation
-
-        def ask(call: Callback) -> None:
-            if incarnation != self.incarnation:
-                return
-            if self.paused:  # a frozen process gets the input when it resumes
-                self.inbox.append(lambda: ask(call))
-            else:
-                self.ask(question)
-
-        self._kernel.after(delay_ns, ask)
+        self.after(delay_ns, partial(self.ask, question))
 
     def observe(self) -> None:
         """Tells the core the time. Timers wait for `_timer`, so that arrivals come first."""

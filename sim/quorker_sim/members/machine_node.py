@@ -67,7 +67,7 @@ class MachineNode(MemberNode):
             story.decide(f"applies {value_words(unpack_value(command))} -> {machine_reply_words(reply)}")
 
     def check_applied(self, effect: Applied) -> None:
-        if effect.index == self.store.applied_index:  # else the machine is already beyond this entry
+        if effect.index == self.store.applied_index:  # Otherwise the machine is beyond this entry.
             self._on_applied(self.id, effect.index, self.machine)
 
     def answer(self, connection: SimConnection, query: SimQuery, floor: int) -> None:

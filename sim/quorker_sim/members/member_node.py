@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable, Sequence
-from typing import Any, Final, Protocol
+from dataclasses import replace
+from functools import partial
+from typing import Final, Protocol
 
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.jobs.records.lifecycle import ENDED
@@ -28,11 +30,11 @@ from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import AFTER_APPLY, BEFORE_APPLY, JobsKnobs, MachineKnobs, Point
 from quorker_sim.disks.disk import SimDisk
-from quorker_sim.members.host import MemberHost
+from quorker_sim.members.host import MemberHost, Performers
 from quorker_sim.members.membership import address_of
 from quorker_sim.members.world import SimWorld
 from quorker_sim.network.connection import SimConnection, SimQuery
-from quorker_sim.network.links import KIND_SHIFT
+from quorker_sim.network.links import KIND_SHIFT, Delivery
 from quorker_sim.oracles.bounds import LogBounds
 from quorker_sim.oracles.checks import FIRST, Violation
 from quorker_sim.oracles.memory import LogShare, weigh
@@ -41,7 +43,7 @@ from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import What
 from quorker_sim.stories.words import Forwarded
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import MS, Callback, ignore
+from quorker_sim.world.kernel import MS, ignore
 from quorker_sim.world.naming import BETWEEN_MEMBERS
 from quorker_sim.world.randomness import Stream, key
 
@@ -64,7 +66,7 @@ class ColocatedClient(SessionOwner, Protocol):
 
 SHUTDOWN_POLL_NS: Final = 5 * MS  # the interval at which a stopping member checks its progress
 POLL_NS: Final = 20 * MS  # the interval at which a leader checks its learners
-CLAIM_EVERY: Final = 8  # in entries, far fewer than on real members because runs are short
+CLAIM_EVERY: Final = 8  # entries between two comparisons of digests; low, because runs are short
 MAINTENANCE_MS: Final = 10  # the interval at which a leader looks for due work
 
 
@@ -86,9 +88,7 @@ class MemberNode(MemberHost):
         self._snapshot_failures = Stream(world.case.seed, "failed snapshots", node_id)
         self._bounds: LogBounds
         self._log_share = LogShare(world.case.machine.keep_entries)
-        self._known_cuts: dict[
-            NodeId, int
-        ] = {}  # for each peer, the number of cuts of its link that were noticed
+        self._known_cuts: dict[NodeId, int] = {}  # how many cuts of the link to each peer were noticed
         self._polls = 0  # counts the scheduled checks of learners; only the last one runs
         world.on_ended.append(self._on_member_ended)
 
@@ -117,7 +117,7 @@ class MemberNode(MemberHost):
     def applied_index(self) -> int:
         return self.replica.store_index
 
-    def performers(self) -> dict[type, Callable[[Any], None]]:
+    def performers(self) -> Performers:
         return {
             Forward: lambda effect: self._send_to_member(effect.to, Forwarded(self.id, effect.group)),
             RefuseForwarded: lambda effect: self._send_to_member(effect.to, effect.refused),
@@ -189,8 +189,8 @@ class MemberNode(MemberHost):
         )
 
     def _config(self) -> ReplicaConfig:
-        machine = self.world.case.machine
-        return ReplicaConfig(
+        machine, groups = self.world.case.machine, self.knobs.pending_groups
+        config = ReplicaConfig(
             self.raft_config(),
             rounds_in_flight_max=self.knobs.rounds,
             snapshot_after_entries=machine.snapshot_every or NEVER,
@@ -201,13 +201,8 @@ class MemberNode(MemberHost):
             keep_bytes=machine.keep_bytes or NEVER,
             maintenance_interval_ms=MAINTENANCE_MS,
             claim_every_entries=CLAIM_EVERY,
-            **self._queue_limits(),
         )
-
-    def _queue_limits(self) -> dict[str, int]:
-        """Return the leader's queue limits. Most runs use the core's own."""
-        groups = self.knobs.pending_groups
-        return {"pending_groups_max": groups, "reserved_groups": groups} if groups else {}
+        return replace(config, pending_groups_max=groups, reserved_groups=groups) if groups else config
 
     def start(self) -> None:
         super().start()
@@ -228,25 +223,11 @@ class MemberNode(MemberHost):
 
         def look() -> None:
             if shutdown.is_over(self.connected, self.now_ms):
-                self._soon(0, end)
+                self.after(0, end)
             else:
-                self._soon(SHUTDOWN_POLL_NS, lambda: self._do(look))
+                self.after(SHUTDOWN_POLL_NS, lambda: self._do(look))
 
         self._do(look)
-
-    def _soon(self, delay_ns: int, act: Callable[[], None]) -> None:
-        """Call `act` after `delay_ns`, unless the process has crashed by then. A frozen process
-        makes the call when it resumes."""
-
-        def do(call: Callback) -> None:
-            if call.payload != self.incarnation:
-                return
-            if self.paused:
-                self.inbox.append(lambda: do(call))
-            else:
-                act()
-
-        self.world.kernel.after(delay_ns, do, self.incarnation)
 
     def pause(self) -> None:
         super().pause()
@@ -303,7 +284,7 @@ class MemberNode(MemberHost):
             self._bounds.on_applied(raft.applied_index, raft.first_index, can_save=not is_busy)
         return self.replica.waits_to_apply
 
-    def deliver(self, item: tuple[Any, Any]) -> None:
+    def deliver(self, item: Delivery) -> None:
         message, _ = item
         if type(message) is Forwarded:
             self._do(lambda: self.on_forwarded(message))
@@ -513,16 +494,10 @@ class MemberNode(MemberHost):
         is_needed = effect.meta is self._requested or replica.raft.wants_snapshot or not replica.has_space
         self._bounds.on_snapshot(effect.meta.index, is_needed=is_needed)
         self._saving = True
-        self.world.kernel.after(4 * self.disk.latency_ns(), self._saved, (effect, self.incarnation))
+        self.after(4 * self.disk.latency_ns(), partial(self._saved, effect))
 
-    def _saved(self, call: Callback) -> None:
-        effect, incarnation = call.payload
-        if incarnation != self.incarnation:
-            return
-        if self.paused:
-            self.inbox.append(lambda: self._saved(call))
-            return
-        self._saving = False
+    def _saved(self, effect: SaveSnapshot) -> None:
+        incarnation, self._saving = self.incarnation, False
         size = self.world.case.machine.chunk_bytes
         content = b"".join(effect.view.chunks(size))  # read late, to test that the view is frozen
         self.check_snapshot(effect.meta.index, content)
@@ -548,15 +523,9 @@ class MemberNode(MemberHost):
             self.settle()
 
     def _load(self, effect: LoadSnapshot) -> None:
-        self.world.kernel.after(4 * self.disk.latency_ns(), self._loaded, (effect.meta, self.incarnation))
+        self.after(4 * self.disk.latency_ns(), partial(self._loaded, effect.meta))
 
-    def _loaded(self, call: Callback) -> None:
-        meta, incarnation = call.payload
-        if incarnation != self.incarnation:
-            return
-        if self.paused:
-            self.inbox.append(lambda: self._loaded(call))
-            return
+    def _loaded(self, meta: SnapshotMeta) -> None:
         store = self._store_of(self.loadable.pop(meta))
         self.check_restored(meta.index, store)
         if self.replica.loading == meta:

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from functools import partial
+from typing import Final
 
 from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.core import Raft
@@ -15,14 +16,14 @@ from quorker_core.raft.effects import Accepted, Apply, Dropped, InstallState, Le
 from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_sim.cases.case import AFTER_APPLY, BEFORE_APPLY, Point
 from quorker_sim.disks.disk import SimDisk
-from quorker_sim.members.host import MemberHost
+from quorker_sim.members.host import MemberHost, Performers
 from quorker_sim.members.world import SimWorld
 from quorker_sim.oracles.checks import next_state
 from quorker_sim.oracles.prompt.raft import WatchedRaft
 from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import What
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import Callback, ignore
+from quorker_sim.world.kernel import ignore
 
 APPLIED: Final = int(What.APPLIED)
 FEW_BYTES: Final = 200  # an append of this size carries one or two entries
@@ -47,7 +48,7 @@ class SimNode(MemberHost):
     def applied_index(self) -> int:
         return self._applied_index
 
-    def performers(self) -> dict[type, Callable[[Any], None]]:
+    def performers(self) -> Performers:
         return {
             Apply: self._apply,
             InstallState: self._apply,
@@ -114,19 +115,14 @@ class SimNode(MemberHost):
             self._apply_next()
             return True
         self._applying = True
-        self.world.kernel.after(self.apply_ns, self._applied_slowly, self.incarnation)
+        self.after(self.apply_ns, self._applied_slowly)
         return False
 
-    def _applied_slowly(self, call: Callback) -> None:
-        if call.payload != self.incarnation:
-            return
-        if self.paused:
-            self.inbox.append(lambda: self._applied_slowly(call))
-            return
-        self._applying = False
+    def _applied_slowly(self) -> None:
+        incarnation, self._applying = self.incarnation, False
         self.observe()
         self._apply_next()
-        if call.payload == self.incarnation:
+        if incarnation == self.incarnation:
             self.settle()
 
     def _apply_next(self) -> None:
@@ -172,16 +168,9 @@ class SimNode(MemberHost):
             return  # a received snapshot has already taken the place of the log
         self._saving = True
         meta = SnapshotMeta(self._applied_index, term, self._core.conf_state)
-        saved = (meta, self.state, self.incarnation)
-        self.world.kernel.after(self.disk.latency_ns(), self._snapshot_saved, saved)
+        self.after(self.disk.latency_ns(), partial(self._snapshot_saved, meta, self.state))
 
-    def _snapshot_saved(self, call: Callback) -> None:
-        meta, state, incarnation = call.payload
-        if incarnation != self.incarnation:
-            return
-        if self.paused:
-            self.inbox.append(lambda: self._snapshot_saved(call))
-            return
+    def _snapshot_saved(self, meta: SnapshotMeta, state: int) -> None:
         self._saving = False
         if not self.disk.save_snapshot(meta, state) or self.reaches(Point.SNAPSHOT_SAVED):
             return

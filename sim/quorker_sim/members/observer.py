@@ -23,7 +23,7 @@ from quorker_sim.world.violation import Violation
 
 FLUSHED: Final = int(What.DURABLE)
 ROLE_CODES: Final = {role: code for code, role in enumerate(e.Role)}
-AT_ONCE_NS: Final = 5 * MS  # a restart that no other member notices
+AT_ONCE_NS: Final = 5 * MS  # No other member notices a restart that is this fast.
 
 
 class Observer:

@@ -19,7 +19,7 @@ from quorker_sim.members.member_node import MemberNode
 from quorker_sim.members.world import SimWorld
 from quorker_sim.network.connection import SimConnection, SimQuery
 from quorker_sim.oracles.job_checks import JobOracles
-from quorker_sim.oracles.late_ends import WatchedLeader
+from quorker_sim.oracles.lease_times import WatchedLeader
 from quorker_sim.oracles.queries import SURVEY, Survey
 from quorker_sim.stories.trace import What
 from quorker_sim.stories.words import Forwarded

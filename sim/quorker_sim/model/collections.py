@@ -12,11 +12,12 @@ from typing import Any, Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.store import JobStore
+from quorker_core.packing import Decoded
 from quorker_sim.model.state import DAY_MS
 
 AUDIT: Final = "quorker:audit"
 HOUR_MS: Final = 3_600_000
-KINDS: Final = ("sets", "lists", "hashes", "counters")  # in this order, keys of one instant expire
+KINDS: Final = ("sets", "lists", "hashes", "counters")  # Keys that are due together expire in this order.
 TOP: Final = 2**63 - 1
 
 
@@ -33,7 +34,7 @@ class ModelCollections:
         self.expiries: dict[tuple[str, str], int] = {}
         self._touched: dict[str, None] = {}
         self._past: dict[str, list[tuple[int, int]]] = {}
-        self._handlers: dict[type[Any], Callable[[Any], Any]] = {
+        self._handlers: dict[type, Callable[[Any], object]] = {
             c.AppendAudit: self._append_audit,
             c.IncrementCounter: self._increment,
             c.AddToSet: self._add_to_set,
@@ -57,14 +58,14 @@ class ModelCollections:
             c.RemoveTimedOutServers: self._remove_timed_out,
         }
 
-    def knows(self, kind: type[Any]) -> bool:
+    def knows(self, kind: type) -> bool:
         return kind in self._handlers
 
-    def perform(self, op: Any) -> Any:
+    def perform(self, op: c.Command) -> object:
         """Apply a call and return its value."""
         return self._handlers[type(op)](op)
 
-    def holds(self, precondition: Any) -> bool:
+    def holds(self, precondition: c.Precondition) -> bool:
         match precondition:
             case c.HashFieldIs(key, name, value):
                 return self.hashes.get(key, {}).get(name) == value
@@ -149,7 +150,7 @@ class ModelCollections:
             self._touched[key] = None
         return getattr(self, kind).pop(key, None) is not None
 
-    def _expire(self, kind: str, op: Any) -> bool:
+    def _expire(self, kind: str, op: c.ExpireSet | c.ExpireList | c.ExpireHash) -> bool:
         known = op.key in getattr(self, kind)
         if known:
             self.expiries[kind, op.key] = self.lt + op.expire_in_ms
@@ -196,7 +197,7 @@ class ModelCollections:
     def reads(self, store: JobStore) -> Iterator[tuple[str, object, object]]:
         """Yield the name, the actual content and the expected content of each collection."""
 
-        def read(name: str, **arguments: Any) -> Any:
+        def read(name: str, **arguments: object) -> Decoded:
             return store.query(name, arguments)
 
         for key, values in self.sets.items():

@@ -13,6 +13,7 @@ from typing import Any, Final
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.jobs.records.limits import DEFAULT_LIMITS, Limits
+from quorker_core.packing import Decoded
 from quorker_sim.model import job_logs, tenants
 from quorker_sim.model.batches import (
     finish_creating,
@@ -73,17 +74,17 @@ class ModelCommands:
         self.collections = ModelCollections()
         self.state.on_failed_evicted = self._count_failed_eviction
         self.recurring = ModelRecurring(self._make_for_slot)
-        self.replies: dict[int, dict[int, Reply]] = {}  # session -> sequence -> reply
+        self.replies: dict[int, dict[int, Reply]] = {}  # by session and sequence number
         self.acked: dict[int, int] = {}
         self.nonces: dict[int, int] = {}
         self.promise = ANY_ANSWER
         self.actual: Reply = (0, None)
-        self.grants: list[tuple[int, c.JobGrant]] = []  # the store's in this entry, until they are judged
+        self.grants: list[tuple[int, c.JobGrant]] = []  # the store's unchecked grants of this entry
         self.limits = DEFAULT_LIMITS
         self._newest_tokens: dict[str, int] = {}
         self._session = 0
         self._seq = 0
-        self._handlers: dict[type[Any], Callable[[Any], Reply]] = {
+        self._handlers: dict[type, Callable[[Any], Reply]] = {
             **{kind: partial(rule, self.state) for kind, rule in JOB_CHANGES.items()},
             c.OpenSession: self._open,
             c.ReplaceSessions: self._replace,
@@ -124,10 +125,10 @@ class ModelCommands:
             c.SetServerPaused: self._pause_worker,
         }
 
-    def replays(self, kind: type[Any]) -> bool:
+    def replays(self, kind: type) -> bool:
         return kind in self._handlers or kind in STORAGE_CALLS or self.collections.knows(kind)
 
-    def answer(self, session_id: int, seq: int, wire: Any, actual: Reply) -> Reply:
+    def answer(self, session_id: int, seq: int, wire: Decoded, actual: Reply) -> Reply:
         """Return the expected reply. A repeated sequence number gets its first reply again [C2]."""
         self._session, self._seq, self.actual, self.promise = session_id, seq, actual, ANY_ANSWER
         if not session_id:
@@ -145,11 +146,11 @@ class ModelCommands:
         self.replies[session_id][seq] = actual
         return reply
 
-    def _perform(self, wire: Any) -> Reply:
+    def _perform(self, wire: Decoded) -> Reply:
         if wire in MALFORMED:
             self.state.note("strange command refused")
             return (1, "bad_command", "")
-        command: Any = c.decode(wire)
+        command = c.decode(wire)
         level = self.state.level
         if level < command.LEVEL or len(wire) - 1 > c.field_count(command.__class__, level):
             return (1, "bad_command", "")
@@ -163,13 +164,13 @@ class ModelCommands:
             return (*FULL, "")
         return (0, self._operate(command, None if self.actual[0] else self.actual[1]))
 
-    def _touch(self, command: Any) -> None:
+    def _touch(self, command: c.Command) -> None:
         """Record the kind of a command and the job that it names, even if it changes nothing."""
         self.state.commands.add(command.__class__)
         if job_id := getattr(command, "job_id", ""):
             self.state.touched[job_id] = None
 
-    def _lacks_capacity_for(self, ops: Sequence[Any], naming: Sequence[Any]) -> bool:
+    def _lacks_capacity_for(self, ops: Sequence[c.Command], naming: Sequence[object]) -> bool:
         """Return whether the store is too full for the jobs that `ops` create, and evict for them
         if it is not. Jobs that `naming` mentions are kept."""
         created = sum(isinstance(op, c.CreateJob) for op in ops)
@@ -181,7 +182,7 @@ class ModelCommands:
             evict_surplus(self.state, needed)
         return is_full
 
-    def _operate(self, op: Any, actual: Any) -> Any:
+    def _operate(self, op: c.Command, actual: Decoded) -> object:
         """Return the expected value of a storage API call, given the store's `actual` value."""
         self._touch(op)
         if op.__class__ not in STORAGE_CALLS:
@@ -391,18 +392,18 @@ class ModelCommands:
         """Enqueue jobs with unique keys. From level 5 on, the reply also says which of them were
         not created."""
         actual, known = self.actual, {*self.state.jobs, *(job_id for job_id, _ in self.state.unique.values())}
-        value: Any = actual[1]
+        value: Decoded = actual[1]
         self.actual = actual if actual[0] else (0, value[0])
         reply = self._enqueue(command)
         if reply[0]:
             return reply
-        ids: Any = reply[1]
+        ids: Decoded = reply[1]
         existed = tuple(job_id in known or job_id in ids[:position] for position, job_id in enumerate(ids))
         if any(existed):
             self.state.note("enqueue reported an existing job")
         return (0, (ids, existed))
 
-    def _make_all(self, jobs: tuple[c.NewJob, ...], ids: Any) -> tuple[str, ...]:
+    def _make_all(self, jobs: tuple[c.NewJob, ...], ids: Decoded) -> tuple[str, ...]:
         made: list[str] = []
         evict_for(self.state, len(jobs), [job.parent_id for job in jobs])
         for spec, job_id in zip(jobs, ids, strict=True):
@@ -435,7 +436,7 @@ class ModelCommands:
         else:
             enter(state, job, "Awaiting")
             parent_state = state.state_of(parent)
-            if parent_state is None:  # it stood for a unique key and was evicted
+            if parent_state is None:  # The parent held a unique key, and was evicted.
                 enter(state, job, "Deleted")
             else:
                 decide(state, job, parent_state)
@@ -471,12 +472,16 @@ class ModelCommands:
         batch = self.state.batches.get(command.batch_id)
         if batch is None:
             return (1, "not_found", "")
-        actual: Any = (0, None) if self.actual[0] else self.actual[1]
+        actual: Decoded = (0, None) if self.actual[0] else self.actual[1]
         return (0, cancel_batch(self.state, batch, command.after, actual[1]))
 
     # ------------------------------------------------------------------ reports
 
-    def _report(self, command: Any, act: Callable[[ModelJob], object]) -> Reply:
+    def _report(
+        self,
+        command: c.CompleteJob | c.FailJob | c.ReleaseJob | c.WriteJournal | c.LendPlace,
+        act: Callable[[ModelJob], object],
+    ) -> Reply:
         """Apply a worker's report about a job. Only the holder of a job can end it [T4], and only
         once [J7]."""
         refusal = report_refusal(self.state, command.job_id, command.token)
@@ -549,7 +554,7 @@ class ModelCommands:
         job ids from the store."""
         if self._session:
             return (1, "leader_only", "")
-        actual: Any = self.actual[1] if not self.actual[0] else ()
+        actual: Decoded = self.actual[1] if not self.actual[0] else ()
         job_ids = [job_id for _, _, job_id in actual]
         steps = (step for step in command.steps if not step.slots or not self._is_full(len(step.slots), ()))
         fired = [self.recurring.advance(step, self.state.wt, job_ids) for step in steps]
@@ -638,7 +643,7 @@ class ModelCommands:
             return (1, "precondition_failed", "")
         if self._lacks_capacity_for(command.ops, (*command.preconditions, *command.ops)):
             return (*FULL, "")
-        actual: Any = self.actual[1] if not self.actual[0] else ()
+        actual: Decoded = self.actual[1] if not self.actual[0] else ()
         if len(actual) != len(command.ops):
             raise self.differ(
                 f"reply to a transaction of {len(command.ops)}", self.actual, "a value for each"

@@ -33,7 +33,10 @@ def cancel_batch(
 
 
 def _moved(
-    state: ModelState, command: Any, is_done: Callable[[ModelJob], bool], move: Callable[[ModelJob], None]
+    state: ModelState,
+    command: c.DeleteJob | c.RequeueJob | c.RescheduleJob,
+    is_done: Callable[[ModelJob], bool],
+    move: Callable[[ModelJob], None],
 ) -> Reply:
     job = state.jobs.get(command.job_id)
     if job is None:
@@ -104,7 +107,7 @@ def _return_to(state: ModelState, job: ModelJob, former: str) -> None:
         enter(state, job, former, due=due_wt)
         job.due_lt = due_lt
     if former == "Failed":
-        state.stats["failed"] -= 1  # it has not failed again
+        state.stats["failed"] -= 1  # A restore is not another failure.
         state.ended["failed"] -= 1
     if former == "Awaiting":
         decide(state, job, state.state_of(job.parent) or "")
@@ -146,7 +149,7 @@ def _edit(state: ModelState, command: c.EditJob) -> Reply:
     return (0, None)
 
 
-JOB_CHANGES: Final[dict[type[Any], Callable[[ModelState, Any], Reply]]] = {
+JOB_CHANGES: Final[dict[type, Callable[[ModelState, Any], Reply]]] = {
     c.DeleteJob: _delete,
     c.RequeueJob: _requeue,
     c.RescheduleJob: _reschedule,

@@ -109,8 +109,7 @@ def session_with_task(state: ModelState, session: ModelSession, queue: str, task
     """Return the session that gets a job of this task, or None if no worker has the task."""
     if session.tasks == () or task in session.tasks:
         return session
-    free = [state.sessions[session_id] for session_id in state.turns]
-    takers = [each for each in free if queue in each.queues and has_slot_for(state, each, queue)]
+    takers = _with_free_slot(state, queue)
     able = next((each for each in takers if task in each.tasks), None)
     serving = [each for each in state.sessions.values() if each.requested and queue in each.queues]
     may_be_had = any(each.tasks == () or task in each.tasks for each in serving)
@@ -142,8 +141,7 @@ def _without_suspect(
 ) -> ModelSession | None:
     """Return a free session for a job that is suspected of killing workers, or None. The session
     must run no other suspected job, and `first` is preferred."""
-    free = [state.sessions[session_id] for session_id in state.turns]
-    takers = [each for each in free if queue in each.queues and has_slot_for(state, each, queue)]
+    takers = _with_free_slot(state, queue)
     for session in [first, *(each for each in takers if not each.tasks or job.spec.task in each.tasks)]:
         if not any(is_suspect(state, state.jobs[job_id]) for job_id in session.dispatched):
             return session
@@ -174,6 +172,11 @@ def next_offer(state: ModelState) -> tuple[ModelSession, str] | None:
     return None
 
 
+def _with_free_slot(state: ModelState, queue: str) -> list[ModelSession]:
+    free = [state.sessions[session_id] for session_id in state.turns]
+    return [each for each in free if queue in each.queues and has_slot_for(state, each, queue)]
+
+
 def has_slot_for(state: ModelState, session: ModelSession, queue: str) -> bool:
     if not session.slots_by_queue:
         return True
@@ -195,7 +198,7 @@ def choose_queue(state: ModelState, session: ModelSession, queues: list[str]) ->
 
 def offer_slot(state: ModelState, session: ModelSession) -> None:
     if session.slots_by_queue and session.id in state.turns and len(session.dispatched) < session.slots:
-        state.turns.remove(session.id)  # it may have a slot for another queue
+        state.turns.remove(session.id)  # It may have a slot for another queue.
     if session.id not in state.turns and len(session.dispatched) < session.slots:
         state.turns.append(session.id)
 
@@ -266,8 +269,7 @@ def lend(state: ModelState, lender: ModelJob, borrower_id: str) -> ModelSession 
         return None
     queue, own = job.spec.queue, state.holder(lender.id)
     takers = [own] if own and own.slots and queue in own.queues else []
-    free = [state.sessions[session_id] for session_id in state.turns]
-    takers += [each for each in free if queue in each.queues and has_slot_for(state, each, queue)]
+    takers += _with_free_slot(state, queue)
     session = next((each for each in takers if not each.tasks or job.spec.task in each.tasks), None)
     if session is None:
         return None

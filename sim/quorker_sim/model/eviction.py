@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection
 from operator import length_hint
-from typing import Any, Final
+from typing import Final
 
 from quorker_sim.model.batches import record_evicted_member
 from quorker_sim.model.lifecycle import remove_from_queues
@@ -36,7 +36,7 @@ def set_minimum_retention(state: ModelState, least_ms: int) -> None:
     state.least_ms = least_ms
 
 
-def evictable(state: ModelState, needed: Collection[Any], *, surely: bool = False) -> list[ModelJob]:
+def evictable(state: ModelState, needed: Collection[str], *, surely: bool = False) -> list[ModelJob]:
     """Return the jobs that may be evicted, in the order of eviction. The store measures ages
     roughly, so `surely` leaves out jobs younger than twice the minimum retention."""
     if not state.evicts:

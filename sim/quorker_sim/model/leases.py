@@ -74,7 +74,7 @@ def end_session(state: ModelState, session: ModelSession, *, lost: bool) -> None
     if session.id in state.turns:
         state.turns.remove(session.id)
     for held in reversed(list(session.held)):
-        if held in session.held:  # a quarantined job is taken from all
+        if held in session.held:  # A quarantine may already have revoked it.
             _end_held(state, held, lost=lost)
     for lock in state.locks.values():
         lock.waiters = [waiter for waiter in lock.waiters if waiter[1] != session.id]

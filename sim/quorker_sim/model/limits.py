@@ -49,9 +49,12 @@ def is_stopped(state: ModelState, rules: StartRules) -> bool:
     return bool(state.setting("limit", rules.key, "paused") or 0 < most <= running_of(state, rules.tenant))
 
 
+def _granted(state: ModelState) -> list[str]:
+    return [held for session in state.sessions.values() for held in session.held if isinstance(held, str)]
+
+
 def running_of(state: ModelState, tenant: str) -> int:
-    held = [held for session in state.sessions.values() for held in session.held if isinstance(held, str)]
-    held += [lent.job_id for lent in state.fetched.values()]
+    held = [*_granted(state), *(lent.job_id for lent in state.fetched.values())]
     return sum(state.rules_of(job_id).tenant == tenant for job_id in held)
 
 
@@ -65,9 +68,8 @@ def is_at_limit(state: ModelState, rules: StartRules) -> bool:
 
 def holders_of(state: ModelState, key: str) -> int:
     """Return how many jobs of the key run."""
-    held = [held for session in state.sessions.values() for held in session.held if isinstance(held, str)]
     fetched = sum(lent.limit_key == key for lent in state.fetched.values())
-    return fetched + sum(state.rules_of(job_id).key == key for job_id in held)
+    return fetched + sum(state.rules_of(job_id).key == key for job_id in _granted(state))
 
 
 def count_start(state: ModelState, job: ModelJob) -> None:

@@ -8,10 +8,11 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Container
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import INSTANT_MAX
+from quorker_core.packing import Decoded
 
 SHOWN: Final = ("revision", "next_wt", "last_slot_wt", "fired", "last_job_id", "paused", "error", "ended")
 
@@ -149,7 +150,7 @@ class ModelRecurring:
             entry.fired, entry.last_job_id = entry.fired + 1, job_id
         return job_id, is_new
 
-    def rows(self) -> dict[str, Any]:
+    def rows(self) -> dict[str, object]:
         """Return the fields that the store must show for each recurring job."""
         return {
             name: [None if entry.ended and each == "next_wt" else getattr(entry, each) for each in SHOWN]
@@ -157,6 +158,6 @@ class ModelRecurring:
         }
 
 
-def actual_rows(rows: list[dict[str, Any]]) -> dict[str, Any]:
+def actual_rows(rows: list[dict[str, Decoded]]) -> dict[str, object]:
     """Return the store's rows in the form of `ModelRecurring.rows`."""
     return {row["id"]: [row[each] for each in SHOWN] for row in rows}

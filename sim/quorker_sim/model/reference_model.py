@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import replace
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from quorker_core.jobs.capacity import LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.jobs.commands import catalogue as c
@@ -26,6 +26,7 @@ from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
+from quorker_core.packing import Decoded
 from quorker_sim.model import job_logs
 from quorker_sim.model.commands import ANY_ANSWER, ModelCommands
 from quorker_sim.model.dispatch import dispatch, give_slots, what_forbids
@@ -129,7 +130,12 @@ class ReferenceModel(ModelCommands):
 
     def _judge_notices(self, outcome: ApplyResult) -> None:
         state = self.state
-        actual: dict[str, list[tuple[int, Any]]] = {"job": [], "cancel": [], "lock": [], "session_closed": []}
+        actual: dict[str, list[tuple[int, Decoded]]] = {
+            "job": [],
+            "cancel": [],
+            "lock": [],
+            "session_closed": [],
+        }
         for notice in outcome.notices:
             actual[notice.kind].append((notice.session, notice.payload))
         self._judge_grants(self.grants)
@@ -138,7 +144,8 @@ class ReferenceModel(ModelCommands):
         self._agree("ends of sessions", [to for to, _ in actual["session_closed"]], list(state.closed))
         for _, lock in actual["lock"]:
             held = state.locks.get(lock.resource)
-            if held is not None and held.ticket == lock.ticket:  # else it was lost at once
+            # Otherwise the lock was lost in the same entry.
+            if held is not None and held.ticket == lock.ticket:
                 held.token = self.take_token(lock.resource, lock.token)
 
     def _judge_grants(self, actual: list[tuple[int, JobGrant]]) -> None:
@@ -180,7 +187,7 @@ class ReferenceModel(ModelCommands):
             data = None if job is None else (job.state, dict(job.parameters))
             self._past.setdefault(job_id, []).append((index, data))
 
-    def on_read(self, name: str, about: str, index: int, value: Any) -> None:
+    def on_read(self, name: str, about: str, index: int, value: Decoded) -> None:
         """Check a read that reflects the log up to `index`."""
         if name == "counter":
             expected: object = self.collections.counter_at(about, index)
@@ -246,7 +253,7 @@ class ReferenceModel(ModelCommands):
             self._agree(f"end of batch {batch_id}", kept.expires_lt, batch.expires)
 
     def _compare_recurring(self, store: JobStore) -> None:
-        rows: Any = store.query("recurring:list", {"limit": 1000})
+        rows: Decoded = store.query("recurring:list", {"limit": 1000})
         self._agree("recurring jobs", actual_rows(rows), self.recurring.rows())
 
     def _compare_collections(self, store: JobStore) -> None:
@@ -266,7 +273,7 @@ class ReferenceModel(ModelCommands):
         history = [(record.name, record.log_index) for record in kept.states]
         self._agree(f"history of {job_id}", history, job.history)
         self._agree(f"end of {job_id}", kept.expires_lt, job.expires)
-        actual: Any = store.query("job_journal", {"job_id": job_id})
+        actual: Decoded = store.query("job_journal", {"job_id": job_id})
         lines = [(line["number"], line["attempt"], line["text"]) for line in actual["lines"]]
         self._agree(f"lines of {job_id}", lines, job_logs.kept(job))
         self._agree(f"lines of {job_id} that are gone", actual["dropped"], len(job.log_lines) - len(lines))
@@ -276,7 +283,7 @@ class ReferenceModel(ModelCommands):
     def _compare_queues(self, store: JobStore, names: Iterable[str]) -> None:
         for name in names:
             positions = self.state.queues.get(name, [])
-            page: Any = store.query("enqueued_jobs", {"queue": name, "count": 1000})
+            page: Decoded = store.query("enqueued_jobs", {"queue": name, "count": 1000})
             self._agree(
                 f"queue {name}", [job_id for job_id, _ in page or ()], [position[2] for position in positions]
             )
@@ -310,7 +317,7 @@ class ReferenceModel(ModelCommands):
             for key in sorted(keys - {""})
             if holders_of(state, key) or waiting[key] or key in state.wakes
         ]
-        rows: Any = store.query("limits", {"count": 1000})
+        rows: Decoded = store.query("limits", {"count": 1000})
         actual = [(row["key"], row["holders"], row["waiting"], row["next_lt"]) for row in rows]
         self._agree("limits", actual, expected)
         late = {job.id: job.start_by for job in state.jobs.values() if job.start_by}
@@ -323,11 +330,11 @@ class ReferenceModel(ModelCommands):
         self._agree("ordered keys", {key: list(line) for key, line in store.ordered_keys.items()}, lines)
 
 
-def brief(reply: Any) -> Any:
+def brief(reply: Decoded) -> Decoded:
     """Return a reply without the detail text of a refusal."""
     return (1, reply[1]) if reply[0] else (0, as_tuple(reply[1]))
 
 
-def as_tuple(value: Any) -> Any:
+def as_tuple(value: Decoded) -> Decoded:
     """Return the value with tuples instead of lists, at any depth."""
     return tuple(map(as_tuple, value)) if value.__class__ in (list, tuple) else value

@@ -9,6 +9,7 @@ from typing import Any, Final, TypeAlias
 
 from quorker_core.jobs.commands.catalogue import NewJob, PrefetchJobs, StartRules
 from quorker_core.jobs.records.limits import DEFAULT_LIMITS
+from quorker_core.packing import Decoded
 
 DAY_MS: Final = 24 * 3600 * 1000
 LOST_MAX: Final = 10
@@ -24,7 +25,7 @@ RELEASES: Final = {
 BATCH: Final = "batch#"
 PENDING: Final = "Pending"
 CLOCK_ERROR_MS: Final = 1000  # the clocks of healthy members may differ by this much
-QueueEntry: TypeAlias = tuple[int, int, str]  # -priority, place, job
+QueueEntry: TypeAlias = tuple[int, int, str]  # the negated priority, the position and the job id
 
 
 @dataclass
@@ -33,8 +34,8 @@ class ModelJob:
     spec: NewJob
     parent: str
     created: int
-    term: int = 0  # of the leader that made it
-    by_slot: bool = False  # a recurring job made it
+    term: int = 0  # the term in which the job was created
+    by_slot: bool = False  # true if a recurring job created this job
     state: str = ""
     entered: int = 0
     entered_lt: int = 0
@@ -44,21 +45,21 @@ class ModelJob:
     due_wt: int = 0
     due_lt: int = 0  # the end of its delay, from level 4 on
     expires: int = 0
-    token: int = 0  # of the lease, while Processing
+    token: int = 0  # the token of its lease, while the job is Processing
     reported: int = 0  # the token that reported the current state
     start_by: int = 0  # latest wall time of its first start
-    waited: bool = False  # its key was full when it was made
-    gave_up: tuple[int, bool] = (0, False)  # by its last start: `start_by`, whether it had its unique key
+    waited: bool = False  # true if its limit was reached when the job was created
+    gave_up: tuple[int, bool] = (0, False)  # before its last start: `start_by`, and whether it held its key
     taken_from: str = ""  # the queue that it was last granted from
-    deferred: tuple[int, int] = (0, 0)  # log index and time since when no worker has its task
+    deferred: tuple[int, int] = (0, 0)  # the log index and time since which no worker has its task
     isolated_at: int = 0  # the log index at which it last had to wait as a suspect
-    has_extra_history: bool = False  # its history ends with a state that is not current
+    has_extra_history: bool = False  # true if its last transition is not its current state
     former_due: tuple[int, int] = (0, 0)  # `due_wt` and `due_lt` of its previous state
     former_start_by: int = 0  # `start_by` when it was deleted
     deleted_with_parent: bool = False
     created_wt: int = 0
     in_line_since: int = 0  # when it joined the line of its ordered key; 0 outside it
-    debounce_record: tuple[str, int] | None = None  # in its history, from the last debounce
+    debounce_record: tuple[str, int] | None = None  # the transition of its last debounce
     history: list[tuple[str, int]] = field(default_factory=list[tuple[str, int]])  # (state, log index)
     parameters: dict[str, str | None] = field(default_factory=dict[str, str | None])
     progress: tuple[int | float | str | None, ...] | None = None
@@ -73,16 +74,17 @@ class ModelSession:
     name: str = ""
     queues: tuple[str, ...] = ()
     slots: int = 0
-    requested: int = 0  # its own number of slots, while a pause sets it to 0
+    requested: int = 0  # the slots that it asked for; `slots` is 0 during a pause
     suspended: bool = False  # its connection is gone
-    weights: tuple[int, ...] = ()  # by queue; without them, the first queue with jobs
+    weights: tuple[int, ...] = ()  # one for each queue; if empty, earlier queues come first
     slots_by_queue: tuple[int, ...] = ()
     tasks: tuple[str, ...] = ()
-    owed: dict[str, int] = field(default_factory=dict[str, int])  # by queue, of those with weights
+    # each queue's credit in the weighted round robin
+    owed: dict[str, int] = field(default_factory=dict[str, int])
     dispatched: list[str] = field(default_factory=list[str])  # job ids that take a slot
     held: list[str | int] = field(default_factory=list[str | int])
     """Lists the granted job ids and fetched tokens, in order."""
-    had_leases: bool = False  # when it ended
+    had_leases: bool = False  # true if the session held leases when it ended
 
 
 @dataclass
@@ -94,7 +96,7 @@ class ModelLock:
     granted: int
     waiters: list[tuple[int, int, int]] = field(default_factory=list[tuple[int, int, int]])
     """Lists the ticket, the session and the time to live of each waiter."""
-    owner: str = ""  # of a storage API lock
+    owner: str = ""  # Only locks of the storage API have an owner.
 
 
 @dataclass
@@ -150,17 +152,15 @@ class ModelState:
 
     def __init__(self, note: Callable[[str], None]) -> None:
         self.note = note  # reports situations, for coverage
-        self.lt = self.wt = self.index = self.term = 0  # of the current entry
+        self.lt = self.wt = self.index = self.term = 0  # the log time and wall time of the current entry
         self.level = 3
-        self.follows_clock = False  # the leader's, also backwards
+        self.follows_clock = False  # true if wall time may go back with the leader's clock
         self.lost_max = LOST_MAX
         self.history_max = 50
         self.takes_left = 0  # how many more queue entries may be removed
-        self.chunk_size, self.grace_ms = (
-            500,
-            30_000,
-        )  # records for each maintenance command; delay of a report
-        self.untaken_ms = 0  # without it, workers also get jobs whose task they lack
+        self.chunk_size = 500  # records that one maintenance command handles
+        self.grace_ms = 30_000  # how long after its timeout a job may still be reported
+        self.untaken_ms = 0  # If 0, workers also get jobs whose task they lack.
         self.changes = 0
         self.jobs: dict[str, ModelJob] = {}
         self.queues: dict[str, list[QueueEntry]] = defaultdict(list)
@@ -173,16 +173,17 @@ class ModelState:
         self.deadlines: dict[str, int] = {}
         self.unresolved: list[str] = []  # ended jobs and batches with undecided continuations
         self.stats = {"succeeded": 0, "failed": 0, "deleted": 0}
-        self.kept = {"Succeeded": DAY_MS, "Deleted": DAY_MS, "Failed": 7 * DAY_MS}  # by default
+        # the default retention of each final state
+        self.kept = {"Succeeded": DAY_MS, "Deleted": DAY_MS, "Failed": 7 * DAY_MS}
         self.batches: dict[str, ModelBatch] = {}
         self.used_until: dict[str, int] = {}  # by key: when its rate has covered all starts, in µs
         self.shut: set[str] = set()  # keys whose rate blocks starts
         self.wakes: dict[str, int] = {}  # by key: when its rate is checked again
         self.too_late: set[str] = set()  # jobs that ended unstarted
         self.rules: dict[tuple[str, str], dict[str, Any]] = {}  # settings by kind and name
-        self.lent: dict[int, int] = {}  # by the token of a waiting job: that of its last borrower
+        self.lent: dict[int, int] = {}  # maps a lender's token to that of its last borrower
         self.has_tenants = False
-        self.tenants_by_key: dict[str, set[str]] = defaultdict(set)  # all that have used a key
+        self.tenants_by_key: dict[str, set[str]] = defaultdict(set)  # the tenants that have used each key
         self.taken_in_turn: list[str] = []  # the store's choices among tenants
         self.passed: dict[str, dict[tuple[str, str, QueueEntry], Counter[str]]] = defaultdict(dict)
         """Counts, by queue, how often each tenant has passed a (tenant, shared key, entry)."""
@@ -193,7 +194,7 @@ class ModelState:
         self.evicted: Iterator[str] = iter(())  # the jobs that the store evicted in this entry
         self.fetched: dict[int, Fetched] = {}  # by token, the longest without renewal first
         self.foreign: dict[str, None] = {}  # jobs that storage API calls moved
-        self.call_value: Any = None  # the store's value of the current call
+        self.call_value: Decoded = None  # the store's value of the current call
         self.caller = 0
         self.on_failed_evicted: Callable[[], None] = lambda: None
         self.begin_entry()
@@ -205,7 +206,7 @@ class ModelState:
         self.closed: dict[int, ModelSession] = {}
         self.touched: dict[str, None] = {}
         self.ended: Counter[str] = Counter()  # how many jobs have ended, by the keys of `stats`
-        self.commands: set[type[Any]] = set()  # the kinds that were applied
+        self.commands: set[type] = set()  # the classes of the commands applied so far
         self.prefetches: dict[int, PrefetchJobs] = {}
 
     def change(self) -> int:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorker_core.jobs.commands import catalogue as c
+from quorker_core.packing import Decoded
 from quorker_sim.model.dispatch import allow_takes, take_entry
 from quorker_sim.model.eviction import drop
 from quorker_sim.model.leases import expire_lock, pass_on, pop_fetched, requeue_fetched, revoke
@@ -18,7 +19,7 @@ from quorker_sim.model.limits import count_start
 from quorker_sim.model.state import ENDED, Fetched, ModelJob, ModelLock, ModelState
 
 
-def perform_call(state: ModelState, op: Any, actual: Any, session: int) -> Any:
+def perform_call(state: ModelState, op: c.Command, actual: Decoded, session: int) -> object:
     """Apply a call and return its value. New ids and tokens come from the `actual` value."""
     state.call_value, state.caller = actual, session
     return STORAGE_CALLS[type(op)](state, op)
@@ -93,7 +94,7 @@ def _add_to_queue(state: ModelState, op: c.AddToQueue) -> None:
     add_queue_entry(state, op.queue, 0 if job is None else job.spec.priority, op.job_id)
 
 
-def _fetch_next(state: ModelState, op: c.FetchNext) -> Any:
+def _fetch_next(state: ModelState, op: c.FetchNext) -> object:
     allow_takes(state)
     for name in [name for name in op.queues if name not in state.paused]:
         while (entry := take_entry(state, name)) is not None:
@@ -146,7 +147,7 @@ def _unlock(state: ModelState, op: c.Unlock) -> bool:
     return True
 
 
-STORAGE_CALLS: Final[dict[type[Any], Callable[[ModelState, Any], Any]]] = {
+STORAGE_CALLS: Final[dict[type, Callable[[ModelState, Any], object]]] = {
     c.CreateJob: _create,
     c.SetJobParameter: _set_parameter,
     c.SetJobState: _set_state,

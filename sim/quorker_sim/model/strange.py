@@ -7,7 +7,7 @@ overflow 64 bits.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
 
@@ -15,12 +15,12 @@ DURATION_MAX: Final = 2**40  # ms
 TOP: Final = 2**63 - 1
 UNKNOWN_OP: Final = 250
 
-MALFORMED: Final[tuple[list[Any], ...]] = (
+MALFORMED: Final[tuple[list[object], ...]] = (
     [UNKNOWN_OP],
     [UNKNOWN_OP, "of a later version", 1],
     [2**64 - 1],
     [c.KeepAlive.OP, 1],  # too many fields
-    [c.CompleteJob.OP, "job"],  # too few
+    [c.CompleteJob.OP, "job"],  # too few fields
     [c.EnqueueJobs.OP, []],
     [c.EnqueueJobs.OP, [["task", 5]]],
     [c.FetchJobs.OP, ["default"], TOP],

@@ -1,26 +1,44 @@
-"""Plants bugs in the history, in backups and in the code of the App. Ordinary seeds of the profiles
-`product`, `workflows` and `history` must find them."""
+"""Plants bugs in the history, in backups, in durable jobs and in the code of the App. Ordinary
+seeds of the profiles `product`, `workflows`, `history`, `features` and `steps` must find them."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
-from typing import Any, Final
+from importlib import import_module
+from itertools import count
+from typing import TYPE_CHECKING, Final
 
 from quorker_core.history.archive import Archive, Copy
 from quorker_core.history.backups import HistoryCopy
 from quorker_core.history.ranges import Ranges
+from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.history import recall
+from quorker_core.jobs.kernel import leases
 from quorker_core.jobs.records.finished import Record
+from quorker_core.jobs.steps import handlers as steps
+from quorker_core.jobs.steps import lifecycle
+from quorker_core.jobs.steps import waits as step_waits
+from quorker_core.jobs.steps.commands import StepRecord
+from quorker_core.jobs.steps.table import Steps
+from quorker_core.jobs.tables import Tables
 from quorker_core.member import changes
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.expansion import HISTORY, PRODUCT, WORKFLOWS, expand
-from quorker_sim.mutants.mutant import always, around, before, bug, instead
+from quorker_sim.cases.expansion import FEATURES, HISTORY, PRODUCT, STEPS, WORKFLOWS, expand
+from quorker_sim.mutants.mutant import Original, always, around, before, bug, instead
+from quorker_sim.oracles.general.steps import CANCELLED, RECEIVED, RECORDED, UNDONE, WOKEN
+
+# pyright: reportPrivateUsage=false
+
+
+if TYPE_CHECKING:
+    from quorker.durable.branch import Branch
+    from quorker.durable.run import BodyRun, StepCall
+    from quorker.retry import Retry
+    from quorker.worker.worker import Worker
 
 LOST: Final = "acknowledged is not lost [J1]"
 KEPT: Final = "finished jobs are kept [D6]"
-RECORDED: Final = "recorded steps stay [W1]"
-UNDONE: Final = "undone before the end [W6]"
 MISREAD: Final = (KEPT, "readers get what was stored", LOST)
 
 
@@ -43,37 +61,36 @@ def _cover_before_writing(
     archive.database.write(records, removed, covered)
 
 
-def _ignore_tombstones(store_copy: Any, archive: Archive, copy: Copy) -> None:
+def _ignore_tombstones(store_copy: Original, archive: Archive, copy: Copy) -> None:
     store_copy(archive, copy._replace(records=[each for each in copy.records if not each.replaces]))
 
 
-def _claim_everything(copy: Any, archive: Archive, wanted: Ranges) -> Any:
+def _claim_everything(copy: Callable[..., Copy], archive: Archive, wanted: Ranges) -> Copy:
     return copy(archive, wanted)._replace(covered=wanted)
 
 
-def _one_more_attempt(policy: Any, retry: Any) -> Any:
+def _one_more_attempt(policy: Original, retry: Retry) -> object:
     return policy(replace(retry, max=retry.max + 1))
 
 
-def _reverse_held(worker: Any) -> None:
-    attributes: dict[str, Any] = worker.__dict__
-    attributes["_backlog"].held.reverse()
+def _reverse_held(worker: Worker) -> None:
+    worker._backlog.held.reverse()
 
 
-def _forget_undos(run: Any) -> None:
+def _forget_undos(run: BodyRun) -> None:
     run.to_undo.clear()
     run.records = {place: record._replace(has_undo=False) for place, record in run.records.items()}
 
 
-def _forget_the_policy(run: Any) -> None:
+def _forget_the_policy(run: BodyRun) -> None:
     run.code = run.code._replace(options=run.code.options._replace(children="cancel"))
 
 
-async def _no_result(branch: Any, _call: Any, record: Any) -> None:
+async def _no_result(branch: Branch, _call: object, record: StepRecord) -> None:
     branch.ended(record)
 
 
-def _read_backwards(read: Any, records: list[Any], name: str, kind: Any) -> Any:
+def _read_backwards(read: Original, records: list[StepRecord], name: str, kind: object) -> object:
     return read(records[::-1], name, kind)
 
 
@@ -138,3 +155,85 @@ OF_THE_APP: Final = (
         case=of_product),
 )
 # fmt: on
+
+
+# ---------------------------------------------------------------------- durable jobs
+
+
+def durable(seed: int) -> Case:
+    """Return a case of `features` that has durable jobs."""
+    cases = (expand(each, FEATURES) for each in count(100 * seed))
+    return next(case for case in cases if case.jobs and case.jobs.durable_jobs)
+
+
+def with_bodies(seed: int) -> Case:
+    return expand(seed, STEPS)
+
+
+def _any_token_writes(held_by: Original, tables: Tables, command: object) -> object:
+    if isinstance(command, c.WriteStep) and command.job_id in tables.jobs:
+        return None, tables.jobs[command.job_id]
+    return held_by(tables, command)
+
+
+async def _send_then_record(
+    write: Callable[..., Awaitable[object]], run: BodyRun, record: c.StepRecord, command: object = None
+) -> object:
+    if isinstance(command, c.EnqueueUnique) and run.code.is_async and run.gateway:
+        await run.gateway.request(import_module("quorker.client.gateway").SubmitOne(command))
+    return await write(run, record, command)
+
+
+def _time_out_locally(ended: Original, branch: object, record: c.StepRecord) -> object:
+    is_late = record.kind == "receive" and record.state == "waiting" and record.delay_ms is not None
+    return ended(branch, record._replace(state="timed_out") if is_late else record)
+
+
+def _only_if_recorded(calls_to_undo: Callable[..., list[StepCall]], run: BodyRun) -> list[StepCall]:
+    return [call for call in calls_to_undo(run) if call.place in run.records]
+
+
+def _take_the_newest(take: Original, table: Steps, job_id: str, name: str) -> object:
+    table[job_id] = table[job_id]._replace(mailbox=table[job_id].mailbox[::-1])
+    signal = take(table, job_id, name)
+    table[job_id] = table[job_id]._replace(mailbox=table[job_id].mailbox[::-1])
+    return signal
+
+
+def _divert_only(*, failures: bool) -> Original:
+    def divert(original: Original, tables: Tables, job: object, failure: object = ()) -> object:
+        return original(tables, job, failure) if bool(failure) == failures else ""
+
+    return divert
+
+
+DURABLE_JOBS: Final = (
+    bug("stale-tokens-write-steps", "A worker that has lost its job can still write step records.",
+        around(leases, "held_by", _any_token_writes), oracles=(RECORDED,), case=durable),
+    bug("enqueue-and-record-are-separate", "A body sends an enqueue by itself, and again with its record.",
+        around("quorker.durable.run.BodyRun", "write", _send_then_record),
+        oracles=("commands of a body apply once [W2]",), case=with_bodies),
+    bug("parking-ignores-ended-waits", "A job parks although its wait has just ended.",
+        instead(steps, "is_still_open", always(answer=True)), oracles=(WOKEN,), case=durable),
+    bug("waits-end-when-examined", "A sleep ends as soon as the store looks at it.",
+        instead(step_waits, "is_due", lambda _, record: record.due_wt > 0), oracles=(WOKEN,), case=durable),
+    bug("timeouts-are-not-recorded", "A worker decides by itself that a receive has timed out.",
+        around("quorker.durable.branch.Branch", "ended", _time_out_locally), oracles=(WOKEN, RECEIVED, RECORDED),
+        case=with_bodies),
+    bug("newest-signal-comes-first", "A receive takes the newest signal of its name.",
+        around(Steps, "take_signal", _take_the_newest),
+        oracles=(RECEIVED, "store invariant"), case=durable),
+    bug("completion-ignores-the-cancel", "A job that was cancelled during its last run succeeds.",
+        around(lifecycle, "divert_end", _divert_only(failures=True)), oracles=(CANCELLED,), budget=30, case=durable),
+    bug("failure-skips-the-undos", "A job that fails for good ends without a closing run.",
+        around(lifecycle, "divert_end", _divert_only(failures=False)), oracles=(UNDONE,), case=durable),
+    bug("delete-leaves-the-children", "The children of a deleted durable job continue.",
+        instead("quorker_core.jobs.operators.control", "has_cancelled_children", always(answer=False)),
+        oracles=(UNDONE,), budget=30, case=durable),
+    bug("lost-steps-are-not-undone", "A step that lost its worker before its record is not undone.",
+        around("quorker.durable.closing", "calls_to_undo", _only_if_recorded), oracles=(UNDONE,), budget=30,
+        case=with_bodies),
+    bug("step-arguments-are-not-compared", "A replay accepts the record of a step that had other arguments.",
+        instead("quorker.durable.step_calls", "call_digest", always(b"the same")),
+        oracles=("no step after a mismatch [W7]",), budget=40, case=with_bodies),
+)  # fmt: skip

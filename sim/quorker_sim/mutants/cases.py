@@ -6,7 +6,7 @@ length of a lease. Without a planted bug, these cases break no guarantee.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -26,6 +26,7 @@ from quorker_sim.cases.case import (
     Trap,
     at_level,
     by_time,
+    with_ops,
 )
 from quorker_sim.cases.expansion import (
     CHURN,
@@ -60,7 +61,7 @@ def _changed(case: Case, **changes: Any) -> Case:
     return replace(case, **knobs)
 
 
-def _staged(case: Case, **changes: Any) -> Case:
+def _staged(case: Case, **changes: object) -> Case:
     """Return the case without its random faults and traps, and with `changes` applied."""
     return _changed(case, **{"dead_in_calm": 0, "plan": (), "traps": ()} | changes)
 
@@ -69,15 +70,15 @@ def _times(case: Case, from_ms: int, every_ms: int) -> range:
     return range(from_ms * MS, case.chaos_ns, every_ms * MS)
 
 
-def _by_time(faults: Iterable[Fault]) -> tuple[Fault, ...]:
-    return tuple(sorted(faults, key=lambda fault: fault.at_ns))
+def _healthy(case: Case, **changes: object) -> Case:
+    """Return a staged case with right clocks, and with the usual network and disks."""
+    usual = {"clocks": (), "network": NetworkKnobs(), "disk": DiskKnobs()}
+    return _staged(case, **usual | {"raft": RaftKnobs(election_ms=150, heartbeat_ms=30)} | changes)
 
 
-def _draw_ops(
-    draw: Stream, times: range, kinds: Sequence[OpKind], clients: int, below: int = 1 << 16
-) -> tuple[Op, ...]:
+def _draw_ops(draw: Stream, times: range, kinds: Sequence[OpKind], clients: int) -> tuple[Op, ...]:
     return tuple(
-        op_from_number(at_ns, draw.choice(kinds), draw.between(1, clients), draw.below(below))
+        op_from_number(at_ns, draw.choice(kinds), draw.between(1, clients), draw.below(1 << 16))
         for at_ns in times
     )
 
@@ -222,7 +223,7 @@ def breaking(seed: int) -> Case:
         for at_ns in _times(case, 20, 15)
     ]
     machine = MachineKnobs(snapshot_every=6)
-    return _changed(case, plan=_by_time((*case.plan, *resets)), machine=machine, network={"wire_bytes": True})
+    return _changed(case, plan=by_time((*case.plan, *resets)), machine=machine, network={"wire_bytes": True})
 
 
 # ---------------------------------------------------------------------- reads
@@ -261,7 +262,7 @@ def forwarded_reads(seed: int) -> Case:
     return Case(
         seed=seed,
         chaos_ns=900 * MS,
-        plan=_by_time(plan),
+        plan=by_time(plan),
         ops=tuple(ops),
         raft=RaftKnobs(election_ms=80, heartbeat_ms=8),
         network=NetworkKnobs(late_ppm=200_000, late_max_ns=60 * MS),
@@ -282,7 +283,7 @@ def asking(seed: int) -> Case:
     ]
     jobs = {"clients": 5, "colocated": 3, "stuck_ms": 10_000}
     return _staged(
-        case, voters=3, spares=0, chaos_ns=1_500 * MS, jobs=jobs, ops=ops, plan=_by_time(plan), clocks=()
+        case, voters=3, spares=0, chaos_ns=1_500 * MS, jobs=jobs, ops=ops, plan=by_time(plan), clocks=()
     )
 
 
@@ -457,29 +458,23 @@ def handing_over(seed: int) -> Case:
         *(Fault(at, FaultKind.DEAF, 280 * MS, node=3) for at in _times(case, 300, 400)),
         *(Fault(at, FaultKind.TRANSFER, MS, node=3) for at in _times(case, 320, 400)),
     ]
-    return replace(case, plan=_by_time(plan))
+    return replace(case, plan=by_time(plan))
 
 
 def cut_off_from_leaders(seed: int) -> Case:
     """Return a case in which followers lose the leader repeatedly, while their clients wait only
     briefly."""
-    draw, case = (
-        Stream(seed, "cut off from leaders"),
-        expand_plain(seed, replace(TRIO_JOBS, chaos_ms=(1_500, 2_000))),
-    )
+    draw = Stream(seed, "cut off from leaders")
+    case = expand_plain(seed, replace(TRIO_JOBS, chaos_ms=(1_500, 2_000)))
     plan = [
         Fault(at_ns, FaultKind.ISOLATE, 250 * MS, Target.FOLLOWER, draw.between(1, 3))
         for at_ns in _times(case, 300, 350)
     ]
     ops = [Op(at_ns, OpKind.ENQUEUE, draw.between(1, 3), patience_ms=40) for at_ns in _times(case, 250, 3)]
-    return _staged(
+    return _healthy(
         case,
         plan=tuple(plan),
         ops=tuple(ops),
-        clocks=(),
-        raft=RaftKnobs(election_ms=150, heartbeat_ms=30),
-        network=NetworkKnobs(),
-        disk=DiskKnobs(),
         jobs=JobsKnobs(clients=3, colocated=3, work_ms=0),
     )
 
@@ -488,12 +483,8 @@ def crowded(seed: int) -> Case:
     """Return a case with a small store, which evicts finished jobs to accept new ones."""
     draw = Stream(seed, "crowded")
     kinds = (OpKind.ENQUEUE, OpKind.ENQUEUE, OpKind.CHAIN, OpKind.BATCH, OpKind.DELETE)
-    case = _staged(
+    case = _healthy(
         expand_plain(seed, TRIO_JOBS),
-        clocks=(),
-        raft=RaftKnobs(election_ms=150, heartbeat_ms=30),
-        network=NetworkKnobs(),
-        disk=DiskKnobs(),
         machine=MachineKnobs(snapshot_every=50),
         jobs=JobsKnobs(
             clients=3,
@@ -510,7 +501,7 @@ def editing(seed: int) -> Case:
     """Return a case like `crowded`, whose jobs have no options and get their arguments edited."""
     case, draw = crowded(seed), Stream(seed, "editing")
     edits = _draw_ops(draw, _times(case, 310, 30), (OpKind.SEND, OpKind.EDIT), _clients_of(case))
-    return replace(case, ops=by_time((*case.ops, *edits)))
+    return with_ops(case, edits)
 
 
 def contending(seed: int) -> Case:
@@ -580,12 +571,10 @@ def napping(seed: int) -> Case:
         ops.append(op_from_number(at_ns - 2 * MS, OpKind.ENQUEUE, worker + 1, draw.below(1 << 16)))
         plan.append(Fault(at_ns, FaultKind.CLIENT_PAUSE, draw.between(250, 700) * MS, node=worker))
         plan += [Fault(at_ns + 60 * MS, FaultKind.LINE_STALL, 1_800 * MS, node=node) for node in (1, 2, 3)]
-    return _staged(
+    return _healthy(
         case,
         plan=tuple(plan),
-        ops=tuple(sorted(ops, key=lambda op: op.at_ns)),
-        clocks=(),
-        raft=RaftKnobs(election_ms=150, heartbeat_ms=30),
+        ops=by_time(ops),
         network=NetworkKnobs(median_ns=2 * MS),
         disk=DiskKnobs(median_ns=4 * MS),
         jobs=JobsKnobs(clients=4, colocated=2, slots=4, work_ms=600, stuck_ms=1_500),
@@ -597,13 +586,9 @@ def napping(seed: int) -> Case:
 
 def retiring(seed: int) -> Case:
     """Return a case of three healthy members with a job store, until the leader is stopped."""
-    return _staged(
+    return _healthy(
         expand_plain(seed, replace(TRIO_JOBS, chaos_ms=(300, 600))),
         steady=True,
-        clocks=(),
-        raft=RaftKnobs(election_ms=150, heartbeat_ms=30),
-        network=NetworkKnobs(),
-        disk=DiskKnobs(),
     )
 
 
@@ -611,8 +596,9 @@ def joining(seed: int) -> Case:
     """Return a case in which an operator adds a fourth member."""
     case = retiring(seed)
     at_ns = Stream(seed, "joining").below(case.chaos_ns)
-    ops = sorted((*case.ops, Op(at_ns, OpKind.ADD_MEMBER, 4)), key=lambda op: op.at_ns)
-    return replace(case, spares=1, steady=False, calm_ns=5_000 * MS, ops=tuple(ops))
+    return with_ops(
+        replace(case, spares=1, steady=False, calm_ns=5_000 * MS), [Op(at_ns, OpKind.ADD_MEMBER, 4)]
+    )
 
 
 # ---------------------------------------------------------------------- disks

@@ -15,7 +15,6 @@ from quorker_sim.mutants import (
     ordinary,
     raft,
     real_stack,
-    steps,
     upgrades,
 )
 from quorker_sim.mutants.mutant import Mutant
@@ -46,7 +45,7 @@ AREAS: Final = {
     "aimed": ordinary.BUSY_CLIENTS,
     "workers": jobs.WORKERS,
     "upgrades": upgrades.UPGRADES,
-    "steps": steps.DURABLE_JOBS,
+    "steps": application.DURABLE_JOBS,
     "history": application.HISTORY_ON_DISK,
     "application": application.OF_THE_APP,
     "bursts": ordinary.BURSTS,

@@ -4,11 +4,12 @@ snapshots.
 Bugs of the storage code need runs whose disks are files.
 """
 
+# pyright: reportPrivateUsage=false
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 from zlib import crc32
 
 from quorker_core.disk import recovery, storage_open, wal
@@ -20,13 +21,24 @@ from quorker_core.disk.state_slots import StateSlots
 from quorker_core.disk.storage import LogStorage
 from quorker_core.errors import CorruptionError
 from quorker_core.raft import persistence
+from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import NOBODY, DataLoss, HardState
 from quorker_core.raft.persistence import PersistenceLane
 from quorker_sim.disks.disk import DurableLog, SimDisk
 from quorker_sim.members.host import MemberHost
 from quorker_sim.members.node import SimNode
 from quorker_sim.mutants import cases, staged
-from quorker_sim.mutants.mutant import after, always, around, before, bug, instead, keeping
+from quorker_sim.mutants.mutant import (
+    Argument,
+    Original,
+    after,
+    always,
+    around,
+    before,
+    bug,
+    instead,
+    keeping,
+)
 from quorker_sim.oracles import checks
 from quorker_sim.world.kernel import Callback
 
@@ -52,7 +64,7 @@ def _forget_all_if_torn(cut_power: Callable[[SimDisk], int], disk: SimDisk) -> i
     return survived
 
 
-def _retry_failed_flush(complete: Any, disk: Any, call: Callback) -> None:
+def _retry_failed_flush(complete: Original, disk: SimDisk, call: Callback) -> None:
     if call.payload != disk._flush_id or disk.stalled or not disk.failing:
         complete(disk, call)
         return
@@ -66,21 +78,18 @@ def _retry_failed_flush(complete: Any, disk: Any, call: Callback) -> None:
         disk._flush()
 
 
-def _leave_writes_whole(clip: Any, lane: PersistenceLane, index: int) -> None:
+def _leave_writes_whole(clip: Original, lane: PersistenceLane, index: int) -> None:
     proven = [write.last_index for write in lane.in_flight]
     clip(lane, index)
     for write, last_index in zip(lane.in_flight, proven, strict=True):
         write.last_index = last_index
 
 
-def _write_no_cut(write: Any, lane: PersistenceLane, *args: Any) -> Any:
+def _write_no_cut(
+    write: Callable[..., Persist | None], lane: PersistenceLane, *args: object
+) -> Persist | None:
     record = write(lane, *args)
     return record and replace(record, truncate_from=None)
-
-
-def _save_present_state(node: SimNode, call: Callback) -> None:
-    meta, _, incarnation = call.payload
-    call.payload = (meta, node.state, incarnation)
 
 
 FORGOTTEN: Final = (
@@ -132,14 +141,14 @@ PERSISTENCE: Final = (
         around(MemberHost, "raft_config", lambda config, host: replace(config(host), apply_unstable=True)),
         oracles=("apply only durable",), budget=30, known="etcd 14370"),
     bug("snapshots-are-newer-than-their-names", "A snapshot holds entries that came while it was written.",
-        before(SimNode, "_snapshot_saved", _save_present_state),
+        around(SimNode, "_snapshot_saved", lambda save, node, meta, _: save(node, meta, node.state)),
         oracles=("replicas are equal",), budget=60, known="etcd 13766 and 14685"),
 )  # fmt: skip
 
 # ---------------------------------------------------------------------- files
 
 
-def _ignore_error(fs: Any, handle: int) -> None:
+def _ignore_error(fs: GuardedFileSystem, handle: int) -> None:
     try:
         fs._inner.fdatasync(handle)
     except OSError:
@@ -152,7 +161,7 @@ def _drop_torn_segment(log: RecoveredLog, *_: object) -> None:
         log.entries.clear()
 
 
-def _take_damage_for_torn(judge: Any, *args: Any) -> Any:
+def _take_damage_for_torn(judge: Original, *args: Argument) -> object:
     _, _, _, scan, _, path = args
     try:
         return judge(*args)
@@ -162,7 +171,7 @@ def _take_damage_for_torn(judge: Any, *args: Any) -> Any:
         return Torn(path, scan.end.offset, b"", error.why)
 
 
-def _read_unchecked(data: bytes, offset: int, header: wal.RecordHeader, _: int) -> Any:
+def _read_unchecked(data: bytes, offset: int, header: wal.RecordHeader, _: int) -> bytes | None:
     payload = data[offset + wal.RECORD_HEADER_BYTES :][: header.length]
     return payload if len(payload) == header.length else None
 
@@ -173,7 +182,9 @@ def _crc_of_beginning(data: bytes, seed: int = 0) -> int:
     return crc32(data[:32], seed)
 
 
-def _check_beginning(check: Any, data: bytes, offset: int, header: wal.RecordHeader, chain: int) -> Any:
+def _check_beginning(
+    check: Original, data: bytes, offset: int, header: wal.RecordHeader, chain: int
+) -> object:
     if header.type != wal.ENTRY:
         return check(data, offset, header, chain)
     payload = _read_unchecked(data, offset, header, chain)
@@ -181,7 +192,7 @@ def _check_beginning(check: Any, data: bytes, offset: int, header: wal.RecordHea
     return payload if found == header.payload_crc else None
 
 
-def _delete_damaged(read: Any, fs: GuardedFileSystem, *rest: Any) -> Any:
+def _delete_damaged(read: Original, fs: GuardedFileSystem, *rest: object) -> object:
     try:
         return read(fs, *rest)
     except CorruptionError as error:
@@ -190,7 +201,7 @@ def _delete_damaged(read: Any, fs: GuardedFileSystem, *rest: Any) -> Any:
         raise
 
 
-def _publish_unflushed(writer: Any) -> None:
+def _publish_unflushed(writer: SnapshotWriter) -> None:
     writer._write(writer._encoder.footer())
     handle = writer._open_handle()
     writer._handle = None
@@ -199,13 +210,15 @@ def _publish_unflushed(writer: Any) -> None:
     writer._fs.fsync_dir(SNAPSHOT_DIRECTORY)
 
 
-def _adopt_unpublished(adopt: Any, storage: LogStorage, record: Any, publish: Callable[[], None]) -> Any:
+def _adopt_unpublished(
+    adopt: Original, storage: LogStorage, record: Persist, publish: Callable[[], None]
+) -> object:
     adopted = adopt(storage, record, lambda: None)
     publish()
     return adopted
 
 
-def _write_entries_only(write: Any, storage: LogStorage, batch: Sequence[Any]) -> None:
+def _write_entries_only(write: Original, storage: LogStorage, batch: Sequence[Persist]) -> None:
     if any(record.entries or record.snapshot for record in batch):
         write(storage, batch)
 

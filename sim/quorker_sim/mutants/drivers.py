@@ -1,14 +1,13 @@
 """Defines planted bugs around Raft and the store: replicas, log time, clients, queries and the
 wire."""
 
+# pyright: reportPrivateUsage=false
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from operator import attrgetter
-from typing import Any, Final
-
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
+from typing import Final
 
 from quorker_core import session as client_session
 from quorker_core.errors import NotApplied
@@ -22,33 +21,45 @@ from quorker_core.member.member import Member
 from quorker_core.member.reads import Freshness, Waits
 from quorker_core.member.replica import Replica
 from quorker_core.member.snapshot_plan import SnapshotPlan
+from quorker_core.packing import packb, unpackb
 from quorker_core.raft.effects import DropReason, RoleChanged
 from quorker_core.raft.messages import Entry, Heartbeat, NodeId, VoteResponse
 from quorker_core.running_jobs import RunningJobs
-from quorker_core.session import ClientSession, SessionState
+from quorker_core.session import ClientSession, Pending, SessionState
 from quorker_core.wire import raft_codec
 from quorker_core.wire.frames import HEADER_BYTES, FrameReader
 from quorker_core.wire.raft_codec import RaftEncoder
+from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.clients.client import SimClient
 from quorker_sim.clients.session_client import SessionClient
 from quorker_sim.members.member_node import MemberNode
 from quorker_sim.mutants import cases
-from quorker_sim.mutants.mutant import after, always, around, before, bug, instead, keeping
+from quorker_sim.mutants.mutant import (
+    DIFFERENT,
+    MODEL,
+    Argument,
+    Original,
+    after,
+    always,
+    around,
+    before,
+    bug,
+    instead,
+    keeping,
+)
 from quorker_sim.mutants.raft import OFFERED_BEHIND_A_SNAPSHOT
 from quorker_sim.network.connection import SimConnection
 from quorker_sim.network.links import LinkConnection, Network
 from quorker_sim.world.clock import EPOCH_MS
+from quorker_sim.world.kernel import Callback
 
-_codec: Any = msgpack
-MODEL: Final = ("witness [C1]",)
 OVERLAP: Final = ("no overlap [T3]",)
 DISHONEST: Final = ("honest refusal [C3]",)
-DIFFERENT: Final = ("replicas are equal [C5]",)
 
 # ---------------------------------------------------------------------- the replica
 
 
-def _refuse_appended(replica: Any, _: RoleChanged) -> None:
+def _refuse_appended(replica: Replica, _: RoleChanged) -> None:
     for group in [group for batch in replica._rounds.values() for group in batch]:
         replica._refuse(group, DropReason.LEADER_CHANGED)
 
@@ -58,7 +69,7 @@ def _reverse_sessions(replica: Replica, _: int, __: bytes) -> None:
         queue.ready = dict(reversed(queue.ready.items()))
 
 
-def _wake_at_once(wait: Any, replica: Any) -> int | None:
+def _wake_at_once(wait: Callable[..., int | None], replica: Replica) -> int | None:
     deadline: int | None = wait(replica)
     due_lt, _ = replica.store.next_due()
     overdue = replica.is_leader and due_lt is not None and due_lt <= replica.clock.lt(replica.now_ms)
@@ -72,7 +83,7 @@ def _acknowledge_renewals(_: MemberNode, connection: SimConnection, data: bytes)
             connection.to_client(connection.client.on_reply, group.session, seq, OK)
 
 
-def _maintain_each_second(upkeep: Any, replica: Any) -> Any:
+def _maintain_each_second(upkeep: Original, replica: Replica) -> object:
     planned_ms = replica._maintenance_at_ms
     proposed = upkeep(replica)
     if replica._maintenance_at_ms != planned_ms:
@@ -80,11 +91,11 @@ def _maintain_each_second(upkeep: Any, replica: Any) -> Any:
     return proposed
 
 
-def _remember_group(member: Any, _: SimConnection, group: bytes) -> None:
+def _remember_group(member: Member[SimConnection], _: SimConnection, group: bytes) -> None:
     member.__dict__.setdefault("forwarded", []).append(group)
 
 
-def _refuse_forwarded(member: Any, _: NodeId) -> None:
+def _refuse_forwarded(member: Member[SimConnection], _: NodeId) -> None:
     own_id, retry_ms = member.replica.node_id, member.replica.config.busy_retry_ms
     for group in member.__dict__.pop("forwarded", []):
         member._on_refused(Refused(group, own_id, DropReason.LEADER_CHANGED, retry_ms))
@@ -143,7 +154,7 @@ REPLICA: Final = (
         oracles=("liveness",), case=cases.joining),
     bug("leaders-wake-themselves", "A leader without room for due maintenance wakes itself without end.",
         around(Replica, "next_deadline", _wake_at_once),
-        instead(MemberNode, "deadline", lambda node: node.replica.next_deadline()),  # no loop of a driver stops it
+        instead(MemberNode, "deadline", lambda node: node.replica.next_deadline()),  # removes the driver's minimum wait
         oracles=("event budget",), case=cases.busy, known="this replica, jobs profile, seed 1"),
     bug("maintenance-of-the-past", "A leader plans maintenance before it has applied what it took over.",
         instead(Replica, "has_applied_own_term", property(always(True))),
@@ -194,7 +205,7 @@ def _note_arrival(replica: Replica, _: object) -> None:
     vars(replica.store).setdefault("arrived_ms", replica.now_ms)
 
 
-def _propose_as_of_arrival(propose: Any, replica: Replica, batch: Any) -> Any:
+def _propose_as_of_arrival(propose: Original, replica: Replica, batch: object) -> object:
     now_ms = replica.now_ms
     replica.now_ms = min(now_ms, vars(replica.store).pop("arrived_ms", now_ms))
     context = propose(replica, batch)
@@ -202,7 +213,7 @@ def _propose_as_of_arrival(propose: Any, replica: Replica, batch: Any) -> Any:
     return context
 
 
-def _skip_frozen_time(client: Any) -> None:
+def _skip_frozen_time(client: Argument) -> None:
     if client.paused:
         client.session._renewed_ms += client.now_ms - client.frozen_ms
 
@@ -255,14 +266,14 @@ LOG_TIME: Final = (
 # ---------------------------------------------------------------------- clients
 
 
-def _renew_on_reply(take: Any, session: Any, seq: int, reply: Any) -> None:
+def _renew_on_reply(take: Original, session: ClientSession, seq: int, reply: object) -> None:
     unanswered = session.unanswered
     take(session, seq, reply)
     if session.unanswered < unanswered and session.state is SessionState.OPEN:
         session._renewed_ms = session.now_ms
 
 
-def _date_last_copy(session: Any, seq: int, _: Any) -> None:
+def _date_last_copy(session: ClientSession, seq: int, _: object) -> None:
     pending = session._outstanding.get(seq)
     if pending is not None:
         pending.first_sent_ms = pending.last_sent_ms
@@ -274,43 +285,43 @@ def _start_again(worker: RunningJobs, grants: Iterable[JobGrant]) -> list[JobGra
     return started
 
 
-def _refuse_all_copies(refuse: Any, session: Any, seqs: Iterable[int], *rest: Any) -> None:
+def _refuse_all_copies(refuse: Original, session: ClientSession, seqs: Iterable[int], *rest: object) -> None:
     seqs = list(seqs)
     for pending in [session._outstanding[seq] for seq in seqs if seq in session._outstanding]:
         pending.unsure = 1
     refuse(session, seqs, *rest)
 
 
-def _send_as_new(session: Any, seqs: Iterable[int]) -> None:
+def _send_as_new(session: ClientSession, seqs: Iterable[int]) -> None:
     for pending in [session._outstanding[seq] for seq in list(seqs) if seq in session._outstanding]:
         if pending.first_sent_ms >= 0 and pending not in session._unsent:
-            _, command = _codec.unpackb(pending.body)
+            _, command = unpackb(pending.body)
             del session._outstanding[pending.seq]
             pending.seq = session._next_seq
-            pending.body = _codec.packb((pending.seq, command))
+            pending.body = packb((pending.seq, command))
             session._next_seq += 1
             session._outstanding[pending.seq] = pending
             session._unsent.append(pending)
 
 
-def _repeat_unknown(session: Any, reason: str) -> None:
+def _repeat_unknown(session: ClientSession, reason: str) -> None:
     if session.state is not SessionState.LOST:
         session.state, session.lost_reason = SessionState.LOST, reason
         session._send_again(list(session._outstanding))
 
 
-def _refuse_without_delay(take: Any, client: Any, refused: Any) -> None:
+def _refuse_without_delay(take: Original, client: SessionClient, refused: ProposeRefused) -> None:
     take(client, replace(refused, retry_after_ms=-1))
     client._flush()
 
 
-def _encode_shortened(encode: Any, command: Command) -> Any:
+def _encode_shortened(encode: Original, command: Command) -> object:
     if isinstance(command, EnqueueJobs):
         command = replace(command, jobs=tuple([job._replace(args=job.args[:-1]) for job in command.jobs]))
     return encode(command)
 
 
-def _reuse_number(session: Any, pending: Any, _: Exception) -> None:
+def _reuse_number(session: ClientSession, pending: Pending, _: Exception) -> None:
     if session.state is SessionState.OPEN and pending.seq == session._next_seq - 1:
         session._next_seq = pending.seq
         session._answered_below = min(session._answered_below, pending.seq)
@@ -369,7 +380,7 @@ CLIENT: Final = (
         oracles=("no job from nowhere [J2]",), budget=10, case=cases.busy),
     bug("numbers-are-used-again", "The number of an abandoned command, and its answer, go to the next one.",
         after(ClientSession, "_settle", _reuse_number),
-        oracles=("real time [C1]", *DISHONEST),  # the former was given up as refused, and has taken effect
+        oracles=("real time [C1]", *DISHONEST),  # The first command counts as refused, but took effect.
         budget=100, case=cases.busy,
         known="HTTP clients that reuse a connection after a timeout; correlation ids that are used again"),
 )  # fmt: skip
@@ -415,11 +426,11 @@ def _keep_reader(network: Network, pairs: Iterable[tuple[int, int]]) -> None:
         link.connection = LinkConnection(connection.codec) if connection is not None else None
 
 
-def _reuse_entries(pack: Any, encoder: Any, entries: tuple[Entry, ...]) -> Any:
+def _reuse_entries(pack: Original, encoder: RaftEncoder, entries: tuple[Entry, ...]) -> object:
     return pack(encoder, encoder._entries if len(entries) == len(encoder._entries) else entries)
 
 
-def _deliver_anyway(network: Any, call: Any) -> None:
+def _deliver_anyway(network: Network, call: Callback) -> None:
     call.payload = call.payload[2]
     network._deliver(call)
 

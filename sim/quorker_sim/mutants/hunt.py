@@ -25,7 +25,7 @@ class HuntResult(StrEnum):
     FOUND = "found"
     MISTAKEN = "found by another oracle"
     MISSED = "missed"
-    SILENT = "equivalent"  # and no oracle reported anything, as it should be
+    SILENT = "equivalent"  # No oracle reported the equivalent bug, which is right.
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,11 +3,11 @@ logs."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import replace
 from operator import itemgetter
 from types import SimpleNamespace
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.jobs import capacity, maintenance
 from quorker_core.jobs import store as joined
@@ -16,7 +16,7 @@ from quorker_core.jobs.batches import members
 from quorker_core.jobs.batches.table import MEMBER_COUNTS, JobBatch
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.new_job import StartRules
-from quorker_core.jobs.commands.outcome import Reply, done
+from quorker_core.jobs.commands.outcome import ApplyResult, Reply, done
 from quorker_core.jobs.kernel import dispatch, enqueue, leases, sessions, transitions
 from quorker_core.jobs.kernel import store as job_store
 from quorker_core.jobs.kernel.queue_table import QueueTable
@@ -40,10 +40,15 @@ from quorker_core.jobs.storage_api import handlers as storage_api
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.tenants.limiters import FairQueue, Limiter, Limiters
+from quorker_core.packing import Decoded
 from quorker_sim.mutants import cases
 from quorker_sim.mutants.mutant import (
     COMMAND_HANDLERS,
+    DIFFERENT,
+    MODEL,
+    Argument,
     Change,
+    Original,
     after,
     always,
     around,
@@ -51,33 +56,19 @@ from quorker_sim.mutants.mutant import (
     bug,
     instead,
     keeping,
+    when_restored,
 )
 
-MODEL: Final = ("witness [C1]",)  # it knows at once what must be granted, cancelled and kept
-DIFFERENT: Final = ("replicas are equal [C5]",)
 
-
-def _unfenced(kind: type[Any]) -> Change:
+def _unfenced(kind: type[c.Command]) -> Change:
     """Return a change that accepts a command as if the job's current holder had sent it."""
 
-    def judge(handle: Any, tables: Tables, command: Any) -> Reply:
+    def judge(handle: Callable[..., Reply], tables: Tables, command: c.CompleteJob) -> Reply:
         job = tables.jobs.get(command.job_id)
         reply: Reply = handle(tables, replace(command, token=job.token) if job and job.token else command)
         return reply
 
     return around(COMMAND_HANDLERS, kind.OP, judge)
-
-
-def _restored(rows: Callable[[JobStore], Iterable[Any]], forget: Callable[[Any], None]) -> Change:
-    """Return a change that makes a store forget something when it is restored from a snapshot."""
-
-    def restore(rebuild: Any, *args: Any) -> JobStore:
-        store: JobStore = rebuild(*args)
-        for row in rows(store):
-            forget(row)
-        return store
-
-    return around(JobStore, "restore", restore)
 
 
 # ---------------------------------------------------------------------- jobs, queues and snapshots
@@ -123,20 +114,20 @@ def _revoke_only(tables: Tables, job: Job, reason: str) -> Job:
     return tables.jobs[job.id]
 
 
-def _complete_or_release(complete: Any, tables: Tables, command: c.CompleteJob) -> Any:
+def _complete_or_release(complete: Original, tables: Tables, command: c.CompleteJob) -> object:
     if tables.applied_index % 4 == 3:
         return leases.release_job(tables, c.ReleaseJob(command.job_id, command.token))
     return complete(tables, command)
 
 
-def _sort_replies(apply: Any, store: JobStore, index: int, data: bytes) -> Any:
+def _sort_replies(apply: Callable[..., ApplyResult], store: JobStore, index: int, data: bytes) -> object:
     outcome = apply(store, index, data)
     outcome.replies.sort(key=itemgetter(slice(2)))
     return outcome
 
 
-def _view_later(take: Any, store: JobStore) -> SimpleNamespace:
-    def chunks(size: int) -> Any:
+def _view_later(take: Callable[..., Argument], store: JobStore) -> SimpleNamespace:
+    def chunks(size: int) -> object:
         return take(store).chunks(size)
 
     return SimpleNamespace(chunks=chunks)
@@ -165,7 +156,7 @@ STORE: Final = (
         oracles=(ONE_HOLDER, "not too late [J23]"), case=cases.busy),
     bug("tokens-are-used-again", "Entries share their tokens with their neighbours in the log.",
         around(Tables, "begin", lambda begin, tables, index, outcome: begin(tables, index & ~1, outcome)),
-        oracles=("tokens grow [C6]", "started once", "real time [C1]"),  # sessions share their ids, too
+        oracles=("tokens grow [C6]", "started once", "real time [C1]"),  # The bug also gives sessions the same ids.
         case=cases.busy, known="locks without fences"),
     bug("requeued-jobs-are-not-revoked", "A running job that is requeued is not taken from its worker.",
         instead(control, "revoke", always(None)), oracles=(ONE_HOLDER, *FENCED, *MODEL), case=cases.busy),
@@ -199,14 +190,14 @@ STORE: Final = (
         known="sidekiq-unique-jobs: locks that are left behind"),
     bug("deleted-jobs-run", "A deleted job stays in its queue, and runs anyway.",
         instead(QueueTable, "remove_job", always(0)), instead(dispatch, "take_next", _take_deleted),
-        oracles=("entries make sense", *MODEL, "not too late [J23]"),  # it may have been deleted as too late
+        oracles=("entries make sense", *MODEL, "not too late [J23]"),  # The job may have been deleted because it expired.
         budget=250, case=cases.busy, known="a queue and a record that are changed apart"),
     bug("deleted-jobs-stay-in-the-queue", "A deleted job keeps its place, and has two when it is requeued.",
         instead(control, "withdraw", _revoke_only),
         oracles=("not before it is due [T6]", *MODEL), budget=100, case=cases.busy),
     bug("failures-are-not-in-snapshots", "A store restored from a snapshot does not know past failures.",
-        _restored(lambda store: [store.jobs], lambda jobs:
-            jobs.update({job_id: replace(job, failures=0) for job_id, job in jobs.items()})),
+        when_restored(lambda store:
+            store.jobs.update({job_id: replace(job, failures=0) for job_id, job in store.jobs.items()})),
         oracles=(*DIFFERENT, *MODEL), case=cases.busy_at_level_3),
     bug("snapshots-are-not-copies", "A snapshot is encoded while the store continues.",
         around(JobStore, "snapshot", _view_later),
@@ -233,7 +224,7 @@ STORE: Final = (
 # ---------------------------------------------------------------------- the storage API
 
 
-def _fetch_missing(tables: Tables, command: c.FetchNext) -> Any:
+def _fetch_missing(tables: Tables, command: c.FetchNext) -> object:
     for name in command.queues:
         queue = tables.queues.get(name)
         if queue is not None and queue.has_next and not queue.paused:
@@ -244,14 +235,16 @@ def _fetch_missing(tables: Tables, command: c.FetchNext) -> Any:
     return None
 
 
-def _return_ended(take_back: Any, tables: Tables, lease: Lease, reason: str, *, lost: bool = False) -> None:
+def _return_ended(
+    take_back: Original, tables: Tables, lease: Lease, reason: str, *, lost: bool = False
+) -> None:
     take_back(tables, lease, reason, lost=lost)
     if not lost and (job := tables.jobs.get(lease.job_id)) and job.state in ENDED:
         tables.jobs.change(job, replace(job, expires_lt=0))
         tables.return_to_queue(lease.queue, job.spec.priority, job.id)
 
 
-def _keep_places(create: Any, tables: Tables, command: c.CreateJob) -> Any:
+def _keep_places(create: Callable[..., str], tables: Tables, command: c.CreateJob) -> object:
     old = tables.jobs.get(command.job_id)
     entries = tables.queues.entries_of(old) if old else ()
     job_id = create(tables, command)
@@ -297,7 +290,7 @@ CONTRACT: Final = (
 # ---------------------------------------------------------------------- recurring jobs
 
 
-def _resume_from_start(pause: Any, tables: Tables, command: c.PauseRecurring) -> Any:
+def _resume_from_start(pause: Original, tables: Tables, command: c.PauseRecurring) -> object:
     reply = pause(tables, command)
     entry = tables.recurring.get(command.recurring_id)
     if entry is not None and not entry.paused and reply == (0, True):
@@ -353,7 +346,9 @@ def _expire_unchecked(tables: Tables, command: c.ExpireSessions) -> Reply:
     return done(len(named))
 
 
-def _renew_if_new(talk: Any, store: JobStore, session_id: int, acked_below: int, numbered: list[Any]) -> None:
+def _renew_if_new(
+    talk: Original, store: JobStore, session_id: int, acked_below: int, numbered: list[tuple[int, Decoded]]
+) -> None:
     session = store.sessions.get(session_id)
     expires_lt = session.expires_lt if session is not None else 0
     is_new = session is not None and any(seq not in session.replies for seq, _ in numbered)
@@ -368,7 +363,7 @@ def _set_expiry(store: JobStore, session_id: int, share: int) -> None:
         session.expires_lt = store.lt + session.ttl_ms // share
 
 
-def _release_for_anybody(release: Any, tables: Tables, command: c.ReleaseLock) -> Any:
+def _release_for_anybody(release: Original, tables: Tables, command: c.ReleaseLock) -> object:
     lock = tables.locks.get(command.resource)
     is_holder = lock is not None and command.token not in lock.waiters
     return release(tables, replace(command, token=lock.token) if lock and is_holder else command)
@@ -382,6 +377,11 @@ def _forget_nonce(tables: Tables, _: c.OpenSession) -> None:
         tables.sessions.by_nonce.setdefault(session.nonce, session.id)
 
 
+def _forget_replies(store: JobStore) -> None:
+    for session in store.sessions.values():
+        session.replies.clear()
+
+
 APPLIED_ONCE: Final = ("applied once [C2]",)
 TOO_SHORT: Final = ("not before its time [T2]", "no overlap [T3]")
 
@@ -391,7 +391,7 @@ SESSIONS: Final = (
             session_id in store.sessions and store.sessions[session_id].replies.pop(seq, None)),
         oracles=APPLIED_ONCE, case=cases.busy, known="summitdb 5, ra 145; counters that drift in Hangfire"),
     bug("replies-are-not-in-snapshots", "Snapshots hold no replies, so a repeated command applies again.",
-        _restored(lambda store: store.sessions.values(), lambda session: session.replies.clear()),
+        when_restored(_forget_replies),
         oracles=DIFFERENT, case=cases.busy, known="openraft 2096, svix 1321"),
     bug("too-many-replies-are-forgotten", "All replies are forgotten when the client has seen some of them.",
         after(job_store, "_forget_replies", lambda session, _: session.replies.clear()),
@@ -451,7 +451,7 @@ def _release_again(tables: Tables, batch_id: str, _: str, after: str) -> None:
         tables.append_to_queue(job.spec.queue, job.spec.priority, job.id)
 
 
-def _make_first(make: Any, tables: Tables, command: c.EnqueueBatch) -> Any:
+def _make_first(make: Callable[..., Reply], tables: Tables, command: c.EnqueueBatch) -> object:
     reply = make(tables, command)
     if reply[0] and reply[1] == "key_held":
         enqueue_options.make_jobs(tables, tuple([job for job in command.jobs if not job.unique_key][:1]))
@@ -470,11 +470,11 @@ def _forget_failed(tables: Tables, old: JobBatch, new: JobBatch) -> None:
 
 
 LAST: Final = "callbacks come last [J20]"
-CHORDS: Final = "celery 5612, 1881, 2324, 1662: chords that fire early or never"
 
 BATCHES: Final = (
     bug("callbacks-come-early", "The callbacks start when all members but one have ended.",
-        after(joined, "recount", _release_before_last), oracles=(LAST, *MODEL), case=cases.in_batches),
+        after(joined, "recount", _release_before_last), oracles=(LAST, *MODEL), case=cases.in_batches,
+        known="celery 5612, 1881, 2324, 1662: chords that fire early or never"),
     bug("callbacks-never-come", "A batch whose last member fails leaves its callbacks waiting.",
         after(members, "settle_batch", _forget_failed),
         oracles=("callbacks come [J20]", *MODEL, "store invariant"), case=cases.in_batches),
@@ -495,7 +495,7 @@ BATCHES: Final = (
 # ---------------------------------------------------------------------- when jobs start
 
 
-def _keep_start_deadlines(grant: Any, tables: Tables, *args: Any) -> Any:
+def _keep_start_deadlines(grant: Callable[..., list[c.JobGrant]], tables: Tables, *args: object) -> object:
     deadlines = tables.start_by.copy()
     grants = grant(tables, *args)
     for each in grants:
@@ -506,6 +506,11 @@ def _keep_start_deadlines(grant: Any, tables: Tables, *args: Any) -> Any:
 def _hold_key(tables: Tables, lease: Lease) -> None:
     if lease.session and lease.limit_key and not tables.sessions[lease.session].slots:
         tables.queues.limiters.acquire(lease.limit_key)
+
+
+def _forget_rates(store: JobStore) -> None:
+    for limiter in store.queues.limiters.by_key.values():
+        limiter.closed = False
 
 
 LIMIT: Final = ("within its limit [J21]",)
@@ -536,7 +541,7 @@ STARTS: Final = (
         instead(StartRules, "interval_us", property(lambda rules: max(1, rules.rate_ms * 1000 // rules.rate - 1000))),
         oracles=(*RATE, *MODEL), case=cases.limited),
     bug("rates-are-not-in-snapshots", "A snapshot does not hold how much of a rate is used up.",
-        _restored(lambda store: store.queues.limiters.by_key.values(), lambda each: setattr(each, "closed", False)),
+        when_restored(_forget_rates),
         oracles=(*DIFFERENT, "store invariant", *RATE, *MODEL), case=cases.limited),
     bug("late-jobs-start", "Only maintenance checks whether a job is too late.",
         instead(deadlines, "expire_if_late", always(False)),

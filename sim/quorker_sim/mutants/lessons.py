@@ -6,14 +6,16 @@ bugs also switch off the oracle that would object first.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.jobs.kernel.store import KernelStore
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import LogClock
+from quorker_core.packing import Decoded
 from quorker_core.raft import quorum
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind
 from quorker_sim.disks.disk import SimDisk
@@ -26,11 +28,13 @@ from quorker_sim.oracles.job_checks import JobOracles
 from quorker_sim.world.kernel import MS, SECOND
 
 
-def _accept_from_ended_session(answer: Any, store: JobStore, session_id: int, seq: int, wire: Any) -> Reply:
+def _accept_from_ended_session(
+    answer: Callable[..., Reply], store: JobStore, session_id: int, seq: int, wire: Decoded
+) -> Reply:
     reply: Reply = answer(store, session_id, seq, wire)
     if session_id in store.sessions or wire[0] != c.CompleteJob.OP:
         return reply
-    command: Any = c.decode(wire)
+    command: Decoded = c.decode(wire)
     job = store.jobs.get(command.job_id)
     if job is not None and job.token in store.leases:
         store.session = store.sessions[store.leases[job.token].session]

@@ -19,7 +19,7 @@ from quorker_sim.mutants.hunt import HuntResult, digests_in, hunt, left_behind
 from quorker_sim.mutants.mutant import Mutant, planted
 
 SHRINK_RUNS: Final = 200
-QUIET_RUNS: Final = 60  # of an equivalent mutant: no oracle may report anything
+QUIET_RUNS: Final = 60  # runs of an equivalent bug, in which no oracle may object
 FOUND_PERCENT_MIN: Final = 90
 
 
@@ -39,7 +39,7 @@ class Row:
     cpu_s: float = 0.0
     faults: int | None = None
     detail: str = ""
-    digest: str = ""  # what the run that showed it left behind
+    digest: str = ""  # the digest and the violation of the run that found the bug
 
 
 def measure(name: str, runs_max: int = 0, shrinks: bool = False) -> Row:

@@ -6,7 +6,7 @@ knows nothing of it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Hashable
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from inspect import CO_VARARGS, isfunction
@@ -15,23 +15,33 @@ from typing import Any, Final, TypeAlias
 from unittest.mock import patch
 
 from quorker_core.jobs.levels import LEVELS
+from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import Case
 from quorker_sim.mutants.cases import short
 
+Argument: TypeAlias = Any
+"""An argument of a patched function. A bug names that function by a string, which has no type."""
+Original: TypeAlias = Callable[..., object]
+"""The function that a bug wraps."""
 Act: TypeAlias = (
-    Callable[[Any], Any]
-    | Callable[[Any, Any], Any]
-    | Callable[[Any, Any, Any], Any]
-    | Callable[[Any, Any, Any, Any], Any]
-    | Callable[[Any, Any, Any, Any, Any], Any]
-    | Callable[[Any, Any, Any, Any, Any, Any], Any]
-    | Callable[[Any, Any, Any, Any, Any, Any, Any], Any]
+    Callable[[Argument], object]
+    | Callable[[Argument, Argument], object]
+    | Callable[[Argument, Argument, Argument], object]
+    | Callable[[Argument, Argument, Argument, Argument], object]
+    | Callable[[Argument, Argument, Argument, Argument, Argument], object]
+    | Callable[[Argument, Argument, Argument, Argument, Argument, Argument], object]
+    | Callable[[Argument, Argument, Argument, Argument, Argument, Argument, Argument], object]
 )
 """Matches any function of one to seven arguments. With `...`, the arguments of a lambda would have
 no type."""
 
 COMMAND_HANDLERS: Final = tuple(rules.handlers for rules in LEVELS.values())
 """Each level has its own table of handlers. A bug in a command is planted in all of them."""
+
+
+MODEL: Final = ("witness [C1]",)
+DIFFERENT: Final = ("replicas are equal [C5]",)
+"""These oracles report most bugs of the store: the reference model, and the digests."""
 
 
 class PlantError(Exception):
@@ -50,8 +60,8 @@ class Change:
 
     owner: Any
     name: Any
-    act: Any
-    make: Callable[[Any, Any], object] = lambda act, _: act
+    act: object
+    make: Callable[[Argument, Argument], object] = lambda act, _: act
     more: int = 0
 
     def apply(self, undo: ExitStack) -> None:
@@ -78,7 +88,7 @@ def _is_table(owner: object) -> bool:
     return isinstance(owner, dict)
 
 
-def _require_arguments(act: Any, original: Any, more: int) -> None:
+def _require_arguments(act: object, original: object, more: int) -> None:
     """Check that `act` takes the arguments of the original. Otherwise the call would fail instead
     of showing the bug."""
     if isfunction(act) and isfunction(original) and not act.__code__.co_flags & CO_VARARGS:
@@ -87,17 +97,17 @@ def _require_arguments(act: Any, original: Any, more: int) -> None:
             raise PlantError(f"{original.__qualname__} is called with {wanted - more} arguments")
 
 
-def instead(owner: Any, name: Any, value: Act | object) -> Change:
+def instead(owner: object, name: Hashable, value: Act | object) -> Change:
     """Return a change that replaces the attribute by `value`. A function gets the original's
     arguments."""
     return Change(owner, name, value)
 
 
-def around(owner: Any, name: Any, act: Act) -> Change:
+def around(owner: object, name: Hashable, act: Act) -> Change:
     """Return a change that calls `act` with the original as first argument."""
 
-    def enclose(act: Any, original: Any) -> object:
-        def call(*args: Any, **named: Any) -> Any:
+    def enclose(act: Original, original: Original) -> object:
+        def call(*args: object, **named: object) -> object:
             return act(original, *args, **named)
 
         return call
@@ -105,11 +115,11 @@ def around(owner: Any, name: Any, act: Act) -> Change:
     return Change(owner, name, act, enclose, 1)
 
 
-def before(owner: Any, name: Any, act: Act) -> Change:
+def before(owner: object, name: Hashable, act: Act) -> Change:
     """Return a change that calls `act` before the original, with the same arguments."""
 
-    def precede(act: Any, original: Any) -> object:
-        def call(*args: Any, **named: Any) -> Any:
+    def precede(act: Original, original: Original) -> object:
+        def call(*args: object, **named: object) -> object:
             act(*args, **named)
             return original(*args, **named)
 
@@ -118,11 +128,11 @@ def before(owner: Any, name: Any, act: Act) -> Change:
     return Change(owner, name, act, precede)
 
 
-def after(owner: Any, name: Any, act: Act) -> Change:
+def after(owner: object, name: Hashable, act: Act) -> Change:
     """Return a change that calls `act` after the original, with the same arguments."""
 
-    def follow(act: Any, original: Any) -> object:
-        def call(*args: Any, **named: Any) -> Any:
+    def follow(act: Original, original: Original) -> object:
+        def call(*args: object, **named: object) -> object:
             result = original(*args, **named)
             act(*args, **named)
             return result
@@ -133,12 +143,12 @@ def after(owner: Any, name: Any, act: Act) -> Change:
 
 
 def keeping(
-    owner: Any, name: Any, attribute: str, meanwhile: Callable[[Any], object] = lambda value: value
+    owner: object, name: Hashable, attribute: str, meanwhile: Callable[[Any], object] = lambda value: value
 ) -> Change:
     """Return a change that restores an attribute of the first argument after each call. `meanwhile`
     computes the value that the attribute has during the call."""
 
-    def restore(original: Any, self: Any, *args: Any) -> Any:
+    def restore(original: Original, self: object, *args: object) -> object:
         kept = getattr(self, attribute)
         setattr(self, attribute, meanwhile(kept))
         result = original(self, *args)
@@ -148,7 +158,18 @@ def keeping(
     return around(owner, name, restore)
 
 
-def always(answer: object) -> Callable[..., Any]:
+def when_restored(spoil: Callable[[JobStore], object]) -> Change:
+    """Return a change that spoils each store that is restored from a snapshot."""
+
+    def restore(rebuild: Callable[..., JobStore], *args: object) -> JobStore:
+        store = rebuild(*args)
+        spoil(store)
+        return store
+
+    return around(JobStore, "restore", restore)
+
+
+def always(answer: object) -> Original:
     """Return a function that ignores its arguments and returns `answer`."""
 
     def answer_all(*_: object, **__: object) -> object:

@@ -1,13 +1,15 @@
 """Defines planted bugs that the ordinary seeds of a profile must find. Only three of them have
 cases of their own."""
 
+# pyright: reportPrivateUsage=false
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.disk import storage_open
+from quorker_core.disk.recovery import RecoveredLog
 from quorker_core.jobs import capacity
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.debounce import merging as debounce
@@ -43,13 +45,24 @@ from quorker_core.raft.progress import InflightWindow
 from quorker_core.raft.roles import Leader
 from quorker_core.raft.state import RaftState
 from quorker_core.session import ClientSession
-from quorker_sim.cases.case import Case, Fault, FaultKind, MachineKnobs
+from quorker_sim.cases.case import Case, Fault, FaultKind, MachineKnobs, with_jobs
 from quorker_sim.cases.expansion import AIMED, CHURN, FEATURES, JOBS, SHORT, TENANTS, expand, expand_plain
 from quorker_sim.cases.expansion_clients import after_warm_up
-from quorker_sim.cases.expansion_settings import with_small_store
 from quorker_sim.mutants.cases import FILES_TRIO, bursting
-from quorker_sim.mutants.jobs import DIFFERENT, FENCED, MODEL
-from quorker_sim.mutants.mutant import COMMAND_HANDLERS, always, around, before, bug, instead, keeping
+from quorker_sim.mutants.jobs import FENCED
+from quorker_sim.mutants.mutant import (
+    COMMAND_HANDLERS,
+    DIFFERENT,
+    MODEL,
+    Original,
+    always,
+    around,
+    before,
+    bug,
+    instead,
+    keeping,
+    when_restored,
+)
 from quorker_sim.oracles.bounds import BOUNDED, MEMORY, WORK
 from quorker_sim.oracles.expiry import EXPIRES
 from quorker_sim.oracles.general.calls import ACCOUNTED, IN_ORDER
@@ -71,13 +84,12 @@ def ordinary_jobs(seed: int) -> Case:
 
 
 def small_store(seed: int) -> Case:
-    return with_small_store(expand(seed, JOBS), 8_000)
+    return with_jobs(expand(seed, JOBS), max_bytes=8_000)
 
 
 def small_pieces(seed: int) -> Case:
     """Return a case without the reference model, which would report other grants first."""
-    case = small_store(seed)
-    return replace(case, jobs=case.jobs and replace(case.jobs, piece=1))
+    return with_jobs(small_store(seed), piece=1)
 
 
 def spoiled_snapshot(seed: int) -> Case:
@@ -86,23 +98,23 @@ def spoiled_snapshot(seed: int) -> Case:
     return replace(case, plan=(spoil,), dead_in_calm=0, machine=MachineKnobs(snapshot_every=4))
 
 
-def _announce_by_heartbeat(raft: Any, peer: int) -> None:
+def _announce_by_heartbeat(raft: Raft, peer: int) -> None:
     if raft.leader == raft.node_id and peer in raft.progress:
         raft.send(Heartbeat(raft.node_id, peer, raft.term, raft.commit_index, 0, raft.progress[peer].session))
 
 
-def _split_one_late(split: Any, rows: Any, at: int, grows_at_end: bool) -> None:
+def _split_one_late(split: Original, rows: Numbered[object], at: int, grows_at_end: bool) -> None:
     split(rows, at, grows_at_end)
     rows._starts[at + 1] += 1
 
 
-def _due_by_entries(is_due: Any, plan: Any) -> bool:
+def _due_by_entries(is_due: Original, plan: SnapshotPlan) -> bool:
     replica = plan._replica
     is_long = replica.raft.applied_index - plan.index >= replica.config.snapshot_after_entries
     return bool((is_long or replica.raft.wants_snapshot) and is_due(plan))
 
 
-def _only_newest_snapshot(choose: Any, fs: Any, cluster_id: bytes, log: Any) -> Any:
+def _only_newest_snapshot(choose: Original, fs: object, cluster_id: bytes, log: RecoveredLog) -> object:
     shape = log.shape.copy()
     shape.snapshots = shape.snapshots[-1:]
     return choose(fs, cluster_id, replace(log, shape=shape))
@@ -153,13 +165,13 @@ def _serve_third_first(_: Tables, lock: LockState) -> None:
         lock.waiters = dict(reversed(lock.waiters.items()))
 
 
-def _keep_transfer(tick: Any, raft: RaftState, leader: Leader) -> None:
+def _keep_transfer(tick: Original, raft: RaftState, leader: Leader) -> None:
     successor = leader.transfer_to
     tick(raft, leader)
     leader.transfer_to = successor
 
 
-def _one_lock_more(acquire: Any, tables: Tables, command: c.AcquireLock) -> Any:
+def _one_lock_more(acquire: Original, tables: Tables, command: c.AcquireLock) -> object:
     limits = tables.limits
     tables.limits = replace(limits, max_locks=limits.max_locks + 1)
     reply = acquire(tables, command)
@@ -167,11 +179,9 @@ def _one_lock_more(acquire: Any, tables: Tables, command: c.AcquireLock) -> Any:
     return reply
 
 
-def _restore_256_queues(restore: Any, *args: Any) -> JobStore:
-    store: JobStore = restore(*args)
+def _keep_256_queues(store: JobStore) -> None:
     for name in [*store.queues][256:]:
         del store.queues[name]
-    return store
 
 
 def _overlapping(chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -181,7 +191,7 @@ def _overlapping(chunks: Iterable[bytes]) -> Iterator[bytes]:
         last = chunk
 
 
-def _held_by_any_call(tables: Tables, command: Any) -> Any:
+def _held_by_any_call(tables: Tables, command: c.CompleteJob) -> object:
     lease = tables.leases.get(command.token)
     return None if lease is None else (lease, tables.jobs[lease.job_id])
 
@@ -200,7 +210,7 @@ BURSTS: Final = (
         around(enqueue_options, "evict_for", lambda evict, tables, jobs, needed: evict(tables, jobs, needed) or True),
         oracles=MODEL, budget=150, case=bursting),
     bug("queues-are-counted-in-a-byte", "A store that is restored from a snapshot has at most 256 queues.",
-        around(JobStore, "restore", _restore_256_queues), oracles=(*DIFFERENT, "store invariant"), budget=250, case=bursting),
+        when_restored(_keep_256_queues), oracles=(*DIFFERENT, "store invariant"), budget=250, case=bursting),
     bug("chunks-overlap", "The last byte of each chunk of a snapshot is read again with the next one.",
         around(snapshot, "_verified", lambda verify, chunks: verify(_overlapping(chunks))),
         oracles=("exception",), case=bursting),
@@ -237,7 +247,9 @@ def features(seed: int) -> Case:
     return expand(seed, FEATURES)
 
 
-def _lower_deliveries_on_a_copy(begin_run: Any, tables: Tables, session: Session, job: Job) -> Job:
+def _lower_deliveries_on_a_copy(
+    begin_run: Callable[..., Job], tables: Tables, session: Session, job: Job
+) -> Job:
     if job.is_woken:
         return replace(job, deliveries=job.deliveries - 1)
     begun: Job = begin_run(tables, session, job)

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 from unittest.mock import patch
 
 from quorker_core.raft import (
@@ -29,25 +29,26 @@ from quorker_core.raft.messages import (
     Heartbeat,
     HeartbeatResponse,
     InstallSnapshot,
+    Message,
     RequestVote,
     SnapshotMeta,
     VoteResponse,
 )
 from quorker_core.raft.progress import Progress
 from quorker_core.raft.quorum import UNBOUNDED, VoteResult
-from quorker_core.raft.roles import Candidate, Follower, Leader
+from quorker_core.raft.roles import Candidate, Follower, Leader, PreCandidate
 from quorker_core.raft.state import RaftState
 from quorker_sim.members import membership as simulated
 from quorker_sim.members.host import MemberHost
 from quorker_sim.mutants import cases, staged
-from quorker_sim.mutants.mutant import after, always, around, before, bug, instead, keeping
+from quorker_sim.mutants.mutant import Original, after, always, around, before, bug, instead, keeping
 from quorker_sim.oracles import checks
 
 # ---------------------------------------------------------------------- elections
 
 
 def _count_copies(
-    count: Callable[..., None], raft: RaftState, acting: Any, voter: int, granted: bool
+    count: Callable[..., None], raft: RaftState, acting: Candidate | PreCandidate, voter: int, granted: bool
 ) -> None:
     """Plant a bug that counts a repeated vote for a voter that has not answered."""
     if granted and voter in acting.votes:
@@ -165,7 +166,7 @@ def _half_commits(voters: tuple[int, ...], acked: dict[int, int]) -> int:
     return ranked[(len(ranked) - 1) // 2] if even else max(ranked, default=UNBOUNDED)
 
 
-def _keep_conflicting_tail(take: Any, raft: RaftState, entries: tuple[Entry, ...]) -> Any:
+def _keep_conflicting_tail(take: Original, raft: RaftState, entries: tuple[Entry, ...]) -> object:
     behind = entries[-1].index + 1 if entries and raft.log.find_conflict(entries) else UNBOUNDED
     tail = raft.log.entries(behind, raft.log.last_index + 1)
     done = take(raft, entries)
@@ -174,7 +175,9 @@ def _keep_conflicting_tail(take: Any, raft: RaftState, entries: tuple[Entry, ...
     return done
 
 
-def _append_before_refusing(append: Any, raft: RaftState, leader: Leader, entries: tuple[Entry, ...]) -> Any:
+def _append_before_refusing(
+    append: Original, raft: RaftState, leader: Leader, entries: tuple[Entry, ...]
+) -> object:
     done = append(raft, leader, entries)
     if not done:
         raft.log.append(entries)
@@ -182,7 +185,7 @@ def _append_before_refusing(append: Any, raft: RaftState, leader: Leader, entrie
     return done
 
 
-def _count_former_sessions(ignore: Any, raft: RaftState, message: Any) -> None:
+def _count_former_sessions(ignore: Original, raft: RaftState, message: Message) -> None:
     known = raft.progress.get(message.sender)
     if isinstance(message, AppendResponse) and known is not None:
         replication.on_response(raft, replace(message, session=known.session))
@@ -196,7 +199,7 @@ def _believe_rejection(known: Progress, rejected: int, hint: int) -> bool:
     return True
 
 
-def _stay_paused(handle: Any, raft: RaftState, message: HeartbeatResponse) -> None:
+def _stay_paused(handle: Original, raft: RaftState, message: HeartbeatResponse) -> None:
     known = raft.progress.get(message.sender)
     paused = known is not None and known.paused
     handle(raft, message)
@@ -204,7 +207,7 @@ def _stay_paused(handle: Any, raft: RaftState, message: HeartbeatResponse) -> No
         known.paused = known.paused or paused
 
 
-def _count_committed_bytes(apply: Any, raft: RaftState, index: int) -> None:
+def _count_committed_bytes(apply: Original, raft: RaftState, index: int) -> None:
     leader = raft.acting_as
     counted = leader.uncommitted_bytes if isinstance(leader, Leader) else 0
     apply(raft, index)
@@ -212,7 +215,7 @@ def _count_committed_bytes(apply: Any, raft: RaftState, index: int) -> None:
         leader.uncommitted_bytes = counted
 
 
-def _take_for_present_flight(handle: Any, raft: RaftState, message: AppendResponse) -> None:
+def _take_for_present_flight(handle: Original, raft: RaftState, message: AppendResponse) -> None:
     known = raft.progress.get(message.sender)
     handle(raft, replace(message, flight=known.flight) if known else message)
 
@@ -285,7 +288,7 @@ REPLICATION: Final = (
         oracles=("invariant",), budget=30, known="PySyncObj 166, raftos 25, raft-java 53"),
     bug("late-rejections-are-believed", "A late rejection moves the next entry below the matched ones.",
         instead(Progress, "maybe_decrease", _believe_rejection),
-        FLIGHTS_ARE_FORGOTTEN,  # else most late ones would be ignored
+        FLIGHTS_ARE_FORGOTTEN,  # Otherwise most late responses would be ignored.
         oracles=("invariant", "exception"), budget=150, known="etcd-io/raft 149, raft-rs 557"),
     bug("lost-appends-stop-the-flow", "A lost append is waited for without end: the window stays closed.",
         around(core.HANDLERS, HeartbeatResponse, _stay_paused),
@@ -304,7 +307,7 @@ REPLICATION: Final = (
 # ---------------------------------------------------------------------- terms and commits
 
 
-def _lose_term(become: Any, raft: RaftState, term: int, leader: int) -> None:
+def _lose_term(become: Original, raft: RaftState, term: int, leader: int) -> None:
     lost = isinstance(raft.acting_as, Candidate) and term == raft.term
     become(raft, term, leader)
     if lost:
@@ -377,13 +380,13 @@ MEMBERSHIP: Final = (
 # ---------------------------------------------------------------------- snapshots
 
 
-def _keep_conflicts(restart: Any, raft_log: log.RaftLog, snapshot: SnapshotMeta) -> None:
+def _keep_conflicts(restart: Original, raft_log: log.RaftLog, snapshot: SnapshotMeta) -> None:
     kept = raft_log.entries(snapshot.index + 1, raft_log.last_index + 1)
     restart(raft_log, snapshot)
     raft_log.append(kept)
 
 
-def _install_over_any_log(install: Any, raft: RaftState, message: InstallSnapshot) -> None:
+def _install_over_any_log(install: Original, raft: RaftState, message: InstallSnapshot) -> None:
     with patch.object(log.RaftLog, "matches", always(False)):
         install(raft, message)
 

@@ -1,16 +1,21 @@
 """Plants bugs in the real driver, client, worker and backup, for the profile `real` to find."""
 
+# pyright: reportPrivateUsage=false
 from __future__ import annotations
 
 from pkgutil import resolve_name
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 from unittest.mock import patch
 
+from quorker_core.jobs.store import JobStore
 from quorker_core.member import restore
 from quorker_core.raft.messages import InstallSnapshot
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import REAL, expand
-from quorker_sim.mutants.mutant import always, around, before, bug, instead
+from quorker_sim.mutants.mutant import Argument, Original, always, around, before, bug, instead
+
+if TYPE_CHECKING:
+    from quorker.worker.reports import Reports
 
 # These are names, because the playground loads the catalogue and has no transport.
 CLIENT: Final = "quorker_transport.client.client.Client"
@@ -37,29 +42,29 @@ def real(seed: int) -> Case:
     return expand(seed, REAL)
 
 
-def _query_locally(query: Any, *args: Any, **_: Any) -> Any:
+def _query_locally(query: Original, *args: object, **_: object) -> object:
     return query(*args)
 
 
-def _after_the_backup(backup: Any, *_: Any) -> restore.Position:
+def _after_the_backup(backup: JobStore, *_: object) -> restore.Position:
     return restore.Position(backup.epoch, backup.applied_index + 1)
 
 
-def _write_without_sync(write: Any, writer: Any) -> Any:
+def _write_without_sync(write: Original, writer: Argument) -> object:
     with patch.object(writer.disk._files, "fdatasync", always(None)):
         return write(writer)
 
 
-def _lose_without_subscribing(on_lost: Any, driver: Any, reason: str) -> None:
+def _lose_without_subscribing(on_lost: Original, driver: object, reason: str) -> None:
     with patch(f"{RECEIVER}.subscribe", always(None)):
         on_lost(driver, reason)
 
 
-def _succeed_in_silence(_: Any, __: Any) -> Any:
+def _succeed_in_silence(_: object, __: object) -> object:
     return resolve_name("quorker.worker.children.Done")(b"")
 
 
-def _keep_last_success(reports: Any) -> None:
+def _keep_last_success(reports: Reports) -> None:
     del reports._successes[:-1]
 
 

@@ -8,12 +8,22 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorker_sim.cases.case import Case, DiskKnobs, Fault, FaultKind, NetworkKnobs, Op, OpKind, RaftKnobs
+from quorker_sim.cases.case import (
+    Case,
+    DiskKnobs,
+    Fault,
+    FaultKind,
+    NetworkKnobs,
+    Op,
+    OpKind,
+    RaftKnobs,
+    by_time,
+)
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 
 _CHANGED_NS: Final = 100 * MS
-_APPENDS: Final = 0  # the first kind of message in `naming`, as a filter counts them
+_APPENDS: Final = 0  # the `amount` with which a filter fault drops AppendEntries
 
 
 def _exchange(seed: int, split_ns: int, plan: tuple[Fault, ...], network: NetworkKnobs) -> Case:
@@ -33,7 +43,7 @@ def _exchange(seed: int, split_ns: int, plan: tuple[Fault, ...], network: Networ
         seed=seed,
         spares=1,
         chaos_ns=320 * MS,
-        plan=tuple(sorted((begin, split, *plan), key=lambda fault: fault.at_ns)),
+        plan=by_time((begin, split, *plan)),
         ops=tuple(ops),
         raft=RaftKnobs(election_ms=30, heartbeat_ms=6, pre_vote=False),
         network=network,

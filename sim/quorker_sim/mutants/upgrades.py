@@ -1,14 +1,14 @@
 """Defines planted bugs of upgrades: when the level rises, and who may still read the log."""
 
+# pyright: reportPrivateUsage=false
 from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import NEWEST
-from quorker_core.jobs.store import JobStore
 from quorker_core.member.absences import Absences
 from quorker_core.member.effects import LevelNeeded
 from quorker_core.member.replica import Replica
@@ -25,7 +25,7 @@ from quorker_sim.cases.case import (
     RaftKnobs,
     by_time,
 )
-from quorker_sim.mutants.mutant import after, always, around, bug, instead
+from quorker_sim.mutants.mutant import after, always, bug, instead, when_restored
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 
@@ -86,7 +86,7 @@ def dying_members(seed: int) -> Case:
     second."""
     case = _upgraded(seed)
     deaths = [Fault((500 + 700 * turn) * MS, FaultKind.CRASH, 500 * MS, node=1 + turn) for turn in (0, 1)]
-    jobs = replace(case.jobs or JobsKnobs(), supports=NEWEST, slots=32)  # some stay free for a few entries
+    jobs = replace(case.jobs or JobsKnobs(), supports=NEWEST, slots=32)
     return replace(
         case,
         plan=tuple(deaths),
@@ -99,27 +99,21 @@ def dying_members(seed: int) -> Case:
 # ---------------------------------------------------------------------- bugs
 
 
-def _of_connected(upgrade: Any) -> dict[int, int]:
+def _of_connected(upgrade: Upgrade) -> dict[int, int]:
     return {**upgrade.others, upgrade._replica.node_id: upgrade.supports}
 
 
-def _of_voters(upgrade: Any) -> dict[int, int]:
+def _of_voters(upgrade: Upgrade) -> dict[int, int]:
     voters = upgrade._replica.raft.conf_state.voters
     return {node: upgrade.others.get(node, 0) for node in voters} | {
         upgrade._replica.node_id: upgrade.supports
     }
 
 
-def _close_late(replica: Any) -> None:
+def _close_late(replica: Replica) -> None:
     if replica.store.level > replica.level:
         replica.level = replica.store.level
         replica._effects.append(LevelNeeded(replica.level))
-
-
-def _forget_level(restore: Any, *args: Any) -> JobStore:
-    store: JobStore = restore(*args)
-    store.obey(FIRST_LEVEL)
-    return store
 
 
 TOO_EARLY: Final = ("raised when all support it",)
@@ -139,7 +133,7 @@ UPGRADES: Final = (
         after(Replica, "_apply_postponed", _close_late),
         oracles=("builds apply what they get",), case=taken_back),
     bug("snapshots-forget-the-level", "A store that is restored from a snapshot is at the first level.",
-        around(JobStore, "restore", _forget_level),
+        when_restored(lambda store: store.obey(FIRST_LEVEL)),
         oracles=("replicas are equal [C5]", "store invariant"), case=taken_back, known="scylladb/scylladb 20299"),
     bug("dead-members-get-new-jobs", "The leader grants jobs to a member whose connection is gone.",
         instead(Absences, "on_member_gone", always(None)),

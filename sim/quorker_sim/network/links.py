@@ -10,13 +10,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from quorker_sim.cases.case import NetworkKnobs
 from quorker_sim.network.wire import Wire, size_of
 from quorker_sim.world.kernel import SECOND, Callback, SimKernel, ignore
 from quorker_sim.world.randomness import LATENCIES, MILLION, key, latency_ns, mix
 
+Delivery: TypeAlias = tuple[Any, Any]
+"""Pairs a message of Raft, of a member or of a user's protocol with the content of its snapshot, or
+with None."""
 KIND_SHIFT: Final = 50  # a message's name begins with its kind
 BURST_BYTES: Final = 16 << 10  # the bytes that an idle, narrow link accepts at once
 

@@ -14,7 +14,7 @@ from simpy.core import SimTime
 from simpy.events import NORMAL, EventPriority
 
 from quorker_sim.cases.case import NetworkKnobs
-from quorker_sim.network.links import Network
+from quorker_sim.network.links import Delivery, Network
 from quorker_sim.stories.story import NOTHING, EventKind, Story
 from quorker_sim.stories.words import answered, asks, line_words, message_details, message_words
 from quorker_sim.world.kernel import Callback, SimKernel, when_processed
@@ -44,12 +44,12 @@ class RecordingKernel(SimKernel):
         self._story.follow(before)  # an exception keeps its cause, from which the violation follows
 
 
-class TracedMessage(tuple[Any, ...]):
+class TracedMessage(tuple[object, ...]):
     """Holds a message with the number of the event that sent it."""
 
     number: int
 
-    def __new__(cls, number: int, item: Any) -> Self:
+    def __new__(cls, number: int, item: Delivery) -> Self:
         traced = super().__new__(cls, item)
         traced.number = number
         return traced

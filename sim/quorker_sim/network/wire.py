@@ -94,9 +94,7 @@ class Wire:
         if len(self._reader.feed(torn)) >= whole:
             raise Violation(ORACLE, f"{len(torn)} of {len(data)} bytes pass for all of it")
         try:
-            self._reader.feed(
-                bytes(byte ^ 0xFF for byte in data[len(torn) :])
-            )  # garbage instead of the missing bytes
+            self._reader.feed(bytes(byte ^ 0xFF for byte in data[len(torn) :]))  # garbage as the rest
         except ProtocolError:
             return
         raise Violation(ORACLE, "a frame was completed by bytes of another connection")

@@ -72,7 +72,7 @@ class Ages:
     def __init__(self, slow_ppm: int) -> None:
         self._rate = PPM - slow_ppm
         self._when_ns: list[int] = []  # when the applied log grew, in true time
-        self._newest: list[int] = []  # its index then
+        self._newest: list[int] = []  # the applied index at each of those times
         self.told = 0
 
     def on_applied(self, index: int, now_ns: int) -> None:

@@ -5,10 +5,11 @@
 * A leader pipelines its appends to each follower that has caught up, and counts their bytes.
 """
 
+# pyright: reportPrivateUsage=false
 from __future__ import annotations
 
 from itertools import pairwise
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.table import Weights
@@ -17,7 +18,7 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.progress import REPLICATE
 from quorker_sim.oracles.checks import Violation
 
-LOOK_AHEAD_EVERY: Final = 8  # entries
+LOOK_AHEAD_EVERY: Final = 8  # the interval, in log entries
 
 
 def check_size(job: Job, weights: Weights) -> None:
@@ -71,7 +72,7 @@ def check_pipelining(leader: Raft, follower: int) -> None:
 def check_windows(raft: Raft) -> None:
     """Check the bytes that a leader counts as in flight against its log."""
     for follower, known in raft.progress.items():
-        window: Any = known.inflight
+        window = known.inflight
         if not (window._sent or window.bytes):
             continue
         counts = [(window.bytes, sum(size for _, size in window._sent))]

@@ -16,7 +16,7 @@ queue entry that is removed. Runs lower the limit `piece`, so that few jobs suff
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.catalogue import EnqueueFollowUps
@@ -25,6 +25,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member import snapshot_plan
 from quorker_core.member.config import ReplicaConfig
 from quorker_core.member.log_time import batch_in
+from quorker_core.packing import Decoded
 from quorker_core.raft.log import ENTRY_OVERHEAD_BYTES
 from quorker_core.raft.messages import Entry
 from quorker_sim.model.eviction import ENDED_JOBS_GO
@@ -151,7 +152,7 @@ class ByteLimitedStore(MeteredStore):
         super().__init__()
         self.history.assume_empty()  # like the stores of simulated members
 
-    def perform(self, seq: int, wire: Any) -> Reply:
+    def perform(self, seq: int, wire: Decoded) -> Reply:
         size, count, limits = self.state_bytes, len(self.jobs), self.limits
         ended = {job.id for job in self.jobs.values() if job.state in ENDED}
         evicted_before = len(self.outcome.evicted)

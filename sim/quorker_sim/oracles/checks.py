@@ -13,6 +13,7 @@ from typing import Any, Final, Protocol
 from zlib import crc32
 
 from quorker_core.raft.effects import Persist
+from quorker_core.raft.log import RaftLog
 from quorker_core.raft.messages import (
     LEVEL,
     NORMAL,
@@ -49,7 +50,7 @@ class RaftView(Protocol):
     @property
     def conf_state(self) -> ConfState: ...
     @property
-    def log(self) -> Any: ...
+    def log(self) -> RaftLog: ...
 
 
 @dataclass(slots=True)
@@ -92,8 +93,8 @@ class Oracles:
         self.leading: dict[int, RaftView] = {}
         self.highest_term = 0
         self.committed: list[Entry] = []  # committed[i] has index FIRST + 1 + i
-        self.committed_in: list[int] = []  # term of the leader that committed it
-        self.states: list[int] = [0]  # states[i]: after index FIRST + i
+        self.committed_in: list[int] = []  # the term in which each entry was committed
+        self.states: list[int] = [0]  # states[i] is the digest after index FIRST + i
         self.note: Callable[[str], None] = lambda _: None  # reports rare situations, for coverage
         self.refused: dict[bytes, str] = {}  # payloads that a member promised not to append
         # (index, term) -> the entry, and the term before it if known

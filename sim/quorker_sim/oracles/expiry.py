@@ -19,7 +19,7 @@ from quorker_sim.world.randomness import Stream
 
 EXPIRES: Final = "every time to live ends"
 ENTRIES_MAX: Final = 5_000
-LATE_MS: Final = (0, 0, 1_000, 3_600_000)  # on time tests the bounds, and late tests the pieces
+LATE_MS: Final = (0, 0, 1_000, 3_600_000)  # Late maintenance has to work in pieces.
 
 
 def expire_all(store: JobStore, model: ReferenceModel, draw: Stream) -> None:

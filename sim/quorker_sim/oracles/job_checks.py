@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import CommandBatch, decode_entry, decode_group
@@ -21,21 +21,20 @@ from quorker_core.jobs.commands.new_job import StartRules
 from quorker_core.jobs.commands.outcome import ApplyResult, Cancelled, LockGrant, Notice, Reply
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, level_in
+from quorker_core.packing import Decoded
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import NOBODY, Entry, NodeId
 from quorker_core.wire.records import session_of
 from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.model.state import BATCH, CLOCK_ERROR_MS, LOST_MAX, ModelJob
 from quorker_sim.network.connection import SimQuery
-from quorker_sim.oracles.absent import AbsentSessions
 from quorker_sim.oracles.answers import Ages, RealTime, ReportedEnds
 from quorker_sim.oracles.bookkeeping import check_deadline, check_size
 from quorker_sim.oracles.bounds import ByteLimitedStore, MeteredStore
 from quorker_sim.oracles.checks import FIRST, Oracles, Violation
 from quorker_sim.oracles.expiry import expire_all
 from quorker_sim.oracles.general.checks import GeneralChecks
-from quorker_sim.oracles.late_ends import UPKEEP, LateEnds, Pace
-from quorker_sim.oracles.lease_gaps import NOT_APPLIED, LeaseGaps
+from quorker_sim.oracles.lease_times import NOT_APPLIED, UPKEEP, AbsentSessions, LateEnds, LeaseGaps, Pace
 from quorker_sim.oracles.owed_jobs import OwedJobs
 from quorker_sim.oracles.schedules import Punctual, ScheduleChecks
 from quorker_sim.oracles.store_invariants import WALL_FOLLOWS, require_invariants
@@ -67,7 +66,7 @@ class Order:
     "refused" or "unknown"."""
 
     fate: str = "asked"
-    shared: bool = False  # a job with the same unique key may stand for it
+    shared: bool = False  # true if a job with the same unique key may be returned instead
     brief: bool = False  # evicted soon after its end
     ids: list[str] = field(default_factory=list[str])
     batch: list[Order] = field(default_factory=list["Order"])  # all jobs of its batch, itself included
@@ -98,9 +97,9 @@ class JobOracles:
     ) -> None:
         self._raft = raft
         self._rate_ppm = rate_ppm_max
-        self.judges_time = True  # experiments with other rules of time switch it off
+        self.judges_time = True  # Experiments with other rules of time switch this off.
         model = ReferenceModel(raft.note, lost_max)
-        self.model: ReferenceModel | None = model  # None there, too
+        self.model: ReferenceModel | None = model  # None if the model cannot follow the run
         self.compares_entries = False
         self.store = MeteredStore()
         self.store.history.assume_empty()
@@ -202,7 +201,7 @@ class JobOracles:
             self.loaded_at.append(index)
             self.on_state(node_id, store.applied_index, store)
 
-    def on_read(self, query: SimQuery, index: int, value: Any) -> None:
+    def on_read(self, query: SimQuery, index: int, value: Decoded) -> None:
         """Check that a query returned the value that the store had at `index` [C4]."""
         if self.model is not None:
             self.model.on_read(query.name, query.about, index, value)
@@ -274,7 +273,7 @@ class JobOracles:
             self.schedules.on_set_back()
         self._last = (entry.index, lt, wt, now_ns)
         self.punctual.on_batch(entry.index, now_ns)
-        self.latest_due_wt = max(self.latest_due_wt, wt)  # retries may wait from here on
+        self.latest_due_wt = max(self.latest_due_wt, wt)  # Retries are planned from this time.
         if self.late_ends is not None:
             self.late_ends.on_batch(entry.term, lt, now_ns)
 
@@ -295,7 +294,7 @@ class JobOracles:
                     self._on_effect(group.session, seq, c.decode(wire), reply, term)
 
     def _on_effect(self, session: int, seq: int, command: c.Command, reply: Reply, term: int) -> None:
-        value: Any = None if reply[0] else reply[1]
+        value: Decoded = None if reply[0] else reply[1]
         match command:
             case c.KeepAlive():
                 self.lease_gaps.on_renewal(session, seq)

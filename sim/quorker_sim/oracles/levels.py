@@ -13,7 +13,7 @@ class Levels:
     """Checks the levels of one run. A build supports all levels up to its `supports`."""
 
     def __init__(self) -> None:
-        self._states: dict[int, tuple[int, bytes]] = {}  # index -> level and chain
+        self._states: dict[int, tuple[int, bytes]] = {}  # the level and the digest at each index
 
     def on_read(self, node_id: NodeId, supports: int, level: int, what: str) -> None:
         """Check that a member supports the level of the entries or the snapshot that it gets."""

@@ -11,11 +11,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from itertools import pairwise
 from reprlib import Repr
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.member.machine_store import HostedMachine
 from quorker_core.member.state_machine import MachineError, StateMachine, unpack_value
+from quorker_core.packing import Decoded, UserValue
 from quorker_sim.oracles.checks import Violation
 
 
@@ -26,8 +27,8 @@ class Outcome(NamedTuple):
     saved: bytes
 
     @property
-    def result(self) -> Any:
-        packed: Any = self.reply[1]
+    def result(self) -> UserValue:
+        packed: Decoded = self.reply[1]
         return self.reply[1:] if self.reply[0] else unpack_value(packed)
 
     def equals(self, other: Outcome) -> bool:
@@ -104,7 +105,7 @@ def _fail(error: MachineError) -> None:
     raise error
 
 
-def _state_in(saved: bytes) -> Any:
+def _state_in(saved: bytes) -> UserValue:
     _now_ms, state = unpack_value(saved)
     return state
 

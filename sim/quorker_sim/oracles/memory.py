@@ -6,39 +6,40 @@ newest and its tail. When all faults have ended, at most 16 things of a kind may
 sends faster than it is answered has no limit.
 """
 
+# pyright: reportPrivateUsage=false
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.jobs.kernel import store
 from quorker_core.member import divergence
 from quorker_core.member.replica import Replica
 from quorker_core.member.snapshot_plan import SNAPSHOTS_HELD_BACK
+from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import Entry
 from quorker_core.raft.roles import Follower, Leader
 from quorker_core.session import ClientSession
 from quorker_sim.oracles.checks import Violation
 
-AT_REST: Final = 16  # of each kind, in a healthy cluster
+AT_REST: Final = 16  # the most items of one kind that may wait in a healthy cluster
 
 
 def weigh(node_id: int, replica: Replica) -> None:
     """Check that the queues and stored replies of one member are within their limits."""
-    inside: Any = replica
     config, raft = replica.config, replica.raft
-    groups, held = inside._groups, sum(len(group.bytes) for group in inside._groups)
+    groups, held = replica._groups, sum(len(group.bytes) for group in replica._groups)
     _at_most(node_id, "groups that wait", len(groups), config.pending_groups_max + config.reserved_groups)
     _at_most(node_id, "bytes that wait", held, config.pending_bytes_max + config.reserved_bytes)
-    _exactly(node_id, "bytes that wait, as they are counted", inside._groups_bytes, held)
-    _at_most(node_id, "rounds under way", len(inside._rounds), config.rounds_in_flight_max)
-    applied = [index for index in inside._round_index.values() if index <= raft.applied_index]
+    _exactly(node_id, "bytes that wait, as they are counted", replica._groups_bytes, held)
+    _at_most(node_id, "rounds under way", len(replica._rounds), config.rounds_in_flight_max)
+    applied = [index for index in replica._round_index.values() if index <= raft.applied_index]
     _exactly(node_id, "places of what is applied", len(applied), 0)
     postponed_max = max(0, raft.commit_index - raft.applied_index)
-    _at_most(node_id, "entries that wait to be applied", len(inside._postponed), postponed_max)
-    _at_most(node_id, "digests", len(inside._agreement._own), divergence.REMEMBERED)
-    _at_most(node_id, "disputes", len(inside._agreement._claims), divergence.DISPUTES_MAX)
+    _at_most(node_id, "entries that wait to be applied", len(replica._postponed), postponed_max)
+    _at_most(node_id, "digests", len(replica._agreement._own), divergence.REMEMBERED)
+    _at_most(node_id, "disputes", len(replica._agreement._claims), divergence.DISPUTES_MAX)
     if isinstance(raft.acting_as, Leader):
         _weigh_leader(node_id, raft, raft.acting_as)
     else:
@@ -47,7 +48,7 @@ def weigh(node_id: int, replica: Replica) -> None:
         _at_most(node_id, f"replies of session {session.id}", len(session.replies), store.WINDOW)
 
 
-def _weigh_leader(node_id: int, raft: Any, leader: Leader) -> None:
+def _weigh_leader(node_id: int, raft: Raft, leader: Leader) -> None:
     for peer, known in raft.progress.items():
         _at_most(node_id, f"appends under way to n{peer}", len(known.inflight), known.inflight.max_messages)
     log, limit = raft.log, raft.config.max_uncommitted_bytes
@@ -79,12 +80,11 @@ class LogShare:
 
 def weigh_at_rest(node_id: int, replica: Replica) -> None:
     """Check that a member's internal queues are nearly empty after the cluster has recovered."""
-    inside: Any = replica
     raft = replica.raft
-    acting: Any = raft.acting_as
+    acting = raft.acting_as
     waiting = {
-        "groups that wait": len(inside._groups),
-        "entries that wait to be applied": len(inside._postponed),
+        "groups that wait": len(replica._groups),
+        "entries that wait to be applied": len(replica._postponed),
         "writes under way": len(raft.lane.in_flight),
         "messages that wait for a write": len(raft.lane.held),
         "reads": len(acting.forwarded_reads) if isinstance(acting, Follower) else 0,

@@ -25,7 +25,7 @@ class OwedJobs:
     def __init__(self, store: JobStore, foreign: Container[str]) -> None:
         self._store = store
         self._foreign = foreign
-        self._path: list[str] = []  # the jobs being checked, each for the one before
+        self._path: list[str] = []  # the chain of waiting jobs that is being followed
 
     def unfinished(self) -> list[str]:
         """Return the id and state of each job that must still run."""

@@ -12,13 +12,15 @@ from collections.abc import Callable, Iterable, Sequence
 from fnmatch import fnmatchcase
 from math import ceil
 from operator import attrgetter
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 from zlib import crc32
 
+from quorker_core.jobs.batches.table import JobBatch
 from quorker_core.jobs.commands.new_job import StartRules
 from quorker_core.jobs.commands.wire_form import to_wire
 from quorker_core.jobs.records.jobs import Job, could_start_wt
 from quorker_core.jobs.store import JobStore
+from quorker_core.packing import Decoded
 from quorker_sim.cases.case import QUEUES
 from quorker_sim.model.collections import ModelCollections
 from quorker_sim.model.reference_model import ReferenceModel
@@ -33,18 +35,18 @@ HALF: Final = 500_000
 T = TypeVar("T")
 
 
-class Having(dict[str, Any]):
+class Having(dict[str, object]):
     """Stands for any dict that has these fields, and perhaps others."""
 
 
-def having(record: object, names: str, **more: Any) -> Having | None:
+def having(record: object, names: str, **more: object) -> Having | None:
     """Return the named attributes of a record as expected fields, or None if there is no record."""
     return None if record is None else Having({name: getattr(record, name) for name in names.split()} | more)
 
 
-def difference(actual: Any, expected: Any) -> str:
+def difference(actual: Decoded, expected: Decoded) -> str:
     """Return where an answer first differs from the expected one, or an empty string."""
-    parts: list[tuple[str | int, Any, Any]]
+    parts: list[tuple[str | int, Decoded, Decoded]]
     if expected.__class__ is Having and issubclass(actual.__class__, dict):
         parts = [(name, actual.get(name, MISSING), value) for name, value in expected.items()]
     elif {actual.__class__, expected.__class__} <= {list, tuple} and len(actual) == len(expected):
@@ -62,12 +64,12 @@ def _changed_wt(job: Job) -> int:
     return job.current.at_wt if job.current else 0
 
 
-def _error(job: Job) -> tuple[Any, Any] | None:
+def _error(job: Job) -> tuple[object, object] | None:
     failures = [dict(each.data) for each in job.states if each.name == "Failed"]
     return (failures[-1].get("error_type", ""), failures[-1].get("message", "")) if failures else None
 
 
-def _summary(job: Job, **more: Any) -> Having | None:
+def _summary(job: Job, **more: object) -> Having | None:
     spec, current = job.spec, job.current
     return having(
         job, "id created_wt failures deliveries due_wt", task=spec.task, args=spec.args, queue=spec.queue,
@@ -114,12 +116,12 @@ class Survey:
     def _some(self, items: Iterable[T], count: int = 1) -> list[T]:
         return self._draw.sample(list(items), count)
 
-    def _ask(self, query: str, /, **arguments: Any) -> Any:
+    def _ask(self, query: str, /, **arguments: object) -> Decoded:
         answer = self._store.query(query, arguments)
         self.checksum = crc32(repr(answer).encode(), self.checksum)
         return answer
 
-    def _expect(self, query: str, expected: object, /, **arguments: Any) -> Any:
+    def _expect(self, query: str, expected: object, /, **arguments: object) -> Decoded:
         answer = self._ask(query, **arguments)
         self._agree(f"{query}({arguments})", answer, expected)
         return answer
@@ -128,13 +130,15 @@ class Survey:
         if found := difference(actual, expected):
             raise Violation("queries match the records", f"at {self._store.applied_index}: {what}{found}")
 
-    def _expect_page(self, query: str, rows: Sequence[object], /, **arguments: Any) -> None:
+    def _expect_page(self, query: str, rows: Sequence[object], /, **arguments: object) -> None:
         self._expect(query, rows[self._rows], **self._page, **arguments)
 
-    def _expect_counted_page(self, query: str, rows: Sequence[object], /, **arguments: Any) -> None:
+    def _expect_counted_page(self, query: str, rows: Sequence[object], /, **arguments: object) -> None:
         self._expect(query, Having(rows=rows[self._rows], total=len(rows)), **self._page, **arguments)
 
-    def _expect_two_pages(self, query: str, oldest_first: Sequence[Any], /, **arguments: Any) -> None:
+    def _expect_two_pages(
+        self, query: str, oldest_first: Sequence[Job] | Sequence[JobBatch], /, **arguments: object
+    ) -> None:
         """Check a page by rank, and the page to which its cursor leads."""
         newest_first, count = self._draw.chance(HALF), self._page["count"]
         rows = [Having(id=each.id) for each in oldest_first][:: -1 if newest_first else 1]
@@ -159,7 +163,7 @@ class Survey:
             lease, "token job_id queue session since_wt", worker=self._name_of(lease.session)
         )
 
-    def _entry(self, job_id: str, **more: Any) -> tuple[str, Having | None]:
+    def _entry(self, job_id: str, **more: object) -> tuple[str, Having | None]:
         return job_id, having(self._store.jobs.get(job_id), "id", **more)
 
     # ------------------------------------------------------------------ jobs

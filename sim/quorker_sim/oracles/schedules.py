@@ -29,7 +29,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.jobs.commands.catalogue import (
     AdvanceRecurring,
@@ -43,6 +43,7 @@ from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
+from quorker_core.packing import Decoded
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.store_invariants import WALL_FOLLOWS
 from quorker_sim.world.clock import EPOCH_MS
@@ -95,19 +96,19 @@ class ScheduleChecks:
 
     def __init__(self, note: Callable[[str], None]) -> None:
         self._note = note
-        self.wall_follows = False  # the leader's clock, also backwards
+        self.wall_follows = False  # true if wall time may go back with the leader's clock
         self._entries: dict[str, Schedule] = {}
         self._last: dict[str, int] = {}
         self._terms: dict[str, int] = {}
-        self._made: dict[str, tuple[tuple[str, str], ...]] = {}  # job -> its headers
+        self._made: dict[str, tuple[tuple[str, str], ...]] = {}  # the headers of each job
 
     # ------------------------------------------------------------------ the log, once
 
-    def on_command(self, command: Any, reply: Reply, wt: int, term: int) -> None:
+    def on_command(self, command: object, reply: Reply, wt: int, term: int) -> None:
         """Record a command about recurring jobs, and its reply."""
         if reply[0]:
             return
-        value: Any = reply[1]
+        value: Decoded = reply[1]
         match command:
             case SetRecurring() if value:
                 self._on_declared(command, wt)
@@ -160,7 +161,7 @@ class ScheduleChecks:
             end_wt=end_wt,
         )
 
-    def _on_advanced(self, fired: Any, wt: int, term: int) -> None:
+    def _on_advanced(self, fired: Decoded, wt: int, term: int) -> None:
         for name, slot, job_id in fired:
             schedule = self._entries.get(name)
             if schedule is None or schedule.paused:
@@ -263,7 +264,7 @@ def _must_fire(schedule: Schedule) -> bool:
 
 LATE: Final = "due jobs do not wait [T6]"
 LAG_MS: Final = 3_000
-SLOWEST: Final = 10  # a monotonic clock loses at most one part in so many
+SLOWEST: Final = 10  # A monotonic clock loses at most a tenth.
 
 
 class Punctual:

@@ -164,7 +164,7 @@ def _with_head(rows: Any) -> list[Any]:
     return [*rows] if rows.head is None else [rows.head, *rows]
 
 
-FORMS: Final[dict[type[Any], Callable[[Any], Any]]] = {
+FORMS: Final[dict[type, Callable[[Any], Any]]] = {
     dict: _of_dict,
     OrderedRows: _with_head,
     Timers: list,

@@ -9,10 +9,11 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from copy import deepcopy
-from typing import Any, Final
+from typing import Final
 from zlib import crc32
 
 from quorker_core.disk.filesystem import FileSystem
+from quorker_core.packing import UserValue
 from quorker_sim.cases.case import Point
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.disks.disk import SimDisk
@@ -50,11 +51,11 @@ class Host(ABC):
         self.id: int = machine.id
         self.files: FileSystem = machine.files
 
-    def boot(self) -> None:  # noqa: B027  # a host without state needs none
+    def boot(self) -> None:  # noqa: B027  # optional for a host without state
         """Start the process, which reads its files."""
 
     @abstractmethod
-    def on_message(self, source: int, message: Any) -> None:
+    def on_message(self, source: int, message: UserValue) -> None:
         """Handle a message from host `source`, where 0 is the client."""
 
     def send(self, to: int, message: object) -> None:

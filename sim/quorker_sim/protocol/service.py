@@ -18,6 +18,7 @@ from typing import Any, ClassVar, Final
 from simpy.events import ProcessGenerator
 
 from quorker_core.errors import InvalidInput
+from quorker_core.packing import UserValue
 from quorker_sim.cases.case import Case, Fault, FaultKind, Op
 from quorker_sim.disks.disk import SimDisk
 from quorker_sim.faults.network import End, Strike, missed
@@ -58,7 +59,7 @@ class Service(ABC):
     def __init__(self, world: SimWorld) -> None:
         self.world = world
 
-    def begin(self) -> None:  # noqa: B027  # a client without memory needs none
+    def begin(self) -> None:  # noqa: B027  # optional for a client without state
         """Create the client's state at the start of a run."""
 
     @abstractmethod
@@ -69,7 +70,7 @@ class Service(ABC):
         """
 
     @abstractmethod
-    def on_answer(self, source: int, message: Any) -> None:
+    def on_answer(self, source: int, message: UserValue) -> None:
         """Handle a message from host `source` to the client."""
 
     def has_recovered(self) -> bool:
@@ -77,7 +78,7 @@ class Service(ABC):
         return True
 
     @abstractmethod
-    def judge(self, hosts: Mapping[int, Any]) -> None:
+    def judge(self, hosts: Mapping[int, UserValue]) -> None:
         """Check the promises at the end, after all hosts have lost power and restarted without a
         network."""
 

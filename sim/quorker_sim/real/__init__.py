@@ -5,7 +5,7 @@ process gets a `Machine` with simulated clocks, connections, files, threads and 
 no code of quorker is patched. A case with `real = true` runs here instead of on simpy.
 
 `loop` makes trio deterministic, `devices` has the machines, `deployment` starts processes on them,
-and `faults` breaks them. `client` performs the operations of the case, and `worker` runs its jobs.
+and `faults` breaks them. `commands` performs the operations of the case, and `worker` runs jobs.
 `checks` feeds the oracles that the simpy runs have too. `cluster` leads through the phases: chaos,
 recovery and, if the case asks for it, the restore of one of the `backups` and a second recovery.
 `wiretap` decodes the connections of runs that record a story.

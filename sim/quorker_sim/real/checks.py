@@ -14,7 +14,7 @@ from quorker_core.raft.messages import Entry
 from quorker_sim.oracles.beliefs import Beliefs, Believer
 from quorker_sim.oracles.checks import Oracles, Violation
 from quorker_sim.oracles.job_checks import JobOracles, Order
-from quorker_sim.oracles.lease_gaps import fastest_ppm
+from quorker_sim.oracles.lease_times import fastest_ppm
 from quorker_sim.real.devices import Site
 
 LOST: Final = "acknowledged is not lost [J1]"
@@ -28,7 +28,7 @@ class Checks:
         self.raft = Oracles({})
         self.raft.note = site.note
         self.jobs = JobOracles(self.raft, fastest_ppm(site.case))
-        self.jobs.judges_time = False  # it learns of an entry at its commit, not at its creation
+        self.jobs.judges_time = False  # The creation time of entries is unknown here.
         self.beliefs = Beliefs(site)
         self.jobs.on_revoked = self.beliefs.revoke
         if site.trace.story is not None:
@@ -39,7 +39,7 @@ class Checks:
         assert self.jobs.model is not None
         self._model = self.jobs.model.state
         self._site = site
-        self._token_max = 0  # before a restore
+        self._token_max = 0  # the highest token before the first restore
 
     def on_entry(self, node: int, entry: Entry, outcome: ApplyResult | None) -> None:
         self.raft.committed.append(entry)

@@ -13,7 +13,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.wire.recording import read_recording
 from quorker_sim.cases.case import Case, by_time
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.oracles.store_invariants import check_store
+from quorker_sim.oracles.store_invariants import require_invariants
 from quorker_sim.real.commands import CommandWorkload
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Site
@@ -57,7 +57,7 @@ class RealCluster:
     def _workload(self) -> Generator[None]:
         deployment = self.deployment
         if self.site.case.application:
-            from quorker_sim.real.application.workload import open_workload  # which imports much
+            from quorker_sim.real.application.workload import open_workload  # late, because it is slow
 
             with open_workload(deployment, self._operator) as deployment.workload:
                 yield
@@ -154,8 +154,5 @@ class RealCluster:
             raise Violation("replicas are equal [C5]", f"the stores of {', '.join(members)} differ")
         for name in members:
             self.deployment.processes[name].on_io()
-        try:
-            check_store(stores[0])
-        except AssertionError as error:
-            raise Violation("store invariant", f"{members[0]}: {error}") from error
+        require_invariants(members[0], stores[0])
         return stores[0]

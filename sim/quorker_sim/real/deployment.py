@@ -32,7 +32,7 @@ from quorker_transport.member.start import open_node
 
 DATA_DIR: Final = Path("simulated")
 CALL_SECONDS: Final = 4.0
-RECORD_EVERY: Final = 4  # seeds
+RECORD_EVERY: Final = 4  # One in this many seeds records the inputs of a member.
 RAISE_AFTER_MS: Final = 200
 RESTART_SECONDS: Final = 0.05
 
@@ -209,7 +209,7 @@ class Deployment:
         return self.recordings[-1]
 
     def _observe(self, process: Process, node: Node) -> None:
-        process.at_end.append(partial(setattr, node, "faulted", "killed"))  # or it would try to hand over
+        process.at_end.append(partial(setattr, node, "faulted", "killed"))  # prevents a hand-over
         if not process.is_dead:
             process.on_io = partial(self._on_io, process, node, self.log)
             self._check_history_was_synced(process, node)

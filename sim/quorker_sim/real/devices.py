@@ -69,7 +69,7 @@ class Site:
         self.violation: Violation | None = None
         self.is_calm = self.is_over = False
         self._ended_ns = 0
-        self.course = trio.CancelScope()  # of the phases
+        self.course = trio.CancelScope()  # cancels the phases of the run
 
     @contextmanager
     def scratch_directory(self) -> Generator[None]:
@@ -129,7 +129,7 @@ class Computer:
     join: tuple[str, ...] = ()
     is_retired: bool = False
     rejoins_if_empty: bool = False
-    lost_records: Ranges = ()  # which the last process had made, and which its crash took from the history
+    lost_records: Ranges = ()  # the records that the last crash took from the history
 
 
 class Directory(ForgetfulFileSystem):
@@ -160,7 +160,7 @@ class Process:
         self.draw = Random(key(site.case.seed, "devices", self.name, computer.starts))
         self.is_dead = self.has_disk_error = False
         self.stopping = trio.Event()
-        self.restart_seconds: float | None = None  # after its end, unless a fault restarts it
+        self.restart_seconds: float | None = None  # the delay of its restart; None for no restart
         self.resumed_at, self.stopped_at = -math.inf, math.inf
         self.at_end: list[Callable[[], None]] = []
         self.sockets: list[Socket] = []
@@ -169,7 +169,7 @@ class Process:
         self.history = HistoryDisk(site.scratch / self.name)
         self._is_in_thread = False
         self.on_io: Callable[[], None] = lambda: None
-        self.before_call: dict[str, Callable[[], None]] = {}  # once, by the name of a file operation
+        self.before_call: dict[str, Callable[[], None]] = {}  # runs once before the named file operation
         self._last_disk_call = trio.Event()
         self._last_disk_call.set()
         self._read_at, self._reading_ns = -1.0, 0  # the clock is read many times at each instant
@@ -177,6 +177,16 @@ class Process:
         self.machine = Machine(
             self._monotonic_ns, self, site.seconds, seeded, seeded.randbytes(INSTANCE_BYTES), self, self
         )
+
+    @property
+    def is_running(self) -> bool:
+        """Return whether the process lives, and has not been asked to stop."""
+        return not self.is_dead and not self.stopping.is_set()
+
+    def tell(self, text: str) -> None:
+        """Add an operation to the story, unless the process is dead and only unwinds."""
+        if not self.is_dead:
+            self.site.tell(self.name, EventKind.OPERATION, text)
 
     def start(self, main: Callable[[Process], Awaitable[None]]) -> None:
         async def run_and_end() -> None:
@@ -224,7 +234,7 @@ class Process:
         if self in self.site.frozen:
             self.site.frozen.remove(self)
             self.resumed_at = self.site.seconds()
-            self.site.nursery.start_soon(trio.lowlevel.checkpoint)  # or the clock would jump first
+            self.site.nursery.start_soon(trio.lowlevel.checkpoint)  # Otherwise the clock would jump first.
             if not self.is_dead:
                 self.site.tell(self.name, EventKind.RESUME, "resumes")
 
@@ -277,7 +287,7 @@ class Process:
         return self._reading_ns
 
     def monotonic(self) -> float:
-        return self.site.seconds()  # the worker sleeps until such times, and trio has one clock
+        return self.site.seconds()  # true time, because the worker sleeps on trio's only clock
 
     def time_ns(self) -> int:
         return self.computer.clock.wall_ms(self.site.now_ns()) * MS
@@ -372,9 +382,9 @@ class Socket(trio.abc.Stream):
         self.process = process
         self.other: Socket
         self._site = process.site
-        self._inbox = deque[tuple[float, bytes, Sequence[Sent]]]()  # when due, what, and its messages
+        self._inbox = deque[tuple[float, bytes, Sequence[Sent]]]()  # arrival time, bytes, messages
         self._wiretap = None if self._site.trace.story is None else Wiretap()
-        self._waiting = trio.CancelScope()  # of the receiver; its deadline is the next arrival
+        self._waiting = trio.CancelScope()  # The receiver waits in it until the next arrival.
         self._busy_until = 0.0
         self._is_closed = False
         process.sockets.append(self)

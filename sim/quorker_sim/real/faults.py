@@ -14,17 +14,17 @@ import trio
 from quorker_sim.cases.case import Fault, FaultKind, Target
 from quorker_sim.disks.crash_states import UNLIMITED
 from quorker_sim.faults.nemesis import OF_NO_MEMBER
-from quorker_sim.faults.network import unseen
+from quorker_sim.faults.network import draws_of, links_across, peer_of, unseen
 from quorker_sim.real.deployment import Deployment, address_of
 from quorker_sim.real.devices import Link, Process
 from quorker_sim.stories.story import NEMESIS, EventKind
 from quorker_sim.world.clock import STOPPED_PPM
 from quorker_sim.world.kernel import MS, SECOND
-from quorker_sim.world.randomness import MILLION, Stream
+from quorker_sim.world.randomness import MILLION
 
 K = FaultKind
 SYNC_WAIT_SECONDS: Final = 0.05
-RESTART_SECONDS: Final = 0.1  # of a member whose disk has failed
+RESTART_SECONDS: Final = 0.1  # the restart delay of a member whose disk has failed
 OF_CLIENTS: Final = (K.CLIENT_CRASH, K.CLIENT_PAUSE, K.CLIENT_CLOCK_RATE, K.CLIENT_WALL_JUMP)
 
 
@@ -32,12 +32,12 @@ class Strike:
     """Performs one fault. The method that is named after its kind starts it, and leaves in `_undo`
     what ends it. A method that still runs at the end of the fault is cancelled."""
 
-    _process: Process  # the target
+    _process: Process  # the process that the fault strikes
 
     def __init__(self, deployment: Deployment, fault: Fault) -> None:
         self._deployment, self._site, self._members = deployment, deployment.site, deployment.members
         self._fault = fault
-        self._draw = Stream(self._site.case.seed, "fault", fault.kind, fault.at_ns, fault.amount)
+        self._draw = draws_of(fault, self._site.case.seed)
         self._undo = ExitStack()
 
     async def perform(self) -> None:
@@ -284,11 +284,11 @@ class Strike:
         self._undo.callback(self._site.delays.pop, link, None)
 
     def _pair(self) -> Link:
-        return self._process.name, f"n{self._fault.peer or self._fault.amount % len(self._members) + 1}"
+        return self._process.name, f"n{peer_of(self._fault, len(self._members))}"
 
     def _around(self, name: str) -> list[Link]:
         return [link for link in permutations(self._members, 2) if name in link]
 
     def _across(self) -> list[Link]:
-        sides, pairs = self._fault.amount, permutations(self._site.case.nodes, 2)
-        return [(f"n{one}", f"n{other}") for one, other in pairs if (sides >> one ^ sides >> other) & 1]
+        pairs = links_across(self._fault.amount, self._site.case.nodes)
+        return [(f"n{one}", f"n{other}") for one, other in pairs]

@@ -17,7 +17,7 @@ from quorker_sim.real.devices import Site
 from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.words import entry_words
 
-RELOAD_EVERY: Final = 64  # entries
+RELOAD_EVERY: Final = 64  # the interval, in log entries
 OnEntry: TypeAlias = Callable[[int, Entry, ApplyResult | None], None]
 """Receives the member that first committed an entry, and the outcome if the entry has commands."""
 

@@ -1,7 +1,6 @@
 """Runs the app's real worker and locks in a simulated process.
 
-This is the only module of the simulator that imports the package `quorker`. The worker gets an
-executor whose tasks sleep on trio, and tell the oracles when they start and end.
+The worker gets an executor whose tasks sleep on trio, and tell the oracles when they start and end.
 """
 
 from __future__ import annotations
@@ -34,9 +33,9 @@ from quorker_transport.connection import Connection
 
 TASKS: Final = ("task", "tick", "tock", POISON)
 FAILURES: Final = 0.1  # the share of attempts that fail, of jobs that are retried soon
-GRACE_SECONDS: Final = 0.1  # for running jobs, when the worker shuts down
+GRACE_SECONDS: Final = 0.1  # how long running jobs may continue at a shutdown
 RESTART_SECONDS: Final = 0.04
-NOTICE_SECONDS: Final = 0.05  # until a process must have noticed a deadline
+NOTICE_SECONDS: Final = 0.05  # A process must notice a deadline within this time.
 
 
 async def _work(seconds: float) -> None:
@@ -49,6 +48,13 @@ def _app() -> App:
     for name in TASKS:
         app.task(name=name)(_work)
     return app
+
+
+class Members:
+    """Opens clients of simulated members, for a gateway."""
+
+    def connect(self, *addresses: str, writes: bool = False) -> AbstractAsyncContextManager[Connection]:
+        return open_client(addresses, secret=SECRET, observer=not writes)
 
 
 class Holder:
@@ -73,14 +79,11 @@ class Holder:
     def waking(self) -> bool:
         return trio.current_time() < self._process.resumed_at + NOTICE_SECONDS
 
-    def connect(self, *addresses: str, writes: bool = False) -> AbstractAsyncContextManager[Connection]:
-        return open_client(addresses, secret=SECRET, observer=not writes)
-
     @asynccontextmanager
     async def working(self, tasks: trio.Nursery) -> AsyncGenerator[None]:
         """Run jobs during the block, and then shut down as `quorker worker` does."""
         settings = WorkerSettings(self._knobs.slots, QUEUES, GRACE_SECONDS)
-        async with serve_jobs(LoopGateway(self._connection, tasks, self), _app(), self, settings):
+        async with serve_jobs(LoopGateway(self._connection, tasks, Members()), _app(), self, settings):
             yield
 
     async def run(self, task: RegisteredTask, job: GrantedJob, _: PrefetchRun | None, /) -> Done | Failure:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.records.finished import Record
@@ -37,8 +37,9 @@ class BackupContents(NamedTuple):
     own_after: float = math.inf
 
 
-class RealWorkload(Protocol):
-    """Performs the operations of a case in client processes, and judges what happens."""
+class RealWorkload:
+    """Performs the operations of a case in client processes, and judges what happens. Each
+    method does nothing until a subclass overrides it."""
 
     async def serve(self, number: int, process: Process, cluster: Client | Node) -> None:
         """Act as the client with this number until its process is asked to stop."""
@@ -49,7 +50,7 @@ class RealWorkload(Protocol):
 
     def acknowledged(self) -> list[str]:
         """Return the jobs that a backup which begins now must have."""
-        ...
+        return []
 
     def on_backup(self, backup: TakenBackup, contents: BackupContents) -> None: ...
 
@@ -59,11 +60,11 @@ class RealWorkload(Protocol):
 
     def latest_wt(self) -> int:
         """Return the latest wall time that a job waits for."""
-        ...
+        return 0
 
     def missing(self, store: JobStore) -> str:
         """Help the jobs to end. Return what clients still wait for, or ""."""
-        ...
+        return ""
 
     async def judge(self, store: JobStore) -> None:
         """Check a cluster that has recovered, and in which all members have this store."""

@@ -52,7 +52,7 @@ def replay(
             effects = perform(replica, each)
         except (ProtocolError, BadSnapshot) as error:
             raise CorruptionError(recording.name, each.offset, f"input {each.number}: {error}") from None
-        except Exception as error:  # noqa: BLE001  # the recorded core did not raise
+        except Exception as error:  # noqa: BLE001  # The recorded member raised no error.
             return Difference(each, f"it raises {type(error).__name__}: {error}")
         wrong = _compare(replica, each, effects)
         if wrong:

@@ -30,8 +30,7 @@ from quorker_sim.members.world import SimWorld
 from quorker_sim.oracles.beliefs import Beliefs
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.job_checks import JobOracles, Order
-from quorker_sim.oracles.late_ends import pace_of
-from quorker_sim.oracles.lease_gaps import fastest_ppm
+from quorker_sim.oracles.lease_times import fastest_ppm, pace_of
 from quorker_sim.oracles.memory import weigh_at_rest, weigh_client
 from quorker_sim.runs.client_cluster import ClientCluster
 from quorker_sim.runs.phases import Recovery

@@ -9,7 +9,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any, Final, Generic, Protocol
+from typing import Any, Final, Generic, Protocol, TypeAlias
 
 import simpy
 from simpy.events import ProcessGenerator
@@ -18,7 +18,7 @@ from quorker_core.raft.messages import ConfState, HardState, NodeId, SnapshotMet
 from quorker_sim.cases.case import Case, ClockKnobs, DiskKnobs, FaultKind, NetworkKnobs
 from quorker_sim.cases.limits import obstacle
 from quorker_sim.cases.sizes import resized
-from quorker_sim.disks.disk import DurableLog, SimDisk
+from quorker_sim.disks.disk import DurableLog, SimDisk, SnapshotState
 from quorker_sim.disks.file_disk import FileDisk
 from quorker_sim.faults.nemesis import Nemesis
 from quorker_sim.faults.network import Strike
@@ -55,7 +55,7 @@ class Phases(ABC, Generic[HostT]):
     """Builds the nodes of one case and drives them through the phases of a run. Call `run` only
     once."""
 
-    empty_state: Any  # the snapshot's content before any entry is applied
+    empty_state: SnapshotState  # the snapshot's content before any entry is applied
     healthy_network = HEALTHY_NETWORK
 
     def __init__(self, case: Case, trace: Trace) -> None:
@@ -217,3 +217,7 @@ class Phases(ABC, Generic[HostT]):
             network.cut([(other, node_id) for other in self.nodes])
         else:
             network.cut([(node_id, other) for other in self.nodes])
+
+
+AnyPhases: TypeAlias = Phases[Any]
+"""A simulated cluster with any kind of members."""

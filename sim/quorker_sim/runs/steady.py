@@ -25,13 +25,12 @@ from quorker_sim.stories.story import NEMESIS, EventKind
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 
-AWAY: Final = 4  # This and the next three count the longest election timeouts.
+AWAY: Final = 4  # This and the next three constants are numbers of election timeouts.
 SETTLES: Final = 3
 HANDOVER: Final = 3  # one to notice the stalled disk, and two to elect a successor
 SUCCESSION: Final = 12  # votes may split a few times
-EVEN: Final = NetworkKnobs(
-    latency="constant", median_ns=3 * MS
-)  # all members get each message at the same time
+SUCCEEDED: Final = "leader succeeded in a steady cluster"
+EVEN: Final = NetworkKnobs(latency="constant", median_ns=3 * MS)  # All members get a message at once.
 WRITE: Final = 1 << 43  # the context of our own proposal, which no workload uses
 
 
@@ -49,9 +48,7 @@ class Steadiness:
     def __init__(self, world: SimWorld, nodes: Mapping[NodeId, MemberHost]) -> None:
         self._world = world
         self._nodes = nodes
-        self._upper_ns = (
-            2 * world.case.raft.election_ms * MS * 11 // 10
-        )  # allows for a clock that is 10% slow
+        self._upper_ns = 2 * world.case.raft.election_ms * MS * 11 // 10  # A clock may be 10% slow.
         self._leadership = TermLeader(0, 0)
         self._late_ns = world.network.quiet_at_ns - world.kernel.now
 
@@ -105,12 +102,9 @@ class Steadiness:
         self._record_phase(f"the disk of n{leader.id} stalls")
         leader.disk.stall()
         leader.ask(lambda raft: raft.propose([b""], WRITE))
-        yield from self._wait_for_successor(HANDOVER)
-        if not self._is_succeeded():
-            raise Violation(
-                "stalled leader hands over [A1]", f"its disk stalled, and now: {self._current_leader()}"
-            )
-        self._world.note("stalled leader handed over")
+        yield from self._expect_successor(
+            HANDOVER, "stalled leader hands over [A1]", "stalled leader handed over"
+        )
         leader.disk.resume()
         yield self._timeouts(SETTLES)
 
@@ -120,12 +114,7 @@ class Steadiness:
         leader = self._nodes[self._leadership.leader]
         self._record_phase(f"the disk of n{leader.id} is full")
         leader.disk.full = True
-        yield from self._wait_for_successor(HANDOVER)
-        if not self._is_succeeded():
-            raise Violation(
-                "full leader hands over [D5]", f"its disk is full, and now: {self._current_leader()}"
-            )
-        self._world.note("full leader handed over")
+        yield from self._expect_successor(HANDOVER, "full leader hands over [D5]", "full leader handed over")
         leader.disk.full = False
         yield self._timeouts(SETTLES)
 
@@ -136,8 +125,7 @@ class Steadiness:
         leader = self._leadership.leader
         self._record_phase(f"n{leader} is deaf")
         self._world.network.cut((other, leader) for other in self._nodes)
-        yield from self._wait_for_successor(SUCCESSION)
-        self._expect_a_successor()
+        yield from self._expect_successor(SUCCESSION, "succession [A1]", SUCCEEDED)
         self._world.network.cut(((other, leader) for other in self._nodes), by=-1)
         yield self._timeouts(SETTLES)
 
@@ -151,24 +139,14 @@ class Steadiness:
         while leader.raft is not None:
             yield kernel.timeout(MS)
         yield kernel.timeout((raft.election_ms - raft.heartbeat_ms) * MS * 9 // 10)
-        if not self._is_succeeded():
-            raise Violation(
-                "stopped leader hands over [A1]", f"{self._leadership} stopped, then {self._current_leader()}"
-            )
-        self._world.note("stopped leader handed over")
+        yield from self._expect_successor(0, "stopped leader hands over [A1]", "stopped leader handed over")
         yield self._timeouts(3 * SETTLES)
 
     def _kill(self) -> ProcessGenerator:
         self._leadership = self._current_leader()
         self._record_phase(f"n{self._leadership.leader} crashes")
         self._nodes[self._leadership.leader].crash(None)
-        yield from self._wait_for_successor(SUCCESSION)
-        self._expect_a_successor()
-
-    def _expect_a_successor(self) -> None:
-        if not self._is_succeeded():
-            raise Violation("succession [A1]", f"no successor of {self._leadership} in time")
-        self._world.note("leader succeeded in a steady cluster")
+        yield from self._expect_successor(SUCCESSION, "succession [A1]", SUCCEEDED)
 
     # ------------------------------------------------------------------ how
 
@@ -181,12 +159,16 @@ class Steadiness:
     def _is_succeeded(self) -> bool:
         return self._current_leader().leader not in (self._leadership.leader, 0)
 
-    def _wait_for_successor(self, timeouts: int) -> ProcessGenerator:
-        """Wait until another member leads, but at most for `timeouts` election timeouts."""
+    def _expect_successor(self, timeouts: int, oracle: str, situation: str) -> ProcessGenerator:
+        """Wait at most `timeouts` election timeouts until another member leads, and then record the
+        `situation` for coverage."""
         for _ in range(timeouts):
             if self._is_succeeded():
-                return
+                break
             yield self._timeouts(1)
+        if not self._is_succeeded():
+            raise Violation(oracle, f"no successor of {self._leadership} in time: {self._current_leader()}")
+        self._world.note(situation)
 
     def _timeouts(self, count: int) -> simpy.Timeout:
         """Return an event that happens after `count` of the longest election timeouts."""

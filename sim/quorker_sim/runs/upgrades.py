@@ -8,9 +8,8 @@ member gets anything above its level. Members connect by the real rule,
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, Final, cast
+from typing import Final, cast
 
 from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
@@ -28,9 +27,10 @@ from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import Case, Fault, FaultKind
 from quorker_sim.disks.disk import SimDisk
 from quorker_sim.faults.network import End, Strike, missed
-from quorker_sim.members.host import MemberHost
+from quorker_sim.members.host import MemberHost, Performers
 from quorker_sim.members.replica_node import ReplicaNode
 from quorker_sim.members.world import SimWorld
+from quorker_sim.network.links import Delivery
 from quorker_sim.oracles.job_checks import JobOracles
 from quorker_sim.oracles.levels import Levels
 from quorker_sim.stories.words import Forwarded
@@ -76,11 +76,9 @@ class UpgradableNode(ReplicaNode):
         self.newest: int = max(self.supports, self.knobs.upgrades_to if world.case.changes_versions else 0)
         self.oldest = min(self.supports, self.newest - 1)
         self._parties, self._levels = builds.parties, builds.levels
-        self._connected: dict[
-            NodeId, tuple[int, int]
-        ] = {}  # the incarnation and the level that each peer has announced
+        self._connected: dict[NodeId, tuple[int, int]] = {}  # each peer's incarnation and level
 
-    def performers(self) -> dict[type, Callable[[Any], None]]:
+    def performers(self) -> Performers:
         return {**super().performers(), LevelNeeded: self._need_level}
 
     # ------------------------------------------------------------------ life and death
@@ -185,7 +183,7 @@ class UpgradableNode(ReplicaNode):
                 self.world.note("older version disconnected")
                 self.on_connection_lost(peer)
 
-    def deliver(self, item: tuple[Any, Any]) -> None:
+    def deliver(self, item: Delivery) -> None:
         if self.raft is not None and not self.paused:
             message, state = item
             if type(message) is InstallSnapshot:

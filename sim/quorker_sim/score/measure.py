@@ -12,7 +12,7 @@ from functools import partial
 from importlib import import_module
 from itertools import islice
 from multiprocessing import get_context
-from multiprocessing.connection import wait
+from multiprocessing.connection import Connection, wait
 from multiprocessing.process import BaseProcess
 from operator import itemgetter
 from typing import Any, Final, TypeVar
@@ -166,7 +166,7 @@ def in_forks(work: Callable[[T], R], items: Iterable[T], jobs: int) -> Iterator[
             process.join()
 
 
-def _send_result(work: Callable[[], object], reader: Any, writer: Any) -> None:
+def _send_result(work: Callable[[], object], reader: Connection, writer: Connection) -> None:
     reader.close()  # Otherwise the write could block forever if the parent is killed.
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent handles Ctrl-C.
     gc.freeze()  # A collection would copy all inherited pages.

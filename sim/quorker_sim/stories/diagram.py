@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from importlib.resources import files
 from typing import Any, Final
 
+from quorker_core.packing import Decoded
 from quorker_sim.stories.explain import OF_THINGS, OUTLINE_MAX, PROBE, outlined, previous_events
 from quorker_sim.stories.spans import spans_of
 from quorker_sim.stories.story import LOG, NEMESIS, RUN, Detail, EventKind, Story, StoryEvent
@@ -154,7 +155,7 @@ def read_story(text: bytes) -> Story:
         raise NoStory(f"it holds no story: {type(error).__name__}") from None
 
 
-def _story(content: Mapping[str, Any], columns: Mapping[str, Sequence[Any]]) -> Story:
+def _story(content: Mapping[str, Decoded], columns: Mapping[str, Sequence[Decoded]]) -> Story:
     story, lanes, kinds = Story(), content["lanes"], content["kinds"]
     names = ("at", "lane", "kind", "text", "causes", "details")
     rows = zip(*(columns[name] for name in names), strict=True)

@@ -43,8 +43,9 @@ ROUTINE: Final = frozenset(
 """These kinds of events are shown only if they are direct causes."""
 OUTLINED: Final = (RARE | OF_THINGS) - {EventKind.CONFIG, EventKind.SNAPSHOT}
 OUTLINE_MAX: Final = 60
-PROBE: Final = re.compile(r"c\d{3}")  # the lane of a client that only tests the recovery
-NAME: Final = re.compile(r"(?<![\w.])(?![nc]\d+\b)(?=\w*\d)\w{2,}")  # an id or a token, but no lane
+PROBE: Final = re.compile(r"c\d{3}")  # matches the clients that only test the recovery
+# matches an id or a token, but not the name of a lane
+NAME: Final = re.compile(r"(?<![\w.])(?![nc]\d+\b)(?=\w*\d)\w{2,}")
 NAMING: Final = 3  # the number of direct causes whose names are followed
 COMMON: Final = 40  # names that occur in more events than this are ignored
 DIRECT_PART: Final = 2  # direct causes take up to half of the lines
@@ -125,7 +126,7 @@ def _life_of_subject(story: Story, number: int, past: Sequence[int], limit: int)
     """Return the first and the last events of `past` that name what event `number` names."""
     subjects = subjects_of(story[number].text)
     life = [each for each in past[:-1] if subjects and subjects.search(story[each].text)]
-    if len(life) > limit:  # leave out its copies between members and on disks
+    if len(life) > limit:  # Leave out the replication and the disk writes.
         life = [
             each for each in life if story[each].kind not in ROUTINE or story[each].lane[0] == "c"
         ] or life

@@ -102,9 +102,9 @@ class Story:
         self._decided: dict[int, list[int]] = {}
         self._first_appliers: dict[int, str] = {}  # by log index
         self._requests: dict[tuple[int, int], int] = {}
-        self._down: dict[str, int] = {}  # lane -> the event that ended its process
-        self._written: dict[str, int] = {}  # lane -> a durable write that it has not acted on yet
-        self._last_durable: dict[str, int] = {}  # lane -> its last durable write
+        self._down: dict[str, int] = {}  # by lane, the event that ended its process
+        self._written: dict[str, int] = {}  # by lane, a durable write that is not handled yet
+        self._last_durable: dict[str, int] = {}  # by lane, the last durable write
 
     def __getitem__(self, number: int) -> StoryEvent:
         return self.events[number - 1]
@@ -167,7 +167,7 @@ class Story:
         def told(*arguments: P.args, **named: P.kwargs) -> T:
             before, self.cause, self._pending = self.cause, cause, None
             result = act(*arguments, **named)
-            self.cause, self._pending = before, None  # skipped on an error, which keeps its cause
+            self.cause, self._pending = before, None  # An error skips this line, and so keeps its cause.
             return result
 
         return told

@@ -42,7 +42,7 @@ class Trace:
 
     def __init__(self, story: Story | None = None) -> None:
         self._hash = blake2b(digest_size=16)
-        self._unhashed: list[bytes] = []  # hashed a thousand at a time
+        self._unhashed: list[bytes] = []  # Events are hashed in batches, for speed.
         self.checkpoints: list[str] = []
         self.story = story
 

@@ -6,19 +6,17 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Final
-
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
+from typing import Any, Final, TypeAlias
 
 from quorker_core import packing
 from quorker_core.jobs.commands.catalogue import COMMANDS
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import Cancelled, LockGrant, Notice
 from quorker_core.member.state_machine import MachineCommand, unpack_value
+from quorker_core.packing import Decoded, unpackb
 from quorker_core.raft import messages as m
 from quorker_core.raft.effects import Persist
 
-_codec: Any = msgpack
 COMMANDS_SHOWN: Final = 4
 ENTRIES_SHOWN: Final = 3
 VALUE_CHARS_MAX: Final = 120
@@ -82,7 +80,7 @@ def entry_words(entry: m.Entry) -> str:
     if entry.kind is not m.EntryKind.NORMAL:
         return f"{entry.index}: members"
     try:
-        _, _, groups = _codec.unpackb(entry.data)
+        _, _, groups = unpackb(entry.data)
         return f"{entry.index}: {'; '.join(group_words(group) for group in groups)}"
     except packing.ERRORS:
         return ""  # the entry has no commands, like the first one of a term
@@ -114,6 +112,8 @@ def _vote_response(message: m.VoteResponse) -> str:
     return "votes for you" if message.granted else "does not vote for you"
 
 
+Arguments: TypeAlias = tuple[Any, ...]
+"""The arguments of a call between a client and a member. Its name says which types they have."""
 _DESCRIPTIONS: Final[dict[type, Callable[[Any], str]]] = {
     m.AppendEntries: _append,
     m.AppendResponse: _append_response,
@@ -156,7 +156,7 @@ def message_details(message: object) -> dict[str, Any]:
 def group_words(group: bytes) -> str:
     """Describe a group by its session and commands."""
     try:
-        session, _, commands = _codec.unpackb(group, strict_map_key=False)
+        session, _, commands = unpackb(group, strict_map_key=False)
         named = [_command_words(seq, wire) for seq, wire in commands]
     except (*packing.ERRORS, IndexError):
         return f"{len(group)} bytes"  # a malformed group
@@ -164,31 +164,31 @@ def group_words(group: bytes) -> str:
     return f"{whose}: {shortened(named)}"
 
 
-def _command_words(seq: int, wire: Sequence[Any]) -> str:
+def _command_words(seq: int, wire: Sequence[Decoded]) -> str:
     if wire[0] == MachineCommand.OP:
         return f"command {seq} {value_words(unpack_value(wire[1]))}"
     return f"{_COMMANDS.get(wire[0], 'command')} {seq}"
 
 
-def _of_no_session(commands: Sequence[tuple[int, Any]]) -> str:
+def _of_no_session(commands: Sequence[tuple[int, Decoded]]) -> str:
     """Describe commands without a session: the leader's maintenance, or a client that opens a
     session."""
     return "a new session" if any(seq for seq, _ in commands) else "the leader"
 
 
-def asks(act: str, arguments: tuple[Any, ...]) -> list[tuple[int, int]]:
+def asks(act: str, arguments: Arguments) -> list[tuple[int, int]]:
     """Return the session and sequence of each command that a client sends. Session 0 opens a
     session."""
     if act != "on_submit":
         return []
     try:
-        session, _, commands = _codec.unpackb(arguments[1], strict_map_key=False)
+        session, _, commands = unpackb(arguments[1], strict_map_key=False)
         return [(session, seq) for seq, _ in commands]
     except packing.ERRORS:
         return []
 
 
-def answered(act: str, arguments: tuple[Any, ...]) -> list[tuple[int, int]]:
+def answered(act: str, arguments: Arguments) -> list[tuple[int, int]]:
     """Return the session and sequence of each command that a member answers."""
     if act == "on_opened":
         return [(0, arguments[0])]
@@ -217,11 +217,11 @@ def persist_words(record: Persist) -> str:
     return f"write {record.seq}: {', '.join(parts) or 'nothing'}{waiting}"
 
 
-def reply_words(reply: Any) -> str:
+def reply_words(reply: Decoded) -> str:
     return "done" if not reply[0] else f"refused, {reply[1]}"
 
 
-def machine_reply_words(reply: Any) -> str:
+def machine_reply_words(reply: Decoded) -> str:
     """Describe what a user's state machine has answered."""
     return reply_words(reply) if reply[0] else value_words(unpack_value(reply[1]))
 
@@ -236,7 +236,7 @@ def read_words(asked: str, number: int, linearizable: bool) -> str:
     return f"{asked} as read {number}{'' if linearizable else ', locally'}"
 
 
-def _result_words(reply: Any, otherwise: Callable[[Any], str]) -> str:
+def _result_words(reply: Decoded, otherwise: Callable[[Decoded], str]) -> str:
     """Describe a state machine's packed result, or any other reply as `otherwise` does."""
     match reply:
         case [0, bytes()]:
@@ -260,7 +260,7 @@ def notice_words(notice: Notice) -> str:
             return f"the session ends: {reason}"
 
 
-_ON_A_LINE: Final[Mapping[str, tuple[str, Callable[[tuple[Any, ...]], str]]]] = {
+_ON_A_LINE: Final[Mapping[str, tuple[str, Callable[[Arguments], str]]]] = {
     "on_submit": ("request", lambda given: group_words(given[1])),
     "on_attach": ("attach", lambda given: f"session {given[1]}"),
     "on_opened": ("opened", lambda given: f"session {given[1]}"),
@@ -276,7 +276,7 @@ _ON_A_LINE: Final[Mapping[str, tuple[str, Callable[[tuple[Any, ...]], str]]]] = 
 }
 
 
-def line_words(act: str, arguments: tuple[Any, ...]) -> tuple[str, dict[str, Any]]:
+def line_words(act: str, arguments: Arguments) -> tuple[str, dict[str, Any]]:
     """Return the text and details of a call between a client and a member."""
     if act not in _ON_A_LINE:
         return f"{act}: ", {"message": act}

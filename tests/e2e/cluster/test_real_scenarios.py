@@ -25,6 +25,7 @@ from quorker_jepsen_like.real.run import judge, run_real
 from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, JobsKnobs, Op, OpKind, RaftKnobs
 from quorker_sim.cases.data import slots_of_op
 from quorker_sim.cases.scenario import Scenario, load, shipped
+from quorker_sim.faults.network import links_across, links_cut_by
 from quorker_sim.linearizability.histories import HistoryLine, LineKind
 from quorker_sim.world.kernel import SECOND
 
@@ -141,8 +142,8 @@ async def test_healed_link_closes_connections_from_before_the_cut() -> None:
 
 def test_links_of_a_partition_and_of_a_bridge() -> None:
     links = Proxies({node: f"127.0.0.1:{node}" for node in (1, 2, 3)})
-    assert links.across(0b0010) == [(1, 2), (1, 3), (2, 1), (3, 1)]
-    assert links.across(0b0010, 2) == [(1, 3), (3, 1)]
+    assert links_across(0b0010, links.nodes) == [(1, 2), (1, 3), (2, 1), (3, 1)]
+    assert links_cut_by(Fault(0, FaultKind.BRIDGE, 0, amount=0b0010), 2, links.nodes, 0) == [(1, 3), (3, 1)]
     assert links.around(2) == [(1, 2), (3, 2), (2, 1), (2, 3)]
 
 
@@ -340,4 +341,4 @@ def test_exit_code_shows_the_verdict(
     assert {"ops.enqueue.poison", "jobs.max_lost_deliveries", "seeds.count"} <= {
         *warning.replace(",", "").split()
     }
-    assert len(list(tmp_path.glob("quorker-real-*"))) == missing
+    assert len(list(tmp_path.glob("quorker-run-*"))) == missing

@@ -19,7 +19,7 @@ from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.disks.file_disk import MachineDied, Trouble
 from quorker_sim.oracles.elections import Elections
-from quorker_sim.oracles.lease_gaps import LeaseGaps
+from quorker_sim.oracles.lease_times import LeaseGaps
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import MILLION

@@ -14,7 +14,7 @@ from quorker_core.raft.messages import EntryKind
 from quorker_sim.cases.expansion import LONG_JOBS, expand
 from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.model.strange import MALFORMED
-from quorker_sim.mutants.steps import durable
+from quorker_sim.mutants.application import durable
 from quorker_sim.real.cluster import RealCluster
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace

@@ -11,8 +11,8 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.replica import ReplicaConfig
 from quorker_core.raft.config import RaftConfig
 from quorker_core.raft.roles import Leader
-from quorker_sim.oracles.absent import ON_THE_WAY, AbsentSessions
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.oracles.lease_times import ON_THE_WAY, AbsentSessions
 from tests.support.lone_store import LoneStore
 
 TERM, GONE_NS = 2, 100

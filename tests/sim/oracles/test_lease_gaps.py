@@ -7,7 +7,7 @@ import pytest
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.oracles.lease_gaps import LeaseGaps, fastest_ppm
+from quorker_sim.oracles.lease_times import LeaseGaps, fastest_ppm
 from quorker_sim.world.kernel import MS
 
 DONE: Reply = (0, None)

@@ -8,9 +8,9 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, JobsKnobs, at_level
 from quorker_sim.cases.coverage import WITH_STEPS
 from quorker_sim.cases.limits import check_case
+from quorker_sim.mutants.application import durable
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.hunt import hunt
-from quorker_sim.mutants.steps import durable
 from quorker_sim.runs.cluster import run_case
 
 ONE_MEMBER = Case(voters=1, jobs=JobsKnobs(durable_jobs=8))

@@ -10,7 +10,8 @@ import pytest
 from quorker_sim.cases.case import FaultKind, OpKind
 from quorker_sim.cases.expansion import EVERYTHING, expand
 from quorker_sim.cases.expansion_clients import OF_LEADERS
-from quorker_sim.cases.limits import OF_BARE_MEMBERS, OF_MEMBERSHIP
+from quorker_sim.cases.limits import OF_BARE_MEMBERS
+from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import planted
 from quorker_sim.runs.cluster import run_case

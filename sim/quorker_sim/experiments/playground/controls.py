@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from quorker_sim.cases.case import HOUR_MS, HOUR_NS, Fault, FaultKind, Op, OpKind
 from quorker_sim.runs.jobs_cluster import JobsCluster
-from quorker_sim.runs.phases import Phases
+from quorker_sim.runs.phases import AnyPhases
 from quorker_sim.world.kernel import MS
 
 K = FaultKind
@@ -53,7 +53,7 @@ class Damage(NamedTuple):
 class Controls:
     """Acts on one cluster. `case` has all actions so far, and `instants` has their times."""
 
-    def __init__(self, cluster: Phases[Any]) -> None:
+    def __init__(self, cluster: AnyPhases) -> None:
         self.case = cluster.case
         self.instants: list[int] = []
         self._cluster = cluster
@@ -129,7 +129,7 @@ class Controls:
 
     def _drop(self, member: int, peer: int) -> None:
         at_ns = self._instant()
-        self.instants.insert(-1, at_ns + DROP_NS)  # the end of the fault is not news either
+        self.instants.insert(-1, at_ns + DROP_NS)  # The narration skips the end of the fault, too.
         self._strike(Fault(at_ns, K.LINK, DROP_NS, node=member, peer=peer))
 
     def _strike(self, fault: Fault) -> None:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
 
 from quorker_sim.experiments.playground.jobs import ShownJob
 from quorker_sim.experiments.playground.session import Playground
@@ -54,7 +53,7 @@ class Guide:
         self.cast: dict[str, int] = {}
         self.position = 0
         self.is_running = False
-        self._begun_ms: list[int] = []  # of each step so far
+        self._begun_ms: list[int] = []  # when each step of the lesson began
         while not is_safe and self.position < lesson.decisive and not self.is_over:
             self.begin_step()
             self.advance(self.playground.end_ms)
@@ -94,7 +93,7 @@ class Guide:
             self.position, self.is_running = self.position + 1, False
         return not self.is_running
 
-    def view(self) -> dict[str, Any]:
+    def view(self) -> dict[str, object]:
         """Return what the page shows of the lesson, as JSON data."""
         lesson = self.lesson
         if self.is_over:

@@ -33,7 +33,7 @@ class ShownJob:
     deliveries: int = 0
     worker: int = 0
     token: int = 0
-    session: int = 0  # that holds the job now
+    session: int = 0  # the session that holds the job now
 
 
 class JobBoard:

@@ -3,14 +3,14 @@ of the messages in flight."""
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from quorker_core.raft.messages import Entry
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.experiments.playground.jobs import JobBoard
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.jobs_cluster import JobsCluster
-from quorker_sim.runs.phases import Phases
+from quorker_sim.runs.phases import AnyPhases
 from quorker_sim.stories.story import EventKind, Story, StoryEvent
 from quorker_sim.world.kernel import MS
 
@@ -44,7 +44,7 @@ class Narration:
     """Tells one run. `own_instants` has the times of the visitor's actions, which the session
     tells itself."""
 
-    def __init__(self, cluster: Phases[Any], story: Story, own_instants: list[int]) -> None:
+    def __init__(self, cluster: AnyPhases, story: Story, own_instants: list[int]) -> None:
         self.sentences: list[Sentence] = []
         self.in_flight: dict[int, StoryEvent] = {}  # messages between members, by their event number
         self.board = JobBoard(cluster.jobs.orders if isinstance(cluster, JobsCluster) else {}, self.tell)
@@ -54,7 +54,7 @@ class Narration:
         self._own_instants = own_instants
         self._events = self._entries = self._deliveries = 0
         self._roles: dict[str, str] = {}
-        self._started_ns: dict[str, int] = {}  # of running jobs, by token
+        self._started_ns: dict[str, int] = {}  # when each running job started, by token
 
     @property
     def progress(self) -> int:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.scenario import Scenario, parse, shipped
@@ -37,7 +37,7 @@ class PlaygroundPage:
             answer = {"error": str(error)}
         return json.dumps(answer | {"view": self.view()})
 
-    def menu(self) -> dict[str, Any]:
+    def menu(self) -> dict[str, object]:
         lessons = [{"name": name, "title": each.title} for name, each in LESSONS.items()]
         safeguards = [{"mutant": each.mutant, "text": each.safeguard} for each in LESSONS.values()]
         return {"lessons": lessons, "safeguards": safeguards, "scenarios": [path.stem for path in shipped()]}
@@ -136,7 +136,7 @@ class PlaygroundPage:
         planted = f" --mutant {self.setup.mutant}" if self.setup.mutant else ""
         return {"text": self.playground.scenario(), "command": f"quorker sim run playground.toml{planted}"}
 
-    def view(self) -> dict[str, Any]:
+    def view(self) -> dict[str, object]:
         playground, scenario = self.playground, self._scenario
         self._reached_ms = max(self._reached_ms, playground.now_ms)
         return playground.view() | {

@@ -17,7 +17,7 @@ from quorker_sim.experiments.views import DOWN, NodeView, view_of
 from quorker_sim.members.host import MemberHost, leader_of
 from quorker_sim.members.replica_node import ReplicaNode
 from quorker_sim.oracles.checks import has_quorum
-from quorker_sim.runs.phases import Phases
+from quorker_sim.runs.phases import AnyPhases
 from quorker_sim.stories.story import StoryEvent
 from quorker_sim.stories.words import shortened
 from quorker_sim.world.clock import EPOCH_MS
@@ -26,8 +26,8 @@ from quorker_sim.world.kernel import MS
 Data: TypeAlias = dict[str, Any]
 Can: TypeAlias = Callable[..., bool]
 
-COLUMNS: Final = 16  # of the logs
-ROWS: Final = 40  # of jobs, events and messages
+COLUMNS: Final = 16  # how many log entries are shown
+ROWS: Final = 40  # how many jobs, events and messages are shown
 MESSAGES: Final = {
     "Heartbeat": "heartbeat",
     "HeartbeatResponse": "heartbeat reply",
@@ -38,10 +38,10 @@ MESSAGES: Final = {
     "RequestVote": "vote",
     "VoteResponse": "vote reply",
 }
-_commands_in = lru_cache(maxsize=256)(commands_in)  # each frame shows the same entries
+_commands_in = lru_cache(maxsize=256)(commands_in)  # Most frames show the same entries.
 
 
-def picture_of(cluster: Phases[Any], narration: Narration, can: Can) -> Data:
+def picture_of(cluster: AnyPhases, narration: Narration, can: Can) -> Data:
     now_ns, network = cluster.world.kernel.now, cluster.world.network
     views = [view_of(host) for host in cluster.nodes.values()]
     first = max(2, max(view.last_index for view in views) - COLUMNS + 1)
@@ -72,7 +72,7 @@ def picture_of(cluster: Phases[Any], narration: Narration, can: Can) -> Data:
     }
 
 
-def _headline(cluster: Phases[Any], views: list[NodeView]) -> str:
+def _headline(cluster: AnyPhases, views: list[NodeView]) -> str:
     """Say whether a leader can commit, which needs a majority that it can reach."""
     leader, network = leader_of(cluster.nodes), cluster.world.network
     if leader is None or leader.raft is None:
@@ -173,7 +173,7 @@ def _message(event: StoryEvent, now_ns: int, latency_ns: int) -> Data:
     }
 
 
-def _job(row: ShownJob, cluster: Phases[Any], narration: Narration, views: list[NodeView]) -> Data:
+def _job(row: ShownJob, cluster: AnyPhases, narration: Narration, views: list[NodeView]) -> Data:
     """Describe a job. It is lost if the newest leader lacks the entry that created it."""
     leader: ReplicaNode | None = leader_of(cluster.nodes)
     store = narration.board.store

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, DiskKnobs, JobsKnobs, NetworkKnobs, RaftKnobs, by_time
@@ -195,7 +195,7 @@ class Playground:
 
     # ------------------------------------------------------------------ results
 
-    def view(self) -> dict[str, Any]:
+    def view(self) -> dict[str, object]:
         """Return what the page draws, as JSON data."""
         return picture_of(self.cluster, self.narration, self.can)
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_command, decode_entry, decode_group
@@ -23,12 +23,13 @@ from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.records.jobs import number_of
 from quorker_core.jobs.records.lifecycle import DELETED, ENDED, FAILURES, QUARANTINED
 from quorker_core.jobs.store import JobStore
+from quorker_core.packing import Decoded
 from quorker_sim.oracles.checks import Violation
 
 ACCOUNTED: Final = "acknowledged calls are accounted for"
 IN_ORDER: Final = "calls keep their order [F3]"
 DEBOUNCE_KEEPS_ORDER: Final = 6  # At earlier levels, a debounced call may overtake.
-Accepted: TypeAlias = Sequence[tuple[c.Command, Any]]
+Accepted: TypeAlias = Sequence[tuple[c.Command, Decoded]]
 """Lists the commands of clients that take effect in an entry, each with the value of its reply."""
 _NO_RULES: Final = c.StartRules()
 _MOVE_JOBS: Final = (c.CreateJob, c.SetJobState, c.AddToQueue, c.ExpireJob, c.PersistJob)
@@ -40,13 +41,13 @@ class CalledJob:
 
     spec: c.NewJob
     created_index: int
-    args: bytes | None  # of its next run, if they are known
+    args: bytes | None  # the arguments of its next run, if they are known
     may_be_deleted: bool
     is_owed: bool = True  # No run has started since its newest call.
     ended_index: int = 0
 
 
-def enqueued_by(command: c.Command, value: Any) -> list[tuple[c.NewJob, str]]:
+def enqueued_by(command: c.Command, value: Decoded) -> list[tuple[c.NewJob, str]]:
     """Return each job of an accepted command, with the id that the reply gives it."""
     if isinstance(command, c.EnqueueBatch):
         batch_id, members, callbacks = value
@@ -67,7 +68,7 @@ class Calls:
         self.jobs: dict[str, CalledJob] = {}
         self.foreign: dict[str, None] = {}
         self._store = store
-        self._unanswered: dict[tuple[int, int], Any] = {}  # A deferred command is answered later.
+        self._unanswered: dict[tuple[int, int], Decoded] = {}  # A deferred command is answered later.
         self._answered: set[tuple[int, int]] = set()
         self._lines: dict[str, dict[str, None]] = {}  # job ids by ordered key, in the order of the calls
         self._started: list[str] = []
@@ -98,7 +99,7 @@ class Calls:
 
     # ------------------------------------------------------------------ what clients ask for
 
-    def accepted(self, data: bytes, outcome: ApplyResult) -> Iterator[tuple[c.Command, Any]]:
+    def accepted(self, data: bytes, outcome: ApplyResult) -> Iterator[tuple[c.Command, Decoded]]:
         """Yield each command of a client that takes effect in this entry, and its value."""
         for group in map(decode_group, decode_entry(data).groups):
             self._unanswered.update(((group.session, seq), wire) for seq, wire in group.commands)
@@ -108,7 +109,7 @@ class Calls:
                 self._answered.add((session, seq))
                 yield c.decode(wire), reply[1]
 
-    def _on_accepted(self, command: c.Command, value: Any) -> None:
+    def _on_accepted(self, command: c.Command, value: Decoded) -> None:
         match command:
             case c.Transaction():
                 for each in zip(command.ops, value, strict=True):

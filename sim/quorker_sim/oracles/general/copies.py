@@ -35,6 +35,7 @@ from quorker_core.jobs.kernel.store import DEFERRED
 from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.records.lifecycle import FINAL
 from quorker_core.jobs.store import JobStore
+from quorker_core.packing import Decoded
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.store_invariants import require_invariants
 
@@ -76,7 +77,7 @@ class Reloaded:
 # ---------------------------------------------------------------------- with jobs on disk
 
 SAME_ANSWERS: Final = "jobs on disk get the same answers"
-RECALLS_MAX: Final = 10  # for one command; a recalled job may need another one
+RECALLS_MAX: Final = 10  # recalls for one command, because a recalled job may need another
 _PARTS_OF_A_JOB: Final = ("job_journal", "job_steps", "job_signals")
 _DEPEND_ON_MEMORY: Final = frozenset({c.CancelBatch.OP, c.ConfigureHistory.OP, c.RecallJobs.OP})
 
@@ -100,7 +101,7 @@ class MovingStore(JobStore):
         self.disk.update((record.job_id, record) for record in records)
         return records
 
-    def perform(self, seq: int, wire: Any) -> Reply:
+    def perform(self, seq: int, wire: Decoded) -> Reply:
         if self._is_recalling:
             return super().perform(seq, wire)
         self.is_comparable &= not (wire and wire[0] in _DEPEND_ON_MEMORY)

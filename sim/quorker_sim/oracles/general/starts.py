@@ -39,9 +39,9 @@ class Starts:
     def __init__(self, store: JobStore, foreign: Container[str]) -> None:
         self._store = store
         self._foreign = foreign
-        self._first_token = store.first_future_token  # of the next entry
+        self._first_token = store.first_future_token  # the first token of the next entry
         self._paces: dict[str, tuple[object, int]] = {}  # by key: its rate, and until when it is spent
-        self._rules_by_key = defaultdict[str, set[tuple[str, int, int]]](set)  # tenants, limits, rates
+        self._rules_by_key = defaultdict[str, set[tuple[str, int, int]]](set)  # the tenant, limit and rate
         self._passed: dict[str, Counter[str]] = {}  # by the id of a free job: the starts of each tenant
 
     def on_entry(self, accepted: Accepted, outcome: ApplyResult) -> None:

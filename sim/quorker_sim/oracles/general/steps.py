@@ -9,15 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container
 from dataclasses import dataclass, field
-from typing import Any, Final
-
-import msgpack  # type: ignore[import-untyped]  # no stubs are published
+from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.records.jobs import Job, number_of
 from quorker_core.jobs.steps.commands import KEEPS_CHILDREN, StepRecord, step_from_wire
 from quorker_core.jobs.store import JobStore
+from quorker_core.packing import Decoded, unpackb
 from quorker_core.replay import UNDO
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.general.calls import Accepted
@@ -27,7 +26,6 @@ WOKEN: Final = "no wake-up is lost [W3]"
 RECEIVED: Final = "signals are received once [W4]"
 CANCELLED: Final = "cancelled jobs stop [W5]"
 UNDONE: Final = "undone before the end [W6]"
-_codec: Any = msgpack
 _DECIDED: Final = ("done", "failed", "timed_out")
 _FINISHED: Final = ("Succeeded", "Failed", "Deleted")
 
@@ -47,12 +45,12 @@ class JobLedger:
     state: str = ""
     seen: object = None  # the row of the job in the table of steps, at the last check
     ended_by: str = ""  # how a run has ended in this entry
-    restarts: list[c.Command] = field(default_factory=list[c.Command])  # by operators, in this entry
+    restarts: list[c.Command] = field(default_factory=list[c.Command])  # the requeues in this entry
     has_progressed: bool = False  # It has a new record in this entry.
     was_restarted: bool = False
     was_deleted: bool = False
     is_out_of_order: bool = False  # Several requeues in one entry have returned its signals.
-    version: int = 0  # of the worker that has written its first record
+    version: int = 0  # the version of the worker that wrote its first record
 
     def require(self, holds: object, oracle: str, problem: str) -> None:
         if not holds:
@@ -69,9 +67,9 @@ class StepRecords:
         self._note = note
         self._first_token = store.first_future_token
         self._ledgers: dict[str, JobLedger] = {}
-        self._named: list[str] = []  # by the commands of this entry
+        self._named: list[str] = []  # the jobs that the commands of this entry name
         self._orphans: dict[str, list[str]] = {}  # the children of deleted jobs, until they are checked
-        self._tokens, self._level = {*store.leases}, store.level  # before this entry
+        self._tokens, self._level = {*store.leases}, store.level  # as they were before this entry
 
     def on_entry(self, accepted: Accepted, outcome: ApplyResult) -> None:
         self._named = []
@@ -96,7 +94,7 @@ class StepRecords:
 
     # ------------------------------------------------------------------ what the log acknowledges
 
-    def _on_accepted(self, command: c.Command, value: Any) -> None:
+    def _on_accepted(self, command: c.Command, value: Decoded) -> None:
         self._named += _jobs_named_by(command)
         match command:
             case c.WriteStep(job_id, token, record, enclosed):
@@ -150,7 +148,7 @@ class StepRecords:
             ledger.state = job.state
         ledger.restarts, ledger.ended_by = [], ""
 
-    def _query(self, name: str, ledger: JobLedger) -> Any:
+    def _query(self, name: str, ledger: JobLedger) -> Decoded:
         return self.store.query(name, {"job_id": ledger.job_id})
 
     def _check_records(self, ledger: JobLedger) -> None:
@@ -212,7 +210,7 @@ class StepRecords:
 
     def _check_ready(self, ledger: JobLedger, record: StepRecord) -> None:
         """Check that a wait for any of several things names one that has happened."""
-        at: int = _codec.unpackb(record.value)
+        at: int = unpackb(record.value)
         name = (*record.jobs, *record.signals)[at]
         if at < len(record.jobs):
             is_ready = self.store.jobs.state_of(name) in (None, *_FINISHED) or self._was_moved(name)
@@ -229,7 +227,7 @@ class StepRecords:
             {*states} <= {None, *_FINISHED}, WOKEN, f"ends {record.place} while it waits for {states}"
         )
         if record.kind == "job":
-            told = _codec.unpackb(record.value)[0]
+            told = unpackb(record.value)[0]
             is_true = told in _FINISHED and states[0] in (None, told)
             is_true &= (record.state == "done") == (told == "Succeeded")
             ledger.require(
@@ -318,6 +316,6 @@ def split_at_restart(
     return {place: records[place] for place in places[:count]}, places[count:]
 
 
-def reply_in(record: StepRecord) -> Any:
+def reply_in(record: StepRecord) -> Decoded:
     """Return the value with which the store answered the command of a record, or None."""
-    return _codec.unpackb(record.value)[1] if record.state == "done" else None
+    return unpackb(record.value)[1] if record.state == "done" else None

@@ -34,7 +34,7 @@ from quorker_sim.oracles.checks import Violation
 
 ANSWERS: Final = "members answer at once"
 NOTABLE: Final = frozenset({Persist, Forward, Refused, LeaderChanged})
-CHECK_EVERY_MS: Final = 10  # for the checks that would slow a run down
+CHECK_EVERY_MS: Final = 10  # the interval of the expensive checks
 
 
 class WatchedMember(Member[SimConnection]):
@@ -45,7 +45,7 @@ class WatchedMember(Member[SimConnection]):
         super().__init__(replica, upgrade)
         self.snapshot_failed_ms: int | None = None
         self._held: dict[bytes, SimConnection] = {}  # groups of clients that have not left yet
-        self._owed: list[tuple[SimConnection, type]] = []  # messages of the next drain
+        self._owed: list[tuple[SimConnection, type]] = []  # messages that the next drain must send
         self._checked_ms = 0
 
     def _broken(self, what: str) -> Violation:

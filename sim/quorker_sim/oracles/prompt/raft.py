@@ -236,7 +236,7 @@ class WatchedReplication(Watched):
     def __init__(self, config: RaftConfig, durable: DurableState, now: int = 0) -> None:
         super().__init__(config, durable, now)
         self._sent: dict[NodeId, int] = {}  # the last index of the newest append to each peer
-        self._idle: dict[NodeId, int] = {}  # the same, of the peers that have acknowledged it
+        self._idle: dict[NodeId, int] = {}  # that index, for the peers that have acknowledged it
 
     def _wrong(self, peer: NodeId, what: str) -> Violation:
         return Violation(REPLICATION, f"{self} {what} n{peer}")

@@ -14,13 +14,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from quorker_core import session
 from quorker_core.errors import QuorkerError, Unknown
 from quorker_core.jobs.commands.batch import CommandGroup, decode_group
 from quorker_core.jobs.commands.catalogue import CloseSession, Command, KeepAlive
 from quorker_core.jobs.commands.urgency import may_overtake, needs_no_space
+from quorker_core.packing import Decoded
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_core.session import DISK_FULL, NO_LEADER, ClientSession, SessionConfig, SessionState
 from quorker_core.session_terms import Resolve
@@ -53,7 +54,7 @@ class WatchedSession(ClientSession):
         self._must_open = self._is_ticking = False
         self._pause_reason = ""
         self._pause_ends_ms = self._urgent_pause_ends_ms = 0
-        self._confirmed_ms = self._called_ms = 0  # when it sent an answered command, and got a caller's
+        self._confirmed_ms = self._called_ms = 0  # the last answered send, and the last call
 
     def _broken(self, what: str) -> Violation:
         return Violation(RETRIES, f"{self.config.name} at {self.now_ms} ms {what}")
@@ -65,7 +66,7 @@ class WatchedSession(ClientSession):
         super().open(now_ms, nonce)
 
     def submit(self, command: Command, now_ms: int, deadline_ms: int, resolve: Resolve | None) -> int:
-        def resolved(value: Any, error: QuorkerError | None) -> None:
+        def resolved(value: Decoded, error: QuorkerError | None) -> None:
             self._on_outcome(seq, error)
             if resolve is not None:
                 resolve(value, error)
@@ -160,7 +161,7 @@ class WatchedSession(ClientSession):
             self._confirmed_ms = self._openings_ms[0]
         super().on_opened(session_id)
 
-    def on_reply(self, seq: int, reply: Any) -> None:
+    def on_reply(self, seq: int, reply: Decoded) -> None:
         request = self._requests.get(seq)
         super().on_reply(seq, reply)
         if request is None or self.state is SessionState.LOST:

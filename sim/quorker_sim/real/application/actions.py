@@ -10,11 +10,12 @@ from typing import Any, Final
 
 import trio
 
-from quorker import JobHandle, QuorkerError
+from quorker import QuorkerError
 from quorker.admin import bulk, changes, history
 from quorker.admin.members import read_findings, read_log, read_reports, read_workers
 from quorker.admin.reads import run
 from quorker.admin.search_language import search_of
+from quorker.jobs import AnyHandle
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, QUARANTINED, SUCCEEDED
 from quorker_sim.cases.case import QUEUES
 from quorker_sim.real.application import audit
@@ -76,8 +77,8 @@ class Actions:
         call = self._call(tasks, (*SHARED, "delay", "at", "enqueue_timeout"))
         return replace(call, options={**call.options, "on": on})
 
-    async def _enqueue(self, *calls: TaskCall) -> Sequence[JobHandle[Any]]:
-        async def send() -> list[JobHandle[Any]]:
+    async def _enqueue(self, *calls: TaskCall) -> Sequence[AnyHandle]:
+        async def send() -> list[AnyHandle]:
             if len(calls) == 1:
                 return [await self._program.task_for(calls[0]).aenqueue(*calls[0].arguments)]
             return await self._app.aenqueue_many([*map(self._program.prepare, calls)])
@@ -87,7 +88,7 @@ class Actions:
     async def _pause(self, ms_max: int) -> None:
         await trio.sleep(self._draw.log_uniform(1, ms_max) / 1000)
 
-    def _job(self) -> JobHandle[Any] | None:
+    def _job(self) -> AnyHandle | None:
         """Return a job of any process: one on disk, a recent one, or any."""
         timeline = self._program.timeline
         ids = self._draw.choice((timeline.calls_on_disk(), [*timeline.jobs][-6:], [*timeline.jobs])) or [
@@ -148,7 +149,7 @@ class Actions:
         when: dict[str, Any] = {event: program.prepare(callback)}
         batch = self._app.batch(self._name, **when)
 
-        async def send() -> list[JobHandle[Any]]:
+        async def send() -> list[AnyHandle]:
             async with batch:
                 return [await program.task_for(call, batch=batch).aenqueue(*call.arguments) for call in calls]
 
@@ -174,7 +175,7 @@ class Actions:
             await self._pause(500)
             await self._cancel(job)
 
-    async def _signal(self, job: JobHandle[Any], name: str, value: str) -> None:
+    async def _signal(self, job: AnyHandle, name: str, value: str) -> None:
         era, asked = self._ledger.era, self._program.timeline.index
         if not self._draw.below(6):
             await job.asignal(name, 7)  # A body skips this value, which has the wrong type.
@@ -186,7 +187,7 @@ class Actions:
             signal = SentSignal(name, value, asked, self._program.timeline.index)
             self._program.record(lambda timeline: timeline.workflows[job.id].on_signalled(signal))
 
-    async def _cancel(self, job: JobHandle[Any]) -> None:
+    async def _cancel(self, job: AnyHandle) -> None:
         def on_cancelled(timeline: JobTimeline) -> None:
             if job.id in timeline.workflows and job.id not in timeline.revived:
                 timeline.workflows[job.id].on_cancelled(timeline.jobs[job.id].state)
@@ -242,7 +243,7 @@ class Actions:
                     partial(self._enqueue, *(TaskCall(f"{self._name}-{at}", "plain") for at in range(8)))
                 )
 
-    async def _change(self, job: JobHandle[Any], verb: str) -> None:
+    async def _change(self, job: AnyHandle, verb: str) -> None:
         self._program.tell(f"is asked to {verb} {job.id}")
         (self._intents.moved if verb in ("requeue", "rewind", "delay") else set[str]()).add(job.id)
         is_durable = job.id in self._program.timeline.workflows

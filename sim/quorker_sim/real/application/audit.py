@@ -13,7 +13,8 @@ from itertools import pairwise
 from typing import Any, Final
 from zoneinfo import ZoneInfo
 
-from quorker import JobCancelled, JobFailed, JobHandle, JobNotFound, JobPending, Rejected
+from quorker import JobCancelled, JobFailed, JobNotFound, JobPending, Rejected
+from quorker.jobs import AnyHandle
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, SUCCEEDED
 from quorker_sim.cases.case import QUEUES
@@ -72,7 +73,7 @@ def finding(program: Program, job_id: str) -> Generator[None]:
         require(may_be_gone or not program.timeline.must_exist(job_id), KEPT, f"{job_id} is not found")
 
 
-async def read_job(program: Program, job: JobHandle[Any]) -> None:
+async def read_job(program: Program, job: AnyHandle) -> None:
     """Read a job that may be changing. Its result must be one that its task has returned."""
     era = program.ledger.era
     with finding(program, job.id):
@@ -87,7 +88,7 @@ async def read_job(program: Program, job: JobHandle[Any]) -> None:
         await read_published(program, job)
 
 
-async def read_published(program: Program, job: JobHandle[Any]) -> None:
+async def read_published(program: Program, job: AnyHandle) -> None:
     """Read what a durable job has published, which must not be older than what it was told."""
     flow = program.timeline.workflows.get(job.id)
     outdated, value = flow.outdated if flow else 0, await job.apublished(STAGE, str)

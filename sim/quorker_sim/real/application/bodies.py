@@ -19,7 +19,6 @@ from quorker import (
     BatchPending,
     JobCancelled,
     JobFailed,
-    JobHandle,
     JobNotFound,
     JobPending,
     QuorkerError,
@@ -29,6 +28,7 @@ from quorker import (
     WaitTimeout,
     current_job,
 )  # fmt: skip
+from quorker.jobs import AnyHandle
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, PROCESSING
 from quorker_sim.real.application.calls import SHARED, Parcel, TaskCall, parcel_of
 from quorker_sim.real.application.program import Attempt, Planned, attempt_of
@@ -313,7 +313,7 @@ class DrawnBody:
         self._follow(lambda flow: flow.on_received(path, name, value))
         return value
 
-    async def wait_any(self, path: str, draw: Stream, *jobs: JobHandle[Any]) -> str:
+    async def wait_any(self, path: str, draw: Stream, *jobs: AnyHandle) -> str:
         choices: list[Any] = [*jobs, *SIGNALS]
         ms = draw.log_uniform(5, 300)
         try:

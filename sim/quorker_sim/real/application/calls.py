@@ -10,14 +10,17 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from decimal import Decimal
 from enum import Enum
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 from zlib import crc32
 
 from quorker import Debounce, Limit, Ordered, Rate, Retry
 from quorker.task_options import LimitOptions
+from quorker.values.aliases import Kwargs
 from quorker_sim.world.randomness import Stream
 from quorker_transport.clock import wall_ms
 
+Options: TypeAlias = dict[str, Any]
+"""Holds keyword arguments for the App, such as the options of a task. Each has its own type."""
 PAYLOAD_BYTES_MAX: Final = 700
 KEYS: Final = ("a", "b")
 TAGS: Final = ("red", "blue")
@@ -56,7 +59,7 @@ def instant_in(ms: int) -> datetime:
     return datetime.fromtimestamp((wall_ms() + ms) / 1000, UTC)
 
 
-def timing_of(draw: Stream) -> dict[str, Any]:
+def timing_of(draw: Stream) -> Options:
     """Return the timing of a schedule that fires each second."""
     return {
         **draw.choice(({"every": 1}, {"cron": "* * * * * *", "tz": draw.choice((UTC, "Europe/Berlin"))})),
@@ -117,8 +120,8 @@ class TaskCall:
     name: str
     task: str
     key: str = KEYS[0]
-    using: Mapping[str, Any] = field(default_factory=dict[str, Any])
-    options: Mapping[str, Any] = field(default_factory=dict[str, Any])
+    using: Kwargs = field(default_factory=Options)
+    options: Kwargs = field(default_factory=Options)
     inherited_tenant: str | None = None
     failures: int = 0
     work_ms: int = 1
@@ -126,7 +129,7 @@ class TaskCall:
     is_vetoed: bool = False
     waits_for_child: bool = False
     changes_code: bool = False
-    of_body: Mapping[str, Any] = field(default_factory=dict[str, Any])  # `children` and `deadline`
+    of_body: Kwargs = field(default_factory=Options)  # `children` and `deadline`
 
     @property
     def parcel(self) -> Parcel:
@@ -164,7 +167,7 @@ class TaskCall:
         return bool(self.options.get("retention", 7200) != 7200)
 
 
-def _body_options(draw: Stream) -> dict[str, Any]:
+def _body_options(draw: Stream) -> Options:
     children = draw.choice(({}, {}, *({"children": each} for each in ("cancel", "wait", "leave"))))
     return children | draw.choice(({}, {}, {"deadline": draw.choice((0.1, 0.4, 3))}))
 
@@ -178,15 +181,15 @@ class Features:
         self._has_large_values = bool(draw.below(3))
         not_declared = {*OPTIONS} - LimitOptions.__optional_keys__ | {"debounce", "expires"}
         self._of_shared_jobs = self._options(draw, {}, {*OPTIONS} - {*KEPT_BY_MERGE})
-        self.declared: dict[str, dict[str, Any]] = {
+        self.declared: dict[str, Options] = {
             task: self._options(draw, {}, not_declared | {*SHARED}) if task.startswith("fancy") else {}
             for task in (*PLAIN_TASKS, *DURABLE_TASKS)
         }
         self.of_bodies = {task: _body_options(Stream(seed, "body options", task)) for task in DURABLE_TASKS}
 
-    def _options(self, draw: Stream, given: Mapping[str, Any], without: Collection[str]) -> dict[str, Any]:
+    def _options(self, draw: Stream, given: Kwargs, without: Collection[str]) -> Options:
         """Return random options that can be combined with the `given` ones."""
-        options: dict[str, Any] = {}
+        options: Options = {}
         for name in draw.sample(self._names, draw.between(0, 6)):
             rivals = {rival for group in EXCLUSIVE if name in group for rival in group}
             if name not in without and rivals.isdisjoint((*given, *options)):
@@ -194,7 +197,7 @@ class Features:
         return options
 
     def call(
-        self, name: str, task: str, without: Collection[str] = (), tenant: str | None = None, **given: Any
+        self, name: str, task: str, without: Collection[str] = (), tenant: str | None = None, **given: object
     ) -> TaskCall:
         """Return the call with this name. It has the `given` options, and none of `without`."""
         draw, declared = Stream(self._seed, "call", name), self.declared[task]

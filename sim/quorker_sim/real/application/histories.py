@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -22,6 +22,7 @@ from quorker_core.jobs.history.moving import load_record
 from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, SUCCEEDED
 from quorker_core.jobs.store import JobStore
+from quorker_core.packing import Decoded
 from quorker_sim.oracles.general.copies import SAME_ANSWERS
 from quorker_sim.real.application.calls import PLAIN_TASKS, TAGS
 from quorker_sim.real.application.program import Program
@@ -30,9 +31,9 @@ from quorker_sim.world.randomness import Stream
 from quorker_transport.member.node import Node
 
 APPLY_SECONDS: Final = 0.1  # A member that takes longer to apply a limit is not judged.
-TRIM_SECONDS: Final = 1.5  # until a member, which looks once a second, has enforced a limit
+TRIM_SECONDS: Final = 1.5  # A member enforces a size limit within this time.
 QUERIES_MAX: Final = 30
-Ask = Callable[[str, dict[str, Any]], Any]
+Ask = Callable[[str, dict[str, object]], Decoded]
 
 
 def _records(node: Node) -> list[Record]:
@@ -60,11 +61,11 @@ def _compare_answers(store: JobStore, archive: Archive, records: Sequence[Record
     for record in records:
         load_record(whole, record.data)
 
-    def from_both(name: str, args: dict[str, Any]) -> Any:
+    def from_both(name: str, args: dict[str, object]) -> object:
         read = reads.plan(store, name, args)
         return read(archive) if read else store.query(name, args)
 
-    def from_memory(name: str, args: dict[str, Any]) -> Any:
+    def from_memory(name: str, args: dict[str, object]) -> object:
         return whole.query(name, args)
 
     for name, args in draw.sample([*_queries(whole, records, draw)], QUERIES_MAX):
@@ -75,12 +76,12 @@ def _compare_answers(store: JobStore, archive: Archive, records: Sequence[Record
         )
 
 
-def _one_page(ask: Ask, name: str, args: dict[str, Any]) -> Any:
+def _one_page(ask: Ask, name: str, args: dict[str, object]) -> object:
     return ask(name, args)
 
 
-def _all_pages(ask: Ask, name: str, args: dict[str, Any]) -> list[Any]:
-    rows, after = list[Any](), None
+def _all_pages(ask: Ask, name: str, args: dict[str, object]) -> list[Decoded]:
+    rows, after = list[Decoded](), None
     while True:
         page = ask(name, {**args, "after": after})
         rows += page["rows"]
@@ -90,8 +91,8 @@ def _all_pages(ask: Ask, name: str, args: dict[str, Any]) -> list[Any]:
 
 def _queries(
     whole: JobStore, records: Sequence[Record], draw: Stream
-) -> Iterator[tuple[str, dict[str, Any]]]:
-    kept = [each for each in records if each.expires_lt > whole.lt]  # Only lists show the others.
+) -> Iterator[tuple[str, dict[str, object]]]:
+    kept = [each for each in records if each.expires_lt > whole.lt]  # Expired records appear only in lists.
     some = [draw.choice(kept) for _ in range(3)]
     batch_id = draw.choice([*whole.batches] or ["none"])
     lists = {"state": some[0].state, "task": some[1].task, "tag": draw.choice(TAGS), "batch_id": batch_id}
@@ -104,7 +105,8 @@ def _queries(
     yield "job_results", {"job_ids": [*(each.job_id for each in some), "unknown", *[*whole.jobs][:2]]}
     yield from [("batch", {"batch_id": batch_id})] if kept == records else []
     yield "task_figures", {"task": draw.choice(PLAIN_TASKS)}
-    yield from (("state_count", {"state": some[0].state}), ("state_counts", {}), ("tasks", {}))
+    yield "state_count", {"state": some[0].state}
+    yield from (("state_counts", {}), ("tasks", {}))
     criteria: dict[str, object] = {
         "states": draw.sample((SUCCEEDED, DELETED, FAILED), 2),
         "task": draw.choice((some[0].task, "*n*")),

@@ -29,7 +29,7 @@ from quorker_sim.real.devices import Site
 FAST_NS: Final = 1_000_000
 HELD_SECONDS: Final = 0.3  # twice as long as a worker holds a prefetched job
 STEP_TRIES: Final = 2
-UNLIMITED_BYTES: Final = 1 << 30  # of the history
+UNLIMITED_BYTES: Final = 1 << 30  # a size limit that the history never reaches
 Fact: TypeAlias = Callable[[JobTimeline], object]
 Facts: TypeAlias = list[tuple[int, Fact]]
 """Lists facts with the log index that was committed when they happened."""
@@ -60,13 +60,13 @@ class Ledger:
         if case.voters == 1 and case.jobs and case.jobs.colocated:
             self.intents.is_fast = False  # Commits that cause no I/O are observed late.
         self.timeline = JobTimeline(self.intents)
-        self.store = JobStore()  # after the newest entry
+        self.store = JobStore()  # the store after the newest entry
         self.era = 0
         self.level = 0
-        self.executions = Counter[str]()  # of steps and undos, by their ids
+        self.executions = Counter[str]()  # how often each step and undo has run
         self.changed_at: dict[str, float] = {}  # the true time at which a job last changed
         self.returned_at: dict[int, float] = {}  # the true time at which a task returned, by token
-        self.may_have_gaps = bool(case.spares and case.plan)  # that no member can fill
+        self.may_have_gaps = bool(case.spares and case.plan)  # in all histories
         self._is_limited = False  # A size limit may remove jobs from the history.
         self._prefetches = Prefetches(
             {f"{host}{op.node}" for op in case.ops if op.kind is OpKind.CLOSE for host in "cn"}

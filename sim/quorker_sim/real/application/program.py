@@ -6,18 +6,19 @@ import math
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 import trio
 
-from quorker import App, Call, JobHandle, NotApplied, Rejected, current_job
+from quorker import App, Call, NotApplied, Rejected, current_job
+from quorker.jobs import AnyHandle
+from quorker.tasks import RegisteredTask
 from quorker_sim.real.application.calls import Parcel, TaskCall
 from quorker_sim.real.application.ledger import HELD_SECONDS, Fact, Ledger
 from quorker_sim.real.application.timeline import AS_SENT, HEADER, IN_BOUNDS, JobTimeline, require
 from quorker_sim.real.application.workflows import Workflow
 from quorker_sim.real.devices import Process
-from quorker_sim.real.worker import NOTICE_SECONDS
-from quorker_sim.stories.story import EventKind
+from quorker_sim.real.worker import GRACE_SECONDS, NOTICE_SECONDS
 from quorker_transport.connection import Connection
 
 Work: TypeAlias = Callable[[], Awaitable[object]]
@@ -52,23 +53,22 @@ class Program:
             await trio.sleep_forever()
 
     def tell(self, text: str) -> None:
-        if not self.process.is_dead:
-            self.process.site.tell(self.process.name, EventKind.OPERATION, text)
+        self.process.tell(text)
 
-    def task_for(self, call: TaskCall, **using: Any) -> Any:
+    def task_for(self, call: TaskCall, **using: object) -> RegisteredTask:
         """Announce a call to the oracles, and return its task with its options."""
         self.ledger.intents.calls[call.name] = call
         self.record(lambda timeline: timeline.on_asked(call.name))
         return self.app.tasks[call.task].using(**{**call.using, **using})
 
-    def prepare(self, call: TaskCall, **using: Any) -> Call[Any]:
+    def prepare(self, call: TaskCall, **using: object) -> Call[object]:
         """Announce a call, and return it in the form that the App enqueues."""
-        made: Call[Any] = self.task_for(call, **using).call(*call.arguments)
+        made: Call[object] = self.task_for(call, **using).call(*call.arguments)
         return made
 
     async def enqueue(
-        self, calls: Sequence[TaskCall], send: Callable[[], Awaitable[Sequence[JobHandle[Any]]]]
-    ) -> Sequence[JobHandle[Any]]:
+        self, calls: Sequence[TaskCall], send: Callable[[], Awaitable[Sequence[AnyHandle]]]
+    ) -> Sequence[AnyHandle]:
         """Let `send` enqueue prepared calls, and record its answer. It returns the last handles."""
         era = self.ledger.era
         self.tell(f"enqueues {'; '.join(f'{call.name} {dict(call.options)}' for call in calls[:4])}")
@@ -91,8 +91,7 @@ class Program:
 
 # --------------------------------------------------------- attempts, checked from inside their task
 
-GRACE_SECONDS: Final = 0.1  # for running jobs, when the worker shuts down
-STOP_SECONDS: Final = 0.3  # until a worker must have stopped a deleted job, if nothing fails
+STOP_SECONDS: Final = 0.3  # Without faults, a worker stops a deleted job within this time.
 
 
 class Attempt:
@@ -114,7 +113,7 @@ class Attempt:
         if self.program.timeline.holds(self.job_id, self.token):
             self.record(lambda timeline: fact(timeline.workflows[self.job_id]))
 
-    def returns(self, result: Any) -> None:
+    def returns(self, result: object) -> None:
         self.program.ledger.returned_at[self.token] = trio.current_time()
         self.record(lambda timeline: timeline.on_returned(self.job_id, self.token, result))
 

@@ -16,9 +16,11 @@ from typing import Any, Final, NamedTuple, cast
 import trio
 from msgspec import Struct
 
-from quorker import App, JobHandle, JobNotFound, Retry, Step, StepFailed, WaitTimeout, current_job
+from quorker import App, JobNotFound, Retry, Step, StepFailed, WaitTimeout, current_job
 from quorker.client.operations import run_async
 from quorker.durable.checking import check_job, pack_jobs, read_unfinished, unpack_jobs
+from quorker.jobs import AnyHandle
+from quorker.values.aliases import UserFunction
 from quorker_core.jobs.records.lifecycle import FAILED, QUARANTINED, SUCCEEDED
 from quorker_sim.real.application.calls import PAYLOAD_BYTES_MAX
 from quorker_sim.real.application.program import Program, this_program
@@ -149,7 +151,7 @@ def step_in_a_thread(_: str) -> int:
         return pool.submit(double, 1).result()
 
 
-_WRONG_CALLS: Final[tuple[Callable[[JobHandle[Any]], object], ...]] = (
+_WRONG_CALLS: Final[tuple[Callable[[AnyHandle], object], ...]] = (
     lambda job: job.state(),
     lambda job: job.result(),
     lambda job: double(1, job),
@@ -215,7 +217,7 @@ def with_an_early_end(_: str) -> None:
     divide(1)
 
 
-CHANGED_REMINDERS: Final[tuple[Callable[..., Any], ...]] = (
+CHANGED_REMINDERS: Final[tuple[UserFunction, ...]] = (
     reordered,
     with_another_type,
     with_a_new_parameter,
@@ -226,7 +228,7 @@ CHANGED_REMINDERS: Final[tuple[Callable[..., Any], ...]] = (
 class Recipe(NamedTuple):
     """Says how the job of a body must end."""
 
-    body: Callable[..., Any]
+    body: UserFunction
     state: str = QUARANTINED
     result: object = None
     arguments: tuple[object, ...] = ()
@@ -246,12 +248,12 @@ MISTAKES: Final = (
     *(Recipe(makes_a_wrong_call, arguments=(number,)) for number in range(len(_WRONG_CALLS))),
 )
 RECIPES: Final = (REMINDER, *CORRECT, *MISTAKES)
-BODIES: Final[Mapping[str, Callable[..., Any]]] = {
+BODIES: Final[Mapping[str, UserFunction]] = {
     body.__name__: body for body in (sync_child, *(recipe.body for recipe in RECIPES))
 }
 
 
-def add_recipes(app: App, bodies: Mapping[str, Callable[..., Any]] = BODIES) -> App:
+def add_recipes(app: App, bodies: Mapping[str, UserFunction] = BODIES) -> App:
     for name, body in bodies.items():
         app.task(
             name=name, durable=True, retry=ONCE, runs_in="trio" if iscoroutinefunction(body) else "thread"

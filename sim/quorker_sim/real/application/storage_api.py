@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 from quorker_sim.real.application.program import Program
 from quorker_sim.real.application.timeline import RIGHT, require
@@ -56,7 +56,7 @@ _READS: Final[tuple[Callable[[StorageConnection, str], Awaitable[object]], ...]]
 )
 
 
-async def _collections(storage: StorageConnection, key: str, draw: Stream) -> list[Any]:
+async def _collections(storage: StorageConnection, key: str, draw: Stream) -> list[object]:
     await storage.set_range_in_hash(key, {"x": "first"})
     async with storage.create_write_transaction() as write:
         for _ in range(24):
@@ -66,7 +66,7 @@ async def _collections(storage: StorageConnection, key: str, draw: Stream) -> li
     return [await read(storage, key) for read in _READS] + [await draw.choice(ttls)(key) > 0]
 
 
-async def _job(storage: StorageConnection, queue: str, draw: Stream) -> list[Any]:
+async def _job(storage: StorageConnection, queue: str, draw: Stream) -> list[object]:
     """Create a job in a queue that no worker serves, fetch it, and finish it."""
     invocation = Invocation("foreign", b"arguments", queue)
     job_id = await storage.create_expired_job(invocation, {"culture": "en"}, HOUR_MS)
@@ -77,7 +77,7 @@ async def _job(storage: StorageConnection, queue: str, draw: Stream) -> list[Any
         write.add_to_queue(queue, job_id)
         await write.commit()
     monitoring = storage.monitoring
-    answers: list[Any] = [
+    answers: list[object] = [
         await monitoring.enqueued_count(queue),
         len(await monitoring.enqueued_jobs(queue, 0, 5)),
     ]
@@ -102,8 +102,8 @@ async def _job(storage: StorageConnection, queue: str, draw: Stream) -> list[Any
     return [*answers, again is None, details, await storage.get_job_parameter(job_id, "user")]
 
 
-async def _locks(storage: StorageConnection, resource: str, _: Stream) -> list[Any]:
-    answers: list[Any] = []
+async def _locks(storage: StorageConnection, resource: str, _: Stream) -> list[object]:
+    answers: list[object] = []
     async with await storage.acquire_distributed_lock(resource, 1):
         answers.append(await storage.try_lock(resource, "rival", HOUR_MS) > 0)
     answers.append(await storage.try_lock(resource, "owner", HOUR_MS) > 0)
@@ -114,7 +114,7 @@ async def _locks(storage: StorageConnection, resource: str, _: Stream) -> list[A
     return [*answers, await storage.unlock(resource, "rival"), await storage.unlock(resource, "owner")]
 
 
-async def _server(storage: StorageConnection, name: str, _: Stream) -> list[Any]:
+async def _server(storage: StorageConnection, name: str, _: Stream) -> list[object]:
     await storage.announce_server(name, ServerContext(2, (name,)))
     await storage.heartbeat(name)
     monitoring = storage.monitoring
@@ -130,7 +130,7 @@ async def _server(storage: StorageConnection, name: str, _: Stream) -> list[Any]
     return [*listed, name in str(await storage.monitoring.servers())]
 
 
-async def _answers(connection: Connection, name: str, draw: Stream) -> list[Any]:
+async def _answers(connection: Connection, name: str, draw: Stream) -> list[object]:
     storage = StorageConnection(connection)
     parts = draw.sample((_collections, _job, _locks, _server), 3)
     return [await part(storage, name, draw) for part in parts]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextlib import asynccontextmanager, suppress
 from types import SimpleNamespace
 from typing import Any, Final
 
@@ -24,13 +24,13 @@ from quorker_sim.real.application.calls import (
     PAYLOAD_BYTES_MAX,
     RETRY,
     Features,
+    Options,
     Parcel,
     TaskCall,
     parcel_of,
 )
 from quorker_sim.real.application.ledger import Ledger
 from quorker_sim.real.application.program import (
-    GRACE_SECONDS,
     Attempt,
     Planned,
     Program,
@@ -38,8 +38,8 @@ from quorker_sim.real.application.program import (
     this_program,
 )
 from quorker_sim.real.application.timeline import AS_SENT, HEADER, name_of, require
-from quorker_sim.real.devices import SECRET, Process
-from quorker_transport.client.client import open_client
+from quorker_sim.real.devices import Process
+from quorker_sim.real.worker import GRACE_SECONDS, Members
 from quorker_transport.connection import Connection
 
 FOLDER: Final = "memory://quorker-simulation"
@@ -96,16 +96,17 @@ class Vetoing(Filter):
 
     async def performing(self, attempt: Performing) -> None:
         call = this_program.get().ledger.intents.calls[attempt.job.headers[HEADER]]
-        if call.is_vetoed and not (call.is_durable and attempt.job.fence % 3):  # or in a later run
+        # A durable job may be vetoed in a later run.
+        if call.is_vetoed and not (call.is_durable and attempt.job.fence % 3):
             attempt.cancel("it is vetoed")
 
     def applied(self, change: Applied) -> None:
         this_program.get().tell(f"has left {change.job.id} {change.state or change.error}")
 
 
-def declarations(features: Features) -> dict[str, dict[str, Any]]:
+def declarations(features: Features) -> dict[str, Options]:
     """Return the options of `@app.task` for each task."""
-    tasks: dict[str, dict[str, Any]] = {}
+    tasks: dict[str, Options] = {}
     for name, drawn in features.declared.items():
         tasks[name] = {"name": name, "runs_in": "trio", "retry": RETRY, **drawn}
         if name in DURABLE_TASKS:
@@ -126,13 +127,6 @@ def make_app(ledger: Ledger) -> App:
             app.tasks[call.task]
         )
     return app
-
-
-class Members:
-    """Opens clients of simulated members, for a gateway."""
-
-    def connect(self, *addresses: str, writes: bool = False) -> AbstractAsyncContextManager[Connection]:
-        return open_client(addresses, secret=SECRET, observer=not writes)
 
 
 @asynccontextmanager

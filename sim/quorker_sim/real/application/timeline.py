@@ -52,8 +52,8 @@ class Intents:
     calls: dict[str, TaskCall] = field(default_factory=dict[str, TaskCall])
     deleted: set[str] = field(default_factory=set[str])
     cancelled: set[str] = field(default_factory=set[str])
-    moved: set[str] = field(default_factory=set[str])  # requeued or rescheduled
-    brief: set[str] = field(default_factory=set[str])  # with a short retention
+    moved: set[str] = field(default_factory=set[str])  # the jobs that were requeued or rescheduled
+    brief: set[str] = field(default_factory=set[str])  # the queues with a short retention
     may_quarantine: set[str] = field(default_factory=set[str])
     is_quiet: bool = False  # nothing fails in this run
     is_fast: bool = False  # Networks and disks are so fast that a quiet run can judge delays.
@@ -79,14 +79,14 @@ class JobTimeline:
         self.excused: set[str] = set()  # jobs that a limit has removed, or that are in a known gap
         self.purged: set[int] = set()  # the records that were there when the history was turned off
         self.acknowledged: dict[str, tuple[str, int]] = {}  # the job id and the index, by call
-        self.results: dict[tuple[str, int], Any] = {}  # what tasks returned, by job id and token
+        self.results: dict[tuple[str, int], object] = {}  # what tasks returned, by job id and token
         self.workflows: dict[str, Workflow] = {}
         self.revived: set[str] = set()  # jobs that had ended, and were requeued or restored
         self._intents = intents
         self._asked: dict[str, tuple[int, int]] = {}  # the index and the clock, by call
         self._refused: set[str] = set()
         self._ids = defaultdict[str, set[str]](set)  # by call
-        self._unfinished: dict[str, TaskCall] = {}  # and failed jobs, which may hold their key
+        self._unfinished: dict[str, TaskCall] = {}  # includes failed jobs, which may hold their key
         self._raised = Counter[str]()
         self._first_runs = defaultdict[str, list[str]](list)  # the calls of each ordered key
         self._tokens: set[int] = set()
@@ -165,10 +165,10 @@ class JobTimeline:
     def on_raised(self, job_id: str) -> None:
         self._raised[job_id] += 1
 
-    def on_returned(self, job_id: str, token: int, result: Any) -> None:
+    def on_returned(self, job_id: str, token: int, result: object) -> None:
         self.results[job_id, token] = result
 
-    def result_of(self, job: Job) -> Any:
+    def result_of(self, job: Job) -> object:
         """Return what the task returned in the run with which this job succeeded."""
         assert job.current is not None
         token: Any = dict(job.current.data)["token"]
@@ -377,7 +377,8 @@ def _holds_its_key(failed: TaskCall) -> bool:
 def _may_be_deleted(job: Job, call: TaskCall) -> bool:
     """Return whether the job's own options, its parent or a filter can have deleted it."""
     is_exceeded = call.retry.on_exceed == "delete" and job.failures > 0
-    has_expired = "expires" in call.options or "debounce" in call.options  # or that of a merged call
+    # A merged call may have had an expiry.
+    has_expired = "expires" in call.options or "debounce" in call.options
     return is_exceeded or has_expired or call.is_vetoed or bool(job.spec.parent_id) or "/" in call.name
 
 

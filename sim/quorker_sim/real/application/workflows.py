@@ -50,19 +50,19 @@ class Workflow:
     is_first: bool = True
     outcomes: dict[str, str] = field(default_factory=dict[str, str])
     published: list[str | None] = field(default_factory=lambda: [None])  # what readers may see, in order
-    outdated: int = 0  # so many of these have certainly been replaced
+    outdated: int = 0  # how many `published` values have certainly been replaced
     _children: dict[str, str] = field(default_factory=dict[str, str])  # their ids, by path
-    _began: dict[int, float] = field(default_factory=dict[int, float])  # in true seconds, for each restart
+    _began: dict[int, float] = field(default_factory=dict[int, float])  # the true time of each restart
     _reached: dict[str, LogMoment] = field(default_factory=dict[str, LogMoment])
     _step_ids: dict[str, str] = field(default_factory=dict[str, str])
-    _used_ids: set[str] = field(default_factory=set[str])  # before the job ran anew
+    _used_ids: set[str] = field(default_factory=set[str])  # the step ids from before the last requeue
     _to_undo: list[str] = field(default_factory=list[str])
     _perhaps_committed: set[str] = field(default_factory=set[str])
     _committed: set[str] = field(default_factory=set[str])
     _has_undone: bool = False
     _signals: list[SentSignal] = field(default_factory=list[SentSignal])
     _receives: dict[str, str] = field(default_factory=dict[str, str])  # the names of signals, by path
-    _after_cancel: set[str] | None = None  # the branches that have started a step since
+    _after_cancel: set[str] | None = None  # the branches with a step since the cancel
 
     def _require(self, holds: object, oracle: str, problem: str) -> None:
         if not holds:

@@ -42,12 +42,12 @@ from quorker_sim.real.devices import Process
 from quorker_sim.real.operator import Operator
 from quorker_sim.real.threads import call_in_loop, run_in_thread
 from quorker_sim.real.worker import RESTART_SECONDS
-from quorker_sim.real.workload import BackupContents, TakenBackup
+from quorker_sim.real.workload import BackupContents, RealWorkload, TakenBackup
 from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
 
-MOVE_EVERY: Final = 16  # instead of 256, because a run has few jobs
+MOVE_EVERY: Final = 16  # The real value is 256, but a run has few jobs.
 
 
 def replacements() -> dict[str, object]:
@@ -115,7 +115,7 @@ class _Served:
         self.open_calls -= 1
 
 
-class AppWorkload:
+class AppWorkload(RealWorkload):
     """Passes the actions of a case to the programs and the operator, and judges the outcome."""
 
     def __init__(self, deployment: Deployment, operator: Operator) -> None:
@@ -123,7 +123,8 @@ class AppWorkload:
         self._ledger = Ledger(self._site)
         self._ledger.may_have_gaps |= _harms_disks(self._site.case)
         self._clients: dict[int, _Served] = {}
-        self._backups: dict[TakenBackup, tuple[int, Facts, JobStore]] = {}  # with the era
+        # with the number of earlier restores
+        self._backups: dict[TakenBackup, tuple[int, Facts, JobStore]] = {}
         self._probed: set[_Served] = set()
         self._draw = Stream(self._site.case.seed, "audit")
         self._recipes = RecipeJobs()
@@ -249,7 +250,7 @@ class AppWorkload:
         require(contents.missing or not outdated, LOST, f"{name} has outdated records of {outdated}")
         on_disk = {record.job_id for record in contents.records}
         lacking = [job_id for job_id in timeline.jobs if job_id not in store.jobs and job_id not in on_disk]
-        trimmed = [*ledger.timeline.excused.intersection(lacking)]  # by a limit that was set meanwhile
+        trimmed = [*ledger.timeline.excused.intersection(lacking)]  # by a later size limit
         lost = [job_id for job_id in lacking if timeline.must_exist(job_id) and job_id not in trimmed]
         reported = (
             0 if ledger.intents.is_quiet and not ledger.may_have_gaps and backup.content else contents.missing

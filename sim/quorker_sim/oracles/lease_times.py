@@ -1,5 +1,6 @@
-"""Checks that a job does not stay with a lost holder for too long, in true time [T5].
+"""Checks that leases last neither too long nor too briefly, in true time.
 
+`LateEnds` checks that a job does not stay with a lost holder for too long [T5].
 A session of `d` ends within `d / (1 - rho)` after its last renewal, plus a bound for the leader,
 plus the time without a leader. Two checks add up to that:
 
@@ -10,11 +11,19 @@ plus the time without a leader. Two checks add up to that:
   heartbeat and 3 ms, and nothing else before. It is excused while it hands over, is removed, has
   applied no entry of its term, was frozen, or has all rounds or maintenance in flight. Each batch
   of maintenance restarts the time, so the last of n batches may be n intervals and rounds late.
+
+`LeaseGaps` checks that leases last long enough [T2].
+A lease of `d` lasts at least `d / (1 + rho)` after its client sent the last acknowledged command;
+`rho` is the error of the fastest clock. Log time is ignored, so its accumulated errors show here.
+
+`AbsentSessions` checks that a leader grants no job to the sessions of a member that is gone [T5].
+These sessions keep their running jobs until their leases end. A session gets jobs again after its
+next command.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
@@ -26,14 +35,18 @@ from quorker_core.jobs.commands.catalogue import (
     Maintain,
     ReleaseDue,
     SetLimits,
+    SuspendSessions,
 )
-from quorker_core.raft.messages import Entry, EntryKind
+from quorker_core.jobs.commands.outcome import Reply
+from quorker_core.member.replica import Replica
+from quorker_core.raft.messages import NOBODY, Entry, EntryKind, NodeId
+from quorker_core.raft.roles import Leader
 from quorker_sim.cases.case import Case
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.kernel import MS, ignore
 
 PPM: Final = 1_000_000
-ROUNDING_MS: Final = 3  # of readings of a clock in whole milliseconds
+ROUNDING_MS: Final = 3  # the error of reading clocks in whole milliseconds
 AMPLE_BYTES: Final = 1 << 20
 """With a lower limit on uncommitted bytes than this, one entry may block the next."""
 UPKEEP: Final = frozenset(
@@ -95,7 +108,7 @@ class LateEnds:
     def __init__(self, pace: Pace, sessions: Mapping[int, Lived]) -> None:
         self._pace = pace
         self._sessions = sessions
-        self._took_over_ns: dict[int, int] = {}  # term -> when its leader took over
+        self._took_over_ns: dict[int, int] = {}  # when the leader of each term took over
         self._last = (0, 0, 0)  # term, log time and true time of the newest batch
         self._maintained_ns = -(1 << 62)  # when the last applied maintenance was proposed
 
@@ -149,7 +162,7 @@ class LateEnds:
         if made is not None:
             leadership.free_ns = now_ns
             shortest_ms = min((each.ttl for each in self._sessions.values()), default=0)
-            half_ns = shortest_ms * MS // 2  # shorter than any session, by any clock
+            half_ns = shortest_ms * MS // 2  # shorter than any session, even on a fast clock
             if now_ns - made[1] >= half_ns:
                 leadership.hindered_ns = now_ns
 
@@ -185,7 +198,7 @@ class LateEnds:
         """Return the session that is most overdue, and by how much."""
         term, lt, written_ns = self._last
         if term > leadership.term:
-            return None  # the log time of a newer leader counts
+            return None  # Only the log time of the newest leader counts.
         since_ns = written_ns if term == leadership.term else leadership.since_ns
         lt += self._least_ms(now_ns - since_ns)
         ends = [(each.expires, session) for session, each in self._sessions.items()]
@@ -212,3 +225,139 @@ def is_maintenance(entry: Entry) -> bool:
         if not group.session and any(wire[0] in UPKEEP for _, wire in group.commands):
             return True
     return False
+
+
+# ---------------------------------------------------------------------- leases last long enough
+
+GAP_ROUNDING_MS: Final = 2  # the error of two readings in whole milliseconds
+NOT_APPLIED: Final = frozenset(
+    {"session_expired", "stale_sequence", "bad_command", "no_session", "entry_full"}
+)
+
+
+def fastest_ppm(case: Case) -> int:
+    """Return how much too fast the monotonic clock of any member of this run ever is, at most."""
+    return max(case.rates_ppm)
+
+
+class LeaseGaps:
+    """Checks that no session expires too soon after its client sent the last acknowledged command.
+    Times are in ns of true time."""
+
+    def __init__(self, rate_ppm_max: int, note: Callable[[str], None] = ignore) -> None:
+        self._rate_ppm = rate_ppm_max
+        self._note = note
+        self._renewals: set[tuple[int, int]] = set()  # the renewals that the log has applied
+        self._sent: dict[tuple[int, int], int] = {}  # by session and sequence number, or by 0 and the nonce
+        self._renewed: dict[int, int] = {}
+        self._expired: dict[int, tuple[int, int]] = {}  # each session's time to live in ms, and its end
+
+    def on_sent(self, session: int, seqs: Iterable[int], now_ns: int) -> None:
+        """Record when commands were first sent. Later copies do not count, because any copy may
+        renew the session."""
+        for seq in seqs:
+            self._sent.setdefault((session, seq), now_ns)
+
+    def on_renewal(self, session: int, seq: int) -> None:
+        """Record that the log has a command that only renews its session."""
+        self._renewals.add((session, seq))
+
+    def on_reconnected(self, session: int, seqs: Iterable[int]) -> None:
+        """Record that a client has reconnected, so that the replies to its earlier commands are
+        lost."""
+        if not self._renewals.isdisjoint((session, seq) for seq in seqs):
+            self._note("renewal lost but applied")
+
+    def on_opened(self, nonce: int, session: int) -> None:
+        self._renew(session, self._sent.get((0, nonce), 0))
+
+    def on_reply(self, session: int, seq: int, reply: Reply) -> None:
+        """Record that a reply arrived, perhaps after the session ended."""
+        if not reply[0] or reply[1] not in NOT_APPLIED:
+            self._renew(session, self._sent.get((session, seq), 0))
+
+    def on_expired(self, session: int, ttl_ms: int, now_ns: int) -> None:
+        """Check that the lease lasted long enough before the leader made the entry that ends the
+        session."""
+        self._expired[session] = ttl_ms, now_ns
+        self._judge(session)
+
+    def _renew(self, session: int, sent_ns: int) -> None:
+        if sent_ns > self._renewed.get(session, -1):
+            self._renewed[session] = sent_ns
+            if session in self._expired:
+                self._judge(session)
+
+    def _judge(self, session: int) -> None:
+        renewed_ns = self._renewed.get(session)
+        if renewed_ns is None:
+            return
+        ttl_ms, ended_ns = self._expired[session]
+        if (ended_ns - renewed_ns) * (PPM + self._rate_ppm) < (ttl_ms - GAP_ROUNDING_MS) * MS * PPM:
+            raise Violation(
+                "leases last [T2]",
+                f"session {session} expired {ended_ns - renewed_ns} ns after its last renewal was sent; "
+                f"{ttl_ms} ms are more, even {self._rate_ppm} ppm too fast",
+            )
+
+
+# ---------------------------------------------------------------- sessions of a member that is gone
+
+AMPLE_GROUPS: Final = 1_000
+ON_THE_WAY: Final = 3
+"""The leader may append this many entries of clients before the entry that stops the grants.
+Maintenance entries do not count."""
+
+
+def may_refuse(replica: Replica) -> bool:
+    """Return whether the leader's limits are so low that it may refuse the command that suspends
+    sessions, which is then repeated later."""
+    config = replica.config
+    return config.reserved_groups < AMPLE_GROUPS or 0 < config.raft.max_uncommitted_bytes < AMPLE_BYTES
+
+
+class AbsentSessions:
+    """Remembers for each session when its member disconnected, in which term, and how many entries
+    of clients followed."""
+
+    def __init__(self) -> None:
+        self._gone: dict[int, tuple[int, int, int]] = {}
+        self._ways: dict[int, tuple[Replica, NodeId]] = {}  # the leader, and the member that is gone
+
+    def on_member_gone(self, replica: Replica, peer: NodeId, now_ns: int) -> None:
+        """Record that `replica` has noticed that `peer` is gone."""
+        leader, store = replica.raft.acting_as, replica.store
+        if not isinstance(leader, Leader) or leader.transfer_to != NOBODY:  # Such a member proposes nothing.
+            return
+        if may_refuse(replica):
+            return
+        if SuspendSessions.OP not in store.at_level.commands:
+            return
+        for session_id, through in replica.connected_through.items():
+            session = store.sessions.get(session_id)
+            if through == peer and session is not None and session.slots:
+                self._gone[session_id] = (now_ns, replica.raft.term, 0)
+                self._ways[session_id] = replica, peer
+
+    def on_forwarded(self, replica: Replica, session_id: int) -> None:
+        """Record that a session has reached the leader again, perhaps through the same member."""
+        if session_id in self._gone and self._ways[session_id][0] is replica:
+            del self._gone[session_id]
+
+    def _came_another_way(self, session_id: int) -> bool:
+        """Return whether the session has reached the leader by another route. It then counts as
+        connected, even if its commands were refused."""
+        leader, peer = self._ways[session_id]
+        return leader.connected_through.get(session_id, peer) != peer
+
+    def on_entry(self, made_ns: int, term: int, spoke: Collection[int], granted: Iterable[int]) -> None:
+        """Check the grants of an entry. `spoke` lists the sessions with commands in it, with 0 for
+        the leader, and `granted` those that got a job."""
+        for session_id, (gone_ns, gone_term, followed) in list(self._gone.items()):
+            if session_id in spoke or term != gone_term or self._came_another_way(session_id):
+                del self._gone[session_id]
+            elif made_ns > gone_ns and any(spoke):
+                self._gone[session_id] = (gone_ns, gone_term, followed + 1)
+        for session_id in granted:
+            if self._gone.get(session_id, (0, 0, 0))[2] > ON_THE_WAY:
+                raise Violation("no job for who is gone [T5]", f"session {session_id} got one")

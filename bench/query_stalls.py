@@ -20,9 +20,9 @@ from typing import Any, Final
 
 from quorker.admin.reads import QUEUES_AT_A_TIME
 from quorker.client.operations import PAGE_ROWS
-from quorker.telemetry.member_metrics import counted_samples, queue_samples
 from quorker.telemetry.metrics import Registry
 from quorker.telemetry.prometheus import exposition
+from quorker.telemetry.samples import counted_samples, queue_samples
 from quorker_core.counts import LABELS_MAX
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, encode

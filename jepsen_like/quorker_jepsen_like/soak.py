@@ -256,8 +256,8 @@ def summary_of(record: JobRecord | None) -> JobRecord | None:
     """Return the parts of a job's record that the verdict needs."""
     if record is None:
         return None
-    ends = [entry for entry in record["history"] if entry["name"] == "Succeeded"]
-    return {"state": record["state"], "history": ends}
+    ends = [entry for entry in record.history if entry.name == "Succeeded"]
+    return JobRecord.of({"state": record.state, "history": ends})
 
 
 async def soak(seconds: float, rate: float, seed: int, say: Say) -> SoakVerdict:

@@ -11,8 +11,8 @@ import pytest
 import yaml
 
 from quorker.telemetry import messaging, metrics
-from quorker.telemetry.member_metrics import ALARMS, CODES_WITH_SUBJECT
 from quorker.telemetry.metrics import Metric
+from quorker.telemetry.samples import ALARMS, CODES_WITH_SUBJECT
 from quorker_core.member.findings import KINDS
 
 ROOT = Path(__file__).parents[2]

@@ -69,9 +69,8 @@ class DeclaredTask:
             Parameter(each.name, Parameter.POSITIONAL_OR_KEYWORD, default=None)
             for each in positional(self.signature)
         ]
-        own = {
-            each.kind: each.name for each in self.signature.parameters.values()
-        }  # `hide` uses these names.
+        # Keep the names of `*args` and `**kwargs`, because the option `hide` may use them.
+        own = {each.kind: each.name for each in self.signature.parameters.values()}
         rest = [
             Parameter(own.get(kind, name), kind)
             for kind, name in ((Parameter.VAR_POSITIONAL, "_args"), (Parameter.VAR_KEYWORD, "_kwargs"))

@@ -148,7 +148,7 @@ def _cpu_limits(groups: str, cgroups: Path) -> tuple[float | None, int]:
         if controllers and "cpu" not in controllers.split(","):
             continue
         root = cgroups / "cpu" if controllers else cgroups
-        for directory in (root / path.lstrip("/"), root):  # a container sees its own group as the root
+        for directory in (root / path.lstrip("/"), root):  # A container sees its cgroup as the root.
             with suppress(OSError, ValueError):
                 return _cpu_limits_in(directory, is_v1=bool(controllers))
     return None, 0

@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Any, cast
 
 from quorker.client.enqueueing import require_whole_chain
 from quorker.jobs import Call, jobs_of
 from quorker.tasks import RegisteredTask, Task
+from quorker.values.aliases import Args, Kwargs
 from quorker_core.errors import InvalidInput
 
 
-def capture(
-    task: RegisteredTask | Call[Any], args: Sequence[Any], kwargs: Mapping[str, Any]
-) -> Callable[[], object]:
+def capture(task: RegisteredTask | Call[Any], args: Args, kwargs: Kwargs) -> Callable[[], object]:
     """Return a function that enqueues the task with the current arguments, or the call with its
     chain. Mistakes raise here, while the transaction can still roll back."""
-    if not isinstance(cast("object", task), Task | Call):  # callers without a type checker can pass anything
+    if not isinstance(cast("object", task), Task | Call):  # Callers without a type checker can pass anything.
         raise InvalidInput(f"{task!r} is not a task: give a task and its arguments, or task.call(...)")
     if isinstance(task, Task):
         return partial(task.enqueue_job, task.new_job(*args, **kwargs))

@@ -59,7 +59,7 @@ def dashboard(
         chunks = AsyncBody(body) if isinstance(request, ASGIRequest) else body
         return StreamingHttpResponse(chunks, status=status, headers=headers)
 
-    view = csrf_exempt(show)  # the dashboard checks where a request comes from
+    view = csrf_exempt(show)  # The dashboard has its own check against requests from other sites.
     return [path("", view), path("<path:below>", view)]
 
 

@@ -16,7 +16,7 @@ from quorker.runtime.frameworks import EXTENSION
 if TYPE_CHECKING:
     from quorker.dashboard.sync_views import SyncAllow
 
-CACHED_BODY_BYTES_MAX: Final = 1 << 20  # more than any form or API request; only recordings are larger
+CACHED_BODY_BYTES_MAX: Final = 1 << 20  # Forms and API requests fit. Only uploaded recordings are larger.
 
 
 def init_flask(

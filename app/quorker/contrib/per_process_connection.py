@@ -50,7 +50,9 @@ class PerProcessConnection:
         if async_library() is None:
             self._open_once()
             return
-        with ThreadPoolExecutor(1) as thread:  # `with connection` refuses to run in an event loop
+        with ThreadPoolExecutor(
+            1
+        ) as thread:  # A connection cannot be opened from sync code in an event loop.
             thread.submit(self._open_once).result()
 
     def _open_once(self) -> None:

@@ -49,7 +49,7 @@ def enqueue_on_commit(
     once, and `InvalidInput` for an `AsyncSession`. If the cluster is unreachable, the commit raises
     `NotApplied` or `Unknown`; your data is stored then, and the session can be used again.
     """
-    found: Any = session() if isinstance(session, scoped_session) else session
+    found: object = session() if isinstance(session, scoped_session) else session
     if not isinstance(found, Session):
         raise InvalidInput(
             f"{type(found).__name__} commits in async code: await task.aenqueue(...) after its commit"
@@ -64,7 +64,9 @@ def enqueue_on_commit(
     if follows_session:
         jobs.add(found, committed.count_one)
     for connection in joined:
-        found.connection(bind_arguments={"bind": connection})  # creates the savepoints of the session
+        found.connection(
+            bind_arguments={"bind": connection}
+        )  # This makes the session create its savepoints now.
         _ConnectionJobs.of(connection).callbacks.append(committed.count_one)
 
 

@@ -9,12 +9,15 @@ from __future__ import annotations
 import tempfile
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 import trio
 
+from quorker.admin import reads
+from quorker.admin.text import count_text
 from quorker.application import App
 from quorker.connection_context import OpenConnection
 from quorker.demo.ledger import ledger_environment, read_ledger
@@ -26,7 +29,7 @@ from quorker_core.jobs.records.lifecycle import UNFINISHED
 from quorker_transport.connection import Connection
 
 CLIENTS: Final = 4
-CALLS_PER_CLIENT: Final = 4  # at the same time
+CALLS_PER_CLIENT: Final = 4  # Each client has this many calls open at a time.
 SETTLE_SECONDS: Final = 60.0
 READS_AT_ONCE: Final = 16
 _NOBODY: Final = 0
@@ -224,7 +227,7 @@ class Demo:
         leader, running = await self._freeze_busy(members, watch, everybody=False)
         await members.kill(leader)
         killed_at = trio.current_time()
-        self.say(f"killed node {leader}, the leader, with SIGKILL while it ran {_jobs_text(running)}")
+        self.say(f"killed node {leader}, the leader, with SIGKILL while it ran {count_text(running, 'job')}")
         successor = await self._wait_leader(watch, _NOBODY, leader)
         self.say(f"node {successor} leads, {trio.current_time() - killed_at:.1f} s later")
         await trio.sleep(self.script.down_seconds)
@@ -236,7 +239,7 @@ class Demo:
         acknowledged = len(self.workload.acknowledged)
         await members.kill(*members.running)
         self.say(
-            f"killed all members at once while they ran {_jobs_text(running)}; {acknowledged} acknowledged"
+            f"killed all members at once while they ran {count_text(running, 'job')}; {acknowledged} acknowledged"
         )
         await trio.sleep(self.script.down_seconds)
         await members.start_all()
@@ -288,20 +291,14 @@ class Demo:
         self._say(f"{trio.current_time() - self._started:6.1f} s  {text}")
 
 
-def _jobs_text(count: int) -> str:
-    return "1 job" if count == 1 else f"{count} jobs"
-
-
 # What the store says ----------------------------------------------------------------------------
 
 
-async def state_counts(connection: Connection) -> dict[str, int] | None:
+async def state_counts(connection: Connection) -> Mapping[str, int] | None:
     """Return the number of jobs in each state, or None while no member answers."""
-    try:
-        counts: dict[str, int] = (await connection.query("state_counts", {})).value
-    except QuorkerError:
-        return None
-    return counts
+    with suppress(QuorkerError):
+        return await reads.run(connection, reads.state_counts())
+    return None
 
 
 async def wait_settled(connection: Connection, seconds: float = SETTLE_SECONDS) -> None:
@@ -324,7 +321,7 @@ async def read_jobs(connection: Connection, ids: Iterable[str]) -> dict[str, Job
 
     async def read(job_id: str) -> None:
         async with limiter:
-            records[job_id] = (await connection.query("job_details", {"job_id": job_id})).value
+            records[job_id] = await reads.run(connection, reads.find_job(job_id, "local"))
 
     async with trio.open_nursery() as nursery:
         for job_id in ids:

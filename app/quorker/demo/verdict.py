@@ -9,11 +9,11 @@ from itertools import pairwise
 from typing import Any, Final, NamedTuple, TypeAlias, cast
 
 from quorker.demo.ledger import Execution
-from quorker_core.jobs.queries.rows import Fields
+from quorker_core.jobs.queries.rows import JobDetailRow
 
 NO_REASON: Final = "for no visible reason"
 
-JobRecord: TypeAlias = Fields
+JobRecord: TypeAlias = JobDetailRow
 """A job as the query `job_details` returns it."""
 
 
@@ -113,7 +113,9 @@ def is_lost(record: JobRecord | None, runs: Sequence[Execution]) -> bool:
     if _state(record) != "Succeeded":
         return False
     finished = {run.fence for run in runs if run.ending == "finished"}
-    return not any(_token(entry) in finished for entry in record["history"] if entry["name"] == "Succeeded")
+    return not any(
+        entry.data.get("token") in finished for entry in record.history if entry.name == "Succeeded"
+    )
 
 
 def is_stuck(record: JobRecord | None) -> bool:
@@ -122,7 +124,7 @@ def is_stuck(record: JobRecord | None) -> bool:
 
 def completions(record: JobRecord | None) -> int:
     """Return how many completions of this job the store accepted."""
-    return 0 if record is None else sum(entry["name"] == "Succeeded" for entry in record["history"])
+    return 0 if record is None else sum(entry.name == "Succeeded" for entry in record.history)
 
 
 def repeat_reasons(runs: Sequence[Execution], kills: Sequence[Kill]) -> list[str]:
@@ -150,8 +152,4 @@ def _repeat_reason(before: Execution, after: Execution, kills: Sequence[Kill]) -
 
 
 def _state(record: JobRecord | None) -> str:
-    return "" if record is None else str(record["state"])
-
-
-def _token(entry: Fields) -> object:
-    return entry["data"].get("token")
+    return "" if record is None else str(record.state)

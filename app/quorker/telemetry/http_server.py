@@ -22,7 +22,7 @@ from quorker_transport.network.sockets import keep_from_children, open_tcp
 log = logging.getLogger("quorker.http")
 
 CONNECTIONS_MAX: Final = 64
-REQUEST_BYTES_MAX: Final = 8 * 1024  # of its line and headers
+REQUEST_BYTES_MAX: Final = 8 * 1024  # This limits the request line and the headers together.
 REQUEST_SECONDS: Final = 10.0
 READ_BYTES: Final = 4096
 TEXT: Final = "text/plain; charset=utf-8"
@@ -70,12 +70,12 @@ async def serve_http(
 class _Server:
     def __init__(self, pages: Pages) -> None:
         self._pages = pages
-        self._open: dict[trio.CancelScope, None] = {}  # the requests under way, oldest first
+        self._open: dict[trio.CancelScope, None] = {}  # The open requests, oldest first.
 
     async def serve(self, stream: trio.SocketStream) -> None:
         keep_from_children(stream.socket)
         if len(self._open) >= CONNECTIONS_MAX:
-            next(iter(self._open)).cancel()  # a probe would not be so slow
+            next(iter(self._open)).cancel()  # End the oldest request, which is too slow to be a probe.
         with trio.move_on_after(REQUEST_SECONDS) as scope:
             self._open[scope] = None
             try:
@@ -95,7 +95,7 @@ async def _serve_request(stream: trio.SocketStream, pages: Pages) -> None:
     except h11.RemoteProtocolError as error:
         await _refuse(stream, http, error)
     except trio.BrokenResourceError:
-        pass  # the other side has gone
+        pass  # The client has disconnected.
     except Exception:
         log.exception("an HTTP request failed")
 

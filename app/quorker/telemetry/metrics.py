@@ -6,14 +6,37 @@ has at most `LABELS_MAX` values.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Generator, Iterable
 from dataclasses import dataclass
-from typing import Final, Literal, NamedTuple, TypeAlias
+from itertools import accumulate
+from time import perf_counter
+from typing import Final, Literal, NamedTuple, TypeAlias, TypeVar, cast
 
-from quorker.telemetry.pacing import Work
+import trio
+
 from quorker_core.counts import Histogram
 
+T = TypeVar("T")
+Work: TypeAlias = Generator[None, None, T]
+"""Work is a generator that yields wherever other tasks may run, and returns its result."""
+
+TURN_SECONDS: Final = 0.005
+
 Kind: TypeAlias = Literal["gauge", "counter", "histogram"]
+
+
+async def run_in_turns(work: Work[T]) -> T:
+    """Return the result of `work`. Other tasks run after every `TURN_SECONDS`, so that a member
+    keeps answering."""
+    began = perf_counter()
+    try:
+        while True:
+            next(work)
+            if perf_counter() - began >= TURN_SECONDS:
+                await trio.lowlevel.checkpoint()
+                began = perf_counter()
+    except StopIteration as end:
+        return cast("T", end.value)
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +78,12 @@ class Registry:
                 else:
                     found.setdefault(sample.metric, []).append(sample)
         return found
+
+
+def cumulative_buckets(histogram: Histogram) -> list[tuple[str, int]]:
+    """Return how many values there were up to each bound."""
+    bounds = [*map(str, histogram.bounds), "+Inf"]
+    return list(zip(bounds, accumulate(histogram.counts), strict=True))
 
 
 def _gauge(name: str, text: str, *labels: str) -> Metric:

@@ -1,4 +1,8 @@
-"""Serves the pages of one process: /livez, /readyz and /metrics."""
+"""Serves the pages of one process: /livez, /readyz and /metrics.
+
+Only a blocked event loop fails the liveness probe, because a restart fixes neither a missing leader
+nor a full disk. The readiness probe says in one line why it fails.
+"""
 
 from __future__ import annotations
 
@@ -12,24 +16,26 @@ from typing import Final
 
 import trio
 
-from quorker.telemetry.health import why_client_not_ready, why_member_not_ready
 from quorker.telemetry.http_server import HttpAnswer, Pages, serve_http
-from quorker.telemetry.member_metrics import member_samples
 from quorker.telemetry.messaging import WorkerCounts
-from quorker.telemetry.metrics import LOOP_DELAY, Registry, Sample
-from quorker.telemetry.pacing import run_in_turns
+from quorker.telemetry.metrics import LOOP_DELAY, Registry, Sample, run_in_turns
 from quorker.telemetry.prometheus import CONTENT_TYPE, exposition
-from quorker.telemetry.worker_metrics import client_samples, worker_samples
+from quorker.telemetry.samples import client_samples, member_samples, worker_samples
 from quorker_core.counts import FAST, Histogram
 from quorker_core.errors import ConfigurationError
 from quorker_core.member.findings import Finding
+from quorker_core.raft.messages import NOBODY
 from quorker_transport.client.client import Client
+from quorker_transport.connection import Status
 from quorker_transport.member.node import Node
+from quorker_transport.network.reachability import out_of_reach
 
 log = logging.getLogger("quorker.http")
 
-TICK_SECONDS: Final = 0.5  # between two samples of the loop's delay; each wakes an idle process
+TICK_SECONDS: Final = 0.5  # The delay of the event loop is measured this often.
 TAKE_OVER_SECONDS: Final = 1.0
+
+LAG_MAX: Final = 1_000  # A member is not ready while it lacks this many log entries.
 
 
 class Monitor:
@@ -41,7 +47,7 @@ class Monitor:
         self.registry = Registry()
         self.registry.sources["loop"] = self._loop_samples
         self._loop_delay = Histogram(FAST)
-        self._scraping = trio.Lock()  # the turns of concurrent scrapes would add up
+        self._scraping = trio.Lock()  # Concurrent scrapes would block the event loop for longer.
         self._errors: Callable[[], list[Finding]] = list
         self._why_not_ready: Callable[[], str] = lambda: "it is starting"
 
@@ -131,3 +137,33 @@ class Monitor:
             due = perf_counter() + TICK_SECONDS
             await trio.sleep(TICK_SECONDS)
             self._loop_delay.add(max(0.0, perf_counter() - due))
+
+
+# Readiness --------------------------------------------------------------------------------------
+
+
+def why_member_not_ready(status: Status) -> str:
+    """Return why a member is not ready, or "" if it knows a leader, votes and is up to date."""
+    node = status.node_id
+    if status.faulted:
+        return f"it stops: {status.faulted}"
+    if status.leader == NOBODY:
+        missing = out_of_reach(status)
+        return f"it knows no leader{missing and f': {missing}'}"
+    if status.rejoining or node in status.awaiting_vote:
+        return "it has no vote until it has caught up"
+    if node not in (*status.members, *status.learners):
+        return f"it is not a member yet: run `quorker member add {node}`"
+    if status.lag is None or status.lag >= LAG_MAX:
+        return f"it lags by {status.lag} log entries"
+    return ""
+
+
+def why_client_not_ready(client: Client) -> str:
+    """Return why a client is not ready, or "" if it is connected and, as a worker, takes jobs."""
+    if not client.route.is_up:
+        return "it is not connected to the cluster"
+    worker = client.driver.worker
+    if worker is not None and not worker.takes_jobs:
+        return "it takes no jobs: it is starting or stopping"
+    return ""

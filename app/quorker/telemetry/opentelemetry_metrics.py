@@ -13,7 +13,6 @@ import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
-from itertools import accumulate
 from time import monotonic
 from typing import Final, Protocol, TypeAlias
 
@@ -21,9 +20,8 @@ import trio
 from opentelemetry.metrics import CallbackOptions, Meter, MeterProvider, Observation, get_meter
 
 from quorker.telemetry import messaging, metrics
-from quorker.telemetry.metrics import Metric, Registry, Sample
+from quorker.telemetry.metrics import Metric, Registry, Sample, Work, run_in_turns
 from quorker.telemetry.monitor import Monitor
-from quorker.telemetry.pacing import Work, run_in_turns
 from quorker_core.counts import Histogram
 from quorker_core.errors import ConfigurationError
 
@@ -31,7 +29,7 @@ UNITS: Final = {"seconds": "s", "bytes": "By", "ratio": "1"}
 log = logging.getLogger("quorker.http")
 
 WAIT_SECONDS: Final = 1.0
-KEPT_SECONDS: Final = 1.0  # all instruments of one export share an answer
+KEPT_SECONDS: Final = 1.0  # Samples are kept this long, so that one export collects them only once.
 Read: TypeAlias = Callable[[Sample], Iterator[Observation]]
 
 
@@ -86,7 +84,7 @@ class _Reader:
 
     def _refresh(self) -> None:
         if trio.lowlevel.in_trio_run() and trio.lowlevel.current_trio_token() is self._token:
-            for _ in self._collect():  # the caller blocks the loop, so no other task can run
+            for _ in self._collect():  # The caller blocks the event loop, so collect without pauses.
                 pass
             return
         self._fresh.clear()
@@ -100,7 +98,7 @@ class _Reader:
     def _start_collecting(self) -> None:
         if not self._is_collecting:
             self._is_collecting = True
-            with suppress(RuntimeError):  # the loop is ending
+            with suppress(RuntimeError):  # The event loop is shutting down.
                 trio.lowlevel.spawn_system_task(run_in_turns, self._collect())
 
     def _collect(self) -> Work[None]:
@@ -155,8 +153,7 @@ def _value(sample: Sample) -> Iterator[Observation]:
 
 def _buckets(sample: Sample) -> Iterator[Observation]:
     assert isinstance(sample.value, Histogram)
-    bounds = [*map(str, sample.value.bounds), "+Inf"]
-    for bound, count in zip(bounds, accumulate(sample.value.counts), strict=True):
+    for bound, count in metrics.cumulative_buckets(sample.value):
         yield Observation(count, {**_attributes(sample), "le": bound})
 
 

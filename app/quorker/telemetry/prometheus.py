@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import accumulate
 from typing import Final
 
 from prometheus_client import CollectorRegistry
@@ -16,8 +15,7 @@ from prometheus_client.metrics_core import (
 from prometheus_client.metrics_core import Metric as Family
 from prometheus_client.registry import Collector
 
-from quorker.telemetry.metrics import Metric, Registry, Sample
-from quorker.telemetry.pacing import Work
+from quorker.telemetry.metrics import Metric, Registry, Sample, Work, cumulative_buckets
 from quorker_core.counts import Histogram
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
@@ -51,7 +49,7 @@ def _family(metric: Metric, samples: list[Sample]) -> Family:
         histogram = HistogramMetricFamily(metric.name, metric.help, labels=metric.labels)
         for _, value, labels in samples:
             assert isinstance(value, Histogram)
-            histogram.add_metric(labels, _buckets(value), value.total)
+            histogram.add_metric(labels, cumulative_buckets(value), value.total)
         return histogram
     kind = CounterMetricFamily if metric.kind == "counter" else GaugeMetricFamily
     family = kind(metric.name, metric.help, labels=metric.labels)
@@ -59,9 +57,3 @@ def _family(metric: Metric, samples: list[Sample]) -> Family:
         assert not isinstance(value, Histogram)
         family.add_metric(labels, value)
     return family
-
-
-def _buckets(histogram: Histogram) -> list[tuple[str, int]]:
-    """Return how many values there were up to each bound."""
-    bounds = [*map(str, histogram.bounds), "+Inf"]
-    return list(zip(bounds, accumulate(histogram.counts), strict=True))

@@ -15,17 +15,20 @@ import sys
 from collections.abc import Generator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
-from typing import Any
+from typing import Any, TypeAlias
 
 from quorker.values.failure import Failure, RaisedFailure, exception_of
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER, JobGrant
 
 logger = logging.getLogger("quorker.worker")
 
+SentrySdk: TypeAlias = Any
+"""The module `sentry_sdk`, which has no types here because it is never imported."""
 
-def active_sdk() -> Any:
+
+def active_sdk() -> SentrySdk:
     """Return the module `sentry_sdk` if it is initialised and at least version 2, or else None."""
-    sdk: Any = sys.modules.get("sentry_sdk")
+    sdk: SentrySdk = sys.modules.get("sentry_sdk")
     return sdk if hasattr(sdk, "isolation_scope") and sdk.is_initialized() else None
 
 
@@ -37,7 +40,7 @@ def job_scope(grant: JobGrant) -> AbstractContextManager[None]:
 
 
 @contextmanager
-def _job_scope(sdk: Any, grant: JobGrant) -> Generator[None]:
+def _job_scope(sdk: SentrySdk, grant: JobGrant) -> Generator[None]:
     with sdk.isolation_scope() as scope:
         scope.clear_breadcrumbs()
         scope.set_user(None)
@@ -51,7 +54,7 @@ def _job_scope(sdk: Any, grant: JobGrant) -> Generator[None]:
         yield
 
 
-def _clean_event(has_hidden_arguments: bool, event: dict[str, Any], hint: object) -> dict[str, Any]:
+def _clean_event(has_hidden_arguments: bool, event: dict[str, Any], hint: object) -> object:
     """Remove sensitive data from a Sentry event. If the task has hidden arguments, no local
     variable is sent, since any of them could hold one."""
     event.pop("request", None)  # The worker may have been started during a web request.
@@ -80,7 +83,7 @@ def report(failure: Failure) -> bool:
     return True
 
 
-def _options(sdk: Any) -> dict[str, Any]:
+def _options(sdk: SentrySdk) -> dict[str, object]:
     """Return the extra arguments for the SDK's `event_from_exception`. Version 2 must be given the
     options of its client, and later versions look them up."""
     return {"client_options": sdk.get_client().options} if sdk.VERSION.startswith("2.") else {}

@@ -15,7 +15,7 @@ import sys
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from datetime import UTC, datetime
-from typing import Any, Final, Literal, TypeAlias
+from typing import Final, Literal, TypeAlias
 
 from quorker.context import JobLogHandler, current_job
 from quorker.telemetry import sentry
@@ -40,7 +40,7 @@ class JobFormatter(logging.Formatter):
     Control characters are escaped, and further lines are indented, so no text can forge a line.
     """
 
-    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802  # its name in the library
+    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802  # `logging` defines this name.
         text, job = super().formatMessage(record), current_job.get()
         return text if job is None else f"{text} [job {job.id} {job.task}]"
 
@@ -56,7 +56,7 @@ class JsonFormatter(logging.Formatter):
     """
 
     def format(self, record: logging.LogRecord) -> str:
-        line: dict[str, Any] = {
+        line: dict[str, object] = {
             "time": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds"),
             "level": record.levelname.lower(),
             "logger": record.name,
@@ -75,7 +75,7 @@ class JsonFormatter(logging.Formatter):
         return json.dumps(line)
 
 
-def _json_value(value: object) -> Any:
+def _json_value(value: object) -> object:
     """Return the value as JSON can hold it. Dates, NaN and other objects become text."""
     try:
         return json.loads(json.dumps(value, default=str, allow_nan=False))
@@ -97,13 +97,13 @@ def log_failure(grant: JobGrant, failure: Failure, level: int, what: str) -> Non
         )
 
 
-def about(grant: JobGrant) -> dict[str, Any]:
+def about(grant: JobGrant) -> dict[str, dict[str, str]]:
     """Return the `extra` argument for a log record about a job that is logged outside of the
     job."""
     return {ABOUT: _about(grant.job_id, grant.task, dict(grant.headers))}
 
 
-def about_current_job() -> dict[str, Any]:
+def about_current_job() -> dict[str, dict[str, str]]:
     """Return the `extra` fields that name the running job, or an empty dict outside of a job."""
     job = current_job.get()
     return {} if job is None else {ABOUT: _about(job.id, job.task, job.headers)}

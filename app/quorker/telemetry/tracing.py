@@ -23,7 +23,7 @@ logger = logging.getLogger("quorker.filters")
 LATER: Final = "trace-begins"
 """This header marks a job whose attempts begin a new trace instead of continuing the caller's
 trace."""
-TRACESTATE_CHARS_MAX: Final = 1_000  # of any header of a job
+TRACESTATE_CHARS_MAX: Final = 1_000  # The store accepts no longer header.
 LARGE_ENTRY_CHARS: Final = 128
 _headers: Final = TraceContextTextMapPropagator()
 
@@ -37,13 +37,13 @@ class Tracing(Filter):
     trace with a link to the caller, as a trace that grows for hours breaks sampling.
     """
 
-    order = -1000  # around all others
+    order = -1000  # This filter wraps all others, so that its spans include them.
 
     def __init__(self, provider: trace.TracerProvider | None = None) -> None:
         """Use this tracer provider, by default the global one."""
         self._tracer = trace.get_tracer("quorker", tracer_provider=provider)
-        self._enqueuing: dict[str, Span] = {}  # by `traceparent`
-        self._running: dict[int, Span] = {}  # by fence
+        self._enqueuing: dict[str, Span] = {}  # The key is the header `traceparent`.
+        self._running: dict[int, Span] = {}  # The key is the fencing token of the attempt.
 
     def enqueuing(self, call: Enqueuing) -> None:
         span = self._tracer.start_span(
@@ -53,7 +53,7 @@ class Tracing(Filter):
         )
         headers: dict[str, str] = {}
         _headers.inject(headers, trace.set_span_in_context(span))
-        if not headers:  # nothing records
+        if not headers:  # Tracing is not configured.
             return
         if "tracestate" in headers:
             headers["tracestate"] = _shortened(headers["tracestate"])
@@ -95,12 +95,12 @@ class Tracing(Filter):
             },
         )
         self._running[job.fence] = span
-        context.attach(trace.set_span_in_context(span))  # of this attempt's own task, so it ends with it
+        context.attach(trace.set_span_in_context(span))  # No detach: the context ends with the attempt.
         step_observers.set((*step_observers.get(), partial(self._step_span, span)))
 
     @contextmanager
     def _step_span(self, attempt: Span, step: StepTry) -> Generator[None]:
-        current = trace.get_current_span()  # It is muted if the body has opened it in a replay.
+        current = trace.get_current_span()  # A span that the body opened during a replay is not recording.
         parent = trace.set_span_in_context(current if current.is_recording() else attempt)
         attributes: dict[str, str | int] = {
             "quorker.step": step.place,

@@ -4,7 +4,7 @@ No thread, process, socket or file is used. `pytest_quorker` has the fixture. `f
 processes of a test die and freeze.
 """
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from quorker.testing.app_under_test import AppUnderTest, JobRow, open_memory
 from quorker.testing.draining import TestingStopped
@@ -39,9 +39,9 @@ __all__ = [
     "try_faults",
 ]
 
-if not TYPE_CHECKING:  # type checkers find wrong names only if they do not see this
+if not TYPE_CHECKING:  # Type checkers would accept any name if they saw `__getattr__`.
 
-    def __getattr__(name: str) -> Any:
+    def __getattr__(name: str) -> object:
         """Import the names of `faults` on first use, because they need an optional package."""
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}", name=name)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final, Self, TypedDict, Unpack
+from typing import Final, Self, TypedDict, Unpack
 
 import trio
 from trio.testing import MockClock
@@ -22,9 +23,10 @@ from quorker.values.folders import load
 from quorker.values.payload import decode_call, decode_result
 from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.frozen import record
-from quorker_core.jobs.queries.rows import JobDetailRow
+from quorker_core.jobs.queries.rows import Fields, JobDetailRow
 from quorker_core.jobs.records.lifecycle import SUCCEEDED
 from quorker_core.jobs.schedules.commands import SetRecurring
+from quorker_core.packing import UserValue
 from quorker_transport.member.memory import MemoryConnection, MemoryStore
 
 ATTEMPTS_MAX: Final = 10_000
@@ -124,28 +126,19 @@ class AppUnderTest:
 
     def _drain_here(self, limit: int | None, ms: int | None = None) -> int:
         clock = MockClock()
-        draining = self._draining(limit, ms, clock)
-        try:
+        with self._draining(limit, ms, clock) as draining:
             return trio.run(draining.run, self._app, clock=clock)
-        except BaseExceptionGroup as group:
-            raise sole_member(group) from None
-        finally:
-            self._is_draining = False
 
     async def _drain_anywhere(self, limit: int | None, ms: int | None = None) -> int:
         """Run the jobs from a trio or asyncio test, and return the number of attempts. A test's
         asyncio loop is blocked meanwhile, because the jobs get their own event loop."""
         if async_library() != "trio":
             return self._drain_here(limit, ms)
-        draining = self._draining(limit, ms, None)
-        try:
+        with self._draining(limit, ms, None) as draining:
             return await draining.run(self._app)
-        except BaseExceptionGroup as group:
-            raise sole_member(group) from None
-        finally:
-            self._is_draining = False
 
-    def _draining(self, limit: int | None, ms: int | None, clock: MockClock | None) -> Draining:
+    @contextmanager
+    def _draining(self, limit: int | None, ms: int | None, clock: MockClock | None) -> Generator[Draining]:
         gateway = self._open_gateway()
         if self._is_draining:
             raise ConfigurationError("jobs are being run already: drain() cannot be called by a task")
@@ -158,7 +151,12 @@ class AppUnderTest:
         queues = self._app.task_queues if self._queues is None else self._queues
         until_lt = None if ms is None else self._memory.lt + ms
         self._is_draining = True
-        return Draining(self._memory, gateway, DrainPlan(queues, result_bytes_max, limit, until_lt), clock)
+        try:
+            yield Draining(self._memory, gateway, DrainPlan(queues, result_bytes_max, limit, until_lt), clock)
+        except BaseExceptionGroup as group:
+            raise sole_member(group) from None
+        finally:
+            self._is_draining = False
 
     def _open_gateway(self) -> MemoryGateway:
         if self._gateway is None:
@@ -232,8 +230,8 @@ class JobRow:
 
     id: str
     task: str
-    args: tuple[Any, ...]
-    kwargs: Mapping[str, Any]
+    args: tuple[UserValue, ...]
+    kwargs: Mapping[str, UserValue]
     queue: str
     priority: int
     state: str
@@ -242,7 +240,7 @@ class JobRow:
     error_type: str
     message: str
     trace: str
-    result: Any
+    result: UserValue
     headers: Mapping[str, str]
     tags: tuple[str, ...]
     created: datetime
@@ -250,11 +248,11 @@ class JobRow:
     history: tuple[str, ...]
 
 
-def _job_row(reply: dict[str, Any]) -> JobRow:
+def _job_row(reply: Fields) -> JobRow:
     """Convert the store's reply to the query `job_details` to a `JobRow`."""
     job = JobDetailRow.of(reply)
     args, kwargs = decode_call(load(job.args)) if job.args else ([], {})
-    # The failure that caused a retry is in the history, before the next state.
+    # The failure that caused a retry is an earlier state of the job.
     failure = next((state.data for state in job.history if "error_type" in state.data), dict[str, str]())
     return JobRow(
         id=job.id,

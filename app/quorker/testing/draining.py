@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import trio
 from trio.testing import MockClock, active_thread_count, wait_all_tasks_blocked
@@ -27,6 +27,7 @@ from quorker.runtime.loop_choice import enter_internal_loop
 from quorker.tasks import AppHost, RegisteredTask
 from quorker.testing.memory_gateway import MemoryGateway, enter_worker_process
 from quorker.testing.stepped_loop import SteppedAsyncioLoop, SteppedLoop, open_stepped_loop, outside_of_loops
+from quorker.values.aliases import UserFunction
 from quorker.values.folders import load
 from quorker.values.payload import decode_call
 from quorker.values.typed_values import packed_result, typed_arguments
@@ -35,12 +36,13 @@ from quorker.worker.children import Done
 from quorker.worker.worker import Worker, durable_versions, serve_jobs
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.catalogue import JobGrant, Subscribe
+from quorker_core.packing import UserValue
 from quorker_transport.member.memory import MemoryStore
 
 SLOTS_MAX: Final = 20
 DAY_MS: Final = 24 * 3600 * 1000
 THREAD_STEP_MS: Final = 5
-NAPS_MAX: Final = 1_000  # of one drain: enough for any work, too many for a loop that waits forever
+NAPS_MAX: Final = 1_000  # A drain that moves the clock more often is taken for an endless loop.
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +99,7 @@ class Draining:
 
     def _stop(self, why: BaseException) -> None:
         self._stopped = why
-        self._subscribe(0)  # returned jobs stay in their queue
+        self._subscribe(0)  # Take no more jobs, so that released jobs stay in their queue.
         self._scope.cancel()
         if self._clock is not None:
             self._clock.rate = 1  # Nothing else moves it while cancelled tasks clean up.
@@ -139,7 +141,7 @@ class Draining:
         return True
 
     async def _sleep(self, worker: Worker) -> None:
-        if self._clock is None:  # an external event or real time wakes them
+        if self._clock is None:  # Without a manual clock, wait until the store changes.
             await self._memory.wait_applied(self._memory.store.applied_index + 1)
             return
         if self._waits_for_outside():
@@ -158,13 +160,13 @@ class Draining:
         return bool(active_thread_count()) or self._executor.loop.waits_for_outside
 
     async def _give_threads_time(self, clock: MockClock) -> None:
-        await wait_all_tasks_blocked(THREAD_STEP_MS / 1000)  # in real time
+        await wait_all_tasks_blocked(THREAD_STEP_MS / 1000)  # This waits in real time.
         if self._waits_for_outside():
             await self._move_clock(clock, THREAD_STEP_MS)
 
     async def _move_clock(self, clock: MockClock, ms: int) -> None:
         clock.jump(ms / 1000)
-        await wait_all_tasks_blocked()  # the worker's own timeout comes before the store's
+        await wait_all_tasks_blocked()  # Let the worker notice a timeout before the store does.
         self._memory.advance(ms)
 
     def _ms_to_next_alarm(self) -> int | None:
@@ -231,7 +233,7 @@ class InlineExecutor:
             result = await self._call_outside_trio(task, partial(function, *args, **kwargs))
         return Done(packed_result(task.function, result, self._result_bytes_max))
 
-    async def _call_outside_trio(self, task: RegisteredTask, call: Callable[[], Any]) -> Any:
+    async def _call_outside_trio(self, task: RegisteredTask, call: UserFunction) -> UserValue:
         if task.runs_in == "process":
             enter_worker_process()
         try:
@@ -240,7 +242,7 @@ class InlineExecutor:
                 return await self.run_on_asyncio(partial(with_own_connections, task.name, call, of_test))
             with outside_of_loops():
                 return call()
-        except KeyboardInterrupt as interrupt:  # it ends the test run, not only the task
+        except KeyboardInterrupt as interrupt:  # Ctrl-C ends the whole test, not only the task.
             self._stop(interrupt)
             await trio.sleep_forever()
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Protocol
+from typing import Protocol
 
 import trio
 
@@ -28,6 +28,8 @@ from quorker.testing.stepped_loop import SteppedLoop, stepped_loop
 from quorker.worker.child_protocol import request_from_wire, request_to_wire
 from quorker_core.errors import NotApplied, Rejected
 from quorker_core.jobs.commands.catalogue import AcquireLock, Command
+from quorker_core.jobs.commands.outcome import Value
+from quorker_core.jobs.queries.rows import LockRow, TicketRow
 from quorker_transport.member.memory import MemoryConnection, MemoryStore
 
 _is_in_process: ContextVar[bool] = ContextVar("quorker_test_of_worker_process", default=False)
@@ -71,7 +73,7 @@ class MemoryGateway:
         self.connection = connection
         self._drains = drains
 
-    async def request(self, request: Request) -> Any:
+    async def request(self, request: Request) -> Value:
         request = as_received(request)
         if async_library() == "trio":
             await trio.lowlevel.checkpoint()
@@ -80,27 +82,29 @@ class MemoryGateway:
         elif isinstance(loop := asyncio._get_running_loop(), SteppedLoop) and loop.is_stepped:
             return await loop.wait_in_trio(partial(self._answer_among_jobs, request))
         if isinstance(request, WaitFinished):
-            if not self._drains.is_draining:  # otherwise a sync task is waiting, and no other job can run
+            if not self._drains.is_draining:  # During a drain, a sync task is the caller and blocks all jobs.
                 await self._drains.adrain()
             return self._require_finished(request)
         return self._answer(request)
 
-    async def request_among_jobs(self, request: Request) -> Any:
+    async def request_among_jobs(self, request: Request) -> Value:
         """Make a request from a job that runs as a trio task beside other jobs, which may wait for
         each other."""
         return await self._answer_among_jobs(as_received(request))
 
-    async def _answer_among_jobs(self, request: Request) -> Any:
+    async def _answer_among_jobs(self, request: Request) -> Value:
         if isinstance(request, TakeLock):
             return await self._wait_for_lock(request.lock)
         return await perform(self.connection, request)
 
-    def request_blocking(self, request: Request) -> Any:
+    def request_blocking(self, request: Request) -> Value:
         request = as_received(request)
         if not isinstance(request, WaitFinished):
-            if self._drains.is_draining and _is_thread_of_trio():  # its event loop uses the store too
+            if self._drains.is_draining and _is_thread_of_trio():  # Only the event loop may use the store.
                 return trio.from_thread.run_sync(self._answer, request)
-            if (loop := stepped_loop.get()) is not None and loop.is_stepped:  # a thread of an asyncio job
+            if (
+                loop := stepped_loop.get()
+            ) is not None and loop.is_stepped:  # An asyncio job started this thread.
                 return trio.from_thread.run_sync(self._answer, request, trio_token=loop.token)
             return self._answer(request)
         # A trio loop in this thread means that a sync task of another App is waiting.
@@ -113,11 +117,11 @@ class MemoryGateway:
 
     def why_lost(self, resource: str, held: GrantedLock) -> str:
         found = self.connection.query_now("lock", {"resource": resource})
-        return "" if found is not None and found["token"] == held.token else OVER
+        return "" if found is not None and LockRow.of(found).token == held.token else OVER
 
     def _answer(
         self, request: SubmitOne | SubmitEach | QueryRequest | ReadStatus | TakeLock | HoldLock
-    ) -> Any:
+    ) -> Value:
         match request:
             case SubmitOne(command):
                 return self.connection.submit_now(command)
@@ -132,7 +136,7 @@ class MemoryGateway:
             case HoldLock(hold):
                 raise AssertionError(f"nothing here holds {hold.request.resource}: `Lock` takes it instead")
 
-    def _submit_or_none(self, command: Command) -> Any:
+    def _submit_or_none(self, command: Command) -> Value:
         try:
             return self.connection.submit_now(command)
         except Rejected:
@@ -177,8 +181,8 @@ class MemoryGateway:
 
     async def _turn(self, resource: str, ticket: int) -> int:
         args = {"resource": resource, "ticket": ticket}
-        while not (found := self.connection.query_now("lock_ticket", args))["token"]:
-            if not found["waiting"]:
+        while not (found := TicketRow.of(self.connection.query_now("lock_ticket", args))).token:
+            if not found.waiting:
                 raise NotApplied(f"the session ended while it waited for {resource}: try again")
             await self._memory.wait_applied(self._memory.store.applied_index + 1)
-        return int(found["token"])
+        return found.token

@@ -16,17 +16,19 @@ import math
 import selectors
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import sniffio
 import trio
 
 from quorker.client.gateway import sync_code
 from quorker.worker.loops import AsyncioLoop, Start
+
+T = TypeVar("T")
 
 stepped_loop: Final[ContextVar[SteppedLoop | None]] = ContextVar("quorker_stepped_loop", default=None)
 """This variable holds the stepped event loop in asyncio jobs, and in the threads to which they hand
@@ -77,8 +79,10 @@ class SteppedLoop(asyncio.SelectorEventLoop):
     def time(self) -> float:
         return self._now()
 
-    def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
-        def call() -> Any:
+    def run_in_executor(
+        self, executor: Executor | None, func: Callable[..., T], *args: object
+    ) -> asyncio.Future[T]:
+        def call() -> T:
             before = stepped_loop.set(self)
             try:
                 return func(*args)
@@ -95,7 +99,7 @@ class SteppedLoop(asyncio.SelectorEventLoop):
     async def drive(self) -> None:
         """Run the loop until this trio task is cancelled."""
         while True:
-            with outside_of_loops(), suppress(SystemExit):  # The code that awaits a subtask gets it too.
+            with outside_of_loops(), suppress(SystemExit):  # The task that awaits it gets the exit too.
                 self.run_forever()
             if not self._idle_seconds:
                 await trio.lowlevel.checkpoint()
@@ -103,11 +107,12 @@ class SteppedLoop(asyncio.SelectorEventLoop):
             with trio.move_on_after(self._idle_seconds):
                 await trio.lowlevel.wait_readable(self._polling.fileno())
 
-    async def wait_in_trio(self, wait: Callable[[], Awaitable[Any]]) -> Any:
+    async def wait_in_trio(self, wait: Callable[[], Awaitable[T]]) -> T:
         """Await trio code from a task of this loop."""
-        future, scope = self.create_future(), trio.CancelScope()
+        future: asyncio.Future[T] = self.create_future()
+        scope = trio.CancelScope()
 
-        def settle(set_outcome: Callable[[Any], None], outcome: Any) -> None:
+        def settle(set_outcome: Callable[..., None], outcome: object) -> None:
             if not future.done():
                 set_outcome(outcome)
 
@@ -167,7 +172,7 @@ class SteppedAsyncioLoop(AsyncioLoop):
 _WAITS_INSIDE: Final = (asyncio.sleep.__code__, SteppedLoop.wait_in_trio.__code__)
 
 
-def _waits_inside(task: asyncio.Task[Any]) -> bool:
+def _waits_inside(task: asyncio.Task[object]) -> bool:
     """Return whether the task sleeps, or waits for the store or for other tasks."""
     awaited: Any = getattr(task, "_fut_waiter", None)
     if all(isinstance(each, asyncio.Task) for each in getattr(awaited, "_children", [awaited])):

@@ -2,8 +2,7 @@
 
 import pytest
 
-from quorker.contrib.broker.client import client_of
-from quorker.contrib.broker.url import read_urls
+from quorker.contrib.broker.client import client_of, read_urls
 from quorker_core.jobs.commands.catalogue import SetLimits
 from quorker_core.jobs.records.limits import Limits
 from quorker_transport.client.client import Client

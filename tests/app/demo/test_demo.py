@@ -13,12 +13,13 @@ from quorker.cli import main
 from quorker.demo.ledger import DemoLedger, Ending, Execution, read_ledger
 from quorker.demo.verdict import Kill, judge
 from quorker_core.errors import EXIT_OK
+from quorker_core.jobs.queries.rows import JobDetailRow
 
 
-def record(state: str, *tokens: int) -> dict[str, Any]:
+def record(state: str, *tokens: int) -> JobDetailRow:
     """A job in this state, completed with each of these tokens."""
     history = [{"name": "Succeeded", "data": {"token": token}} for token in tokens]
-    return {"state": state, "history": [*history, {"name": "Enqueued", "data": {}}]}
+    return JobDetailRow.of({"state": state, "history": [*history, {"name": "Enqueued", "data": {}}]})
 
 
 def run(

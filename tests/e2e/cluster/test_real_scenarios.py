@@ -15,6 +15,7 @@ import trio
 from quorker.demo.ledger import Execution
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE, InvalidInput, NotApplied
 from quorker_core.jobs.commands.catalogue import AcquireLock
+from quorker_core.jobs.queries.rows import JobDetailRow
 from quorker_jepsen_like.links import Proxies, Proxy
 from quorker_jepsen_like.processes import ProcessCluster
 from quorker_jepsen_like.real import run as real_run
@@ -239,11 +240,13 @@ def test_many_shipped_scenarios_are_possible() -> None:
 # ---------------------------------------------------------------------- verdicts
 
 JOB = "job"
-GOOD_RECORD: dict[str, Any] = {
-    "state": "Succeeded",
-    "tags": ["1"],
-    "history": [{"name": "Succeeded", "data": {"token": 5}}],
-}
+GOOD_RECORD = JobDetailRow.of(
+    {
+        "state": "Succeeded",
+        "tags": ["1"],
+        "history": [{"name": "Succeeded", "data": {"token": 5}}],
+    }
+)
 GOOD_RUN = Execution(JOB, 5, 1, 1, 1.0, 2.0, "finished")
 
 
@@ -264,9 +267,9 @@ def test_valid_run_breaks_no_guarantee() -> None:
     [
         ({}, [GOOD_RUN], "1 acknowledged jobs are lost"),
         ({JOB: GOOD_RECORD}, [GOOD_RUN._replace(ending="")], "1 acknowledged jobs are lost"),
-        ({JOB: GOOD_RECORD | {"state": "Processing"}}, [GOOD_RUN], "1 jobs are unfinished"),
+        ({JOB: JobDetailRow.of(GOOD_RECORD, state="Processing")}, [GOOD_RUN], "1 jobs are unfinished"),
         (
-            {JOB: GOOD_RECORD | {"history": GOOD_RECORD["history"] * 2}},
+            {JOB: JobDetailRow.of(GOOD_RECORD, history=GOOD_RECORD["history"] * 2)},
             [GOOD_RUN],
             "1 jobs were completed twice",
         ),
@@ -276,7 +279,7 @@ def test_valid_run_breaks_no_guarantee() -> None:
             "1 calls made more than one job",
         ),
         (
-            {JOB: GOOD_RECORD, "ghost": GOOD_RECORD | {"tags": ["2"]}},
+            {JOB: GOOD_RECORD, "ghost": JobDetailRow.of(GOOD_RECORD, tags=["2"])},
             [GOOD_RUN],
             "1 jobs exist that were refused, or that no call enqueued",
         ),
@@ -291,7 +294,7 @@ def test_broken_guarantee_is_named(records: dict[str, Any], runs: list[Execution
 def test_requeued_job_may_complete_again() -> None:
     record = record_of()
     record.requeued[JOB] = 1
-    twice = GOOD_RECORD | {"history": GOOD_RECORD["history"] * 2}
+    twice = JobDetailRow.of(GOOD_RECORD, history=GOOD_RECORD["history"] * 2)
     assert judge(record, {JOB: twice}, [GOOD_RUN]).broken == []
 
 

@@ -15,9 +15,9 @@ import trio
 
 from quorker.admin.members import read_findings
 from quorker.cli import main
-from quorker.telemetry.member_metrics import member_samples
 from quorker.telemetry.metrics import FINDINGS
 from quorker.telemetry.monitor import Monitor
+from quorker.telemetry.samples import member_samples
 from quorker_core.errors import Busy, OutOfSpace, Rejected
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.member import clocks, disk_trouble, silence, store_health

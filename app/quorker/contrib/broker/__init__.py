@@ -1,8 +1,8 @@
 """Holds the parts that the Celery transport and the Dramatiq broker share.
 
-Both are ordinary clients of a cluster, which a `quorker://` URL names (`url.py`). A message is
-stored as a job whose arguments hold the serialized message (`messages.py`), so delays, priorities
-and the dashboard need nothing special.
+Both are ordinary clients of a cluster, which a `quorker://` URL names. A message is stored as a
+job whose arguments hold the serialized message (`messages.py`), so delays, priorities and the
+dashboard need nothing special.
 
 Each process has one connection for sending and reading (`client.py`). A worker also opens a session
 that subscribes to its queues (`reader.py`). The session's lease replaces Redis's visibility

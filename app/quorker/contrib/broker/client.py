@@ -1,15 +1,19 @@
-"""Keeps one connection to the cluster in each process, for sync code in any thread."""
+"""Keeps one connection to the cluster in each process, for sync code in any thread. A URL such as
+`quorker://a:7701,b:7701,c:7701?cluster=shop` names the cluster."""
 
 from __future__ import annotations
 
 import atexit
 import logging
+import re
 import threading
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Any, Final, TypeVar
+from pathlib import Path
+from typing import Final, TypeVar
+from urllib.parse import parse_qsl
 
 import trio
 
@@ -17,24 +21,31 @@ from quorker.admin import bulk, changes
 from quorker.client.gateway import LoopGateway, QueryRequest, RunThere, SubmitOne
 from quorker.client.operations import Operation, run_operation_sync
 from quorker.connection_context import NO_MEMBERS, LoopThread, OpenConnection, client_name
-from quorker.runtime.environment import ClientSettings
+from quorker.runtime.environment import ClientSettings, client_settings, tls_paths
 from quorker.runtime.unsupported import refuse_green_threads
 from quorker.values.checks import author_or_default
-from quorker_core.errors import Rejected
+from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import Command, EnqueueFollowUps, EnqueueJobs, NewJob
+from quorker_core.jobs.commands.outcome import Value
+from quorker_core.jobs.queries.rows import JobDetailRow, StateRow
 from quorker_transport.client.client import Client, open_client
 from quorker_transport.client.direct_sender import DirectSender
 from quorker_transport.connection import Consistency
 from quorker_transport.forks import call_in_forked_child
+from quorker_transport.network.endpoint import parse_addresses
 
 log = logging.getLogger("quorker.broker")
 T = TypeVar("T")
 
-CALL_SECONDS: Final = 10.0  # a failover takes less
+CALL_SECONDS: Final = 10.0  # This is longer than the election of a new leader.
 PATIENT_SECONDS: Final = 60.0
 FULL_RETRY_SECONDS: Final = 0.5
 NO_LISTENER_SECONDS: Final = 1.0
-WAITS_MAX: Final = 800  # at once, of the 1,024 requests that a member takes from a connection
+WAITS_MAX: Final = 800  # A member allows a connection 1,024 open requests. Waits may use this many.
+
+SCHEME: Final = "quorker://"
+_KEYS: Final = ("cluster", "secret_file", "tls_authority", "tls_certificate", "tls_key")
+_SECRET: Final = re.compile(r"(?<=//)[^/?]*@")
 
 
 @asynccontextmanager
@@ -56,54 +67,46 @@ async def open_session(settings: ClientSettings, *, wait: bool = True) -> AsyncG
 
 
 class ClusterClient:
-    """Sends commands and queries, from any thread. Its own thread keeps the connection."""
+    """Sends commands and queries, from any thread. Its own thread keeps the `connection`,
+    which only functions that are passed to `call` may use."""
 
     def __init__(self, settings: ClientSettings) -> None:
         """Start the connection's thread, without waiting for the cluster."""
         refuse_green_threads()
         self.waits = trio.Semaphore(WAITS_MAX)
-        self._gateway: LoopGateway
+        self.gateway: LoopGateway
         self._thread = LoopThread(partial(self._open, settings))
         self._thread.start()
 
     @asynccontextmanager
     async def _open(self, settings: ClientSettings) -> AsyncGenerator[OpenConnection]:
-        async with open_session(settings, wait=False) as self._client, trio.open_nursery() as nursery:
-            direct = DirectSender(self._client)
-            self._gateway = LoopGateway(
-                self._client, nursery, NO_MEMBERS, driver=self._client.driver, direct=direct
+        async with open_session(settings, wait=False) as self.connection, trio.open_nursery() as nursery:
+            direct = DirectSender(self.connection)
+            self.gateway = LoopGateway(
+                self.connection, nursery, NO_MEMBERS, driver=self.connection.driver, direct=direct
             )
             self.is_open = True
             try:
                 with direct.opened():
-                    yield OpenConnection(self._gateway, "", 0)
+                    yield OpenConnection(self.gateway, "", 0)
             finally:
                 self.is_open = False
                 nursery.cancel_scope.cancel()
 
     def wait_connected(self) -> None:
         """Block until a member is connected. Raises the same errors as `open_client`."""
-        connecting = partial(self._client.wait_connected, "this process", NO_LISTENER_SECONDS)
-        self._gateway.request_blocking(RunThere(connecting))
-
-    @property
-    def gateway(self) -> LoopGateway:
-        return self._gateway
-
-    @property
-    def connection(self) -> Client:
-        """Return the connection. Only functions that are passed to `call` may use it."""
-        return self._client
+        connecting = partial(self.connection.wait_connected, "this process", NO_LISTENER_SECONDS)
+        self.gateway.request_blocking(RunThere(connecting))
 
     def call(self, function: Callable[[], Awaitable[T]]) -> T:
         """Run an async function in the thread of the connection, and return its result."""
-        result: T = self._gateway.request_blocking(RunThere(function))
+        result: T = self.gateway.request_blocking(RunThere(function))
         return result
 
-    def submit(self, command: Command, timeout: float | None = None) -> Any:
-        return self._gateway.request_blocking(SubmitOne(command, timeout))
+    def submit(self, command: Command, timeout: float | None = None) -> Value:
+        return self.gateway.request_blocking(SubmitOne(command, timeout))
 
-    def submit_patiently(self, command: Command) -> Any:
+    def submit_patiently(self, command: Command) -> Value:
         """Submit a command that stores the output of a running task. Failing would waste the task's
         work, so this method waits up to a minute for a majority, and for capacity in a full store.
         """
@@ -118,21 +121,29 @@ class ClusterClient:
             time.sleep(FULL_RETRY_SECONDS)
             level = logging.DEBUG
 
-    def try_enqueue(self, jobs: tuple[NewJob, ...], *, is_follow_up: bool) -> Rejected | None:
-        """Enqueue jobs, or return the refusal if the store is full. A follow-up continues a running
-        task, like the next step of a pipeline, so it waits longer for a majority."""
-        try:
-            self.submit(EnqueueJobs(jobs), PATIENT_SECONDS if is_follow_up else None)
-        except Rejected as error:
-            if error.reason != "store_full":
-                raise
-            return error
-        return None
+    def enqueue(
+        self, jobs: tuple[NewJob, ...], *, is_follow_up: bool, make_space: Callable[[], bool] = lambda: False
+    ) -> None:
+        """Enqueue jobs. While the store is full, `make_space` is called until it returns False.
 
-    def enqueue_in_reserve(self, jobs: tuple[NewJob, ...]) -> None:
-        """Enqueue jobs that continue a running task, using the capacity that a full store reserves
-        for them. A cluster below level 5 has no reserve, so the call waits for ordinary capacity
-        there."""
+        A follow-up continues a running task, like the next step of a pipeline. So it waits longer
+        for a majority, and may use the capacity that a full store reserves for it.
+        """
+        while True:
+            try:
+                self.submit(EnqueueJobs(jobs), PATIENT_SECONDS if is_follow_up else None)
+                return None
+            except Rejected as error:
+                if error.reason != "store_full":
+                    raise
+                if make_space():
+                    continue
+                if not is_follow_up:
+                    raise
+            return self._enqueue_in_reserve(jobs)
+
+    def _enqueue_in_reserve(self, jobs: tuple[NewJob, ...]) -> None:
+        """A cluster below level 5 has no reserve, so the call waits for ordinary capacity there."""
         try:
             self.submit_patiently(EnqueueFollowUps(jobs))
         except Rejected as error:
@@ -145,25 +156,25 @@ class ClusterClient:
         search = bulk.waiting_search(queue, states, "")
         return self.run(bulk.change_matches(author_or_default(None), changes.DELETE, search))
 
-    def history_of(self, job_id: str) -> list[dict[str, Any]]:
+    def states_of(self, job_id: str) -> Sequence[StateRow]:
         """Return the states of a job, newest first."""
         job = self.query("job_details", "linearizable", job_id=job_id)
-        return [] if job is None else list(job["history"])
+        return [] if job is None else JobDetailRow.of(job).history
 
-    def query(self, name: str, consistency: Consistency = "local", **args: Any) -> Any:
-        return self._gateway.request_blocking(QueryRequest(name, args, consistency))
+    def query(self, name: str, consistency: Consistency = "local", **args: object) -> Value:
+        return self.gateway.request_blocking(QueryRequest(name, args, consistency))
 
     def broadcast(self, topic: str, data: bytes) -> None:
         """Send data to the clients that listen to a topic now. The data is not stored."""
-        self._gateway.request_blocking(RunThere(partial(self._client.broadcast, topic, data)))
+        self.gateway.request_blocking(RunThere(partial(self.connection.broadcast, topic, data)))
 
     def listen(self, callback: Callable[[str, bytes], None], prefixes: Sequence[str]) -> None:
         """Call `callback`, in the connection's thread, for each broadcast whose topic has one of
         the prefixes."""
-        self._gateway.request_blocking(RunThere(partial(self._client.listen, callback, prefixes)))
+        self.gateway.request_blocking(RunThere(partial(self.connection.listen, callback, prefixes)))
 
     def run(self, operation: Operation[T]) -> T:
-        return run_operation_sync(operation, self._gateway)
+        return run_operation_sync(operation, self.gateway)
 
     def close(self) -> None:
         self._thread.stop()
@@ -198,3 +209,42 @@ def _forget_in_child() -> None:
 
 atexit.register(_close_all)
 call_in_forked_child(_forget_in_child)
+
+
+# URLs of brokers and result backends ------------------------------------------------------------
+
+
+def read_urls(urls: Iterable[str]) -> ClientSettings:
+    """Return the settings for the cluster that the URLs name. A bare `quorker://` reads the
+    environment, like `app.connect()`. Raises `InvalidInput` or `ConfigurationError`."""
+    addresses: list[str] = []
+    options: dict[str, str] = {}
+    for url in urls:
+        hosts, _, query = url.removeprefix(SCHEME).partition("?")
+        if "@" in hosts:
+            raise InvalidInput(
+                f"{without_secret(url)!r} has a password: put the secret of the cluster into a file, and end "
+                "the URL with ?secret_file=PATH"
+            )
+        addresses += [each.strip() for each in hosts.rstrip("/").split(",") if each.strip()]
+        options |= parse_qsl(query, keep_blank_values=True)
+    if unknown := sorted(options.keys() - set(_KEYS)):
+        raise InvalidInput(f"a quorker:// URL has no option {unknown[0]!r}: it takes {', '.join(_KEYS)}")
+    if not addresses and not options:
+        return client_settings()
+    parse_addresses(addresses)  # Report a wrong address now, not at the first message.
+
+    def path(name: str) -> Path | None:
+        return Path(options[name]) if options.get(name) else None
+
+    return ClientSettings(
+        tuple(addresses),
+        options.get("cluster") or None,
+        path("secret_file"),
+        tls_paths(path("tls_certificate"), path("tls_key"), path("tls_authority")),
+    )
+
+
+def without_secret(url: str) -> str:
+    """Return a URL with its password masked, even if the URL is invalid."""
+    return _SECRET.sub("**@", url)

@@ -6,7 +6,7 @@ import math
 import re
 from collections.abc import Mapping
 from hashlib import sha256
-from typing import Any, Final
+from typing import Final
 
 from quorker.values.failure import Failure
 from quorker_core.errors import InvalidInput
@@ -24,15 +24,17 @@ from quorker_core.jobs.commands.catalogue import (
     Transaction,
 )
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER, RetryPolicy
+from quorker_core.jobs.commands.outcome import Value
 from quorker_core.jobs.operators.statistics import COUNTED, DAY_TTL_MS, HOUR_MS, HOUR_TTL_MS, bucket_names
 from quorker_core.jobs.records.lifecycle import DELETED, ENQUEUED, FAILED, QUARANTINED
 from quorker_core.jobs.storage_api.commands import StorageCall
+from quorker_core.packing import UserValue
 from quorker_core.wire.records import pack
 from quorker_transport.clock import wall_ms
 
 MESSAGE_HEADER: Final = (HIDDEN_HEADER, "message")
 """This header hides the serialized message in the dashboard, and marks a job as a message."""
-RETENTION_MS: Final = 10 * 60 * 1000  # of a succeeded or deleted message, which only the dashboard reads
+RETENTION_MS: Final = 10 * 60 * 1000  # Succeeded and deleted messages are kept only for the dashboard.
 TAG_CHARS_MAX: Final = 64
 REJECTED: Final = Failure(("Rejected",), "the worker rejected this message", "")
 
@@ -83,7 +85,9 @@ def message_args(owner: str, labels: Mapping[str, str], message: object) -> byte
     return args
 
 
-def message_job(task: str, args: bytes, queue: str, message_id: str, priority: Any, **timing: Any) -> NewJob:
+def message_job(
+    task: str, args: bytes, queue: str, message_id: str, priority: UserValue, **timing: Value
+) -> NewJob:
     """Return the job of a message, tagged with the message's id. `timing` has `NewJob` fields."""
     return NewJob(
         _NOT_IN_TASK.sub("-", task)[: bounds.TASK_CHARS_MAX],
@@ -98,7 +102,7 @@ def message_job(task: str, args: bytes, queue: str, message_id: str, priority: A
     )
 
 
-def _priority(value: Any) -> int:
+def _priority(value: UserValue) -> int:
     try:
         return max(-bounds.PRIORITY_MAX, min(int(value or 0), bounds.PRIORITY_MAX))
     except (OverflowError, TypeError, ValueError):
@@ -107,7 +111,7 @@ def _priority(value: Any) -> int:
         ) from None
 
 
-# --- outcomes; each is refused unless the worker still holds the job ---
+# Outcomes, which the store refuses unless the worker still holds the job ------------------------
 
 
 def failed(grant: JobGrant, failure: Failure, retry_ms: int | None = None) -> FailJob:

@@ -43,10 +43,10 @@ from quorker_transport.client.session_driver import JobReceiver
 log = logging.getLogger("quorker.broker")
 
 ACKNOWLEDGED: Final = "Acknowledged"
-"""This record in a job's history says that its task has started and must not start again."""
+"""This record among a job's states says that its task has started and must not start again."""
 SETTLE_SECONDS: Final = 0.1
 """A new prefetch count applies after this time, as Celery raises it briefly for each ETA task."""
-COALESCE_SECONDS: Final = 0.01  # an acknowledgement waits at most this long
+COALESCE_SECONDS: Final = 0.01  # An acknowledgement waits this long for others, to be sent together.
 RESUBSCRIBE_SECONDS: Final = 5.0
 CLOSE_SECONDS: Final = 2.0
 _NOT_HELD: Final = frozenset(
@@ -64,7 +64,7 @@ class Prefetch(NamedTuple):
 
 
 @dataclass(slots=True, eq=False)
-class Lease:
+class JobLease:
     """Represents a job that a worker holds. Its methods work in any thread and do not wait.
 
     If the cluster takes the job back, `lost_reason` is set and `on_lost` is called in the session's
@@ -97,7 +97,7 @@ class Lease:
 
 
 class _Report(NamedTuple):
-    lease: Lease
+    lease: JobLease
     outcome: Command
     then: Command | None
 
@@ -108,7 +108,7 @@ class QueueReader:
     `on_arrival` is called in the threads of the sessions.
     """
 
-    def __init__(self, settings: ClientSettings, on_arrival: Callable[[list[Lease]], None]) -> None:
+    def __init__(self, settings: ClientSettings, on_arrival: Callable[[list[JobLease]], None]) -> None:
         self._settings = settings
         self._on_arrival = on_arrival
         self._sessions: list[_Session] = []
@@ -138,18 +138,18 @@ class _Session:
         settings: ClientSettings,
         queues: tuple[str, ...],
         prefetch: Prefetch,
-        on_arrival: Callable[[list[Lease]], None],
+        on_arrival: Callable[[list[JobLease]], None],
     ) -> None:
-        self._leases: dict[int, Lease] = {}  # by token
+        self._leases: dict[int, JobLease] = {}  # The key is the token of the lease.
         self._settings = settings
         self._wanted = queues, prefetch
         self._on_arrival = on_arrival
-        self._lock = threading.RLock()  # reentrant, because Celery's signal handlers report too
+        self._lock = threading.RLock()  # Reentrant, because Celery's signal handlers report outcomes too.
         self._is_timer_running = False
         self._reports: list[_Report] = []
         self._report_at = 0.0
-        self._acknowledged: set[int] = set()  # tokens
-        self._unrecorded: dict[int, float] = {}  # when to record an acknowledgement, by token
+        self._acknowledged: set[int] = set()  # The tokens of running tasks that were acknowledged early.
+        self._unrecorded: dict[int, float] = {}  # Maps a token to when its acknowledgement is stored.
         self._extra_slots = 0
         self._slots_max = SESSION_SLOTS_MAX
         self._changed, self._has_pending = trio.Event(), trio.Event()
@@ -235,7 +235,7 @@ class _Session:
             trio.open_nursery() as nursery,
         ):
             self._receiver.on_arrival = self._on_grants
-            await self._client.submit(KeepAlive())  # its reply follows that of the subscription
+            await self._client.submit(KeepAlive())  # Wait until the store has applied the subscription.
             nursery.start_soon(self._keep_subscribed)
             nursery.start_soon(self._send_when_due)
             yield OpenConnection(LoopGateway(self._client, nursery, NO_MEMBERS), "", 0)
@@ -262,9 +262,8 @@ class _Session:
         while True:
             if not self._receiver.takes_jobs:
                 with suppress(OperationError):
-                    self._slots_max = (await self._client.query("store_limits", {})).value[
-                        "max_session_leases"
-                    ]
+                    limits = (await self._client.query("store_limits", {})).value
+                    self._slots_max = limits["max_session_leases"]
                     self._subscribed = self._subscription()
                     self._receiver.change(*self._subscribed)
             with trio.move_on_after(RESUBSCRIBE_SECONDS):
@@ -274,7 +273,7 @@ class _Session:
             self._subscribe()
 
     def _on_grants(self, grants: list[JobGrant]) -> None:
-        arrived = {grant.token: Lease(grant, self) for grant in grants}
+        arrived = {grant.token: JobLease(grant, self) for grant in grants}
         self._leases |= arrived
         self._on_arrival([*arrived.values()])
 
@@ -323,7 +322,7 @@ class _Session:
         if may_wait and all(isinstance(report.outcome, CompleteJob) for report in reports):
             self._client.send_deferrable()
 
-    def _on_reported(self, lease: Lease, _: object, error: Exception | None) -> None:
+    def _on_reported(self, lease: JobLease, _: object, error: Exception | None) -> None:
         """Release or fail a job whose outcome the cluster did not store, so that the job does not
         keep its slot."""
         if error is None:

@@ -37,10 +37,10 @@ Stored: TypeAlias = Mapping[str, str | None]
 """A stored result is a hash. Its field `value` has the serialized result."""
 
 VALUE: Final = "value"
-BYTES_AS_TEXT: Final = "latin-1"  # one character for each byte
+BYTES_AS_TEXT: Final = "latin-1"  # This encoding has one character for each byte.
 WAIT_SECONDS: Final = 3600.0
 RETRY_SECONDS: Final = 1.0
-KEYS_CHARS_MAX: Final = 100_000  # of the keys in one request
+KEYS_CHARS_MAX: Final = 100_000  # All keys in one request have at most this many characters.
 SINGLE_READS_MAX: Final = 100
 
 
@@ -75,7 +75,7 @@ async def read_values(client: ClusterClient, keys: Sequence[str]) -> list[Stored
     while chunk := keys[len(found) : len(found) + count]:
         try:
             found += (await client.connection.query("many_hash_entries", {"keys": chunk})).value
-        except Rejected:  # members of 0.2.0 do not have this query
+        except Rejected:  # Members of 0.2.0 do not have this query.
             found += await _read_singly(client, chunk[:SINGLE_READS_MAX])
     return found
 

@@ -10,3 +10,10 @@ the task's outcome and a cancelled job stops the task.
 The result backend (`backend.py`) also works with another broker. `results.py` waits for results,
 and `chords.py` counts the parts of a chord.
 """
+
+from typing import Any, TypeAlias
+
+Untyped: TypeAlias = Any
+"""A module, object or value of Celery or kombu, which have no type annotations."""
+Envelope: TypeAlias = dict[str, Untyped]
+"""A message as kombu hands it to a transport, with its `body`, `headers` and `properties`."""

@@ -8,17 +8,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 from secrets import token_hex
-from typing import Any
 
 import celery.backends.asynchronous  # type: ignore[import-untyped]
 import celery.backends.base  # type: ignore[import-untyped]
 import kombu.exceptions
 from celery.states import READY_STATES  # type: ignore[import-untyped]
 
-from quorker.contrib.broker.client import ClusterClient, client_of
+from quorker.contrib.broker.client import ClusterClient, client_of, read_urls, without_secret
 from quorker.contrib.broker.messages import shortened, whole_ms
 from quorker.contrib.broker.results import BYTES_AS_TEXT, VALUE, Stored, read_values, store_value
-from quorker.contrib.broker.url import read_urls, without_secret
+from quorker.contrib.celery import Untyped
 from quorker.contrib.celery.chords import Chord
 from quorker.contrib.celery.options import check_backend_settings, refuse_pools
 from quorker.contrib.celery.results import ResultConsumer
@@ -30,9 +29,9 @@ from quorker_core.jobs.commands.catalogue import (
     RemoveHash,
 )
 
-_base: Any = celery.backends.base
-_asynchronous: Any = celery.backends.asynchronous
-_errors: Any = kombu.exceptions
+_base: Untyped = celery.backends.base
+_asynchronous: Untyped = celery.backends.asynchronous
+_errors: Untyped = kombu.exceptions
 
 
 class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMixin):  # type: ignore[misc]
@@ -40,7 +39,7 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
     supports_autoexpire = True
     supports_native_join = True
 
-    def __init__(self, *args: Any, url: str = "", **kwargs: Any) -> None:
+    def __init__(self, *args: Untyped, url: str = "", **kwargs: object) -> None:
         super().__init__(*args, url=url, **kwargs)
         self._settings = read_urls(url.split(";"))
         check_backend_settings(self.app.conf, self._settings)
@@ -56,7 +55,7 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
     def as_uri(self, include_password: bool = False) -> str:
         return without_secret(self.url)
 
-    def __reduce__(self, args: Any = (), kwargs: Any = None) -> Any:
+    def __reduce__(self, args: Untyped = (), kwargs: Untyped = None) -> Untyped:
         """Pickle the backend with its URL, because a pickled `AsyncResult` includes its backend."""
         return super().__reduce__(args, {**(kwargs or {}), "expires": self.expires, "url": self.url})
 
@@ -96,7 +95,7 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
         store never evicts."""
         fields = {VALUE: self.text_of(value), "state": str(state)}
         if state not in READY_STATES:
-            fields["version"] = token_hex(4)  # tells two reports of progress apart
+            fields["version"] = token_hex(4)  # A waiting caller notices new progress by this field.
         store_value(self.client, key, fields, _ttl_ms(self.expires), evictable=bool(state))
 
     def delete(self, key: str) -> None:
@@ -108,17 +107,17 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
 
     # ------------------------------------------------------------------ chords
 
-    def apply_chord(self, header_result_args: Any, body: Any, **kwargs: Any) -> None:
+    def apply_chord(self, header_result_args: Untyped, body: Untyped, **kwargs: object) -> None:
         group_id, results = header_result_args
         Chord(self, group_id).begin(results)
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
         Chord(self, group_id).set_size(chord_size)
 
-    def add_to_chord(self, chord_id: str, result: Any) -> None:
+    def add_to_chord(self, chord_id: str, result: Untyped) -> None:
         Chord(self, chord_id).add_part()
 
-    def on_chord_part_return(self, request: Any, state: str, result: Any, **kwargs: Any) -> None:
+    def on_chord_part_return(self, request: Untyped, state: str, result: Untyped, **kwargs: object) -> None:
         if request.group and request.id:
             Chord(self, request.group).finish_part(request, state, result)
 

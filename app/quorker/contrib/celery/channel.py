@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
+from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
 
 import celery._state  # type: ignore[import-untyped]
 import kombu.exceptions
@@ -17,8 +17,8 @@ import kombu.transport.base
 import kombu.transport.virtual
 
 from quorker.contrib.broker.messages import failed, stored_queue
-from quorker.contrib.broker.reader import Lease, Prefetch, QueueReader
-from quorker.contrib.celery import deliveries, messages
+from quorker.contrib.broker.reader import JobLease, Prefetch, QueueReader
+from quorker.contrib.celery import Envelope, Untyped, deliveries, messages
 from quorker.contrib.celery.deliveries import Delivery
 from quorker.contrib.celery.options import warn_about_expiration, warn_about_queue_arguments
 from quorker.contrib.celery.routing import (
@@ -39,23 +39,24 @@ from quorker_core.jobs.commands.catalogue import (
     ReleaseJob,
 )
 from quorker_core.jobs.commands.new_job import grant_from_wire
+from quorker_core.jobs.commands.outcome import Value
 from quorker_core.jobs.records.lifecycle import ENQUEUED
 
 if TYPE_CHECKING:
     from quorker.contrib.broker.client import ClusterClient
 
-_virtual: Any = kombu.transport.virtual
-OperationalError: Final[Any] = kombu.exceptions.OperationalError
-_base: Any = kombu.transport.base
-_celery_state: Any = celery._state
+_virtual: Untyped = kombu.transport.virtual
+OperationalError: Final[Untyped] = kombu.exceptions.OperationalError
+_base: Untyped = kombu.transport.base
+_celery_state: Untyped = celery._state
 
-TRANSIENT: Final = 1  # the delivery mode of events
+TRANSIENT: Final = 1  # Celery sends its events with this delivery mode.
 
 
 class Consumer(NamedTuple):
-    queue: str  # as kombu calls it
+    queue: str  # This is kombu's name of the queue, not the name in the store.
     no_ack: bool
-    callback: Callable[[Any], object]
+    callback: Callable[[Untyped], object]
 
 
 class QueueLengths:
@@ -76,7 +77,7 @@ class QueueLengths:
         )
 
 
-def _as_kombu(request: Callable[..., Any], *args: object) -> Any:
+def _as_kombu(request: Callable[..., Value], *args: object) -> Value:
     """Call a function, and convert errors of the cluster to kombu's `OperationalError`."""
     try:
         return request(*args)
@@ -84,16 +85,16 @@ def _as_kombu(request: Callable[..., Any], *args: object) -> Any:
         raise OperationalError(str(error)) from error
 
 
-class Channel(_virtual.Channel):  # type: ignore[misc]
+class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
     """Publishes and consumes messages. As in all virtual transports, `connection` is the
     transport."""
 
-    do_restore = False  # the session returns messages to their queues
+    do_restore = False  # kombu need not requeue held messages, because the store does that.
     body_encoding = None
     Message = deliveries.Message
     closed: bool
 
-    def __init__(self, connection: Any, **kwargs: Any) -> None:
+    def __init__(self, connection: Untyped, **kwargs: object) -> None:
         super().__init__(connection, **kwargs)
         self._prefix: str = connection.prefix
         self._prefetch = 0
@@ -101,10 +102,10 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
         self._reader: QueueReader | None = None
         self._mailboxes: Mailboxes | None = None
         self._bindings = StoredBindings(lambda: connection.cluster, self._prefix)
-        self._auto_delete: dict[str, bool] = {}  # whether each such queue is durable
-        self._consuming: dict[str, Consumer] = {}  # by consumer tag
-        self._by_queue: dict[str, Consumer] = {}  # by stored queue, without mailboxes
-        self._held: dict[int, Delivery] = {}  # by delivery tag
+        self._auto_delete: dict[str, bool] = {}  # Says of each auto-delete queue whether it is durable.
+        self._consuming: dict[str, Consumer] = {}  # The key is the consumer tag.
+        self._by_queue: dict[str, Consumer] = {}  # The key is the name of the queue in the store.
+        self._held: dict[int, Delivery] = {}  # The key is the delivery tag.
 
     @property
     def cluster(self) -> ClusterClient:
@@ -121,14 +122,14 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
 
     # ------------------------------------------------------------------ sending
 
-    def basic_publish(self, message: dict[str, Any], exchange: str, routing_key: str, **_: Any) -> None:
+    def basic_publish(self, message: Envelope, exchange: str, routing_key: str, **_: object) -> None:
         """Store a message in all its queues, and return when a majority has it on disk."""
         message["properties"]["delivery_info"].update(exchange=exchange, routing_key=routing_key)
         if self._prefix:
             message[messages.PREFIX] = self._prefix
         _as_kombu(self._publish, message, exchange, routing_key)
 
-    def _publish(self, message: dict[str, Any], exchange: str, routing_key: str) -> None:
+    def _publish(self, message: Envelope, exchange: str, routing_key: str) -> None:
         is_task, kind = "task" in message["headers"], self._type_of(exchange)
         is_control = exchange.endswith(REMOTE_CONTROL_SUFFIX)
         is_event = (
@@ -159,15 +160,10 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
         """Enqueue jobs. If the store is full, delete unread replies first. What a running task
         sends, such as a retry or the next step of a chain, may then use the store's reserve."""
         is_follow_up = _celery_state.get_current_worker_task() is not None
-        while refusal := self.cluster.try_enqueue(jobs, is_follow_up=is_follow_up):
-            if messages.evict_replies(self.cluster):
-                continue
-            if not is_follow_up:
-                raise refusal
-            self.cluster.enqueue_in_reserve(jobs)
-            return
+        make_space = partial(messages.evict_replies, self.cluster)
+        self.cluster.enqueue(jobs, is_follow_up=is_follow_up, make_space=make_space)
 
-    def _submit(self, command: Command) -> Any:
+    def _submit(self, command: Command) -> Value:
         return _as_kombu(self.cluster.submit, command)
 
     def _type_of(self, exchange: str) -> str:
@@ -185,10 +181,10 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
 
     # ------------------------------------------------------------------ queues
 
-    def prepare_queue_arguments(self, arguments: Any, **options: Any) -> Any:
+    def prepare_queue_arguments(self, arguments: Untyped, **options: Untyped) -> Untyped:
         return _base.to_rabbitmq_queue_arguments(arguments, **options)
 
-    def queue_declare(self, queue: str = "", passive: bool = False, **kwargs: Any) -> Any:
+    def queue_declare(self, queue: str = "", passive: bool = False, **kwargs: Untyped) -> Untyped:
         if kwargs.get("auto_delete"):
             self._auto_delete[queue] = bool(kwargs.get("durable"))
         elif not queue.endswith(REMOTE_CONTROL_SUFFIX):
@@ -196,7 +192,12 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
         return super().queue_declare(queue, passive, **kwargs)
 
     def queue_bind(
-        self, queue: str, exchange: str = "", routing_key: str = "", arguments: Any = None, **kwargs: Any
+        self,
+        queue: str,
+        exchange: str = "",
+        routing_key: str = "",
+        arguments: Untyped = None,
+        **kwargs: object,
     ) -> None:
         """Bind a queue. A mailbox listens at once, as a reply can arrive before its consumer
         starts."""
@@ -212,13 +213,18 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
             self._bindings.add(exchange, kind, routing_key, queue)
 
     def queue_unbind(
-        self, queue: str, exchange: str = "", routing_key: str = "", arguments: Any = None, **kwargs: Any
+        self,
+        queue: str,
+        exchange: str = "",
+        routing_key: str = "",
+        arguments: Untyped = None,
+        **kwargs: object,
     ) -> None:
         super().queue_unbind(queue, exchange, routing_key, arguments, **kwargs)
         self._bindings.remove(exchange, self._type_of(exchange), routing_key, queue)
 
     def queue_delete(
-        self, queue: str, if_unused: bool = False, if_empty: bool = False, **kwargs: Any
+        self, queue: str, if_unused: bool = False, if_empty: bool = False, **kwargs: object
     ) -> None:
         if self._mailboxes is not None and queue in self._mailboxes:
             self._mailboxes.remove(queue)
@@ -243,7 +249,7 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
         self._subscribe(at_once=False)
 
     def basic_consume(
-        self, queue: str, no_ack: bool, callback: Callable[[Any], object], consumer_tag: str, **_: Any
+        self, queue: str, no_ack: bool, callback: Callable[[Untyped], object], consumer_tag: str, **_: object
     ) -> None:
         self._consuming[consumer_tag] = Consumer(queue, no_ack, callback)
         self._subscribe()
@@ -283,7 +289,7 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
         if not self.closed:
             self.connection.inbox.put([function])
 
-    def _deliver(self, lease: Lease) -> None:
+    def _deliver(self, lease: JobLease) -> None:
         consumer = self._by_queue.get(lease.grant.queue)
         if self.closed or consumer is None or lease.lost_reason:
             lease.release()
@@ -294,21 +300,21 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
         if consumer := next((each for each in self._consuming.values() if each.queue == queue), None):
             consumer.callback(self.Message(messages.decode_broadcast(data), channel=self))
 
-    def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
+    def basic_get(self, queue: str, no_ack: bool = False, **_: object) -> Untyped:
         """Return the next message of a queue, or None if the queue is empty."""
         while grants := self._submit(FetchJobs((self._stored(queue),), 1)):
             if (message := self._take(Delivery(grant_from_wire(grants[0]), None, self), no_ack)) is not None:
                 return message
         return None
 
-    def _take(self, delivery: Delivery, no_ack: bool) -> Any:
+    def _take(self, delivery: Delivery, no_ack: bool) -> Untyped:
         """Return the message of a job. If it must not be delivered, report why and return None."""
         grant = delivery.grant
         try:
             stored = messages.message_of(grant)
             message = self.Message(stored, channel=self)
             has_started = grant.deliveries > 1 and deliveries.has_started(
-                self.cluster.history_of(grant.job_id)
+                self.cluster.states_of(grant.job_id)
             )
         except OperationError:
             return delivery.report(ReleaseJob(grant.job_id, grant.token))
@@ -332,7 +338,7 @@ class Channel(_virtual.Channel):  # type: ignore[misc]
             return
         try:
             self._submit(outcome)
-        except OperationalError:  # the session outlives this channel, and must not keep the job
+        except OperationalError:  # Release the job, or this process would hold it until it exits.
             with suppress(OperationError):
                 self.cluster.submit(ReleaseJob(delivery.grant.job_id, delivery.grant.token))
             raise

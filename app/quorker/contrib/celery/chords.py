@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 from itertools import count
-from typing import Any, Final
+from typing import Final
 
 import celery.canvas  # type: ignore[import-untyped]
 import celery.exceptions  # type: ignore[import-untyped]
@@ -20,6 +20,7 @@ from celery.states import EXCEPTION_STATES, PROPAGATE_STATES  # type: ignore[imp
 
 from quorker.contrib.broker.client import ClusterClient
 from quorker.contrib.broker.messages import shortened, whole_ms
+from quorker.contrib.celery import Untyped
 from quorker_core.errors import Rejected
 from quorker_core.jobs.commands.catalogue import (
     AddToSet,
@@ -34,13 +35,13 @@ from quorker_core.jobs.commands.catalogue import (
 )
 
 log = logging.getLogger("quorker.broker")
-_canvas: Any = celery.canvas
-_errors: Any = celery.exceptions
-_results: Any = celery.result
+_canvas: Untyped = celery.canvas
+_errors: Untyped = celery.exceptions
+_results: Untyped = celery.result
 
-WEEK_MS: Final = 7 * 24 * 3600 * 1000  # for chords without an expiry
-ROWS_MAX: Final = 500  # of a query or a transaction
-LAST_POSITION: Final = 1e15  # of a part that does not know its own
+WEEK_MS: Final = 7 * 24 * 3600 * 1000  # Chords without an expiry are kept this long.
+ROWS_MAX: Final = 500  # One query or transaction handles at most this many parts.
+LAST_POSITION: Final = 1e15  # A part without a position in the header comes last.
 
 
 class Chord:
@@ -51,7 +52,7 @@ class Chord:
     `size`, and whether it is `over`.
     """
 
-    def __init__(self, backend: Any, group_id: str) -> None:
+    def __init__(self, backend: Untyped, group_id: str) -> None:
         self._backend = backend
         self._client: ClusterClient = backend.client
         self._group_id = group_id
@@ -59,7 +60,7 @@ class Chord:
         seconds = getattr(backend, "chord_expires", backend.expires)  # Celery 5.7 has a setting for chords
         self._expires_ms = whole_ms("result_expires", (seconds or 0) * 1000) or WEEK_MS
 
-    def begin(self, results: Any) -> None:
+    def begin(self, results: Untyped) -> None:
         """Reset the chord, because a frozen chord keeps its id each time it is applied. Save a
         header that contains groups, because the callback gets their results as nested lists."""
         key = self._key
@@ -68,7 +69,7 @@ class Chord:
             self._client.submit(
                 Transaction((), (RemoveSet(key), RemoveHash(key), IncrementCounter(key, -number)))
             )
-        is_generated = type(results) not in (list, tuple)  # to read it would hold back its first parts
+        is_generated = type(results) not in (list, tuple)  # Reading a generator would delay its first parts.
         if not is_generated and any(isinstance(each, _results.GroupResult) for each in results):
             self._backend.app.GroupResult(self._group_id, results).save(backend=self._backend)
             self._backend.expire(self._backend.get_key_for_group(self._group_id), self._expires_ms / 1000)
@@ -81,7 +82,7 @@ class Chord:
         """Expect one more part. Only a part that is still running may call this."""
         self._client.submit_patiently(IncrementCounter(self._key, -1, self._expires_ms))
 
-    def finish_part(self, request: Any, state: str, result: Any) -> None:
+    def finish_part(self, request: Untyped, state: str, result: Untyped) -> None:
         """Count a finished part once, and send the callback after the last part. If a worker dies
         before it has sent the callback, the next run of that part sends it."""
         finished = self._count(request, state, result)
@@ -89,7 +90,8 @@ class Chord:
             return
         keys = {part: self._key_of(part) for part in self._parts()}
         outcomes = dict(zip(keys, self._backend.mget([*keys.values()]), strict=True))
-        if self._read_field("over") is not None:  # only now: another process may have removed them
+        # Check this last, because a process that has sent the callback removes the outcomes.
+        if self._read_field("over") is not None:
             return
         self._call_back(_canvas.maybe_signature(request.chord, app=self._backend.app), outcomes)
         self._set_field("over", "")
@@ -110,7 +112,7 @@ class Chord:
         sooner."""
         return shortened(f"{self._key}.{part}")
 
-    def _count(self, request: Any, state: str, result: Any) -> int:
+    def _count(self, request: Untyped, state: str, result: Untyped) -> int:
         backend, key, expires_ms = self._backend, self._key, self._expires_ms
         own_key = self._key_of(request.id)
         outcome = backend.text_of(backend.encode([state, backend.encode_result(result, state)]))
@@ -139,16 +141,16 @@ class Chord:
                 break
         return found
 
-    def _call_back(self, callback: Any, outcomes: dict[str, Any]) -> None:
+    def _call_back(self, callback: Untyped, outcomes: dict[str, Untyped]) -> None:
         """Send the callback with the results of all parts, or fail it as Celery does."""
         try:
             callback.delay(self._results(outcomes))
-        except Exception as error:  # a part failed, its result is unreadable, or nothing can be sent
+        except Exception as error:  # A part failed, its result is unreadable, or sending failed.
             log.exception("chord %s failed", self._group_id)
             failed = error if isinstance(error, _errors.ChordError) else _errors.ChordError(repr(error))
             self._backend.chord_error_from_stack(callback, failed)
 
-    def _results(self, outcomes: dict[str, Any]) -> list[Any]:
+    def _results(self, outcomes: dict[str, Untyped]) -> list[Untyped]:
         """Return the results of all parts. Raises `ChordError` for the first part that failed."""
         backend = self._backend
         flat = [self._result(part, *backend.decode(each)) for part, each in outcomes.items()]
@@ -156,16 +158,15 @@ class Chord:
         if nested is None:
             return flat
         with _results.allow_join_result():
-            joined: list[Any] = nested.join_native(timeout=backend.app.conf.result_chord_join_timeout)
+            joined: list[Untyped] = nested.join_native(timeout=backend.app.conf.result_chord_join_timeout)
         nested.delete(backend)
         return joined
 
-    def _result(self, part: str, state: str, value: Any) -> Any:
+    def _result(self, part: str, state: str, value: Untyped) -> Untyped:
         if state not in EXCEPTION_STATES:
             return value
         error = self._backend.exception_to_python(value)
         if state in PROPAGATE_STATES:
-            raise _errors.ChordError(
-                f"Dependency {part} raised {error!r}"
-            ) from error  # programs read these words
+            # This is the wording of Celery, which applications parse.
+            raise _errors.ChordError(f"Dependency {part} raised {error!r}") from error
         return error

@@ -17,29 +17,32 @@ from __future__ import annotations
 import os
 import re
 import threading
-from collections.abc import Callable, Generator, Iterable, Mapping
+from collections.abc import Callable, Generator, Iterable
 from contextlib import contextmanager, suppress
 from functools import partial
 from importlib import import_module
-from typing import Any, Final
+from typing import Final
 from weakref import WeakValueDictionary
 
 import celery.exceptions  # type: ignore[import-untyped]
 import celery.signals  # type: ignore[import-untyped]
 import kombu.transport.virtual
 
+from quorker.admin import reads
 from quorker.contrib.broker.client import ClusterClient
 from quorker.contrib.broker.messages import REJECTED, discarded, failed, forgotten, quarantined, requeued
-from quorker.contrib.broker.reader import ACKNOWLEDGED, Lease
+from quorker.contrib.broker.reader import ACKNOWLEDGED, JobLease
+from quorker.contrib.celery import Untyped
 from quorker.contrib.celery.messages import REPLY_TASK
 from quorker.values.failure import Failure, describe
 from quorker_core.errors import OperationError
 from quorker_core.jobs.commands.bounds import TRACE_CHARS_MAX
 from quorker_core.jobs.commands.catalogue import Command, CompleteJob, JobGrant, ReleaseJob
+from quorker_core.jobs.queries.rows import StateRow
 from quorker_core.jobs.records.lifecycle import ENDED
 
-_errors: Any = celery.exceptions
-_virtual: Any = kombu.transport.virtual
+_errors: Untyped = celery.exceptions
+_virtual: Untyped = kombu.transport.virtual
 
 INTERRUPTED: Final = Failure(
     ("WorkerLost",),
@@ -59,7 +62,7 @@ class Delivery:
     A message from `basic_get` has no `lease`, and its report waits for the reply.
     """
 
-    def __init__(self, grant: JobGrant, lease: Lease | None, channel: Any) -> None:
+    def __init__(self, grant: JobGrant, lease: JobLease | None, channel: Untyped) -> None:
         self.grant, self.lease, self.channel = grant, lease, channel
         self._lock = threading.RLock()
         self._outcome: Command | None = None
@@ -67,7 +70,7 @@ class Delivery:
         self._holds = 0
         self._is_running = self._is_acknowledged = self._is_reported = False
 
-    def receive(self, message: Any, callback: Callable[[Any], object]) -> None:
+    def receive(self, message: Untyped, callback: Callable[[Untyped], object]) -> None:
         """Pass the message to its consumer."""
         if "task" not in message.headers:
             callback(message)
@@ -144,22 +147,22 @@ class Delivery:
 
 def _is_last_attempt(cluster: ClusterClient, grant: JobGrant) -> bool:
     with suppress(OperationError):
-        return bool(grant.attempt >= cluster.query("store_limits")["max_lost_deliveries"])
+        return grant.attempt >= cluster.run(reads.store_limits()).max_lost_deliveries
     return False
 
 
-def has_started(history: Iterable[Mapping[str, Any]]) -> bool:
+def has_started(states: Iterable[StateRow]) -> bool:
     """Return whether an earlier delivery was acknowledged, and nobody has requeued the job by hand
-    since then. `history` has the newest state first."""
-    for state in history:
-        if state["name"] in ENDED or state["reason"].endswith("by hand"):
+    since then. `states` has the newest state first."""
+    for state in states:
+        if state.name in ENDED or state.reason.endswith("by hand"):
             return False
-        if state["name"] == ACKNOWLEDGED:
+        if state.name == ACKNOWLEDGED:
             return True
     return False
 
 
-def worker_state() -> Any:
+def worker_state() -> Untyped:
     """Return Celery's module with the revoked and reserved tasks. Only workers need to load it."""
     return import_module("celery.worker.state")
 
@@ -169,7 +172,7 @@ class Message(_virtual.Message):  # type: ignore[misc]
 
     delivery: Delivery | None = None
 
-    def decode(self) -> Any:
+    def decode(self) -> Untyped:
         try:
             return super().decode()
         except Exception as error:
@@ -184,18 +187,18 @@ class _RequestObserver:
 
     WRAPPED: Final = ("revoked", "on_accepted", "on_success", "on_failure")
 
-    def __init__(self, request: Any, pool: Any, delivery: Delivery, lease: Lease) -> None:
+    def __init__(self, request: Untyped, pool: Untyped, delivery: Delivery, lease: JobLease) -> None:
         self._request, self._pool, self._delivery, self._lease = request, pool, delivery, lease
         self._consumer_thread = threading.get_ident()
         self._original = {name: getattr(request, name) for name in self.WRAPPED}
-        vars(request).update({name: getattr(self, name) for name in self.WRAPPED})
+        request.__dict__.update({name: getattr(self, name) for name in self.WRAPPED})
         lease.on_lost = partial(delivery.channel.call_soon, self._terminate_if_cancelled)
 
     def _detach(self) -> None:
         """Break the reference cycle, so that the message is freed at once."""
         self._lease.on_lost = None
         for name in self.WRAPPED:
-            vars(self._request).pop(name, None)
+            self._request.__dict__.pop(name, None)
 
     def revoked(self) -> bool:
         with self._delivery.holding_report():
@@ -229,7 +232,7 @@ class _RequestObserver:
         self._original["on_accepted"](pid, time_accepted)
         self._terminate_if_cancelled()
 
-    def on_success(self, returned: Any, **kwargs: Any) -> Any:
+    def on_success(self, returned: Untyped, **kwargs: object) -> Untyped:
         """Record the outcome of a finished task. Despite the name, the pool also calls this method
         for a task that raised an exception."""
         self._detach()
@@ -240,12 +243,12 @@ class _RequestObserver:
             self._delivery.finish(CompleteJob(self._lease.grant.job_id, self._lease.grant.token))
         return self._original["on_success"](returned, **kwargs)
 
-    def on_failure(self, info: Any, *args: Any, **kwargs: Any) -> Any:
+    def on_failure(self, info: Untyped, *args: Untyped, **kwargs: object) -> Untyped:
         self._detach()
         self._finish_with(info)
         return self._original["on_failure"](info, *args, **kwargs)
 
-    def _finish_with(self, info: Any) -> None:
+    def _finish_with(self, info: Untyped) -> None:
         grant, error = self._lease.grant, _unwrapped(info.exception)
         if isinstance(error, _errors.Ignore):
             self._delivery.finish(CompleteJob(grant.job_id, grant.token))
@@ -258,27 +261,29 @@ class _RequestObserver:
             self._delivery.finish(failed(grant, failure), failure if is_crash else None)
 
 
-def _unwrapped(error: Any) -> Any:
+def _unwrapped(error: Untyped) -> Untyped:
     """Return the exception that billiard or Celery has wrapped to send it between processes."""
     if type(error).__name__ == "ExceptionWithTraceback":
         error = error.exc
     return error.restore() if type(error).__name__ == "UnpickleableExceptionWrapper" else error
 
 
-def _failure(error: BaseException, info: Any) -> Failure:
+def _failure(error: BaseException, info: Untyped) -> Failure:
     trace = _CELERY_FRAME.sub("", str(info.traceback)).encode(errors="backslashreplace").decode()
     return describe(error)._replace(trace=trace[-TRACE_CHARS_MAX:])
 
 
-def _on_task_received(sender: Any, request: Any, **_: Any) -> None:
+def _on_task_received(sender: Untyped, request: Untyped, **_: object) -> None:
     message = request.message
     if isinstance(message, Message) and (delivery := message.delivery) and delivery.lease:
-        _by_task[str(request.id), delivery.grant.token] = delivery  # protocol 1 has no id header
+        _by_task[str(request.id), delivery.grant.token] = (
+            delivery  # Celery's message protocol 1 has no id header.
+        )
         _RequestObserver(request, sender.pool, delivery, delivery.lease)
 
 
-def _on_task_revoked(request: Any, terminated: bool = False, expired: bool = False, **_: Any) -> None:
-    properties: dict[str, Any] = request.properties or {}
+def _on_task_revoked(request: Untyped, terminated: bool = False, expired: bool = False, **_: object) -> None:
+    properties: dict[str, Untyped] = request.properties or {}
     if delivery := _by_task.get((str(request.id), properties.get("delivery_tag", 0))):
         reason = "terminated" if terminated else "expired" if expired else "revoked"
         delivery.finish(discarded(delivery.grant, reason))

@@ -9,7 +9,7 @@ import re
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Final
 
 import celery  # type: ignore[import-untyped]
 import kombu.serialization
@@ -18,19 +18,21 @@ import kombu.utils.json
 from quorker.client.gateway import SubmitEach
 from quorker.contrib.broker.client import ClusterClient
 from quorker.contrib.broker.messages import TAG_CHARS_MAX, message_args, message_job, shortened, whole_ms
+from quorker.contrib.celery import Envelope, Untyped
 from quorker.errors import BadPayload
 from quorker.values.payload import decode_call, decode_result
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import DeleteJob, EditJob, JobGrant, NewJob, RequeueJob
 from quorker_core.jobs.commands.new_job import StartRules
+from quorker_core.jobs.queries.rows import JobDetailRow, JobPage
 from quorker_core.jobs.records.lifecycle import ENQUEUED, SCHEDULED, WAITING
 from quorker_core.wire.records import pack
 
-_json: Any = kombu.utils.json  # writes dates, decimals and UUIDs, too
-_celery: Any = celery
-_serialization: Any = kombu.serialization
+_json: Untyped = kombu.utils.json  # Unlike `json`, it also writes dates, decimals and UUIDs.
+_celery: Untyped = celery
+_serialization: Untyped = kombu.serialization
 
-NOT_HELD: Final = 0  # the delivery tag of a broadcast, which no grant has
+NOT_HELD: Final = 0  # Broadcasts have this delivery tag, which is never a job's token.
 NO_TASK: Final = "celery.message"
 REPLY_TASK: Final = "celery.reply"
 PREFIX: Final = "quorker-prefix"
@@ -43,22 +45,20 @@ _LABELS: Final = {"args": "argsrepr", "kwargs": "kwargsrepr"}
 """The dashboard shows these headers as the arguments of the job."""
 
 
-def job_of(message: Mapping[str, Any], queue: str) -> NewJob:
+def job_of(message: Envelope, queue: str) -> NewJob:
     """Return the job that stores a message. Raises `InvalidInput` if the message is too large."""
     headers, properties = message["headers"], message["properties"]
     task, start = str(headers.get("task") or NO_TASK), None
     if task == NO_TASK and (backend := _rpc_backend(properties)) is not None:
-        task, start = (
-            REPLY_TASK,
-            StartRules(within_ms=whole_ms("result_expires", (backend.expires or 0) * 1000)),
-        )
+        task, within_ms = REPLY_TASK, whole_ms("result_expires", (backend.expires or 0) * 1000)
+        start = StartRules(within_ms=within_ms)
     task_id, priority = str(headers.get("id") or ""), properties.get("priority")
     return message_job(
         task, _args_of(message), queue, task_id, priority, at_wt=_due_wt(headers.get("eta")), start=start
     )
 
 
-def _rpc_backend(properties: Mapping[str, Any]) -> Any:
+def _rpc_backend(properties: Mapping[str, Untyped]) -> Untyped:
     """Return the `rpc://` backend whose reply has these properties, or None. Only the caller
     declares the reply queue with its expiry, so the worker takes it from its own settings."""
     if not properties.get("correlation_id") or not _REPLY_QUEUE.fullmatch(
@@ -69,15 +69,15 @@ def _rpc_backend(properties: Mapping[str, Any]) -> Any:
     return backend if hasattr(backend, "destination_for") else None
 
 
-def _args_of(message: Mapping[str, Any]) -> bytes:
-    headers: dict[str, Any] = dict(message["headers"])
+def _args_of(message: Envelope) -> bytes:
+    headers: dict[str, Untyped] = dict(message["headers"])
     labels = {name: str(headers.pop(header, "")) for name, header in _LABELS.items()}
     envelope = {**message, "headers": headers}
     body = envelope.pop("body")
     return message_args(f"task {headers.get('task') or NO_TASK}", labels, (_packed(envelope), body))
 
 
-def _packed(envelope: Mapping[str, Any]) -> bytes | str:
+def _packed(envelope: Mapping[str, Untyped]) -> bytes | str:
     """Serialize an envelope with msgpack if possible. kombu's JSON takes three times as long, but
     knows dates and the types that users register."""
     try:
@@ -86,7 +86,7 @@ def _packed(envelope: Mapping[str, Any]) -> bytes | str:
         return str(_json.dumps(envelope))
 
 
-def _due_wt(eta: Any) -> int | None:
+def _due_wt(eta: object) -> int | None:
     """Return an ETA in ms since the epoch. Celery reads a time without a zone as UTC. An invalid
     ETA is left to the worker, which rejects the task."""
     if not isinstance(eta, str):
@@ -98,7 +98,7 @@ def _due_wt(eta: Any) -> int | None:
     return max(0, int(due.replace(tzinfo=due.tzinfo or UTC).timestamp() * 1000))
 
 
-def message_of(grant: JobGrant) -> dict[str, Any]:
+def message_of(grant: JobGrant) -> Envelope:
     """Return the message of a granted job. Raises `ValueError` if the job is not a message."""
     message = _stored_message(grant.args)
     message["properties"]["delivery_tag"] = grant.token
@@ -107,11 +107,11 @@ def message_of(grant: JobGrant) -> dict[str, Any]:
     return message
 
 
-def _stored_message(args: bytes) -> dict[str, Any]:
+def _stored_message(args: bytes) -> Envelope:
     try:
         _, fields = decode_call(args)
         envelope, body = fields["message"]
-        message: dict[str, Any] = _json.loads(envelope) if type(envelope) is str else decode_result(envelope)
+        message: Envelope = _json.loads(envelope) if type(envelope) is str else decode_result(envelope)
         message["properties"].setdefault("delivery_info", {})
         message["headers"] |= {header: fields[name] for name, header in _LABELS.items() if fields.get(name)}
     except (AttributeError, BadPayload, KeyError, TypeError) as error:
@@ -119,12 +119,12 @@ def _stored_message(args: bytes) -> dict[str, Any]:
     return message | {"body": body}
 
 
-def encode_broadcast(message: Mapping[str, Any]) -> bytes:
+def encode_broadcast(message: Envelope) -> bytes:
     return str(_json.dumps(message)).encode()
 
 
-def decode_broadcast(data: bytes) -> dict[str, Any]:
-    message: dict[str, Any] = _json.loads(data)
+def decode_broadcast(data: bytes) -> Envelope:
+    message: Envelope = _json.loads(data)
     message["properties"]["delivery_tag"] = NOT_HELD
     return message
 
@@ -132,7 +132,7 @@ def decode_broadcast(data: bytes) -> dict[str, Any]:
 # --- messages that wait in the store ---
 
 
-def revoked_ids(message: Mapping[str, Any]) -> list[str]:
+def revoked_ids(message: Envelope) -> list[str]:
     """Return the tasks that a remote control message of this process revokes on all workers."""
     command = _serialization.loads(
         message["body"], message["content-type"], message["content-encoding"], force=True
@@ -143,7 +143,7 @@ def revoked_ids(message: Mapping[str, Any]) -> list[str]:
         or command.get("pattern")
     ):
         return []
-    ids: Any = command["arguments"].get("task_id") or []
+    ids: Untyped = command["arguments"].get("task_id") or []
     return [ids] if isinstance(ids, str) else [*map(str, ids)]
 
 
@@ -154,17 +154,17 @@ def revoke_waiting(cluster: ClusterClient, prefix: str, task_id: str) -> None:
     to discard it: that stores the state REVOKED and fails the task's chord.
     """
     found = cluster.query("jobs_by_tag", "linearizable", tag=shortened(task_id, TAG_CHARS_MAX))
-    for row in found["rows"]:
-        job = cluster.query("job_details", job_id=row["id"]) if row["state"] in WAITING else None
-        with suppress(ValueError, Rejected):  # it is not a message, or a worker has it by now
-            if job is not None and (message := _stored_message(job["args"])).get(PREFIX, "") == prefix:
-                _mark_revoked(cluster, row["id"], message)
+    for row in JobPage.of(found).rows:
+        job = cluster.query("job_details", job_id=row.id) if row.state in WAITING else None
+        with suppress(ValueError, Rejected):  # The job is not a message, or a worker has it by now.
+            if job and (message := _stored_message(JobDetailRow.of(job).args)).get(PREFIX, "") == prefix:
+                _mark_revoked(cluster, row.id, message)
 
 
-def _mark_revoked(cluster: ClusterClient, job_id: str, message: dict[str, Any]) -> None:
+def _mark_revoked(cluster: ClusterClient, job_id: str, message: Envelope) -> None:
     try:
         cluster.submit(EditJob(job_id, _args_of(message | {REVOKED: True})))
-    except (Rejected, InvalidInput):  # the mark does not fit
+    except (Rejected, InvalidInput):  # The marked message is too large for the store.
         cluster.submit(DeleteJob(job_id, WAITING))
     else:
         if message["headers"].get("eta"):
@@ -176,10 +176,9 @@ def evict_replies(cluster: ClusterClient) -> bool:
     store. Return whether there were any."""
     after = None
     while True:
-        page = cluster.query(
-            "jobs_by_task", task=REPLY_TASK, newest_first=False, count=REPLIES_PER_EVICTION, after=after
-        )
-        if unread := [DeleteJob(row["id"], (ENQUEUED,)) for row in page["rows"] if row["state"] == ENQUEUED]:
+        args = {"task": REPLY_TASK, "newest_first": False, "count": REPLIES_PER_EVICTION, "after": after}
+        page = JobPage.of(cluster.query("jobs_by_task", "local", **args))
+        if unread := [DeleteJob(row.id, (ENQUEUED,)) for row in page.rows if row.state == ENQUEUED]:
             return any(cluster.gateway.request_blocking(SubmitEach(tuple(unread))))
-        if (after := page["next"]) is None:
+        if (after := page.next) is None:
             return False

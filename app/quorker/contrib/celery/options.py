@@ -11,17 +11,18 @@ import logging
 import re
 from collections.abc import Mapping
 from functools import cache
-from typing import Any, Final
+from typing import Final
 
 import click
 
+from quorker.contrib.celery import Untyped
 from quorker.runtime.environment import ClientSettings
 from quorker.runtime.unsupported import refuse_green_threads
 from quorker_core.errors import ConfigurationError
 
 log = logging.getLogger("quorker.broker")
 
-PREFIXES: Final = ("global_keyprefix", "queue_name_prefix")  # of Redis, and of SQS
+PREFIXES: Final = ("global_keyprefix", "queue_name_prefix")  # These are the options of Redis and of SQS.
 APPLIED_BY_KOMBU: Final = frozenset(
     {
         "body_encoding", "deadletter_queue", "callback", "errback", "connect_retries_timeout",
@@ -49,7 +50,7 @@ NOT_NEEDED: Final = frozenset(
 )  # fmt: skip
 
 
-def name_prefix(options: Mapping[str, Any]) -> str:
+def name_prefix(options: Mapping[str, Untyped]) -> str:
     """Return the text that precedes the names of queues and exchanges."""
     prefix = ""
     for name in PREFIXES:
@@ -60,7 +61,7 @@ def name_prefix(options: Mapping[str, Any]) -> str:
     return prefix
 
 
-def queue_order(options: Mapping[str, Any]) -> str:
+def queue_order(options: Mapping[str, Untyped]) -> str:
     """Return the order in which a worker reads its queues."""
     order = options.get("queue_order_strategy") or "round_robin"
     if order in QUEUE_ORDERS:
@@ -69,7 +70,7 @@ def queue_order(options: Mapping[str, Any]) -> str:
     return "round_robin"
 
 
-def check_broker_settings(connection: Any, settings: ClientSettings) -> None:
+def check_broker_settings(connection: Untyped, settings: ClientSettings) -> None:
     """Warn about the settings of a kombu connection that have no effect. Raises
     `UnsupportedSetting` if one asks for encryption that the URL does not provide."""
     options = {
@@ -88,14 +89,14 @@ def check_broker_settings(connection: Any, settings: ClientSettings) -> None:
         _warn_once("broker_password", "add secret_file to the URL")
 
 
-def check_backend_settings(conf: Mapping[str, Any], settings: ClientSettings) -> None:
+def check_backend_settings(conf: Mapping[str, Untyped], settings: ClientSettings) -> None:
     """Check the options of the result backend in the same way as those of the broker."""
-    options: Mapping[str, Any] = conf.get("result_backend_transport_options") or {}
+    options: Mapping[str, Untyped] = conf.get("result_backend_transport_options") or {}
     _check_options("result_backend_transport_options", options, ("global_keyprefix",), settings)
 
 
 def _check_options(
-    setting: str, options: Mapping[str, Any], applied: tuple[str, ...], settings: ClientSettings
+    setting: str, options: Mapping[str, Untyped], applied: tuple[str, ...], settings: ClientSettings
 ) -> None:
     for name in sorted(options.keys() - applied, key=str):
         written = f"{setting}[{name!r}]"
@@ -116,7 +117,7 @@ def _check_encryption(setting: str, settings: ClientSettings) -> None:
     _warn_once(setting, "the TLS files of the URL apply")
 
 
-def warn_about_queue_arguments(arguments: Mapping[str, Any]) -> None:
+def warn_about_queue_arguments(arguments: Mapping[str, Untyped]) -> None:
     """Log the arguments of a queue that have no effect. Every queue has priorities."""
     for name in sorted(arguments.keys() - {"x-max-priority", "x-queue-type"}):
         _warn_once(

@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 import celery.backends.asynchronous  # type: ignore[import-untyped]
 from celery.states import READY_STATES  # type: ignore[import-untyped]
@@ -26,27 +26,28 @@ from celery.states import READY_STATES  # type: ignore[import-untyped]
 from quorker.client.gateway import RunThere
 from quorker.contrib.broker.client import ClusterClient
 from quorker.contrib.broker.results import Stored, read_values, wait_changed
+from quorker.contrib.celery import Untyped
 from quorker_core.errors import QuorkerError
 
-_asynchronous: Any = celery.backends.asynchronous
+_asynchronous: Untyped = celery.backends.asynchronous
 
-Found: TypeAlias = dict[str, Stored | None]  # by task id
+Found: TypeAlias = dict[str, Stored | None]  # The key is the task id.
 
 WATCHED_MAX: Final = 32
-SWEEP_SECONDS: Final = 0.9  # just below the interval at which Celery calls `drain_events`
-SWEPT_PER_SECOND: Final = 2000  # larger groups are read less often
+SWEEP_SECONDS: Final = 0.9  # Celery calls `drain_events` once a second, and each call should read.
+SWEPT_PER_SECOND: Final = 2000  # At most this many results are read per second.
 
 
 class ResultConsumer(_asynchronous.BaseResultConsumer):  # type: ignore[misc]
     """Passes each new state of the requested tasks to Celery. Several threads may drain it."""
 
-    def __init__(self, *args: Any) -> None:
+    def __init__(self, *args: Untyped) -> None:
         super().__init__(*args)
         self.on_after_fork()
 
     def on_after_fork(self) -> None:
         self._process = os.getpid()
-        self._wanted: Found = {}  # the last known state of each task, in the order of the requests
+        self._wanted: Found = {}  # The last known state of each task, oldest request first.
         self._watches: dict[str, Future[Found]] = {}
         self._sweep: Future[Found] | None = None
         self._sweep_at = 0.0
@@ -60,7 +61,7 @@ class ResultConsumer(_asynchronous.BaseResultConsumer):  # type: ignore[misc]
         if self._process != os.getpid():
             self.on_after_fork()
 
-    def start(self, initial_task_id: str, **_: Any) -> None:
+    def start(self, initial_task_id: str, **_: object) -> None:
         self.consume_from(initial_task_id)
 
     def consume_from(self, task_id: str) -> None:
@@ -69,7 +70,7 @@ class ResultConsumer(_asynchronous.BaseResultConsumer):  # type: ignore[misc]
         self._notice_fork()
         self._wanted[task_id] = self._wanted.pop(task_id, None)
 
-    def on_wait_for_pending(self, result: Any, **_: Any) -> None:
+    def on_wait_for_pending(self, result: Untyped, **_: object) -> None:
         """Mark the results that a caller is about to wait for as the most recently requested, so
         that they are watched instead of polled."""
         if hasattr(result, "results"):
@@ -108,7 +109,7 @@ class ResultConsumer(_asynchronous.BaseResultConsumer):  # type: ignore[misc]
     def _deliver(self, task_id: str, stored: Stored) -> None:
         try:
             self.on_state_change(self.backend.decode_result(self.backend.payload_of(stored)), None)
-        except Exception:  # of `on_message`, for example; the next `get` must still find the result
+        except Exception:  # If `on_message` raises, the next `get` must still find the result.
             self.consume_from(task_id)
             raise
         with self._changed:
@@ -121,15 +122,11 @@ class ResultConsumer(_asynchronous.BaseResultConsumer):  # type: ignore[misc]
         for task_id in set(watched).difference(self._watches):
             self._watches[task_id] = self._start(self._watch, task_id, self._wanted.get(task_id))
             self._watches_since_sweep += 1
-        now, has_progressed = (
-            time.monotonic(),
-            self._watches_since_sweep >= max(WATCHED_MAX, len(others) // 20),
-        )
+        now = time.monotonic()
+        has_progressed = self._watches_since_sweep >= max(WATCHED_MAX, len(others) // 20)
         if others and self._sweep is None and (now >= self._sweep_at or has_progressed):
-            self._sweep_at, self._watches_since_sweep = (
-                now + max(SWEEP_SECONDS, len(others) / SWEPT_PER_SECOND),
-                0,
-            )
+            self._sweep_at = now + max(SWEEP_SECONDS, len(others) / SWEPT_PER_SECOND)
+            self._watches_since_sweep = 0
             self._sweep = self._start(self._read, others)
 
     def _start(self, function: Callable[..., Awaitable[Found]], *args: object) -> Future[Found]:

@@ -28,17 +28,19 @@ from quorker_core.wire.requests import BROADCAST_BYTES_MAX
 
 log = logging.getLogger("quorker.broker")
 
-REMOTE_CONTROL_SUFFIX: Final = ".pidbox"  # ends the names of its exchanges
+REMOTE_CONTROL_SUFFIX: Final = ".pidbox"  # The names of the exchanges for remote control end with this.
 CACHE_SECONDS: Final = 1.0
-CHUNKED: Final = "chunked\n"  # precedes the topic of a broadcast that is sent in chunks
-INCOMPLETE_MAX: Final = 16  # chunked broadcasts that a channel collects at a time
-_CHUNK_HEADER: Final = struct.Struct("!16sII")  # id of the broadcast, position, number of chunks
-_ANY_MAILBOX: Final = ("fanout", "", "")  # a stored binding without a queue
+CHUNKED: Final = "chunked\n"  # The topic of a broadcast that is sent in chunks begins with this.
+INCOMPLETE_MAX: Final = 16  # A channel collects the chunks of at most this many broadcasts at a time.
+_CHUNK_HEADER: Final = struct.Struct(
+    "!16sII"
+)  # The broadcast's id, the chunk's position, and the chunk count.
+_ANY_MAILBOX: Final = ("fanout", "", "")  # This binding has no queue. It only records the exchange's type.
 _WILDCARDS: Final = {"*": r"[^.]+", "#": ".*"}
 
 
 class Binding(NamedTuple):
-    prefix: str  # of all topics that match; members send no others
+    prefix: str  # All matching topics begin with this. Members filter broadcasts by it.
     pattern: re.Pattern[str]
 
 
@@ -63,7 +65,7 @@ class StoredBindings:
     def __init__(self, cluster: Callable[[], ClusterClient], prefix: str) -> None:
         self._cluster = cluster
         self._prefix = prefix
-        self._cached: dict[str, tuple[float, list[str]]] = {}  # by exchange, with their expiry
+        self._cached: dict[str, tuple[float, list[str]]] = {}  # Maps an exchange to (expiry, bindings).
 
     def add(self, exchange: str, kind: str, routing_key: str, queue: str) -> None:
         """Store a binding. A full store must not stop a worker from starting and emptying it."""
@@ -114,11 +116,8 @@ def broadcast(cluster: ClusterClient, topic: str, data: bytes) -> None:
     if len(data) <= BROADCAST_BYTES_MAX:
         cluster.broadcast(topic, data)
         return
-    data, size, broadcast_id = (
-        zlib.compress(data, 1),
-        BROADCAST_BYTES_MAX - _CHUNK_HEADER.size,
-        os.urandom(16),
-    )
+    data, broadcast_id = zlib.compress(data, 1), os.urandom(16)
+    size = BROADCAST_BYTES_MAX - _CHUNK_HEADER.size
     starts = range(0, len(data), size)
     for position, start in enumerate(starts):
         header = _CHUNK_HEADER.pack(broadcast_id, position, len(starts))
@@ -133,8 +132,9 @@ class Mailboxes:
         self._cluster = cluster
         self._on_arrival = on_arrival
         self._process = os.getpid()
-        self._chunks: dict[bytes, dict[int, bytes]] = {}  # by broadcast id and position
-        self._bindings: frozenset[tuple[str, Binding]] = frozenset()  # replaced, as that thread reads it
+        self._chunks: dict[bytes, dict[int, bytes]] = {}  # The keys are the broadcast's id and the position.
+        # This set is replaced and never changed, because the client's thread reads it.
+        self._bindings: frozenset[tuple[str, Binding]] = frozenset()
 
     def __contains__(self, queue: str) -> bool:
         return any(name == queue for name, _ in self._bindings)
@@ -145,12 +145,12 @@ class Mailboxes:
 
     def remove(self, queue: str | None = None) -> None:
         """Remove the mailbox of one queue, or all mailboxes."""
-        with suppress(QuorkerError):  # a closed client receives nothing anyway
+        with suppress(QuorkerError):  # A closed client receives nothing anyway.
             self._listen(frozenset(each for each in self._bindings if queue not in (None, each[0])))
 
     def _listen(self, bindings: frozenset[tuple[str, Binding]]) -> None:
         before, self._bindings = self._bindings, bindings
-        if bindings != before and os.getpid() == self._process:  # the client stays in the parent of a fork
+        if bindings != before and os.getpid() == self._process:  # A forked child cannot use the client.
             prefixes = [form + binding.prefix for _, binding in bindings for form in ("", CHUNKED)]
             self._cluster.listen(self._receive, prefixes)
 

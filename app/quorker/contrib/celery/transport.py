@@ -11,26 +11,26 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from importlib.metadata import version
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 import kombu.exceptions
 import kombu.transport.virtual
 
-from quorker.contrib.broker.client import ClusterClient, client_of
-from quorker.contrib.broker.url import read_urls, without_secret
-from quorker.contrib.celery.channel import Channel as QuorkerChannel
+from quorker.contrib.broker.client import ClusterClient, client_of, read_urls, without_secret
+from quorker.contrib.celery import Untyped
+from quorker.contrib.celery.channel import QuorkerChannel
 from quorker.contrib.celery.options import check_broker_settings, name_prefix, queue_order, refuse_pools
 from quorker_core.errors import NotApplied
 
-_virtual: Any = kombu.transport.virtual
-_errors: Any = kombu.exceptions
+_virtual: Untyped = kombu.transport.virtual
+_errors: Untyped = kombu.exceptions
 Arrival: TypeAlias = Callable[[], None]
 """Calling an arrival delivers one message to its consumer."""
 
 OFFERS_MAX: Final = 10_000
 
 
-class Inbox:
+class ArrivalQueue:
     """Passes messages from the receiving threads to the thread that drains the connection. Its file
     descriptor is readable while a message waits."""
 
@@ -45,7 +45,7 @@ class Inbox:
 
     def put(self, items: list[Arrival]) -> None:
         self._items.extend(items)
-        with suppress(OSError):  # full, so it is readable; or closed
+        with suppress(OSError):  # The socket is closed, or it is full and so already readable.
             self._theirs.send(b"\0")
 
     def offer(self, item: Arrival) -> None:
@@ -64,7 +64,7 @@ class Inbox:
             finally:
                 self._ours.setblocking(False)
             if len(self._items) > 1:
-                self.put([])  # readable for the others
+                self.put([])  # Keep the descriptor readable for the remaining items.
         return self._items.popleft()
 
     def take_all(self) -> Iterator[Arrival]:
@@ -87,7 +87,7 @@ class Transport(_virtual.Transport):  # type: ignore[misc]
     """Connects kombu to a cluster. Like all virtual transports, it is its own connection."""
 
     Channel = QuorkerChannel
-    can_parse_url = True  # of several members, too
+    can_parse_url = True  # kombu itself cannot parse a URL that names several members.
     driver_type = driver_name = "quorker"
     implements = _virtual.Transport.implements.extend(
         asynchronous=True, exchange_type=frozenset({"direct", "topic", "fanout"})
@@ -100,7 +100,7 @@ class Transport(_virtual.Transport):  # type: ignore[misc]
     """kombu retries after these errors. Failed sends are not among them, because the client has
     already repeated the command."""
 
-    def __init__(self, client: Any, **kwargs: Any) -> None:
+    def __init__(self, client: Untyped, **kwargs: object) -> None:
         refuse_pools()
         super().__init__(client, **kwargs)
         self.settings = read_urls(client.alt or [client.hostname])
@@ -108,7 +108,7 @@ class Transport(_virtual.Transport):  # type: ignore[misc]
         self.queue_order = queue_order(client.transport_options)
         check_broker_settings(client, self.settings)
         _enable_mingle_and_gossip()
-        self._inbox: Inbox | None = None
+        self._inbox: ArrivalQueue | None = None
 
     def driver_version(self) -> str:
         return version("quorker")
@@ -138,16 +138,16 @@ class Transport(_virtual.Transport):  # type: ignore[misc]
     # ------------------------------------------------------------------ receiving
 
     @property
-    def inbox(self) -> Inbox:
+    def inbox(self) -> ArrivalQueue:
         if self._inbox is None:
-            self._inbox = Inbox()
+            self._inbox = ArrivalQueue()
         return self._inbox
 
     def drain_events(self, connection: Transport, timeout: float | None = None) -> None:
         """Deliver one message, as on Redis: callers count these calls. Raises `TimeoutError`."""
         self.inbox.take(timeout)()
 
-    def register_with_event_loop(self, connection: Transport, loop: Any) -> None:
+    def register_with_event_loop(self, connection: Transport, loop: Untyped) -> None:
         loop.add_reader(self.inbox.fileno(), self._on_readable)
 
     def _on_readable(self) -> None:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable
 from copy import deepcopy
 from functools import partial
-from typing import Any, ParamSpec, cast, overload
+from typing import Any, ParamSpec, TypeVar, cast, overload
 
 from django.db import connections, transaction
 
@@ -17,18 +17,18 @@ from quorker.contrib.django.transactions import after_open_transactions
 from quorker.jobs import Call
 from quorker.tasks import RegisteredTask
 from quorker.tasks import Task as AppTask
+from quorker.values.aliases import Args, Kwargs
 from quorker_core.errors import InvalidInput
 
 P = ParamSpec("P")
+R = TypeVar("R")
 
 
 @overload
-def enqueue_on_commit(task: Task[P, Any] | AppTask[P, Any], *args: P.args, **kwargs: P.kwargs) -> None: ...
+def enqueue_on_commit(task: Task[P, R] | AppTask[P, R], *args: P.args, **kwargs: P.kwargs) -> None: ...
 @overload
-def enqueue_on_commit(task: Call[Any]) -> None: ...
-def enqueue_on_commit(
-    task: Task[P, Any] | AppTask[P, Any] | Call[Any], *args: P.args, **kwargs: P.kwargs
-) -> None:
+def enqueue_on_commit(task: Call[R]) -> None: ...
+def enqueue_on_commit(task: Task[P, R] | AppTask[P, R] | Call[R], *args: P.args, **kwargs: P.kwargs) -> None:
     """Enqueue the job when the open transaction commits, and never if it rolls back. Outside of a
     transaction, enqueue it at once. `task` is a Django task or a task of an App. It can also be a
     call or a chain, without further arguments.
@@ -42,12 +42,12 @@ def enqueue_on_commit(
 
 @overload
 def enqueue_on_commit_of(
-    database: str, task: Task[P, Any] | AppTask[P, Any], /, *args: P.args, **kwargs: P.kwargs
+    database: str, task: Task[P, R] | AppTask[P, R], /, *args: P.args, **kwargs: P.kwargs
 ) -> None: ...
 @overload
-def enqueue_on_commit_of(database: str, task: Call[Any], /) -> None: ...
+def enqueue_on_commit_of(database: str, task: Call[R], /) -> None: ...
 def enqueue_on_commit_of(
-    database: str, task: Task[P, Any] | AppTask[P, Any] | Call[Any], /, *args: P.args, **kwargs: P.kwargs
+    database: str, task: Task[P, R] | AppTask[P, R] | Call[R], /, *args: P.args, **kwargs: P.kwargs
 ) -> None:
     """Enqueue the job when the transaction of the database with this alias commits. Unlike
     `enqueue_on_commit`, this function ignores the transactions of other databases.
@@ -59,11 +59,9 @@ def enqueue_on_commit_of(
     transaction.on_commit(_capture(task, args, kwargs), using=database)
 
 
-def _capture(
-    task: AnyTask | RegisteredTask | Call[Any], args: Sequence[Any], kwargs: Mapping[str, Any]
-) -> Callable[[], object]:
+def _capture(task: AnyTask | RegisteredTask | Call[Any], args: Args, kwargs: Kwargs) -> Callable[[], object]:
     """Check the call, and return a function that enqueues it with the current arguments."""
-    given = cast("object", task)  # callers without a type checker can pass anything
+    given = cast("object", task)  # Callers without a type checker can pass anything.
     if not isinstance(given, Task | AppTask | Call):
         raise InvalidInput(f"{task!r} is not a task: give a function that has @task or @app.task")
     refuse_blocking("await task.aenqueue(...)")

@@ -9,12 +9,12 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
-from typing import Any, Final, TypedDict, TypeVar, Unpack
+from typing import Final, TypedDict, TypeVar, Unpack
 
 from django.utils.timezone import is_naive, make_aware
 
 from quorker.application import App
-from quorker.contrib.django.running import runner_with
+from quorker.contrib.django.results import runner_with
 from quorker.contrib.django.tasks_api import AnyTask, Task
 from quorker.filters import Filter
 from quorker.limits import ArgumentKey, Debounce, Limit, Ordered, Rate
@@ -22,10 +22,12 @@ from quorker.options import Retention, UniqueWhile, known_options, read_options
 from quorker.retry import Retry
 from quorker.tasks import RegisteredTask
 from quorker.tasks import Task as AppTask
+from quorker.values.aliases import UserFunction
 from quorker.values.checks import Duration
 from quorker_core.errors import ConfigurationError
+from quorker_core.packing import UserValue
 
-Function = TypeVar("Function", bound=Callable[..., Any])
+Function = TypeVar("Function", bound=UserFunction)
 
 _OPTIONS_ATTRIBUTE: Final = "quorker_task_options"
 _OPTIONS_OF_DJANGO: Final = {"queue": "queue_name", "queue_name": "queue_name", "priority": "priority"}
@@ -89,14 +91,14 @@ def task_options(**options: Unpack[DjangoTaskOptions]) -> Callable[[Function], F
     return attach
 
 
-def register(app: App, task: AnyTask, defaults: Mapping[str, Any]) -> RegisteredTask:
+def register(app: App, task: AnyTask, defaults: Mapping[str, UserValue]) -> RegisteredTask:
     """Return the App's task that runs this Django task, and register it if it is new.
 
     `defaults` are the options of the backend. Raises `InvalidInput` and `ConfigurationError`.
     """
     path, own = task.module_path, _own_options(task.func)
     if path not in app.tasks:
-        options: dict[str, Any] = {**defaults, **own}
+        options: dict[str, UserValue] = {**defaults, **own}
         options.update(name=path, queue=task.queue_name, priority=task.priority)
         app.task(**options)(runner_with(_signature_of(task)))
     # Django's `using` makes copies that have another queue, priority, start time or backend.
@@ -109,7 +111,7 @@ def register(app: App, task: AnyTask, defaults: Mapping[str, Any]) -> Registered
     )
 
 
-def _own_options(function: Callable[..., Any]) -> Mapping[str, Any]:
+def _own_options(function: UserFunction) -> Mapping[str, UserValue]:
     return getattr(function, _OPTIONS_ATTRIBUTE, {})
 
 

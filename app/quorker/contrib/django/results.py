@@ -1,30 +1,42 @@
-"""Describes jobs as the `TaskResult` objects of Django."""
+"""Describes jobs as the `TaskResult` objects of Django, and runs a Django task in a worker process
+with the signals that Django expects."""
 
 from __future__ import annotations
 
 import builtins
-from collections.abc import Mapping, Sequence
+import inspect
 from datetime import UTC, datetime
-from typing import Any, Final, ParamSpec, TypeVar, cast
+from functools import update_wrapper
+from types import FunctionType
+from typing import Final, ParamSpec, TypeVar, cast
 
+import django
+from django.apps import apps
 from django.conf import settings
 from django.utils.module_loading import import_string
 from django.utils.timezone import make_naive
 
 from quorker.client.large_values import load
 from quorker.client.operations import Operation, read_anywhere
-from quorker.context import JobContext
+from quorker.context import JobContext, current_job
 from quorker.contrib.django.tasks_api import (
     AnyResult,
     AnyTask,
+    BaseTaskBackend,
     Task,
+    TaskContext,
     TaskError,
     TaskResult,
     TaskResultDoesNotExist,
     TaskResultStatus,
+    task_finished,
+    task_started,
 )
+from quorker.values.aliases import Args, Kwargs, UserFunction
+from quorker.values.failure import describe
 from quorker.values.payload import decode_call, decode_result
 from quorker_core.jobs.commands.bounds import JOB_ID, BadCommand
+from quorker_core.jobs.queries.rows import JobDetailRow
 from quorker_core.jobs.records.lifecycle import ENDED, PROCESSING, SUCCEEDED
 
 P = ParamSpec("P")
@@ -33,25 +45,34 @@ R = TypeVar("R")
 OTHER_ERRORS: Final = "quorker_core.errors.QuorkerError"
 
 
-def read_details(job_id: str) -> Operation[dict[str, Any]]:
+def runner_with(signature: inspect.Signature) -> UserFunction:
+    """Return `run_django_task` with the signature of one task.
+
+    The App checks calls against the signature, and makes unique keys and limit keys from it. The
+    copy keeps the name of the original, so worker processes import the original.
+    """
+    run = update_wrapper(FunctionType(run_django_task.__code__, globals()), run_django_task)
+    vars(run)["__signature__"] = signature
+    return run
+
+
+def read_details(job_id: str) -> Operation[JobDetailRow]:
     """Read a job from the cluster. Raises `TaskResultDoesNotExist`."""
     try:
         JOB_ID(job_id)
     except BadCommand:
         raise TaskResultDoesNotExist(job_id) from None
-    details: dict[str, Any] | None = yield from read_anywhere("job_details", {"job_id": job_id})
+    details = yield from read_anywhere("job_details", {"job_id": job_id})
     if details is None:
         raise TaskResultDoesNotExist(job_id)
-    return details | {
-        "args": (yield from load(details["args"])),
-        "result": (yield from load(details["result"])),
-    }
+    job = JobDetailRow.of(details)
+    return JobDetailRow.of(job, args=(yield from load(job.args)), result=(yield from load(job.result)))
 
 
 def task_at(path: str) -> AnyTask:
     """Return the Django task at a dotted path. Raises `TaskResultDoesNotExist`."""
     try:
-        found: Any = import_string(path)
+        found: object = import_string(path)
     except ImportError:
         found = None
     if not isinstance(found, Task):
@@ -59,9 +80,7 @@ def task_at(path: str) -> AnyTask:
     return cast("AnyTask", found)
 
 
-def new_result(
-    task: Task[P, R], job_id: str, args: Sequence[Any], kwargs: Mapping[str, Any]
-) -> TaskResult[P, R]:
+def new_result(task: Task[P, R], job_id: str, args: Args, kwargs: Kwargs) -> TaskResult[P, R]:
     """Return the result object of a task that was just enqueued."""
     return TaskResult(
         task=task,
@@ -79,9 +98,7 @@ def new_result(
     )
 
 
-def running_result(
-    task: AnyTask, job: JobContext, args: Sequence[Any], kwargs: Mapping[str, Any]
-) -> AnyResult:
+def running_result(task: AnyTask, job: JobContext, args: Args, kwargs: Kwargs) -> AnyResult:
     """Return the result object of an attempt that starts in this process. The names of earlier
     workers are unknown, so they are empty."""
     result = new_result(task, job.id, args, kwargs)
@@ -93,7 +110,7 @@ def running_result(
     return result
 
 
-def change(result: AnyResult, **fields: Any) -> None:
+def change(result: AnyResult, **fields: object) -> None:
     """Set fields of a result object, which Django has frozen."""
     for name, value in fields.items():
         object.__setattr__(result, name, value)
@@ -108,33 +125,31 @@ def error_of(error_type: str, trace: str) -> TaskError:
     return TaskError(exception_class_path=path, traceback=trace)
 
 
-def result_of(details: dict[str, Any], backend: str) -> AnyResult:
-    """Return the result object for a reply to the query `job_details`."""
-    task = task_at(details["task"]).using(
-        priority=details["priority"], queue_name=details["queue"], backend=backend
-    )
-    args, kwargs = decode_call(details["args"])
-    states: list[dict[str, Any]] = details["history"][::-1]
-    starts = [state for state in states if state["name"] == PROCESSING]
-    result = new_result(task, details["id"], args, kwargs)
+def result_of(details: JobDetailRow, backend: str) -> AnyResult:
+    """Return the result object of a job that `read_details` has read."""
+    task = task_at(details.task).using(priority=details.priority, queue_name=details.queue, backend=backend)
+    args, kwargs = decode_call(details.args)
+    states = details.history[::-1]
+    starts = [state for state in states if state.name == PROCESSING]
+    result = new_result(task, details.id, args, kwargs)
     change(
         result,
-        status=_status(details["state"]),
-        enqueued_at=_instant(details["created_wt"] / 1000),
-        started_at=_instant(starts[0]["at_wt"] / 1000) if starts else None,
-        last_attempted_at=_instant(starts[-1]["at_wt"] / 1000) if starts else None,
-        finished_at=_instant(details["state_wt"] / 1000) if details["state"] in ENDED else None,
+        status=_status(details.state),
+        enqueued_at=_instant(details.created_wt / 1000),
+        started_at=_instant(starts[0].at_wt / 1000) if starts else None,
+        last_attempted_at=_instant(starts[-1].at_wt / 1000) if starts else None,
+        finished_at=_instant(details.state_wt / 1000) if details.state in ENDED else None,
     )
-    result.worker_ids.extend(str(state["data"].get("worker", "")) for state in starts)
+    result.worker_ids.extend(str(state.data.get("worker", "")) for state in starts)
     result.errors.extend(
         error_of(
-            state["data"]["error_type"], state["data"].get("trace") or state["data"].get("message") or ""
+            str(state.data["error_type"]), str(state.data.get("trace") or state.data.get("message") or "")
         )
         for state in states
-        if "error_type" in state["data"]
+        if "error_type" in state.data
     )
-    if details["state"] == SUCCEEDED:
-        change(result, _return_value=decode_result(details["result"] or b""))
+    if details.state == SUCCEEDED:
+        change(result, _return_value=decode_result(details.result or b""))
     return result
 
 
@@ -154,3 +169,37 @@ def _instant(seconds: float) -> datetime:
     """Return a timestamp as a datetime, which has a time zone if the project uses time zones."""
     found = datetime.fromtimestamp(seconds, UTC)
     return found if settings.USE_TZ else make_naive(found)
+
+
+# Running a task ---------------------------------------------------------------------------------
+
+
+def run_django_task(*args: object, **kwargs: object) -> object:
+    """Run the Django task whose path is the name of the current job's task."""
+    if not apps.ready:
+        django.setup()
+    job = current_job.get()
+    assert job is not None
+    task = task_at(job.task)
+    result = running_result(task, job, args, kwargs)
+    sender = type(task.get_backend())
+    task_started.send(sender, task_result=result)
+    try:
+        context = (TaskContext(task_result=result),) if task.takes_context else ()
+        value = task.call(*context, *args, **kwargs)
+    except BaseException as error:
+        failure = describe(error)
+        result.errors.append(error_of(failure.kind, failure.trace))
+        _finish(sender, result, TaskResultStatus.FAILED)
+        raise
+    else:
+        change(result, _return_value=value)
+        _finish(sender, result, TaskResultStatus.SUCCESSFUL)
+        return value
+
+
+def _finish(sender: type[BaseTaskBackend], result: AnyResult, status: TaskResultStatus) -> None:
+    """Send Django's signal for a finished task. The store does not have the result yet, so the task
+    runs again if the worker dies now."""
+    change(result, status=status, finished_at=now())
+    task_finished.send(sender, task_result=result)

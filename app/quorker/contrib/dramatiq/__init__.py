@@ -7,8 +7,7 @@ turns each acknowledgement into the job's outcome (`messages.py`).
 
 from __future__ import annotations
 
+from quorker.contrib.dramatiq.backends import QuorkerRateLimits, QuorkerResults
 from quorker.contrib.dramatiq.broker import QuorkerBroker
-from quorker.contrib.dramatiq.rate_limits import QuorkerRateLimits
-from quorker.contrib.dramatiq.results import QuorkerResults
 
 __all__ = ["QuorkerBroker", "QuorkerRateLimits", "QuorkerResults"]

@@ -7,16 +7,15 @@ from __future__ import annotations
 
 import os
 import time
-from typing import Any, Final
+from typing import Final
 
 from dramatiq import Broker, Middleware
 from dramatiq.errors import BrokerError, ConnectionClosed, QueueJoinTimeout
 from dramatiq.middleware import SkipMessage
 
 from quorker.admin.search import JobSearch, search_page
-from quorker.contrib.broker.client import ClusterClient, client_of
+from quorker.contrib.broker.client import ClusterClient, client_of, read_urls
 from quorker.contrib.broker.messages import stored_queue, whole_ms
-from quorker.contrib.broker.url import read_urls
 from quorker.contrib.dramatiq.consumers import Inbox, QueueConsumer
 from quorker.contrib.dramatiq.messages import AnyMessage, HeldMessage, finishing, job_of, noting_failure
 from quorker.runtime.unsupported import refuse_green_threads
@@ -79,7 +78,7 @@ class QuorkerBroker(Broker):
             time.sleep(interval / 1000)
 
     def _has_any(self, search: JobSearch) -> bool:
-        self.client.query("clock", "linearizable")  # the next read is at least as new
+        self.client.query("clock", "linearizable")  # Wait until this member has caught up with the leader.
         rows, _ = self.client.run(search_page(search, 1))
         return bool(rows)
 
@@ -106,13 +105,9 @@ class QuorkerBroker(Broker):
 
     def _send(self, message: AnyMessage, delay_ms: int) -> None:
         with noting_failure():
-            jobs, is_follow_up = (job_of(message, delay_ms),), finishing.get() is not None
-            if refusal := self.client.try_enqueue(jobs, is_follow_up=is_follow_up):
-                if not is_follow_up:
-                    raise refusal
-                self.client.enqueue_in_reserve(jobs)
+            self.client.enqueue((job_of(message, delay_ms),), is_follow_up=finishing.get() is not None)
 
-    def emit_before(self, signal: str, *args: Any, **kwargs: Any) -> None:
+    def emit_before(self, signal: str, *args: object, **kwargs: object) -> None:
         """Call the middleware. Skip a prefetched message whose job the cluster has taken back."""
         message = args[0] if signal == "process_message" else None
         if not isinstance(message, HeldMessage):
@@ -125,18 +120,18 @@ class QuorkerBroker(Broker):
         super().emit_before(signal, *args, **kwargs)
         return message.set_running(True)
 
-    def emit_after(self, signal: str, *args: Any, **kwargs: Any) -> None:
+    def emit_after(self, signal: str, *args: object, **kwargs: object) -> None:
         """Call the middleware. If the middleware cannot store the result or the follow-up messages
         of a finished message, the error is recorded on that message."""
         message = args[0] if signal in ("process_message", "skip_message") else None
         if not isinstance(message, HeldMessage):
             return super().emit_after(signal, *args, **kwargs)
-        if message.is_skipped:  # by `emit_before`, so no middleware has seen it
+        if message.is_skipped:  # `emit_before` has skipped it, so no middleware has seen it.
             return None
         message.set_running(False)
         message.is_skipped = signal == "skip_message"
         if message.lease.is_cancelled and kwargs.get("exception") is not None:
-            message.fail()  # stores the error as its result
+            message.fail()  # The middleware then stores the error as the result.
         before = finishing.set(message)
         try:
             return super().emit_after(signal, *args, **kwargs)

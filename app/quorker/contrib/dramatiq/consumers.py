@@ -5,22 +5,23 @@ from __future__ import annotations
 import os
 import queue
 import threading
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 from dramatiq.broker import Consumer, MessageProxy
 from dramatiq.errors import ConnectionFailed, DecodeError
 
 from quorker.contrib.broker.client import client_of
 from quorker.contrib.broker.messages import failed, stored_queue
-from quorker.contrib.broker.reader import Lease, Prefetch, QueueReader
+from quorker.contrib.broker.reader import JobLease, Prefetch, QueueReader
 from quorker.contrib.dramatiq.messages import HeldMessage, message_of, retry_options
 from quorker.errors import BadPayload
 from quorker.runtime.environment import ClientSettings
 from quorker.values.failure import Failure
 from quorker_core.errors import OperationError, QuorkerError
 from quorker_core.jobs.commands.catalogue import JobGrant
+from quorker_core.jobs.queries.rows import StateRow
 
 
 class QueueConsumer(Consumer):
@@ -29,7 +30,7 @@ class QueueConsumer(Consumer):
     def __init__(self, inbox: Inbox, queue_name: str, prefetch: int, timeout_ms: int) -> None:
         self.queue: Final = stored_queue(queue_name)
         self.prefetch: Final = max(prefetch, 1)
-        self.arrived: Final[queue.SimpleQueue[Lease]] = queue.SimpleQueue()
+        self.arrived: Final[queue.SimpleQueue[JobLease]] = queue.SimpleQueue()
         self._inbox = inbox
         self._queue_name = queue_name
         self._timeout = timeout_ms / 1000
@@ -52,13 +53,13 @@ class QueueConsumer(Consumer):
             lease.report(failed(grant, Failure(("DecodeError",), why, "")))
             return None
         if grant.attempt > 1:
-            message.options.update(retry_options(grant, message.options, self._history_of(grant)))
+            message.options.update(retry_options(grant, message.options, self._states_of(grant)))
         self._inbox.held.add(lease)
         return HeldMessage(message, lease)
 
-    def _history_of(self, grant: JobGrant) -> list[dict[str, Any]]:
+    def _states_of(self, grant: JobGrant) -> Sequence[StateRow]:
         with suppress(OperationError):
-            return client_of(self._inbox.settings).history_of(grant.job_id)
+            return client_of(self._inbox.settings).states_of(grant.job_id)
         return []
 
     def ack(self, message: MessageProxy) -> None:
@@ -85,11 +86,11 @@ class Inbox:
     def __init__(self, settings: ClientSettings) -> None:
         self.process: Final = os.getpid()
         self.settings: Final = settings
-        self.held: Final[set[Lease]] = set()
-        self._consumers: dict[str, QueueConsumer] = {}  # by stored queue
+        self.held: Final[set[JobLease]] = set()
+        self._consumers: dict[str, QueueConsumer] = {}  # The key is the name of the queue in the store.
         self._reader = QueueReader(settings, self._deliver)
         self._changing = threading.Lock()
-        self._delivering = threading.Lock()  # never held while waiting for the reader's thread
+        self._delivering = threading.Lock()  # Never wait for the reader's thread while holding this.
 
     def has(self, consumer: QueueConsumer) -> bool:
         return consumer.queue in self._consumers
@@ -118,7 +119,7 @@ class Inbox:
         limits = {name: each.prefetch for name, each in self._consumers.items()}
         self._reader.subscribe(tuple(limits), Prefetch(by_queue=limits))
 
-    def _deliver(self, leases: list[Lease]) -> None:
+    def _deliver(self, leases: list[JobLease]) -> None:
         with self._delivering:
             for lease in leases:
                 if (consumer := self._consumers.get(lease.grant.queue)) is not None:
@@ -126,7 +127,7 @@ class Inbox:
                 else:
                     lease.release()
 
-    def release(self, leases: list[Lease]) -> None:
+    def release(self, leases: list[JobLease]) -> None:
         """Return messages to the head of their queues, in their order."""
         for lease in reversed(leases):
             lease.release()

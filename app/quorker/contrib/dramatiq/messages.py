@@ -24,7 +24,7 @@ from quorker.contrib.broker.messages import (
     message_job,
     stored_queue,
 )
-from quorker.contrib.broker.reader import Lease
+from quorker.contrib.broker.reader import JobLease
 from quorker.values.failure import describe
 from quorker.values.payload import decode_call
 from quorker_core.errors import OperationError, Rejected
@@ -37,7 +37,9 @@ from quorker_core.jobs.commands.catalogue import (
     NewJob,
     ReleaseJob,
 )
+from quorker_core.jobs.queries.rows import StateRow
 from quorker_core.jobs.records.lifecycle import FAILED
+from quorker_core.packing import UserValue
 
 AnyMessage: TypeAlias = Message[Any]
 
@@ -70,15 +72,15 @@ def message_of(grant: JobGrant, queue_name: str) -> AnyMessage:
 
 
 def retry_options(
-    grant: JobGrant, sent: Mapping[str, Any], history: Iterable[Mapping[str, Any]]
-) -> dict[str, Any]:
-    """Return the options that `Retries` would have added to the message. `history` has the newest
+    grant: JobGrant, sent: Mapping[str, UserValue], states: Iterable[StateRow]
+) -> Mapping[str, object]:
+    """Return the options that `Retries` would have added to the message. `states` has the newest
     state first."""
     retries = {"retries": sent.get("retries", 0) + grant.attempt - 1}
-    last = next((each for each in history if each["name"] == FAILED), None)
+    last = next((each for each in states if each.name == FAILED), None)
     if last is None:
         return retries
-    return retries | {"requeue_timestamp": last["at_wt"], "traceback": last["data"].get("trace", "")}
+    return retries | {"requeue_timestamp": last.at_wt, "traceback": last.data.get("trace", "")}
 
 
 class Cancelled(Interrupt):
@@ -89,14 +91,14 @@ class HeldMessage(MessageProxy):
     """Represents a message that a worker has received, and reports its outcome.
 
     The `Retries` middleware sends a failed message again and then acknowledges it. Here the retry
-    stays the same job, so that it cannot be lost and the job's history has every error.
+    stays the same job, so that it cannot be lost and the job's states have every error.
     """
 
-    def __init__(self, message: AnyMessage, lease: Lease) -> None:
+    def __init__(self, message: AnyMessage, lease: JobLease) -> None:
         super().__init__(message)
         self.lease = lease
         self.is_skipped = False
-        self.follow_up_error: Exception | None = None  # why its result or next message was not stored
+        self.follow_up_error: Exception | None = None  # Why its result or next message was not stored.
         self._retry_ms: int | None = None
         self._edit: EditJob | None = None
         self._is_replaced = False

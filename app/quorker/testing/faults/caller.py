@@ -1,19 +1,24 @@
-"""Runs user code in a simulated process, and injects faults into it."""
+"""Runs user code in a simulated process, and injects faults into it. That code is a web request or
+the attempt of a job."""
 
 from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
-from contextlib import contextmanager
+import math
+from collections.abc import Awaitable, Callable, Generator
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final, NoReturn, Protocol, TypeVar
+from typing import Final, NoReturn, Protocol, TypeVar
 
 import greenback
 import trio
 
 from quorker.client.gateway import Request, sync_code
+from quorker.context import enter_job, timeout_seconds
+from quorker.durable.runner import durable_function
+from quorker.tasks import RegisteredTask
 from quorker.testing.faults.event_loops import (
     NO_LOOP,
     VirtualLoop,
@@ -29,11 +34,20 @@ from quorker.testing.faults.plan import (
     SLOW_SECONDS,
     Subject,
     When,
+    call_text,
     error_at,
     fault_text,
 )
 from quorker.testing.faults.story import RunStory, StoryLine, Who, user_line
 from quorker.testing.memory_gateway import MemoryGateway, enter_worker_process
+from quorker.values.aliases import Args, Kwargs, UserFunction
+from quorker.values.failure import Failure, timed_out
+from quorker.values.folders import load
+from quorker.values.payload import decode_call
+from quorker.values.typed_values import packed_result, typed_arguments
+from quorker.worker.backlog import GrantedJob, PrefetchRun
+from quorker.worker.children import Done
+from quorker_core.jobs.commands.outcome import Value
 from quorker_transport.member.memory import MemoryConnection
 
 T = TypeVar("T")
@@ -78,6 +92,8 @@ class Strikes(Protocol):
     def check(self) -> None: ...
     def overtake(self) -> None: ...
 
+    def running(self, caller: Caller, again: str = "") -> AbstractContextManager[None]: ...
+
 
 here: Final[ContextVar[Caller]] = ContextVar("quorker_simulated_caller")
 
@@ -93,9 +109,9 @@ class Caller:
         self.task = task
         self.who = Who(process.name, job, len(run.story.events))
         self.has_process = False
-        self._is_killed = False  # alone: its worker lives on
+        self._is_killed = False  # This code was killed, but its worker lives on.
         self._has_lost_process = False
-        self._is_cancelled = False  # an asyncio task that cleans up
+        self._is_cancelled = False  # The asyncio task was cancelled, and may be cleaning up.
         self._on_trio = NO_LOOP
         self._is_sync = True
 
@@ -103,7 +119,7 @@ class Caller:
     def is_dead(self) -> bool:
         return self._is_killed or self.process.died.is_set()
 
-    # ------------------------------------------------------------------ its points
+    # ------------------------------------------------------------------ fault points
 
     @contextmanager
     def observed(self, what: str, subject: Subject) -> Generator[StoryLine]:
@@ -172,12 +188,12 @@ class Caller:
 
     # ------------------------------------------------------------------ what it waits for
 
-    async def perform(self, request: Request) -> Any:
+    async def perform(self, request: Request) -> Value:
         """Carry out a request, once the store can be reached."""
         await self.process.connection.wait_healed()
         return await self.process.gateway.request_among_jobs(request)
 
-    def perform_blocking(self, request: Request) -> Any:
+    def perform_blocking(self, request: Request) -> Value:
         return self.wait(partial(self.perform, request))
 
     def wait(self, step: Callable[[], Awaitable[T]]) -> T:
@@ -196,9 +212,7 @@ class Caller:
 
     # ------------------------------------------------------------------ running it
 
-    async def call(
-        self, function: Callable[..., Any], runs_in: str, args: Sequence[Any], kwargs: Mapping[str, Any]
-    ) -> Any:
+    async def call(self, function: UserFunction, runs_in: str, args: Args, kwargs: Kwargs) -> object:
         """Call the user's function, and return its result or raise its exception. If the simulated
         process dies, this method never returns a result."""
         here.set(self)
@@ -233,7 +247,7 @@ class Caller:
         self.reach("at the end")
         return value
 
-    def _call_sync(self, run: Callable[[], Any]) -> Any:
+    def _call_sync(self, run: Callable[[], object]) -> object:
         with sync_code(), seeming(NO_LOOP):
             self.reach("at the start")
             value = run()
@@ -242,8 +256,8 @@ class Caller:
             self.reach("at the end")
             return value
 
-    def _run_on_asyncio(self, work: Any) -> Any:
-        tasks: list[asyncio.Task[Any]] = []
+    def _run_on_asyncio(self, work: Awaitable[object]) -> object:
+        tasks: list[asyncio.Task[object]] = []
 
         def sleep(seconds: float | None) -> None:
             """Sleep for the asyncio loop. Cancelling the job cancels its asyncio task, which may
@@ -261,7 +275,7 @@ class Caller:
                 self._is_cancelled = True
                 tasks[0].cancel()
 
-        async def attempt() -> Any:
+        async def attempt() -> object:
             tasks.append(asyncio.current_task())  # type: ignore[arg-type]
             return await work
 
@@ -271,3 +285,36 @@ class Caller:
     async def _nap(self, seconds: float) -> None:
         with trio.CancelScope(shield=self._is_cancelled):
             await trio.sleep(seconds)
+
+
+class GreenletExecutor:
+    """Runs the attempts of a simulated worker in greenlets, so that a fault can interrupt sync code
+    too."""
+
+    run_on_asyncio = None
+
+    def __init__(self, run: Strikes, process: SimulatedProcess, result_bytes_max: int) -> None:
+        self._run = run
+        self._process = process
+        self._result_bytes_max = result_bytes_max
+
+    async def run(self, task: RegisteredTask, job: GrantedJob, _run: PrefetchRun | None) -> Done | Failure:
+        """Run one attempt. Raises what the function raises."""
+        grant = job.grant
+        enter_job(job.context)
+        args, kwargs = typed_arguments(task.function, *decode_call(load(grant.args)))
+        label = call_text(task.name, args, kwargs)
+        caller = Caller(self._run, self._process, label, task.name, grant.job_id)
+        timeout = timeout_seconds(grant) if task.runs_in == "process" else None
+        again = " again" if grant.deliveries > 1 or grant.attempt > 1 else ""
+        function = durable_function(task, grant) if task.options.version else task.job_function()
+        try:
+            with (
+                trio.move_on_after(math.inf if timeout is None else timeout),
+                self._run.running(caller, again),
+            ):
+                result = await caller.call(function, task.runs_in, args, kwargs)
+                return Done(packed_result(task.function, result, self._result_bytes_max))
+        except LostProcess:
+            return Failure(("WorkerProcessDied",), f"the worker process of task {task.name} died", "")
+        return timed_out(task.name, timeout)

@@ -11,7 +11,7 @@ import selectors
 import sys
 import threading
 import time
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -20,6 +20,7 @@ import sniffio
 import trio
 
 from quorker.client.gateway import sync_code
+from quorker.values.aliases import UserFunction
 
 T = TypeVar("T")
 
@@ -30,7 +31,7 @@ class LoopState(NamedTuple):
 
     library: str | None = None
     loop: asyncio.AbstractEventLoop | None = None
-    task: asyncio.Task[Any] | None = None
+    task: asyncio.Task[object] | None = None
     generator_hooks: tuple[Any, Any] = (None, None)
 
 
@@ -92,7 +93,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     """This asyncio loop runs in simulated time, and calls executor functions directly instead of
     starting threads."""
 
-    def run_in_executor(self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
+    def run_in_executor(self, executor: object, func: Callable[..., T], *args: object) -> asyncio.Future[T]:
         future: asyncio.Future[T] = self.create_future()
         try:
             value = call_without_loop(func, *args)
@@ -103,7 +104,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         return future
 
 
-def call_without_loop(function: Callable[..., T], *args: Any) -> T:
+def call_without_loop(function: Callable[..., T], *args: object) -> T:
     """Call a sync function as if in a thread of its own."""
     with sync_code(), seeming(NO_LOOP):
         return function(*args)
@@ -117,14 +118,14 @@ def virtual_time(
     until the block ends. Work that trio or anyio would hand to a thread is called directly."""
     thread = threading.get_ident()
 
-    def here(virtual: Callable[..., Any], real: Callable[..., Any]) -> Callable[..., Any]:
+    def here(virtual: UserFunction, real: UserFunction) -> UserFunction:
         return lambda *args: (virtual if threading.get_ident() == thread else real)(*args)
 
-    async def in_place(function: Callable[..., Any], *args: Any, **options: Any) -> Any:
+    async def in_place(function: UserFunction, *args: object, **options: object) -> object:
         return call_without_loop(function, *args)
 
     began = time.monotonic()
-    changes: list[tuple[Any, str, Any]] = [
+    changes: list[tuple[object, str, object]] = [
         (time, "sleep", here(sleep, time.sleep)),
         (time, "time", here(lambda: now_wt() / 1000, time.time)),
         (time, "monotonic", here(lambda: began + now_lt() / 1000, time.monotonic)),
@@ -137,7 +138,7 @@ def virtual_time(
 
 
 @contextmanager
-def replaced(changes: list[tuple[Any, str, Any]]) -> Generator[None]:
+def replaced(changes: Sequence[tuple[object, str, object]]) -> Generator[None]:
     """Set attributes while the block runs, and restore them afterwards. Each change is a tuple of
     owner, name and value."""
     before = [getattr(owner, name) for owner, name, _ in changes]

@@ -18,7 +18,7 @@ from typing import Any, Final, TypeAlias, overload
 from quorker.tasks import AppHost
 from quorker.testing.faults.event_loops import NO_LOOP, seeming
 from quorker.testing.faults.plan import FAULTS, FaultPoint, Plan, from_replay, to_replay
-from quorker.testing.faults.simulation import Simulation
+from quorker.testing.faults.simulation import FaultSimulation
 from quorker.testing.faults.story import usual_cure
 from quorker.testing.faults.world import World, open_world
 from quorker_core.errors import ConfigurationError, InvalidInput
@@ -49,7 +49,7 @@ class RunResult:
     """The result of one run of a scenario. `error` is what the scenario raised."""
 
     plan: Plan
-    simulation: Simulation
+    simulation: FaultSimulation
     error: BaseException | None
 
 
@@ -145,7 +145,8 @@ class Explorer:
         __tracebackhide__ = True
         error: BaseException | None = None
         opening = open_world(self._app, plan, self._workers, self._seen)
-        with seeming(NO_LOOP), opening as (world, simulation), same_randomness():  # notebooks run a loop
+        # Hide the caller's event loop, because a notebook always has one running.
+        with seeming(NO_LOOP), opening as (world, simulation), same_randomness():
             try:
                 self._scenario(world)
             except (KeyboardInterrupt, SystemExit):
@@ -285,7 +286,7 @@ def survives(
             )
 
         @functools.wraps(test)
-        def run(*args: Any, **kwargs: Any) -> None:
+        def run(*args: object, **kwargs: object) -> None:
             __tracebackhide__ = True
             given = shown.bind(*args, **kwargs).arguments
             tested: Any = app or given[APP]
@@ -302,7 +303,7 @@ def survives(
         if app is None and APP not in signature.parameters:
             others.append(inspect.Parameter(APP, inspect.Parameter.KEYWORD_ONLY))
         shown = signature.replace(parameters=others)
-        del run.__wrapped__  # pytest would look there for the fixtures
+        del run.__wrapped__  # Otherwise pytest would read the fixtures from the original signature.
         run.__signature__ = shown  # type: ignore[attr-defined]
         return run
 

@@ -17,7 +17,7 @@ Plan: TypeAlias = Mapping[str, str]
 
 SLOW_SECONDS: Final = 1.0
 LEASE_SECONDS: Final = 10.0
-FROZEN_SECONDS: Final = 15.0  # longer than a lease
+FROZEN_SECONDS: Final = 15.0  # This is longer than a lease, so a frozen worker loses its job.
 LOST_PROCESS: Final = "loses its process"
 """This fault kills a worker process, so it can strike only sync tasks."""
 OVERTAKEN: Final = "is overtaken by the test"

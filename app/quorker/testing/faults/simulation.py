@@ -8,7 +8,7 @@ import random
 import re
 import sys
 from collections import Counter
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 from contextvars import Context
 from dataclasses import dataclass
@@ -23,15 +23,16 @@ from quorker.options import WorkerSettings
 from quorker.runtime.loop_choice import enter_internal_loop
 from quorker.tasks import AppHost
 from quorker.testing.draining import TestingStopped
-from quorker.testing.faults.attempts import GreenletExecutor
-from quorker.testing.faults.caller import Caller, ProcessDied, SimulatedProcess, here
+from quorker.testing.faults.caller import Caller, GreenletExecutor, ProcessDied, SimulatedProcess, here
 from quorker.testing.faults.event_loops import NO_LOOP, replaced, seeming, virtual_time
 from quorker.testing.faults.plan import LEASE_SECONDS, FaultPoint, Plan, Subject, When, call_text, place_of
 from quorker.testing.faults.story import RunStory, is_called_by_user, user_line
 from quorker.testing.memory_gateway import MemoryGateway
+from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.failure import sole_member
 from quorker.worker.worker import serve_jobs
 from quorker_core.jobs.records.lifecycle import SCHEDULED, TAKEABLE
+from quorker_core.packing import UserValue
 from quorker_transport.member.memory import MemoryStore
 
 RESTART_SECONDS: Final = 5.0
@@ -68,16 +69,16 @@ class Request:
     `answer`. Otherwise `error` is the exception that the client received, or None if the process
     died."""
 
-    def __init__(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+    def __init__(self, function: UserFunction, args: Args, kwargs: Kwargs) -> None:
         self.answered = False
-        self.answer: Any = None
+        self.answer: UserValue = None
         self.error: Exception | None = None
         self.function = function
         self.args = args
         self.kwargs = kwargs
 
 
-class Simulation:
+class FaultSimulation:
     """Runs jobs and web requests with the faults in `plan`. `workers` is the number of simulated
     processes that run jobs."""
 
@@ -85,7 +86,7 @@ class Simulation:
         self.memory = MemoryStore()
         self.story = RunStory(lambda: self._ms)
         self.points: list[FaultPoint] = []
-        self.later: list[FaultPoint] = []  # those after the last fault
+        self.later: list[FaultPoint] = []  # The points that were reached after the last fault.
         self.unstruck = dict(plan)
         self.checks: list[Callable[[], object]] = []
         self.any_time_calls: list[Request] = []
@@ -191,11 +192,11 @@ class Simulation:
             for _ in range(self._workers):
                 self._nursery.start_soon(self._keep_worker)
             for request in requests:
-                await wait_all_tasks_blocked()  # what was enqueued before has run, unless it waits
+                await wait_all_tasks_blocked()  # Let earlier jobs run first, until they end or wait.
                 self._nursery.start_soon(self._serve, request)
             await self._let_time_pass(clock, self._ms + least_ms)
             self._nursery.cancel_scope.cancel()
-            clock.autojump_threshold = 0  # to the end of their shutdown
+            clock.autojump_threshold = 0  # Let the clock jump until the workers have shut down.
         while self._processes:
             await self._processes.pop().connection.close()
 
@@ -223,7 +224,7 @@ class Simulation:
                 )
             self._ms += step
             clock.jump(step / 1000)
-            await wait_all_tasks_blocked()  # the worker's own timeout comes before the store's
+            await wait_all_tasks_blocked()  # Let the worker notice a timeout before the store does.
             self.memory.advance(step)
 
     def _next_wake_ms(self, latest_ms: int) -> int:
@@ -279,7 +280,7 @@ class Simulation:
             with process.scope:
                 async with serve_jobs(process.gateway, self._app, executor, plan):
                     await trio.sleep_forever()
-            if not process.died.is_set():  # it was shut down
+            if not process.died.is_set():  # The worker was shut down, not killed.
                 await process.connection.close()
             await trio.sleep(RESTART_SECONDS)
 
@@ -291,7 +292,7 @@ class Simulation:
             try:
                 request.answer = await caller.call(request.function, "asyncio", request.args, request.kwargs)
                 request.answered = True
-            except Exception as error:  # noqa: BLE001  # the client gets it
+            except Exception as error:  # noqa: BLE001  # The web client receives this error.
                 request.error = error
 
     @contextmanager

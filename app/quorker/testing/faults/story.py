@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import sys
+import inspect
 import sysconfig
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from types import FrameType
-from typing import Any, Final, Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 from quorker.testing.faults.plan import short
 
@@ -95,8 +95,7 @@ def user_line() -> str:
 
 
 def _caller_outside(folders: tuple[str, ...]) -> FrameType | None:
-    python: Any = sys  # the function is documented, despite its name
-    frame: FrameType | None = python._getframe(1)
+    frame = inspect.currentframe()
     while frame is not None and frame.f_code.co_filename.startswith(folders):
         frame = frame.f_back
     return frame

@@ -15,25 +15,28 @@ from quorker.client.lock_requests import GrantedLock
 from quorker.testing.faults.caller import Caller, here
 from quorker.testing.faults.plan import call_text
 from quorker.testing.memory_gateway import MemoryGateway
+from quorker.values.aliases import UserFunction
 from quorker.values.folders import load
 from quorker.values.payload import decode_call
 from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueJobs, NewJob, ReleaseLock, WriteStep
+from quorker_core.jobs.commands.outcome import Value
+from quorker_core.packing import UserValue
 
 CLEAN_UPS: Final = frozenset({"close", "aclose", "rollback", "__exit__", "__aexit__"})
 """No faults are injected into these cleanup methods. Dead simulated processes call them too,
 because a real process releases its locks when it dies."""
 
 
-def _by_name(method: str) -> Callable[..., Any]:
-    def call(real: Any, *args: Any) -> Any:
+def _by_name(method: str) -> UserFunction:
+    def call(real: object, *args: object) -> object:
         return getattr(real, method)(*args)
 
     return call
 
 
 _TEXTS: Final = {"__getitem__": "{}[{!r}]", "__setitem__": "{}[{!r}] = {!r}", "__delitem__": "del {}[{!r}]"}
-_SPECIAL: Final[dict[str, Callable[..., Any]]] = {
+_SPECIAL: Final[dict[str, UserFunction]] = {
     "__getitem__": operator.getitem,
     "__setitem__": operator.setitem,
     "__delitem__": operator.delitem,
@@ -50,34 +53,34 @@ _SPECIAL: Final[dict[str, Callable[..., Any]]] = {
 """Python looks special methods up in the class, so they must be forwarded explicitly."""
 
 
-def _class_of(watched: Any) -> object:
+def _class_of(watched: WatchedProxy) -> object:
     return watched._quorker.real.__class__
 
 
 class WatchedProxy:
     """A proxy for `target`, at whose calls faults can strike. Reports call it `name`."""
 
-    __class__: Any = property(_class_of)  # for isinstance
+    __class__: Any = property(_class_of)  # This makes `isinstance` see the class of the target.
 
-    def __init__(self, target: Any, name: str) -> None:
+    def __init__(self, target: object, name: str) -> None:
         object.__setattr__(self, "_quorker", WatchedObject(target, name, threading.get_ident()))
 
-    def __getattr__(self, attribute: str) -> Any:
+    def __getattr__(self, attribute: str) -> UserValue:
         target: WatchedObject = self._quorker
         value = getattr(target.real, attribute)
         if not callable(value) or inspect.isclass(value) or attribute in CLEAN_UPS:
             return value
 
-        def call(*args: Any, **kwargs: Any) -> Any:
+        def call(*args: object, **kwargs: object) -> object:
             text = call_text(f"{target.name}.{attribute}", args, kwargs)
             return target.observe(text, value, *args, **kwargs)
 
         return call
 
-    def __setattr__(self, attribute: str, value: Any) -> None:
+    def __setattr__(self, attribute: str, value: object) -> None:
         setattr(self._quorker.real, attribute, value)
 
-    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+    def __call__(self, *args: object, **kwargs: object) -> object:
         target: WatchedObject = self._quorker
         return target.observe(call_text(target.name, args, kwargs), target.real, *args, **kwargs)
 
@@ -85,11 +88,11 @@ class WatchedProxy:
 class WatchedObject(NamedTuple):
     """The object behind a `WatchedProxy` proxy, with the only `thread` that may call it."""
 
-    real: Any
+    real: UserValue
     name: str
     thread: int
 
-    def observe(self, text: str, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+    def observe(self, text: str, function: UserFunction, *args: object, **kwargs: object) -> object:
         """Call the function with the planned faults before and after it. `text` describes the call
         in the failure report."""
         require_thread(self.thread, text)
@@ -104,7 +107,7 @@ class WatchedObject(NamedTuple):
         return value
 
 
-async def _observe_async(caller: Caller, text: str, call: Callable[[], Awaitable[Any]]) -> Any:
+async def _observe_async(caller: Caller, text: str, call: Callable[[], Awaitable[object]]) -> object:
     with caller.observed(text, "call") as event:
         value = await call()
         event.returned(value)
@@ -117,16 +120,16 @@ class PerProcess:
 
     __class__: Any = property(_class_of)
 
-    def __init__(self, make: Callable[[], Any]) -> None:
+    def __init__(self, make: Callable[[], object]) -> None:
         object.__setattr__(self, "_quorker", OneEach(make))
 
-    def __getattr__(self, attribute: str) -> Any:
+    def __getattr__(self, attribute: str) -> UserValue:
         return getattr(self._quorker.real, attribute)
 
-    def __setattr__(self, attribute: str, value: Any) -> None:
+    def __setattr__(self, attribute: str, value: object) -> None:
         setattr(self._quorker.real, attribute, value)
 
-    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+    def __call__(self, *args: object, **kwargs: object) -> object:
         return self._quorker.real(*args, **kwargs)
 
 
@@ -134,12 +137,12 @@ class OneEach:
     """Keeps one object for each simulated process. The test's own code counts as another
     process."""
 
-    def __init__(self, make: Callable[[], Any]) -> None:
+    def __init__(self, make: Callable[[], object]) -> None:
         self._make = make
-        self._made: dict[str, Any] = {}
+        self._made: dict[str, object] = {}
 
     @property
-    def real(self) -> Any:
+    def real(self) -> object:
         caller = here.get(None)
         name = "" if caller is None else caller.process.name
         if name not in self._made:
@@ -147,11 +150,11 @@ class OneEach:
         return self._made[name]
 
 
-def _pass_on(method: str, function: Callable[..., Any]) -> None:
-    def call(self: Any, *args: Any) -> Any:
+def _pass_on(method: str, function: UserFunction) -> None:
+    def call(self: WatchedProxy, *args: object) -> object:
         return function(self._quorker.real, *args)
 
-    def observed(self: Any, *args: Any) -> Any:
+    def observed(self: WatchedProxy, *args: object) -> object:
         target: WatchedObject = self._quorker
         return target.observe(_TEXTS[method].format(target.name, *args), function, target.real, *args)
 
@@ -172,7 +175,7 @@ class WorldGateway:
         self._of_test = of_test
         self._thread = threading.get_ident()
 
-    async def request(self, ask: Request) -> Any:
+    async def request(self, ask: Request) -> Value:
         caller = self._caller()
         if caller is None:
             return await self._of_test.request(ask)
@@ -181,7 +184,7 @@ class WorldGateway:
         with _observed(caller, ask):
             return await caller.perform(ask)
 
-    def request_blocking(self, ask: Request) -> Any:
+    def request_blocking(self, ask: Request) -> Value:
         caller = self._caller()
         if caller is None:
             return self._of_test.request_blocking(ask)

@@ -13,7 +13,7 @@ from quorker.tasks import AppHost
 from quorker.testing.app_under_test import JobRow, Span, declare, job_rows, span_ms
 from quorker.testing.faults.event_loops import replaced
 from quorker.testing.faults.plan import Plan
-from quorker.testing.faults.simulation import Request, RunsJobs, Simulation
+from quorker.testing.faults.simulation import FaultSimulation, Request, RunsJobs
 from quorker.testing.faults.watched import PerProcess, WatchedProxy, WorldGateway
 from quorker.testing.memory_gateway import MemoryGateway
 from quorker.values.checks import Duration, JobState
@@ -34,7 +34,7 @@ class World:
     def __init__(
         self,
         app: AppHost,
-        simulation: Simulation,
+        simulation: FaultSimulation,
         connection: MemoryConnection,
         places: ExitStack,
         seen: list[object],
@@ -48,7 +48,7 @@ class World:
         self._seen = seen
         self._requests: list[Request] = []
 
-    def outside(self, owner: Any, name: str, make: Callable[[], T]) -> T:
+    def outside(self, owner: object, name: str, make: Callable[[], T]) -> T:
         """Put a fake where the app finds it, such as `outside(shop, "bank", FakeBank)`.
 
         Faults strike before and after each call to the fake. Returns the fake.
@@ -74,7 +74,7 @@ class World:
         self._places.enter_context(replaced([(owner, name, WatchedProxy(fake, name))]))
         return fake
 
-    def per_process(self, owner: Any, name: str, make: Callable[[], object]) -> None:
+    def per_process(self, owner: object, name: str, make: Callable[[], object]) -> None:
         """Give each process its own copy of a global variable, as in production: `per_process(shop,
         "cache", dict)`. All simulated processes share any other global variable.
 
@@ -96,7 +96,7 @@ class World:
         there."""
         self._simulation.checks.append(check)
 
-    def request(self, function: Callable[P, Any], *args: P.args, **kwargs: P.kwargs) -> Request:
+    def request(self, function: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> Request:
         """Return a web request, which the next `run` serves in a process of its own. It is never
         repeated.
 
@@ -105,7 +105,7 @@ class World:
         self._requests.append(Request(function, args, kwargs))
         return self._requests[-1]
 
-    def at_any_time(self, function: Callable[P, Any], *args: P.args, **kwargs: P.kwargs) -> Request:
+    def at_any_time(self, function: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> Request:
         """Try a sync call, such as `job.cancel`, at each point where a fault can strike.
 
         Each run of the scenario makes the call at one point, or not at all, which `answered` of the
@@ -155,10 +155,10 @@ class World:
 @contextmanager
 def open_world(
     app: AppHost, plan: Plan, workers: int, seen: list[object]
-) -> Generator[tuple[World, Simulation]]:
+) -> Generator[tuple[World, FaultSimulation]]:
     """Yield a new world, to which the app is connected during the block. `seen` has the fakes of
     earlier runs."""
-    simulation = Simulation(app, plan, workers)
+    simulation = FaultSimulation(app, plan, workers)
     connection = simulation.memory.connect("test")
     app.load_imports()
     with ExitStack() as positions:

@@ -14,8 +14,8 @@ from kombu.exceptions import OperationalError
 
 from quorker import App, InvalidInput, JobFailed
 from quorker.contrib.broker import reader
+from quorker.contrib.broker.client import read_urls, without_secret
 from quorker.contrib.broker.messages import stored_queue
-from quorker.contrib.broker.url import read_urls, without_secret
 from quorker.contrib.celery import transport
 from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.commands.catalogue import ReleaseJob

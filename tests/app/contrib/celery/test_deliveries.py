@@ -22,7 +22,7 @@ def jobs_of(result):
 def outcomes(result):
     """Wait until all jobs of a task have ended. Return each state, with its error or reason."""
     until(lambda: all(job["state"] in ENDED for job in jobs_of(result)), "its jobs have ended")
-    ends = [result.backend.client.history_of(job["id"])[0] for job in jobs_of(result)]
+    ends = [result.backend.client.states_of(job["id"])[0] for job in jobs_of(result)]
     return [(end["name"], end["data"].get("error_type", end["reason"])) for end in ends]
 
 
@@ -49,7 +49,7 @@ def test_failed_task_is_a_failed_job_with_its_error(app, task):
 
     client.submit(RequeueJob(job_id))
     until(lambda: len(failures()[1]) == 2, "it has run again")
-    assert "Succeeded" not in [each["name"] for each in client.history_of(job_id)]
+    assert "Succeeded" not in [each["name"] for each in client.states_of(job_id)]
 
 
 @pytest.mark.parametrize(

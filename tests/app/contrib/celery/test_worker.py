@@ -94,7 +94,7 @@ def test_task_of_killed_worker_runs_again(app, start_worker, tmp_path):
     killed = start_worker("--concurrency=2")
     early = app.send_task("shop_tasks.hold", (str(tmp_path / "early"),))
     (row,) = app.backend.client.query("jobs_by_tag", tag=early.id)["rows"]
-    until(lambda: app.backend.client.history_of(row["id"])[0]["name"] == "Acknowledged")
+    until(lambda: app.backend.client.states_of(row["id"])[0]["name"] == "Acknowledged")
     result = app.send_task("shop_tasks.run_long", (str(log),))
     while not log.read_text():
         assert killed.poll() is None

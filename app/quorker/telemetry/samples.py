@@ -1,5 +1,5 @@
-"""Collects the metrics of a member: its own health, and at the leader the queues and jobs of the
-cluster.
+"""Collects the metrics of a member, client or worker, and at the leader those of the queues and
+jobs of the cluster.
 
 Only the leader shows jobs. Three copies would make every sum wrong, and a follower that is cut off
 would show old jobs forever. Its counters stay when another member leads.
@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from quorker.telemetry import metrics as m
-from quorker.telemetry.messaging import sent_samples
+from quorker.telemetry.messaging import WorkerCounts, consumed_samples, sent_samples
 from quorker.telemetry.metrics import Sample
 from quorker_core.counts import LABELS_MAX, OTHER
 from quorker_core.jobs.queries.monitoring import waiting_since_wt
@@ -23,6 +23,7 @@ from quorker_core.member.clocks import clock_differences
 from quorker_core.member.findings import KINDS
 from quorker_core.member.job_counts import JobCounts
 from quorker_core.raft.messages import NOBODY
+from quorker_transport.client.client import Client
 from quorker_transport.clock import wall_ms
 from quorker_transport.member.node import VERSION, Node
 
@@ -40,6 +41,10 @@ REFUSALS = {
     "ProtocolError": "protocol",
 }
 """Maps the names under which the listener counts refusals to the values of the label."""
+
+PROCESS_ENDS = ("died", "timeout", "stopped", "renewed", "idle")
+"""These are the reasons why a worker process ends. Each reason is exported from the start, because
+Prometheus sees no increase in a counter's first sample."""
 
 
 def member_samples(node: Node) -> Iterator[Sample | None]:
@@ -118,7 +123,9 @@ def _queue_group(tables: Tables, label: str, names: Sequence[str]) -> Iterator[S
     waiting, running, is_paused = 0, 0, False
     for name in names:
         yield None
-        if (queue := tables.queues.get(name)) is not None:  # the store drops unused queues
+        if (
+            queue := tables.queues.get(name)
+        ) is not None:  # The queue may have been dropped during this scrape.
             since_wt = min(since_wt, waiting_since_wt(tables, queue) or now_wt)
             waiting += queue.length
             running += len(queue.fetched)
@@ -140,3 +147,20 @@ def _store(tables: Tables) -> Iterator[Sample]:
     }
     for limit, share in shares.items():
         yield Sample(m.STORE_USAGE, share, (limit,))
+
+
+# Clients and workers, also in a process that is not a member ------------------------------------
+
+
+def client_samples(client: Client) -> Iterator[Sample]:
+    yield Sample(m.CONNECTED, client.route.is_up)
+    yield Sample(m.BUILD, 1, (VERSION, ""))
+    yield from sent_samples(client.driver.sent)
+
+
+def worker_samples(counts: WorkerCounts, slots: int, busy: int) -> Iterator[Sample | None]:
+    yield Sample(m.SLOTS, slots)
+    yield Sample(m.BUSY_SLOTS, busy)
+    for reason in PROCESS_ENDS:
+        yield Sample(m.PROCESSES_ENDED, counts.processes_ended[reason], (reason,))
+    yield from consumed_samples(counts)

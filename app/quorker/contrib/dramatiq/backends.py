@@ -1,21 +1,65 @@
-"""Implements the backend for Dramatiq's rate limiters, barriers and group callbacks."""
+"""Implements Dramatiq's backends for results, and for rate limiters, barriers and group
+callbacks."""
+
+# pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
+# Half of Dramatiq has types.
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from dramatiq.rate_limits import RateLimiterBackend
+from dramatiq.results import ResultBackend, ResultMissing, ResultTimeout
+from dramatiq.results.backend import DEFAULT_TIMEOUT
+from dramatiq.results.result import wrap_exception
 
-from quorker.contrib.broker.client import ClusterClient, client_of
+from quorker.contrib.broker.client import ClusterClient, client_of, read_urls
 from quorker.contrib.broker.messages import shortened, whole_ms
-from quorker.contrib.broker.results import VALUE, read_values, store_value, wait_value
-from quorker.contrib.broker.url import read_urls
-from quorker.contrib.dramatiq.messages import noting_failure
+from quorker.contrib.broker.results import BYTES_AS_TEXT, VALUE, read_values, store_value, wait_value
+from quorker.contrib.dramatiq.messages import AnyMessage, noting_failure
 from quorker_core.errors import Rejected
+from quorker_core.jobs.commands.bounds import WIDE_VALUE_MAX
 from quorker_core.jobs.commands.catalogue import ExpireHash, HashFieldIs, SetRangeInHash, Transaction
+from quorker_core.packing import UserValue
+
+
+class QuorkerResults(ResultBackend):
+    """Stores results in the cluster that `url` names. `options` are those of Dramatiq's
+    `ResultBackend`, such as `encoder`."""
+
+    def __init__(self, url: str = "quorker://", **options: Any) -> None:
+        super().__init__(**options)
+        self._settings: Final = read_urls([url])
+
+    @property
+    def client(self) -> ClusterClient:
+        return client_of(self._settings)
+
+    def get_result(
+        self, message: AnyMessage, *, block: bool = False, timeout: int | None = None
+    ) -> UserValue:
+        """Return the result of a message. With `block`, wait up to `timeout` milliseconds, by
+        default 10 seconds.
+
+        Raises `ResultMissing`, `ResultTimeout`, or `ResultFailure` if the actor has failed.
+        """
+        seconds = (DEFAULT_TIMEOUT if timeout is None else timeout) / 1000 if block else 0
+        stored = wait_value(self.client, self.build_message_key(message), seconds)
+        if stored is None or (text := stored[VALUE]) is None:
+            raise (ResultTimeout if block else ResultMissing)(message)
+        unwrap: Any = self.unwrap_result
+        return unwrap(self.encoder.decode(text.encode(BYTES_AS_TEXT)))
+
+    def _store(self, message_key: str, result: UserValue, ttl: int) -> None:
+        text = self.encoder.encode(result).decode(BYTES_AS_TEXT)
+        if len(text) > WIDE_VALUE_MAX:
+            why = f"its result has {len(text)} bytes, at most {WIDE_VALUE_MAX}: store it elsewhere and return its key"
+            text = self.encoder.encode(wrap_exception(ValueError(why))).decode(BYTES_AS_TEXT)
+        with noting_failure():
+            store_value(self.client, message_key, {VALUE: text}, whole_ms("result_ttl", ttl), evictable=True)
 
 
 class QuorkerRateLimits(RateLimiterBackend):
@@ -40,7 +84,7 @@ class QuorkerRateLimits(RateLimiterBackend):
         return self._change(key, key, amount, ttl, lambda total: total <= maximum)
 
     def decr(self, key: str, amount: int, minimum: int, ttl: int) -> bool:
-        with noting_failure():  # a group counts its finished messages this way
+        with noting_failure():  # A group counts its finished messages with `decr`.
             return self._change(key, key, -amount, ttl, lambda total: total >= minimum)
 
     def incr_and_sum(

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 import trio
 
-from quorker.telemetry import member_metrics, pacing, prometheus
+from quorker.telemetry import metrics, prometheus, samples
 from quorker.telemetry.monitor import Monitor
 from quorker_core.counts import LABELS_MAX
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, SetQueuePaused
@@ -30,8 +30,8 @@ async def test_scrape_takes_turns_with_a_task_that_changes_queues_and_counters(t
                 del queues["unused"]
             await trio.lowlevel.checkpoint()
 
-    monkeypatch.setattr(pacing, "TURN_SECONDS", 0)
-    count_calls(member_metrics, "waiting_since_wt")
+    monkeypatch.setattr(metrics, "TURN_SECONDS", 0)
+    count_calls(samples, "waiting_since_wt")
     count_calls(prometheus, "generate_latest")
     async with local_cluster(tmp_path, 1) as cluster, trio.open_nursery() as nursery:
         node, monitor = await cluster.elect(1), Monitor("127.0.0.1:0")

@@ -45,7 +45,7 @@ from quorker.client.step_records import (
     read_steps,
     step_info,
 )
-from quorker.context import GATE_PREFIX, current_job
+from quorker.context import GATE_PREFIX, current_job, in_job
 from quorker.errors import BadPayload, JobCancelled, JobFailed, JobNotFound, JobPending
 from quorker.options import After
 from quorker.records import Blocker, JobLog, Progress, job_log, job_progress
@@ -446,8 +446,8 @@ def find_unique(host: OperationHost, key: str) -> Operation[AnyHandle | None]:
 def job_result(job_id: str, timeout: float, read: ReadResult) -> Operation[UserValue]:
     if (body := current_body.get()) is not None:
         return (yield body.results([job_id], timeout, read, False))[0]
-    if running := current_job.get():
-        yield from _refuse_own_line(job_id, running.id)
+    if in_job():
+        yield from _refuse_own_line(job_id, current_job.id)
     clock = this_machine().job_clock
     deadline = clock.monotonic() + timeout
     found = yield from _wait(job_id, timeout)
@@ -493,10 +493,9 @@ def read_after_timeout(job_id: str, problem: str) -> Operation[Fields]:
 def wait_finished(job_id: str, timeout: float) -> WaitFinished:
     """Return the request to wait for a job. If the caller is itself a job, its slot and its place
     under a concurrency limit may be lent meanwhile."""
-    waiting = current_job.get()
-    if waiting is None:
+    if not in_job():
         return WaitFinished(job_id, timeout)
-    return WaitFinished(job_id, timeout, waiting.queue, (waiting.id, waiting.fence))
+    return WaitFinished(job_id, timeout, current_job.queue, (current_job.id, current_job.fence))
 
 
 def result_of(

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from string import Formatter
 from typing import Final, Literal, TypeAlias
 
-from quorker.values.aliases import Args, Kwargs
+from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.checks import SPELLINGS_MS, UNIT_PATTERN, Duration, checked_option, milliseconds
 from quorker.values.hints import fields_of, is_record, positional, with_fields
 from quorker_core.errors import InvalidInput
@@ -390,6 +390,7 @@ def literal_key(text: str) -> str:
 # sorted, or of any other value, stays the same.
 
 _SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
+_SEQUENCES: Final[tuple[UserFunction, ...]] = (list, tuple)
 _UNORDERED_DICTS: Final = (dict, defaultdict, Counter)  # An OrderedDict keeps its order.
 
 
@@ -408,7 +409,7 @@ def in_fixed_order(value: UserValue) -> UserValue:
     kind = value.__class__
     if kind in _SCALARS:
         return value
-    if kind in (list, tuple):
+    if kind in _SEQUENCES:
         return kind(map(in_fixed_order, value))
     if kind in (set, frozenset):
         return _SortedSet(map(in_fixed_order, value))

@@ -98,7 +98,7 @@ class TaskGroup(DeclaresSteps):
         def decorate(target: UserValue) -> UserValue:
             is_task = isinstance(target, Task)
             is_of_django = is_django_task(target)
-            given: Kwargs = options if is_task or is_of_django else self._options_of(target, options)
+            given: UserValue = options if is_task or is_of_django else self._options_of(target, options)
             call: Options = {"id": id and self._prefixed(id), "args": args, "kwargs": kwargs}
 
             def declare(app: App) -> object:

@@ -77,7 +77,7 @@ def test_task_name_is_unique_but_modules_can_reload(app: App) -> None:
 
 
 @pytest.mark.parametrize("name", ["", "with space", "x" * 201])
-def test_bad_names_are_refused(app: App, name: str) -> None:
+def test_bad_app_and_task_names_are_refused(app: App, name: str) -> None:
     with pytest.raises(InvalidInput, match=r"App\(name\)" if not name else "task name"):
         (App(name) if not name else app).task(name=name)(sample)
 

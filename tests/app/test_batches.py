@@ -119,11 +119,11 @@ async def use_async_code(directory: Path) -> None:
         assert await batch.acancel() == 0
 
 
-def test_batch_on_trio(tmp_path: Path) -> None:
+def test_batch_works_on_trio(tmp_path: Path) -> None:
     trio.run(use_async_code, tmp_path)
 
 
-def test_batch_on_asyncio(tmp_path: Path) -> None:
+def test_batch_works_on_asyncio(tmp_path: Path) -> None:
     asyncio.run(use_async_code(tmp_path))
 
 

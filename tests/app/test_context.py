@@ -64,7 +64,7 @@ def test_log_records_of_a_job_reach_its_log() -> None:
 # --- the writer ---
 
 
-def test_take_returns_each_note_once(writer: JobLogWriter) -> None:
+def test_log_writer_returns_each_line_once(writer: JobLogWriter) -> None:
     assert writer.take() is None
     writer.progress(1, 3, "")
     writer.progress(2, None, "x")
@@ -90,7 +90,7 @@ def test_long_and_excess_lines_are_cut_and_counted(writer: JobLogWriter) -> None
     assert notes.dropped == 100 - len(notes.lines)
 
 
-def test_dropped_lines_leave_no_gap(writer: JobLogWriter) -> None:
+def test_kept_log_lines_have_no_gap(writer: JobLogWriter) -> None:
     writer.add(Notes(None, ("a", "b"), 0))
     writer.add(Notes(None, ("z",), 10))
     assert writer.take() == Notes(None, ("z",), 12)
@@ -208,7 +208,9 @@ async def test_chatty_job_is_stored_once_a_second(
 
 
 @pytest.mark.trio
-async def test_silent_job_costs_no_command(app: App, serve: Serve, written: list[WriteJournal]) -> None:
+async def test_job_without_log_lines_sends_no_log_command(
+    app: App, serve: Serve, written: list[WriteJournal]
+) -> None:
     @app.task
     async def quiet() -> None: ...
 

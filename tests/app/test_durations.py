@@ -33,7 +33,7 @@ from quorker_sim.cases.units import duration_ns
         ("1d 2h 3m 4s 5ms", 93_784_005),
     ],
 )
-def test_text_is_read(text, ms):
+def test_duration_can_be_text(text, ms):
     assert milliseconds(text, "delay") == ms
 
 
@@ -56,7 +56,7 @@ def test_text_is_read(text, ms):
         "99999d",
     ],
 )
-def test_unclear_text_is_refused(text):
+def test_unclear_duration_text_is_refused(text):
     with pytest.raises(InvalidInput, match=f"delay is {text!r}: give seconds or a duration such as"):
         milliseconds(text, "delay")
 
@@ -71,7 +71,7 @@ def test_unclear_text_is_refused(text):
         lambda span: {"retry": Retry(delays=[span])},
     ],
 )
-def test_options_take_text(options):
+def test_options_take_durations_as_text(options):
     assert read_options(options("10m")) == read_options(options(600))
 
 
@@ -97,7 +97,7 @@ def test_shutdown_timeout_becomes_seconds():
     ]
 
 
-def test_calls_take_text(app, quorker):
+def test_calls_take_durations_as_text(app, quorker):
     @app.recurring(every="10m", grace="1m", misfire="skip")
     def tick():
         return "tick"

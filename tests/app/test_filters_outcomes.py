@@ -134,7 +134,7 @@ def test_filter_can_release_the_job(app: App, quorker: AppUnderTest) -> None:
 
 
 @pytest.mark.parametrize("app", [App("test", runs_in="trio")], ids=["trio"])
-def test_outdated_election_is_refused(app: App, quorker: AppUnderTest) -> None:
+def test_filter_outcome_of_a_lost_lease_is_refused(app: App, quorker: AppUnderTest) -> None:
     """The outcome has the token of its attempt, which the store checks. On asyncio, the limit would
     stop the drain before the last hook has returned."""
     answers: list[Applied] = []

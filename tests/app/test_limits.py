@@ -246,7 +246,7 @@ async def test_three_members_keep_to_the_limits(members: Members) -> None:
     assert ledger.began["other"][-1] < ledger.began["alone"][-1], "free slots run what is not limited"
 
 
-def test_rate_holds_in_app_testing() -> None:
+def test_rate_limit_applies_in_app_testing() -> None:
     app = limited_app(Ledger())
     with app.testing() as quorker:
         app.enqueue_many([app.tasks["paced"].call(number) for number in range(4)])

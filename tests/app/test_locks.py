@@ -74,7 +74,7 @@ async def fence_of_next(app: App, *, timeout: float | None = None) -> int:
             return held.fence
 
 
-def test_lock_in_sync_code(app: App, node: OpenConnection) -> None:
+def test_lock_works_in_sync_code(app: App, node: OpenConnection) -> None:
     with app.lock("a") as first:
         assert not first.is_lost
         first.check()
@@ -129,7 +129,7 @@ def test_threads_of_sync_code_exclude_each_other(app: App, node: OpenConnection)
     assert locks_of(app) == []
 
 
-def test_lock_in_asyncio_code(app: App, node: OpenConnection) -> None:
+def test_lock_works_in_asyncio_code(app: App, node: OpenConnection) -> None:
     async def main() -> None:
         async with app.lock("a") as held:
             waiting = asyncio.create_task(hold())

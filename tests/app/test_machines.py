@@ -49,7 +49,7 @@ class Careless(KeyValue):
         return super().apply(command)
 
 
-def test_page_shows_the_example():
+def test_manual_shows_the_tested_example():
     page = (ROOT / "docs/state-machines.md").read_text()
     shown = re.findall(r"^```python\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
     assert shown == [(EXAMPLE / "key_value.py").read_text().split("\n", 2)[2]]

@@ -116,7 +116,7 @@ class Mailer:
     def send_all(cls) -> None: ...
 
 
-def test_methods_are_no_tasks(app: App) -> None:
+def test_method_cannot_be_a_task(app: App) -> None:
     for method in (Mailer.send, Mailer.asend, Mailer().send):
         with pytest.raises(ConfigurationError, match=r"is a method of Mailer, .*: write a function"):
             app.task(method)

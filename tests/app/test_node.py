@@ -53,7 +53,7 @@ def test_node_in_sync_code_keeps_its_jobs(tmp_path: Path) -> None:
         assert [job.result() for job in jobs] == [0, 2, 4, 6, 8]
 
 
-def test_node_in_asyncio_code(tmp_path: Path) -> None:
+def test_node_opens_in_asyncio_code(tmp_path: Path) -> None:
     app = make_app()
 
     async def main() -> None:

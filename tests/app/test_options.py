@@ -105,7 +105,7 @@ def test_on_and_not_on_match_subclasses_by_name() -> None:
     assert may_retry((), type_names(KeyError))
 
 
-def test_both_rules_must_agree() -> None:
+def test_retry_needs_both_on_and_not_on_to_allow_it() -> None:
     headers = Retry(on=[OSError], not_on=[FileNotFoundError]).headers()
     assert may_retry(headers, type_names(PermissionError))
     assert not may_retry(headers, type_names(FileNotFoundError))

@@ -56,7 +56,7 @@ def test_function_with_two_parameters_gets_the_failure(app: App, quorker: AppUnd
     assert (told[0].kind, told[0].message) == ("ConnectionError", "try later")
 
 
-def test_optional_parameter_gets_no_failure(app: App, quorker: AppUnderTest) -> None:
+def test_optional_parameter_of_a_delay_function_gets_no_failure(app: App, quorker: AppUnderTest) -> None:
     def delays(retry: int, step: int = 5) -> float:
         return retry * step
 
@@ -81,7 +81,7 @@ def test_bad_answer_of_the_function_is_logged(
     assert "gave no delay for retry 1" in record.getMessage()
 
 
-def test_raising_function_loses_no_attempt(
+def test_delay_function_that_raises_costs_no_attempt(
     app: App, quorker: AppUnderTest, caplog: pytest.LogCaptureFixture
 ) -> None:
     found = waits(quorker, app, Retry(max=2, delays=lambda retry: 5 // (retry - 1)))
@@ -90,7 +90,9 @@ def test_raising_function_loses_no_attempt(
     assert "ZeroDivisionError" in caplog.text
 
 
-def test_function_can_return_none(app: App, quorker: AppUnderTest, caplog: pytest.LogCaptureFixture) -> None:
+def test_delay_function_can_return_none(
+    app: App, quorker: AppUnderTest, caplog: pytest.LogCaptureFixture
+) -> None:
     retry = Retry(max=3, delays=lambda retry: 1 if retry == 2 else None, base=10, jitter=False)
     assert waits(quorker, app, retry) == [10, 1, 40]
     assert not errors(caplog)
@@ -131,7 +133,7 @@ class Shorten(Filter):
         call.change(retry=Retry(delays=lambda retry: retry))
 
 
-def test_filter_cannot_set_a_function(app: App, quorker: AppUnderTest) -> None:
+def test_filter_cannot_set_a_delay_function(app: App, quorker: AppUnderTest) -> None:
     @app.task(filters=[Shorten()])
     def work() -> None: ...
 
@@ -198,7 +200,7 @@ def test_jitter_spreads_retries(app: App, quorker: AppUnderTest) -> None:
     assert 30 <= min(found) < max(found) <= 60
 
 
-def test_retention_differs_by_end(app: App, quorker: AppUnderTest) -> None:
+def test_retention_can_differ_by_final_state(app: App, quorker: AppUnderTest) -> None:
     @app.task(retention={"Succeeded": 60, "Failed": timedelta(days=30)}, retry=NO_RETRY)
     def work(well: bool) -> None:
         assert well

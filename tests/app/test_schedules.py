@@ -76,7 +76,7 @@ def test_wrong_dates_are_refused(app, dates, message):
 
 
 @pytest.mark.parametrize("tz", ["utc", "Utc", UTC, ZoneInfo("UTC"), timezone(timedelta(0))])
-def test_spellings_of_utc(tz):
+def test_all_spellings_of_utc_are_accepted(tz):
     assert read_timing("@daily", tz=tz).zone == "UTC"
 
 
@@ -117,6 +117,6 @@ def test_step_beyond_its_range_is_stored_with_a_warning(app, quorker, report, ca
 @pytest.mark.parametrize(
     "cron", ["*/60 */24 * * *", "5/15 * * * *", "0 22-2/2 * * *", "0 0 * * 1-7/2", "0 0 L * MON#2", "@daily"]
 )
-def test_sensible_steps_cause_no_warning(app, report, caplog, cron):
+def test_sensible_cron_steps_cause_no_warning(app, report, caplog, cron):
     app.recurring(cron)(report)
     assert caplog.messages == []

@@ -59,5 +59,5 @@ def test_copy_keeps_only_the_keys_that_its_options_leave_unchanged():
     assert keys(unique=None) == ("", ("some/1", 2))
 
 
-def test_former_name_of_sync_task():
+def test_plain_task_is_the_former_name_of_sync_task():
     assert PlainTask is SyncTask

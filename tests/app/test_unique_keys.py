@@ -68,7 +68,7 @@ def test_using_fills_arguments_into_the_key(app: App, quorker: AppUnderTest) -> 
     assert key_of(bill.using(unique=braces), {}) == "{page}"
 
 
-def test_braces_of_data_are_kept(app: App) -> None:
+def test_braces_in_a_json_key_stay_text(app: App) -> None:
     @app.task
     def sync(user_id: int) -> None: ...
 

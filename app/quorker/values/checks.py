@@ -90,7 +90,7 @@ def timeout_in_seconds(timeout: Duration) -> float:
 
 def instant_ms(value: datetime, what: str) -> int:
     """Return an aware datetime as milliseconds since the epoch."""
-    given: object = value
+    given: UserValue = value
     if not isinstance(given, datetime):
         raise InvalidInput(f"{what}={value!r}: write a datetime, as in datetime(2027, 1, 1, tzinfo=UTC)")
     if value.utcoffset() is None:

@@ -118,7 +118,7 @@ def is_never_stored(wanted: Annotation) -> bool:
     return inspect.isclass(kind) and wanted is not Any and not _may_be_stored(kind)
 
 
-def _may_be_stored(kind: type) -> bool:
+def _may_be_stored(kind: type[UserValue]) -> bool:
     try:
         is_primitive = issubclass(kind, PRIMITIVE_TYPES) or any(
             issubclass(each, kind) for each in PRIMITIVE_TYPES

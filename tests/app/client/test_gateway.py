@@ -103,7 +103,7 @@ def test_unanswered_command_ends_at_its_timeout_as_unknown(client, monkeypatch):
     assert [*map(type, together([hurried.aenqueue(1), hurried.aenqueue(2)]))] == [Unknown] * 2
 
 
-def test_unsent_command_says_why(tmp_path):
+def test_error_says_why_a_command_was_not_sent(tmp_path):
     with app.connect(f"unix:{tmp_path}", wait=False):
         errors = together([send.using(enqueue_timeout=0.05).aenqueue(number) for number in range(3)])
     assert [(type(error), "no member can be reached" in str(error)) for error in errors] == [
@@ -111,7 +111,7 @@ def test_unsent_command_says_why(tmp_path):
     ] * 3
 
 
-def test_no_caller_outwaits_the_connection(tmp_path):
+def test_closing_the_connection_ends_every_waiting_call(tmp_path):
     async def main():
         async with app.connect(f"unix:{tmp_path}", wait=False):
             gateway = app.gateway()

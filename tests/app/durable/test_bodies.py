@@ -104,7 +104,7 @@ def test_step_retries_without_a_worker_and_keeps_its_id(app, store, calls):
 
 
 @LOOPS
-def test_step_timeout(app, store, loop):
+def test_step_fails_at_its_timeout(app, store, loop):
     @app.step(timeout=5, retry=NO_RETRY)
     async def hang():
         await (asyncio if loop == "asyncio" else trio).sleep(60)
@@ -257,7 +257,7 @@ def test_waits_of_sync_branches_overlap(app, store):
     assert job.result() == [None, None]
 
 
-def test_other_tasks_need_keys(app, store, calls):
+def test_steps_in_other_async_tasks_need_keys(app, store, calls):
     @app.step
     async def fetch(region):
         calls.append(region)

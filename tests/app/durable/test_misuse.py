@@ -127,7 +127,7 @@ async def moves_on_in_a_step(send):
         ("trio", moves_on_in_a_step, "timeout="),
     ],
 )
-def test_no_except_hides_a_misuse(app, store, send, loop, mistake, remedy):
+def test_body_cannot_catch_a_misuse(app, store, send, loop, mistake, remedy):
     @app.task(durable=True, runs_in=loop)
     async def flow():
         with suppress(BaseException):

@@ -163,7 +163,7 @@ def test_trio_program_can_hand_trio_objects_to_its_tasks(project, tmp_path):
         ("async def work():\n    import trio", "trio"),
     ],
 )
-def test_task_without_a_source_file(app, source, expected):
+def test_loop_is_chosen_for_a_task_without_a_source_file(app, source, expected):
     namespace = {"__name__": "__main__"}
     exec(source, namespace)  # noqa: S102
     assert app.task(namespace["work"]).runs_in == expected
@@ -173,7 +173,7 @@ def test_task_without_a_source_file(app, source, expected):
     ("default", "expected"),
     [("asyncio", ["asyncio", "process"]), ("trio", ["trio", "process"]), ("thread", ["trio", "thread"])],
 )
-def test_app_sets_the_default(default, expected):
+def test_app_can_set_the_default_loop(default, expected):
     async def waits(): ...
     def computes(): ...
 

@@ -64,7 +64,7 @@ def run_elsewhere(script: str, system: str, argument: str) -> list[str]:
 
 
 @pytest.mark.slow
-def test_windows_only_connects(app: App, tmp_path) -> None:
+def test_windows_may_connect_but_not_run_jobs(app: App, tmp_path) -> None:
     @app.task
     async def double(number: int) -> int:
         return 2 * number

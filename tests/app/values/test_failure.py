@@ -35,7 +35,7 @@ def raised(error: BaseException) -> BaseException:
     return caught.value
 
 
-def test_type_message_and_trace() -> None:
+def test_failure_has_type_message_and_trace() -> None:
     failure = describe(raised(KeyError("missing")))
     assert failure.error_types == ("KeyError", "LookupError", "Exception", "BaseException")
     assert failure.message == "'missing'"
@@ -85,7 +85,7 @@ def test_lone_surrogates_are_made_storable() -> None:
     failure.trace.encode()
 
 
-def test_names_carry_the_module() -> None:
+def test_exception_names_include_the_module() -> None:
     assert type_names(Unprintable)[0] == f"{__name__}.Unprintable"
 
 

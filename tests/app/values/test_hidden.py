@@ -56,7 +56,7 @@ def test_commands_hide_them_without_the_code_of_the_task(app, tmp_path, capsys):
         assert json.loads(printed[printed.rindex("\n{") :])["args"] == [1, "<hidden>"]
 
 
-def test_recurring_jobs_hide_them_too(tmp_path, capsys):
+def test_recurring_jobs_hide_their_arguments_too(tmp_path, capsys):
     app = App("shop")
 
     @app.recurring("0 3 * * *", hide=["token"], kwargs={"token": SECRET})

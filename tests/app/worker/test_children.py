@@ -87,7 +87,7 @@ def alive(tmp_path: Path) -> Alive:
     return Alive(tmp_path / "alive")
 
 
-async def test_results_context_and_reuse() -> None:
+async def test_worker_process_returns_results_and_is_reused() -> None:
     async with open_child_pool(2) as pool:
         assert await result(pool, call("add", 2, 3)) == 5
         assert await result(pool, call("Namespace.inner", 4)) == -4

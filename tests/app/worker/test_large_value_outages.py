@@ -112,7 +112,7 @@ def failing_at_first(method):
 
 
 @pytest.mark.parametrize(("kind", "why"), [("down", "is unavailable"), ("frozen", "did not answer")])
-def test_callers_get_errors_of_quorker(app, tmp_path, kind, why):
+def test_callers_get_quorker_errors_instead_of_driver_errors(app, tmp_path, kind, why):
     task = app.task(make)
     with app.testing() as jobs:
         job = task.enqueue()

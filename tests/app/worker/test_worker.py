@@ -199,7 +199,7 @@ async def test_final_failure_frees_its_slot(app: App, serve: Serve) -> None:
                 await (await break_down.aenqueue()).aresult()
 
 
-async def test_retry_rules_reach_worker_processes(app: App, serve: Serve, sync_functions: Any) -> None:
+async def test_retry_options_apply_to_worker_processes(app: App, serve: Serve, sync_functions: Any) -> None:
     register: Any = app.task
     fail = register(retry=Retry(on=[LookupError]))(sync_functions.fail)
     async with serve(app):

@@ -124,7 +124,7 @@ async def test_programs_in_their_own_group_or_session_end_with_the_job(tmp_path,
 
 @needs_proc
 @pytest.mark.slow
-async def test_every_death_has_a_message(capfd):
+async def test_each_way_for_a_process_to_die_has_a_message(capfd):
     unnamed = signal.SIGRTMIN + 3
     async with open_child_pool(1) as pool:
         assert (

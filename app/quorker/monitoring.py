@@ -142,11 +142,11 @@ class Monitoring:
             unit: The length of a period: "hour" or "day".
             count: The number of periods.
         """
-        return run_sync(self._host, "app.monitoring.ahistory(...)", reads.history(what, unit, count))
+        return run_sync(self._host, "app.monitoring.ahistory(...)", reads.outcome_counts(what, unit, count))
 
     async def ahistory(self, what: Ended, unit: Unit = "hour", count: int = 24) -> list[tuple[datetime, int]]:
         """Like `history`, for async code."""
-        return await run_async(self._host, reads.history(what, unit, count))
+        return await run_async(self._host, reads.outcome_counts(what, unit, count))
 
     def queues(self, *, first: int = 5) -> list[QueueInfo]:
         """Return the queues by name, each with its `first` jobs (at most 100)."""

@@ -82,8 +82,8 @@ async def read_totals(connection: Connection, window: Window) -> Series:
     The store keeps 24 hours and 31 days.
     """
     unit, units = ("hour", 1) if window.step_ms == HOUR_MS else ("day", window.step_ms // DAY_MS)
-    succeeded = dict(await run(connection, reads.history("succeeded", unit, window.steps * units)))
-    failed = dict(await run(connection, reads.history("failed", unit, window.steps * units)))
+    succeeded = dict(await run(connection, reads.outcome_counts("succeeded", unit, window.steps * units)))
+    failed = dict(await run(connection, reads.outcome_counts("failed", unit, window.steps * units)))
     starts = sorted(succeeded)
     steps = [starts[first : first + units] for first in range(0, len(starts), units)]
     return Series(

@@ -456,7 +456,7 @@ def store_sizes() -> Operation[StoreSizesRow]:
     return StoreSizesRow.of((yield QueryRequest("health", {})))
 
 
-def history(what: str, unit: str, count: int) -> Operation[list[tuple[datetime, int]]]:
+def outcome_counts(what: str, unit: str, count: int) -> Operation[list[tuple[datetime, int]]]:
     """Return how many jobs had the outcome `what`, such as "failed", in each of the last `count`
     hours or days, the newest first."""
     rows = yield QueryRequest("history", {"what": what, "unit": unit, "count": count})

@@ -66,7 +66,7 @@ async def test_change_succeeds_when_its_entry_is_refused(connection, monkeypatch
     assert f"'Delete: job {job_id}' by 'ann': the disk is full" in caplog.text
 
 
-async def test_full_store_records_its_remedy(connection):
+async def test_changes_that_free_a_full_store_are_recorded(connection):
     await enqueue(connection, 3)
     await run(connection, changes.set_store_limits("ann", {"max_state_bytes": 1}))
     assert await run(connection, change_matches("bob", DELETE, waiting_search("default", (), ""))) == 3

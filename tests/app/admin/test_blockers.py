@@ -49,7 +49,7 @@ def test_remedy_for_a_failed_job_is_not_to_wait():
 
 
 @pytest.mark.trio
-async def test_paused_group_is_the_limit_to_resume(memory):
+async def test_remedy_names_the_paused_group_instead_of_the_key(memory):
     connection = memory.connect()
     await connection.submit(c.SetRule("limit", "export", paused=True))
     (job_id,) = await connection.submit(c.EnqueueJobs((c.NewJob("t", start=c.StartRules("export/7", 1)),)))
@@ -59,7 +59,7 @@ async def test_paused_group_is_the_limit_to_resume(memory):
 
 
 @pytest.mark.trio
-async def test_member_without_the_query_still_gives_what_the_details_say(memory, monkeypatch):
+async def test_blockers_come_from_the_job_details_on_an_older_member(memory, monkeypatch):
     monkeypatch.delitem(QUERIES, "job_blockers")
     connection, ordered = memory.connect(), c.NewJob("t", start=c.StartRules("key", ordered="hold"))
     jobs = (ordered, ordered, c.NewJob("t", delay_ms=5000), c.NewJob("t", parent_id="#0"))

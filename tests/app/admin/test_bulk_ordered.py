@@ -49,7 +49,7 @@ async def test_jobs_return_in_their_first_order(memory, change, verb):
 
 
 @pytest.mark.parametrize(("change", "verb"), [(by_id, CANCEL), (in_steps, CANCEL), (at_once, DELETE)])
-async def test_no_job_starts_while_its_line_is_deleted(memory, change, verb):
+async def test_no_job_starts_while_the_jobs_of_its_ordered_key_are_deleted(memory, change, verb):
     connection = memory.connect()
     ids = await enqueue(connection, "a" * 8)
     await connection.submit(c.RescheduleJob(ids[0], delay_ms=3_600_000))

@@ -43,7 +43,7 @@ async def test_pages_hold_every_row_once(memory, read_page):
         (2, 10, 5000, "is 5000 log entries behind the leader"),
     ],
 )
-def test_stale_member_says_why(leader, silent_ms, lag, why):
+def test_member_says_why_its_answers_may_be_outdated(leader, silent_ms, lag, why):
     status = SimpleNamespace(node_id=1, leader=leader, leader_contact_age_ms=silent_ms, lag=lag)
     assert reads.staleness(status) == (why and f"this answer may be out of date, because member 1 {why}")
 

@@ -207,7 +207,7 @@ async def test_arguments_are_compared_as_values(memory: MemoryStore) -> None:
     assert await found(connection, where=("user=carl",)) == [long]
 
 
-async def test_parameters_of_a_known_task_have_names(memory: MemoryStore) -> None:
+async def test_positional_arguments_of_a_known_task_are_searched_by_name(memory: MemoryStore) -> None:
     connection = memory.connect()
     by_place, by_name = await enqueue(
         memory, connection, NewJob("send", call("ann")), NewJob("send", call(user="ann"))
@@ -394,7 +394,7 @@ class Counted(MemoryConnection):
         (Retry(max=3, base=2), "at most 3, after 2 s, doubled each time"),
     ],
 )
-async def test_retry_rules_in_words(rule: Retry, text: str) -> None:
+async def test_retry_policy_is_described_in_words(rule: Retry, text: str) -> None:
     assert retries_text(RetryRow.of(rule.policy()._asdict())) == text
     assert retries_text(None) == ""
 

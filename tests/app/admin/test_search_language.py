@@ -27,7 +27,7 @@ def test_word_alone_is_a_part_of_the_task():
     assert read_search("state:failed not", NOW).task == "*not*"
 
 
-def test_arguments_have_paths():
+def test_argument_terms_can_have_a_path():
     search = read_search('args.user.id:42 args[0]:"two words"', NOW)
     assert [(each.root, each.steps, each.value) for each in search.where] == [
         ("user", ("id",), 42),
@@ -97,7 +97,7 @@ def test_wrong_terms_are_named(text, error):
         ("", ""),
     ],
 )
-def test_text_without_names_is_offered_as_an_error(text, search):
+def test_plain_text_is_offered_as_a_search_in_errors(text, search):
     assert search_in_errors(text) == search
 
 

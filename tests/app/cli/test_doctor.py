@@ -149,7 +149,7 @@ def test_secret_that_others_can_read_is_found(doctor, tmp_path):
     assert doctor("--data", tmp_path, "--secret-file", secret)[1]["secret"][0][0] == "ok"
 
 
-def test_open_member_is_found_in_its_last_settings():
+def test_member_that_last_ran_without_authentication_is_reported():
     terms = {"listen": "0.0.0.0:7701", "insecure_no_auth": True, "secret": None, "tls": None}
     assert [each.result for each in check_authentication(terms)] == ["error"]
     assert list(check_authentication(terms | {"listen": "127.0.0.1:7701"})) == []
@@ -274,7 +274,7 @@ def test_answers_of_members_are_judged(changes, expected):
     assert all(each.remedy for each in found)
 
 
-def test_addresses_of_pods_are_found():
+def test_members_with_pod_ip_addresses_cause_a_warning():
     seen = three(address="10.0.0.1:7701")
     found = [each for each in judge_cluster(FINE, seen, is_kubernetes=True) if each.result != "ok"]
     assert [(each.result, each.check) for each in found] == [("warning", "names")]

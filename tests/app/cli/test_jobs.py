@@ -393,7 +393,7 @@ def test_purge_deletes_the_waiting_jobs_of_one_queue(quorker: Quorker) -> None:
     assert ok(quorker("queue", "purge", "spare", "--yes")) == "spare  1 job deleted\n"
 
 
-def test_purge_refuses_what_does_not_wait(quorker: Quorker) -> None:
+def test_purge_refuses_states_in_which_jobs_do_not_wait(quorker: Quorker) -> None:
     ran = quorker("queue", "purge", "mail", "--state", "failed", "--yes")
     assert ran.code == EXIT_USAGE
     assert "--state: Failed jobs do not wait in a queue: write Enqueued, Scheduled, Awaiting" in ran.err
@@ -530,7 +530,7 @@ def test_zsh_completion_function_is_named_like_its_file(quorker: Quorker) -> Non
     assert re.findall(r"^(\w+)\(\)", ok(quorker("completion", "zsh")), re.MULTILINE) == ["_quorker"]
 
 
-def test_completed_states_are_all_states() -> None:
+def test_shell_completion_offers_all_job_states() -> None:
     assert [state.capitalize() for state in get_args(StateChoice)] == list(STATES)
 
 

@@ -34,7 +34,7 @@ def waited(ran: Ran) -> str:
     return ran.err.removeprefix("quorker: no member answered within ").split()[0]
 
 
-def test_line_overrides_environment_overrides_file(
+def test_command_line_overrides_the_environment_which_overrides_the_file(
     quorker: Quorker, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     (tmp_path / "quorker.toml").write_text("[client]\ntimeout = 0.11\n")

@@ -118,7 +118,7 @@ def rows(ran: Ran) -> list[list[str]]:
 
 
 @pytest.mark.slow
-def test_ls(quorker: Quorker) -> None:
+def test_ls_lists_recurring_jobs(quorker: Quorker) -> None:
     heads, everything, europe, tidy = rows(quorker("ls"))
     assert heads == ["RECURRING", "WHEN", "NEXT", "FIRED", "STATE", "CALL"]
     assert everything[:2] + everything[3:] == ["report-all", "0 0 1 1 * UTC", "0", "active", "report('all')"]
@@ -131,7 +131,7 @@ def test_ls(quorker: Quorker) -> None:
     assert (row["args"], row["kwargs"], row["managed_by"], row["misfire"]) == (["all"], {}, "shop", "skip")
 
 
-def test_show(quorker: Quorker) -> None:
+def test_show_prints_the_details_of_a_recurring_job(quorker: Quorker) -> None:
     shown = ok(quorker("show", "report-eu", "tidy"))
     assert [line.split("  ")[0] for line in shown.split("\n\n")[0].splitlines()] == [
         "recurring", "call", "when", "in words", "misfire", "queue", "unique", "tags", "managed by", "state", "created", "next", "fired",
@@ -154,7 +154,7 @@ def test_show_names_unknown_recurring_jobs(quorker: Quorker) -> None:
     assert quorker("show", "no pe").code == EXIT_USAGE
 
 
-def test_next(quorker: Quorker) -> None:
+def test_next_prints_the_coming_slots(quorker: Quorker) -> None:
     heads, *slots = rows(quorker("next", "report-eu", "-n", "3"))
     assert heads == ["SLOT", "UTC", "IN"]
     assert len(slots) == 3
@@ -182,7 +182,7 @@ WRONG = (
 )
 
 
-def test_wrong_usage(quorker: Quorker, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wrong_arguments_are_refused(quorker: Quorker, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stdin", io.StringIO())
     for line, why in WRONG:
         ran = quorker(*line)
@@ -191,7 +191,7 @@ def test_wrong_usage(quorker: Quorker, monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(documents(quorker("ls", "-o", "jsonl"))) == len(IDS)
 
 
-def test_trigger(quorker: Quorker) -> None:
+def test_trigger_enqueues_a_job_now(quorker: Quorker) -> None:
     heads, line = rows(quorker("trigger", "report-eu"))
     assert (heads, line[0]) == (["RECURRING", "JOB"], "report-eu")
     shown = json.loads(ok(quorker("show", "report-eu", "-o", "json")))
@@ -229,7 +229,7 @@ def test_job_shows_its_recurring_job_and_slot(quorker: Quorker, node: Node) -> N
     assert f"recurring  soon, slot {known.last_slot:%Y-%m-%d %H:%M:%S} UTC\n" in shown
 
 
-def test_pause_and_resume(quorker: Quorker) -> None:
+def test_recurring_job_is_paused_and_resumed(quorker: Quorker) -> None:
     paused = quorker("pause", "tidy", "report-eu", "--reason", "moving", "--author", "ann")
     assert rows(paused)[1:] == [["tidy", "paused"], ["report-eu", "paused"]]
     shown = ok(quorker("show", "tidy"))
@@ -262,7 +262,7 @@ def test_patterns_are_previewed_and_confirmed(quorker: Quorker) -> None:
     assert [row["paused"] for row in documents(quorker("ls", "-o", "jsonl"))] == [True] * 3
 
 
-def test_rm(quorker: Quorker) -> None:
+def test_rm_removes_a_recurring_job(quorker: Quorker) -> None:
     assert rows(quorker("rm", "tidy"))[1:] == [["tidy", "removed"]]
     ran = quorker("rm", "tidy")
     assert (ran.code, ran.out) == (EXIT_CORRUPT, "")
@@ -282,7 +282,7 @@ def test_dates_are_shown(quorker: Quorker, node: Node) -> None:
     assert "has no slot left before its end date, 2020-01-31" in quorker("next", "past").err
 
 
-def test_step_beyond_its_field_is_pointed_out(quorker: Quorker) -> None:
+def test_cron_step_larger_than_its_field_causes_a_warning(quorker: Quorker) -> None:
     ran = quorker("next", "--cron", "*/90 * * * *", "--tz", "utc")
     assert ran.code == EXIT_OK
     assert "the step in */90 is larger than its range" in ran.err
@@ -316,7 +316,7 @@ def test_client_declares_its_schedules_only_if_it_runs_jobs(quorker: Quorker, no
 
 
 @pytest.mark.slow
-def test_prune(quorker: Quorker) -> None:
+def test_prune_removes_what_the_code_no_longer_declares(quorker: Quorker) -> None:
     assert ok(quorker("prune", "--app", "shop:app", "--yes")) == "no recurring job matches\n"
     *table, last = ok(quorker("prune", "--app", "fewer:app", "--dry-run")).splitlines()
     assert [line.split()[0] for line in table[1:]] == ["report-all", "report-eu"]

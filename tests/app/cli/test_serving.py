@@ -99,7 +99,7 @@ def test_first_signal_lets_running_jobs_end(
         assert job.result(timeout=30) == "done"
 
 
-def test_second_signal_ends_it_at_once(node: RunningNode) -> None:
+def test_second_signal_ends_the_process_at_once(node: RunningNode) -> None:
     app = app_that_waits()
     with app.connect(node.address):
         for _ in range(2):
@@ -112,7 +112,7 @@ def test_second_signal_ends_it_at_once(node: RunningNode) -> None:
     assert node.process.wait(60) == 128 + signal.SIGTERM
 
 
-def test_stubborn_task_does_not_keep_the_process(tmp_path: Path) -> None:
+def test_process_exits_although_a_task_ignores_cancellation(tmp_path: Path) -> None:
     app, node = app_that_waits(), RunningNode(tmp_path, grace="0")
     try:
         with app.connect(node.address):

@@ -139,7 +139,7 @@ def test_functions_run_when_workers_and_their_processes_start_and_stop(run, app,
         (["--max-jobs-per-process", "0"], EXIT_USAGE, "max_jobs_per_process is 0: give at least 1"),
     ],
 )
-def test_worker_ends_for_what_waiting_cannot_fix(run, options, code, said):
+def test_worker_exits_on_errors_that_waiting_cannot_fix(run, options, code, said):
     member = run("node", "--cluster", "shop", "--listen", "127.0.0.1:0")
     address = member.stdout.readline().split(", ")[1]
     worker = run("worker", "shop:app", "--address", address, *options)

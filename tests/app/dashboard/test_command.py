@@ -62,7 +62,7 @@ async def test_command_may_start_before_the_cluster(shop, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_command_ends_if_no_waiting_helps(shop, tmp_path):
+async def test_command_exits_on_errors_that_waiting_cannot_fix(shop, tmp_path):
     async with shop.node(tmp_path, listen="127.0.0.1:0", profile="fast", workers=0) as node:
         with run_dashboard(
             "--address", node.address, "--cluster", "other", "--listen", "127.0.0.1:0"

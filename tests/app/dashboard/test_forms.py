@@ -35,7 +35,7 @@ def arguments(shop):
     ],
     ids=["values", "data", "json", "stream", "wsgi-input"],
 )
-def test_flask(shop, tmp_path, read, works):
+def test_flask_hooks_may_read_the_body_before_the_dashboard(shop, tmp_path, read, works):
     web = Flask(__name__)
     web.register_blueprint(dashboard(shop, allow=lambda request: "act"), url_prefix="/quorker")
     wsgi_app = web.wsgi_app
@@ -89,7 +89,9 @@ def middleware_that_does_not_replay(app):
     ],
     ids=["body", "stream", "receive"],
 )
-def test_asgi(shop, tmp_path, monkeypatch, middleware, status):
+def test_asgi_middleware_may_read_the_body_before_the_dashboard(
+    shop, tmp_path, monkeypatch, middleware, status
+):
     if status == 408:
         monkeypatch.setattr(forms, "BODY_WAIT_SECONDS", 0.05)
     web = Starlette(lifespan=shop.lifespan(shop.node(tmp_path, profile="fast", workers=0)))

@@ -104,7 +104,7 @@ def test_login_ends_and_needs_the_same_token(monkeypatch):
         ("[::1", False),
     ],
 )
-def test_names_of_this_machine(host, is_here):
+def test_only_loopback_hosts_count_as_this_machine(host, is_here):
     assert is_this_machine(host) is is_here
 
 

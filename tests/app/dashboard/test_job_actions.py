@@ -143,7 +143,7 @@ async def test_purge_spares_jobs_that_arrive_while_it_asks(shop, tmp_path, monke
         assert await states(shop) == {counted.id: "Deleted", late[0].id: "Enqueued"}
 
 
-async def test_requests_that_lost_their_search_change_nothing(shop, open_dashboard, see):
+async def test_bulk_requests_without_their_search_change_nothing(shop, open_dashboard, see):
     async with open_dashboard(workers=0) as browser:
         await fill(shop)
         before = await states(shop)

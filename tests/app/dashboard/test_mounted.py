@@ -108,7 +108,7 @@ def test_only_administrators_change_the_members(mount, see):
         (HERE, {"X-Forwarded-For": "192.0.2.7"}),
     ],
 )
-def test_without_allow_only_this_machine_may_use_it(mount, client, headers):
+def test_without_allow_only_local_requests_are_served(mount, client, headers):
     with browse(mount(), client=client) as browser:
         assert browser.get("/jobs-of-shop/", headers=headers).status_code == 403
 
@@ -119,7 +119,7 @@ def test_wrong_role_is_explained(mount):
         browser.get("/jobs-of-shop/")
 
 
-def test_without_connection_it_says_so(shop):
+def test_dashboard_says_when_its_app_is_not_connected(shop):
     answer = browse(asgi(shop)).get("/")
     assert answer.status_code == 503
     assert "app 'shop' is not connected" in answer.text

@@ -40,7 +40,7 @@ def test_metrics_have_opentelemetry_names(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_exporter_that_the_event_loop_waits_for_ends(tmp_path: Path) -> None:
+async def test_exporter_shuts_down_while_the_event_loop_waits_for_it(tmp_path: Path) -> None:
     reader = InMemoryMetricReader()
     async with App("shop").node(tmp_path, profile="fast", workers=0, http="127.0.0.1:0") as node:
         export_metrics(node, MeterProvider([reader]))

@@ -136,7 +136,7 @@ def test_failure_is_retried_as_in_production(app: App, quorker: AppUnderTest) ->
     assert quorker.jobs(state="Failed")[0].history.count("Failed") == 3
 
 
-def test_retry_rules_apply(app: App, quorker: AppUnderTest) -> None:
+def test_retry_options_apply_in_tests(app: App, quorker: AppUnderTest) -> None:
     @app.task(retry=Retry(on=[OSError]))
     def break_down() -> None:
         raise ValueError
@@ -162,7 +162,7 @@ def test_result_that_cannot_be_encoded_is_a_failure(app: App, quorker: AppUnderT
         give_an_object.enqueue(1)  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]  # wrong on purpose
 
 
-def test_result_drains(app: App, quorker: AppUnderTest) -> None:
+def test_waiting_for_a_result_runs_the_jobs(app: App, quorker: AppUnderTest) -> None:
     @app.task
     def noop() -> int:
         return 1
@@ -200,7 +200,7 @@ def test_continuations_and_unique_keys(app: App, quorker: AppUnderTest) -> None:
     assert len(quorker.jobs(state=["scheduled"])) == 1
 
 
-def test_task_without_arguments_is_a_call(app: App, quorker: AppUnderTest) -> None:
+def test_task_without_arguments_can_stand_for_its_call(app: App, quorker: AppUnderTest) -> None:
     @app.task
     async def one() -> int:
         return 1

@@ -116,7 +116,7 @@ def test_expected_violation_is_exit_code_0(capsys: Capture, small: str, hasty: N
     assert "as expected" in capsys.readouterr().out
 
 
-def test_scenario_that_misses_its_point_fails(capsys: Capture, small: str) -> None:
+def test_scenario_fails_if_its_situation_never_comes_up(capsys: Capture, small: str) -> None:
     Path(small).write_text('sometimes = ["fault crash"]\n' + SMALL)
     assert main(["sim", "run", small]) == EXIT_REFUSED
     assert "never came up, though the scenario is for it: fault crash\n" in capsys.readouterr().out
@@ -210,7 +210,9 @@ def test_replay_takes_a_scenario_file(capsys: Capture, tmp_path: Path) -> None:
         ("mutants --only stale-votes-count --replay 0 --fast", "--fast has no effect"),
     ],
 )
-def test_what_has_no_effect_is_named(capsys: Capture, line: str, warning: str, tmp_path, monkeypatch) -> None:
+def test_options_without_effect_cause_a_warning(
+    capsys: Capture, line: str, warning: str, tmp_path, monkeypatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     token = replay_line(Case(chaos_ns=1)).split("'")[1]
     assert main(["sim", *line.replace("TOKEN", token).split()]) != EXIT_USAGE

@@ -89,7 +89,7 @@ def test_closing_returns_messages_without_acknowledgement(url, channel):
 
 
 @pytest.mark.parametrize(("prefetch", "entries"), [(2, 6), (8, 2)])
-def test_acknowledgements_share_entries(url, channel, monkeypatch, prefetch, entries):
+def test_acknowledgements_share_log_entries(url, channel, monkeypatch, prefetch, entries):
     """With 8 slots, four go together, and the last two when the channel closes."""
     monkeypatch.setattr(reader, "COALESCE_SECONDS", math.inf)
     sent, name = [], f"gathered-{prefetch}"
@@ -111,7 +111,9 @@ def test_acknowledgements_share_entries(url, channel, monkeypatch, prefetch, ent
 
 
 @pytest.mark.parametrize(("waiting", "kept"), [(4, 1), (24, 0)])
-def test_leader_may_keep_acknowledgements_only_while_slots_are_free(url, channel, monkeypatch, waiting, kept):
+def test_leader_may_delay_acknowledgements_only_while_slots_are_free(
+    url, channel, monkeypatch, waiting, kept
+):
     monkeypatch.setattr(reader, "COALESCE_SECONDS", math.inf)
     deferred, name, held = [], f"kept-{waiting}", []
     flush = Client.send_deferrable
@@ -370,13 +372,13 @@ def test_unread_reply_expires(channel, reply):
     until(lambda: channel.cluster.query("queue_counts", queue=queue) == [0, 0], "the reply has expired")
 
 
-def test_read_reply_counts_as_no_job(channel, reply):
+def test_rpc_reply_that_was_read_is_not_counted_as_a_job(channel, reply):
     before = channel.cluster.query("statistics")["succeeded"]
     assert channel.basic_get(reply(None), no_ack=True).decode()["result"] == 3
     assert channel.cluster.query("statistics")["succeeded"] == before
 
 
-def test_unread_replies_make_capacity_in_a_full_store(channel, reply, store_limits):
+def test_unread_rpc_replies_are_deleted_when_the_store_is_full(channel, reply, store_limits):
     store_limits(max_state_bytes=2**20)
     queues = [reply(3600, "a" * 400_000) for _ in range(5)]
     send(channel, "after-replies", "a")

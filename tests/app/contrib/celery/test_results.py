@@ -112,7 +112,7 @@ def test_chord_that_is_applied_again_calls_back_again(app):
 
 
 @pytest.mark.slow
-def test_parts_of_a_chord_read_nothing_that_grows_with_it(app, monkeypatch):
+def test_reads_of_a_chord_part_do_not_grow_with_the_chord(app, monkeypatch):
     """Each one read the whole header, so a thousand took minutes."""
     callback, size = app.signature("shop.total", queue="wide"), chords.ROWS_MAX + 1
     app.backend.apply_chord(("wide", [app.AsyncResult(f"wide-{number}") for number in range(size)]), callback)

@@ -116,7 +116,7 @@ def test_other_pools_run_tasks(app, pool):
         assert double.delay(4).get(SECONDS, disable_sync_subtasks=False) == 8
 
 
-def test_line_of_the_docs_finds_broker_and_backend():
+def test_documented_urls_select_the_broker_and_the_backend():
     page = (ROOT / "docs/celery.md").read_text()
     names = {}
     exec(page.partition("```python\n")[2].partition("```")[0], names)  # noqa: S102  # the page is ours

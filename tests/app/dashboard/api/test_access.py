@@ -22,7 +22,7 @@ async def test_programs_send_the_token(open_dashboard):
 
 
 @pytest.mark.trio
-async def test_pages_of_other_sites_cannot_call_it(open_dashboard):
+async def test_pages_of_other_sites_cannot_call_the_api(open_dashboard):
     async with open_dashboard() as browser:
         own = str(browser.base_url).rstrip("/")
         for headers, status in (
@@ -38,7 +38,7 @@ async def test_pages_of_other_sites_cannot_call_it(open_dashboard):
 
 
 @pytest.mark.trio
-async def test_host_with_a_path_opens_no_page(open_dashboard):
+async def test_host_header_with_a_path_does_not_bypass_the_login(open_dashboard):
     """Starlette puts `Host` into the address of the request."""
     async with open_dashboard(TOKEN) as browser:
         for path in ("/jobs", JOBS):

@@ -75,7 +75,7 @@ async def test_stream_resumes_at_another_member(tmp_path, open_dashboard_of):
 
 
 @pytest.mark.trio
-async def test_stream_has_only_what_is_wanted(shop, open_dashboard):
+async def test_stream_has_only_jobs_that_match_its_filters(shop, open_dashboard):
     async with open_dashboard(workers=0) as program:
         jobs = []
 

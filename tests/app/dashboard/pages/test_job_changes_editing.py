@@ -94,7 +94,7 @@ async def test_wrong_arguments_are_explained(shop, open_dashboard, see):
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_hidden_arguments_are_kept_unseen(shop, open_dashboard, see):
+async def test_edit_keeps_hidden_arguments_without_showing_them(shop, open_dashboard, see):
     @shop.task(hide=["token"])
     async def charge(order_id: int, token: str) -> str:
         return token

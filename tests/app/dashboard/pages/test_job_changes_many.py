@@ -84,7 +84,7 @@ async def test_selected_jobs_are_changed_and_others_left_alone(shop, open_dashbo
 
 
 @pytest.mark.trio
-async def test_state_is_asked_for_where_it_matters(shop, open_dashboard, see):
+async def test_page_asks_for_a_state_if_the_action_needs_one(shop, open_dashboard, see):
     async with open_dashboard(workers=0) as browser:
         jobs = await shop.aenqueue_many([shop.tasks["welcome"].call(number) for number in range(3)])
         await jobs[0].acancel()

@@ -43,7 +43,7 @@ def test_missing_leader_is_not_called_a_missing_majority():
 
 
 @pytest.mark.trio
-async def test_member_of_one_is_shown_with_its_disk(open_dashboard, see):
+async def test_single_member_is_shown_with_its_disk(open_dashboard, see):
     async with open_dashboard() as browser:
         shown = see((await browser.get("/cluster")).text).text
         for text in ("Survives no loss", "member 1", "Leader", "reference", "No snapshots since"):
@@ -77,7 +77,7 @@ async def test_leadership_is_transferred_and_a_member_removed(tmp_path, open_das
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_step_that_loses_the_quorum_is_refused(tmp_path, open_dashboard_of, see):
+async def test_membership_change_that_loses_the_quorum_is_refused(tmp_path, open_dashboard_of, see):
     async with local_cluster(tmp_path) as cluster:
         leader, (asked, other) = await cluster.wait_followers()
         await cluster.stop(other.node_id)

@@ -39,7 +39,7 @@ def test_bug_is_found_within_its_runs(scenario, bug, twin, fault):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("scenario", "bug", "twin", "fault"), PAIRS, ids=name_of)
-def test_right_twin_survives(scenario, bug, twin, fault):
+def test_corrected_version_of_each_bug_survives_all_faults(scenario, bug, twin, fault):
     tried = try_faults(app, lambda world: scenario(world, twin), runs=RIGHT_RUNS)
     assert tried.runs >= RIGHT_RUNS
 

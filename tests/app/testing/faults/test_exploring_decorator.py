@@ -84,7 +84,7 @@ def test_pytest_passes_fixtures_and_shows_the_story(tmp_path):
 @settings(deadline=None, max_examples=3)
 @given(names=st.lists(st.sampled_from(["ann", "bob"]), min_size=1, max_size=2))
 @survives(app, runs=0)
-def test_hypothesis_brings_the_arguments(names, world):
+def test_hypothesis_can_supply_the_arguments_of_a_fault_test(names, world):
     bank = world.outside(town, "bank", Bank)
     for name in names:
         charge_with_key.enqueue(name)

@@ -61,7 +61,7 @@ def simulated(shop, task, fault, point):
     ("task", "point", "fault", "real"),
     [("charge", "charged", "dies", "SIGKILL"), ("publish", "read", "freezes", "SIGSTOP")],
 )
-def test_simulated_fault_is_a_real_one(shop, cluster, task, point, fault, real):
+def test_simulated_fault_also_happens_with_real_processes(shop, cluster, task, point, fault, real):
     expected = simulated(shop, task, fault, point)
     shop.app.tasks[task].enqueue(real).result(timeout=PATIENCE)
     if real == "SIGSTOP":

@@ -231,7 +231,7 @@ def test_each_process_has_its_own_globals(app):
     assert "X dies" in caught.value.__notes__[0]
 
 
-def test_process_of_a_sync_task_dies_alone(app):
+def test_worker_survives_the_process_of_a_sync_task(app):
     @app.task(retry=NO_RETRY)
     def write():
         away.log.note("written")
@@ -261,7 +261,7 @@ def test_arguments_can_be_watched(app):
     assert "X dies after bank.pay('ann', 20)" in caught.value.__notes__[0]
 
 
-def test_cell_of_a_notebook_may_call_it(app):
+def test_fault_test_runs_inside_a_notebooks_event_loop(app):
     """There, an asyncio loop runs in the same thread."""
 
     @app.task

@@ -98,7 +98,7 @@ def check(cases: Mapping[str, Case], places: Sequence[Interpreter]) -> list[Dive
             for (name, case), token, run in zip(cases.items(), tokens, runs, strict=True)
             if has_app or not case.application
         ]
-        others = ask(interpreter, {"cases": [token for _, token, _ in able]}) if able else []
+        others: list[Decoded] = ask(interpreter, {"cases": [token for _, token, _ in able]}) if able else []
         differences.extend(
             _first_difference((name, token), (wanted, interpreter), (one, other))
             for (name, token, one), other in zip(able, others, strict=True)

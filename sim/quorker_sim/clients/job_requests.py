@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final
 
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.commands.bounds import ON, UNTIL_START
+from quorker_core.jobs.commands.bounds import MISFIRE, ON, UNTIL_START
 from quorker_core.jobs.commands.catalogue import Command
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
@@ -266,10 +266,11 @@ class JobRequests(Requests):
         by_cron = op.act == "cron" and least_ms <= 1_000
         cron, interval_ms = (op.cron, 0) if by_cron else ("", max(op.interval_ms, least_ms))
         declare: Callable[..., Command] = c.SetRecurring
+        misfire: MISFIRE = op.misfire  # type: ignore[assignment]  # one of its words
         if op.start_ms or op.end_ms:
             start_wt, end_wt = (ms and self.client.wall_ms() + ms for ms in (op.start_ms, op.end_ms))
             declare = partial(c.SetDatedRecurring, start_wt=start_wt, end_wt=end_wt)
-        return declare(op.name, job, cron, every_ms=interval_ms, misfire=op.misfire, grace_ms=op.grace_ms)
+        return declare(op.name, job, cron, every_ms=interval_ms, misfire=misfire, grace_ms=op.grace_ms)
 
     # ------------------------------------------------------------------ odd commands
 

@@ -201,7 +201,7 @@ class Oracles:
             raise Violation(
                 "commit on durable majority",
                 f"n{node_id} commits {commit_index} in term {raft.term}; it is durable on "
-                f"{self._holders(commit_index, term)} of {raft.conf_state}",
+                f"{self._holders(commit_index, raft.term)} of {raft.conf_state}",
             )
         if raft.log.term_at(self.commit_index + 1) != raft.term:
             self.note("older entry committed by a newer term")

@@ -103,7 +103,8 @@ def _queries(
     for name, record in zip(("job_journal", "job_steps", "job_signals"), some, strict=True):
         yield name, {"job_id": record.job_id}
     yield "job_results", {"job_ids": [*(each.job_id for each in some), "unknown", *[*whole.jobs][:2]]}
-    yield from [("batch", {"batch_id": batch_id})] if kept == records else []
+    if kept == records:
+        yield "batch", {"batch_id": batch_id}
     yield "task_figures", {"task": draw.choice(PLAIN_TASKS)}
     yield "state_count", {"state": some[0].state}
     yield from (("state_counts", {}), ("tasks", {}))

@@ -6,7 +6,7 @@ import math
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
-from typing import Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import trio
 
@@ -55,7 +55,7 @@ class Program:
     def tell(self, text: str) -> None:
         self.process.tell(text)
 
-    def task_for(self, call: TaskCall, **using: object) -> RegisteredTask:
+    def task_for(self, call: TaskCall, **using: Any) -> RegisteredTask:
         """Announce a call to the oracles, and return its task with its options."""
         self.ledger.intents.calls[call.name] = call
         self.record(lambda timeline: timeline.on_asked(call.name))

@@ -63,7 +63,8 @@ async def _collections(storage: StorageConnection, key: str, draw: Stream) -> li
             draw.choice(_WRITES)(write, key, draw.choice(("x", "yy")))
         await write.commit()
     ttls = (storage.get_set_ttl, storage.get_list_ttl, storage.get_hash_ttl)
-    return [await read(storage, key) for read in _READS] + [await draw.choice(ttls)(key) > 0]
+    answers = [await read(storage, key) for read in _READS]
+    return [*answers, await draw.choice(ttls)(key) > 0]
 
 
 async def _job(storage: StorageConnection, queue: str, draw: Stream) -> list[object]:

@@ -49,7 +49,7 @@ def enqueue_on_commit(
     once, and `InvalidInput` for an `AsyncSession`. If the cluster is unreachable, the commit raises
     `NotApplied` or `Unknown`; your data is stored then, and the session can be used again.
     """
-    found: object = session() if isinstance(session, scoped_session) else session
+    found: Any = session() if isinstance(session, scoped_session) else session
     if not isinstance(found, Session):
         raise InvalidInput(
             f"{type(found).__name__} commits in async code: await task.aenqueue(...) after its commit"

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from string import Formatter
 from typing import Final, Literal, TypeAlias
 
-from quorker.values.aliases import Args, Kwargs, UserFunction
+from quorker.values.aliases import Annotation, Args, Kwargs
 from quorker.values.checks import SPELLINGS_MS, UNIT_PATTERN, Duration, checked_option, milliseconds
 from quorker.values.hints import fields_of, is_record, positional, with_fields
 from quorker_core.errors import InvalidInput
@@ -390,7 +390,7 @@ def literal_key(text: str) -> str:
 # sorted, or of any other value, stays the same.
 
 _SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
-_SEQUENCES: Final[tuple[UserFunction, ...]] = (list, tuple)
+_SEQUENCES: Final[tuple[Annotation, ...]] = (list, tuple)
 _UNORDERED_DICTS: Final = (dict, defaultdict, Counter)  # An OrderedDict keeps its order.
 
 

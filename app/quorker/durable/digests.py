@@ -16,13 +16,13 @@ from typing import Final
 
 from quorker.errors import BadPayload
 from quorker.jobs import JobHandle
-from quorker.values.aliases import Annotation, Args, Kwargs, UserFunction
+from quorker.values.aliases import Annotation, Args, Kwargs
 from quorker.values.hints import URL_MARK, is_object
 from quorker.values.payload import DEPTH_MAX, measure_depth
 from quorker_core.packing import UserValue
 
 SCALARS: Final = frozenset({str, bytes, int, float, bool, type(None)})
-_EMPTY_FACTORIES: Final[tuple[UserFunction, ...]] = (list, dict, set, tuple, frozenset)
+_EMPTY_FACTORIES: Final[tuple[Annotation, ...]] = (list, dict, set, tuple, frozenset)
 _DIGEST_BYTES: Final = 8
 
 

@@ -175,6 +175,21 @@ def test_continuation_is_restored_although_it_and_its_parent_are_on_disk():
     assert member.call(c.RestoreJob(child)) == (0, ("Enqueued", ()))
 
 
+def test_restore_of_a_durable_job_on_disk_restores_the_children_that_were_deleted_with_it():
+    member = Member()
+    member.do(c.Subscribe(("default",), 1, durable=(("flow", 1),)), member.session)
+    (flow,) = member.enqueue(c.NewJob("flow"))
+    member.call(
+        c.WriteStep(flow, member.job(flow).token, c.StepRecord("a#1", "command"), c.EnqueueJobs((JOB,)))
+    )
+    (child,) = member.store.steps[flow].records["a#1"].children
+    member.do(c.DeleteJob(flow))
+    member.move_all()
+    assert flow not in member.store.jobs
+    member.call(c.RestoreJob(flow))
+    assert member.job(child).state == "Enqueued"
+
+
 def test_steps_and_signals_move_with_their_job_and_its_waits_find_their_jobs():
     member = Member(careful=True)
     member.do(c.Subscribe(("default",), 1, durable=(("flow", 1),)), member.session)

@@ -21,6 +21,7 @@ from quorker_core.jobs.records.job_formats import options_from_row, unpack_job
 from quorker_core.jobs.records.jobs import Job, number_of
 from quorker_core.jobs.records.lifecycle import DELETED, SUCCEEDED
 from quorker_core.jobs.records.table import Row
+from quorker_core.jobs.steps.children import is_cancelled_child
 from quorker_core.jobs.tables import Tables
 
 MOVE_EVERY: Final = 256  # running numbers; a job takes about four
@@ -71,6 +72,7 @@ def _may_move(tables: Tables, job: Job) -> bool:
         or job_id in tables.unresolved
         or job_id in tables.continuations.deleted_children
         or job.spec.parent_id in tables.continuations.deleted_children
+        or (tables.at_level.deletes_children and is_cancelled_child(job))
         or (unique is not None and unique.job_id == job_id)
         or index.is_pinned(job)
         or tables.queues.entries_of(job)

@@ -17,6 +17,7 @@ from quorker_core.jobs.tables import Tables
 from quorker_core.replay import UNDO
 
 CHILDREN_CANCELLED: Final = "children_cancelled"
+DELETED_WITH: Final = "deleted with job "
 
 
 def deletion_data(tables: Tables, job: Job) -> StateData:
@@ -42,7 +43,12 @@ def has_cancelled_children(job: Job) -> bool:
 
 def deleted_with(job: Job) -> str:
     """Return the reason with which the children of a deleted job are deleted."""
-    return f"deleted with job {job.id}"
+    return DELETED_WITH + job.id
+
+
+def is_cancelled_child(job: Job) -> bool:
+    """Return whether the job was deleted with a durable job, whose restore would need it."""
+    return job.current is not None and job.current.reason.startswith(DELETED_WITH)
 
 
 def children_of(tables: Tables, job: Job) -> Iterator[Job]:

@@ -242,12 +242,18 @@ class SimClient(SessionClient, OrderingClient):
         else:
             self._report(grant, (word >> 12) % 10 if not self.calm else 0)
 
+    def _has_slow_retries(self, grant: JobGrant) -> bool:
+        """Return whether the job has the store's default retry policy, whose delays outlast a run.
+        The arguments alone do not tell, because a debounced call replaces them."""
+        job = self.oracles.model and self.oracles.model.state.jobs.get(grant.job_id)
+        return grant.args.startswith(PLAIN) or bool(job and job.spec.retry is None)
+
     def _report(self, grant: JobGrant, way: int) -> None:
         command: c.Command = c.CompleteJob(grant.job_id, grant.token, b"done")
         if way == FAIL:
             retry_ms = RETRY_MS[grant.token % len(RETRY_MS)]
-            if retry_ms is None and grant.args.startswith(PLAIN):
-                retry_ms = 20  # Plain jobs would get the store's long default delay.
+            if retry_ms is None and self._has_slow_retries(grant):
+                retry_ms = 20
             command = c.FailJob(grant.job_id, grant.token, "Error", "it happens", "", delay_ms=retry_ms)
         elif way == RELEASE:
             command = c.ReleaseJob(grant.job_id, grant.token, POSTPONE_MS[grant.token % len(POSTPONE_MS)])

@@ -6,6 +6,8 @@ from collections import Counter
 from collections.abc import Callable, Container, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
+import trio
+
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.history.moving import decode_record
@@ -62,6 +64,7 @@ class Ledger:
         self.timeline = JobTimeline(self.intents)
         self.store = JobStore()  # the store after the newest entry
         self.era = 0
+        self.ended_by_restore: list[trio.CancelScope] = []
         self.level = 0
         self.executions = Counter[str]()  # how often each step and undo has run
         self.changed_at: dict[str, float] = {}  # the true time at which a job last changed
@@ -148,6 +151,8 @@ class Ledger:
     def go_back(self, facts: Facts, backup: JobStore, restored: JobStore) -> None:
         """Continue from a backup, of which these are the facts."""
         self.era += 1
+        while self.ended_by_restore:
+            self.ended_by_restore.pop().cancel()
         self.intents.is_quiet = False
         self._facts, self.timeline = [*facts], self.timeline_of(facts)
         self._order, self._lt, self._wt = backup.order, backup.lt, backup.wt

@@ -9,6 +9,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
+import trio
+
 from quorker_sim.real.application.program import Program
 from quorker_sim.real.application.timeline import RIGHT, require
 from quorker_sim.world.randomness import Stream
@@ -144,6 +146,8 @@ async def use_storage_api(program: Program, name: str, number: int) -> None:
     in_memory = MemoryStore().connect()
     expected = await _answers(in_memory, name, Stream(number, "storage API"))
     await in_memory.close()
-    answers = await _answers(connection, name, Stream(number, "storage API"))
-    if before == (ledger.era, connection.session_id):
-        require(answers == expected, RIGHT, f"{name} gets {answers} instead of {expected}")
+    with trio.CancelScope() as calls:  # A fetch would wait forever for a job that a backup lacks.
+        ledger.ended_by_restore.append(calls)
+        answers = await _answers(connection, name, Stream(number, "storage API"))
+        if before == (ledger.era, connection.session_id):
+            require(answers == expected, RIGHT, f"{name} gets {answers} instead of {expected}")

@@ -12,7 +12,7 @@ import trio.testing
 from quorker_core.raft.messages import NodeId
 from quorker_core.wire.frames import FrameReader, FrameWriter, Outgoing, WireLimits
 from quorker_core.wire.handshake import NONCE_BYTES, Dialler, Hello, PeerIdentity, Refusal, cluster_id_of
-from quorker_core.wire.requests import ClientRequest, PeerMessage, Role
+from quorker_core.wire.requests import ClientRequest, DiallerRole, PeerMessage
 from quorker_core.wire.roster import Roster
 from quorker_transport.network.endpoint import Endpoint
 from quorker_transport.network.handshake import Credentials
@@ -180,8 +180,8 @@ def party_of(node: NodeId, *, incarnation: int = 1, instance: bytes = b"instance
     return PeerIdentity(CLUSTER, node, bytes([node]) * 16, incarnation, instance)
 
 
-def hello_of(node: NodeId, to: NodeId = 1, role: Role = Role.PEER) -> Hello:
-    party = party_of(node) if role is Role.PEER else PeerIdentity(CLUSTER)
+def hello_of(node: NodeId, to: NodeId = 1, role: DiallerRole = DiallerRole.PEER) -> Hello:
+    party = party_of(node) if role is DiallerRole.PEER else PeerIdentity(CLUSTER)
     return Hello(role, party, bytes([node]) * NONCE_BYTES, to, f"{role.name.lower()} {node}")
 
 

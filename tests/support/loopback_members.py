@@ -20,13 +20,13 @@ from quorker_core.wire.requests import (
     Answer,
     Attach,
     ClientRequest,
-    Notice,
+    NoticeMessage,
     ProposeRefused,
     Query,
     Reply,
     StatusRequest,
     Submit,
-    Wait,
+    WaitRequest,
 )
 from quorker_core.wire.roster import Roster
 from quorker_transport.network.endpoint import Endpoint
@@ -87,7 +87,7 @@ class Members:
             if notice.session in self.hosts:
                 payload: Any = notice.payload
                 packed = pack(grant_to_wire(payload) if isinstance(payload, JobGrant) else payload)
-                self.hosts[notice.session].send(Notice(notice.session, notice.kind, packed))
+                self.hosts[notice.session].send(NoticeMessage(notice.session, notice.kind, packed))
 
 
 class Member(Recorder):
@@ -98,7 +98,7 @@ class Member(Recorder):
         self.mood = Mood.SERVE
         self.node = node
         self.endpoint = Endpoint("127.0.0.1", 0)
-        self.waits: list[tuple[ClientLink, Wait]] = []
+        self.waits: list[tuple[ClientLink, WaitRequest]] = []
         self._members = members
         credentials = Credentials(secrets, None, WireLimits())
         roster = Roster(party_of(node), None)
@@ -143,7 +143,7 @@ class Member(Recorder):
                 client.send(Answer(number, members.store.applied_index, 7, pack(value)))
             case StatusRequest(number) if self.mood is not Mood.DEAF:
                 client.send(Answer(number, members.store.applied_index, 0, pack(self.status())))
-            case Wait():
+            case WaitRequest():
                 self.waits.append((client, request))
             case _:
                 pass
@@ -163,10 +163,10 @@ class Member(Recorder):
         store = self._members.store
         session = store.sessions.get(number)
         if session is None:
-            client.send(Notice(number, "session_closed", pack("it has ended")))
+            client.send(NoticeMessage(number, "session_closed", pack("it has ended")))
             return
         for grant in held_grants(store, session):
-            client.send(Notice(number, "job", pack(grant_to_wire(grant))))
+            client.send(NoticeMessage(number, "job", pack(grant_to_wire(grant))))
 
     def finish_waits(self) -> None:
         """Answers all waits, as if every job had finished."""

@@ -44,7 +44,7 @@ class LockedDirectory(FileSystem, Protocol):
         ...
 
 
-class WallClock(Protocol):
+class TimeOfDay(Protocol):
     """Tells the time since the epoch, as the module `time` does."""
 
     def time_ns(self) -> int: ...
@@ -81,7 +81,7 @@ class Machine:
     """Holds the clocks, the random numbers and the devices of one process."""
 
     monotonic_ns: Callable[[], int]
-    wall: WallClock
+    wall: TimeOfDay
     perf_counter: Callable[[], float]
     random: Random  # also for nonces, so that of the real machine is cryptographically secure
     instance: bytes  # tells this process from one that runs on a copy of its data directory

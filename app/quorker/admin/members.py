@@ -25,8 +25,8 @@ from quorker_core.member.changes import Action, MemberChange
 from quorker_core.member.findings import FINDINGS_QUERY, Finding, merge_findings
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Status
+from quorker_transport.member.events import QUERY, MemberEvent
 from quorker_transport.member.health import status_findings
-from quorker_transport.member.history import QUERY, Event
 from quorker_transport.member.membership import check_change
 from quorker_transport.member.node import LOG_QUERY
 
@@ -133,7 +133,7 @@ class MemberReport:
     status: Status
     ahead_ms: float = 0
     error_ms: float = 0
-    events: Sequence[Event] = ()
+    events: Sequence[MemberEvent] = ()
     measured: MemberReportRow = field(default_factory=MemberReportRow)
 
 
@@ -179,7 +179,7 @@ async def _read_report(connection: Connection) -> MemberReport:
     measured = MemberReportRow()
     with suppress(QuorkerError):  # Members of 0.1.0 do not know this query.
         measured = MemberReportRow.of((await connection.query(QUERY, {})).value)
-    events = [_with_known_fields(Event, each) for each in measured.events]
+    events = [_with_known_fields(MemberEvent, each) for each in measured.events]
     return MemberReport(status, ahead_ms, error_ms=(after - before) / 2 + 1, events=events, measured=measured)
 
 

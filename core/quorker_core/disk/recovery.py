@@ -26,12 +26,12 @@ from quorker_core.disk.identity import Identity
 from quorker_core.disk.snapshot_files import SnapshotRecord
 from quorker_core.disk.state_slots import Slot
 from quorker_core.disk.wal import (
-    Position,
     Record,
     Scan,
     SegmentHeader,
     Truncate,
     WalBatch,
+    WalOffset,
     first_nonzero,
     later_record,
     scan_segment,
@@ -132,7 +132,7 @@ def _index_of(record: SnapshotRecord) -> int:
 
 
 WAL_DIRECTORY: Final = "wal"
-LOG_BEGIN: Final = Position(0, 0)
+LOG_BEGIN: Final = WalOffset(0, 0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,7 +160,7 @@ class RecoveredLog:
     entries: list[Entry] = field(default_factory=list[Entry])
     hard_state: HardState = NO_PROMISES
     headers: list[SegmentHeader] = field(default_factory=list[SegmentHeader])
-    end: Position = LOG_BEGIN
+    end: WalOffset = LOG_BEGIN
     last_batch: int = 0
     tail: WalBatch | None = None
     shape_before_tail: LogShape = field(default_factory=LogShape)
@@ -276,7 +276,7 @@ def _replay_closed(
     ends_as_named = (
         last is not None
         and last.number == following.previous_batch
-        and scan.end == Position(following.previous_end, following.previous_chain)
+        and scan.end == WalOffset(following.previous_end, following.previous_chain)
     )
     if not ends_as_named:
         why = scan.why or f"does not end with batch {following.previous_batch} as its successor says"
@@ -333,7 +333,7 @@ def judge_end(data: bytes, seed: int, segment: int, scan: Scan, slot: Slot, path
     return Torn(path, scan.end.offset, data[scan.end.offset :].rstrip(b"\0"), scan.why)
 
 
-def _proven_end(scan: Scan, header: SegmentHeader, slot: Slot) -> Position:
+def _proven_end(scan: Scan, header: SegmentHeader, slot: Slot) -> WalOffset:
     """Return the end of what is proven durable in the newest segment.
 
     Proofs are a later slot, a later batch or SEAL (written after the fsync returned), and, for the

@@ -14,7 +14,7 @@ from quorker_core.disk import wal
 from quorker_core.disk.filesystem import TEMPORARY, DiskFull, GuardedFileSystem
 from quorker_core.disk.identity import Identity
 from quorker_core.disk.recovery import LOG_BEGIN, WAL_DIRECTORY
-from quorker_core.disk.wal import Position, Record, SegmentHeader
+from quorker_core.disk.wal import Record, SegmentHeader, WalOffset
 from quorker_core.raft.messages import HardState
 
 _PAGE_BYTES: Final = 4096
@@ -40,7 +40,7 @@ class SegmentWriter:
         segment_bytes: int,
         release_reserve: Callable[[], bool],
         headers: Sequence[SegmentHeader] = (),
-        end: Position = LOG_BEGIN,
+        end: WalOffset = LOG_BEGIN,
         last_batch: int = 0,
     ) -> None:
         self._fs = fs

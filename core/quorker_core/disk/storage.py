@@ -112,7 +112,7 @@ class LogStorage:
         self._sealed = True
         self._begin(found)
 
-    def _begin(self, found: storage_open.Found) -> None:
+    def _begin(self, found: storage_open.DirectoryContents) -> None:
         """Prepare for writing: rewrite what is not proven durable, count the incarnation."""
         log = found.log
         storage_open.remove_leftovers(self._fs)
@@ -125,7 +125,7 @@ class LogStorage:
         self._slots.open()
         self._write_slots()  # the incarnation must survive the loss of one
 
-    def _rewrite_tail(self, found: storage_open.Found) -> None:
+    def _rewrite_tail(self, found: storage_open.DirectoryContents) -> None:
         """Begin a new segment after an unclean stop. If the last batch is not proven durable, write
         it again in the new segment."""
         log, before = found.log, found.log.shape_before_tail

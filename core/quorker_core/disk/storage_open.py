@@ -55,7 +55,7 @@ _DIRECTORIES: Final = (WAL_DIRECTORY, SNAPSHOT_DIRECTORY)
 
 
 @dataclass(slots=True)
-class Found:
+class DirectoryContents:
     """Holds the checked contents of a directory. `notes` are for the operator."""
 
     identity: Identity
@@ -86,7 +86,7 @@ class Trust:
 
 def open_directory(
     fs: GuardedFileSystem, identity: Identity, segment_bytes: int, create: bool, trust: Trust
-) -> Found:
+) -> DirectoryContents:
     """Create or read a directory. Renames damaged files if `trust` allows it."""
     if trust.rejoin:
         _open_replaced(fs, identity, segment_bytes)
@@ -179,7 +179,7 @@ def read_identity(fs: GuardedFileSystem) -> Identity:
     return decode_identity(read_file(fs, IDENT, IDENT_BYTES + 1), IDENT)
 
 
-def read_directory(fs: GuardedFileSystem, expected: Identity) -> Found:
+def read_directory(fs: GuardedFileSystem, expected: Identity) -> DirectoryContents:
     """Check a whole directory that has an IDENT. Raises IdentityMismatch, CorruptionError."""
     found = read_identity(fs)
     require_same_owner(found, expected, "the data directory")
@@ -194,7 +194,7 @@ def read_directory(fs: GuardedFileSystem, expected: Identity) -> Found:
     snapshot, notes = _choose_snapshot(fs, found.cluster_id, log)
     notes += [f"{name} could not be read; the other slot and the log were enough" for name in slots.damaged]
     identity = replace(found, incarnation=slots.newest.incarnation + 1)
-    return Found(identity, slots, log, snapshot, _durable_state(log, snapshot), notes)
+    return DirectoryContents(identity, slots, log, snapshot, _durable_state(log, snapshot), notes)
 
 
 def _segments(fs: GuardedFileSystem) -> Iterator[tuple[str, bytes]]:
@@ -307,7 +307,7 @@ def describe_storage(files: FileSystem, entries: bool = False) -> Iterator[str]:
             yield f"entry {entry.index} of term {entry.term}: {entry.kind.name.lower()}, {len(entry.data)} bytes"
 
 
-def _identity(found: Found) -> Iterator[str]:
+def _identity(found: DirectoryContents) -> Iterator[str]:
     who, promised = found.identity, found.durable.hard_state
     yield f"cluster {who.cluster_id.hex()}, node {who.node_id}, directory {who.dir_uuid.hex()}"
     yield f"opened {who.incarnation - 1} times, restore epoch {who.restore_epoch}, level {found.slots.newest.state_machine}"

@@ -248,7 +248,7 @@ _ZEROS: Final = bytes(1 << 16)
 
 
 @frozen.record
-class Position:
+class WalOffset:
     """Holds an offset between two records, and the chained checksum of the record before it."""
 
     offset: int
@@ -264,8 +264,8 @@ class WalBatch:
     records: tuple[Record, ...]
     last_index: int
     hard_state: HardState
-    start: Position
-    end: Position
+    start: WalOffset
+    end: WalOffset
 
 
 @dataclass(slots=True)
@@ -277,7 +277,7 @@ class Scan:
     `end` if a batch is incomplete.
     """
 
-    end: Position
+    end: WalOffset
     batches: list[WalBatch] = field(default_factory=list[WalBatch])
     sealed: bool = False
     bad_offset: int = 0
@@ -293,7 +293,7 @@ def scan_segment(data: bytes, seed: int, previous_batch: int, path: str, stop: i
 
     Raises CorruptionError for an intact record that this version does not understand.
     """
-    scan = Scan(Position(SEGMENT_HEADER_BYTES, first_chain(data[:SEGMENT_HEADER_BYTES])))
+    scan = Scan(WalOffset(SEGMENT_HEADER_BYTES, first_chain(data[:SEGMENT_HEADER_BYTES])))
     offset, chain = scan.end.offset, scan.end.chain
     number = previous_batch + 1
     pending: list[Record] = []
@@ -307,7 +307,7 @@ def scan_segment(data: bytes, seed: int, previous_batch: int, path: str, stop: i
             )
             break
         _require_known(header, path, offset)
-        end = Position(record_end(header, offset), header.chain)
+        end = WalOffset(record_end(header, offset), header.chain)
         if header.type == SEAL and not pending and header.batch == number - 1:
             scan.sealed, scan.end = True, end
         elif header.batch != number:
@@ -332,8 +332,8 @@ def _require_known(header: RecordHeader, path: str, offset: int) -> None:
 def _batch(
     header: RecordHeader,
     payload: bytes,
-    start: Position,
-    end: Position,
+    start: WalOffset,
+    end: WalOffset,
     records: list[Record],
     path: str,
     offset: int,

@@ -105,7 +105,7 @@ class Configuration:
         return id_set(self.voters.ids() + learners) if learners else self.voters.ids()
 
 
-class Refusal(Enum):
+class ChangeRefusal(Enum):
     """Says why a change cannot be made to a configuration."""
 
     ALREADY_JOINT = "the configuration is already joint"
@@ -120,7 +120,7 @@ class Refusal(Enum):
 class ConfigRefusedError(ValueError):
     """Raised if a configuration change or a stored configuration is invalid."""
 
-    def __init__(self, reason: Refusal, detail: str = "") -> None:
+    def __init__(self, reason: ChangeRefusal, detail: str = "") -> None:
         super().__init__(f"{reason.value}: {detail}" if detail else reason.value)
         self.reason = reason
 
@@ -188,11 +188,11 @@ def simple(members: Members, steps: Sequence[ChangeStep], template: ProgressTemp
     old and the new majorities overlap (§4.1)."""
     config, _ = check_members(members)
     if config.is_joint:
-        raise ConfigRefusedError(Refusal.SIMPLE_IN_JOINT)
+        raise ConfigRefusedError(ChangeRefusal.SIMPLE_IN_JOINT)
     changed = _with_steps(members, steps, template)
     before, after = config.voters.incoming, changed[0].voters.incoming
     if sum(voter not in after for voter in before) + sum(voter not in before for voter in after) > 1:
-        raise ConfigRefusedError(Refusal.NEEDS_JOINT)
+        raise ConfigRefusedError(ChangeRefusal.NEEDS_JOINT)
     return check_members(changed)
 
 
@@ -203,9 +203,9 @@ def enter_joint(
     must agree (§4.3)."""
     config, progress = check_members(members)
     if config.is_joint:
-        raise ConfigRefusedError(Refusal.ALREADY_JOINT)
+        raise ConfigRefusedError(ChangeRefusal.ALREADY_JOINT)
     if not config.voters.incoming:
-        raise ConfigRefusedError(Refusal.NO_VOTERS_YET)
+        raise ConfigRefusedError(ChangeRefusal.NO_VOTERS_YET)
     voters = JointVoters(config.voters.incoming, config.voters.incoming)
     changed, changed_progress = _with_steps((replace(config, voters=voters), progress), steps, template)
     return check_members((replace(changed, auto_leave=auto_leave), changed_progress))
@@ -216,7 +216,7 @@ def leave_joint(members: Members) -> Members:
     leave."""
     config, progress = check_members(members)
     if not config.is_joint:
-        raise ConfigRefusedError(Refusal.NOT_JOINT)
+        raise ConfigRefusedError(ChangeRefusal.NOT_JOINT)
     settled = Configuration(
         JointVoters(config.voters.incoming), id_set(config.learners + config.learners_next)
     )
@@ -233,7 +233,7 @@ def _with_steps(members: Members, steps: Sequence[ChangeStep], template: Progres
         if step.node_id:
             edit.make(step)
     if not edit.voters:
-        raise ConfigRefusedError(Refusal.NO_VOTERS_LEFT)
+        raise ConfigRefusedError(ChangeRefusal.NO_VOTERS_LEFT)
     return edit.result()
 
 
@@ -306,9 +306,9 @@ def restore(conf_state: ConfState, template: ProgressTemplate) -> Members:
     )
     members = config.members()
     if members and not config.voters.incoming:
-        raise ConfigRefusedError(Refusal.NO_VOTERS_LEFT)
+        raise ConfigRefusedError(ChangeRefusal.NO_VOTERS_LEFT)
     if members and members[0] <= 0:
-        raise ConfigRefusedError(Refusal.INCONSISTENT, f"{members[0]} is not a node id")
+        raise ConfigRefusedError(ChangeRefusal.INCONSISTENT, f"{members[0]} is not a node id")
     progress = {node_id: template.new(is_learner=node_id in config.learners) for node_id in members}
     return check_members((config, progress))
 
@@ -331,9 +331,9 @@ def check_members(members: Members) -> Members:
         known = progress.get(node_id)
         why = "has no progress" if known is None else _contradiction(config, node_id, known.is_learner)
         if why:
-            raise ConfigRefusedError(Refusal.INCONSISTENT, f"{node_id} {why}")
+            raise ConfigRefusedError(ChangeRefusal.INCONSISTENT, f"{node_id} {why}")
     if not config.is_joint and config.auto_leave:
-        raise ConfigRefusedError(Refusal.INCONSISTENT, "auto_leave without a joint configuration")
+        raise ConfigRefusedError(ChangeRefusal.INCONSISTENT, "auto_leave without a joint configuration")
     return members
 
 

@@ -35,7 +35,7 @@ from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_core.wire.frames import Outgoing
 from quorker_core.wire.instance import INSTANCE_BYTES
 from quorker_core.wire.records import checked_bytes, checked_int, checked_text, list_of, pack, unpack
-from quorker_core.wire.requests import Role
+from quorker_core.wire.requests import DiallerRole
 
 MAGIC: Final = b"quorker\x00"
 PROTO_MIN: Final = 1
@@ -158,7 +158,7 @@ class Hello:
     member (0: none). A node whose log does not reach that index admits it anyway.
     """
 
-    role: Role
+    role: DiallerRole
     party: PeerIdentity
     nonce: bytes = b""
     to: NodeId = NOBODY
@@ -174,7 +174,7 @@ class Established:
     """Holds the result of a successful handshake. The keys are None if frames carry no tags."""
 
     proto: int
-    role: Role  # of the dialling side
+    role: DiallerRole  # of the dialling side
     remote: PeerIdentity
     name: str  # of the dialling side
     connection: int  # numbered by the accepting side
@@ -344,7 +344,7 @@ class Dialler(_Side):
         cluster_id = self._hello.party.cluster_id
         if cluster_id and cluster_id != party.cluster_id:
             return _other_cluster("it", "")
-        if self._hello.role is Role.PEER and (refusal := _compare_restores(party, self._hello.party)):
+        if self._hello.role is DiallerRole.PEER and (refusal := _compare_restores(party, self._hello.party)):
             return refusal
         return self._admit(party) if self._admit is not None else None
 
@@ -423,7 +423,7 @@ class Acceptor(_Side):
     def _judge(self, hello: Hello) -> Refusal | None:
         if hello.party.cluster_id not in (b"", self._party.cluster_id):
             return _other_cluster("this node", self._cluster)
-        if hello.role is Role.PEER and (refusal := _compare_restores(hello.party, self._party)):
+        if hello.role is DiallerRole.PEER and (refusal := _compare_restores(hello.party, self._party)):
             return refusal
         if hello.to not in (NOBODY, self._party.node_id):
             return Refusal(Reason.WRONG_NODE, f"this is node {self._party.node_id}, not node {hello.to}")
@@ -505,10 +505,10 @@ def _unpack_hello(payload: bytes) -> Hello:
             "HELLO does not open with the magic bytes: the other side speaks another protocol"
         )
     proto_min, proto_max, role = (checked_int(value) for value in values[1:4])
-    if role not in tuple(Role):
+    if role not in tuple(DiallerRole):
         raise ProtocolError(f"role {role} is unknown")
-    hello_role = Role(role)
-    party = _party([*values[4:9], *values[12:13], *values[15:20]], whole=hello_role is Role.PEER)
+    hello_role = DiallerRole(role)
+    party = _party([*values[4:9], *values[12:13], *values[15:20]], whole=hello_role is DiallerRole.PEER)
     to, name, nonce = (
         checked_int(values[9]),
         checked_text(values[10], NAME_MAX),

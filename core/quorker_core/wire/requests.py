@@ -40,7 +40,7 @@ PackedMap: TypeAlias = bytes
 """Holds a map with text keys, encoded as msgpack."""
 
 
-class Role(IntEnum):
+class DiallerRole(IntEnum):
     """Names the role of the dialling side. An observer only reads."""
 
     PEER = 1
@@ -184,7 +184,7 @@ class StatusRequest:
 
 
 @record
-class Wait:
+class WaitRequest:
     """Waits for a job. The member answers once it has applied `min_index` and the job is finished
     or unknown."""
 
@@ -295,7 +295,7 @@ class Answer:
     value: bytes
 
 
-class Failure(IntEnum):
+class FailureKind(IntEnum):
     """Says whether a failed request may have taken effect. See `quorker_core.errors`."""
 
     NOT_APPLIED = 1
@@ -318,18 +318,18 @@ class Failed:
     def to_error(self) -> OperationError:
         text = f"{self.reason}: {self.detail}" if self.detail else self.reason
         match self.failure:
-            case Failure.NOT_APPLIED:
+            case FailureKind.NOT_APPLIED:
                 return NotApplied(text)
-            case Failure.BUSY:
+            case FailureKind.BUSY:
                 return Busy(text, self.retry_after_ms)
-            case Failure.REJECTED:
+            case FailureKind.REJECTED:
                 return Rejected(self.reason, self.detail)
             case _:
                 return Unknown(text)
 
 
 @record
-class Notice:
+class NoticeMessage:
     session: int
     kind: str
     payload: bytes
@@ -354,10 +354,10 @@ PeerMessage: TypeAlias = (
     | RelayedBroadcast
 )
 ClientRequest: TypeAlias = (
-    Attach | Submit | SubmitLater | Query | StatusRequest | Wait | Cancel
+    Attach | Submit | SubmitLater | Query | StatusRequest | WaitRequest | Cancel
     | ChangeMember | CopyStore | CopyLogTail | CopyHistory | Listen | Broadcast
 )  # fmt: skip
-ClientAnswer: TypeAlias = Reply | Answer | Failed | Notice | ProposeRefused | RelayedBroadcast
+ClientAnswer: TypeAlias = Reply | Answer | Failed | NoticeMessage | ProposeRefused | RelayedBroadcast
 WireRecord: TypeAlias = PeerMessage | ClientRequest | ClientAnswer | Ping | Pong | Unsupported
 
 # Kind bytes are part of the protocol: append, never renumber. Every connection uses 1 to 15.
@@ -375,7 +375,7 @@ _PEER_KINDS: Final[dict[int, type[Any]]] = {
 _READ_KINDS: Final[dict[int, type[Any]]] = {
     34: Query,
     35: StatusRequest,
-    36: Wait,
+    36: WaitRequest,
     37: Cancel,
     39: CopyStore,
     40: Listen,
@@ -389,7 +389,7 @@ _WRITE_KINDS: Final[dict[int, type[Any]]] = {
     41: Broadcast,
     42: SubmitLater,
 }
-_ANSWER_KINDS: Final[dict[int, type[Any]]] = {48: Reply, 49: Answer, 50: Failed, 51: Notice}
+_ANSWER_KINDS: Final[dict[int, type[Any]]] = {48: Reply, 49: Answer, 50: Failed, 51: NoticeMessage}
 _COMMON_KINDS: Final[dict[int, type[Any]]] = {PING: Ping, 7: Pong, 8: Unsupported}
 _CLASSES: Final[dict[int, type[Any]]] = {
     **_COMMON_KINDS,
@@ -400,10 +400,10 @@ _CLASSES: Final[dict[int, type[Any]]] = {
 }
 _KINDS: Final[dict[type[Any], int]] = {cls: kind for kind, cls in _CLASSES.items()}
 
-ACCEPTED_FROM: Final[dict[Role, frozenset[int]]] = {
-    Role.PEER: frozenset({RAFT, *_COMMON_KINDS, *_PEER_KINDS}),
-    Role.CLIENT: frozenset({*_COMMON_KINDS, *_READ_KINDS, *_WRITE_KINDS}),
-    Role.OBSERVER: frozenset({*_COMMON_KINDS, *_READ_KINDS}),
+ACCEPTED_FROM: Final[dict[DiallerRole, frozenset[int]]] = {
+    DiallerRole.PEER: frozenset({RAFT, *_COMMON_KINDS, *_PEER_KINDS}),
+    DiallerRole.CLIENT: frozenset({*_COMMON_KINDS, *_READ_KINDS, *_WRITE_KINDS}),
+    DiallerRole.OBSERVER: frozenset({*_COMMON_KINDS, *_READ_KINDS}),
 }
 SENT_TO_CLIENTS: Final = frozenset(
     {*_COMMON_KINDS, *_ANSWER_KINDS, _KINDS[ProposeRefused], _KINDS[RelayedBroadcast]}
@@ -472,7 +472,8 @@ _SINGLE_FIELD: Final = frozenset(cls for cls in _KINDS if len(fields(cls)) == 1)
 _SHAPES: Final[dict[int, tuple[Callable[[Any], Any], ...]]] = {
     kind: tuple(_CHECKS[str(field.type)] for field in fields(cls)) for kind, cls in _CLASSES.items()
 }
-_FLAT: Final = frozenset(_KINDS[cls] for cls in (Submit, SubmitLater, Reply, Notice))  # the frequent ones
+# The most frequent messages have only scalar fields, which `unpack_flat` decodes faster.
+_FLAT: Final = frozenset(_KINDS[cls] for cls in (Submit, SubmitLater, Reply, NoticeMessage))
 _call: Any = call
 
 

@@ -13,7 +13,7 @@ from dataclasses import replace
 from quorker_core.jobs.levels import LEVELS
 from quorker_core.raft.messages import NodeId
 from quorker_core.wire.handshake import Hello, PeerIdentity, Reason, Refusal
-from quorker_core.wire.requests import Role
+from quorker_core.wire.requests import DiallerRole
 
 
 def _ignore(*_: object) -> None:
@@ -52,7 +52,7 @@ class Roster:
 
     def admit(self, hello: Hello) -> Refusal | None:
         """Check an authenticated HELLO. Return a refusal, or None to admit the connection."""
-        if hello.role is not Role.PEER:
+        if hello.role is not DiallerRole.PEER:
             return None
         node = hello.party.node_id
         is_ahead = hello.member_since > self.as_of() and node != self.local.node_id

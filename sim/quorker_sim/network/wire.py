@@ -14,10 +14,10 @@ from quorker_core.errors import ProtocolError
 from quorker_core.raft.messages import InstallSnapshot
 from quorker_core.wire.frames import Frame, FrameReader, FrameWriter, WireLimits
 from quorker_core.wire.requests import (
+    DiallerRole,
     Encoder,
     PeerMessage,
     Propose,
-    Role,
     SnapshotBegin,
     SnapshotChunk,
     SnapshotEnd,
@@ -36,7 +36,7 @@ def records_of(message: object, state: object) -> list[PeerMessage]:
     snapshot's content."""
     match message:
         case Forwarded(_, group):
-            return [Propose(Role.CLIENT, (group,))]
+            return [Propose(DiallerRole.CLIENT, (group,))]
         case InstallSnapshot():
             return list(_snapshot(message, content_of(state)))
         case _:

@@ -73,7 +73,7 @@ def _describe_record(record: requests.WireRecord) -> list[Description]:
             return [line_words("on_attach", (None, record.session))]
         case requests.Reply():
             return [_describe_reply(*each) for each in requests.unpack_replies(record.replies)]
-        case requests.Notice():
+        case requests.NoticeMessage():
             return [line_words("on_notice", (_notice_in(record),))]
         case requests.ProposeRefused():
             return [line_words("on_refused", (record,))]
@@ -94,7 +94,7 @@ def _describe_reply(session: int, seq: int, reply: list[Any]) -> Description:
     return line_words("on_reply", (session, seq, reply))
 
 
-def _notice_in(record: requests.Notice) -> Notice:
+def _notice_in(record: requests.NoticeMessage) -> Notice:
     payload = unpack(record.payload, finite=False)
     match record.kind:
         case "job":

@@ -96,7 +96,7 @@ def row_lines(rules: Level) -> Iterator[str]:
     named |= {each.__name__: each for each in (JobBatch, Lease, Recurring, ServerPause, UniqueKey, Waiter)}
     del named["StepsGrant"], named["QueueEntry"]  # No row has these records.
     if commands.WriteStep.OP in rules.commands:
-        stored = commands.StepRecord, commands.JobEnd, steps.Progress, steps.Signal
+        stored = commands.StepRecord, commands.JobEnd, steps.DurableProgress, steps.Signal
         named |= {each.__name__: each for each in stored}
     for _, value in sorted(named.items()):
         if value is Recurring and commands.SetDatedRecurring.OP not in rules.commands:

@@ -12,12 +12,12 @@ from quorker_core.raft.confchange import (
     NODE_ID_MAX,
     STEPS_MAX,
     ChangeKind,
+    ChangeRefusal,
     ChangeStep,
     ConfigChange,
     ConfigRefusedError,
     Configuration,
     Members,
-    Refusal,
     Transition,
     apply_change,
     check_members,
@@ -138,7 +138,7 @@ def test_refused_change_leaves_everything_as_it_was() -> None:
     demote_and_more = (ADD_3, ChangeStep(ChangeKind.ADD_LEARNER, 1), ChangeStep(ChangeKind.REMOVE, 2))
     with pytest.raises(ConfigRefusedError) as refused:
         simple(before, demote_and_more, TEMPLATE)
-    assert refused.value.reason is Refusal.NEEDS_JOINT
+    assert refused.value.reason is ChangeRefusal.NEEDS_JOINT
     assert before == (config, known)
     assert not progress[1].is_learner
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 from quorker_core.raft.confchange import (
+    ChangeRefusal,
     ConfigRefusedError,
     Configuration,
     Members,
-    Refusal,
     enter_joint,
     leave_joint,
     restore,
@@ -20,12 +20,12 @@ from tests.support.transcript.format import format_configuration, format_progres
 from tests.support.transcript.parser import Directive, parse_transcript
 
 WORDING = {  # how etcd words the refusals
-    Refusal.ALREADY_JOINT: "config is already joint",
-    Refusal.NOT_JOINT: "can't leave a non-joint config",
-    Refusal.SIMPLE_IN_JOINT: "can't apply simple config change in joint config",
-    Refusal.NO_VOTERS_YET: "can't make a zero-voter config joint",
-    Refusal.NO_VOTERS_LEFT: "removed all voters",
-    Refusal.NEEDS_JOINT: "more than one voter changed without entering joint config",
+    ChangeRefusal.ALREADY_JOINT: "config is already joint",
+    ChangeRefusal.NOT_JOINT: "can't leave a non-joint config",
+    ChangeRefusal.SIMPLE_IN_JOINT: "can't apply simple config change in joint config",
+    ChangeRefusal.NO_VOTERS_YET: "can't make a zero-voter config joint",
+    ChangeRefusal.NO_VOTERS_LEFT: "removed all voters",
+    ChangeRefusal.NEEDS_JOINT: "more than one voter changed without entering joint config",
 }
 
 

@@ -36,14 +36,14 @@ from quorker_core.wire.handshake import (
     cluster_id_of,
 )
 from quorker_core.wire.records import INT_MAX, pack, unpack
-from quorker_core.wire.requests import Role
+from quorker_core.wire.requests import DiallerRole
 from tests.support.wire_corpus import WireCorpus
 
 CLUSTER = cluster_id_of("prod")
 ONE = PeerIdentity(CLUSTER, 1, b"1" * 16, 1, b"i" * 8)
 TWO = PeerIdentity(CLUSTER, 2, b"2" * 16, 1, b"j" * 8)
 SECRET, OTHER = b"s" * 32, b"o" * 32
-HELLO_OF_ONE = Hello(Role.PEER, ONE, b"d" * 32, to=2, name="one")
+HELLO_OF_ONE = Hello(DiallerRole.PEER, ONE, b"d" * 32, to=2, name="one")
 
 
 def let_in(_: Hello) -> Refusal | None:
@@ -102,8 +102,8 @@ def test_both_sides_learn_the_other_identity(secrets: tuple[bytes, ...]) -> None
     assert near is not None
     assert far is not None
     assert (near.remote, far.remote) == (TWO, ONE)
-    assert (near.role, near.proto, near.connection, near.name) == (Role.PEER, PROTO_MAX, 42, "one")
-    assert (far.role, far.proto, far.connection, far.name) == (Role.PEER, PROTO_MAX, 42, "one")
+    assert (near.role, near.proto, near.connection, near.name) == (DiallerRole.PEER, PROTO_MAX, 42, "one")
+    assert (far.role, far.proto, far.connection, far.name) == (DiallerRole.PEER, PROTO_MAX, 42, "one")
     assert (near.send_key, near.receive_key) == (far.receive_key, far.send_key)
     assert (near.send_key is None) == (not secrets)
     if secrets:
@@ -185,11 +185,11 @@ def test_either_secret_works_during_a_rotation(near: tuple[bytes, ...], far: tup
 
 
 def test_client_needs_no_identity() -> None:
-    hello = Hello(Role.CLIENT, PeerIdentity(), b"d" * 32, name="web")
+    hello = Hello(DiallerRole.CLIENT, PeerIdentity(), b"d" * 32, name="web")
     dialler, acceptor = Dialler(hello, (SECRET,)), accepting(SECRET)
     converse(dialler, acceptor)
     assert acceptor.established is not None
-    assert acceptor.established.role is Role.CLIENT
+    assert acceptor.established.role is DiallerRole.CLIENT
 
 
 def test_hello_carries_address_and_member_since() -> None:
@@ -281,7 +281,7 @@ def test_highest_common_version_is_chosen() -> None:
 )
 def test_dialling_side_refuses_wrong_node_or_cluster(party: PeerIdentity, reason: Reason) -> None:
     """The accepting side of this test never refuses."""
-    hello = Hello(Role.CLIENT, PeerIdentity(CLUSTER), b"d" * 32, to=2)
+    hello = Hello(DiallerRole.CLIENT, PeerIdentity(CLUSTER), b"d" * 32, to=2)
     acceptor = Careless(party, (SECRET,), b"a" * 32, 42, let_in)
     dialler = Dialler(hello, (SECRET,))
     assert refused(dialler, acceptor).reason is reason
@@ -383,7 +383,7 @@ def test_reflected_proof_is_refused() -> None:
 @pytest.mark.parametrize(
     "change",
     [
-        {"role": Role.CLIENT},
+        {"role": DiallerRole.CLIENT},
         {"party": replace(ONE, node_id=3)},
         {"party": replace(ONE, incarnation=9)},
         {"to": 0},

@@ -29,11 +29,12 @@ from quorker_core.wire.requests import (
     CopyHistory,
     CopyLogTail,
     CopyStore,
+    DiallerRole,
     Encoder,
     Failed,
-    Failure,
+    FailureKind,
     Listen,
-    Notice,
+    NoticeMessage,
     PeerMessage,
     Ping,
     Pong,
@@ -42,7 +43,6 @@ from quorker_core.wire.requests import (
     Query,
     RelayedBroadcast,
     Reply,
-    Role,
     SnapshotBegin,
     SnapshotChunk,
     SnapshotEnd,
@@ -51,7 +51,7 @@ from quorker_core.wire.requests import (
     Submit,
     SubmitLater,
     Unsupported,
-    Wait,
+    WaitRequest,
     WireRecord,
     decode,
     encode,
@@ -63,7 +63,7 @@ SAMPLES: list[WireRecord] = [
     Pong(1, 2, 3),
     Unsupported(99),
     Heartbeat(1, 2, 3, 4),
-    Propose(Role.CLIENT, (pack([5, 0, [[1, [64]]]]), pack([6, 0, [[2, [64]]]]))),
+    Propose(DiallerRole.CLIENT, (pack([5, 0, [[1, [64]]]]), pack([6, 0, [[2, [64]]]]))),
     ProposeRefused(7, (1, 2, INT_MAX), "NOT_LEADER", 3, 50),
     SnapshotBegin(1, InstallSnapshot(1, 2, 3, SnapshotMeta(9, 3, ConfState((1, 2))), 4)),
     SnapshotChunk(1, 0, b"bytes"),
@@ -74,7 +74,7 @@ SAMPLES: list[WireRecord] = [
     SubmitLater(2, pack([5, 0, [[2, [66]]]])),
     Query(1, "job", b"\x80", True, 7, 1000),
     StatusRequest(1),
-    Wait(1, "0000000000001", 1000, 7),
+    WaitRequest(1, "0000000000001", 1000, 7),
     Cancel(1),
     ChangeMember(1, 1, 4, "10.0.0.4:7701", True, False, 1000),
     CopyStore(1, True, True, 1000),
@@ -85,8 +85,8 @@ SAMPLES: list[WireRecord] = [
     RelayedBroadcast("news", b"data"),
     Reply(9, b"\x90"),
     Answer(1, 9, 0, b"\xc0"),
-    Failed(1, Failure.BUSY, "busy", "detail", 100, 2),
-    Notice(5, "job", b"\x90"),
+    Failed(1, FailureKind.BUSY, "busy", "detail", 100, 2),
+    NoticeMessage(5, "job", b"\x90"),
 ]
 
 
@@ -104,16 +104,16 @@ def test_samples_cover_all_message_kinds() -> None:
     assert {encode(record)[0] for record in SAMPLES} == KNOWN
 
 
-@pytest.mark.parametrize("role", Role)
-def test_each_role_has_its_message_kinds(role: Role) -> None:
+@pytest.mark.parametrize("role", DiallerRole)
+def test_each_role_has_its_message_kinds(role: DiallerRole) -> None:
     """An observer cannot submit, a client cannot send Raft's messages, a member cannot act as a
     client."""
     common = {Ping, Pong, Unsupported}
-    reads = {Query, StatusRequest, Wait, Cancel, CopyStore, CopyLogTail, CopyHistory, Listen}
-    allowed: dict[Role, set[Any]] = {
-        Role.PEER: common | {*get_args(PeerMessage)},
-        Role.CLIENT: common | {*get_args(ClientRequest)},
-        Role.OBSERVER: common | reads,
+    reads = {Query, StatusRequest, WaitRequest, Cancel, CopyStore, CopyLogTail, CopyHistory, Listen}
+    allowed: dict[DiallerRole, set[Any]] = {
+        DiallerRole.PEER: common | {*get_args(PeerMessage)},
+        DiallerRole.CLIENT: common | {*get_args(ClientRequest)},
+        DiallerRole.OBSERVER: common | reads,
     }
     for record in SAMPLES:
         assert (encode(record)[0] in ACCEPTED_FROM[role]) == (type(record) in allowed[role]), record
@@ -139,13 +139,13 @@ def test_wrong_or_missing_fields_are_refused(record: WireRecord) -> None:
 
 @pytest.mark.parametrize("length", [requests.TEXT_MAX - 1, requests.TEXT_MAX])
 def test_text_up_to_the_limit_is_read(length: int) -> None:
-    record = Notice(1, "x" * length, b"")
+    record = NoticeMessage(1, "x" * length, b"")
     assert decode(*encode(record)) == record
 
 
 def test_text_over_the_limit_is_refused() -> None:
     with pytest.raises(ProtocolError, match="at most 4096"):
-        decode(*encode(Notice(1, "x" * (requests.TEXT_MAX + 1), b"")))
+        decode(*encode(NoticeMessage(1, "x" * (requests.TEXT_MAX + 1), b"")))
 
 
 def test_snapshot_begin_needs_an_install_snapshot() -> None:
@@ -193,10 +193,10 @@ def test_any_change_gives_a_record_or_a_protocol_error(record: WireRecord, data:
 @pytest.mark.parametrize(
     ("failure", "error"),
     [
-        (Failure.NOT_APPLIED, NotApplied),
-        (Failure.BUSY, Busy),
-        (Failure.REJECTED, Rejected),
-        (Failure.UNKNOWN, Unknown),
+        (FailureKind.NOT_APPLIED, NotApplied),
+        (FailureKind.BUSY, Busy),
+        (FailureKind.REJECTED, Rejected),
+        (FailureKind.UNKNOWN, Unknown),
         (77, Unknown),  # whatever a later version says: the honest guess
     ],
 )

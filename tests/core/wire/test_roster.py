@@ -10,7 +10,7 @@ import pytest
 
 from quorker_core.errors import MemberRemoved
 from quorker_core.wire.handshake import Hello, PeerIdentity, Reason, cluster_id_of
-from quorker_core.wire.requests import Role
+from quorker_core.wire.requests import DiallerRole
 from quorker_core.wire.roster import Roster
 
 CLUSTER = cluster_id_of("prod")
@@ -98,14 +98,14 @@ def test_later_incarnation_replaces_the_replicated_one() -> None:
     assert roster.admit_member(replace(TWO, instance=b"c" * 8)) is not None
 
 
-@pytest.mark.parametrize("role", [Role.CLIENT, Role.OBSERVER])
-def test_clients_are_never_duplicates(roster: Roster, role: Role) -> None:
+@pytest.mark.parametrize("role", [DiallerRole.CLIENT, DiallerRole.OBSERVER])
+def test_clients_are_never_duplicates(roster: Roster, role: DiallerRole) -> None:
     assert roster.admit(Hello(role, PeerIdentity(), b"n" * 32)) is None
 
 
 def test_hello_of_a_member_is_checked(roster: Roster) -> None:
-    assert roster.admit(Hello(Role.PEER, TWO, b"n" * 32)) is None
-    assert roster.admit(Hello(Role.PEER, replace(TWO, node_id=9), b"n" * 32)) is not None
+    assert roster.admit(Hello(DiallerRole.PEER, TWO, b"n" * 32)) is None
+    assert roster.admit(Hello(DiallerRole.PEER, replace(TWO, node_id=9), b"n" * 32)) is not None
 
 
 @pytest.mark.parametrize(
@@ -144,7 +144,7 @@ def test_member_that_joined_meanwhile_is_admitted(roster: Roster) -> None:
     news: list[tuple[int, str, int]] = []
     roster.on_change = lambda node, address, as_of: news.append((node, address, as_of))
     roster.as_of = lambda: 50
-    hello = Hello(Role.PEER, replace(TWO, node_id=4), b"n" * 32, address="10.0.0.4:7701")
+    hello = Hello(DiallerRole.PEER, replace(TWO, node_id=4), b"n" * 32, address="10.0.0.4:7701")
     for since in (0, 50):
         refusal = roster.admit(replace(hello, member_since=since))
         assert refusal is not None
@@ -157,7 +157,7 @@ def test_member_that_joined_meanwhile_is_admitted(roster: Roster) -> None:
 def test_removed_member_gets_the_reason_without_an_alarm(roster: Roster, alarms: list[str]) -> None:
     roster.set_members([1, 3], removed={2})
     roster.as_of = lambda: 50
-    refusal = roster.admit(Hello(Role.PEER, TWO, b"n" * 32, member_since=1))
+    refusal = roster.admit(Hello(DiallerRole.PEER, TWO, b"n" * 32, member_since=1))
     assert refusal is not None
     assert refusal.reason is Reason.REMOVED_MEMBER
     assert refusal.detail == "node 2 was removed from this cluster; its members are [1, 3]"
@@ -199,7 +199,9 @@ def test_address_of_a_member_at_a_newer_level_is_ignored(roster: Roster, node: i
         f"{node, address, as_of} must not be believed"
     )
     party = replace(TWO, node_id=node, state_machine=1)
-    refusal = roster.admit(Hello(Role.PEER, party, b"n" * 32, address="10.0.0.4:7701", member_since=51))
+    refusal = roster.admit(
+        Hello(DiallerRole.PEER, party, b"n" * 32, address="10.0.0.4:7701", member_since=51)
+    )
     assert refusal is not None
     assert refusal.reason is Reason.STATE_MACHINE
 

@@ -298,7 +298,7 @@ async def test_leader_with_a_slow_disk_hands_over(operator, tmp_path, monkeypatc
             disk.setattr(RealFileSystem, "fdatasync", slow_sync)
             while slow.is_leader:
                 await count_up(slow)
-        assert "its disk did not keep up" in [event.why for event in slow.driver.history.events]
+        assert "its disk did not keep up" in [event.why for event in slow.driver.recent.events]
         await operator.sees("disk_slow")
         monkeypatch.setattr(disk_trouble, "WINDOW_MS", 300)
         await operator.sees_end("disk_slow")

@@ -107,7 +107,7 @@ async def test_leader_steps_down_and_the_others_go_on(tmp_path, monkeypatch):
             await enqueue(cluster[2])
             await wait_until(lambda: not cluster[1].is_leader, "node 1 steps down")
             await enqueue(cluster[2])
-            assert "its disk did not keep up" in [event.why for event in cluster[1].driver.history.events]
+            assert "its disk did not keep up" in [event.why for event in cluster[1].driver.recent.events]
             assert syncs.on_loop == 0
         await cluster.wait_equal()
 

@@ -21,9 +21,12 @@ def texts(wiretap, data):
 @pytest.mark.parametrize(
     ("record", "expected"),
     [
-        (requests.Notice(7, "lock", pack(["till", 9, 1])), "notice: lock till is yours by 9"),
-        (requests.Notice(7, "cancel", pack([9, "a", "late"])), "notice: job a by 9 is cancelled: late"),
-        (requests.Notice(7, "session_closed", pack("expired")), "notice: the session ends: expired"),
+        (requests.NoticeMessage(7, "lock", pack(["till", 9, 1])), "notice: lock till is yours by 9"),
+        (
+            requests.NoticeMessage(7, "cancel", pack([9, "a", "late"])),
+            "notice: job a by 9 is cancelled: late",
+        ),
+        (requests.NoticeMessage(7, "session_closed", pack("expired")), "notice: the session ends: expired"),
         (
             requests.Query(3, "job", pack({"id": "a"}), False, 0, 0),
             "query: job {'id': 'a'} as read 3, locally",
@@ -42,7 +45,7 @@ def test_message_is_described_when_its_last_byte_is_written(record, expected):
 
 def test_unreadable_frame_does_not_hide_the_next_ones():
     hello = FrameWriter(100).frame(handshake.HELLO, b"")
-    bad_notice = requests.encode(requests.Notice(7, "lock", pack(1)))
+    bad_notice = requests.encode(requests.NoticeMessage(7, "lock", pack(1)))
     data = hello + stream_of((200, b"abc"), bad_notice, requests.encode(requests.Attach(7)))
     assert texts(Wiretap(), data) == [
         "handshake: hello",

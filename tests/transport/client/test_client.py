@@ -36,16 +36,16 @@ from quorker_core.wire.requests import (
     Answer,
     Attach,
     Cancel,
+    DiallerRole,
     Failed,
-    Failure,
-    Notice,
+    FailureKind,
+    NoticeMessage,
     Query,
     Reply,
-    Role,
     StatusRequest,
     Submit,
     Unsupported,
-    Wait,
+    WaitRequest,
     encode,
 )
 from quorker_transport.client import client as client_module
@@ -56,7 +56,7 @@ from tests.support.loopback_members import Member, Members, Mood
 
 pytestmark = pytest.mark.trio
 
-NOTICE = encode(Notice(1, "", b""))[0]
+NOTICE = encode(NoticeMessage(1, "", b""))[0]
 ENQUEUE = EnqueueJobs((NewJob(task="send", args=b"args", queue="default"),))
 
 
@@ -161,7 +161,7 @@ async def test_observer_reads_without_a_session() -> None:
             assert (await client.query("queue_counts", {"queue": "default"})).value is not None
             with pytest.raises(InvalidInput, match="only observes"):
                 await client.submit(ENQUEUE)
-        assert members.all[0].clients[0].role is Role.OBSERVER
+        assert members.all[0].clients[0].role is DiallerRole.OBSERVER
         assert not members.store.sessions
 
 
@@ -252,8 +252,8 @@ NONSENSE: dict[str, Outgoing] = {
     "no record": (48, b"\xc1"),
     "replies that are none": encode(Reply(1, b"\xc0")),
     "a session without a number": encode(Reply(1, pack([[0, 1, [0, None]]]))),  # 1 stands for the nonce
-    "a grant that is none": encode(Notice(1, "job", pack([1]))),  # 1 stands for the session
-    "a token that is none": encode(Notice(1, "cancel", pack(["1", "0", "why"]))),
+    "a grant that is none": encode(NoticeMessage(1, "job", pack([1]))),  # 1 stands for the session
+    "a token that is none": encode(NoticeMessage(1, "cancel", pack(["1", "0", "why"]))),
     "a request": encode(StatusRequest(1)),
     "a message of Raft": encode(Heartbeat(1, 2, 3, 4)),
 }
@@ -279,7 +279,10 @@ async def test_unknown_messages_of_a_later_version_are_ignored() -> None:
     async with cluster(1) as members, attached(members) as client:
         link = members.all[0].clients[0]
         link._stream.send(((200, b"?"), encode(Unsupported(99))))  # pyright: ignore[reportPrivateUsage]
-        link.send(Notice(client.session_id, "something new", pack(None)), Notice(99, "job", pack(None)))
+        link.send(
+            NoticeMessage(client.session_id, "something new", pack(None)),
+            NoticeMessage(99, "job", pack(None)),
+        )
         await client.submit(ENQUEUE)
         assert client.route.connections == 1
 
@@ -308,12 +311,12 @@ async def test_group_refused_as_a_whole_is_sent_again() -> None:
         member.mood = Mood.DEAF
         before = len(member.named("request"))
         nursery.start_soon(client.submit, ENQUEUE)
-        for number, failure in enumerate((Failure.NOT_APPLIED, Failure.UNKNOWN, Failure.BUSY), 1):
+        for number, failure in enumerate((FailureKind.NOT_APPLIED, FailureKind.UNKNOWN, FailureKind.BUSY), 1):
             got = await member.wait_named("request", before + number)
             member.clients[0].send(Failed(got[-1][1].request, failure, "LEADER_CHANGED", "", 1, 0))
         await member.wait_named("request", before + 4)
         member.mood = Mood.SERVE
-        member.clients[0].send(Failed(0, Failure.UNKNOWN, "LEADER_CHANGED", "", 0, 0))
+        member.clients[0].send(Failed(0, FailureKind.UNKNOWN, "LEADER_CHANGED", "", 0, 0))
     assert jobs_in(members) == 1
 
 
@@ -379,13 +382,13 @@ async def test_expired_session_is_replaced() -> None:
 @pytest.mark.parametrize(
     ("failure", "error"),
     [
-        (Failure.NOT_APPLIED, NotApplied),
-        (Failure.UNKNOWN, NotApplied),  # a read that failed changed nothing
-        (Failure.REJECTED, Rejected),
-        (Failure.BUSY, Busy),
+        (FailureKind.NOT_APPLIED, NotApplied),
+        (FailureKind.UNKNOWN, NotApplied),  # a read that failed changed nothing
+        (FailureKind.REJECTED, Rejected),
+        (FailureKind.BUSY, Busy),
     ],
 )
-async def test_failed_read_raises_its_reason(failure: Failure, error: type[Exception]) -> None:
+async def test_failed_read_raises_its_reason(failure: FailureKind, error: type[Exception]) -> None:
     async with cluster(1) as members, attached(members) as client:
         member = members.all[0]
         member.mood = Mood.DEAF
@@ -414,7 +417,7 @@ async def test_unanswered_read_raises_not_applied() -> None:
 async def test_late_and_unasked_answers_are_ignored() -> None:
     async with cluster(1) as members, attached(members) as client:
         members.all[0].clients[0].send(
-            Answer(999, 1, 0, b"\xc0"), Failed(998, Failure.UNKNOWN, "LEADER_CHANGED", "", 0, 1)
+            Answer(999, 1, 0, b"\xc0"), Failed(998, FailureKind.UNKNOWN, "LEADER_CHANGED", "", 0, 1)
         )
         await client.submit(ENQUEUE)
 
@@ -526,7 +529,7 @@ async def test_wait_timeout_raises_and_cancels_the_request() -> None:
         (job_id,) = await client.submit(ENQUEUE)
         with pytest.raises(trio.TooSlowError):
             await client.wait_finished(job_id, 0.05)
-        wait = next(each for _, each in members.all[0].named("request") if isinstance(each, Wait))
+        wait = next(each for _, each in members.all[0].named("request") if isinstance(each, WaitRequest))
         await members.all[0].wait_until(lambda: members.all[0].events[-1][-1] == Cancel(wait.request))
 
 

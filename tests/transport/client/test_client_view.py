@@ -8,7 +8,7 @@ import pytest
 
 from quorker_core.jobs.commands.new_job import JobGrant, grant_to_wire
 from quorker_core.wire.records import pack
-from quorker_core.wire.requests import Notice
+from quorker_core.wire.requests import NoticeMessage
 from tests.transport.client.test_client import attached, cluster, on_cancel
 
 pytestmark = pytest.mark.trio
@@ -23,7 +23,7 @@ async def test_job_never_reads_a_state_before_its_grant() -> None:
     ):
         index = client.seen_index + 100
         grant = JobGrant("0000000000001", 3 << 55 | index << 16 | 7, "default", "send", b"", 1, 0, 0, 1)
-        client.on_records([Notice(client.session_id, "job", pack(grant_to_wire(grant)))])
+        client.on_records([NoticeMessage(client.session_id, "job", pack(grant_to_wire(grant)))])
         assert await worker.receive() == [grant]
         assert client.seen_index == index
 

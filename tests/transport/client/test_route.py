@@ -13,7 +13,7 @@ import trustme
 
 from quorker_core.errors import ConfigurationError, NotApplied
 from quorker_core.wire.handshake import PeerIdentity
-from quorker_core.wire.requests import Role
+from quorker_core.wire.requests import DiallerRole
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client import following
 from quorker_transport.client import route as route_module
@@ -108,7 +108,13 @@ async def test_certificate_error_is_final_if_all_members_agree(nursery: trio.Nur
 async def test_loopback_addresses_of_other_machines_are_not_learned(given: str, learned: list[str]) -> None:
     ignore: Any = print
     route = Route(
-        parse_addresses([given]), Credentials(()), Role.CLIENT, PeerIdentity(), "caller", ignore, ignore
+        parse_addresses([given]),
+        Credentials(()),
+        DiallerRole.CLIENT,
+        PeerIdentity(),
+        "caller",
+        ignore,
+        ignore,
     )
     route.learn(["127.0.0.9:7701", "10.0.0.2:7701", given, ""])
     assert [*map(str, route.addresses)] == [given, *learned]

@@ -10,7 +10,7 @@ import trio
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_core.wire.handshake import Hello, PeerIdentity
 from quorker_core.wire.records import INT_MAX
-from quorker_core.wire.requests import Answer, Attach, Notice, Role, Wait, decode, encode
+from quorker_core.wire.requests import Answer, Attach, DiallerRole, NoticeMessage, WaitRequest, decode, encode
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.start import open_node
 from quorker_transport.network.endpoint import parse_endpoint
@@ -29,7 +29,7 @@ async def next_ended(dialler: RawDialler) -> int:
     """The next session that is reported as closed."""
     while (frame := await dialler.receive()) is not None:
         answer = decode(*frame)
-        if isinstance(answer, Notice) and answer.kind == "session_closed":
+        if isinstance(answer, NoticeMessage) and answer.kind == "session_closed":
             return answer.session
     raise AssertionError("the member has hung up")
 
@@ -52,7 +52,7 @@ async def test_lagging_member_does_not_report_a_newer_session_as_closed(tmp_path
             job = EnqueueJobs((NewJob("t"),))
             await node.submit(job)
             async with await dial_tcp(parse_endpoint(node.address)) as stream:
-                dialler = RawDialler(stream, Hello(Role.CLIENT, PeerIdentity(), b"n" * 32), ())
+                dialler = RawDialler(stream, Hello(DiallerRole.CLIENT, PeerIdentity(), b"n" * 32), ())
                 await dialler.greet()
                 ended, next_one = (of_entry(node.replica.store.applied_index + more) for more in (0, 1))
                 await dialler.send(*(encode(Attach(session)) for session in (INT_MAX, next_one, ended)))
@@ -72,12 +72,12 @@ async def test_lagging_member_does_not_report_a_newer_job_as_finished(tmp_path: 
             job = EnqueueJobs((NewJob("t"),))
             await node.submit(job)
             async with await dial_tcp(parse_endpoint(node.address)) as stream:
-                dialler = RawDialler(stream, Hello(Role.CLIENT, PeerIdentity(), b"n" * 32), ())
+                dialler = RawDialler(stream, Hello(DiallerRole.CLIENT, PeerIdentity(), b"n" * 32), ())
                 await dialler.greet()
                 applied = node.replica.store_index
                 await dialler.send(
-                    encode(Wait(1, "unknown", 60_000, applied + 1)),
-                    encode(Wait(2, "unknown", 60_000, applied)),
+                    encode(WaitRequest(1, "unknown", 60_000, applied + 1)),
+                    encode(WaitRequest(2, "unknown", 60_000, applied)),
                 )
                 assert await next_answer(dialler) == 2
                 await node.submit(job)

@@ -15,11 +15,11 @@ from quorker_core.wire.requests import (
     Attach,
     Cancel,
     ClientRequest,
+    DiallerRole,
     Query,
-    Role,
     StatusRequest,
     Submit,
-    Wait,
+    WaitRequest,
     encode,
 )
 from quorker_transport.client.client import open_client
@@ -48,7 +48,7 @@ HOSTILE: dict[str, list[ClientRequest]] = {
     "one number twice": [StatusRequest(1), StatusRequest(1)],
     "one number again after taking it back": [query(1, pack({}), min_index=INT_MAX), Cancel(1), StatusRequest(1)],
     "taking back what was never asked": [Cancel(7), Cancel(INT_MAX)],
-    "waiting for nonsense": [Wait(1, "\x00" * 4000, 10, 0), Wait(2, "", INT_MAX, INT_MAX)],
+    "waiting for nonsense": [WaitRequest(1, "\x00" * 4000, 10, 0), WaitRequest(2, "", INT_MAX, INT_MAX)],
     "somebody else's session": [Attach(INT_MAX), Attach(0), Attach(1)],
     "a group without commands": [Submit(1, b"\x93\x00\x00\x90"), Submit(2, b"\x93\x05\xce\xff\xff\xff\xff\x90")],
     "a command that is none": [Submit(1, pack([0, 0, [[1, None]]])), Submit(2, b"\x93\x00\x00\x91\x92\x01\x90")],
@@ -63,7 +63,7 @@ HOSTILE: dict[str, list[ClientRequest]] = {
 
 async def say(address: str, requests: list[ClientRequest]) -> None:
     async with await dial_tcp(parse_endpoint(address)) as stream:
-        dialler = RawDialler(stream, Hello(Role.CLIENT, PeerIdentity(), b"n" * 32), ())
+        dialler = RawDialler(stream, Hello(DiallerRole.CLIENT, PeerIdentity(), b"n" * 32), ())
         await dialler.greet()
         try:
             await dialler.send(*(encode(request) for request in requests))

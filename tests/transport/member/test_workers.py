@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from quorker_core.errors import InvalidInput
-from quorker_transport.member.workers import Workers
+from quorker_transport.member.workers import WorkerReports
 
 
 def test_worker_is_forgotten_with_its_session():
-    workers = Workers()
+    workers = WorkerReports()
     for session in (1, 2):
         workers.report({"session": session, "version": "1.0", "memory_mib": 40.5}, {1, 2})
     assert workers.read({1, 2}) == [(1, "1.0", 40.5), (2, "1.0", 40.5)]
@@ -27,7 +27,7 @@ def test_worker_is_forgotten_with_its_session():
     ],
 )
 def test_report_that_no_worker_sends_is_refused(given):
-    workers = Workers()
+    workers = WorkerReports()
     with pytest.raises(InvalidInput, match="report_worker"):
         workers.report(given, {1})
     assert workers.read({1}) == []

@@ -15,14 +15,14 @@ from quorker_core.wire.handshake import Hello, PeerIdentity, Reason, cluster_id_
 from quorker_core.wire.records import pack
 from quorker_core.wire.requests import (
     Answer,
+    DiallerRole,
     Failed,
-    Failure,
-    Notice,
+    FailureKind,
+    NoticeMessage,
     Pong,
     Propose,
     Query,
     Reply,
-    Role,
     SnapshotBegin,
     StatusRequest,
     Submit,
@@ -36,8 +36,8 @@ pytestmark = pytest.mark.trio
 
 GROUP = pack([5, 0, [[1, [64]]]])
 BEAT = Heartbeat(2, 1, 5, 4)
-CLIENT = hello_of(7, role=Role.CLIENT)
-OBSERVER = hello_of(8, role=Role.OBSERVER)
+CLIENT = hello_of(7, role=DiallerRole.CLIENT)
+OBSERVER = hello_of(8, role=DiallerRole.OBSERVER)
 
 
 @pytest.fixture
@@ -69,9 +69,9 @@ async def assert_serves(server: ListeningNode) -> None:
 async def test_messages_of_a_member_carry_its_id(server: ListeningNode) -> None:
     member = await server.connect(hello_of(2), SECRET)
     assert await server.recorder.wait_named("connected") == [(2,)]
-    await member.send(encode(BEAT), encode(Propose(Role.CLIENT, (GROUP,))))
+    await member.send(encode(BEAT), encode(Propose(DiallerRole.CLIENT, (GROUP,))))
     got = await server.recorder.wait_named("message", 2)
-    assert got == [(2, BEAT), (2, Propose(Role.CLIENT, (GROUP,)))]
+    assert got == [(2, BEAT), (2, Propose(DiallerRole.CLIENT, (GROUP,)))]
     assert server.recorder.wakes == 1, "one wake brings everything that arrived together"
 
 
@@ -81,10 +81,10 @@ async def test_client_request_is_answered(server: ListeningNode) -> None:
     got = await server.recorder.wait_named("request", 2)
     assert [request for _, request in got] == [Submit(1, GROUP), StatusRequest(2)]
     link = server.recorder.clients[0]
-    assert (link.role, link.name) == (Role.CLIENT, "client 7")
-    link.send(Reply(9, b"\x90"), Notice(5, "job", b"\x90"))
+    assert (link.role, link.name) == (DiallerRole.CLIENT, "client 7")
+    link.send(Reply(9, b"\x90"), NoticeMessage(5, "job", b"\x90"))
     assert await answer_of(client) == Reply(9, b"\x90")
-    assert await answer_of(client) == Notice(5, "job", b"\x90")
+    assert await answer_of(client) == NoticeMessage(5, "job", b"\x90")
     await trio.aclose_forcefully(client.stream)
     assert await server.recorder.wait_named("gone") == [(link,)]
     link.send(Reply(9, b"\x90"))  # nobody hears it, and nothing happens
@@ -178,7 +178,7 @@ async def test_unix_socket_is_for_clients_without_a_secret(nursery: trio.Nursery
     ("hello", "record"),
     [
         (CLIENT, BEAT),
-        (CLIENT, Propose(Role.PEER, (GROUP,))),
+        (CLIENT, Propose(DiallerRole.PEER, (GROUP,))),
         (OBSERVER, Submit(1, GROUP)),
         (OBSERVER, requests.Attach(5)),
         (OBSERVER, BEAT),
@@ -302,7 +302,7 @@ async def test_answer_over_the_limit_becomes_an_error(nursery: trio.Nursery) -> 
     server.recorder.clients[0].send(Answer(5, 1, 0, b"x" * 1000))
     answer = await answer_of(client)
     assert isinstance(answer, Failed)
-    assert (answer.request, answer.failure, answer.reason) == (5, Failure.REJECTED, "answer_too_large")
+    assert (answer.request, answer.failure, answer.reason) == (5, FailureKind.REJECTED, "answer_too_large")
 
 
 async def test_connections_refused_for_the_same_reason_are_logged_once(server, caplog):

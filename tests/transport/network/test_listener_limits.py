@@ -11,12 +11,12 @@ import trio.testing
 from quorker_core.wire.frames import FrameWriter, WireLimits
 from quorker_core.wire.handshake import Hello, Reason
 from quorker_core.wire.records import pack
-from quorker_core.wire.requests import Role, StatusRequest, Submit, encode
+from quorker_core.wire.requests import DiallerRole, StatusRequest, Submit, encode
 from quorker_transport.network.listener import LOCAL, ConnectionCounts
 from quorker_transport.network.stream import READ_BYTES
 from tests.support.loopback import SECRET, ListeningNode, RawDialler, hello_of
 
-CLIENT = hello_of(7, role=Role.CLIENT)
+CLIENT = hello_of(7, role=DiallerRole.CLIENT)
 LIMITS = WireLimits(unauthenticated_max=64, unauthenticated_per_address_max=8, connections_max=1_024)
 
 
@@ -76,14 +76,14 @@ def test_closed_addresses_are_forgotten() -> None:
 def test_clients_cannot_use_the_reserve_for_members() -> None:
     counts = ConnectionCounts(LIMITS)
     for clients in range(960):
-        assert counts.has_capacity_for(Role.CLIENT), clients
-        counts.add(Role.CLIENT, 1)
-    assert not counts.has_capacity_for(Role.CLIENT)
-    assert not counts.has_capacity_for(Role.OBSERVER)
+        assert counts.has_capacity_for(DiallerRole.CLIENT), clients
+        counts.add(DiallerRole.CLIENT, 1)
+    assert not counts.has_capacity_for(DiallerRole.CLIENT)
+    assert not counts.has_capacity_for(DiallerRole.OBSERVER)
     for peers in range(64):
-        assert counts.has_capacity_for(Role.PEER), peers
-        counts.add(Role.PEER, 1)
-    assert not counts.has_capacity_for(Role.PEER)
+        assert counts.has_capacity_for(DiallerRole.PEER), peers
+        counts.add(DiallerRole.PEER, 1)
+    assert not counts.has_capacity_for(DiallerRole.PEER)
 
 
 # ---------------------------------------------------------------------- over connections

@@ -17,17 +17,17 @@ from quorker_core.wire.records import pack
 from quorker_core.wire.requests import (
     Attach,
     Cancel,
+    DiallerRole,
     Ping,
     Propose,
     ProposeRefused,
     Query,
-    Role,
     SnapshotChunk,
     SnapshotEnd,
     SnapshotResult,
     StatusRequest,
     Submit,
-    Wait,
+    WaitRequest,
     WireRecord,
     encode,
 )
@@ -38,20 +38,20 @@ from tests.support.wire_corpus import WireCorpus
 
 pytestmark = pytest.mark.trio
 
-CLIENT = hello_of(7, role=Role.CLIENT)
+CLIENT = hello_of(7, role=DiallerRole.CLIENT)
 CLIENT_SAYS: list[WireRecord] = [
     Ping(1, 2),
     Attach(5),
     Submit(1, pack([5, 0, [[1, [64]]]])),
     Query(1, "job", b"\x80", True, 7, 1000),
     StatusRequest(1),
-    Wait(1, "0000000000001", 1000, 0),
+    WaitRequest(1, "0000000000001", 1000, 0),
     Cancel(1),
 ]
 MEMBER_SAYS: list[WireRecord] = [
     Heartbeat(2, 1, 5, 4),
     AppendEntries(2, 1, 5, 4, 5, (Entry(5, 5, b"data"), Entry(5, 6, b"more")), 4, 1),
-    Propose(Role.CLIENT, (pack([5, 0, [[1, [64]]]]),)),
+    Propose(DiallerRole.CLIENT, (pack([5, 0, [[1, [64]]]]),)),
     ProposeRefused(5, (1, 2), "NOT_LEADER", 2, 10),
     SnapshotChunk(1, 0, b"bytes"),
     SnapshotEnd(1, 5, b"s" * 32),

@@ -24,7 +24,7 @@ from quorker_core.raft.messages import (
 )
 from quorker_core.wire.handshake import PeerIdentity, Reason
 from quorker_core.wire.records import pack
-from quorker_core.wire.requests import Propose, Role, SnapshotChunk
+from quorker_core.wire.requests import DiallerRole, Propose, SnapshotChunk
 from quorker_core.wire.roster import Roster
 from quorker_transport.network.endpoint import Endpoint
 from quorker_transport.network.handshake import Credentials
@@ -91,7 +91,7 @@ async def test_messages_between_two_flushes_arrive_together(secrets: tuple[bytes
             Heartbeat(2, 1, 5, 4),
             APPEND,
             TimeoutNow(2, 1, 5),
-            Propose(Role.CLIENT, (GROUPS[0], GROUPS[1])),
+            Propose(DiallerRole.CLIENT, (GROUPS[0], GROUPS[1])),
         ]
 
 

@@ -14,7 +14,7 @@ from quorker_core.errors import ProtocolError
 from quorker_core.wire import requests
 from quorker_core.wire.frames import Frame, FrameReader, FrameWriter, Outgoing, WireLimits
 from quorker_core.wire.handshake import Established, PeerIdentity
-from quorker_core.wire.requests import Ping, Pong, Role
+from quorker_core.wire.requests import DiallerRole, Ping, Pong
 from quorker_transport.network.stream import ConnectionLost, FrameStream, StreamConfig, pipe_over
 
 pytestmark = pytest.mark.trio
@@ -33,7 +33,7 @@ def framed(
     pings: bool = False,
     limit: int = LIMIT,
 ) -> FrameStream:
-    established = Established(1, Role.PEER, PeerIdentity(), "", 1, key, key)
+    established = Established(1, DiallerRole.PEER, PeerIdentity(), "", 1, key, key)
     config = StreamConfig(LIMITS, limit, messages, queued, pings)
     return FrameStream(pipe_over(stream), FrameReader(LIMIT, key), established, config)
 

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import serialization
 from quorker_core.errors import ConfigurationError
 from quorker_core.raft.messages import Heartbeat
 from quorker_core.wire.handshake import Hello, PeerIdentity, Reason
-from quorker_core.wire.requests import Role
+from quorker_core.wire.requests import DiallerRole
 from quorker_core.wire.roster import Roster
 from quorker_transport.network.endpoint import Endpoint
 from quorker_transport.network.handshake import (
@@ -74,18 +74,18 @@ async def server(authority: Authority, nursery: trio.Nursery) -> ListeningNode:
 async def enter(
     server: ListeningNode,
     tls: Tls | None,
-    role: Role = Role.PEER,
+    role: DiallerRole = DiallerRole.PEER,
     *secrets: bytes,
     host: str = host_of_node(1),
 ) -> FrameStream:
     """Dial as node 2, or as a client."""
-    party = party_of(2) if role is Role.PEER else PeerIdentity(CLUSTER)
+    party = party_of(2) if role is DiallerRole.PEER else PeerIdentity(CLUSTER)
     credentials = Credentials(secrets, tls)
     return await handshake_dialled(server.memory.connect(), credentials, Hello(role, party, to=1), host)
 
 
 async def assert_serves(server: ListeningNode, authority: Authority) -> None:
-    framed = await enter(server, authority.tls("somebody.example.org"), Role.OBSERVER)
+    framed = await enter(server, authority.tls("somebody.example.org"), DiallerRole.OBSERVER)
     assert framed.established.remote == party_of(1)
 
 
@@ -115,9 +115,9 @@ async def test_member_with_its_certificate_is_admitted(
 
 
 @pytest.mark.trio
-@pytest.mark.parametrize("role", [Role.CLIENT, Role.OBSERVER])
+@pytest.mark.parametrize("role", [DiallerRole.CLIENT, DiallerRole.OBSERVER])
 async def test_client_may_use_any_certificate_of_the_authority(
-    server: ListeningNode, authority: Authority, role: Role
+    server: ListeningNode, authority: Authority, role: DiallerRole
 ) -> None:
     await enter(server, authority.tls("web.example.org"), role)
     await server.recorder.wait_named("client")
@@ -236,7 +236,7 @@ async def test_tls_at_a_plaintext_listener(authority: Authority, nursery: trio.N
     await server.open(nursery)
     with pytest.raises(CutShort, match="tls: "):
         await enter(server, authority.tls(host_of_node(2)))
-    await enter(server, None, Role.CLIENT, SECRET)
+    await enter(server, None, DiallerRole.CLIENT, SECRET)
 
 
 @pytest.mark.trio
@@ -258,7 +258,7 @@ async def test_secret_is_required_with_tls_too(authority: Authority, nursery: tr
     await server.open(nursery)
     with pytest.raises(ConnectionRefused, match="requires a secret"):
         await enter(server, authority.tls(host_of_node(2)))
-    framed = await enter(server, authority.tls(host_of_node(2)), Role.PEER, SECRET)
+    framed = await enter(server, authority.tls(host_of_node(2)), DiallerRole.PEER, SECRET)
     assert framed.established.send_key is None
 
 

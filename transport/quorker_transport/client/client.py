@@ -46,20 +46,20 @@ from quorker_core.wire.requests import (
     CopyHistory,
     CopyLogTail,
     CopyStore,
+    DiallerRole,
     Failed,
-    Failure,
+    FailureKind,
     Listen,
-    Notice,
+    NoticeMessage,
     ProposeRefused,
     Query,
     RelayedBroadcast,
     Reply,
-    Role,
     StatusRequest,
     Submit,
     SubmitLater,
     Unsupported,
-    Wait,
+    WaitRequest,
     WireRecord,
 )
 from quorker_transport.alarm import Alarm
@@ -230,8 +230,8 @@ class Client:
         return (await self._read(CopyHistory, self.default_timeout)).value
 
     async def wait_finished(self, job_id: str, timeout: float) -> None:
-        def wait(number: int) -> Wait:
-            return Wait(number, job_id, int(timeout * 1000), self.seen_index)
+        def wait(number: int) -> WaitRequest:
+            return WaitRequest(number, job_id, int(timeout * 1000), self.seen_index)
 
         with trio.fail_after(timeout):
             await self._read(wait, timeout + self.default_timeout)
@@ -337,7 +337,7 @@ class Client:
     def _send(self, pending: _OpenRequest) -> None:
         if pending.is_sent and isinstance(pending.record, ChangeMember):
             why = "the connection ended before the answer: check the members before you repeat it"
-            pending.result = Failed(pending.record.request, Failure.UNKNOWN, "no answer", why, 0, 0)
+            pending.result = Failed(pending.record.request, FailureKind.UNKNOWN, "no answer", why, 0, 0)
             pending.done.set()
             return
         pending.is_sent = self.route.send(pending.record) or pending.is_sent
@@ -353,7 +353,9 @@ class Client:
         count, because they may take long."""
         if self._awaits_commit:
             return True
-        return any(not isinstance(pending.record, Wait | ChangeMember) for pending in self._requests.values())
+        return any(
+            not isinstance(pending.record, WaitRequest | ChangeMember) for pending in self._requests.values()
+        )
 
     @property
     def _awaits_commit(self) -> bool:
@@ -481,10 +483,10 @@ class Client:
                     self._on_refused(record)
                 case Unsupported(kind):
                     self._on_unsupported(kind)
-                case Notice() if grants and record.kind != "job":  # it may cancel one of them
+                case NoticeMessage() if grants and record.kind != "job":  # it may cancel one of them
                     self.driver.on_grants(grants)
                     grants = self._on_notice(record)
-                case Notice():
+                case NoticeMessage():
                     grants += self._on_notice(record)
                 case RelayedBroadcast():
                     self._on_broadcast(record)
@@ -534,7 +536,7 @@ class Client:
             self._on_result(failed)
             return
         session = self.driver.session
-        if failed.failure in (Failure.NOT_APPLIED, Failure.BUSY):
+        if failed.failure in (FailureKind.NOT_APPLIED, FailureKind.BUSY):
             session.on_refused((), failed.retry_after_ms)
         session.on_route_changed()
         self._woken.set()
@@ -543,14 +545,14 @@ class Client:
         why = "this member runs an older version of quorker, which cannot do this: ask another member"
         for number, pending in self._requests.items():
             if requests.encode(pending.record)[0] == kind:
-                self._on_result(Failed(number, Failure.REJECTED, "unsupported", why, 0, 0))
+                self._on_result(Failed(number, FailureKind.REJECTED, "unsupported", why, 0, 0))
 
     def _on_refused(self, refused: ProposeRefused) -> None:
         session = self.driver.session
         if refused.session == session.session_id or session.nonce in refused.seqs:
             session.on_refused(refused.seqs, refused.retry_after_ms, refused.reason, refused.leader)
 
-    def _on_notice(self, notice: Notice) -> list[JobGrant]:
+    def _on_notice(self, notice: NoticeMessage) -> list[JobGrant]:
         """Handle a notice from the store. A granted job is returned instead, so that the caller can
         pass all grants that arrived together to the worker at once."""
         if notice.session != self.session_id:
@@ -616,7 +618,7 @@ async def open_client(
     session = SessionConfig(name, int(session_ttl * 1000), idle_ms=int(IDLE_SECONDS * 1000))
     client = Client(session, default_timeout, observer=observer)
     client.follows_leader = follows_leader
-    role = Role.OBSERVER if observer else Role.CLIENT
+    role = DiallerRole.OBSERVER if observer else DiallerRole.CLIENT
     client.route = Route(parsed, credentials, role, party, name, client.on_records, client.on_up)
     failure: Exception | None = None
     async with trio.open_nursery() as nursery:

@@ -21,8 +21,8 @@ from quorker_core.wire.requests import (
     KNOWN,
     SENT_TO_CLIENTS,
     ClientRequest,
+    DiallerRole,
     Encoder,
-    Role,
     WireRecord,
 )
 from quorker_transport.machine import this_machine
@@ -70,7 +70,7 @@ class Route:
         self,
         addresses: Sequence[Endpoint | Path],
         credentials: Credentials,
-        role: Role,
+        role: DiallerRole,
         party: PeerIdentity,
         name: str,
         on_records: Callable[[list[WireRecord]], None],

@@ -58,9 +58,9 @@ from quorker_core.wire.requests import PeerMessage
 from quorker_transport.alarm import Alarm
 from quorker_transport.clock import monotonic_ms, wall_ms
 from quorker_transport.directory.disk_thread import POLL_SECONDS, DiskThread
-from quorker_transport.member.history import History
+from quorker_transport.member.events import RecentEvents
 from quorker_transport.member.log_writer import CommitTimer, LogDisk, LogWriter
-from quorker_transport.member.pacing import DEFER_MS, Client, DeferredApplies, EagerFollowers, Outbox
+from quorker_transport.member.pacing import DEFER_MS, DeferredApplies, EagerFollowers, Outbox, Recipient
 from quorker_transport.member.replay_watch import ReplayWatch
 
 CHECKS_MS: Final = 1_000
@@ -158,11 +158,12 @@ class Driver:
     """Runs one member. `run` and `run_timer` each need a task.
 
     After giving the member an input, call `wake`. All inputs of one turn of the event loop then
-    share a pump. If no other input is expected, `pump_now` saves that turn.
+    share a pump. That is always correct. The two other ways only save this turn when no other input
+    is expected: `pump_now` for messages of members and for timers, and `pump_for` for a command.
     """
 
     def __init__(
-        self, member: Member[Client], disk: LogDisk, links: Links, snapshots: Snapshots, owner: Owner
+        self, member: Member[Recipient], disk: LogDisk, links: Links, snapshots: Snapshots, owner: Owner
     ) -> None:
         self.member = member
         self.replica = member.replica
@@ -172,9 +173,9 @@ class Driver:
         self.changed = trio.Event()  # replaced at each change of role, leader, members or state
         self.follows = False  # whether another member is known to lead
         self.waiting = 0  # calls of `wait`
-        self.history = History(member, owner.trouble_with)
+        self.recent = RecentEvents(member, owner.trouble_with)
         self.replay_watch = ReplayWatch(self.replica, disk)
-        self.writer = LogWriter(member, disk, snapshots.disk_thread, self.history, self._on_durable)
+        self.writer = LogWriter(member, disk, snapshots.disk_thread, self.recent, self._on_durable)
         self.commit_timer = CommitTimer(member)
         self.eager_followers = EagerFollowers(self.replica)
         self._deferred = DeferredApplies(self.alarm)
@@ -295,7 +296,7 @@ class Driver:
             self.wake()
 
     @trio.lowlevel.enable_ki_protection
-    def pump_for(self, caller: Client) -> None:
+    def pump_for(self, caller: Recipient) -> None:
         """Pump for a caller's command: at once, unless other callers may share its log entry."""
         is_alone = self._outbox.expects_only(caller, self.writer.last_fsync_ms)
         if is_alone and self._context is not None:
@@ -357,7 +358,7 @@ class Driver:
 
     def _tick(self, now_ms: int, late_ms: int, nursery: trio.Nursery) -> None:
         self.replica.observe_time(now_ms)
-        self.history.check(now_ms, late_ms, self.writer.fsync_seconds)
+        self.recent.check(now_ms, late_ms, self.writer.fsync_seconds)
         self.replay_watch.tick()
         self.writer.tick(now_ms, nursery)
         self.owner.tick(now_ms)
@@ -487,11 +488,11 @@ class Driver:
         self.links.flush_late()  # before a removed member loses its connection
         match effect:
             case RoleChanged():
-                self.history.on_role(effect)
+                self.recent.on_role(effect)
             case LeaderChanged():
-                self.history.on_leader(effect)
+                self.recent.on_leader(effect)
             case ConfigChanged():
-                self.history.on_members(effect)
+                self.recent.on_members(effect)
             case _:
                 pass
         self.follows = self.replica.raft.leader not in (NOBODY, self.replica.node_id)

@@ -26,7 +26,7 @@ from quorker_core.disk.identity import IDENT
 from quorker_core.errors import ConfigurationError, OperationError, ProtocolError
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_core.wire.handshake import Hello, PeerIdentity, Reason, Refusal, cluster_id_of
-from quorker_core.wire.requests import Role
+from quorker_core.wire.requests import DiallerRole
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Status
 from quorker_transport.descriptors import PatientListener
@@ -142,7 +142,7 @@ class _Survey:
         """Return what the member at this address says, or None if it does not answer. Raises its
         refusal of a wrong secret or cluster."""
         endpoint, config = parse_endpoint(address), self._config
-        hello = Hello(Role.OBSERVER, PeerIdentity(self._party.cluster_id))
+        hello = Hello(DiallerRole.OBSERVER, PeerIdentity(self._party.cluster_id))
         try:
             async with dialled(dial_tcp(endpoint)) as stream:
                 await handshake_dialled(stream, self._credentials, hello, endpoint.host)
@@ -171,7 +171,7 @@ class _Survey:
             await handshake_accepted(stream, self._credentials, self._party, 0, self._admit, self._host_of)
 
     def _admit(self, hello: Hello) -> Refusal:
-        if hello.role is not Role.PEER:
+        if hello.role is not DiallerRole.PEER:
             return _WAITING
         if hello.address and self._config.join:
             self._addresses[hello.address] = None

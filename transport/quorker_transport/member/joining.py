@@ -13,7 +13,7 @@ import trio
 
 from quorker_core.raft.messages import NodeId
 from quorker_core.wire.handshake import Hello, PeerIdentity, Reason, Refusal
-from quorker_core.wire.requests import Role
+from quorker_core.wire.requests import DiallerRole
 from quorker_transport.member.identity import with_advice
 from quorker_transport.network.endpoint import Endpoint
 from quorker_transport.network.handshake import ConnectionRefused, Credentials, handshake_dialled
@@ -68,7 +68,7 @@ class Joining:
         return False
 
     async def _ask(self, address: Endpoint) -> NodeId:
-        hello = Hello(Role.PEER, self._party)
+        hello = Hello(DiallerRole.PEER, self._party)
         async with dialled(dial_tcp(address)) as stream:
             framed = await handshake_dialled(stream, self._credentials, hello, address.host)
             return framed.established.remote.node_id

@@ -25,7 +25,7 @@ from quorker_core.raft.effects import Persist
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.directory.disk_thread import DiskCall, DiskThread
 from quorker_transport.machine import this_machine
-from quorker_transport.member.history import History
+from quorker_transport.member.events import RecentEvents
 from quorker_transport.member.replay_watch import DigestDisk
 from quorker_transport.threads import in_thread
 
@@ -72,7 +72,7 @@ class LogWriter:
         member: Member[Any],
         disk: LogDisk,
         disk_thread: DiskThread,
-        history: History,
+        recent: RecentEvents,
         on_durable: Callable[[list[Persist]], None],
     ) -> None:
         self.disk = disk
@@ -83,7 +83,7 @@ class LogWriter:
         self.fsync_seconds = Histogram(FAST)
         self._member, self._replica = member, member.replica
         self._disk_thread = disk_thread
-        self._history = history
+        self._recent = recent
         self._on_durable = on_durable
         self._seal_at_ms = NEVER
         self._full_since_ms = self._retry_at_ms = 0
@@ -133,7 +133,7 @@ class LogWriter:
 
     def _on_slow_write(self, took_ms: int) -> None:
         self._member.on_slow_write(took_ms, monotonic_ms())
-        self._history.on_slow_write(took_ms)
+        self._recent.on_slow_write(took_ms)
 
     def _on_disk_full(self) -> None:
         """Retry the write later, as it had no effect. A leader steps down if this lasts."""

@@ -219,10 +219,10 @@ class Membership:
             return
         check_successor(self._view(), node)
         is_out.set()
-        history = self._driver.history
-        history.handed_over = f"an operator made member {node} the leader"
+        recent = self._driver.recent
+        recent.handed_over = f"an operator made member {node} the leader"
         if not await self._driver.hand_over(node):
-            history.handed_over = ""
+            recent.handed_over = ""
             raise NotApplied(f"node {node} did not take over in time: nothing was changed, try again")
 
     async def _wait_leader(self, node: NodeId = NOBODY) -> None:

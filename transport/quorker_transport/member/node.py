@@ -43,13 +43,13 @@ from quorker_transport.connection import Consistency, QueryResult, Status
 from quorker_transport.directory.disk import Disk
 from quorker_transport.directory.snapshots import SnapshotMover
 from quorker_transport.machine import this_machine
-from quorker_transport.member import history, workers
+from quorker_transport.member import events, workers
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.driver import Driver
 from quorker_transport.member.health import member_findings
 from quorker_transport.member.job_history import HistoryService
 from quorker_transport.member.membership import Membership
-from quorker_transport.member.pacing import DEFER_MS, Client
+from quorker_transport.member.pacing import DEFER_MS, Recipient
 from quorker_transport.member.recalls import RecallService
 from quorker_transport.network.listener import Listener
 from quorker_transport.network.peers import PeerLinks
@@ -75,7 +75,7 @@ class Node:
         self.cluster_id = config.cluster
         self.address = config.listen
         self.replica = replica
-        self.member = Member[Client](replica, Upgrade(replica, config.supports, config.raise_after_ms))
+        self.member = Member[Recipient](replica, Upgrade(replica, config.supports, config.raise_after_ms))
         self.faulted = ""
         self.contradiction = ""
         self.links: PeerLinks
@@ -95,9 +95,9 @@ class Node:
         self.member.on_records = self.job_history.add
         self.recalls = RecallService(replica, self.job_history, self.wake)
         self.member.on_deferred = self.recalls.add
-        self._workers = workers.Workers()
+        self._workers = workers.WorkerReports()
         self._answered = False
-        self._kept: list[tuple[Client, bytes]] = []
+        self._kept: list[tuple[Recipient, bytes]] = []
         self._kept_until_ms = NEVER
         self.silence = Silence(replica.raft)
         self._status_log = StatusLog(config.node_id)
@@ -151,8 +151,8 @@ class Node:
         }
 
     def query_now(self, name: str, args: dict[str, Any]) -> QueryResult:
-        if name == history.QUERY:
-            return QueryResult(self._history(), self.replica.store_index, 0)
+        if name == events.QUERY:
+            return QueryResult(self._report(), self.replica.store_index, 0)
         if name == FINDINGS_QUERY:
             return QueryResult([*map(asdict, self.findings())], self.replica.store_index, 0)
         if name == LOG_QUERY:
@@ -281,10 +281,10 @@ class Node:
             self._has_failed_check = True
             return []
 
-    def _history(self) -> MemberReportRow:
+    def _report(self) -> MemberReportRow:
         trips = [(peer, self.links.rtt_ms(peer)) for peer in self.driver.connected]
         return MemberReportRow(
-            **self.driver.history.read(self.driver.writer.fsync_seconds),
+            **self.driver.recent.read(self.driver.writer.fsync_seconds),
             round_trip_ms=[(peer, ms) for peer, ms in trips if ms is not None],
             session=self.session_id,
             workers=[
@@ -294,7 +294,7 @@ class Node:
         )
 
     def on_snapshot_saved(self, meta: SnapshotMeta, size: int, took_ms: int) -> None:
-        self.driver.history.add("snapshot", index=meta.index, size=size, lasted_ms=took_ms)
+        self.driver.recent.add("snapshot", index=meta.index, size=size, lasted_ms=took_ms)
 
     def _contact_age_ms(self) -> int | None:
         raft = self.replica.raft
@@ -318,7 +318,7 @@ class Node:
 
     # ------------------------------------------------------------------ commands of clients
 
-    def submit_group(self, client: Client, group: bytes, *, may_wait: bool, is_alone: bool) -> None:
+    def submit_group(self, client: Recipient, group: bytes, *, may_wait: bool, is_alone: bool) -> None:
         """Submit a client's commands. With `may_wait`, they may wait to share a later entry.
         `is_alone` says that no other request arrived with them."""
         self._kept.append((client, group))

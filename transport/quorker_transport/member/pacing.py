@@ -25,7 +25,7 @@ PAUSE_MS: Final = 5  # without a message to a client: nobody is about to send a 
 _SESSION: Final = attrgetter("session")
 
 
-class Client(Protocol):
+class Recipient(Protocol):
     """Owns sessions: a connection, or the callers in this process."""
 
     def deliver(self, message: ClientMessage) -> None: ...
@@ -84,10 +84,10 @@ class Outbox:
     """Collects the messages to clients until a round of the driver has sent those to members."""
 
     def __init__(self, deferred: DeferredApplies) -> None:
-        self.messages: list[SendToClient[Client]] = []
+        self.messages: list[SendToClient[Recipient]] = []
         self._deferred = deferred
         self._sent_ms = 0
-        self._only_caller: Client | None = None  # who got the last messages, if they were one reply
+        self._only_caller: Recipient | None = None  # who got the last messages, if they were one reply
 
     def deliver(self, now_ms: int) -> None:
         """Deliver the messages. Notices normally follow replies. After a pause they go first,
@@ -106,7 +106,7 @@ class Outbox:
             effect.client.deliver(effect.message)
         messages.clear()
 
-    def expects_only(self, caller: Client, fsync_ms: float) -> bool:
+    def expects_only(self, caller: Recipient, fsync_ms: float) -> bool:
         """Return whether no other caller is likely to send a command that could share a log entry
         with that of `caller`. A pump that wrote has delivered an fsync after it began."""
         return caller is self._only_caller or monotonic_ms() > self._sent_ms + fsync_ms + PAUSE_MS

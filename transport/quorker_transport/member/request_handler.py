@@ -43,7 +43,7 @@ from quorker_core.wire.requests import (
     CopyLogTail,
     CopyStore,
     Failed,
-    Failure,
+    FailureKind,
     Listen,
     PeerMessage,
     Propose,
@@ -100,12 +100,12 @@ class RequestHandler:
     def on_peer_up(self, peer: NodeId) -> None:
         self._on_accepted(peer)
         self._node.member.peer_connected(peer, self._node.links.supports(peer))
-        self._node.driver.history.add("connected", node=peer)
+        self._node.driver.recent.add("connected", node=peer)
         self._node.wake()
 
     def on_peer_down(self, peer: NodeId) -> None:
         self._node.member.peer_unreachable(peer)
-        self._node.driver.history.add("lost", node=peer)
+        self._node.driver.recent.add("lost", node=peer)
         self.mover.sender.on_peer_down(peer)
         self._node.wake()
 
@@ -229,28 +229,28 @@ class ConnectedClient:
     def _begin(self, number: int, work: Callable[[], Awaitable[Answer]]) -> None:
         if len(self._requests) >= UNANSWERED_MAX:
             detail = f"at most {UNANSWERED_MAX} requests of one connection wait at once"
-            self._link.send(Failed(number, Failure.BUSY, "too_many_requests", detail, 100, 0))
+            self._link.send(Failed(number, FailureKind.BUSY, "too_many_requests", detail, 100, 0))
             return
         self._requests[number] = trio.CancelScope()
         self._start(lambda: self._finish(number, work))
 
     async def _finish(self, number: int, work: Callable[[], Awaitable[Answer]]) -> None:
-        def fail(failure: Failure, reason: str, detail: object, leader: NodeId = NOBODY) -> None:
+        def fail(failure: FailureKind, reason: str, detail: object, leader: NodeId = NOBODY) -> None:
             self._link.send(Failed(number, failure, reason, str(detail), 0, leader))
 
         try:
             with self._requests[number]:
                 self._link.send(await work())
         except Rejected as error:
-            fail(Failure.REJECTED, error.reason, error.detail)
+            fail(FailureKind.REJECTED, error.reason, error.detail)
         except InvalidInput as error:
-            fail(Failure.REJECTED, "invalid_input", error)
+            fail(FailureKind.REJECTED, "invalid_input", error)
         except HistoryNotRead as error:
-            fail(Failure.NOT_APPLIED, "history_unreadable", error)
+            fail(FailureKind.NOT_APPLIED, "history_unreadable", error)
         except NotApplied as error:
-            fail(Failure.NOT_APPLIED, "no_leader", error, self._node.replica.raft.leader)
+            fail(FailureKind.NOT_APPLIED, "no_leader", error, self._node.replica.raft.leader)
         except (OperationError, trio.TooSlowError) as error:
-            fail(Failure.UNKNOWN, "timeout", error)
+            fail(FailureKind.UNKNOWN, "timeout", error)
         finally:
             del self._requests[number]
 
@@ -338,7 +338,7 @@ class ConnectedClient:
         await self._node.change_member(change, timeout=request.timeout_ms / 1000)
         return self._done(request.request)
 
-    async def _wait(self, wait: requests.Wait) -> Answer:
+    async def _wait(self, wait: requests.WaitRequest) -> Answer:
         with trio.fail_after(wait.timeout_ms / 1000):
             if self._node.driver.follows:
                 await self._node.driver.catch_up()
@@ -375,7 +375,9 @@ class ConnectedClient:
             case RouteChanged():
                 if self._last_submit:
                     leader = self._node.replica.raft.leader
-                    self._link.send(Failed(self._last_submit, Failure.UNKNOWN, ROUTE_CHANGED, "", 0, leader))
+                    self._link.send(
+                        Failed(self._last_submit, FailureKind.UNKNOWN, ROUTE_CHANGED, "", 0, leader)
+                    )
 
     def _keep_notice(self, notice: Notice) -> None:
         """Queue a notice for a slow client. A queued grant shares its arguments with the store, and
@@ -395,4 +397,4 @@ class ConnectedClient:
     def _send_notice(self, notice: Notice) -> None:
         session, kind, payload = notice
         value: Any = grant_to_wire(payload) if isinstance(payload, JobGrant) else payload
-        self._link.send(requests.Notice(session, kind, pack(value)))
+        self._link.send(requests.NoticeMessage(session, kind, pack(value)))

@@ -15,7 +15,7 @@ QUERY: Final = "report_worker"
 VERSION_CHARS_MAX: Final = 64
 
 
-class Workers:
+class WorkerReports:
     """Stores the version and the memory in MiB of each worker, by session."""
 
     def __init__(self) -> None:

@@ -25,7 +25,7 @@ from quorker_core.wire.handshake import (
     Reason,
     Refusal,
 )
-from quorker_core.wire.requests import Role
+from quorker_core.wire.requests import DiallerRole
 from quorker_transport.machine import this_machine
 from quorker_transport.network.credential_files import Secrets
 from quorker_transport.network.stream import (
@@ -120,7 +120,7 @@ async def handshake_dialled(
         await _exchange_frames(pipe, reader, limits, machine, machine.start())
     established = machine.established
     assert established is not None
-    is_peer = hello.role is Role.PEER
+    is_peer = hello.role is DiallerRole.PEER
     reader.secure(limits.frame_peer_bytes if is_peer else limits.frame_answer_bytes, established.receive_key)
     send_limit = limits.frame_peer_bytes if is_peer else limits.frame_client_bytes
     config = StreamConfig(limits, send_limit, limits.queued_messages_max, limits.queued_bytes_max, pings=True)
@@ -158,7 +158,7 @@ async def handshake_accepted(
         await _exchange_frames(pipe, reader, limits, machine, None)
     established = machine.established
     assert established is not None
-    if established.role is Role.PEER:
+    if established.role is DiallerRole.PEER:
         reader.secure(limits.frame_peer_bytes, established.receive_key)
         queued, queued_bytes = limits.queued_messages_max, limits.queued_bytes_max
     else:
@@ -230,7 +230,7 @@ def _certified(
 
     def judge(hello: Hello) -> Refusal | None:
         node = hello.party.node_id
-        if hello.role is Role.PEER and not names_node(certificate, node, host_of(node)):
+        if hello.role is DiallerRole.PEER and not names_node(certificate, node, host_of(node)):
             names = ", ".join(certificate_names(certificate)) or "nothing"
             return Refusal(
                 Reason.WRONG_CERTIFICATE, f"the certificate names {names}, which is not node {node}"

@@ -32,17 +32,17 @@ from quorker_core.wire.requests import (
     CopyHistory,
     CopyLogTail,
     CopyStore,
+    DiallerRole,
     Encoder,
     Failed,
-    Failure,
+    FailureKind,
     PeerMessage,
     Query,
-    Role,
     SnapshotBegin,
     StatusRequest,
     Submit,
     Unsupported,
-    Wait,
+    WaitRequest,
     WireRecord,
 )
 from quorker_core.wire.roster import Roster
@@ -57,7 +57,7 @@ NUMBERED: Final = (
     Submit,
     Query,
     StatusRequest,
-    Wait,
+    WaitRequest,
     ChangeMember,
     CopyStore,
     CopyLogTail,
@@ -140,7 +140,7 @@ class ClientLink:
             return kind, payload
         detail = f"{len(payload)} bytes, at most {self._limits.frame_answer_bytes}: ask for less at once"
         return self._encoder.encode(
-            Failed(record.request, Failure.REJECTED, "answer_too_large", detail, 0, 0)
+            Failed(record.request, FailureKind.REJECTED, "answer_too_large", detail, 0, 0)
         )
 
 
@@ -190,17 +190,17 @@ class ConnectionCounts:
         if not self.unauthenticated[address]:
             del self.unauthenticated[address]
 
-    def has_capacity_for(self, role: Role) -> bool:
+    def has_capacity_for(self, role: DiallerRole) -> bool:
         connections = self.peers + self.clients
-        if role is Role.PEER:
+        if role is DiallerRole.PEER:
             return connections < self.limits.connections_max
         return (
             connections < self.limits.connections_max
             and self.clients < self.limits.connections_max - self.limits.peer_reserve
         )
 
-    def add(self, role: Role, number: int) -> None:
-        if role is Role.PEER:
+    def add(self, role: DiallerRole, number: int) -> None:
+        if role is DiallerRole.PEER:
             self.peers += number
         else:
             self.clients += number
@@ -213,10 +213,10 @@ class _Admission:
         self.private = private
         self._counts = counts
         self._roster = roster
-        self._role: Role | None = None
+        self._role: DiallerRole | None = None
 
     def admit(self, hello: Hello) -> Refusal | None:
-        if self.private and hello.role is Role.PEER:
+        if self.private and hello.role is DiallerRole.PEER:
             return Refusal(Reason.WRONG_ROLE, "members do not speak over the unix socket")
         if not self._counts.has_capacity_for(hello.role):
             limit = self._counts.limits.connections_max
@@ -338,7 +338,7 @@ class Listener:
                 framed = await self._authenticate(admission, stream)
             finally:
                 self.counts.leave(address)
-            if framed.established.role is not Role.PEER and self._hides_restore(shown):
+            if framed.established.role is not DiallerRole.PEER and self._hides_restore(shown):
                 framed.close()
                 return
             await self._serve(framed, address)
@@ -356,7 +356,7 @@ class Listener:
 
     async def _serve(self, framed: FrameStream, address: str) -> None:
         try:
-            if framed.established.role is Role.PEER:
+            if framed.established.role is DiallerRole.PEER:
                 await self._serve_peer(framed)
             else:
                 await self._serve_client(framed, address)
@@ -385,7 +385,7 @@ class Listener:
             if kind == RAFT:  # nearly all
                 record = message = raft_codec.decode(payload)
             else:
-                record = _understand(framed, Role.PEER, kind, payload)
+                record = _understand(framed, DiallerRole.PEER, kind, payload)
                 message = record.message if isinstance(record, SnapshotBegin) else None
             if message is not None and (message.sender != peer or message.to != self._party.node_id):
                 raise ProtocolError(f"node {peer} sent a message from {message.sender} to {message.to}")
@@ -417,7 +417,7 @@ class Listener:
             self._handler.on_client_requests(client, records)
 
 
-def _understand(framed: FrameStream, role: Role, kind: int, payload: memoryview) -> Any:
+def _understand(framed: FrameStream, role: DiallerRole, kind: int, payload: memoryview) -> Any:
     """Return the record, if there is one to handle. Raises `ProtocolError` for a wrong role."""
     if kind not in KNOWN:
         framed.send((requests.encode(Unsupported(kind)),))

@@ -25,7 +25,7 @@ from quorker_core.raft.messages import (
 )
 from quorker_core.wire.frames import Frame, Outgoing
 from quorker_core.wire.handshake import Hello, PeerIdentity, Refusal
-from quorker_core.wire.requests import RAFT, Encoder, PeerMessage, Propose, Role
+from quorker_core.wire.requests import RAFT, DiallerRole, Encoder, PeerMessage, Propose
 from quorker_core.wire.roster import Roster
 from quorker_transport.machine import this_machine
 from quorker_transport.network.endpoint import Endpoint
@@ -132,7 +132,7 @@ class _Link:
 
     def pack_groups(self, encoder: Encoder) -> None:
         if self.groups:
-            self.messages.append(encoder.encode(Propose(Role.CLIENT, tuple(self.groups))))
+            self.messages.append(encoder.encode(Propose(DiallerRole.CLIENT, tuple(self.groups))))
             self.groups.clear()
             self.groups_bytes = 0
 
@@ -362,7 +362,7 @@ class PeerLinks:
     async def _connect(self, link: _Link) -> None:
         async with dialled(self._dial(link.endpoint)) as stream:
             address, since = self.introduce()
-            hello = Hello(Role.PEER, self._party, to=link.peer, address=address, member_since=since)
+            hello = Hello(DiallerRole.PEER, self._party, to=link.peer, address=address, member_since=since)
             framed = await handshake_dialled(
                 stream, self._credentials, hello, link.endpoint.host, self._roster.admit_member
             )

@@ -16,7 +16,7 @@ from quorker.dashboard.timeline.picture import EVENTS_SHOWN, named, picture_of
 from quorker.dashboard.timeline.recordings import BYTES_MAX, picture_in
 from quorker_sim.stories.story import NEMESIS, RUN, EventKind, Story, StoryEvent
 from quorker_transport.clock import wall_ms
-from quorker_transport.member.history import Event as MemberEvent
+from quorker_transport.member.events import MemberEvent
 
 SPANS_MS: Final = {"10m": 600_000, "hour": 3_600_000, "day": 24 * 3_600_000, "week": 7 * 24 * 3_600_000}
 UPLOADS: Final = Quota("uploads", 2)

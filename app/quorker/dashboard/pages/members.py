@@ -19,7 +19,7 @@ from quorker.dashboard.routing import SiteRequest, route
 from quorker_core.member.changes import MemberChange
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Status
-from quorker_transport.member.history import Event
+from quorker_transport.member.events import MemberEvent
 from quorker_transport.network.reachability import out_of_reach
 
 SNAPSHOTS: Final = 6
@@ -43,7 +43,7 @@ class MemberLine:
     points: str
 
     @property
-    def snapshot(self) -> Event | None:
+    def snapshot(self) -> MemberEvent | None:
         events = self.report.events if self.report else ()
         return next((event for event in reversed(events) if event.kind == "snapshot"), None)
 
@@ -132,7 +132,7 @@ def _points(values: Sequence[float | None]) -> str:
     return " ".join(f"{index},{15 - 14 * value / most:.1f}" for index, value in known)
 
 
-def _snapshots(reports: Mapping[int, MemberReport]) -> list[tuple[int, Event]]:
+def _snapshots(reports: Mapping[int, MemberReport]) -> list[tuple[int, MemberEvent]]:
     """Return the latest snapshot events, each with its member, the newest first."""
     found = [
         (node, event)
@@ -180,7 +180,7 @@ class LeaderBar:
 
 def leaderships(reports: Mapping[int, MemberReport]) -> list[Leadership]:
     """Return the known leaderships, the oldest first. A leader's own report takes precedence."""
-    by_term: dict[int, tuple[bool, int, Event]] = {}
+    by_term: dict[int, tuple[bool, int, MemberEvent]] = {}
     for node, report in reports.items():
         for event in report.events:
             if event.kind == "leader":
@@ -198,7 +198,7 @@ def leaderships(reports: Mapping[int, MemberReport]) -> list[Leadership]:
     return found
 
 
-def _cause(former: int, former_term: int, event: Event, of_former: Iterable[Event]) -> str:
+def _cause(former: int, former_term: int, event: MemberEvent, of_former: Iterable[MemberEvent]) -> str:
     """Return why the former leader lost its role. `of_former` has that member's own events."""
     who, why = f"Member {former}", event.why
     silent_wt = event.at_wt - event.lasted_ms

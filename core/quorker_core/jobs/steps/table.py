@@ -25,7 +25,7 @@ SIGNAL_BYTES: Final = 200
 WaitTimers: TypeAlias = OrderedRows[tuple[int, str, str]]
 
 
-class Progress(NamedTuple):
+class DurableProgress(NamedTuple):
     """Says where a durable job stands.
 
     `version` is 0 until a worker gets the job. `closing` is "cancel", or "failure" with the error
@@ -63,7 +63,7 @@ class DurableJob(NamedTuple):
     """Holds a job's records by place, and its unread signals, both oldest first. `size` is the sum
     of the sizes of the records."""
 
-    progress: Progress
+    progress: DurableProgress
     records: dict[str, StepRecord]
     size: int = 0
     mailbox: tuple[Signal, ...] = ()
@@ -75,7 +75,7 @@ class DurableJob(NamedTuple):
         return not self.progress.closing or record.place.startswith(UNDO)
 
 
-NOT_STARTED: Final = DurableJob(Progress(), {})
+NOT_STARTED: Final = DurableJob(DurableProgress(), {})
 
 
 class Steps(dict[str, DurableJob], Table):
@@ -224,7 +224,7 @@ class Steps(dict[str, DurableJob], Table):
 
     def _read_progress(self, job_id: str, *fields: Any) -> None:
         require(job_id in self._jobs, "steps of no job")
-        self[job_id] = NOT_STARTED._replace(progress=Progress(*fields))
+        self[job_id] = NOT_STARTED._replace(progress=DurableProgress(*fields))
 
     def _read_step(self, job_id: str, *fields: Any) -> None:
         self.put(job_id, StepRecord(*fields))

@@ -14,7 +14,7 @@ from quorker.dashboard.timeline.picture import BARS_MAX, LANES_MAX, picture_of
 from quorker_jepsen_like.waiting import poll
 from quorker_sim.stories.diagram import page_of, read_story
 from quorker_sim.stories.story import NEMESIS, EventKind, Story
-from quorker_transport.member.history import Event
+from quorker_transport.member.events import MemberEvent
 from tests.support.local_cluster import local_cluster
 
 OWN = {"Sec-Fetch-Site": "same-origin"}
@@ -36,7 +36,7 @@ def small_story():
 
 
 def test_roles_are_drawn_until_now_even_if_nothing_has_happened_lately():
-    elected = Event(1000, "role", term=2, text="leader")
+    elected = MemberEvent(1000, "role", term=2, text="leader")
     story = live_story({1: MemberReport(SimpleNamespace(node_id=1), events=[elected])}, now_wt=9000)
     (lane,) = picture_of(story, 5000 * NS, 9000 * NS).lanes
     assert [(bar.kind, bar.start, bar.width) for bar in lane.bars] == [("leader", 0, 100)]

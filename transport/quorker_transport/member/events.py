@@ -1,7 +1,7 @@
-"""Records a member's recent history: changes of leader and their reasons, lost members, and the
+"""Records a member's recent events: changes of leader and their reasons, lost members, and the
 state of its disk.
 
-It begins with the process and is bounded. The dashboard reads it from each member.
+The record begins with the process and is bounded. The dashboard reads it from each member.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from quorker_core.raft.effects import ConfigChanged, LeaderChanged, Role, RoleCh
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_transport.clock import monotonic_ms, wall_ms
 
-QUERY: Final = "member_history"
+QUERY: Final = "member_history"  # Released clients ask for the events by this name.
 EVENTS_MAX: Final = 500
 MINUTES: Final = 60
 MINUTE_MS: Final = 60_000
@@ -25,7 +25,7 @@ SLOW_SECONDS: Final = 0.5  # of one write, or of an event loop that did not run
 
 
 @dataclass(frozen=True, slots=True)
-class Event:
+class MemberEvent:
     """Something that happened to a member. `kind` says which fields are set:
 
     "start"; "role": `text` in `term`, and `why` it no longer leads; "leader": `node` leads `term`
@@ -46,11 +46,11 @@ class Event:
     size: int = 0
 
 
-class History:
+class RecentEvents:
     """Records a member's recent events. `trouble_with` returns why a peer is unreachable, or ""."""
 
     def __init__(self, member: Member[Any], trouble_with: Callable[[NodeId], str]) -> None:
-        self.events = deque([Event(wall_ms(), "start")], EVENTS_MAX)
+        self.events = deque([MemberEvent(wall_ms(), "start")], EVENTS_MAX)
         self.handed_over = ""  # why this member gives up the lead
         self._replica = member.replica
         self._disk_speed = member.disk_speed
@@ -63,7 +63,7 @@ class History:
         self._writes = deque[tuple[int, ...]](maxlen=MINUTES + 1)  # counts at the end of each minute
 
     def add(self, kind: str, **about: Any) -> None:
-        self.events.append(Event(wall_ms(), kind, **about))
+        self.events.append(MemberEvent(wall_ms(), kind, **about))
 
     # ------------------------------------------------------------------ elections
 

@@ -202,7 +202,7 @@ def test_invalid_instant_is_refused(instant: str) -> None:
 def test_missing_node_is_refused() -> None:
     with pytest.raises(InvalidInput, match=r"node 9: this cluster has nodes 1 to 3"):
         run(CASE).at("100ms").node(9)
-    with pytest.raises(ValueError, match=r"'nonsense' is not a valid Kind"):
+    with pytest.raises(ValueError, match=r"'nonsense' is not a valid EventKind"):
         run(CASE).table("nonsense")
 
 

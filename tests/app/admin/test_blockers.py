@@ -65,7 +65,7 @@ async def test_blockers_come_from_the_job_details_on_an_older_member(memory, mon
     jobs = (ordered, ordered, c.NewJob("t", delay_ms=5000), c.NewJob("t", parent_id="#0"))
     ids = await connection.submit(c.EnqueueJobs(jobs))
     found = [[each.code for each in await blockers_of(connection, job_id)] for job_id in ids]
-    assert found == [["unknown"], ["ordered"], ["delay"], ["parent"]]
+    assert found == [["no_worker"], ["ordered", "no_worker"], ["delay"], ["parent"]]
     assert (await blockers_of(connection, ids[1]))[0].summary.endswith("and is Enqueued.")
 
 

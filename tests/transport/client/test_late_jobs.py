@@ -8,8 +8,9 @@ import trio
 
 from quorker_core.session import SessionConfig
 from quorker_core.wire.records import pack
+from quorker_core.wire.requests import NoticeMessage
 from quorker_transport.client import client as client_module
-from quorker_transport.client.client import Client, Notice
+from quorker_transport.client.client import Client
 from quorker_transport.machine import REAL, running_on
 
 pytestmark = pytest.mark.trio
@@ -17,7 +18,7 @@ SESSION, TOKEN = 7, 1 << 30
 
 
 def notice(kind, payload):
-    return Mock(Notice, session=SESSION, kind=kind, payload=pack(payload))
+    return Mock(NoticeMessage, session=SESSION, kind=kind, payload=pack(payload))
 
 
 async def receive(monkeypatch, at, *others):

@@ -24,13 +24,14 @@ from servers import CannotInstall, install_program, redis
 
 from quorker.members.loopback_addresses import free_addresses
 
-WARM_UP_TASKS: Final = 1600  # meanwhile a leader is elected, and clients move to it
+WARM_UP_TASKS: Final = 1600  # during the warm-up, a leader is elected and clients move to it
 FIGURES: Final = {
     "1 sender, per_second": (1, 120, 5),
     "16 senders, per_second": (16, 480, 1),
     "idle, p50_ms": (0, 5, 5),
 }
-"""Senders (0: one task after a pause), tasks of a turn, and turns of a round."""
+"""For each figure: the senders (0 means one task after a pause), the tasks per turn, and the turns
+per round."""
 REDIS: Final = "Redis"
 
 

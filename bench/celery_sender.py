@@ -45,7 +45,7 @@ def idle_ms(ran: socket.socket) -> float:
 
 
 def measure(ran: socket.socket, senders: int, count: int) -> float:
-    """Tasks a second; without senders, ms from call to start."""
+    """Return tasks per second or, without senders, the milliseconds from call to start."""
     if senders:
         return count / seconds_for(ran, senders, count)
     return statistics.median(idle_ms(ran) for _ in range(count))

@@ -110,5 +110,6 @@ def main() -> int | str:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that its processes are stopped
+    # Handle SIGTERM like Ctrl-C, so that child processes are stopped.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     sys.exit(main())

@@ -27,7 +27,7 @@ PATHS = (
     *("/batches", "/workers", "/limits", "/locks", "/cluster", "/timeline", "/log", "/audit"),
 )
 MISSING = "/jobs?q=args.to:nobody"
-REFRESH_SECONDS = 2.0  # before the first update
+REFRESH_SECONDS = 2.0  # the wait before a page's first update
 SETTLE_SECONDS = 3.0
 REPEATS = 9
 CPU_GOAL = 0.10

@@ -31,7 +31,7 @@ async def add(one: int, other: int) -> int:
 
 
 async def fill(gateway: LoopGateway, count: int) -> None:
-    """Jobs that never run, of ten tasks in ten queues."""
+    """Enqueue jobs that never run, of ten tasks in ten queues."""
     for start in range(0, count, BULK):
         jobs = [
             NewJob(
@@ -58,7 +58,7 @@ async def run_jobs(rate: int) -> None:
 async def main(folder: str) -> None:
     node = app.node(folder, listen="127.0.0.1:0", profile="fast", workers=100)
     async with node, trio.open_nursery() as nursery:
-        tune_gc()  # as `quorker node` does
+        tune_gc()  # tune the garbage collector as `quorker node` does
         gateway = cast("LoopGateway", app.gateway())
         tell = partial(print, flush=True)
         at = Endpoint("127.0.0.1", 0), Access(), trio.Event()

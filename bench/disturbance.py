@@ -19,7 +19,7 @@ from servers import with_descendants
 
 FOREIGN_CORES_MAX: Final = 0.1
 SLOWDOWN_MAX: Final = 1.5
-KERNEL_THREADS: Final = 2  # Linux starts them from this process. They do the benchmark's own I/O.
+KERNEL_THREADS: Final = 2  # the pid of kthreadd; its kernel threads do the benchmark's own I/O
 
 
 class ForeignLoad:

@@ -38,7 +38,7 @@ KINDS: Final[dict[str, RulesOf]] = {
 def filled(rules: Iterator[c.StartRules]) -> Feeder:
     """Return a store without limits of size that has one waiting job for each item."""
     gc.unfreeze()
-    gc.collect()  # the previous store
+    gc.collect()  # frees the previous store
     feeder = Feeder(JobStore(level=NEWEST))
     gc.callbacks.remove(feeder.on_collection)  # It would keep the store alive.
     limits = replace(feeder.store.limits, max_jobs=INT64_MAX, max_state_bytes=INT64_MAX)

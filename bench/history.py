@@ -42,7 +42,7 @@ from quorker_transport.history.sqlite import FILE, SqliteDatabase
 from quorker_transport.member.backup import write_directory
 
 TASKS: Final = 10
-FIRST: Final = 1 << 40  # the first running number and job number: all later ones have as many bytes
+FIRST: Final = 1 << 40  # the first job number; so large that all later numbers take as many bytes
 TURN_JOBS: Final = 5000
 FULL_JOBS: Final = MEMORY_JOBS + 1000
 TEXT: Final = "x" * 40
@@ -192,7 +192,7 @@ async def serving(data: Path) -> AsyncGenerator[Served]:
 
 async def compare_throughput(members: dict[str, Served], jobs: int) -> None:
     """Let the members take short turns, so that changes in the machine's speed affect all alike.
-    The first one has the history."""
+    The first member has the history."""
     seconds, turns = dict.fromkeys(members, 0.0), max(1, jobs // TURN_JOBS)
     before = {name: cpu_seconds(each.member) for name, each in members.items()}
     for name, (client, _) in [*members.items()] * turns:
@@ -217,7 +217,7 @@ async def run_until_snapshot(client: Client, data: Path, at_once: int) -> None:
 
 
 def peak_mib(process: psutil.Process) -> int:
-    """Return the most memory that a process has had. Only Linux tells."""
+    """Return the peak memory of a process, which only Linux reports."""
     return int(Path(f"/proc/{process.pid}/status").read_text().partition("VmHWM:")[2].split()[0]) >> 10
 
 
@@ -239,7 +239,7 @@ async def measure(folder: Path, stored: int, jobs: int) -> None:
             )
         await measure_reads(served.client, stored)
         await run_until_snapshot(served.client, data, 500)
-        await trio.sleep(2)  # until it is saved
+        await trio.sleep(2)  # wait until the snapshot is saved
         saved = snapshots_in(data)
         await run_until_snapshot(served.client, data, 1)  # Single jobs take the longest to replay.
         print(f"peak memory (goal 200 MiB): {peak_mib(served.member)} MiB")

@@ -34,7 +34,7 @@ from quorker_transport.machine import REAL, running_on
 
 Counts = dict[str, float]
 Key = tuple[int, str]
-"""Jobs at a time, and the role of the member."""
+"""Identifies a measurement by the number of concurrent jobs and the role of the member."""
 
 BUDGETS: Final[dict[Key, dict[str, tuple[float, float]]]] = {
     (1, "leader"): {
@@ -64,8 +64,8 @@ BUDGETS: Final[dict[Key, dict[str, tuple[float, float]]]] = {
 """For each job: the count when this was written, and the most that is allowed. With 300 jobs at a
 time, the number of batches differs a little from run to run. When jobs get cheaper, lower both."""
 
-JOBS: Final = {1: 10, 300: 300}  # by how many run at a time
-ROUNDS: Final = 5  # the cheapest counts
+JOBS: Final = {1: 10, 300: 300}  # jobs to measure, by how many run at a time
+ROUNDS: Final = 5  # the cheapest round counts
 SIZES: Final[dict[str, tuple[str, Callable[[Any], int]]]] = {
     "FrameWriter.join": ("bytes sent", len),
     "encode_batch": ("bytes written", lambda returned: len(returned[0])),
@@ -216,7 +216,8 @@ def controlled_by(clock: MockClock) -> Generator[None]:
         )
         # `float()` is 0.0 and, unlike a Python function, adds no calls to the counts.
         patches.enter_context(patch("time.monotonic", float))
-        patches.enter_context(patch("quorker.worker.reports.LINGER_SECONDS", 0))  # it would never pass
+        # The clock is frozen, so a linger time would never pass.
+        patches.enter_context(patch("quorker.worker.reports.LINGER_SECONDS", 0))
         for name, module in list(sys.modules.items()):
             if name.startswith("quorker") and "perf_counter" in vars(module):
                 patches.enter_context(patch.object(module, "perf_counter", float))
@@ -228,7 +229,7 @@ def main() -> int:
     with (
         tempfile.TemporaryDirectory() as directory,
         controlled_by(clock),
-        patch("trio._core._run._r", SimpleNamespace(random=lambda: 1.0)),  # else tasks are shuffled
+        patch("trio._core._run._r", SimpleNamespace(random=lambda: 1.0)),  # otherwise trio shuffles its tasks
     ):
         found = trio.run(measure, clock, Path(directory), "--functions" in sys.argv, clock=clock)
     return report(found)

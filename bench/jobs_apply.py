@@ -35,7 +35,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_transport.memory_pauses import tune_gc
 
 BATCH = 64
-STRETCH = 32  # entries
+STRETCH = 32  # log entries in one measured stretch
 WT = 1_700_000_000_000
 
 
@@ -73,7 +73,8 @@ class Feeder:
         return [notice.payload for notice in outcome.notices if isinstance(notice.payload, JobGrant)]
 
     def report(self) -> None:
-        """Medians over stretches: other programs disturb single entries."""
+        """Print the medians of stretches of entries, because other programs disturb single
+        entries."""
         self.spent.pop("", None)
         for what, spent in self.spent.items():
             stretches = [spent[at : at + STRETCH] for at in range(0, len(spent) - STRETCH + 1, STRETCH)]

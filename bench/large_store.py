@@ -42,7 +42,7 @@ PHASES_WITH_GOAL = (
     "install, receiver",
 )
 COMMAND_MIB_MAX = 64.0
-LEADER_MIB_MAX = 8.0  # chunks under way, and the load
+LEADER_MIB_MAX = 8.0  # allows for snapshot chunks in transit and for the load
 LEADER_BYTES_PER_JOB_MAX = 100
 Figures = dict[str, float]
 

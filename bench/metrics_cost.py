@@ -22,7 +22,7 @@ from quorker import App
 SHARE_MAX: Final = 0.03
 COUNTING: Final = ("quorker_core/counts.py", "quorker_core/member/job_counts.py")
 COUNTS_TOO: Final = ("_time_commit", "on_answer")
-CLOCK: Final = "perf_counter"  # in quorker, only metrics read it
+CLOCK: Final = "perf_counter"  # in quorker, only the metrics read this clock
 
 app = App("cost", runs_in="trio")
 
@@ -33,7 +33,7 @@ async def add(one: int, other: int) -> int:
 
 
 class Calls:
-    """Counts the function calls of this thread: `all` of them, and those `of_metrics`."""
+    """Counts the function calls of this thread: `all` calls, and those that metrics cause."""
 
     def __init__(self) -> None:
         self.all = self.of_metrics = 0

@@ -124,7 +124,7 @@ def idle_latency(store: JobQueue, count: int) -> dict[str, float]:
 
 
 def fill(store: JobQueue, count: int) -> dict[str, float]:
-    """Stores jobs that stay."""
+    """Store jobs that no worker takes."""
     start = time.perf_counter()
     for _ in range(count // BULK):
         store.enqueue_many([PAYLOAD] * BULK, sync=True)
@@ -148,7 +148,7 @@ def answer(value: dict[str, Any]) -> None:
 
 def main() -> None:
     own, others, journal = sys.argv[1], sys.argv[2].split(","), sys.argv[3]
-    # It logs repeated entries as critical.
+    # PySyncObj logs repeated entries as critical.
     logging.getLogger("pysyncobj").setLevel(logging.CRITICAL + 1)
     store = JobQueue(own, others, journal)
     process = psutil.Process()

@@ -89,7 +89,7 @@ def main(size: int = 200) -> None:
     def answer(name: str, args: dict[str, Any]) -> bytes:
         return pack(store.query(name, args))
 
-    tune_gc()  # as `quorker node` does
+    tune_gc()  # tune the garbage collector as `quorker node` does
     store = full_store(size)
     print(f"{len(store.jobs):,} jobs, {len(store.queues):,} queues, {store.state_bytes >> 20:,} MiB")
     calls: dict[str, Callable[[], object]] = {

@@ -51,7 +51,7 @@ async def noop(number: int, payload: bytes) -> None:
 
 
 async def submitters(concurrency: int, count: int, whole: bool) -> dict[str, float]:
-    """Enqueues with `concurrency` calls at a time. `whole`: waits until all jobs have run."""
+    """Enqueue with `concurrency` calls at a time. With `whole`, wait until all jobs have run."""
     global done, wanted, all_done
     done, wanted, all_done = 0, count, trio.Event()
     times: list[float] = []
@@ -95,7 +95,7 @@ async def idle_latency(count: int) -> dict[str, float]:
 
 
 async def fill(connection: Connection, count: int) -> dict[str, float]:
-    """Stores jobs that stay."""
+    """Store jobs that no worker takes."""
     start = time.perf_counter()
     for _ in range(count // BULK):
         await connection.submit(EnqueueJobs((NewJob("parked", PAYLOAD, queue="parked"),) * BULK))

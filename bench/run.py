@@ -117,7 +117,7 @@ def named(members: list[Member], unit: str, values: list[float]) -> Figures:
 
 
 def measure_idle(members: list[Member]) -> list[float]:
-    """Percent of one CPU that each idle member uses."""
+    """Return the percentage of one CPU that each idle member uses."""
     before, start = cpu_seconds(members), time.monotonic()
     time.sleep(IDLE_SECONDS)
     used = differences(before, cpu_seconds(members))
@@ -125,7 +125,7 @@ def measure_idle(members: list[Member]) -> list[float]:
 
 
 def measure_failover(leader: Member, follower: Member) -> Figures:
-    """Seconds from SIGKILL of the leader to the next acknowledged write."""
+    """Return the seconds from SIGKILL of the leader to the next acknowledged write."""
     killed = time.monotonic()
     leader.kill()
     return {"gap_s": follower.ask("until_written")["at"] - killed}

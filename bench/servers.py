@@ -118,7 +118,7 @@ def postgres(folder: Path) -> Generator[Server]:
     host, port = free_addresses(1)[0].split(":")
     programs = install_program("initdb", "postgresql").resolve().parent
     url = f"postgresql://postgres@{host}:{port}/postgres"
-    user = "nobody" if os.geteuid() == 0 else None  # it refuses to run as root
+    user = "nobody" if os.geteuid() == 0 else None  # PostgreSQL refuses to run as root
     if user:
         folder.parent.chmod(0o711)
         shutil.chown(folder, user)

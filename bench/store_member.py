@@ -31,7 +31,7 @@ FILLERS = 4
 SAMPLE_SECONDS = 0.005
 PATIENCE_SECONDS = 300.0
 LOAD_CALLERS = 20
-LOAD_EVERY_SECONDS = 0.02  # together 1,000 jobs a second
+LOAD_EVERY_SECONDS = 0.02  # the load adds up to 1,000 jobs a second
 
 app = App("bench", runs_in="trio")
 
@@ -184,7 +184,7 @@ async def main() -> None:
         workers=0,
     )
     async with member as connection, trio.open_nursery() as nursery:
-        tune_gc()  # as `quorker node` does
+        tune_gc()  # tune the garbage collector as `quorker node` does
         bench = Bench(cast("Node", connection.connection), nursery)
         async for command in commands():
             print(json.dumps(await bench.perform(command)), flush=True)

@@ -31,7 +31,7 @@ from quorker_jepsen_like.processes import ProcessCluster, process_cluster
 from quorker_jepsen_like.waiting import poll
 
 PAGES = "/plain", "/job"
-SLOWER_SECONDS_GOAL = 0.1  # also for the answer of a page that gave up
+SLOWER_SECONDS_GOAL = 0.1  # also applies to a page whose enqueue gave up
 RECOVERY_SECONDS = 10.0
 STEADY_SECONDS = 10.0
 START_SECONDS = 60.0
@@ -116,7 +116,8 @@ async def measure(folder: Path, seconds: float, rate: float) -> Visitors:
             nursery.start_soon(visitors.run)
             await visitors.stay("before the cluster", STEADY_SECONDS)
             await _start(cluster, visitors, "before the outage")
-            await visitors.stay("killing", ALLOWED_SECONDS)  # so that no request before it is hit
+            # So that the kill hits no request of the phase before.
+            await visitors.stay("killing", ALLOWED_SECONDS)
             await cluster.kill(*cluster.running)
             await visitors.stay("outage", seconds)
             await _start(cluster, visitors, "after the outage")
@@ -126,7 +127,8 @@ async def measure(folder: Path, seconds: float, rate: float) -> Visitors:
 
 
 async def _start(cluster: ProcessCluster, visitors: Visitors, phase: str) -> None:
-    await visitors.stay("starting", ALLOWED_SECONDS)  # three starts take the cores from waiting pages
+    # Starting three members takes CPU time from the waiting pages.
+    await visitors.stay("starting", ALLOWED_SECONDS)
     await cluster.start_all()
     await trio.sleep(RECOVERY_SECONDS)
     await visitors.stay(phase, STEADY_SECONDS)

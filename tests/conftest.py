@@ -27,7 +27,8 @@ def _reset_inherited_signals() -> None:
     that tests start inherit ignored and blocked signals, and would not react to them."""
     signal.pthread_sigmask(signal.SIG_SETMASK, [])
     ignored = {each for each in signal.Signals if signal.getsignal(each) is signal.SIG_IGN}
-    # Python ignores the first two itself. A handler for the others would interrupt terminal I/O.
+    # Python ignores SIGPIPE and SIGXFSZ itself. A handler for the others would interrupt terminal
+    # I/O.
     for number in ignored - {signal.SIGPIPE, signal.SIGXFSZ, signal.SIGTTIN, signal.SIGTTOU}:
         # Unlike SIG_IGN, a handler is not inherited, and this process still survives a hang-up.
         signal.signal(number, _HANDLERS.get(number, lambda *_: None))

@@ -35,13 +35,13 @@ def lowest_versions() -> str:
 
 
 def find_python(version: str) -> str | None:
-    """Its interpreter: on the PATH, or one that pyenv has installed."""
+    """Return the interpreter of this version, from the PATH or from pyenv."""
     pyenv = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv"))
     installed = sorted(map(str, pyenv.glob(f"versions/{version}.*/bin/python")))
     for python in (version if "/" in version else f"python{version}", *installed):
         try:
             subprocess.run([python, "-c", ""], check=True, capture_output=True)
-        except (OSError, subprocess.CalledProcessError):  # a shim of pyenv may lead nowhere
+        except (OSError, subprocess.CalledProcessError):  # a pyenv shim may point to a missing Python
             continue
         return python
     return None

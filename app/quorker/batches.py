@@ -80,7 +80,7 @@ class BatchInfo:
     counts: BatchCounts
 
 
-BatchFacts = BatchInfo  # the name in 0.2.0
+BatchFacts = BatchInfo  # the name of this class in version 0.2.0
 
 
 class BatchHandle:
@@ -162,8 +162,8 @@ class BatchHandle:
         return await run_async(self._host, self._results(timeout, return_exceptions))
 
     def _results(self, duration: Duration, return_exceptions: bool) -> Operation[list[UserValue]]:
-        """Return the results of all members. A list without the expired ones would look complete,
-        so they are an error."""
+        """Return the results of all members of the batch. Expired members are an error, because a
+        list without them would look complete."""
         batch_id, timeout = self.id, timeout_in_seconds(duration)
         deadline = this_machine().job_clock.monotonic() + timeout
         counts = yield from wait_until_ended(batch_id, timeout)
@@ -220,7 +220,7 @@ class Batch(BatchHandle):
                 f"batch {name!r} has {len(self._waiting)} callbacks: at most {bounds.CALLBACKS_MAX} wait for its end"
             )
         self._retention_ms = retention_ms
-        self._prefix = f"#{next(_numbers)}-"  # starts the temporary ids of collected jobs
+        self._prefix = f"#{next(_numbers)}-"  # the prefix of the temporary ids of collected jobs
         self._is_open = False
 
     @property
@@ -300,7 +300,8 @@ class Batch(BatchHandle):
     def _set_ids(self, ids: EnqueuedIds) -> None:
         self._id = ids[0]
         for handle, job_id in zip(self.jobs, ids[1], strict=True):
-            object.__setattr__(handle, "id", job_id)  # Handles are frozen, but nobody could use this one yet.
+            # Handles are frozen, but nobody can have used this one yet.
+            object.__setattr__(handle, "id", job_id)
             object.__setattr__(handle, "host", self._host)
         self.callbacks = self._handles(ids[2])
         if self.callbacks and not self.jobs:

@@ -114,7 +114,7 @@ class Enqueuing:
         found = read_options(options)
         if options.get("retry") is not None:
             require_own(options["retry"].function, None)
-        found.pop("unique_of", None)  # the job has its key already
+        found.pop("unique_of", None)  # the job already has its unique key
         found.pop("is_key_removed", None)
         batch = found.pop("batch", None)
         if batch is not None:

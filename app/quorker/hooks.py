@@ -25,7 +25,7 @@ Hook = TypeVar("Hook", bound=Callable[[], object])
 RunOnAsyncio: TypeAlias = Callable[[Callable[[], CoroutineOf[UserValue]]], Awaitable[UserValue]]
 WorkerHook: TypeAlias = tuple[UserFunction, Loop | None]
 
-# sniffio keeps the name of the running event loop in it.
+# sniffio keeps the name of the running event loop in this context variable.
 _LOOP_VARIABLE: Final = "current_async_library_cvar"
 _at_process_start: Final[list[UserFunction]] = []
 _at_process_stop: Final[list[UserFunction]] = []

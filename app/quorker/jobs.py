@@ -429,7 +429,7 @@ def _stored_steps(job_id: str) -> Operation[list[StepRecord]]:
 def job_steps(job_id: str) -> Operation[list[StepInfo]]:
     steps: list[StepInfo] = []
     for step in (yield from _stored_steps(job_id)):
-        steps.append((yield from step_info(step)))  # noqa: PERF401  # A comprehension cannot yield.
+        steps.append((yield from step_info(step)))  # noqa: PERF401  # a loop, because a comprehension cannot yield
     return steps
 
 
@@ -625,8 +625,8 @@ class Call(Generic[R_co]):
         return self.waiting(on)._replace(parent_id=job_id)
 
     def waiting(self, on: After) -> NewJob:
-        """Return the job as a continuation of one that has no id yet. Raises `InvalidInput` if it
-        is a continuation already."""
+        """Return the job as a continuation of a parent that has no id yet. Raises `InvalidInput` if
+        it is a continuation already."""
         if self.job.parent_id or self.parent is not None:
             raise InvalidInput(
                 f"the call of {self.job.task} waits for a job already: it can wait for one only. "

@@ -182,7 +182,8 @@ class LockWatch:
         assert self._on_lost is not None
         while not (reason := why_over(self._held)):
             left = (self._held.until_ms - monotonic_ms()) / 1000
-            # In steps: this clock counts while the machine sleeps, that of the wait does not.
+            # Wait in steps: our clock counts while the machine sleeps, but the clock of `wait` does
+            # not.
             if self._ended.wait(min(max(left, 0.0), WATCH_SECONDS)):
                 return
         if not self._ended.is_set():

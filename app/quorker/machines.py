@@ -36,7 +36,7 @@ from quorker_transport.network.tls import TlsPaths
 
 __all__ = ["MachineConnection", "MachineError", "Rejected", "StateMachine", "connect", "open_member"]
 
-COMMANDS_AT_ONCE: Final = 48  # So many results of the largest size fit into one message.
+COMMANDS_AT_ONCE: Final = 48  # This many results of the largest size fit into one message.
 
 
 class MachineConnection:
@@ -125,7 +125,7 @@ async def connect(
         secret=secret,
         tls=tls,
         cluster=cluster_name(machine, cluster),
-        # A client ends other sessions of its name.
+        # The name must be unique, because a client ends other sessions of its name.
         name=f"client-{this_machine().random.getrandbits(64):016x}",
         default_timeout=timeout,
         follows_leader=True,

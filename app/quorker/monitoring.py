@@ -378,7 +378,7 @@ def _page(convert: Callable[[R], T], read: Operation[Page[R]]) -> Operation[Page
     return (yield from read).map(convert)
 
 
-# The names in 0.2.0
+# The names of these classes in version 0.2.0
 QueueFacts = QueueInfo
 WorkerFacts = WorkerInfo
 LockFacts = LockInfo

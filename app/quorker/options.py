@@ -105,7 +105,7 @@ class JobSettings(NamedTuple):
     batch: Collector | None = None
     enqueue_seconds: float | None = None
     hide: tuple[str, ...] = ()  # see `quorker.values.hidden`
-    version: int = 0  # It is 0 unless the task is durable.
+    version: int = 0  # 0 unless the task is durable
     durable: DurableOptions = DurableOptions()
 
     def new_job(self, task: str, args: bytes) -> NewJob:

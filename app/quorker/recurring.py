@@ -51,7 +51,7 @@ class TimingOptions(TypedDict, total=False):
 
 
 class RecurringTiming(NamedTuple):
-    """The fields of `SetDatedRecurring` that say when it fires."""
+    """The fields of `SetDatedRecurring` that say when a recurring job fires."""
 
     cron: str
     zone: str
@@ -159,7 +159,7 @@ def definition(recurring_id: str, job: NewJob, timing: RecurringTiming) -> SetRe
         raise InvalidInput(f"recurring job {recurring_id!r}: {error.reason}") from None
     for mistake in cron_calendar.mistakes(
         timing.cron
-    ):  # They are only logged, because releases accepted them.
+    ):  # These mistakes are only logged, because earlier releases accepted them.
         logger.warning("recurring job %s: %s", recurring_id, mistake)
     return command
 

@@ -59,7 +59,8 @@ it has a second required parameter."""
 ErrorKind: TypeAlias = type[BaseException] | str
 RETRY_ON: Final = "retry-on"
 RETRY_NOT_ON: Final = "retry-not-on"
-RETRIES_ASKED_FOR: Final = "quorker-retries"  # says how many retries get their delay from a function
+# The header with the number of retries whose delay a function computes.
+RETRIES_ASKED_FOR: Final = "quorker-retries"
 KEPT_HEADERS: Final = "quorker-"  # prefix of quorker's own headers
 MANAGED: Final = "quorker-managed"
 

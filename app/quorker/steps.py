@@ -121,7 +121,7 @@ class Step(Generic[P, R]):
             return run_now(body.step(self, key, args, kwargs))
         call: Any = self._await(body, key, args, kwargs)
         call.__qualname__ = self.name
-        here: Any = inspect.currentframe()  # Errors name the line of the call, which is unknown later.
+        here: Any = inspect.currentframe()  # Record the caller's line now, for later error messages.
         body.step_coroutines[call] = line_of(here.f_back if key else here.f_back.f_back)
         del here  # A frame that refers to itself would wait for the garbage collector.
         return call

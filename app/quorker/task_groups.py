@@ -59,7 +59,7 @@ class TaskGroup(DeclaresSteps):
         return self._stand_in.including_app() or self._stand_in
 
     @overload
-    def task(  # type: ignore[overload-overlap]  # An `async def` matches here first.
+    def task(  # type: ignore[overload-overlap]  # This overload is for `async def` functions.
         self, function: Callable[P, CoroutineOf[R]], /
     ) -> AsyncTask[P, R]: ...
     @overload
@@ -80,7 +80,7 @@ class TaskGroup(DeclaresSteps):
         cron: str | None = None,
         /,
         *,
-        id: str | None = None,  # noqa: A002  # It hides a builtin, but is the natural name.
+        id: str | None = None,  # noqa: A002  # `id` hides a builtin, but is the natural name.
         args: Args = (),
         kwargs: Kwargs | None = None,
         **options: Unpack[RecurringOptions],

@@ -43,7 +43,7 @@ from quorker_core.jobs.commands.catalogue import NewJob
 
 P = ParamSpec("P")
 R = TypeVar("R")
-COPIES_MAX: Final = 64  # how many of its results `using` keeps for reuse
+COPIES_MAX: Final = 64  # how many task copies `using` keeps for reuse
 _SIMPLE: Final = frozenset({str, int, float, bool, type(None)})
 
 
@@ -136,7 +136,8 @@ class Task(Generic[P, R]):
     if not TYPE_CHECKING:  # With `__getattr__`, type checkers would accept any attribute.
 
         def __getattr__(self, name: str) -> NoReturn:
-            task = "" if name == "function" else self.function.__name__  # A copy begins without attributes.
+            # `copy` creates an instance that has no attributes yet.
+            task = "" if name == "function" else self.function.__name__
             raise no_attribute(self, name, _INSTEAD.get(name, "").format(task=task))
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
@@ -316,7 +317,7 @@ class TaskDecorator(Protocol):
     """What `@app.task(...)` with options returns."""
 
     @overload
-    def __call__(  # type: ignore[overload-overlap]  # An `async def` matches here first.
+    def __call__(  # type: ignore[overload-overlap]  # This overload is for `async def` functions.
         self, function: Callable[P, CoroutineOf[R]]
     ) -> AsyncTask[P, R]: ...
     @overload
@@ -342,7 +343,7 @@ class RecurringDecorator(Protocol):
     @overload
     def __call__(self, target: DjangoTaskT) -> DjangoTaskT: ...
     @overload
-    def __call__(  # type: ignore[overload-overlap]  # An `async def` matches here first.
+    def __call__(  # type: ignore[overload-overlap]  # This overload is for `async def` functions.
         self, target: Callable[P, CoroutineOf[R]]
     ) -> AsyncTask[P, R]: ...
     @overload

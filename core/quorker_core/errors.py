@@ -31,7 +31,7 @@ EXIT_NO_QUORUM: Final = 4
 EXIT_TIMEOUT: Final = 5
 EXIT_STORAGE_FAILED: Final = 6
 EXIT_REMOVED: Final = 7
-EXIT_INTERRUPTED: Final = 130  # as a shell shows a program that SIGINT ended
+EXIT_INTERRUPTED: Final = 130  # the exit code that a shell shows after SIGINT
 
 
 PART_CHARS: Final = 300
@@ -47,7 +47,7 @@ def abridged(text: str) -> str:
 
 def _abridged_line(line: str) -> str:
     left_out = len(line) - 2 * PART_CHARS
-    if left_out <= PART_CHARS:  # not worth it
+    if left_out <= PART_CHARS:  # shortening would save too little
         return line
     return f"{line[:PART_CHARS]}… ({left_out} characters) …{line[-PART_CHARS:]}"
 
@@ -103,7 +103,8 @@ class Rejected(OperationError):
 
     def __str__(self) -> str:
         text = abridged(f"{self.reason}: {self.detail}") if self.detail else self.reason
-        if self.reason == "store_full":  # the store's own texts are fixed by their level
+        # The store's own text cannot change within a level, so add the remedy here.
+        if self.reason == "store_full":
             return f"{text}; `quorker status` shows how to free it or raise the limit"
         return text
 

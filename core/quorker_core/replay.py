@@ -40,7 +40,8 @@ def has_name(place: str, name: str) -> bool:
 
 
 def _calls_in(place: str) -> Iterator[tuple[str, str]]:
-    """Yield each branch that leads to the place, with the place of its call on that way."""
+    """Yield each enclosing branch of a step's place, with the place of the call in that branch that
+    leads there."""
     parts = place.split("/")
     for depth in range(0, len(parts), 2):
         call = "/".join(parts[: depth + 1])
@@ -66,7 +67,7 @@ def _stem(call: str) -> str:
 
 
 def _overtaken(recorded: Sequence[str], turns: Mapping[str, int]) -> Iterator[str]:
-    """Yield the calls that do not come after exactly those that were recorded before them."""
+    """Yield the calls whose preceding calls differ from those that were recorded before them."""
     ordered, latest = sorted(recorded, key=turns.__getitem__), -1
     for call, now in zip(recorded, ordered, strict=True):
         latest = max(latest, turns[call])
@@ -81,14 +82,14 @@ class Matcher:
 
     def __init__(self, places: Iterable[str], digests: Mapping[str, bytes] | None = None) -> None:
         self.reached: set[str] = set()
-        self._in_order: list[str] = []  # the same places, except those of steps with a key
+        self._in_order: list[str] = []  # the recorded places in order, without those of steps with a key
         self.doubt = ""
         self._counts: dict[str, int] = {}  # the highest number for each stem
         self._recorded: dict[str, list[str]] = {}  # the calls of each branch
         self._kinds: dict[str, tuple[str, bytes]] = {}  # the stem and the digest of each call
         self._unused: dict[tuple[str, bytes], deque[str]] = {}
         self._used: set[tuple[str, bytes]] = set()
-        self._branches: dict[str, int] = {}  # how many of them each gather needs
+        self._branches: dict[str, int] = {}  # how many branches each gather needs
         for place in filter(_has_order, places):
             self._add(place, digests.get(place, b"") if digests else b"")
 
@@ -164,7 +165,7 @@ class Matcher:
         return branch in self._recorded and self._recorded[branch][-1] not in self.reached
 
     def expected(self, branch: str) -> str:
-        """Return the place that a branch that is behind should reach next."""
+        """Return the recorded call that a replaying branch should reach next."""
         calls = self._recorded[branch]
         passed = max((number for number, call in enumerate(calls) if call in self.reached), default=-1)
         return calls[min(passed + 1, len(calls) - 1)]

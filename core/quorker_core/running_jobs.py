@@ -14,7 +14,7 @@ from typing import Final
 
 from quorker_core.jobs.commands.catalogue import JobGrant
 
-SEEN_MAX: Final = 4096  # four times what one session may hold at once
+SEEN_MAX: Final = 4096  # four times the number of jobs that one session may hold at once
 
 
 @dataclass(slots=True)
@@ -24,7 +24,7 @@ class RunningJobs:
     running: dict[int, JobGrant] = field(default_factory=dict[int, JobGrant])
     stopped: bool = False
     _seen: set[int] = field(default_factory=set[int])
-    _arrivals: deque[int] = field(default_factory=deque[int])  # the same, as they came
+    _arrivals: deque[int] = field(default_factory=deque[int])  # the seen tokens, in order of arrival
     _seen_to: int = 0  # all tokens up to this one count as seen
 
     def on_granted(self, grants: Iterable[JobGrant]) -> list[JobGrant]:

@@ -30,11 +30,11 @@ from quorker_core.raft.effects import DropReason
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_core.session_terms import GROUP_BYTES_MAX, LEASE_SHARE, Resolve
 
-WINDOW: Final = 4096  # commands in flight; the replicas keep as many replies for each session
+WINDOW: Final = 4096  # limit of commands in flight; members keep this many replies for each session
 RENEW_SHARE: Final = 1 / 3
 GROUP_COMMANDS_MAX: Final = 512
-COMMAND_BYTES_MAX: Final = 2304 * 1024  # the largest result of Celery, at two bytes a character
-OVERTAKING_MAX: Final = 64  # commands in a group of higher priority
+COMMAND_BYTES_MAX: Final = 2304 * 1024  # fits the largest Celery result, at two bytes per character
+OVERTAKING_MAX: Final = 64  # limit of urgent commands in a group that overtakes other commands
 OVER_LIMITS: Final = DropReason.TOO_MUCH_UNCOMMITTED.name
 DISK_FULL: Final = DropReason.DISK_FULL.name
 NO_LEADER: Final = DropReason.NO_LEADER.name
@@ -60,8 +60,8 @@ class Pending:
     first_sent_ms: int = -1
     last_sent_ms: int = -1
     unsure: int = 0
-    refused: str = ""  # the last reason
-    refused_by: NodeId = NOBODY  # the leader at that time, if known
+    refused: str = ""  # the reason of the last refusal
+    refused_by: NodeId = NOBODY  # the leader that refused the command, if known
 
 
 @dataclass(slots=True)
@@ -98,8 +98,9 @@ class ClientSession:
     _opened_sent_ms: int = -1
     _open_first_sent_ms: int = -1
     _renewed_ms: int = 0
-    _used_ms: int = 0  # the last command of a caller
-    _closing_group: bytes | None = None  # of a session that was idle; if it is lost, the session expires
+    _used_ms: int = 0  # when a caller last submitted a command
+    # Closes a session that was idle. If this group is lost, the session expires instead.
+    _closing_group: bytes | None = None
     _first_deadline_ms: int = 0  # no outstanding command has an earlier deadline
     _retry_at_ms: int = 0
     _overtaking_retry_at_ms: int = 0
@@ -200,7 +201,8 @@ class ClientSession:
             return None
         self._unsent = deque(pending for pending in self._unsent if pending.seq not in chosen)
         known = [pending for seq, pending in chosen.items() if seq in self._outstanding]
-        return self._send(known) or self._take_overtaking()  # all of them may have been answered
+        # If all chosen commands have been answered, choose again.
+        return self._send(known) or self._take_overtaking()
 
     def _outranks(self, pending: Pending) -> bool:
         """Return whether a command is urgent enough to be sent while the session backs off after a
@@ -239,7 +241,7 @@ class ClientSession:
             self._retry_at_ms = 0
         self._opened_sent_ms = -1
         if self.state is SessionState.OPEN and not self._outstanding:
-            self._renew()  # or a new leader would take this process for gone
+            self._renew()  # otherwise a new leader would assume that this process is gone
         self._send_again(self._outstanding)
 
     def on_refused(
@@ -334,7 +336,7 @@ class ClientSession:
         over = [pending for pending in self._outstanding.values() if pending.deadline_ms <= self.now_ms]
         for pending in over:
             self._settle(pending, _gave_up(pending))
-        if over:  # or they would pile up while no member can be reached
+        if over:  # drop them, or they would pile up while no member can be reached
             self._unsent = deque(pending for pending in self._unsent if pending.seq in self._outstanding)
         self._first_deadline_ms = min((each.deadline_ms for each in self._outstanding.values()), default=0)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 _MARKS: Final = (
-    (b"\xff\xfe\0\0", "utf-32"),  # before UTF-16, whose mark it begins with
+    (b"\xff\xfe\0\0", "utf-32"),  # tested before UTF-16, whose byte order mark is a prefix of this one
     (b"\0\0\xfe\xff", "utf-32"),
     (b"\xff\xfe", "utf-16"),
     (b"\xfe\xff", "utf-16"),

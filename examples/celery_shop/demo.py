@@ -27,7 +27,7 @@ RAN = re.compile(r"Task \S+\[(\S+)\] succeeded")
 
 
 class Members(ProcessCluster):
-    """They store messages and results, and run no tasks."""
+    """The members store messages and results, and run no tasks."""
 
     def arguments(self, node):
         _app, *options = super().arguments(node)
@@ -35,7 +35,7 @@ class Members(ProcessCluster):
 
 
 async def run(orders, kills):
-    """Whether nothing was lost."""
+    """Run the demo, and return whether no task was lost."""
     tell = partial(print_with_time, trio.current_time())
     with tempfile.TemporaryDirectory(prefix="quorker-celery-") as directory:
         log = Path(directory, "worker.log")
@@ -71,7 +71,7 @@ def celery_worker(log):
 
 
 async def sell_while_leaders_die(members, orders, kills, tell):
-    """The results of all orders. A leader is killed after each equal share of them."""
+    """Return the results of all orders. A leader is killed at regular intervals between them."""
     import shop
 
     results = []
@@ -86,7 +86,8 @@ async def sell_while_leaders_die(members, orders, kills, tell):
 
 
 async def kill_leader(members, tell, task_status):
-    """Orders are sent again as soon as it is dead, while the others elect the next one."""
+    """Kill the leader, and return as soon as it is dead, so that orders are sent during the
+    election."""
     leader = await members.wait_leader()
     await members.kill(leader)
     tell(f"killed member {leader}, the leader; the shop continues to sell")
@@ -98,7 +99,7 @@ async def kill_leader(members, tell, task_status):
 
 
 def wait_for(results):
-    """What came back in time."""
+    """Return the results that arrived in time."""
     end = time.monotonic() + RESULT_SECONDS
     answers = {}
     for order, result in enumerate(results, 1):
@@ -131,7 +132,7 @@ def judge(results, answers, log):
 
 
 def task_ids(result):
-    """Of the last result of a chain, and of all before it."""
+    """Return the task ids of a chain's last result and of all results before it."""
     while result is not None:
         yield from [each.id for each in getattr(result, "results", None) or [result]]
         result = result.parent

@@ -25,8 +25,8 @@ class MissingFsync(Stores):
 
 
 class TrustingLog(Log):
-    """Takes what it can read for durable. After a failed fsync it is not, as PostgreSQL learned in
-    2018."""
+    """Assumes that whatever it can read is durable. After a failed fsync that is wrong, as
+    PostgreSQL learned in 2018."""
 
     def make_durable(self, content: bytes) -> None:
         pass

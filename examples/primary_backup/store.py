@@ -54,7 +54,8 @@ class Log:
         self.records = [Put(*json.loads(line)) for line in content.replace(b"\0", b"").splitlines()]
 
     def make_durable(self, content: bytes) -> None:
-        """The last process may have died before its fsync, or because of it."""
+        """Write the records again, because the last process may have died before or during its
+        fsync."""
         self.files.pwrite(self.handle, content, 0)
         self.sync()
 
@@ -92,7 +93,7 @@ class Primary(Host):
         self.send(BACKUP, Append(self.copied, self.log.records[self.copied :]))
 
     def repeat(self) -> None:
-        """Connections break, so anything may have been lost."""
+        """Send the records again, because a broken connection may have lost any of them."""
         self.replicate()
         self.after(REPEAT_MS, self.repeat)
 
@@ -110,7 +111,7 @@ class Backup(Host):
 
 
 class Stores(Service):
-    """The promise: every acknowledged write is on both disks."""
+    """Checks the guarantee that every acknowledged write is on both disks."""
 
     hosts = (Primary, Backup)
 

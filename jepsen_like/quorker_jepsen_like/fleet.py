@@ -24,7 +24,7 @@ from quorker_jepsen_like.runner import Say, exit_code_of, parser_of, report_plan
 from quorker_transport.client.client import Client, open_client
 
 IDLE_SECONDS: Final = 5.0
-IDLE_ENTRIES: Final = 15  # members renew their own sessions
+IDLE_ENTRIES: Final = 15  # an idle cluster still appends entries, because members renew their sessions
 CONNECT_SECONDS: Final = 60.0
 ENQUEUE_SECONDS: Final = 30.0
 JOB: Final = EnqueueJobs((NewJob("deliver", b"", "nobody"),))

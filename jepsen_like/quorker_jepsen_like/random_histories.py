@@ -1,5 +1,5 @@
-"""Generates linearizable histories of many busy clients, and spoiled ones, to test and measure the
-search."""
+"""Generates linearizable histories of many busy clients, and broken histories, to test and measure
+the search."""
 
 from __future__ import annotations
 

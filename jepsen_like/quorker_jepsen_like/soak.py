@@ -60,7 +60,7 @@ class Gauges(NamedTuple):
     disk_mib: float
 
 
-NOISE: Final = Gauges(8, 8, 4, 40)  # Snapshots and reconnections cause differences up to these.
+NOISE: Final = Gauges(8, 8, 4, 40)  # Snapshots and reconnections change the gauges by up to this much.
 
 
 def measure(pid: int, data: Path) -> Gauges:
@@ -146,7 +146,7 @@ class SoakPlan:
         self._acknowledged: list[str] = []
         self._refused = 0
         self._waiting: deque[tuple[float, str]] = deque()  # when to read the record of the job
-        self._enqueued_at: dict[str, float] = {}  # for the jobs that are not read yet
+        self._enqueued_at: dict[str, float] = {}  # the enqueue times of the jobs that have not been read yet
         self._unread: set[str] = set()
         self._records: dict[str, JobRecord | None] = {}
         self._samples: list[Gauges] = []

@@ -81,14 +81,14 @@ def drained(channel, queue):
     compression=None,
 )
 @example(value="a" * 400_000, serializer="pickle", compression=None)
-def test_arguments_and_results(compare, value, serializer, compression):
+def test_arguments_and_results_are_as_on_redis(compare, value, serializer, compression):
     compare.same(lambda app: run(app, "echo", value, serializer=serializer, compression=compression))
 
 
 @settings(max_examples=25)
 @given(value=VALUES)
 @example(value=[float("nan"), 2**70, "\ud800"])
-def test_custom_headers(compare, value):
+def test_custom_headers_are_as_on_redis(compare, value):
     compare.same(lambda app: run(app, "describe", headers={"custom": value}))
 
 
@@ -109,11 +109,11 @@ def test_custom_headers(compare, value):
     ],
     ids=lambda options: ascii(options)[:50],
 )
-def test_options_of_a_task_that_retries_once(compare, options):
+def test_options_of_a_task_that_retries_once_are_as_on_redis(compare, options):
     compare.same(lambda app: run(app, "describe", 1, **options))
 
 
-def test_forms_of_an_eta(compare):
+def test_every_form_of_an_eta_works_as_on_redis(compare):
     @compare.same
     def program(app):
         due = datetime.now(UTC) + timedelta(seconds=1)
@@ -133,16 +133,16 @@ def test_forms_of_an_eta(compare):
     ],
     ids=str,
 )
-def test_ways_to_end(compare, call):
+def test_every_way_for_a_task_to_end_is_as_on_redis(compare, call):
     compare.same(lambda app: run(app, *call))
 
 
 @pytest.mark.parametrize("limit", ["time_limit", "soft_time_limit"])
-def test_time_limits(compare, limit):
+def test_time_limits_work_as_on_redis(compare, limit):
     compare.same(lambda app: run(app, "sleep", 30, **{limit: 0.3}))
 
 
-def test_unknown_task_and_protocol_1(compare):
+def test_unknown_task_and_protocol_1_are_handled_as_on_redis(compare):
     @compare.same
     def program(app):
         old = celery_project.Celery(
@@ -155,7 +155,7 @@ def test_unknown_task_and_protocol_1(compare):
 @settings(max_examples=12)
 @given(widths=st.lists(st.integers(0, 3), min_size=1, max_size=3))
 @example(widths=[100])
-def test_chains_of_groups(compare, widths):
+def test_chains_of_groups_work_as_on_redis(compare, widths):
     @compare.same
     def program(app):
         echo = app.tasks["echo"]
@@ -163,7 +163,7 @@ def test_chains_of_groups(compare, widths):
         return outcome(chain(*steps, echo.s("end")).delay())
 
 
-def test_groups_callbacks_and_failed_chords(compare):
+def test_groups_callbacks_and_failed_chords_work_as_on_redis(compare):
     @compare.same
     def program(app):
         echo, divide = app.tasks["echo"], app.tasks["divide"]
@@ -181,7 +181,7 @@ def test_groups_callbacks_and_failed_chords(compare):
         )
 
 
-def test_progress(compare):
+def test_progress_is_reported_as_on_redis(compare):
     @compare.same
     def program(app):
         seen = []
@@ -200,7 +200,7 @@ def test_results_are_forgotten_and_expire(compare):
         return seen, app.AsyncResult(first.id).state
 
 
-def test_revoke_by_id_by_stamp_and_with_terminate(compare):
+def test_revoking_by_id_by_stamp_and_with_terminate_works_as_on_redis(compare):
     @compare.same
     def program(app):
         delayed, running = app.send_task("echo", countdown=3600), app.send_task("sleep", (60,))
@@ -224,7 +224,7 @@ def test_new_worker_learns_revocations(compare):
             return outcome(last), app.AsyncResult(revoked.id).state
 
 
-def test_remote_control(compare):
+def test_remote_control_works_as_on_redis(compare):
     @compare.same
     def program(app):
         control, wait = app.control, {"reply": True, "limit": 1, "timeout": SECONDS}
@@ -249,7 +249,7 @@ def test_remote_control(compare):
         ]
 
 
-def test_events(compare):
+def test_events_are_as_on_redis(compare):
     @compare.same
     def program(app):
         events = []
@@ -271,7 +271,7 @@ def test_events(compare):
 
 @settings(max_examples=30)
 @given(steps=st.lists(st.sampled_from(["put", "put", "ack", "requeue", "reject", "purge"]), max_size=12))
-def test_operations_on_a_queue(compare, steps):
+def test_operations_on_a_queue_work_as_on_redis(compare, steps):
     @compare.same
     def program(app):
         seen, name = [], uuid4().hex
@@ -299,7 +299,7 @@ def routing_keys(words):
 
 @settings(max_examples=25)
 @given(kind=st.sampled_from(["direct", "topic"]), bindings=routing_keys("ab*#"), keys=routing_keys("ab"))
-def test_routing_between_connections(compare, kind, bindings, keys):
+def test_routing_between_connections_works_as_on_redis(compare, kind, bindings, keys):
     @compare.same
     def program(app):
         exchange = Exchange(uuid4().hex, kind)
@@ -321,7 +321,7 @@ def test_routing_between_connections(compare, kind, bindings, keys):
     ],
     ids=str,
 )
-def test_transport_options(compare, options):
+def test_transport_options_work_as_on_redis(compare, options):
     @compare.same
     def program(app):
         name = uuid4().hex

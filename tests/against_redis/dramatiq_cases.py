@@ -84,13 +84,13 @@ def run(side, *args, **options):
 @settings(max_examples=25)
 @given(value=VALUES)
 @example(value="\ud800\0")
-def test_arguments_options_and_results(compare, value):
+def test_arguments_options_and_results_are_as_on_redis(compare, value):
     compare.same(lambda side: run(side, "return", value, custom=value))
 
 
 @settings(max_examples=12)
 @given(delay=st.none() | st.integers(-50, 50) | st.floats(-50, 50))
-def test_delays_of_messages_and_retries(compare, delay):
+def test_delays_of_messages_and_retries_are_as_on_redis(compare, delay):
     compare.same(lambda side: run(side, "retry", delay, delay=delay))
 
 
@@ -110,20 +110,20 @@ def test_delays_of_messages_and_retries(compare, delay):
     ],
     ids=str,
 )
-def test_ways_to_end(compare, how, options):
+def test_every_way_for_a_message_to_end_is_as_on_redis(compare, how, options):
     compare.same(lambda side: run(side, how, **options))
 
 
 @pytest.mark.parametrize(
     ("how", "callback"), [("return", "on_success"), ("fail", "on_failure"), ("fail", "on_retry_exhausted")]
 )
-def test_callbacks(compare, how, callback):
+def test_callbacks_work_as_on_redis(compare, how, callback):
     compare.same(
         lambda side: (run(side, how, max_retries=0, **{callback: "note"}), side.calls.get(timeout=MS / 1000))
     )
 
 
-def test_pipelines_and_groups(compare):
+def test_pipelines_and_groups_work_as_on_redis(compare):
     @compare.same
     def program(side):
         steps = dramatiq.pipeline(
@@ -145,7 +145,7 @@ def test_results_expire(compare):
         return missing, stored, until(lambda: outcome(side, message, block=False) == missing)
 
 
-def test_flush_and_join(compare):
+def test_flush_and_join_work_as_on_redis(compare):
     @compare.same
     def program(side):
         for delay in (None, 3_600_000):
@@ -164,7 +164,7 @@ def test_flush_and_join(compare):
     name=st.text(max_size=5),
 )
 @example(steps=[("incr", 1, 1)] * 2, name="a" * 600)
-def test_counters(compare, steps, name):
+def test_counters_work_as_on_redis(compare, steps, name):
     @compare.same
     def program(side):
         key = f"{uuid4()}{name}"
@@ -182,7 +182,7 @@ def test_counters(compare, steps, name):
         (rate_limits.WindowRateLimiter, {"window": 3600}),
     ],
 )
-def test_limiters_and_barriers(compare, kind, options):
+def test_limiters_and_barriers_work_as_on_redis(compare, kind, options):
     @compare.same
     def program(side):
         limiter, barrier = (

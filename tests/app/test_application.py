@@ -82,7 +82,7 @@ def test_bad_app_and_task_names_are_refused(app: App, name: str) -> None:
         (App(name) if not name else app).task(name=name)(sample)
 
 
-def test_runs_in_must_fit_the_function(app: App) -> None:
+def test_runs_in_option_must_fit_the_function(app: App) -> None:
     with pytest.raises(ConfigurationError, match="an async def runs in trio"):
         app.task(runs_in="process")(sample)
     with pytest.raises(ConfigurationError, match="a sync function in a process or a thread, not in trio"):
@@ -116,7 +116,7 @@ def test_callable_without_name_is_refused(app: App) -> None:
             app.task(name=name)(partial(plain_sample, 1))
 
 
-def test_methods_of_celery_name_their_replacement(app: App) -> None:
+def test_celery_methods_raise_an_error_that_names_their_replacement(app: App) -> None:
     task: Any = app.task(sample)
     for name in ("delay", "apply_async", "send"):
         with pytest.raises(
@@ -163,7 +163,7 @@ def test_wrong_arguments_are_refused_before_anything_is_sent(app: App) -> None:
     with pytest.raises(
         BadPayload, match=r"plain_sample\(x: 'int', y: 'int' = 0\) -> 'int' cannot be called like this"
     ):
-        task.new_job()  # type: ignore[call-arg]  # the mistake that is tested
+        task.new_job()  # type: ignore[call-arg]  # wrong on purpose
 
 
 def test_enqueueing_without_connection_says_what_to_open(app: App) -> None:

@@ -95,7 +95,7 @@ def known_jobs() -> int:
 
 
 @pytest.mark.slow
-def test_block_end_enqueues_jobs_and_callbacks(working: None) -> None:
+def test_end_of_the_block_enqueues_jobs_and_callbacks(working: None) -> None:
     with app.batch("import", then=report) as batch:
         jobs = [double.using(batch=batch).enqueue(x) for x in range(3)]
         jobs.append(double_in_a_process.using(batch=batch).enqueue(3))
@@ -127,7 +127,7 @@ def test_batch_works_on_asyncio(tmp_path: Path) -> None:
     asyncio.run(use_async_code(tmp_path))
 
 
-def test_nothing_is_made_when_the_block_raises(idle: None) -> None:
+def test_nothing_is_enqueued_when_the_block_raises(idle: None) -> None:
     batch = app.batch("import", then=report)
 
     def fill() -> None:
@@ -273,7 +273,7 @@ def test_bad_batch_options_are_refused(act: Callable[[], object], told: str) -> 
 
 def test_callback_that_needs_arguments_is_refused() -> None:
     with pytest.raises(InvalidInput, match="double"):
-        app.batch("x", then=double)  # type: ignore[arg-type]  # what is tested
+        app.batch("x", then=double)  # type: ignore[arg-type]  # wrong on purpose
 
 
 def test_blocking_calls_are_refused_in_async_code(tmp_path: Path) -> None:

@@ -236,7 +236,7 @@ def failing_door(at: str, error: Exception) -> ConnectionContext:
         async with trio.open_nursery():
             if at == "start":
                 raise error
-            yield OpenConnection(None, "", 0)  # type: ignore[arg-type]  # nothing is asked of it
+            yield OpenConnection(None, "", 0)  # type: ignore[arg-type]  # the test never uses the connection
             raise error
 
     return ConnectionContext(opening)
@@ -267,7 +267,7 @@ def test_unexpected_end_of_the_node_is_logged(own_threads, caplog: pytest.LogCap
     async def opening() -> AsyncGenerator[OpenConnection]:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(fail)
-            yield OpenConnection(None, "", 0)  # type: ignore[arg-type]  # nothing is asked of it
+            yield OpenConnection(None, "", 0)  # type: ignore[arg-type]  # the test never uses the connection
 
     connection = ConnectionContext(opening)
     connection.__enter__()
@@ -279,10 +279,10 @@ def test_unexpected_end_of_the_node_is_logged(own_threads, caplog: pytest.LogCap
 
 
 @pytest.mark.parametrize("library", ["none", "asyncio"])
-def test_closing_does_not_wait_for_a_stubborn_task(
+def test_closing_does_not_wait_for_a_task_that_ignores_cancellation(
     own_threads, app: App, monkeypatch: pytest.MonkeyPatch, library: str
 ) -> None:
-    """The task keeps its thread."""
+    """The task keeps running in its thread after the connection has closed."""
     monkeypatch.setattr(worker_module, "REPORT_SECONDS", 0.05)
     monkeypatch.setattr(worker_module, "TEAR_DOWN_SECONDS", 0.05)
     started, closed, saw = threading.Event(), threading.Event(), list[bool]()

@@ -189,7 +189,7 @@ async def test_progress_and_log_of_a_running_job_can_be_read(app: App, serve: Se
 
 
 @pytest.mark.trio
-async def test_chatty_job_is_stored_once_a_second(
+async def test_log_of_a_chatty_job_is_stored_once_a_second(
     app: App, serve: Serve, written: list[WriteJournal], autojump_clock: trio.abc.Clock
 ) -> None:
     @app.task

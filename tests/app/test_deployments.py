@@ -20,7 +20,7 @@ Serve = Callable[..., AbstractAsyncContextManager[OpenConnection]]
 
 
 async def history(memory: MemoryStore, job: JobHandle[Any]) -> list[str]:
-    """The names of its states, newest first."""
+    """Return the names of a job's states, newest first."""
     found: Any = (await memory.connect().query("job_details", {"job_id": job.id})).value
     return [record["name"] for record in found["history"]]
 

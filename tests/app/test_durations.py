@@ -83,7 +83,7 @@ def test_displayed_duration_can_be_typed_again(ms):
         assert duration_ns(text) == ms * 10**6
 
 
-def test_one_text_is_not_taken_for_a_list_of_waits():
+def test_single_string_is_not_taken_for_a_list_of_waits():
     with pytest.raises(InvalidInput, match=r"give a list of waits, \['10'\]"):
         Retry(delays="10").policy()
 
@@ -112,7 +112,7 @@ def test_calls_take_durations_as_text(app, quorker):
     assert [job.result(timeout) for timeout in ("1m", timedelta(minutes=1), math.inf, -1)] == ["tick"] * 4
 
 
-def test_http_body_command_line_and_file_take_text(tmp_path, monkeypatch):
+def test_http_body_command_line_and_file_accept_durations_as_text(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     for given in ("10m", 600):
         assert new_job(job_request("send", [], {}, EnqueueOptions(delay=given))).delay_ms == 600_000

@@ -65,7 +65,7 @@ def doubled(join):
 
 
 @pytest.mark.slow
-def test_values_that_expand_are_refused_before_they_are_encoded(app):
+def test_values_that_would_expand_hugely_are_refused_before_they_are_encoded(app):
     @app.task
     def store(value): ...
 

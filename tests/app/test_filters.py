@@ -269,7 +269,7 @@ def test_options_can_be_changed_before_a_job_is_enqueued(app: App) -> None:
     assert rows[1].headers["trace"] == "1"
 
 
-def test_retry_rules_survive_a_change_of_headers(app: App, quorker: AppUnderTest) -> None:
+def test_retry_options_survive_a_change_of_headers(app: App, quorker: AppUnderTest) -> None:
     app.add_filter(Tenant())
 
     @app.task(retry=Retry(max=3, not_on=[KeyError]))
@@ -488,7 +488,7 @@ async def test_filters_run_around_worker_processes(app: App, serve: Serve, sync_
 
 
 @pytest.mark.trio
-async def test_stopped_job_is_released_without_an_election(
+async def test_stopped_job_is_released_without_calling_the_outcome_hook(
     app: App, serve: Serve, autojump_clock: trio.abc.Clock
 ) -> None:
     stopped: list[str] = []
@@ -519,7 +519,7 @@ async def test_stopped_job_is_released_without_an_election(
 
 
 @pytest.mark.trio
-async def test_performed_runs_when_the_worker_is_cancelled(app: App, serve: Serve) -> None:
+async def test_performed_hook_runs_when_the_worker_is_cancelled(app: App, serve: Serve) -> None:
     seen: list[str] = []
     started = trio.Event()
 

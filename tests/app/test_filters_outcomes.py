@@ -75,8 +75,9 @@ def test_filter_can_delete_a_failed_job(app: App, quorker: AppUnderTest) -> None
 def test_job_deleted_by_a_filter_has_the_usual_retention(
     app: App, quorker: AppUnderTest, retention: Any, kept: int
 ) -> None:
-    """The retention of the job, or else of the store: `quorker store set --keep-deleted 7s`."""
-    deleted_ttl_ms = 6  # its place among the limits
+    """The retention is that of the job, or else of the store: `quorker store set --keep-deleted
+    7s`."""
+    deleted_ttl_ms = 6  # the position of this limit in the list of limits
     app.gateway().request_blocking(SubmitOne(SetLimits((*[None] * deleted_ttl_ms, 7_000))))
 
     @app.task(filters=[Decide(lambda election: election.delete("unwanted"))], retention=retention)

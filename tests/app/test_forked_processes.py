@@ -78,7 +78,7 @@ async def test_forked_child_does_not_keep_the_data_directory(tmp_path: Path) -> 
         async with App("test").node(tmp_path, workers=0, listen=address) as heir:
             process.kill()
             await wait_until(lambda: heir.address == address, "the heir is the member", 60)
-            os.kill(child, 0)  # it lives
+            os.kill(child, 0)  # raises if the child process has ended
     finally:
         os.kill(child, signal.SIGKILL)
         await process.wait()

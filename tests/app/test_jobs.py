@@ -105,7 +105,7 @@ def test_enqueue_many_splits_too_large_commands(tmp_path: Path) -> None:
             assert len(set(app.enqueue_many(echo.call(text) for _ in range(count)))) == count
 
 
-def test_each_call_is_listed_once_and_waits_for_one_job(idle: None) -> None:
+def test_each_call_is_enqueued_once_and_waits_for_one_job(idle: None) -> None:
     first = double.call(1)
     second = first.then(double.call(2))
     assert [job.state() for job in app.enqueue_many([second, first])] == ["Awaiting", "Enqueued"]
@@ -116,7 +116,7 @@ def test_each_call_is_listed_once_and_waits_for_one_job(idle: None) -> None:
     with pytest.raises(InvalidInput, match="can wait for one only"):
         first.then(double.using(after=NOBODY).call(3))
     with pytest.raises(InvalidInput, match="must be success, failure, any or deleted"):
-        first.then(double.call(3), on="never")  # type: ignore[arg-type]  # the mistake that is tested
+        first.then(double.call(3), on="never")  # type: ignore[arg-type]  # wrong on purpose
 
 
 # ------------------------------------------------------------------ continuations
@@ -160,10 +160,11 @@ def test_headers_reach_the_task(working: None) -> None:
     assert headers.enqueue().result(timeout=30) == {}
 
 
-def test_headers_and_retry_rules_do_not_collide() -> None:
+def test_headers_and_retry_options_do_not_collide() -> None:
     job = double.using(headers={"a": "1"}).using(retry=Retry(on=[OSError])).new_job(1)
     assert job.headers == (("retry-on", "OSError"), ("a", "1"))
-    most = {str(number): "" for number in range(HEADERS_MAX - 3)}  # one is for Retry(delays=function)
+    # One header is reserved for Retry(delays=function).
+    most = {str(number): "" for number in range(HEADERS_MAX - 3)}
     assert (
         len(double.using(headers=most, retry=Retry(on=[OSError], not_on=[OSError])).new_job(1).headers) == 31
     )
@@ -208,13 +209,13 @@ def test_reschedule_moves_the_start(idle: None) -> None:
     with pytest.raises(InvalidInput, match="give either delay= "):
         job.reschedule(delay=1, at=datetime(2999, 1, 1, tzinfo=UTC))
     with pytest.raises(InvalidInput, match="has no time zone"):
-        job.reschedule(at=datetime(2999, 1, 1))  # the mistake that is tested
+        job.reschedule(at=datetime(2999, 1, 1))  # wrong on purpose
 
 
 def test_unknown_state_is_named(idle: None) -> None:
     job = double.enqueue(1)
     with pytest.raises(InvalidInput, match="expected: there is no state 'waiting': write Enqueued, "):
-        job.delete(expected="waiting")  # type: ignore[arg-type]  # the mistake that is tested
+        job.delete(expected="waiting")  # type: ignore[arg-type]  # wrong on purpose
 
 
 def test_unknown_job_raises_job_not_found(idle: None) -> None:

@@ -126,7 +126,7 @@ def test_expires_takes_a_duration_or_an_instant(app: App) -> None:
         ({"concurrency": Limit(1, key="{x")}, r"is no format string"),
         ({"expires": 0}, r"expires is 0: give at least a millisecond"),
         ({"expires": -1}, r"expires is -1: give seconds"),
-        ({"expires": datetime(2026, 1, 1)}, r"has no time zone"),  # that is the mistake
+        ({"expires": datetime(2026, 1, 1)}, r"has no time zone"),  # wrong on purpose
         ({"mutex": "yes"}, r"mutex='yes': write True or False"),
     ],
 )
@@ -168,7 +168,7 @@ def test_unusable_key_is_refused_when_enqueueing(app: App) -> None:
     with pytest.raises(InvalidInput, match=r"limit key of greet='greet/x+'"):
         greet.call({"name": "x" * 600})
     with pytest.raises(BadPayload, match="cannot be called like this"):
-        greet.new_job()  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]  # the mistake
+        greet.new_job()  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]  # wrong on purpose
 
 
 # Three members ------------------------------------------------------------------------------------
@@ -218,7 +218,7 @@ def limited_app(ledger: Ledger) -> App:
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_three_members_keep_to_the_limits(members: Members) -> None:
+async def test_limits_hold_across_three_members(members: Members) -> None:
     """Two clients have more slots than any limit allows."""
     ledger = Ledger()
     addresses = dict(enumerate(free_addresses(3), 1))

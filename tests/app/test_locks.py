@@ -117,7 +117,7 @@ def test_threads_of_sync_code_exclude_each_other(app: App, node: OpenConnection)
         nonlocal counted
         with app.lock("a"):
             seen = counted
-            time.sleep(0.01)  # room for another thread to count from the same number
+            time.sleep(0.01)  # gives another thread time to read the same count
             counted = seen + 1
 
     threads = [threading.Thread(target=count) for _ in range(8)]
@@ -240,7 +240,9 @@ async def test_lost_lock_is_released_after_its_block_if_the_session_survives(mem
 
 
 @pytest.mark.trio
-async def test_holder_learns_of_the_loss_before_the_next_holder(memory: MemoryStore, app: App) -> None:
+async def test_holder_learns_of_the_loss_before_the_next_holder_gets_the_lock(
+    memory: MemoryStore, app: App
+) -> None:
     """The test stops the store's clock between the end of the lease and the end of the session."""
     other = App("other")
     connection = memory.connect(ttl_ms=10_000)
@@ -287,7 +289,7 @@ async def test_three_members_and_a_client_share_a_lock(members: Members) -> None
                 with pytest.raises(LockTimeout):
                     await fence_of_next(apps[3], timeout=0)
             assert await fence_of_next(apps[3]) > theirs.fence
-            await client.lock("a").__aenter__()  # left to the end of the session
+            await client.lock("a").__aenter__()  # never released, so it ends with the session
 
     async with members(apps, addresses):
         with trio.fail_after(PATIENCE_SECONDS):
@@ -326,7 +328,7 @@ async def test_on_lost_is_called_in_a_worker_process(
         f"lock a is lost: {reason}",
         True,
         2,
-    ]  # threads: the main one, that of the pipe
+    ]  # two threads: the main thread and the one that reads the pipe
 
 
 @pytest.mark.parametrize(

@@ -69,7 +69,7 @@ def test_command_line_repeats_no_long_argument(
     assert 0 < len(printed.err) < MOST
 
 
-def test_begin_and_end_of_a_message_stay() -> None:
+def test_shortened_message_keeps_its_beginning_and_end() -> None:
     message = f"queue '{LONG}': write 1 to 64 characters"
     assert abridged(message).startswith("queue 'xxx")
     assert abridged(message).endswith("xxx': write 1 to 64 characters")

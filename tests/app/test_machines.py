@@ -157,7 +157,7 @@ async def test_state_that_cannot_be_saved_stays_in_the_log(tmp_path, caplog):
 
 
 @pytest.mark.trio
-async def test_failing_restore_is_not_taken_for_damage(tmp_path):
+async def test_failing_restore_is_not_mistaken_for_damage(tmp_path):
     class Broken(KeyValue):
         name = "KeyValue"
 
@@ -205,7 +205,7 @@ async def test_member_whose_results_differ_stops(tmp_path):
 
 @pytest.mark.parametrize("command", [{1}, 2**64, {(1, 2): 3}, "\ud800", b"x" * 300_000], ids=range(5))
 @pytest.mark.trio
-async def test_command_that_cannot_be_carried_is_not_sent(tmp_path, command):
+async def test_command_that_cannot_be_encoded_is_not_sent(tmp_path, command):
     async with open_member(KeyValue, tmp_path, **SMALL) as member:
         with pytest.raises(InvalidInput, match=r"^the command (cannot be encoded|has 300005 bytes)"):
             await member.submit(command)

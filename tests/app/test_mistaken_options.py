@@ -46,7 +46,9 @@ async def say_twice(text: str) -> str:
         ({"rate": 5}, 'rate=5: write "10/s"'),
     ],
 )
-def test_wrong_task_options_name_the_right_form(app: App, options: dict[str, Any], said: str) -> None:
+def test_errors_for_wrong_task_options_show_the_right_form(
+    app: App, options: dict[str, Any], said: str
+) -> None:
     gives: tuple[Any, ...] = (app.task, app.task(say).using)
     for give in gives:
         with pytest.raises(InvalidInput) as caught:
@@ -65,7 +67,9 @@ def test_wrong_task_options_name_the_right_form(app: App, options: dict[str, Any
         ({"at": date(2027, 1, 1)}, "at=datetime.date(2027, 1, 1): write a datetime"),
     ],
 )
-def test_wrong_job_options_name_the_right_form(app: App, options: dict[str, Any], said: str) -> None:
+def test_errors_for_wrong_job_options_show_the_right_form(
+    app: App, options: dict[str, Any], said: str
+) -> None:
     with pytest.raises(InvalidInput) as caught:
         app.task(say).using(**options)
     assert said in str(caught.value)
@@ -80,7 +84,9 @@ def test_wrong_job_options_name_the_right_form(app: App, options: dict[str, Any]
         ({"retry": 3}, "retry=3: write Retry(max=3)"),
     ],
 )
-def test_wrong_recurring_options_name_the_right_form(app: App, options: dict[str, Any], said: str) -> None:
+def test_errors_for_wrong_recurring_options_show_the_right_form(
+    app: App, options: dict[str, Any], said: str
+) -> None:
     with pytest.raises(InvalidInput) as caught:
         app.recurring(every=60, **options)(say)
     assert said in str(caught.value)
@@ -101,7 +107,7 @@ def test_wrong_recurring_options_name_the_right_form(app: App, options: dict[str
         (lambda app: app.task(say).using(after=[app.job("a"), app.job("b")]), "write after=batch"),
     ],
 )
-def test_habits_from_other_queues_name_the_right_form(app: App, wrong: Any, said: str) -> None:
+def test_errors_for_habits_from_other_queues_show_the_right_form(app: App, wrong: Any, said: str) -> None:
     with pytest.raises((AttributeError, BadPayload, InvalidInput, TypeError)) as caught:
         wrong(app)
     assert said in str(caught.value)
@@ -120,8 +126,8 @@ def test_method_cannot_be_a_task(app: App) -> None:
     for method in (Mailer.send, Mailer.asend, Mailer().send):
         with pytest.raises(ConfigurationError, match=r"is a method of Mailer, .*: write a function"):
             app.task(method)
-    app.task(Mailer.send_all)  # other processes find it
-    app.task(Mailer().asend)  # its object is in this process
+    app.task(Mailer.send_all)  # allowed, because other processes can import it
+    app.task(Mailer().asend)  # allowed, because its object is in this process
 
 
 def test_module_with_two_names_is_refused(app: App, tmp_path: Path) -> None:

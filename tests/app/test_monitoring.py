@@ -203,7 +203,7 @@ def test_details_of_an_unknown_job_raise_job_not_found(shop: AppUnderTest) -> No
         ({"task": "send[1]"}, "task"),
         ({"queue": "A B"}, "queue"),
         ({"where": {"a-b": 1}}, "names no argument"),
-        ({"created": (datetime(2026, 1, 1), None)}, "time zone"),  # that is what is refused
+        ({"created": (datetime(2026, 1, 1), None)}, "time zone"),  # wrong on purpose
         ({"limit": 0}, "limit"),
         ({"after": "here"}, "no page begins after"),
     ],
@@ -222,10 +222,10 @@ def test_history_counts_days_and_hours(shop: AppUnderTest) -> None:
     assert [number for _, number in days] == [1, 0, 0]
     assert days[0][0] == shop.now.astimezone(UTC).replace(hour=0, minute=0, second=0, microsecond=0)
     with pytest.raises(InvalidInput, match="unit"):
-        app.monitoring.history("succeeded", "week")  # type: ignore[arg-type]  # that is what is refused
+        app.monitoring.history("succeeded", "week")  # type: ignore[arg-type]  # wrong on purpose
 
 
-def test_every_read_has_an_async_twin(shop: AppUnderTest) -> None:
+def test_every_read_has_an_async_version(shop: AppUnderTest) -> None:
     async def main() -> None:
         job = await send.aenqueue(1)
         monitoring = app.monitoring

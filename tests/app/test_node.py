@@ -34,7 +34,7 @@ def double(app: App) -> Any:
 
 
 @pytest.mark.trio
-async def test_node_in_trio_code(tmp_path: Path) -> None:
+async def test_node_runs_in_trio_code(tmp_path: Path) -> None:
     app = make_app()
     async with app.node(tmp_path, profile="fast") as node:
         job = await double(app).aenqueue(21)

@@ -69,7 +69,7 @@ def test_retry_becomes_a_policy() -> None:
     )
 
 
-def test_jitter_is_on_for_base_and_off_for_lists() -> None:
+def test_jitter_is_on_for_exponential_delays_and_off_for_lists() -> None:
     assert Retry(base=1).policy().jitter
     assert not Retry(base=1, jitter=False).policy().jitter
     assert not Retry(delays=[1]).policy().jitter
@@ -94,7 +94,7 @@ def test_contradictory_retry_is_refused(retry: Retry) -> None:
         retry.policy()
 
 
-def test_on_and_not_on_match_subclasses_by_name() -> None:
+def test_retry_on_and_not_on_match_subclasses_by_name() -> None:
     headers = Retry(on=[OSError, "requests.exceptions.Timeout"]).headers()
     assert may_retry(headers, type_names(ConnectionResetError))
     assert may_retry(headers, ("requests.exceptions.Timeout", "Exception"))
@@ -111,7 +111,7 @@ def test_retry_needs_both_on_and_not_on_to_allow_it() -> None:
     assert not may_retry(headers, type_names(FileNotFoundError))
 
 
-def test_none_drops_a_rule_of_the_task(app: App) -> None:
+def test_none_removes_an_option_of_the_task(app: App) -> None:
     @app.task(unique="k", unique_for=9, timeout=5, expires=5, mutex=True, rate="1/s")
     def strict(x: int) -> None: ...
 
@@ -148,7 +148,7 @@ def test_missing_options_change_nothing() -> None:
     assert read_options({"queue": None, "delay": None}) == {}
 
 
-def test_retention_is_one_time_or_one_for_each_end() -> None:
+def test_retention_is_one_duration_or_one_for_each_final_state() -> None:
     assert read_options({"retention": 5}) == {"retention_ms": 5000}
     assert read_options({"retention": {"Failed": 5, "Succeeded": 0}}) == {
         "retention_ms": RetentionByEnd(1, 0, 5000)
@@ -165,7 +165,7 @@ def test_delay_and_at_exclude_each_other(app: App) -> None:
     assert work.using(at=at).using(delay=5).options.at_wt is None
 
 
-def test_delay_and_at_replace_each_other() -> None:
+def test_delay_and_at_override_each_other() -> None:
     assert read_options({"delay": 2}) == {"delay_ms": 2000, "at_wt": None}
     assert read_options({"at": datetime(1970, 1, 1, 0, 0, 1, tzinfo=UTC)}) == {"at_wt": 1000, "delay_ms": 0}
 

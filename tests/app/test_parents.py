@@ -73,7 +73,7 @@ def why_failed(app: App, job_id: str) -> tuple[str, str]:
 
 @pytest.mark.parametrize("kind", ["on_trio", "on_asyncio", "in_a_thread", "read_parent"])
 def test_continuation_reads_the_result_of_its_parent(tasks: App, quorker: AppUnderTest, kind: str) -> None:
-    """Also if the parent had no id yet when the continuation was enqueued."""
+    """This holds even if the parent had no id yet when the continuation was enqueued."""
     give, follow = tasks.tasks["give"], tasks.tasks[kind]
     first = give.call()
     parent, child = tasks.enqueue_many([first, first.then(follow.call())])
@@ -186,7 +186,7 @@ def test_batch_callback_reads_the_results_of_members(tasks: App, quorker: AppUnd
 
 
 def test_members_of_a_large_batch_come_in_order(tasks: App, quorker: AppUnderTest) -> None:
-    """It has more members than one query returns."""
+    """The batch has more members than one query returns."""
     with tasks.batch("large") as batch:
         jobs = [tasks.tasks["give"].using(batch=batch).enqueue() for _ in range(450)]
     jobs[7].delete()
@@ -197,7 +197,7 @@ def test_members_of_a_large_batch_come_in_order(tasks: App, quorker: AppUnderTes
 @pytest.mark.slow
 @pytest.mark.trio
 async def test_parent_result_works_in_every_kind_of_task(tasks: App, members: Members) -> None:
-    """On three members, in each kind of worker."""
+    """The test runs on three members, in each kind of worker."""
     addresses = dict(enumerate(free_addresses(3), 1))
     give, fail, follow = (
         tasks.tasks["give"],

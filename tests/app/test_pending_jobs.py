@@ -42,7 +42,7 @@ async def test_job_pending_names_the_state_and_the_blockers(
 
 
 @pytest.mark.trio
-async def test_job_of_the_storage_api_is_pending_while_it_lives(
+async def test_job_of_the_storage_api_is_pending_while_it_exists(
     app: App, serve: Serve, autojump_clock: trio.abc.Clock
 ) -> None:
     async with serve(app) as attached:
@@ -60,7 +60,7 @@ async def test_job_of_the_storage_api_is_pending_while_it_lives(
         assert await job.aresult() is None
 
 
-def test_silent_store_still_raises_job_pending() -> None:
+def test_store_that_does_not_answer_still_raises_job_pending() -> None:
     plan = job_result("X", 1, lambda _, value: value)
     next(plan)
     asked = plan.throw(JobPending("job X did not finish within 1 s"))

@@ -166,7 +166,7 @@ def test_reserved_headers_are_refused(app: App) -> None:
         app.recurring("@daily", headers={"quorker-slot": "1"})
 
 
-def test_recurring_call_has_capacity_for_fewer_headers(app: App) -> None:
+def test_recurring_call_allows_fewer_headers(app: App) -> None:
     def nightly() -> None: ...
 
     with pytest.raises(InvalidInput, match="headers"):
@@ -287,7 +287,7 @@ async def test_recurring_job_that_is_no_longer_declared_is_reported_and_kept(
     with caplog.at_level(logging.WARNING):
         await declare(older, connection)
         await declare(other, connection)
-        await declare(App("shop"), connection)  # as members without code are
+        await declare(App("shop"), connection)  # like a member that runs without any tasks
         assert caplog.messages == []
         await declare(newer, connection)
     (message,) = caplog.messages
@@ -452,7 +452,7 @@ async def test_delayed_calls_cannot_recur(app: App, serve: Serve) -> None:
 
 
 @pytest.mark.trio
-async def test_blocking_calls_in_async_code_name_their_twins(app: App, serve: Serve) -> None:
+async def test_blocking_calls_in_async_code_name_their_async_versions(app: App, serve: Serve) -> None:
     note, _ = note_in(app)
     schedules = app.schedules
     async with serve(app):

@@ -16,7 +16,7 @@ from quorker_core.errors import InvalidInput
 
 
 def waits(quorker: AppUnderTest, app: App, retry: Retry, filters: list[Filter] | None = None) -> list[float]:
-    """Seconds before each retry of a job that always fails."""
+    """Return the seconds before each retry of a job that always fails."""
 
     @app.task(name="fails", retry=retry, filters=filters or [])
     def fails() -> None:
@@ -73,7 +73,7 @@ def errors(caplog: pytest.LogCaptureFixture) -> list[logging.LogRecord]:
 
 
 @pytest.mark.parametrize("answer", ["soon", -1, float("nan"), 10**300, True, [1]])
-def test_bad_answer_of_the_function_is_logged(
+def test_bad_return_value_of_a_delay_function_is_logged(
     app: App, quorker: AppUnderTest, caplog: pytest.LogCaptureFixture, answer: Any
 ) -> None:
     assert waits(quorker, app, Retry(max=1, delays=lambda _: answer, base=7, jitter=False)) == [7]
@@ -98,7 +98,7 @@ def test_delay_function_can_return_none(
     assert not errors(caplog)
 
 
-def test_single_job_cannot_bring_its_own_function(app: App, quorker: AppUnderTest) -> None:
+def test_single_job_cannot_have_its_own_delay_function(app: App, quorker: AppUnderTest) -> None:
     def delays(retry: int) -> float:
         return 100
 
@@ -115,7 +115,7 @@ def test_single_job_cannot_bring_its_own_function(app: App, quorker: AppUnderTes
         fails.using(retry=Retry(delays=lambda retry: retry))
 
 
-def test_recurring_job_can_have_a_function(app: App, quorker: AppUnderTest) -> None:
+def test_recurring_job_can_have_a_delay_function(app: App, quorker: AppUnderTest) -> None:
     @app.recurring(every=3600, retry=Retry(delays=lambda retry: 7 * retry))
     def fails() -> None:
         raise ConnectionError

@@ -46,7 +46,7 @@ def numbers(ran):
 # Tenants ------------------------------------------------------------------------------------------
 
 
-def test_changed_weight_applies_to_the_backlog(app, work, ran, quorker):
+def test_changed_weight_applies_to_jobs_that_already_wait(app, work, ran, quorker):
     app.enqueue_many([work.using(tenant="{key}", mutex=True).call(key) for key in "a" * 20 + "b" * 20])
     app.tenants.set("b", weight=3)
     quorker.run()
@@ -116,7 +116,7 @@ def test_quota_refuses_only_its_tenant_and_set_keeps_other_settings(app, work, q
 # Order and debounce -------------------------------------------------------------------------------
 
 
-def test_no_job_overtakes_a_retry(work, ran, quorker):
+def test_no_ordered_job_overtakes_a_retry(work, ran, quorker):
     book = work.using(ordered="{key}", retry=Retry(delays=[60]))
     book.enqueue("a", 1, failures=1)
     book.using(priority=9).enqueue("a", 2)
@@ -126,7 +126,7 @@ def test_no_job_overtakes_a_retry(work, ran, quorker):
 
 
 @pytest.mark.parametrize(("on_failure", "runs", "held"), [("hold", 1, ["bank/a"]), ("continue", 2, [])])
-def test_failed_job_holds_its_key(app, work, quorker, on_failure, runs, held):
+def test_failed_ordered_job_blocks_its_key(app, work, quorker, on_failure, runs, held):
     book = work.using(ordered=Ordered("{key}", on_failure, "bank"), retry=NO_RETRY)
     app.enqueue_many([book.call(failures=1), book.call()])
     assert (quorker.run(), [each.key for each in app.limits.held()]) == (runs, held)
@@ -144,7 +144,7 @@ def test_job_cannot_wait_for_a_later_job_of_its_key(app):
             job.result()
 
 
-def test_steady_calls_run_once_a_minute_with_the_last_arguments(work, ran, quorker):
+def test_frequent_debounced_calls_run_once_a_minute_with_the_last_arguments(work, ran, quorker):
     index = work.using(unique="{key}", debounce=Debounce(15, at_most="1m"))
     for number in range(18):
         assert index.enqueue(number=number).existed == bool(number % 6)

@@ -104,7 +104,7 @@ def test_zone_without_a_name_is_refused():
         ("0 22-2/6 * * *", "hour"),
     ],
 )
-def test_step_beyond_its_range_is_stored_with_a_warning(app, quorker, report, caplog, cron, field):
+def test_cron_step_beyond_its_range_is_stored_with_a_warning(app, quorker, report, caplog, cron, field):
     app.recurring(cron)(report)
     app.schedules.set("r", report.call(), cron=cron)
     assert [message.split(":")[0] for message in caplog.messages] == [

@@ -88,7 +88,7 @@ async def three_members(
 
 
 @pytest.mark.slow
-async def test_job_runs_behind_a_secret(tmp_path: Path) -> None:
+async def test_job_runs_on_a_cluster_with_a_secret(tmp_path: Path) -> None:
     client = make_app()
     async with (
         three_members(tmp_path, SECRET) as addresses,
@@ -185,8 +185,9 @@ async def test_unix_socket_of_a_member_needs_no_secret(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_member_processes_behind_a_secret_and_tls(tmp_path: Path) -> None:
-    """Command-line options, and connections between the others after a leader is killed."""
+async def test_member_processes_work_with_a_secret_and_tls(tmp_path: Path) -> None:
+    """The test covers the command-line options, and the connections between the other members after
+    the leader is killed."""
     secret_file, ca = tmp_path / "secret", trustme.CA()
     secret_file.write_bytes(SECRET + b"\n")
     names = [f"quorker-node-{node}" for node in (1, 2, 3)]

@@ -53,7 +53,7 @@ async def test_second_process_uses_the_member_of_the_first(tmp_path: Path) -> No
             assert (await sharer.astatus()).node_id == 1
 
 
-async def test_stopping_member_is_taken_over(tmp_path: Path) -> None:
+async def test_another_process_takes_over_when_the_member_stops(tmp_path: Path) -> None:
     first, second, third = make_app(), make_app(), make_app()
     with trio.fail_after(PATIENCE):
         async with (

@@ -62,7 +62,8 @@ ADDRESSES = dict(enumerate(free_addresses(3), 1))
 
 app = App("shop")
 told: Queue[Any] = Queue()
-"""What tasks say while they run: the members live in this process."""
+"""Collects what tasks report while they run, which works because the members run in this
+process."""
 
 
 class Tenant(Filter):
@@ -269,7 +270,7 @@ def test_failed_job_is_retried_until_it_succeeds() -> None:
 
 
 def test_every_member_shows_the_same_history() -> None:
-    """States with reason, time and log index."""
+    """Each state is shown with its reason, time and log index."""
     job = succeed_at.enqueue(2)
     told: list[tuple[StateEntry, ...]] = []
     for address in ADDRESSES.values():
@@ -292,7 +293,8 @@ def test_function_of_the_task_sets_the_wait_of_retries() -> None:
 
 @pytest.mark.trio
 async def test_retries_are_spread() -> None:
-    """Hangfire's curve for the first retry: 15 seconds and up to 29 more, by job."""
+    """The first retry follows Hangfire's formula: 15 seconds, plus up to 29 that depend on the
+    job."""
     jobs = await app.aenqueue_many([fail_for_long.call() for _ in range(8)])
 
     async def all_scheduled() -> set[int] | None:
@@ -486,7 +488,7 @@ def is_forgotten(job: JobHandle[Any]) -> bool:
 
 
 def test_failed_jobs_have_their_own_retention(quorker: Callable[..., str]) -> None:
-    """Set for a job, or for all jobs without their own."""
+    """The retention can be set for one job, or for all jobs that have none of their own."""
     job = fail.using(retention={"Failed": 0.1}).enqueue("soon forgotten")
     until(lambda: is_forgotten(job), "it is forgotten")
     usual = json.loads(quorker("store", "show", "-o", "json"))
@@ -588,7 +590,8 @@ def test_command_line_refuses_a_task_that_no_member_has(
 
 
 def test_job_costs_two_entries_of_the_log(member: OpenConnection) -> None:
-    """The first enqueues it and grants it to a worker, the second reports the result."""
+    """The first entry enqueues the job and grants it to a worker, and the second reports the
+    result."""
     node = member.connection
     assert isinstance(node, Node)
     first = node.replica.raft.log.last_index + 1

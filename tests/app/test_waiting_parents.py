@@ -8,7 +8,7 @@ SHARED = Limit(2, group="reports")
 
 
 @pytest.mark.parametrize("options", [{"tenant": "acme"}, {"concurrency": SHARED}], ids=["tenant", "key"])
-def test_children_run_in_the_places_of_their_parents(options):
+def test_children_use_the_concurrency_slots_of_their_waiting_parents(options):
     app = App("shop")
 
     @app.task(name="render", **options)

@@ -21,7 +21,7 @@ from quorker_transport.client.client import open_client
 
 @pytest.fixture
 def address():
-    """Nobody listens there yet."""
+    """Return an address at which nobody listens yet."""
     return free_addresses(1)[0]
 
 
@@ -89,7 +89,7 @@ def test_page_without_jobs_does_not_notice_that_the_cluster_is_down(address, app
 
 @pytest.mark.slow
 def test_failed_calls_need_no_garbage_collector(address, app):
-    """It pauses a web server whose pages all wait for the cluster."""
+    """A garbage collection would pause a web server whose pages all wait for the cluster."""
     send = app.tasks["send"].using(enqueue_timeout=0.01)
 
     def call():
@@ -127,7 +127,7 @@ async def test_log_says_why_a_client_is_not_connected(address, app, caplog):
 
 
 @pytest.mark.trio
-async def test_client_whose_owner_waits_says_nothing_twice(address, caplog):
+async def test_client_does_not_repeat_a_warning_that_its_owner_prints(address, caplog):
     """`quorker worker` logs itself why it is not connected."""
     async with open_client([address], default_timeout=0.05, wait=False, warns=False) as client:
         for _ in range(2):
@@ -136,7 +136,7 @@ async def test_client_whose_owner_waits_says_nothing_twice(address, caplog):
     assert [each for each in caplog.records if each.levelno >= logging.WARNING] == []
 
 
-def test_enqueue_timeout_of_nothing_is_refused(app):
+def test_enqueue_timeout_of_zero_is_refused(app):
     for wrong in (0, -1, "soon"):
         with pytest.raises(InvalidInput, match="enqueue_timeout"):
             App("shop", enqueue_timeout=wrong)

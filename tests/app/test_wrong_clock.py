@@ -36,7 +36,7 @@ async def beat():
 
 
 def follow():
-    """Both schedules fire, three times at least."""
+    """Wait until both schedules have fired at least three times."""
     heard = []
     while min(heard.count("beat"), heard.count("by-cron")) < 3:
         heard.append(beats.get(timeout=30))
@@ -44,7 +44,7 @@ def follow():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
-def test_nothing_waits_for_the_time_that_the_clock_showed(tmp_path, monkeypatch, restarts):
+def test_no_job_waits_for_a_time_that_only_the_wrong_clock_showed(tmp_path, monkeypatch, restarts):
     monkeypatch.setattr(time, "time_ns", lambda: real() + HOUR_NS)
     with app.node(tmp_path, workers=2):
         follow()

@@ -11,7 +11,7 @@ from quorker_core.frozen import record
 
 
 def kinds(make: Any) -> list[type[Any]]:
-    """The same classes with no field, one and three, made by `make`."""
+    """Return record classes with zero, one and three fields, made by `make`."""
 
     class Nothing:
         pass

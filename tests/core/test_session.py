@@ -44,7 +44,7 @@ KEEP_ALIVE = codec.packb(encode(KeepAlive()))
 
 @pytest.fixture
 def session() -> ClientSession:
-    """Requested at 0 ms, open since 100 ms."""
+    """Return a session that was requested at 0 ms and opened at 100 ms."""
     made = ClientSession(SessionConfig("s", TTL_MS, retransmit_ms=2_000, replaces=False), nonce=42)
     made.open(0)
     made.take_group()
@@ -59,7 +59,7 @@ class Outcomes(list[tuple[Any, QuorkerError | None]]):
 
 
 def group_of(session: ClientSession) -> tuple[int, int, list[int]]:
-    """(session, acknowledged below, sequences) of the next group."""
+    """Return (session, acknowledged below, sequence numbers) of the next group."""
     packed = session.take_group()
     assert packed is not None
     session_id, acked_below, commands = codec.unpackb(packed)
@@ -186,7 +186,7 @@ def test_unanswered_commands_are_sent_again(session: ClientSession) -> None:
     assert group_of(session)[2] == [1]
 
 
-def test_deadline_tells_sent_from_unsent_commands(session: ClientSession) -> None:
+def test_deadline_raises_different_errors_for_sent_and_unsent_commands(session: ClientSession) -> None:
     sent = submit(session, deadline_ms=500)
     session.take_group()
     unsent = submit(session, deadline_ms=500)
@@ -222,7 +222,7 @@ def test_oversized_command_is_refused_at_once(session: ClientSession) -> None:
     assert len(group) <= COMMAND_BYTES_MAX + 64
 
 
-def test_large_results_that_overtake_new_jobs_go_one_by_one(session: ClientSession) -> None:
+def test_large_results_that_overtake_new_jobs_are_sent_one_by_one(session: ClientSession) -> None:
     refused = submit_one(session, InsertToList("k", "x"))
     session.take_group()
     session.on_refused([refused], 1_000)
@@ -241,7 +241,7 @@ def test_idle_session_renews_itself_at_a_third_of_its_ttl(session: ClientSession
     assert codec.unpackb(packed)[2] == [[1, list(encode(KeepAlive()))]]
 
 
-def test_reply_renews_the_session_from_its_first_sending(session: ClientSession) -> None:
+def test_reply_renews_the_session_from_when_the_command_was_first_sent(session: ClientSession) -> None:
     assert session.lease_deadline_ms == int(0.8 * TTL_MS)
     session.tick(1_000)
     submit(session)
@@ -277,7 +277,8 @@ def test_lost_session_makes_sent_commands_unknown_and_keeps_unsent_ones(session:
 
 @pytest.mark.parametrize("refused", [False, True])
 def test_close_command_never_ends_the_next_session(session: ClientSession, refused: bool) -> None:
-    """It was kept like other unapplied commands, and then closed the next session."""
+    """If a close command were kept like other unapplied commands, it would close the next
+    session."""
     outcomes = Outcomes()
     session.submit(CloseSession(), session.now_ms, 10**9, outcomes.take)
     if refused:
@@ -400,7 +401,7 @@ def test_commands_without_new_data_are_sent_while_the_disk_is_full(session: Clie
 
 
 def idle_session() -> ClientSession:
-    """Open, and closed after 30 s without a command."""
+    """Return an open session that closes after 30 s without a command."""
     session = ClientSession(SessionConfig("s", TTL_MS, replaces=False, idle_ms=30_000), nonce=42)
     session.open(0)
     session.take_group()
@@ -435,7 +436,7 @@ def test_session_that_nobody_uses_is_closed_and_opened_again() -> None:
 
 
 @pytest.mark.parametrize("is_used", [True, None])
-def test_session_that_is_used_or_of_an_old_cluster_stays_open(is_used: bool | None) -> None:
+def test_session_stays_open_if_it_is_in_use_or_the_cluster_is_old(is_used: bool | None) -> None:
     assert renewed(idle_session(), 60_000, is_used) is SessionState.OPEN
 
 

@@ -15,7 +15,7 @@ from pathlib import Path
 
 HOSTS = "127.0.0.1 localhost\n"
 BRIDGE = "containers"
-NUMBERS = count(2)  # never used again: the kernel removes networks some time after their container
+NUMBERS = count(2)  # never reused, because the kernel removes a network some time after its container
 
 
 def run(*command, **options):
@@ -79,7 +79,8 @@ class Network:
         return address
 
     def tell_names(self, names):
-        """`names`: pairs of address and names. The file keeps its inode: containers mount it."""
+        """Write these pairs of address and names to the hosts file. The file keeps its inode,
+        because containers mount it."""
         text = HOSTS + "".join(f"{address} {' '.join(each)}\n" for address, each in names)
         with self.hosts.open("r+b") as file:
             file.write(text.encode())
@@ -88,20 +89,21 @@ class Network:
 
 @dataclass(kw_only=True)
 class Settings:
-    """What a container needs beside its image. `mounts`: the path outside for each one inside."""
+    """What a container needs besides its image. `mounts` maps each path inside to a path
+    outside."""
 
     image: Image
     command: list[str] | None = None
     env: dict[str, str] = field(default_factory=dict)
     mounts: dict[str, Path] = field(default_factory=dict)
     read_only_mounts: dict[str, Path] = field(default_factory=dict)
-    user: int = 0  # 0: that of the image
+    user: int = 0  # 0 means the user of the image
     groups: tuple[int, ...] = ()
     grace_seconds: float = 45
 
 
 class Container:
-    """Starts at once. Its log is in `log`."""
+    """A container that starts at once, and writes its output to `log`."""
 
     def __init__(self, name, settings, network, log):
         self.name, self.settings, self.log = name, settings, log

@@ -112,7 +112,7 @@ def control_plane(folder):
         f"--etcd-servers={clients}",
         "--bind-address=127.0.0.1",
         "--advertise-address=127.0.0.1",
-        "--endpoint-reconciler-type=none",  # any other refuses a loopback address
+        "--endpoint-reconciler-type=none",  # the other types refuse a loopback address
         f"--secure-port={api_port}",
         "--tls-cert-file=server.pem",
         "--tls-private-key-file=server.pem",

@@ -27,7 +27,7 @@ OTHER_HOSTS = count(10)
 
 
 class Pod:
-    """`exits`: the exit codes of the containers that ended without being stopped."""
+    """A pod. `exits` has the exit codes of the containers that ended without being stopped."""
 
     def __init__(self, pod, folder, claims, image_variables):
         self.name, self.spec = pod["metadata"]["name"], pod["spec"]
@@ -76,7 +76,8 @@ class Pod:
 
     def execute(self, *command, stdin=b""):
         """What a command prints, as with `kubectl exec`."""
-        own_member = {"QUORKER_ADDRESS": f"{self.address}:7701"}  # in a container, the default
+        # In a container, this is the default address.
+        own_member = {"QUORKER_ADDRESS": f"{self.address}:7701"}
         ran = subprocess.run(
             [*map(self._local, command)], env=own_member | self.environment, cwd=self.volumes["tmp"],
             input=stdin, capture_output=True, check=False,
@@ -127,8 +128,8 @@ class Pod:
 
 
 class Kubelet(threading.Thread):
-    """`pods`: those that run, by name. `history`: all that ever ran. The pods named in `held` stay
-    pending, as if their node were down."""
+    """Runs pods. `pods` has the running ones by name, and `history` all that ever ran. The pods
+    named in `held` stay pending, as if their node were down."""
 
     def __init__(self, api, namespace, folder, app_variables):
         super().__init__()

@@ -150,7 +150,7 @@ def test_all_pods_are_admitted(namespace, overlay):
     until(lambda: len(namespace.get("pods")["items"]) == wanted, f"{wanted} pods")
 
 
-def test_workers_are_kept_by_the_step_for_manifests_that_set_replicas(namespace):
+def test_documented_step_keeps_the_workers_of_manifests_that_set_replicas(namespace):
     """The changelog has this step. Without it, removing `replicas` resets the number once."""
     old, new = namespace.folder / "old.yaml", KUBERNETES / "base/workers.yaml"
     old.write_text(new.read_text().replace("\nspec:\n", "\nspec:\n  replicas: 1\n"))

@@ -67,7 +67,8 @@ def answers(container, probe, address):
 
 
 class Pod:
-    """One pod of a workload, with its ordinal in a StatefulSet. `container`: the one that runs."""
+    """One pod of a workload, with its ordinal in a StatefulSet. `container` is the running
+    container."""
 
     def __init__(self, cluster, name, workload, index=None):
         self.name, self.index, self.cluster = name, index, cluster
@@ -110,7 +111,7 @@ class Pod:
         )
         for mount in spec["volumeMounts"]:
             volume = volumes.get(mount["name"])
-            if volume is None:  # of volumeClaimTemplates
+            if volume is None:  # the volume comes from volumeClaimTemplates
                 folder = self.cluster.folder / f"{mount['name']}-{self.name}"
                 folder.mkdir(exist_ok=True)
                 if security.get("fsGroupChangePolicy") != "OnRootMismatch" or folder.stat().st_gid != group:
@@ -127,7 +128,7 @@ class Pod:
         until(self.check, f"{self.name} to be ready", READY_SECONDS)
 
     def check(self):
-        """Whether it is ready. Starts a container that has ended again."""
+        """Return whether the pod is ready, and restart its container if it has ended."""
         if self.container.process.poll() is not None:
             self.restarts += 1
             assert self.restarts < 10, f"{self.name}: {self.container.log.read_text()}"
@@ -142,7 +143,8 @@ class Pod:
 
 
 class Cluster:
-    """`images`: by name in the manifests. `code`, `shared`: more mounts of these images."""
+    """Runs the pods of manifests. `images` has the images by name, and `code` and `shared` are
+    further mounts."""
 
     def __init__(self, network, folder, images, code, shared):
         self.network, self.folder, self.images, self.code, self.shared = network, folder, images, code, shared
@@ -198,7 +200,8 @@ class Cluster:
         return pod
 
     def tell_names(self):
-        """Those of Services: of ready pods, unless they publish others too."""
+        """Publish the names of Services, which point to ready pods unless a Service publishes the
+        others too."""
         services = {name: each["spec"] for (kind, name), each in self.objects.items() if kind == "Service"}
         self.network.tell_names(
             (pod.container.address, (f"{pod.name}.{name}", name))

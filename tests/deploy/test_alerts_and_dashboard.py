@@ -22,7 +22,7 @@ METRICS = {
     for each in vars(module).values()
     if isinstance(each, Metric)
 }
-OF_PROMETHEUS = {"job", "instance", "le"}  # labels that it adds
+OF_PROMETHEUS = {"job", "instance", "le"}  # labels that Prometheus adds
 SELECTOR = re.compile(r"\b((?:quorker|messaging)_\w+)(?:\{(.*?)\})?")
 GROUPING = re.compile(r"\b(?:by|on) \((.*?)\)")
 
@@ -49,7 +49,7 @@ def metric_of(series):
 
 
 def metrics_in(query):
-    """Each metric that it reads, with its `label="value"` conditions."""
+    """Return each metric that the query reads, with its `label="value"` conditions."""
     return [(metric_of(series), matchers) for series, matchers in SELECTOR.findall(GROUPING.sub("", query))]
 
 
@@ -72,10 +72,11 @@ def test_query_names_exported_metrics_and_labels(query, in_text):
         known |= labels
     known |= set(re.findall(r'label_replace\(.*?}, "(\w+)"', query))
     assert grouping_of(query) <= known
-    assert in_text <= (grouping_of(query.partition(" and ")[0]) or known)  # what follows adds no label
+    # The part after "and" adds no label.
+    assert in_text <= (grouping_of(query.partition(" and ")[0]) or known)
 
 
-def test_unknown_names_are_noticed():
+def test_unknown_metric_and_label_names_are_noticed():
     with pytest.raises(KeyError):
         metric_of("quorker_queue_waiting")
     with pytest.raises(AssertionError):
@@ -112,7 +113,7 @@ def test_alert_says_what_to_do(rule):
     assert minutes.get(rule.get("for"), "") in rule["annotations"]["summary"]
 
 
-def test_alerts_read_every_finding_instead_of_its_own_threshold():
+def test_alerts_use_the_findings_instead_of_thresholds_of_their_own():
     codes = {code for rule in ALERTS for code in codes_in(rule)}
     without_threshold = {"no_leader", "member_unreachable", *ALARMS.values()}
     assert codes | without_threshold == KINDS.keys()
@@ -142,8 +143,8 @@ def test_each_alert_is_tested():
     assert [rule["alert"] for rule in ALERTS if f"name: {rule['alert']}" not in tested] == []
 
 
-def test_each_documented_worry_has_an_alert():
-    """The last column of the tables in docs/monitoring.md."""
+def test_each_metric_with_a_documented_warning_sign_has_an_alert():
+    """The warning signs are in the last column of the tables in docs/monitoring.md."""
     text = (ROOT / "docs/monitoring.md").read_text()
     rows = [line.split("|")[1:-1] for line in text.splitlines() if line.startswith("| `quorker_")]
     watched = {metric.name for rule in ALERTS for metric, _ in metrics_in(rule["expr"])}

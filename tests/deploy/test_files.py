@@ -92,7 +92,7 @@ def test_pods_are_restricted_and_recover(overlay):
     assert "replicas" not in workloads["worker"]
 
 
-def test_kustomization_of_the_page_names_another_app(tmp_path):
+def test_documented_kustomization_deploys_another_app(tmp_path):
     page = (ROOT / "docs/kubernetes.md").read_text()
     text = re.search(r"```yaml\n(resources:.*?)```", page, re.DOTALL).group(1)
     folder = os.path.relpath(DEPLOY, tmp_path)
@@ -126,7 +126,7 @@ def test_unit_is_valid(unit, tmp_path):
     copy.write_text(
         re.sub(r"^ExecStart=\S+", f"ExecStart={BIN}/quorker", unit.read_text(), flags=re.MULTILINE)
     )
-    # It exits with 0 for settings that it does not know.
+    # systemd-analyze exits with 0 for settings that it does not know.
     assert output_of("systemd-analyze", "verify", copy) == (0, "")
 
 
@@ -136,7 +136,8 @@ def test_variables_are_options_of_quorker(path):
 
 
 def test_members_and_workers_have_time_to_stop():
-    """Their jobs have `shutdown_timeout`; then leadership and sessions are handed over."""
+    """Jobs get `shutdown_timeout` to end, and after that leadership and sessions are handed
+    over."""
     grace = NodeOptions().shutdown_timeout + 30
     assert WorkerOptions().shutdown_timeout == NodeOptions().shutdown_timeout
     services = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"].values()

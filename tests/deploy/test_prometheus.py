@@ -72,7 +72,7 @@ class Cluster:
         self.processes = {}
 
     def start(self, name, *command):
-        """It ends with the tests: its standard input is a pipe."""
+        """Start a process that ends with the tests, because its standard input is a pipe."""
         with (self.folder / f"{name}.log").open("w") as log:
             self.processes[name] = subprocess.Popen(
                 command, cwd=self.folder, stdin=subprocess.PIPE, stdout=log, stderr=log
@@ -103,7 +103,7 @@ class Cluster:
             process.stdin.close()
 
     def enqueue(self, task, *arguments, wait=False):
-        """`wait`: until it ended, also with a failure."""
+        """Enqueue a job. With `wait`, wait until it has ended, even if it fails."""
         options = ["--app", "shop:app", "--address", ",".join(self.members), "--timeout", "60"]
         options += ["--wait", "60"] if wait else []
         command = [*COMMAND, "job", "enqueue", task, *arguments, *options]
@@ -146,7 +146,7 @@ def cluster(tmp_path_factory):
         started.stop()
 
 
-def test_rules_are_right():
+def test_alert_rules_are_valid():
     subprocess.run(["promtool", "check", "rules", "alerts.yml"], cwd=DEPLOY, check=True)
     subprocess.run(["promtool", "test", "rules", "alerts_test.yml"], cwd=DEPLOY, check=True)
 
@@ -167,7 +167,7 @@ def test_alert_names_its_queue(cluster):
     until(lambda: cluster.query('ALERTS{alertname="QuorkerQueuePaused", queue="mail"}'), "the label")
 
 
-def test_alerts_fire_when_it_happens(cluster):
+def test_alerts_fire_when_their_condition_occurs(cluster):
     happening = {
         "QuorkerFinding",
         "QuorkerWorkerProcessDied",

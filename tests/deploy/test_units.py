@@ -56,8 +56,8 @@ def started(unit, machine):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("unit", ["quorker.service", "quorker-worker.service"])
-def test_unit_is_ready_before_there_is_a_majority(unit, machine):
-    """Or the first member would never have started, and the others would wait for it."""
+def test_systemd_unit_is_ready_before_there_is_a_majority(unit, machine):
+    """Otherwise the first member would never count as started, and the others would wait for it."""
     with started(unit, machine) as (process, manager):
         assert manager.recv(100) == b"READY=1"
         process.send_signal(signal.SIGTERM)

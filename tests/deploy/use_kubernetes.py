@@ -28,7 +28,7 @@ def notes(tmp_path):
 
 @pytest.fixture
 def cluster(tmp_path, notes):
-    """The app `load` is in place of the shop."""
+    """Return a cluster that runs the app `load` instead of the shop."""
     network = Network(tmp_path)
     code = {"shop": LOAD}
     images = {"quorker": image("quorker"), "shop": image("quorker")}
@@ -71,7 +71,7 @@ def test_three_members_are_updated_under_load(cluster, notes):
     assert not any(pod.container.killed or pod.restarts for pod in cluster.pods.values())
 
 
-def test_frozen_member_is_killed_after_its_grace(cluster, notes):
+def test_frozen_member_is_killed_after_its_grace_period(cluster, notes):
     cluster.apply(KUBERNETES / "three")
     cluster.wait_ready()
     with load(cluster, notes, enqueue_timeout=30):
@@ -83,7 +83,7 @@ def test_frozen_member_is_killed_after_its_grace(cluster, notes):
 
 
 def test_all_members_return_at_new_addresses(cluster, notes):
-    """As after a failure of all nodes. Some storage ignores OnRootMismatch."""
+    """This happens after a failure of all nodes. Some storage ignores OnRootMismatch."""
     cluster.apply(KUBERNETES / "three")
     cluster.wait_ready()
     with load(cluster, notes, enqueue_timeout=60):

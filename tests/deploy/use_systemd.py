@@ -16,7 +16,7 @@ class Machine(Container):
     """A container with systemd, which may change its files, but no settings of the kernel."""
 
     def __init__(self, name, settings, network, log):
-        hierarchy = Path("/sys/fs/cgroup/systemd")  # of version 1
+        hierarchy = Path("/sys/fs/cgroup/systemd")  # the hierarchy of cgroups version 1
         self.groups = (hierarchy if hierarchy.exists() else Path("/sys/fs/cgroup")) / f"quorker-{os.getpid()}"
         self.groups.mkdir()
         super().__init__(name, settings, network, log)
@@ -57,7 +57,7 @@ def commands_of(heading):
     return re.sub(r" --id .*", "", commands)
 
 
-def test_services_run_jobs_and_return(machine):
+def test_systemd_services_run_jobs_and_can_be_restarted_and_removed(machine):
     until(lambda: machine.runs("systemctl", "is-active", "multi-user.target"), "systemd")
     machine.execute("systemctl", "enable", "--now", "quorker", "quorker-worker")
     job = "quorker", "job", "enqueue", "note", "--wait", "30"

@@ -13,7 +13,7 @@ from quorker_sim.linearizability.histories import HistoryLine, LineKind
 from quorker_transport.directory.disk import lock_directory
 
 
-def test_a_seed_repeats_its_faults_and_has_every_kind():
+def test_a_seed_repeats_its_faults_and_has_every_kind_of_fault():
     faults = draw_faults(1, len(ChaosKind))
     assert faults == draw_faults(1, len(ChaosKind)) != draw_faults(2, len(ChaosKind))
     assert {fault.kind for fault in faults} == set(ChaosKind)

@@ -29,7 +29,7 @@ from quorker_sim.linearizability.search import FencedLock, Model, Register, Text
 from tests.support.transcript.vectors import VECTORS_VARIABLE, vectors_root
 
 GOOD, BAD = Verdict.LINEARIZABLE, Verdict.NOT_LINEARIZABLE
-HISTORIES: Final = 800  # random ones for each model
+HISTORIES: Final = 800  # random histories for each model
 States: TypeAlias = Callable[[Any, Operation], Iterator[Any]]
 
 
@@ -68,7 +68,7 @@ def test_unknown_write_may_happen_later_or_never() -> None:
     assert verdict(Register(), op("read", None, 1, 0, 1), op("write", 1, None, 2, None)) is BAD
 
 
-def test_failed_cas_found_another_value() -> None:
+def test_failed_compare_and_swap_must_have_seen_another_value() -> None:
     write = op("write", 1, None, 0, 1)
     assert verdict(Register(), write, op("cas", (1, 2), LineKind.FAIL, 2, 3)) is BAD
     assert verdict(Register(), write, op("cas", (3, 2), LineKind.FAIL, 2, 3)) is GOOD
@@ -112,7 +112,7 @@ def test_json_values_can_be_written_and_compared() -> None:
         op("write", bytearray(b"x"), None, 0, 1)
 
 
-def test_bad_key_is_named() -> None:
+def test_key_with_a_non_linearizable_history_is_reported() -> None:
     history = [
         Operation(1, "append", "x", None, 0, 1, "a"),
         Operation(2, "get", None, "", 2, 3, "b"),
@@ -125,21 +125,21 @@ def test_bad_key_is_named() -> None:
 
 
 def hard_history(key: str | None = None) -> list[Operation]:
-    """No order fits, and only trying all of them shows it."""
+    """Return a history that is not linearizable, which only trying all orders can show."""
     appends = [Operation(number, "append", str(number), None, number, 100, key) for number in range(20)]
     return [*appends, Operation(0, "get", None, "never written", 200, 201, key)]
 
 
 class PlainMap(TextMap):
-    use = None  # as a model that users wrote
+    use = None  # like a model that a user wrote, which has no `use`
 
 
-def test_abandoned_search_is_unknown() -> None:
+def test_abandoned_search_gives_the_verdict_unknown() -> None:
     assert judge(hard_history(), PlainMap(), steps_max=1_000).verdict is Verdict.UNKNOWN
 
 
 @pytest.mark.parametrize("bad", ["a", "z"])
-def test_hard_key_hides_no_bad_one(bad: str) -> None:
+def test_key_that_is_hard_to_check_does_not_hide_a_violation_on_another_key(bad: str) -> None:
     at = 0 if bad == "a" else 300
     found = judge([*hard_history("m"), Operation(1, "get", None, "x", at - 2, at - 1, bad)], PlainMap())
     assert (found.verdict, found.key) == (BAD, bad)
@@ -156,8 +156,8 @@ def test_unknown_function_of_a_model_is_refused(model: Model) -> None:
 
 
 def lock_states(state: Any, each: Operation) -> Iterator[Any]:
-    """(token and whether its holder knows it, or None; the largest token). An unknown acquisition
-    tries every token."""
+    """Yield the possible states of a lock: (its token and whether the holder knows it, or None; the
+    largest token). An unknown acquisition tries every token."""
     holder, largest = state
     if each.function == "release":
         freed = holder is not None and each.argument == (holder[0] if holder[1] else None)
@@ -184,7 +184,7 @@ def states_of(model: Model) -> States:
 
 
 class Together:
-    """Objects of several keys, judged as one."""
+    """Objects of several keys, checked as a single object."""
 
     keyed = False
 
@@ -271,8 +271,8 @@ def test_search_agrees_with_trying_every_order(subject: Subject) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("subject", SUBJECTS.values(), ids=SUBJECTS)
-def test_search_that_retreats_all_the_time_agrees_too(subject: Subject, monkeypatch) -> None:
-    """It also asks for conflicts before it has tried everything."""
+def test_search_that_backtracks_constantly_gives_the_same_verdicts(subject: Subject, monkeypatch) -> None:
+    """The search also looks for conflicts before it has tried every order."""
     monkeypatch.setattr(linearizability, "STEPS_A_TURN", 2)
     for seed in range(HISTORIES):
         history = subject.history(Random(seed))
@@ -294,7 +294,7 @@ def test_50_clients_need_few_steps_whatever_the_order(name: str, order: str) -> 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("order", ORDERS)
-def test_values_may_repeat(order: str) -> None:
+def test_history_may_write_the_same_value_twice(order: str) -> None:
     assert judge(busy_history(LiveRegister(values=5), 1, order), Register()).verdict is GOOD
 
 
@@ -316,7 +316,7 @@ def test_shortcuts_change_no_verdict(name: str, monkeypatch) -> None:
     assert min(found[GOOD], found[BAD]) > 10
 
 
-def test_conflict_is_named() -> None:
+def test_conflicting_operations_are_reported() -> None:
     history = with_old_answer(busy_history(LiveRegister(), 1, "at random"))
     found = judge(history, Register())
     assert 2 <= len(found.conflict) < 30

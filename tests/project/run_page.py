@@ -74,7 +74,7 @@ def run_example(tree, page, names):
 
         run_async(example)
     else:
-        exec(code, names)  # noqa: S102  # the pages are trusted
+        exec(code, names)  # noqa: S102  # the code comes from our own docs
 
 
 def run_async(function):
@@ -116,7 +116,8 @@ def run(page):
     sys.path.insert(0, "")
     Path("tasks.py").write_text("import sys\n\nsys.modules[__name__] = sys.modules['page']\n")
     if "@survives" in text:
-        quorker.testing.survives.__kwdefaults__["runs"] = 50  # users have more, and one page
+        # Fewer runs than the default, because the tests run many pages.
+        quorker.testing.survives.__kwdefaults__["runs"] = 50
     module = importlib.import_module("page")
     run_tests(module, text)
     names = {

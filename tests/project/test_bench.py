@@ -37,7 +37,7 @@ def load(monkeypatch: pytest.MonkeyPatch) -> Load:
         ),
     ],
 )
-def test_late_loops_during_snapshots_fail_the_benchmark(
+def test_event_loop_stalls_during_snapshots_fail_the_benchmark(
     load: Load,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
@@ -61,7 +61,7 @@ def test_late_loops_during_snapshots_fail_the_benchmark(
     ]
 
 
-def test_backup_that_holds_the_whole_store_misses_its_bounds(load: Load) -> None:
+def test_backup_that_holds_the_whole_store_in_memory_fails_the_benchmark(load: Load) -> None:
     rounds = [{"backup": {"leader_extra_mib": 97.0, "command_peak_mib": 137.0}}]
     assert load("large_store").missed_memory(rounds, 300_000) == [
         "missed: leader_extra_mib of a backup is 97; the bound is 37",
@@ -86,7 +86,7 @@ def test_job_needs_no_more_calls_messages_bytes_and_fsyncs_than_budgeted() -> No
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_exceeded_budget_fails_the_count(load: Load, capsys: pytest.CaptureFixture[str]) -> None:
+def test_exceeded_budget_fails_the_job_cost_check(load: Load, capsys: pytest.CaptureFixture[str]) -> None:
     job_costs = load("job_costs")
     counted = {
         key: {what: most for what, (_, most) in budget.items()} for key, budget in job_costs.BUDGETS.items()
@@ -108,7 +108,7 @@ def test_missing_redis_is_reported_with_its_remedy(load, monkeypatch, tmp_path):
         servers.install_program("redis-server", "redis-server")
 
 
-def test_goals_are_judged_against_the_best_peer_of_the_same_round(load, capsys):
+def test_goals_are_compared_with_the_best_other_system_of_the_same_round(load, capsys):
     def figures(per_second, p50_ms):
         return {"drain": {"per_second": per_second}, "enqueue": {"p50_ms": p50_ms}}
 
@@ -119,7 +119,7 @@ def test_goals_are_judged_against_the_best_peer_of_the_same_round(load, capsys):
     assert "fastest peer, one member | 1.40 | at least 1.6 | no |" in capsys.readouterr().out
 
 
-def test_slow_or_crowded_system_is_measured_again(load, monkeypatch, capsys):
+def test_system_is_measured_again_if_the_run_was_slow_or_disturbed(load, monkeypatch, capsys):
     def figures(per_second, cores=0.0):
         return {"drain": {"per_second": per_second}, "machine": {"foreign_cores": cores}}
 

@@ -66,7 +66,7 @@ def test_bug_of_the_readme_is_found_shrunk_and_replayed_as_printed(tmp_path):
 
 
 def test_three_members_of_the_readme_run_as_written(tmp_path):
-    """Every line in a shell, on free ports."""
+    """The test runs every line in a shell, on free ports."""
     (script,) = blocks(ROOT / "README.md", "sh")
     for port, free in zip(("7701", "7702", "7703"), free_addresses(3), strict=True):
         script = script.replace(f"127.0.0.1:{port}", free)
@@ -82,7 +82,7 @@ def test_three_members_of_the_readme_run_as_written(tmp_path):
         try:
             out, err = shell.communicate(timeout=120)
         except subprocess.TimeoutExpired:
-            os.killpg(shell.pid, signal.SIGKILL)  # the members too
+            os.killpg(shell.pid, signal.SIGKILL)  # kills the members too
             raise
     assert shell.returncode == 0, err
     assert re.search(r"^members  1, 2, 3: 3 vote, \d may fail$", out, re.MULTILINE), out
@@ -91,19 +91,19 @@ def test_three_members_of_the_readme_run_as_written(tmp_path):
 
 
 def test_code_of_the_simulation_page_runs() -> None:
-    """Its comments show what the calls return."""
+    """The comments in the code show what the calls return."""
     text = blocks(ROOT / "docs/simulation.md", "python")[0]
     names: dict[str, Any] = {}
-    exec(text, names)  # noqa: S102  # the page is ours
+    exec(text, names)  # noqa: S102  # the code comes from our own docs
     assert repr(names["r"].at("430ms").leader) in text
     assert names["r"].sometimes.items() >= {"fault isolate": 1, "truncated several": 1}.items()
 
 
-def test_planted_bug_of_the_simulation_page_is_one() -> None:
+def test_planted_bug_of_the_simulation_page_is_found() -> None:
     text = blocks(ROOT / "docs/simulation.md", "python")[1]
     mutant = eval(
         text, {"bug": bug, "instead": instead, "RaftLog": RaftLog, "always": always}
-    )  # the page is ours
+    )  # the code comes from our own docs
     assert isinstance(mutant, Mutant)
     honest = RaftLog.is_up_to_date
     with planted(mutant):

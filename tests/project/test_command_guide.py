@@ -50,13 +50,13 @@ PATTERNS = {
 }
 NEEDS_A_SHELL = re.compile("[|<>&\n]")
 PORTS = ("127.0.0.1:7701", "127.0.0.1:7702", "127.0.0.1:7703", "127.0.0.1:8000")
-LASTING = ("id", "port", "leader", "number")  # what later commands refer to
+LASTING = ("id", "port", "leader", "number")  # values that later commands refer to
 ABOUT_PEERS = " INFO quorker.transport.peers: "  # a member logs these lines at any moment of its start
 PATIENCE_SECONDS = 240  # the tutorial installs packages
 
 
 def commands(block: str) -> Iterator[tuple[str, str]]:
-    """(command, output); a command of several lines is joined."""
+    """Return (command, output) pairs. A command of several lines is joined."""
     for part in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]:
         command, _, printed = part.partition("\n")
         while printed.startswith("> "):
@@ -190,7 +190,7 @@ def play(session: Session, language: str, block: str) -> int:
         path = session.directory / first.removeprefix("# ")
         if path.parent == session.directory:
             path.write_text(session.in_this_run(block))
-        else:  # a part of a file of the example
+        else:  # the block shows a part of one of the example's files
             assert rest in path.read_text()
         return 0
     found = list(commands(block))
@@ -216,7 +216,7 @@ def prepare(session: Session, page: Path) -> None:
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("page", SESSIONS, ids=lambda page: page.name)
-def test_session_runs_as_printed(page, tmp_path):
+def test_shell_session_in_the_docs_runs_as_printed(page, tmp_path):
     session = Session(tmp_path)
     prepare(session, page)
     guide = page.read_text()

@@ -79,7 +79,7 @@ def test_architecture_names_functions_that_exist():
     ] == []
 
 
-def test_each_promise_has_tests() -> None:
+def test_each_guarantee_has_tests() -> None:
     promises = PROMISE.findall((ROOT / "docs/guarantees.md").read_text())
     lists = tomllib.loads((ROOT / "tests/guarantees.toml").read_text())
     assert promises == list(lists["promises"])
@@ -122,7 +122,7 @@ def test_named_extras_exist() -> None:
 @pytest.mark.parametrize(
     "extra", sorted(EXTRAS.keys() - {"all", "bench", "docs", "lint", "notebooks", "test"})
 )
-def test_extra_is_used(extra: str) -> None:
+def test_every_extra_is_used_by_the_source(extra: str) -> None:
     text = "\n".join(path.read_text() for part in ("app", "sim") for path in (ROOT / part).rglob("*.py"))
     needs = {re.split(r"[<>=;\[ ]", need)[0].replace("-", "_") for need in EXTRAS[extra]} - {"quorker"}
     needs = {name.removesuffix("_api") for name in needs}  # opentelemetry-api

@@ -19,7 +19,7 @@ STARTS_THREE: Final = re.compile(
     r"|\b(Local)?Members\(\w+, 3,|GrowingCluster\(|MixedCluster\(|'--nodes', '3'|local_cluster\((?!\w+, 1\b)"
     r"|examples/celery_shop/demo.py"
 )
-"""What starts three members: the helpers of tests that need more than one, and the demo."""
+"""Matches code that starts three members: the helpers of cluster tests, and the demo."""
 
 
 @cache
@@ -75,11 +75,11 @@ def test_feature_is_tested_on_three_members(test):
 @pytest.mark.parametrize(
     ("file", "test"),
     [
-        ("test_node.py", "test_node_in_trio_code"),
+        ("test_node.py", "test_node_runs_in_trio_code"),
         ("testing/test_app_under_test.py", "test_delayed_job_waits_for_the_clock"),
     ],
 )
-def test_fewer_members_are_noticed(file, test):
+def test_test_with_fewer_than_three_members_is_noticed(file, test):
     path = ROOT / "tests/app" / file
     assert test in definitions(path)
     assert not STARTS_THREE.search(used_by(path, test))

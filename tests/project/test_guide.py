@@ -33,7 +33,7 @@ def run_page(page, directory):
 
 
 @pytest.mark.parametrize("page", sorted(PAGES))
-def test_page_runs(page, tmp_path):
+def test_code_of_each_docs_page_runs(page, tmp_path):
     ran = run_page(DOCS / page, tmp_path)
     assert (ran.returncode, ran.stdout) == (0, "all of it ran\n"), ran.stderr
 
@@ -54,7 +54,7 @@ def test_every_page_with_python_is_run():
         ("await app.monitoring.atasks()  # {'double': 1}", "{}, but the page says {'double': 1}"),
     ],
 )
-def test_wrong_comment_is_noticed(example, noticed, tmp_path):
+def test_wrong_result_in_a_docs_comment_is_noticed(example, noticed, tmp_path):
     page = tmp_path / "page.md"
     definitions = "from quorker import App\n\napp = App('test')\n\n\ndef double(n):\n    return 2 * n\n"
     page.write_text(f"```python\n{definitions}```\n\n```python\n{example}\n```\n")

@@ -57,7 +57,7 @@ def build_wheel(folder):
 
 @pytest.fixture(scope="module")
 def python(tmp_path_factory):
-    """That of a new environment with quorker."""
+    """Return the Python of a new environment in which quorker is installed."""
     folder = tmp_path_factory.mktemp("installed")
     run(PYTHON, "-m", "venv", "--without-pip", "env", cwd=folder)
     python = folder / "env/bin/python"

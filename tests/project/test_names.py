@@ -49,24 +49,24 @@ OF_OTHERS = {
 }
 EXAMPLES = {
     "user_id",
-    "execute",  # of Django
-    "queue_name",  # of Django
-    "url_prefix",  # of Flask
-    "dsn",  # of Sentry
-    "stale",  # of the HTTP API
-    "member",  # of the HTTP API
-    "no_history",  # of the HTTP API
-    "abandon_on_cancel",  # of trio
-    "filename",  # of Content-Disposition
-    "worker_prefetch_multiplier",  # of Celery
-    "on_message",  # of Celery
-    "task_protocol",  # of Celery
-    "result_expires",  # of Celery
-    "close",  # of SQLAlchemy
-    "files",  # a queue
-    "extra",  # of logging
-    "get",  # of the dashboard's `route`
-    "post",  # of the dashboard's `route`
+    "execute",  # a parameter of Django
+    "queue_name",  # a parameter of Django
+    "url_prefix",  # a parameter of Flask
+    "dsn",  # a parameter of Sentry
+    "stale",  # a parameter of the HTTP API
+    "member",  # a parameter of the HTTP API
+    "no_history",  # a parameter of the HTTP API
+    "abandon_on_cancel",  # a parameter of trio
+    "filename",  # a parameter of Content-Disposition
+    "worker_prefetch_multiplier",  # a setting of Celery
+    "on_message",  # a parameter of Celery
+    "task_protocol",  # a setting of Celery
+    "result_expires",  # a setting of Celery
+    "close",  # a parameter of SQLAlchemy
+    "files",  # the name of a queue
+    "extra",  # a parameter of logging
+    "get",  # a parameter of the dashboard's `route`
+    "post",  # a parameter of the dashboard's `route`
     "token",
     "subject",
     "mail",
@@ -85,7 +85,8 @@ ONLY_OTHERS = {ROOT / "docs/comparison.md", ROOT / "docs/contributing.md"}
 
 
 def texts_of(path):
-    """The strings of a Python file with its docstrings, X for each inserted value; or all of it."""
+    """Return the strings and docstrings of a Python file, with X for each inserted value, or the
+    whole text of another file."""
     if path.suffix != ".py":
         return [path.read_text()]
     found, parts = [], set()
@@ -125,13 +126,14 @@ def unknown_commands(text):
     for found in COMMAND.finditer(text):
         try:
             rest = shlex.split(found[2])
-        except ValueError:  # an apostrophe
+        except ValueError:  # shlex fails on a lone apostrophe
             rest = found[2].split()
         words = ()
         while rest and (*words, rest[0]) in commands():
             words = (*words, rest.pop(0))
         if is_group := not commands()[words]:
-            is_code = found[1] or (found[1] == "" and words)  # else a sentence may begin there
+            # Otherwise it may be the beginning of a sentence.
+            is_code = found[1] or (found[1] == "" and words)
             if is_code and rest and re.fullmatch("[a-z-]+", rest[0]):
                 yield found[0]
         known = {*commands()[words], "--help"}
@@ -142,7 +144,7 @@ def unknown_commands(text):
         )
 
 
-def test_each_thing_has_one_option():
+def test_options_with_the_same_help_text_have_the_same_name():
     """Options with the same help are called the same; former names stay as further ones."""
     names = {}
     for words in commands():
@@ -159,7 +161,7 @@ def unknown_options(text):
 
 @cache
 def variables():
-    """Those of options, and those that the code reads by name."""
+    """Return the environment variables of options, and those that the code reads by name."""
     names = {name for found in commands().values() for name in found}
     of_options = {"QUORKER_" + name.removeprefix("--").replace("-", "_").upper() for name in names}
     code = [*SOURCES, *(ROOT / "tests").rglob("*.py"), *(ROOT / "jepsen_like").rglob("*.py")]
@@ -181,7 +183,7 @@ def settings():
         for function in filter(callable, (each, *members)):
             try:
                 found |= inspect.signature(function).parameters.keys()
-            except (TypeError, ValueError):  # a type alias, or written in C
+            except (TypeError, ValueError):  # a type alias or a function written in C has no signature
                 continue
     for module in (monitoring, options, steps, task_options):
         found |= {
@@ -221,7 +223,8 @@ def test_named_commands_exist():
 
 
 def test_named_options_exist():
-    """Where a page names one alone. Lines with other programs have their options."""
+    """This checks options that a page names on their own. A line about another program may have
+    that program's options."""
     of_celery = {f"app/quorker/cli/celery_words.py: {word}" for word in celery_words._INSTEAD}
     assert set(shown(SOURCES, unknown_options)) <= of_celery
     assert shown(DOCUMENTS, lambda text: unknown_options(" ".join(ALONE.findall(text)))) == []

@@ -37,12 +37,12 @@ NAMES = [
     "6_another_protocol",
     "7_break_your_own_job",
 ]
-HAS_JOBS = "7_break_your_own_job"  # of the reader, who changes them there
+HAS_JOBS = "7_break_your_own_job"  # this notebook defines jobs that the reader changes
 FAILS = "raises-exception"  # the tag with which Jupyter continues after a cell that fails
 
 
 def read(path: Path) -> Any:
-    return nbformat.read(path, as_version=4)  # type: ignore[no-untyped-call]  # the library has no types there
+    return nbformat.read(path, as_version=4)  # type: ignore[no-untyped-call]  # nbformat has no types for this function
 
 
 def code_of(notebook: Any) -> list[Any]:
@@ -91,7 +91,7 @@ def test_notebook_contains_only_calls_and_plots(path: Path) -> None:
         ("print(1 if a else 2)", ["IfExp"]),
     ],
 )
-def test_logic_is_recognised(source: str, found: list[str]) -> None:
+def test_logic_in_a_notebook_cell_is_detected(source: str, found: list[str]) -> None:
     assert logic_in(source) == found
 
 

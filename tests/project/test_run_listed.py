@@ -58,7 +58,7 @@ def test_every_benchmark_is_listed():
 
 
 @pytest.mark.slow
-def test_targets_of_releases_run_an_entry():
+def test_make_targets_of_earlier_releases_still_run_a_listed_command():
     for target in RELEASED_TARGETS.split():
         planned = subprocess.check_output(["make", "--dry-run", target], cwd=ROOT, text=True)
         table, name = re.findall(r"run_listed\.py (\S+) (\S+)", planned)[-1]

@@ -80,7 +80,7 @@ def test_files_are_tidy() -> None:
     assert [f"{relative(path)}: {problem}" for path in files for problem in style_problems(path)] == []
 
 
-def test_nesting_is_measured() -> None:
+def test_nesting_depth_is_measured_correctly() -> None:
     deep = ast.parse("def f():\n for a in b:\n  if a:\n   while a:\n    with a:\n     pass\n").body[0]
     assert nesting(deep) == 4
 
@@ -114,7 +114,7 @@ FORMER_PACKAGES = (
 ENTRY_POINT_NAMES = ("__init__", "__main__")
 
 
-def test_no_dead_module() -> None:
+def test_every_module_is_used() -> None:
     """Each source module is imported, is an entry point, or is named by a campaign, a notebook, a
     test or the table of commands."""
     sources = [path for root in SOURCE_ROOTS for path in (ROOT / root).rglob("*.py")]
@@ -169,22 +169,22 @@ REAL_CALLS = re.compile(
 AROUND_RUNS = {
     "campaign/determinism.py", "campaign/fuzz.py", "cases/simulation_files.py", "mutants/matrix.py", "score/measure.py",
 }  # fmt: skip
-"""They start, time and store runs; no run depends on them."""
+"""These modules start, time and store runs. No run depends on them."""
 
 
 def test_simulator_uses_no_real_clock_or_randomness() -> None:
-    """It has no clock, process or thread, and only random generators with a seed."""
+    """The simulator uses no clock, process or thread, and only seeded random generators."""
     folder = ROOT / "sim/quorker_sim"
     found: list[str] = []
     for path in sorted(folder.rglob("*.py")):
         text, name = path.read_text(), str(path.relative_to(folder))
         modules = {module.split(".")[0] for module in imported_modules(parsed(path))}
         if name.startswith(("real/", "custom/on_app", "custom/app_process")):
-            modules.discard("trio")  # it runs in virtual time there, with a seeded scheduler
+            modules.discard("trio")  # trio runs in virtual time there, with a seeded scheduler
         if name == "real/threads.py":
             modules.discard("threading")  # its threads never run at the same time as the event loop
         if name == "custom/app_process.py":
-            modules -= {"asyncio", "concurrent", "time"}  # it makes them follow the simulated clock
+            modules -= {"asyncio", "concurrent", "time"}  # that module makes these follow the simulated clock
         if name not in AROUND_RUNS:
             found += [f"{name}: {module}" for module in sorted(modules & REAL_WORLD)]
         found += [f"{name}: {call}" for call in REAL_CALLS.findall(text)]
@@ -194,7 +194,7 @@ def test_simulator_uses_no_real_clock_or_randomness() -> None:
 UNSAFE = re.compile(r"\b(pickle|marshal|shelve|yaml\.load)\b|(?<![\w.])(eval|exec)\(|__import__\(")
 
 
-def test_payloads_are_never_code() -> None:
+def test_payloads_are_never_unpickled_or_executed() -> None:
     """No source file can turn bytes into code."""
     sources = (path for root in SOURCE_ROOTS for path in (ROOT / root).rglob("*.py"))
     found = [

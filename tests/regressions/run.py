@@ -19,7 +19,8 @@ from quorker_jepsen_like.released import python_with
 
 HERE = Path(__file__).parent
 WHEEL = HERE.parent / "released/quorker-0.1.0-py3-none-any.whl"
-LOWEST = "trio==0.27", "msgpack==1.1", "cronsim==2.6", "cyclopts==4", "msgspec==0.19"  # as it declares
+# The lowest versions that the release declares.
+LOWEST = "trio==0.27", "msgpack==1.1", "cronsim==2.6", "cyclopts==4", "msgspec==0.19"
 OPTIONS = "-vv", "--tb=short", "-p", "no:quorker", "-p", "no:cacheprovider", "-o", "junit_logging=system-err"
 PATIENCE_SECONDS = 150
 

@@ -38,7 +38,7 @@ SETTINGS = "--keep-succeeded 10000d --keep-deleted 10000d --keep-failed 10000d -
 
 
 def make_snapshot():
-    """One is taken after 16 MiB of log: write that much, and let it go."""
+    """Write 16 MiB of log, which triggers a snapshot, and discard the data."""
     for _ in range(30):
         app.enqueue_many([junk.using(retention=0.5).call("x" * 60_000) for _ in range(12)])
     until(lambda: app.monitoring.statistics()["succeeded"] >= 360)
@@ -54,7 +54,7 @@ def quarantined(address):
 
 
 def ended():
-    """Jobs that ran, one that failed, and those that wait for it."""
+    """Create jobs that succeeded, one that failed, and jobs that wait for the failed one."""
     for number, value in enumerate(VALUES):
         headers = {"tenant": "acme", "n": str(number)}
         options = {"tags": ["all", f"tag {number}"], "headers": headers, "priority": number - 5}
@@ -72,7 +72,7 @@ def ended():
 
 
 def make_batches():
-    """One succeeds, one fails, one waits for the paused queue."""
+    """Create a batch that succeeds, one that fails, and one that waits for the paused queue."""
     done, undone, end = say.call("all done"), say.call("not"), say.call("end")
     with app.batch("succeeds", then=done, on_failure=undone, finally_=end) as batch:
         for number in range(3):
@@ -118,7 +118,7 @@ def recurring():
 
 
 def fill(address):
-    """Every kind of thing, with names of its own; and the process that holds two of them."""
+    """Create one of every kind of stored thing, and return the process that holds two of them."""
     members.command("store", "set", *SETTINGS.split(), "--address", address)
     make_snapshot()
     named = {"quarantined": quarantined(address), **dict(ended())}
@@ -149,7 +149,7 @@ def make(shape):
             named, keeper = fill(addresses[0])
             time.sleep(2)
             found = {"named": named, **members.read(app, addresses[0])}
-        members.stop(processes, kill=True)  # as they were, in the middle of it
+        members.stop(processes, kill=True)  # kill the members in the middle of their work
         keeper.kill()
         keeper.wait()
     finally:

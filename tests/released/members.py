@@ -111,7 +111,7 @@ def read(app, address: str) -> dict:
 
 
 def wait(address: str) -> None:
-    """Until it answers."""
+    """Wait until the member answers."""
     command("store", "show", "--address", address, "--timeout", "60")
 
 

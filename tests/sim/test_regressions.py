@@ -49,7 +49,7 @@ MISTAKES = {
 """What was wrong, by the file that showed it, where a line or two bring it back."""
 
 
-def test_first_joiner_gets_in_over_a_snapshot_without_its_name() -> None:
+def test_first_new_member_can_join_through_a_snapshot_that_does_not_name_it() -> None:
     """A snapshot may be older than the receiver's membership.
 
     The new node ignored a snapshot that did not name it, and got the same one forever.
@@ -70,7 +70,7 @@ def test_connection_to_a_crashed_member_does_not_outlive_its_restart() -> None:
 
 @pytest.mark.slow
 def test_client_whose_commands_are_refused_is_not_gone() -> None:
-    """It came back through another member, and rightly got a job. The oracle was wrong."""
+    """The client came back through another member, so it rightly got a job."""
     assert run_case(at_level(expand_plain(600002718, JOBS), NEWEST)).violation is None
 
 
@@ -95,7 +95,7 @@ def test_members_campaign_again_after_their_disks_recover() -> None:
 
 
 @pytest.mark.slow
-def test_answer_to_a_former_incarnation_answers_no_read() -> None:
+def test_read_response_from_before_a_restart_confirms_no_read() -> None:
     """Reads have new numbers in each incarnation.
 
     A follower numbered forwarded reads from 1 after each restart, so a late answer served a stale
@@ -106,7 +106,7 @@ def test_answer_to_a_former_incarnation_answers_no_read() -> None:
 
 
 def test_two_snapshots_may_wait_for_a_slow_state_machine() -> None:
-    """A completion names its snapshot.
+    """Each completion says which snapshot it is for.
 
     A second snapshot became durable before the first was installed, and the load of the first was
     taken for the second.

@@ -11,12 +11,12 @@ FILE = re.compile(r"`([\w/]+\.py)`")
 
 
 def rows() -> list[list[list[str]]]:
-    """The files of both sides by row."""
+    """Return the simulated and the real files of each row of the table."""
     table = (ROOT / "docs/simulation.md").read_text().split(HEADER)[1].split("\n\n")[0]
     return [[FILE.findall(cell) for cell in line.split("|")[1:3]] for line in table.splitlines()]
 
 
-def test_both_twins_exist() -> None:
+def test_each_simulated_file_and_its_real_counterpart_exist() -> None:
     folders = (ROOT / "sim/quorker_sim", ROOT / "transport/quorker_transport")
     for row in rows():
         for folder, files in zip(folders, row, strict=True):
@@ -24,7 +24,7 @@ def test_both_twins_exist() -> None:
             assert [file for file in files if not (folder / file).is_file()] == []
 
 
-def test_every_twin_is_in_the_table() -> None:
+def test_every_simulated_counterpart_is_in_the_table() -> None:
     named = {file for ours, _ in rows() for file in ours}
     sources = ROOT / "sim/quorker_sim"
     twins = {

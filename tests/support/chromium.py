@@ -36,7 +36,7 @@ class Chromium:
         await self.show(width=width, height=height)
 
     async def show(self, scheme: str = "light", width: int = 1440, height: int = 900) -> None:
-        """Another size of the window, or the colours "dark"."""
+        """Change the size of the window, or switch to the dark color scheme."""
         size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 720}
         await self.call("Emulation.setDeviceMetricsOverride", **size)
         wanted = {"prefers-color-scheme": scheme, "prefers-reduced-motion": "reduce"}
@@ -44,7 +44,8 @@ class Chromium:
         await self.call("Emulation.setEmulatedMedia", features=features)
 
     async def call(self, method: str, **params: Any) -> Any:
-        """The result of a command. What the page complains about meanwhile is kept in `errors`."""
+        """Send a command, and return its result. Errors that the page reports meanwhile are kept in
+        `errors`."""
         self._number += 1
         session = {"sessionId": self._session} if self._session else {}
         command = {"id": self._number, "method": method, "params": params, **session}

@@ -46,13 +46,15 @@ class LocalCluster:
     # ------------------------------------------------------------------ life
 
     async def start(self, *numbers: int) -> None:
-        """Returns when all of them listen. Raises the error of one that cannot start."""
+        """Start the members, and return when all listen. Raises the error of a member that cannot
+        start."""
         async with trio.open_nursery() as nursery:
             for number in numbers or tuple(self.configs):
                 nursery.start_soon(self._nursery.start, self._run, number)
 
     async def stop(self, *numbers: int) -> None:
-        """Stops them gracefully, all at once. Raises the error of one that had failed before."""
+        """Stop the members gracefully, all at once. Raises the error of a member that had failed
+        before."""
         for number in numbers:
             self._runs[number].stop.set()
         for number in numbers:
@@ -101,7 +103,7 @@ class LocalCluster:
         return [self[number] for number in self.running]
 
     async def wait_leader(self, *unwanted: int) -> Node:
-        """The leader that all running members follow. None of `unwanted`."""
+        """Return the leader once all running members follow it, and it is not in `unwanted`."""
         await wait_until(lambda: self._leader(unwanted) is not None, "all members follow one leader")
         leader = self._leader(unwanted)
         assert leader is not None
@@ -136,14 +138,15 @@ class LocalCluster:
         return await self.wait_leader()
 
     async def wait_followers(self) -> tuple[Node, list[Node]]:
-        """(the leader, the others)."""
+        """Return the leader and the other members."""
         leader = await self.wait_leader()
         return leader, [node for node in self.nodes if node is not leader]
 
     # ------------------------------------------------------------------ what they hold
 
     async def wait_compacted(self) -> None:
-        """Until no member saves a snapshot, or removes the files that one has replaced."""
+        """Wait until no member is saving a snapshot or removing the files that a snapshot
+        replaced."""
         await wait_until(
             lambda: not any(node.replica.saving or node.snapshots.disk_thread.users for node in self.nodes),
             "snapshots are saved and old files removed",

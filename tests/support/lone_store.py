@@ -34,7 +34,8 @@ MAINTENANCE_ROUNDS_MAX: Final = 10_000
 
 
 class LoneStore:
-    """`outcome`: of the last entry. `notices`: those not taken yet. Times are in ms."""
+    """A job store without a cluster. `outcome` is that of the last entry, and `notices` has those
+    not taken yet. Times are in ms."""
 
     def __init__(
         self,
@@ -88,7 +89,7 @@ class LoneStore:
         return [reply for _, _, reply in self.outcome.replies]
 
     def group(self, session: int, acked_below: int, numbered: Sequence[tuple[int, Command]]) -> list[Reply]:
-        """Applies one group with your sequence numbers."""
+        """Apply one group with the given sequence numbers."""
         wire = [(seq, encode(command)) for seq, command in numbered]
         self.apply(encode_entry(self.lt, self.wt, [encode_group(session, acked_below, wire)]))
         return [reply for _, _, reply in self.outcome.replies]
@@ -184,7 +185,7 @@ def every(ms: int = SECOND, **fields: Any) -> SetRecurring:
 
 
 def declare(lone: LoneStore, command: SetRecurring) -> None:
-    """Declares and plans it."""
+    """Declare a recurring job, and plan its first slot."""
     assert lone.do(command) is True
     lone.maintain()
 

@@ -64,7 +64,7 @@ class MemoryNetwork:
 
 
 class Recorder:
-    """Records all events of a listener. `fail_with` is raised at the next message."""
+    """Records all events of a listener. If `fail_with` is set, the next message raises it."""
 
     def __init__(self) -> None:
         self.events: list[tuple[Any, ...]] = []
@@ -79,7 +79,7 @@ class Recorder:
         changed.set()
 
     async def wait_until(self, reached: Callable[[], bool]) -> None:
-        """Checks after each event. Fails after 10 s."""
+        """Wait until the condition holds, checking after each event. Fails after 10 s."""
         with trio.fail_after(10):
             while not reached():
                 await self._changed.wait()

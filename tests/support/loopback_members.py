@@ -48,7 +48,7 @@ class Mood(Enum):
 
 
 class Members:
-    """`count` members with one store. `hosts`: the connection of each session."""
+    """`count` members that share one store. `hosts` has the connection of each session."""
 
     def __init__(self, count: int, *secrets: bytes) -> None:
         self.store = JobStore(level=NEWEST)

@@ -42,7 +42,8 @@ Kind = TypeVar("Kind")
 
 
 class Member:
-    """A Raft core with its disk. `writes`: unfinished ones. `log`: every effect since the start."""
+    """A Raft core with its disk. `writes` has the unfinished writes, and `log` every effect since
+    the start."""
 
     def __init__(self, config: RaftConfig, disk: DurableLog) -> None:
         self.config = config
@@ -88,7 +89,7 @@ class Member:
             if write is not None:
                 found.write(write, None)
                 if write.snapshot is not None:
-                    return  # it replaces the log; the new one is compared once it is installed
+                    return  # the snapshot replaces the log, which is compared after the installation
             for index in range(raft.first_index, raft.stable_index + 1):
                 if not found.holds(index, raft.log.term_at(index) or 0):
                     yield f"takes {index} for durable, a crash would find another entry"
@@ -164,7 +165,8 @@ class Cluster:
         member.raft.applied(entries[-1].index)
 
     def sync(self, node_id: NodeId, count: int | None = None) -> int:
-        """Finish the member's oldest `count` writes (all by default). How many there were."""
+        """Finish the member's oldest `count` writes (all by default), and return how many there
+        were."""
         member = self.members[node_id]
         done = 0
         while member.writes and done != count:
@@ -187,7 +189,8 @@ class Cluster:
         return len(waiting) - len(self.queue)
 
     def settle(self, only: Sequence[NodeId] = ()) -> None:
-        """Perform, write and deliver until nothing is left to do (among `only`, if given)."""
+        """Perform effects, finish writes and deliver messages until nothing is left (among `only`,
+        if given)."""
         ids = tuple(only) or tuple(self.members)
         for _ in range(ROUNDS_MAX):
             busy = [self.perform(node_id) for node_id in ids]
@@ -226,7 +229,8 @@ class Cluster:
         raise AssertionError(f"{node_id} does not win the votes of {others}")
 
     def elect_alone(self, node_id: NodeId, *voters: NodeId) -> Raft:
-        """Make the member the leader with these votes, and cut it off before it can say so."""
+        """Make the member the leader with these votes, and cut it off before it can tell the
+        others."""
         for member in (node_id, *voters):
             self[member].forget_leader()
         self[node_id].campaign()
@@ -300,13 +304,14 @@ def accept_all(raft: Raft) -> None:
     for peer in raft.peers:
         accept(raft, peer, raft.last_index)
     flush(raft)
-    for peer in raft.peers:  # and what its commit told them
+    for peer in raft.peers:  # also accept the appends that announce the commit
         accept(raft, peer, raft.last_index)
     flush(raft)
 
 
 def flush(raft: Raft) -> list[Effect]:
-    """All effects until the member rests. Writes succeed; the list has what follows them, too."""
+    """Return all effects until the member is idle. Writes succeed, and their effects are
+    included."""
     done: list[Effect] = []
     while effects := raft.drain():
         for effect in effects:
@@ -338,12 +343,12 @@ def messages(effects: Sequence[Effect]) -> list[Message]:
 
 
 def said(raft: Raft) -> list[Message]:
-    """What the member says until it rests."""
+    """Return the messages that the member sends until it is idle."""
     return messages(flush(raft))
 
 
 def heard(raft: Raft, kind: type[Kind]) -> list[Kind]:
-    """What the member says until it rests, of one kind."""
+    """Return the messages of one kind that the member sends until it is idle."""
     return [message for message in said(raft) if isinstance(message, kind)]
 
 
@@ -368,7 +373,7 @@ def beat_back(raft: Raft, peer: NodeId, read_round: int = 0) -> None:
 
 
 def beat(raft: Raft, commit: int = 0, leader_id: NodeId = 2, term: int = 0) -> None:
-    """The leader lives."""
+    """Deliver a heartbeat from the leader."""
     raft.step(Heartbeat(leader_id, 1, term or raft.term, commit))
 
 

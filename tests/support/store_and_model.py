@@ -102,7 +102,7 @@ def rejects(act, about="", promise="witness [C1]"):
 
 
 def says(reply):
-    """Replaces the last reply."""
+    """Replace the last reply, to test that the model notices."""
 
     def change(outcome):
         session, seq, _ = outcome.replies[-1]
@@ -112,7 +112,7 @@ def says(reply):
 
 
 def grants(job_id, session=7, token=1 << 40):
-    """Adds a grant of this job."""
+    """Add a grant of this job, to test that the model notices."""
     grant = c.JobGrant(job_id, token, "default", "t", b"", 1, 0, 0, 1)
     return lambda outcome: outcome.notices.append(Notice(session, "job", grant))
 

@@ -23,14 +23,14 @@ FOREIGN: Final = (
     b"\x00" * 4096,
 )
 BOMBS: Final = (
-    b"\x90" * 4000,  # arrays side by side; the rest is trailing
-    b"\x91" * 3999 + b"\xc0",  # nested
-    b"\xdd\xff\xff\xff\xff",  # an array of 4 billion
+    b"\x90" * 4000,  # empty arrays in a row: all but the first are trailing bytes
+    b"\x91" * 3999 + b"\xc0",  # deeply nested arrays
+    b"\xdd\xff\xff\xff\xff",  # an array that claims 4 billion elements
     b"\xdf\xff\xff\xff\xff",
     b"\xc6\xff\xff\xff\xff",
     b"\xd6\xff" + bytes(4),  # a timestamp
     b"\xc7\x00\x05",  # an empty extension
-    b"\x82\xa1a\x01\xa1a\x02",  # a key twice
+    b"\x82\xa1a\x01\xa1a\x02",  # a duplicate key
     b"\x81\x01\x01",
     b"\xcb\x7f\xf8" + bytes(6),  # NaN
     b"\xa1\xff",  # not UTF-8

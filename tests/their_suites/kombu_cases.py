@@ -49,7 +49,8 @@ class TestPriorities(common.BasePriority):
 
     @pytest.fixture(autouse=True)
     def _drain_all(self, connection):
-        """They are written for AMQP, where one call delivers all messages."""
+        """Deliver all messages in one call, because the tests are written for AMQP, which does
+        that."""
         drain = connection.drain_events
 
         def drain_all(timeout=None):

@@ -50,7 +50,7 @@ def prepare_dramatiq(home):
 
 
 def prepare_celery(home):
-    """Its tests must not skip other backends than Redis."""
+    """Prepare Celery's tests so that they do not skip backends other than Redis."""
     for path in home.glob("t/integration/test_*.py"):
         path.write_text(NEEDS_REDIS.sub(r"\1('redis', 'quorker'))", path.read_text()))
     of_other_servers = ("backend", "cache_backend", "database_backend", "redis_backend")
@@ -59,11 +59,12 @@ def prepare_celery(home):
 
 
 SUITES = {"kombu": prepare_kombu, "dramatiq": prepare_dramatiq, "celery": prepare_celery}
-"""Each gets the folder of the project, and returns options for pytest and the tests."""
+"""Each function gets the folder of the project, and returns the options for pytest and the
+tests."""
 
 
 def fetch(project):
-    """Without the package itself, so that the tests import the installed one."""
+    """Fetch the tests without the package itself, so that they import the installed package."""
     folder = Path(sys.prefix) / "their-suites"
     home = folder / f"{project}-{version(project)}"
     if not home.exists():
@@ -99,7 +100,7 @@ def outcome_of(case):
 
 
 def compare(project, chosen):
-    """Lines for people, and whether all is explained."""
+    """Return lines that describe the differences, and whether all of them are explained."""
     home = fetch(project)
     options, everything = SUITES[project](home)
     with (

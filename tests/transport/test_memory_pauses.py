@@ -28,7 +28,7 @@ def unfrozen() -> Iterator[None]:
     yield
     gc.unfreeze()
     gc.set_threshold(*thresholds)
-    memory_pauses._State.calm = False  # pyright: ignore[reportPrivateUsage]  # the state of the whole process
+    memory_pauses._State.calm = False  # pyright: ignore[reportPrivateUsage]  # resets state that the whole process shares
 
 
 @pytest.mark.usefixtures("unfrozen")
@@ -50,7 +50,8 @@ def test_records_are_frozen_while_a_snapshot_loads() -> None:
 
 
 def test_snapshot_freezes_old_objects_but_no_young_garbage() -> None:
-    """In a process of its own: other threads start collections, which make garbage old."""
+    """The test runs in its own process, because other threads start collections, which make garbage
+    old."""
     code = f"import runpy; runpy.run_path({__file__!r})['freeze_beside_garbage']()"
     subprocess.run([sys.executable, "-c", code], check=True, timeout=60)
 
@@ -59,7 +60,7 @@ def freeze_beside_garbage() -> None:
     memory_pauses.tune_gc()
     kept = [[number] for number in range(10_000)]
     before = gc.get_freeze_count()
-    gc.collect(0)  # so that no pass makes the cycle old
+    gc.collect(0)  # collect now, so that no collection moves the cycle to an older generation
     cycle = Cycle()
     garbage = weakref.ref(cycle)
     del cycle
@@ -84,7 +85,7 @@ def test_thread_switches_are_frequent_only_within_the_block() -> None:
 
 @pytest.mark.usefixtures("unfrozen")
 def test_tuned_garbage_collector_examines_few_objects_per_pass() -> None:
-    """A pass stops the event loop, on every member at the same entry."""
+    """A pass of the collector stops the event loop, on every member at the same log entry."""
     looked_at: list[int] = []
 
     def note(phase: str, info: dict[str, int]) -> None:

@@ -12,7 +12,7 @@ from quorker_transport.threads import in_thread
 pytestmark = pytest.mark.trio
 
 
-async def test_busy_default_threads_delay_neither_disk_nor_names(nursery):
+async def test_busy_trio_threads_delay_neither_the_disk_nor_name_lookups(nursery):
     limiter, release = trio.to_thread.current_default_thread_limiter(), threading.Event()
     for _ in range(int(limiter.total_tokens)):
         nursery.start_soon(trio.to_thread.run_sync, release.wait)

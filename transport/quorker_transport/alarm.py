@@ -26,7 +26,7 @@ class Alarm:
 
     def _schedule(self, at_ms: int) -> None:
         now_ms = monotonic_ms()
-        self.at_ms = max(at_ms, now_ms + 1)  # A deadline that stays in the past must not spin.
+        self.at_ms = max(at_ms, now_ms + 1)  # A deadline in the past must not cause a busy loop.
         if self._sleep is not None:
             deadline = trio.current_time() + (self.at_ms - now_ms) / 1000
             self._sleep.deadline = min(self._sleep.deadline, deadline)

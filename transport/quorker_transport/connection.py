@@ -55,7 +55,7 @@ class Status:
     leader_contact_age_ms: int | None
     faulted: str
     version: str = ""
-    state_machine: int = 0  # the level that its data needs; other members must support it
+    state_machine: int = 0  # the level that this member's data needs; other members must support it
     contradiction: str = ""
     rejoining: str = ""
     learners: tuple[int, ...] = ()  # members without a vote
@@ -64,14 +64,14 @@ class Status:
     connected: tuple[int, ...] = ()  # members that this one can reach
     awaiting_vote: tuple[int, ...] = ()  # learners that get a vote once they have caught up
     unreachable: tuple[tuple[int, str], ...] = ()
-    level: int = 0  # the rules by which it applies the log
+    level: int = 0  # the level at which this member applies the log
     supports: tuple[tuple[int, int], ...] = ()  # (node, highest level) of itself and connected members
     clocks: tuple[tuple[int, int], ...] = ()  # (node, ms that its wall clock is ahead of the leader's)
-    raise_in_ms: int | None = None  # at the leader, until it raises the level; None at the newest one
-    raise_waits_for: str = ""  # what must happen first
-    wall_ms: int = 0  # its clock at the answer; 0 for members of 0.1.0, as in the next two
+    raise_in_ms: int | None = None  # time until the leader raises the level; None at the newest level
+    raise_waits_for: str = ""  # what must happen before the level can rise
+    wall_ms: int = 0  # the member's clock; version 0.1.0 reports neither this nor the next two fields
     disk_free_bytes: int = 0
-    settings: tuple[tuple[str, str], ...] = ()  # (name, value) of those that all members should share
+    settings: tuple[tuple[str, str], ...] = ()  # (name, value) of settings that all members should share
 
 
 OnRefused: TypeAlias = Callable[[JobGrant, bytes, QuorkerError], None]

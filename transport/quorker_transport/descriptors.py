@@ -44,7 +44,7 @@ class SpareDescriptors:
             except OSError as error:
                 if error.errno not in NO_DESCRIPTORS or not self._spares:
                     raise
-            with suppress(IndexError):  # another thread took the last one
+            with suppress(IndexError):  # another thread may have taken the last spare descriptor
                 os.close(self._spares.pop())
 
     def refill(self) -> None:

@@ -83,16 +83,16 @@ class Machine:
     monotonic_ns: Callable[[], int]
     wall: TimeOfDay
     perf_counter: Callable[[], float]
-    random: Random  # also for nonces, so that of the real machine is cryptographically secure
+    random: Random  # also makes nonces, so a real machine uses a cryptographically secure generator
     instance: bytes  # tells this process from one that runs on a copy of its data directory
-    devices: Devices | None = None  # None for those of the operating system
+    devices: Devices | None = None  # None means the real disk, network and threads
     job_clock: JobClock = time
 
 
 _CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))  # None on Windows
 REAL: Final = Machine(
     time.monotonic_ns if _CLOCK is None else partial(time.clock_gettime_ns, _CLOCK),
-    time,  # not its function, which tools such as freezegun replace later
+    time,  # the module, not `time.time`, which tools such as freezegun replace later
     time.perf_counter,
     SystemRandom(),
     os.urandom(INSTANCE_BYTES),

@@ -14,11 +14,12 @@ from collections.abc import Generator, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-YOUNG_THRESHOLD: Final = 5_000  # all members collect at the same entry, so callers wait twice
-MIDDLE_THRESHOLD: Final = 500  # so rare that `freeze_store` nearly always comes first
+# All members collect garbage at the same log entry, so a caller waits for two collections.
+YOUNG_THRESHOLD: Final = 5_000
+MIDDLE_THRESHOLD: Final = 500  # so high that `freeze_store` nearly always runs before this collection
 CHUNKS_BETWEEN_FREEZES: Final = 16  # about 3,000 jobs
 TURN_SECONDS: Final = 0.0005
-OLD_THRESHOLD: Final = 1_000_000  # so rare that `freeze_store` always comes first
+OLD_THRESHOLD: Final = 1_000_000  # so high that `freeze_store` always runs before this collection
 
 
 def tune_gc() -> None:
@@ -73,4 +74,4 @@ class _State:
     calm = False
 
 
-calm_collector = tune_gc  # its name in 0.1.0
+calm_collector = tune_gc  # the name of this function in version 0.1.0

@@ -14,7 +14,7 @@ from quorker_transport.clock import monotonic_ms
 log = logging.getLogger("quorker.transport.node")
 
 SLOW_MS: Final = 5_000
-CLEARED_MS: Final = 5_000  # a store at its limit is full in one moment and not in the next
+CLEARED_MS: Final = 5_000  # a finding must be gone this long, because a store at its limit flips often
 
 
 class StatusLog:
@@ -24,7 +24,7 @@ class StatusLog:
         self._node = node
         self._leader = (NOBODY, 0)
         self._since_ms: dict[tuple[str, str], int] = {}
-        self._logged: dict[tuple[str, str], int] = {}  # when each was last seen
+        self._logged: dict[tuple[str, str], int] = {}  # when each logged finding was last seen
 
     def on_leader(self, leader: NodeId, term: int) -> None:
         """Log the leader and its term if they are new."""

@@ -30,7 +30,7 @@ async def in_thread(function: Callable[[*Arguments], T], *args: *Arguments, may_
 class _OwnThreads(trio.abc.HostnameResolver):
     async def getaddrinfo(
         self, host: bytes | None, port: bytes | str | int | None,
-        family: int = 0, type: int = 0, proto: int = 0, flags: int = 0,  # noqa: A002  # its name in trio
+        family: int = 0, type: int = 0, proto: int = 0, flags: int = 0,  # noqa: A002  # trio calls the parameter `type`
     ) -> Any:  # fmt: skip
         requested = host, port, family, type, proto, flags
         return await in_thread(socket.getaddrinfo, *requested, may_abandon=True)

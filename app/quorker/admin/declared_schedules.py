@@ -75,7 +75,7 @@ async def _declare(app: AppHost, connection: Connection) -> None:
         if app.declared:
             await _until_answered(declarer.start)
         logger.debug("app %s has declared %s recurring jobs", app.name, len(app.declared))
-        if app.tasks:  # A member that runs without an app would take all of them for removed.
+        if app.tasks:  # Without an app, every schedule would look as if it had been removed.
             await _until_answered(declarer.warn_about_vanished)
         while app.declared:
             await trio.sleep(CHECK_SECONDS)

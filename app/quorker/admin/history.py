@@ -29,7 +29,7 @@ def status() -> Operation[HistoryStatusRow]:
 
 
 def retention_rules(limit: int | None = None, after: str = "") -> Operation[Page[RetentionRow]]:
-    """Return a page of the rules by name, those of queues first."""
+    """Return a page of the retention rules by name, with the rules of queues first."""
     start = reads.position(after)
     rules = sorted((yield from status()).rules, key=lambda rule: (rule.scope, rule.name))
     return reads.page_from(start, rules[start:], limit)

@@ -249,7 +249,7 @@ class _Scanner:
             matches: dict[int, JobRow] = {}
             for number, row in enumerate(page.rows, 1):
                 if not self._search.is_filtered_here or (yield from self._is_match(row)):
-                    matches[number] = row  # noqa: PERF403  # a comprehension cannot yield
+                    matches[number] = row  # noqa: PERF403  # a loop, because a comprehension cannot yield
             if len(matches) <= wanted:
                 self._rejected += len(page.rows) - len(matches)
                 return [*matches.values()], page.next and (page.next[0], page.next[1])

@@ -125,7 +125,7 @@ def _unread(job_id: str, total: int) -> Operation[dict[str, int]]:
             "job_signals", {"job_id": job_id, "start": names.total(), "count": PAGE_ROWS}
         )
         if not reply or not (signals := CountedPage.of(reply).rows):
-            break  # The job has received some of its signals meanwhile.
+            break  # The job has received the remaining signals meanwhile.
         names.update(SignalRow.of(each).name for each in signals)
     return dict(names)
 

@@ -109,7 +109,7 @@ def call_text(row: CallRow) -> str:
 
 
 def detail_fields(job: JobView) -> dict[str, str]:
-    """Return what is known of a job besides its history and log, as text."""
+    """Return what is known about a job besides its states and its log, as text."""
     lease, parent, reason = job.lease, job.parent, job.reason
     return {
         "job": job.id,

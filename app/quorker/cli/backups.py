@@ -215,7 +215,7 @@ def restore(
         raise InvalidInput(f"--members does not name member {id}, which will use {data}")
     with open_input(file) as (source, _):
         origin, now_wt, founder = source.origin, wall_ms(), min(addresses, default=id)
-        # This also checks --epoch, so every member must do it.
+        # Every member must do this, because it also checks --epoch.
         first = first_position(source.store, origin.made_wt, now_wt, epoch)
         if id == founder:
             _choose_history(source, history)
@@ -225,7 +225,8 @@ def restore(
             fill = partial(_fill_history, source) if source.store.history.last or history else None
             write_directory(data, origin.cluster, id, addresses, source.store, fill)
         else:
-            deque(source.parts(), maxlen=0)  # It checks the rest, and lets the writer of a pipe finish.
+            # Read to the end, to check the rest and to let the writer of a pipe finish.
+            deque(source.parts(), maxlen=0)
             write_directory(data, origin.cluster, id, addresses, placeholder_for(source.store))
     if id != founder:
         print(

@@ -86,7 +86,8 @@ async def retain(
 
 @history_program.command
 async def forget_gaps(*, client: ClientOptions = ClientOptions()) -> None:
-    """Accept that the missing jobs are lost. All members stop looking for those that they lack."""
+    """Accept that the missing jobs are lost. All members stop looking for the jobs that they
+    lack."""
     await _change(client, history.forget_gaps(client.actor))
 
 

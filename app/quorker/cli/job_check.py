@@ -38,7 +38,7 @@ def check(
     a job does not match its step records. A warning names a change that is safe only if no equal
     call follows, which the records cannot show.
     """
-    with redirect_stdout(sys.stderr):  # The app may print.
+    with redirect_stdout(sys.stderr):  # Keep what the app prints out of standard output.
         loaded = load_app(app)
         jobs = trio.run(_read, loaded, client) if source is None else _load(source)
         verdicts = [check_job(loaded, job) for job in jobs]

@@ -181,8 +181,8 @@ def print_details(found: JobView) -> None:
 
 
 def _state_detail(name: str, value: object) -> str:
-    """Format one field of a job's history entry for display. Return "" for the traceback and for
-    the store's internal fields."""
+    """Format one field of a job's state for display. Return "" for the traceback and for the
+    store's internal fields."""
     label, _, unit = name.rpartition("_")
     if name in ("trace", "token", "session") or unit == "lt":
         return ""

@@ -56,7 +56,7 @@ ConfigFile: TypeAlias = Annotated[
     shared("CONFIG", "Configuration file. Default: the nearest quorker.toml, here or above.", "--config"),
 ]
 
-# Of members and workers
+# Options of members and workers
 VARIABLE_IS_KNOWN: Final = Parameter(env_var=())
 """This marker removes an option's own environment variable in commands that read all options from
 the environment. Without the marker, the help names the variable twice."""

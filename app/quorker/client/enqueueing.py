@@ -38,7 +38,7 @@ from quorker_core.wire.records import pack
 
 logger = logging.getLogger("quorker.enqueue")
 
-_PARENT_ID_BYTES: Final = 16  # A job grows by less than this when its parent gets an id.
+_PARENT_ID_BYTES: Final = 16  # Filling in the parent's id makes a job grow by less than this.
 FiltersFor: TypeAlias = Callable[[str], FilterChain]
 SubmitJobs: TypeAlias = Callable[[tuple[NewJob, ...]], Operation[list[str]]]
 _args_of: Final = attrgetter("args")

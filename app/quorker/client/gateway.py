@@ -193,7 +193,8 @@ async def _submit_each(connection: Connection, commands: Sequence[Command]) -> l
 
 
 async def _wait_in_job(connection: Connection, request: WaitFinished) -> None:
-    """Wait for a job in another job, which lends its slot and its place under a limit meanwhile."""
+    """Wait for a job from inside another job, which meanwhile lends its slot and its place under a
+    limit."""
     if request.lease is None:
         return await _wait_lending_slot(connection, request)
     failure = None
@@ -201,7 +202,7 @@ async def _wait_in_job(connection: Connection, request: WaitFinished) -> None:
         nursery.start_soon(_lend_place, connection, *request.lease, request.job_id)
         try:
             await _wait_lending_slot(connection, request)
-        except Exception as error:  # noqa: BLE001  # The nursery would wrap it in an exception group.
+        except Exception as error:  # noqa: BLE001  # Raised again below, so that no ExceptionGroup wraps it.
             failure = error
         nursery.cancel_scope.cancel()
     if failure is not None:
@@ -447,7 +448,7 @@ class LoopGateway:
         for call in calls:
             try:
                 self._start_call(call)
-            except Exception as error:  # noqa: BLE001  # The caller gets it, and the loop continues.
+            except Exception as error:  # noqa: BLE001  # The caller gets the error, and the loop continues.
                 self._finish(call, None, error)
 
     def _start_call(self, call: _Call) -> None:

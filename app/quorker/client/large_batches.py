@@ -129,7 +129,7 @@ def _give_up(gate: str, batch_id: str, name: str) -> Operation[str]:
     """Delete the gate and the stored jobs. Returns a note for the error."""
     try:
         yield SubmitOne(DeleteJob(gate))
-        after = 0 if batch_id else None  # Without its id, the batch ends only through the gate.
+        after = 0 if batch_id else None  # Without the batch's id, only deleting the gate job ends the batch.
         while after is not None:
             _, after = yield SubmitOne(CancelBatch(batch_id, after))
     except QuorkerError:

@@ -84,7 +84,7 @@ def with_large_arguments(job: NewJob, url: str, seconds: float | None) -> NewJob
 
 def store_arguments(jobs: tuple[NewJob, ...], timeout: float | None = None) -> Operation[tuple[NewJob, ...]]:
     """Write the large arguments of these jobs, and return the jobs to send. Raises `NotApplied`."""
-    if current_body.get() is not None:  # A durable job writes them when it records the call.
+    if current_body.get() is not None:  # A durable job writes large arguments when it records the call.
         return jobs
     stored = list(jobs)
     for position, job in enumerate(jobs):
@@ -158,7 +158,7 @@ def cluster_directory() -> Operation[str]:
     clock = yield QueryRequest("clock", {})
     if "epoch" not in clock:
         raise NotApplied("large values need members of version 0.3.0 or later: upgrade the members")
-    # Restores of 0.3.0 kept the name, and many of them share an epoch. Their first index differs.
+    # Restores by 0.3.0 kept the name, and many of them share an epoch. Their first index differs.
     first_index = yield QueryRequest("hash_value", {"key": RESTORE_KEY, "field": "first_index"})
     began = f"{clock['epoch']} {first_index}" if first_index else clock["epoch"]
     field = {"key": LARGE_VALUES_KEY, "field": f"directory {began}"}
@@ -191,7 +191,7 @@ def _random_name() -> str:
 # A call to a frozen bucket or mount cannot be interrupted. So its caller gets an error at the time
 # limit, and the thread is left behind. It is a daemon thread, and does not keep the process alive.
 
-CALLS_MAX: Final = 32  # the most threads at a time, including those that were left behind
+CALLS_MAX: Final = 32  # limit of concurrent threads, including those abandoned after a timeout
 in_virtual_time: Final = ContextVar("quorker_in_virtual_time", default=False)
 """This is true while a test drains its jobs. Its clock would jump while a thread works."""
 

@@ -170,7 +170,7 @@ class _Joining:
         self._value, self._error = value, error
         self._answered.set()
         if self._is_abandoned and error is None:
-            # Not from this callback: the session is still delivering replies.
+            # Release later, not in this callback, because the session is still delivering replies.
             release = partial(submit_release, self._connection, self._request.resource, value[1])
             self._loop.run_sync_soon(copy_context().run, release)
 

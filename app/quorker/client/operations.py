@@ -98,7 +98,7 @@ def _answer(request: OperationRequest, gateway: Gateway) -> CoroutineOf[object]:
         case CoroutineType():
             return request
         case _:
-            return gateway.request(request)  # type: ignore[arg-type]  # The case above takes all coroutines.
+            return gateway.request(request)  # type: ignore[arg-type]  # coroutines cannot arrive here: the case above handles them
 
 
 def _answer_blocking(request: OperationRequest, gateway: Gateway) -> Decoded:
@@ -110,7 +110,7 @@ def _answer_blocking(request: OperationRequest, gateway: Gateway) -> Decoded:
         case CoroutineType():
             return run_now(request)
         case _:
-            return gateway.request_blocking(request)  # type: ignore[arg-type]  # The case above takes all coroutines.
+            return gateway.request_blocking(request)  # type: ignore[arg-type]  # coroutines cannot arrive here: the case above handles them
 
 
 def read_anywhere(query: str, args: dict[str, object]) -> Operation[Decoded]:

@@ -20,7 +20,7 @@ from quorker_transport.connection import Connection
 from quorker_transport.network.endpoint import Endpoint
 from quorker_transport.network.sockets import open_tcp
 
-GRACE_SECONDS: Final = 0.5  # Stopping need not wait long, because an open page repeats its request.
+GRACE_SECONDS: Final = 0.5  # Short, because an open page repeats an interrupted request.
 IDLE_SECONDS: Final = 5.0  # This also limits the time for the headers of a request.
 
 

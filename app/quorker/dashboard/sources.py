@@ -125,7 +125,8 @@ class Sources:
         self.long_requests = Counter[str]()
         self._activities: dict[Window, Activity] = {}
         self._computing = trio.CapacityLimiter(THREADS_MAX)
-        self._operating = trio.CapacityLimiter(THREADS_MAX)  # Separate, because these wait for the cluster.
+        # A separate limiter, because these threads wait for the cluster.
+        self._operating = trio.CapacityLimiter(THREADS_MAX)
 
     def clear(self) -> None:
         """Forget the results that a change may have outdated."""

@@ -227,7 +227,7 @@ class Body:
         waits = TimedWaits(self.branch, timeout, until)
         if isinstance(kind, (int, float, str, timedelta)):
             self.misuse(f"receive({name!r}, {kind!r}): give a type, or write timeout={kind!r}")
-        if is_never_stored(kind):  # Otherwise the job would skip every signal.
+        if is_never_stored(kind):  # No signal could match this type, so the job would skip them all.
             self.misuse(
                 f"receive({name!r}): no signal can be a {getattr(kind, '__name__', kind)}: receive plain data, "
                 f"a dataclass or a pydantic model"
@@ -238,7 +238,7 @@ class Body:
                 return checked_value(decode_result(record.value), kind, "its value")
             except BadPayload as error:
                 current_job.log(f"signal {name} was skipped: {error}")
-            # Its own name makes this a mismatch if new code skips a signal that the job used.
+            # A different name makes the replay notice if new code skips a signal that the job used.
             record = await waits.wait(f"receive again:{name}", "receive", signals=names)
         raise recorded(WaitTimeout(f"no signal {name!r} arrived {waits.limit}"))
 

@@ -34,12 +34,14 @@ class Branch:
         self.run = run
         self.prefix = prefix
         self.parent = parent
-        self.coroutine: Awaitable[object] | None = None  # It is set while the code of an async branch runs.
+        self.coroutine: Awaitable[object] | None = None  # Set while the code of an async branch runs.
         self.is_running = False
         self.is_suspended = False
-        self.is_repeating = False  # True while the branch runs code that an earlier run has passed
+        # True while the branch replays code that an earlier run has already executed.
+        self.is_repeating = False
         self._owner = caller(run.code.is_async)
-        self._cancelled_task: asyncio.Task[object] | None = None  # set if the branch has cancelled it
+        # The task that the branch has cancelled, if any.
+        self._cancelled_task: asyncio.Task[object] | None = None
         self._swallowed = self._repeated = 0
         self._asyncio_task = running_asyncio_task() if run.code.is_async else None
         is_on_trio = run.code.is_async and self._asyncio_task is None and in_trio_run()

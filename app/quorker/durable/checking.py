@@ -85,7 +85,7 @@ def read_unfinished(app: AppHost) -> Operation[list[SavedJob]]:
     jobs: list[SavedJob] = []
     for job_id, task in tasks.items():
         if task in durable and (job := (yield from _read_job(job_id))) is not None:
-            jobs.append(job)  # A comprehension cannot yield.
+            jobs.append(job)  # A loop, because a comprehension cannot yield.
     return jobs
 
 

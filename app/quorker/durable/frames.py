@@ -48,7 +48,7 @@ def stack(frame: FrameType | None) -> Iterator[FrameType]:
 
 
 def frames_of_thread(thread: int) -> Iterator[FrameType]:
-    return stack(sys._current_frames().get(thread))  # pyright: ignore[reportPrivateUsage]  # Python documents it.
+    return stack(sys._current_frames().get(thread))  # pyright: ignore[reportPrivateUsage]  # the function is documented, despite its underscore
 
 
 def runs_users_code(frame: FrameType | None) -> bool:

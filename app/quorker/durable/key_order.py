@@ -77,7 +77,8 @@ class KeyOrder:
             self.leave(place)
 
     async def _pause(self, rank: Rank) -> Future[None] | None:
-        """Let the others run. Return None if it is this step's turn, or else what to wait for."""
+        """Let the other steps run. Return None if it is this step's turn, or else what to wait
+        for."""
         turns = self._turns
         if self._is_async:
             for _ in range(LOOP_TURNS if turns < LOOP_PAUSES_MAX and self._waiting[0] == rank else 1):

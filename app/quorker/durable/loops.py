@@ -14,7 +14,7 @@ T = TypeVar("T")
 Caller: TypeAlias = "asyncio.Task[object] | trio.lowlevel.Task | int"
 """Code runs in an async task, or else in the thread with this id."""
 Start: TypeAlias = Callable[[], Coroutine[object, object, None]]
-_background: Final[set[object]] = set()  # keeps tasks alive, which asyncio does not
+_background: Final[set[object]] = set()  # keeps the tasks alive, because asyncio holds only weak references
 
 
 def running_asyncio_task() -> asyncio.Task[object] | None:

@@ -82,7 +82,8 @@ class BodyCode(NamedTuple):
     options: DurableOptions = DurableOptions()
     lost: Mapping[tuple[str, int], Failure] = MappingProxyType({})
     observer: StepObserver | None = None  # It is called around each try of a step, in any thread.
-    abandon: Callable[[Command], None] | None = None  # gives up the thread of the body, and sends its report
+    # Gives up the body's thread, and sends the job's report.
+    abandon: Callable[[Command], None] | None = None
     is_alone: bool = False  # No other job runs in this process at the same time.
     runs_steps: bool = True
     has_signals: bool = False  # The job may use SIGALRM.
@@ -130,15 +131,16 @@ class BodyRun:
         self.has_ended = False  # The body has given its result or its error to the worker.
         self.is_over = False  # The run has ended in any way.
         self.threads: list[ThreadWork] = []
-        self.can_interrupt = False  # A signal reaches the thread of the body.
-        self.changed: list[str] = []  # the places at which the code has another time or value than the record
+        self.can_interrupt = False  # Whether a signal can reach the thread of the body.
+        # The places at which the code passes another time or value than was recorded.
+        self.changed: list[str] = []
         # A replay collects these for `closing`. The sets have the places of enqueues.
         self.to_undo: list[StepCall] = []
         self.made_in_handlers: set[str] = set()  # enqueues inside an `except` or `finally` block
         self.continuations: set[str] = set()  # enqueues of jobs that wait for this job
         self._has_begun_step = self._is_cancelled = False
         self._context = copy_context()  # Threads of the body find the job through this copy.
-        self._seen_wt = 0  # An earlier run has seen the waits that ended until then.
+        self._seen_wt = 0  # An earlier run has already seen the waits that ended up to this wall time.
         self._polled = 0, 0
         self._keyed_steps: list[Future[None]] = []
         self.start_from(())

@@ -122,7 +122,7 @@ async def replay(run: BodyRun, args: Args, kwargs: Kwargs) -> Ending:
         with _muted_replay() if run.records or run.only_replays else nullcontext():
             ending = await run_branch(body, partial(run.code.function, *args, **kwargs))
         if run.code.is_async and running_asyncio_task() is not None:
-            await yield_to_loop()  # A task that the body has created at its end has not begun yet.
+            await yield_to_loop()  # Let a task that the body created at its very end begin.
         await run.wait_for_threads()
         await run.wait_for_steps()
     finally:

@@ -110,7 +110,8 @@ def _checked_digest(branch: Branch, step: AnyStep, args: Args, kwargs: Kwargs) -
 
 
 def _copied(call: StepCall) -> StepCall:
-    """Copy the arguments. If a step could change those of its body, a replay would differ."""
+    """Copy the arguments. If a step could change objects of the job's body, a replay would
+    differ."""
     if SCALARS.issuperset(map(type, (*call.args, *call.kwargs.values()))):
         return call
     return call._replace(args=deepcopy(call.args), kwargs=deepcopy(call.kwargs))

@@ -36,7 +36,7 @@ T = TypeVar("T")
 THREAD_SECONDS: Final = 10.0
 DAEMON_SECONDS: Final = 1.0
 """A body that has ended waits this long for its threads. Daemons of libraries may never end."""
-INTERRUPT: Final = signal.SIGURG  # Processes ignore it by default, and hardly any program uses it.
+INTERRUPT: Final = signal.SIGURG  # Processes ignore this signal by default, and hardly any program uses it.
 
 
 class ThreadWork(NamedTuple):

@@ -29,7 +29,8 @@ SETTLE_MS: Final = 200  # Changes within this time count as one, such as those o
 LEADER_SECONDS: Final = 10.0
 SHUTDOWN_SECONDS: Final = 2  # Running jobs get little time, so that the new code starts soon.
 FILES_NAMED: Final = 5
-_CHATTER: Final = " INFO quorker_transport."  # These lines are hidden: each restart causes many.
+# Lines with this text are hidden, because each restart logs many.
+_CHATTER: Final = " INFO quorker_transport."
 _CHECK: Final = (
     "import sys; from quorker.application import load_app; print(next(iter(load_app(sys.argv[1]).tasks), ''))"
 )
@@ -47,7 +48,7 @@ class DevMembers(LocalMembers):
         super().__init__(
             directory, len(addresses), app, options=options, addresses=addresses, log_level=log_level
         )
-        self._shown = dict.fromkeys(self.addresses, 0)  # bytes of each log that were printed
+        self._shown = dict.fromkeys(self.addresses, 0)  # how many bytes of each log were printed
         for node in self.addresses:
             self.log_path(node).unlink(missing_ok=True)
 

@@ -32,7 +32,7 @@ def ignore_closed_output() -> None:
 def _open_ended(stream: Any) -> Any:
     """Return a stream that ignores a closed reader. A stream that the program has replaced
     stays."""
-    if type(stream) is not io.TextIOWrapper or not isinstance(stream.buffer, io.BufferedWriter | io.FileIO):  # pyright: ignore[reportUnknownMemberType]  # The type of the buffer is not declared.
+    if type(stream) is not io.TextIOWrapper or not isinstance(stream.buffer, io.BufferedWriter | io.FileIO):  # pyright: ignore[reportUnknownMemberType]  # the buffer's type is unknown
         return stream
     text: Any = stream
     text.flush()

@@ -30,7 +30,7 @@ def exit_despite_threads(end: Callable[[], object], threads_seconds: float, seco
         time.sleep(seconds)
         function()
 
-    # They start now, because newer versions of Python start no threads while they exit.
+    # The timers start now, because newer versions of Python start no threads while they exit.
     for timer in ((threads_seconds, end_after_handlers), (seconds_max, end)):
         threading.Thread(target=after, args=timer, name="quorker-exit", daemon=True).start()
     # In both lists, the function that is registered last runs first.

@@ -183,7 +183,7 @@ def _is_library(package: str) -> bool:
 
 @lru_cache(maxsize=1024)
 def _requires_trio(package: str) -> bool:
-    from importlib import metadata  # It is slow to import.
+    from importlib import metadata  # Imported here, because importing it is slow.
 
     try:
         return any(_REQUIRES_TRIO.match(line) for line in metadata.requires(package) or ())

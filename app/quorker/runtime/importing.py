@@ -73,7 +73,8 @@ def import_located(where: ModuleLocation) -> ModuleType:
     """Import the module in this process, once."""
     if not where.file:
         return importlib.import_module(where.name)
-    # Its first import gives the name __mp_main__ to the running script, and must not do so later.
+    # The first import of multiprocessing gives the name __mp_main__ to the running script, which
+    # must not happen later.
     importlib.import_module("multiprocessing")
     known = sys.modules.get(where.name)
     if known is not None and getattr(known, "__file__", None) == where.file:
@@ -221,7 +222,7 @@ class OpenedDuringImport(ConfigurationError):
     """A module opened a node or a client while a worker process imported it."""
 
 
-IMPORT_TRIES_MAX: Final = 120  # This takes an hour, with half a minute between tries.
+IMPORT_TRIES_MAX: Final = 120  # With half a minute between tries, this many take an hour.
 _BEGAN: Final = time.time()
 
 

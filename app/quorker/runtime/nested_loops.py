@@ -69,7 +69,8 @@ def _reached_calls(function: object, depth: int, seen: set[CodeType]) -> Iterato
 
 
 def _is_entered(function: FunctionType) -> bool:
-    """Return whether to read this function. A decorator may run what it wraps in another thread."""
+    """Return whether to analyze this function. A decorator may run the function that it wraps in
+    another thread."""
     package = str(function.__module__).partition(".")[0]
     return package not in _NEVER_ENTERED and not hasattr(function, "__wrapped__")
 

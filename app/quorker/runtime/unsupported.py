@@ -36,7 +36,7 @@ def refuse_green_threads() -> None:
 
 def refuse_system() -> None:
     """Raises `ConfigurationError` where jobs cannot run, and warns where that is not tested."""
-    import platform  # It is slow to import.
+    import platform  # Imported here, because importing it is slow.
 
     if platform.system() == "Windows":
         raise ConfigurationError(

@@ -60,7 +60,7 @@ async def serve_http(
             nursery.start_soon(task)
         try:
             yield str(bound)
-        except BaseException as error:  # noqa: BLE001  # raised again below, without the nursery's wrapping
+        except BaseException as error:  # noqa: BLE001  # raised again below, so that no ExceptionGroup wraps it
             failure = error
         nursery.cancel_scope.cancel()
     if failure is not None:

@@ -141,7 +141,7 @@ def _attributes(sample: Sample) -> dict[str, str]:
     is_messaging = sample.metric.name.startswith("messaging_")
     names = [name.replace("_", ".") if is_messaging else name for name in sample.metric.labels]
     attributes = dict(zip(names, sample.labels, strict=True))
-    if attributes.get("error.type") == "":  # The conventions allow it only if the operation failed.
+    if attributes.get("error.type") == "":  # OpenTelemetry allows this attribute only after a failure.
         del attributes["error.type"]
     return attributes
 

@@ -114,7 +114,7 @@ def _about(job_id: str, task: str, headers: Mapping[str, str]) -> dict[str, str]
     return {"job": job_id, "task": task} | ({"trace": found[1]} if found else {})
 
 
-class DefaultHandler(logging.StreamHandler):  # type: ignore[type-arg]  # It is generic only in the stubs.
+class DefaultHandler(logging.StreamHandler):  # type: ignore[type-arg]  # `StreamHandler` is generic only in the type stubs
     """Writes to standard error, except for records that a handler of the app has written there."""
 
     def filter(self, record: logging.LogRecord) -> bool:

@@ -61,7 +61,7 @@ class Tracing(Filter):
             headers[LATER] = "new"
         try:
             call.change(headers=headers)
-        except InvalidInput as error:  # The job has too many headers. It matters more than its trace.
+        except InvalidInput as error:  # The job has too many headers, so enqueue it without its trace.
             logger.warning("a job of %s is enqueued without its trace: %s", call.task, error)
             span.end()
         else:

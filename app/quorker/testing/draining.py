@@ -42,7 +42,7 @@ from quorker_transport.member.memory import MemoryStore
 SLOTS_MAX: Final = 20
 DAY_MS: Final = 24 * 3600 * 1000
 THREAD_STEP_MS: Final = 5
-NAPS_MAX: Final = 1_000  # A drain that moves the clock more often is taken for an endless loop.
+NAPS_MAX: Final = 1_000  # A drain that moves the clock more often than this counts as an endless loop.
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +102,7 @@ class Draining:
         self._subscribe(0)  # Take no more jobs, so that released jobs stay in their queue.
         self._scope.cancel()
         if self._clock is not None:
-            self._clock.rate = 1  # Nothing else moves it while cancelled tasks clean up.
+            self._clock.rate = 1  # Let the clock run while cancelled tasks clean up.
 
     def _subscribe(self, slots: int) -> None:
         self._gateway.connection.submit_now(Subscribe(self._plan.queues, slots, durable=self._durable))
@@ -238,7 +238,8 @@ class InlineExecutor:
             enter_worker_process()
         try:
             if task.runs_in == "asyncio":
-                of_test = connections_of_thread()  # Only they see the data of the test's transaction.
+                # Only these connections see the data of the test's transaction.
+                of_test = connections_of_thread()
                 return await self.run_on_asyncio(partial(with_own_connections, task.name, call, of_test))
             with outside_of_loops():
                 return call()

@@ -99,7 +99,8 @@ class SteppedLoop(asyncio.SelectorEventLoop):
     async def drive(self) -> None:
         """Run the loop until this trio task is cancelled."""
         while True:
-            with outside_of_loops(), suppress(SystemExit):  # The task that awaits it gets the exit too.
+            # The task that awaits this call gets the `SystemExit` too.
+            with outside_of_loops(), suppress(SystemExit):
                 self.run_forever()
             if not self._idle_seconds:
                 await trio.lowlevel.checkpoint()
@@ -163,7 +164,7 @@ class SteppedAsyncioLoop(AsyncioLoop):
     async def run(self, start: Start) -> Any:
         before = stepped_loop.set(self._stepped)
         try:
-            with sync_code():  # The task inherits this, and so quorker sees asyncio there.
+            with sync_code():  # The task inherits this context, so quorker detects asyncio in it.
                 return await super().run(start)
         finally:
             stepped_loop.reset(before)
@@ -176,7 +177,7 @@ def _waits_inside(task: asyncio.Task[object]) -> bool:
     """Return whether the task sleeps, or waits for the store or for other tasks."""
     awaited: Any = getattr(task, "_fut_waiter", None)
     if all(isinstance(each, asyncio.Task) for each in getattr(awaited, "_children", [awaited])):
-        return True  # It awaits a task, or `gather`.
+        return True  # The task awaits another task, or `gather`.
     innermost: Any = task.get_coro()
     while hasattr(getattr(innermost, "cr_await", None), "cr_code"):
         innermost = innermost.cr_await

@@ -77,8 +77,8 @@ class RaisedFailure(Failure):
 
 
 def exception_of(failure: Failure) -> BaseException:
-    """Return the exception of the failure. One that was never raised, such as a timeout, gets an
-    exception without a traceback."""
+    """Return the exception of the failure. A failure that was never raised, such as a timeout, gets
+    an exception without a traceback."""
     if isinstance(failure, RaisedFailure) and failure.error is not None:
         return failure.error
     module, _, name = failure.kind.rpartition(".")

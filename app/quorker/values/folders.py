@@ -171,7 +171,7 @@ def _open(url: str) -> Generator[tuple[Any, str]]:
 
 
 def _checksum(data: bytes) -> str:
-    import hashlib  # It loads OpenSSL, which most worker processes do not need.
+    import hashlib  # Imported here: it loads OpenSSL, which most worker processes do not need.
 
     return hashlib.sha256(data).hexdigest()
 

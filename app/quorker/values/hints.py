@@ -18,7 +18,8 @@ from quorker_core.packing import Decoded, UserValue
 UNIONS: Final = (Union, UnionType)
 URL_MARK: Final = "unicode_string"  # Only the URL classes of pydantic have this method.
 _VALUES: Final = (date, time, timedelta, Enum, set, frozenset)  # `date` includes its subclass `datetime`.
-_IMPORTED_VALUES: Final = (("decimal", "Decimal"), ("uuid", "UUID"))  # They count only if they are imported.
+# These types count only if their modules are imported.
+_IMPORTED_VALUES: Final = (("decimal", "Decimal"), ("uuid", "UUID"))
 _RECORD_ATTRIBUTES: Final = (
     *("__attrs_attrs__", "__struct_fields__", "model_validate"),  # attrs, msgspec and pydantic
     "_fields",  # named tuples
@@ -185,7 +186,7 @@ def _own_fields(kind: Annotation) -> list[StoredField]:
 def _hints_of(kind: Annotation) -> dict[str, Annotation]:
     try:
         return get_type_hints(kind, include_extras=not hasattr(kind, "__required_keys__"))
-    except (NameError, TypeError):  # msgspec reports it when it converts to this class.
+    except (NameError, TypeError):  # msgspec reports the bad annotation when it converts to this class.
         return {}
 
 

@@ -159,7 +159,7 @@ def _attributes(record: object) -> dict[str, object]:
 
 def _arrival(data: Decoded, wanted: Annotation) -> UserValue:
     """Return what the receiver makes of the data, or `_FAILED`."""
-    with suppress(Exception):  # Validators may raise anything. The receiver reports it.
+    with suppress(Exception):  # Validators may raise anything, which the receiver then reports.
         return to_type(as_decoded(data), wanted, "the value")
     return _FAILED
 

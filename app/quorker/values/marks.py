@@ -103,7 +103,8 @@ def named_class(mark: Mark, known: Sequence[type]) -> type | None:
     for kind in family:
         family += type.__subclasses__(kind)
     for name in mark.classes:
-        # A class with slots has an older twin, which its decorator has replaced.
+        # A class with slots also has an earlier version of itself, which its decorator has
+        # replaced.
         namesakes = {
             class_name(each): each for each in (*family, *known) if name.endswith(f":{each.__qualname__}")
         }

@@ -31,7 +31,7 @@ DEPTH_MAX: Final = 100
 _LEVELS_MAX: Final = DEPTH_MAX + 3  # The call itself adds levels around the arguments.
 EXPANDED_BYTES_MAX: Final = 2 * WIDE_PAYLOAD_MAX
 NO_RESULT: Final = packb(None)
-_packer: Final = new_packer()  # Threads may share it, because it packs only scalars.
+_packer: Final = new_packer()  # Threads may share this packer, because it packs only scalars.
 _SCALARS: Final = frozenset({bytes, str, int, bool, type(None)})
 PRIMITIVE_TYPES: Final = (
     *(type(None), bool, int, float, str, bytes, bytearray, memoryview, list, tuple, dict),

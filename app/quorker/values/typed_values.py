@@ -231,7 +231,8 @@ def _wanted(hint: Annotation) -> Annotation:
 def _to_primitive(value: object, wanted: Annotation, where: str, bytes_max: int = 0) -> object:
     if wanted is None or value is None or isinstance(wanted, _Tuples):
         return value
-    measure_depth(value, where, bytes_max)  # the conversion copies every part as often as it occurs
+    # Check first, because the conversion copies a shared part once for each use.
+    measure_depth(value, where, bytes_max)
     return marked_data(value, wanted, where)
 
 

@@ -67,7 +67,7 @@ class _HookCall:
         adopt_variables(self._after, since=self._before)
         if isinstance(self._error, Exception | SystemExit | KeyboardInterrupt):
             raise self._error
-        if self._error is not None:  # A cancellation belongs to the task of the hooks.
+        if self._error is not None:  # The hook was cancelled, which must not cancel the task that waits.
             raise RuntimeError("a hook of the worker was cancelled") from self._error
 
 
@@ -105,7 +105,7 @@ class HookTasks:
         try:
             await self._asyncio_loop.run(lambda: _serve_on_asyncio(turn))
         except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001
-            # The hook that is waiting raises it.
+            # The hook that is waiting raises the error.
             logger.warning(
                 "the asyncio task of the start hooks has ended early (%r): stop hooks get a new one", error
             )

@@ -103,13 +103,13 @@ class Attempts:
                 ended = ended or await self._executor.run(task, job, run)
         except RunEnded as suspended:
             ended = Done(b"", suspended.report)
-        except BaseException as error:  # noqa: BLE001  # `_failure` raises again what must end the worker.
+        except BaseException as error:  # noqa: BLE001  # `_failure` raises those errors again that must end the worker
             job.scope = None  # From here on, stopping this job must not cancel the runner's next one.
             if filtered is not None and part_for_worker(error) is not None:
                 await filtered.follow_at_shutdown("the worker is shutting down")
             ended = self._failure(job, error)
         job.scope = None
-        # It saw its timeout before trio did.
+        # The task may have noticed its timeout before trio did.
         returned_early = job.knows_time_is_up and isinstance(ended, Done)
         if ended is None or returned_early:
             ended = _timed_out(task, timeout)
@@ -148,7 +148,7 @@ class Attempts:
         ):
             stop_running(job, "the signal that stops the worker has ended one of its processes")
         if job.stop_reason and not isinstance(ended, Done):
-            return GiveBack(job.postpone_ms)  # The store refuses it if another worker has the job.
+            return GiveBack(job.postpone_ms)  # The store refuses this outcome if another worker has the job.
         return await _elect(chain, job.grant, job.context(), ended, result_limit(self._app))
 
     async def store_large_result(self, job: GrantedJob, outcome: Outcome) -> Outcome:

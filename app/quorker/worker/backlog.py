@@ -40,10 +40,10 @@ class GrantedJob:
 
     grant: JobGrant
     arrived: float
-    shutdown: threading.Event  # It is set when the worker shuts down.
+    shutdown: threading.Event  # Set when the worker shuts down.
     make_context: Callable[[GrantedJob], JobContext]
     began: float | None = None
-    scope: ReusedScope | None = None  # It is set while the attempt runs.
+    scope: ReusedScope | None = None  # Set while the attempt runs.
     stop_reason: str = ""
     postpone_ms: int = 0
     knows_time_is_up: bool = False

@@ -83,7 +83,7 @@ THREADS_SECONDS: Final = 1.0
 _LEFT: Final = -1
 _LOADED: Final = ("done", b"")
 
-import_the_rest()  # The app's modules cannot hide these yet, as its folders are last in sys.path.
+import_the_rest()  # Import now, while the app's folders are last in sys.path and cannot hide these modules.
 
 
 class WorkerPipe:
@@ -153,7 +153,7 @@ class WorkerPipe:
         self._write_lock = threading.Lock()
         self._arrived.put(None)  # The forked process ends if it returns from the task.
 
-    @not_interrupted  # After half a frame, the worker could not read any later one.
+    @not_interrupted  # An interrupt in the middle of a frame would make all later frames unreadable.
     def send(self, kind: str, *fields: object) -> None:
         """Send a frame. Does not return if the worker is gone."""
         if self._write_fd == _LEFT:
@@ -317,7 +317,7 @@ class WorkerProcess:
                 self._import(where, setup)
             if forks:
                 prepare_fork()
-        except BaseException as error:  # noqa: BLE001  # the job fails with it
+        except BaseException as error:  # noqa: BLE001  # the job fails with this error
             return "failed", *failure_to_wire(raised_failure(error), is_reported=False)
         finally:
             self.is_importing = False
@@ -393,7 +393,8 @@ class WorkerProcess:
         except BaseException as error:  # noqa: BLE001  # whatever a task raises is an outcome
             failure = raised_failure(error)
             return "failed", *failure_to_wire(failure, is_reported=sentry.report(failure))
-        if stopping.knows_time_is_up:  # A task that has seen its timeout may return half a result.
+        # A task that has noticed its timeout may have returned an incomplete result.
+        if stopping.knows_time_is_up:
             return "failed", *timed_out(grant.task, call.timeout)
         return "done", result
 

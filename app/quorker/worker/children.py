@@ -92,19 +92,19 @@ class ChildOrder:
     timeout_at: float = math.inf  # on trio's clock
     run: PrefetchRun | None = None
     start_by: float = 0.0  # on the clock that all processes share, `now()`
-    may_start_more: bool = True  # It is false once the pipe has been read after `start_by`.
-    is_overdue: bool = False  # It is true once the pipe has been read after `timeout_at`.
+    may_start_more: bool = True  # False once the pipe has been read after `start_by`.
+    is_overdue: bool = False  # True once the pipe has been read after `timeout_at`.
 
 
 class Child:
     """One worker process and its pipe. Its requests are answered in the nursery of its pool."""
 
     def __init__(self, process: trio.Process | ForkedProcess, nursery: trio.Nursery) -> None:
-        self.is_spent = False  # It was killed, or a job has changed it permanently.
+        self.is_spent = False  # True if the process was killed, or a job has changed it permanently.
         self.was_signalled = False  # True if a stop signal arrived during its latest job
         self.jobs = 0  # how many jobs it has run
         self.jitter = random.random()
-        self.loaded: set[tuple[str, str]] = set()  # the name and the file of modules
+        self.loaded: set[tuple[str, str]] = set()  # (name, file) of each module that it has loaded
         self._process = process
         self._to_child = cast("FdStream", process.stdin)
         self._from_child = cast("FdStream", process.stdout)
@@ -128,7 +128,7 @@ class Child:
         command = [python_executable(), "-c", _STARTER, path, *map(str, task_log_options())]
         pipes: Any = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "pass_fds": pass_fds}
         start = partial(trio.lowlevel.open_process, command, start_new_session=True, **pipes)
-        # Trio needs a thread for this, and the app may occupy all of this loop's.
+        # Trio needs a thread to start a process, and the app may occupy all threads of this loop.
         process = await in_thread(trio.run, start)
         return await cls(process, nursery)._wait_ready(f"with {command[0]} (from sys.executable)")
 
@@ -222,7 +222,7 @@ class Child:
         else:
             self._sending.acquire_nowait()
         try:
-            with suppress(OSError):  # `send_all` waits, or raises trio's form of the error.
+            with suppress(OSError):  # On an error, `send_all` waits for the pipe or raises trio's own error.
                 frame = frame[os.write(self._to_child.fileno(), frame) :]
             if frame:
                 await self._to_child.send_all(frame)
@@ -310,7 +310,7 @@ class Child:
         self._stop_answering()
         with trio.CancelScope(shield=True):
             kill_with_descendants(self.group)
-            await self._to_child.aclose()  # This ends a new fork that has no group of its own yet.
+            await self._to_child.aclose()  # Closing the pipe ends a new fork that has no process group yet.
             await self._process.wait()
             await self._from_child.aclose()
 

@@ -149,8 +149,8 @@ def _can_reconnect(engine: Any) -> bool:
 
 
 def _connected_sockets() -> Iterator[str]:
-    """Yield the peers of stream sockets. Standard output may be a socket too, and event loops have
-    a pair of unnamed ones."""
+    """Yield the peers of stream sockets. Standard output may be a socket too, and each event loop
+    has a pair of unnamed sockets."""
     for descriptor in map(int, os.listdir("/dev/fd")):
         with suppress(OSError):
             found = os.fstat(descriptor)
@@ -160,7 +160,8 @@ def _connected_sockets() -> Iterator[str]:
 
 
 def _peer_of(descriptor: int) -> str:
-    is_blocking = os.get_blocking(descriptor)  # A default timeout of sockets would change it.
+    # Saved, because a default socket timeout would change this flag.
+    is_blocking = os.get_blocking(descriptor)
     opened = socket.socket(fileno=descriptor)
     try:
         peer = opened.getpeername() if opened.type == socket.SOCK_STREAM else ""

@@ -71,8 +71,8 @@ class Executor:
         self._answer_request = answer_request
         self._result_bytes_max = result_bytes_max
         self._large_values = large_values
-        # Slots limit the threads of tasks. Hanging ones would use up trio's 40, which the worker
-        # needs.
+        # The worker's slots already limit these threads. Hanging tasks must not use up trio's 40
+        # threads, which the worker needs.
         self._threads = trio.CapacityLimiter(math.inf)
 
     async def run(self, task: RegisteredTask, job: GrantedJob, run: PrefetchRun | None) -> Done | Failure:

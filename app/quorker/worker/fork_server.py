@@ -87,7 +87,7 @@ def serve_forks(descriptor: int, fork: Callable[[], int]) -> Descriptors:
     """In the fork server: fork for each request that arrives at this socket, and exit when the
     worker closes it. The function returns only in the forked processes."""
     statuses: dict[int, int] = {}  # the status pipes, by process id
-    gc.freeze()  # A collection would write to all objects, which ends the sharing of their memory.
+    gc.freeze()  # A garbage collection would write to all objects, so forks could no longer share them.
     with ExitStack() as stack:
         requests = stack.enter_context(socket.socket(fileno=descriptor))
         exits = _watch_exits(stack)

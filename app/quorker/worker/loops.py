@@ -140,7 +140,7 @@ class _Crossing:
 
     def cancel(self, call: _AsyncioCall) -> None:
         self._send_starts()
-        with suppress(RuntimeError):  # A borrowed loop may be closed.
+        with suppress(RuntimeError):  # A loop that belongs to the program may be closed.
             self.loop.call_soon_threadsafe(lambda: call.task and call.task.cancel())
 
     async def _send_in_next_turn(self) -> None:

@@ -168,7 +168,8 @@ class ChildPool:
         on_notes: OnNotes,
         run: PrefetchRun | None,
     ) -> Failure | None:
-        """Send the job and those that can follow it. Return a failure if the import fails.
+        """Send the job, and the jobs that can follow it, to the process. Return a failure if the
+        import fails.
 
         The timeout counts from the end of the import. If an import never ends, the store stops the
         job half a minute after its timeout.
@@ -259,7 +260,7 @@ class ChildPool:
         return True
 
     async def dismiss_idle(self) -> None:
-        """End the idle processes. Cancelling `run` ends the others."""
+        """End the idle processes. Cancelling `run` ends the busy ones."""
         idle, self._idle = self._idle, []
         async with trio.open_nursery() as nursery:
             for child, _ in idle:

@@ -68,10 +68,11 @@ class StepWatch:
         self.report: Command | None = None  # set if the run has ended while its thread is stuck
         self._loop = trio.lowlevel.current_trio_token()
         self._running: dict[StepTry, _Running] = {}
-        self._is_abandoned = False  # Threads read this.
+        self._is_abandoned = False  # Other threads read this flag.
 
     def note_of_process(self, note: StepNote) -> None:
-        """Take a note of a worker process. The worker's observers, such as tracing, see the try."""
+        """Handle a report about a step from a worker process. The worker's observers, such as
+        tracing, see the try."""
         self._take(note)
         if not note.has_ended and (running := self._running.get(note.step)):
             for observe in step_observers.get():

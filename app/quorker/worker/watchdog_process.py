@@ -26,7 +26,7 @@ timed out."""
 LEASE: Final = 0
 IDLE: Final = 0.0
 STEP_SECONDS: Final = 0.05
-_SEARCHES_MAX: Final = 100  # A program that cannot be stopped may start new ones forever.
+_SEARCHES_MAX: Final = 100  # A process that cannot be stopped may start new processes forever.
 _READ_BYTES: Final = 4096 * ORDER.size
 _CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 

@@ -168,12 +168,12 @@ class Worker:
         self._recent = RecentJobs()
         self._idle_runners = trio.lowlevel.ParkingLot()
         self._waking_runners = 0
-        self._turn_ends = 0.0  # It is 0 after a runner has let other tasks run.
+        self._turn_ends = 0.0  # 0 after a runner has let other tasks run
         self._watches_held = False
         self._uses_sentry = False
         self._interrupted: list[JobGrant] = []
         self._became_idle = trio.lowlevel.ParkingLot()
-        self._shutdown = threading.Event()  # Jobs in threads read it.
+        self._shutdown = threading.Event()  # Jobs that run in threads read this event.
         self._is_replaced = False  # True once the child process of a reloader runs the jobs
 
     @property
@@ -230,7 +230,8 @@ class Worker:
                 "job %s (%s) ignored cancellation: returned to its queue, but the task is still running",
                 *(grant.job_id, grant.task),
             )
-        for grant in (*self._interrupted, *self.running):  # Only now can they not be granted here again.
+        # Release the jobs last, so that the store cannot grant them to this worker again.
+        for grant in (*self._interrupted, *self.running):
             self._handle.release_nowait(grant)
         with trio.move_on_after(report_within):
             await self._handle.wait_reported()

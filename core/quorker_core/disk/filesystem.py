@@ -120,7 +120,7 @@ class GuardedFileSystem:
 
     def __init__(self, inner: FileSystem) -> None:
         self._inner = inner
-        self.broken = ""  # why, once a call has failed
+        self.broken = ""  # why a call failed, or "" if none has
 
     def require_working(self) -> None:
         if self.broken:

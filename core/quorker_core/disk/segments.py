@@ -156,7 +156,7 @@ class SegmentWriter:
     def _write_through(self, handle: int, data: bytes, offset: int) -> None:
         try:
             self._fs.pwrite(handle, data, offset)
-        except DiskFull as error:  # impossible: the space is allocated; the contents are in doubt
+        except DiskFull as error:  # The space was already allocated, so the file's contents are now in doubt.
             self._fs.fail("a write into allocated space", error)
         self._fs.fdatasync(handle)
 

@@ -75,8 +75,8 @@ def _write_twice(slots: StateSlots, slot: Slot) -> None:
 
 
 def surviving_hard_state(fs: GuardedFileSystem, owner: Identity, slot: Slot) -> HardState:
-    """Return term and vote, marked ENTRIES if they are certain, HARD_STATE if later ones may be
-    lost.
+    """Return the term and vote that survived. They are marked ENTRIES if they are certain, and
+    HARD_STATE if later ones may be lost.
 
     They are certain if the newest segment is whole, or if nothing was written after the slot.
     """

@@ -16,7 +16,7 @@ from quorker_core.disk.filesystem import SECTOR_BYTES, DiskFull, GuardedFileSyst
 from quorker_core.errors import CorruptionError
 from quorker_core.raft.messages import DataLoss, HardState
 
-SLOT_BYTES: Final = SECTOR_BYTES  # one sector: a slot is never mixed from two versions
+SLOT_BYTES: Final = SECTOR_BYTES  # a sector is written atomically, so a slot is never half old and half new
 SLOT_NAMES: Final = ("STATE.0", "STATE.1")
 
 _FORMAT: Final = 1
@@ -128,7 +128,7 @@ class StateSlots:
         handle = self._handles[self._next]
         try:
             self._fs.pwrite(handle, encode_slot(slot, self._dir_uuid), 0)
-        except DiskFull as error:  # impossible: the file has its full size
+        except DiskFull as error:  # this should be impossible, because the file already has its full size
             self._fs.fail("overwriting a state slot", error)
         self._fs.fdatasync(handle)
         self._next = 1 - self._next

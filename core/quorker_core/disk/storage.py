@@ -113,7 +113,8 @@ class LogStorage:
         self._begin(found)
 
     def _begin(self, found: storage_open.DirectoryContents) -> None:
-        """Prepare for writing: rewrite what is not proven durable, count the incarnation."""
+        """Prepare for writing: rewrite the data that may not be durable, and raise the incarnation
+        number."""
         log = found.log
         storage_open.remove_leftovers(self._fs)
         self._reserve.adopt()
@@ -123,7 +124,7 @@ class LogStorage:
         if log.dirty:
             self._rewrite_tail(found)
         self._slots.open()
-        self._write_slots()  # the incarnation must survive the loss of one
+        self._write_slots()  # the incarnation number must survive the loss of one slot
 
     def _rewrite_tail(self, found: storage_open.DirectoryContents) -> None:
         """Begin a new segment after an unclean stop. If the last batch is not proven durable, write
@@ -222,7 +223,7 @@ class LogStorage:
             self._write_records(records, shape, hard_state)
         self._hard_state = hard_state
         if hard_state.forgotten is not promised.forgotten:
-            self._write_slots()  # only the slots store it
+            self._write_slots()  # the log does not store `forgotten`, only the state slots do
 
     def _append(self, persist: Persist) -> bool:
         """Append entries to the current segment without copying the shape, which is the usual
@@ -279,7 +280,8 @@ class LogStorage:
         self._shape, self._hard_state, self._durable = shape, hard_state, None
         if self._received:
             self._forget_received(_newest_index(shape.snapshots))
-        self._sealed = not in_place  # the name of a segment proves its first batch
+        # A new segment needs no seal: its file name proves that its first batch is durable.
+        self._sealed = not in_place
         if self._sealed:
             self._write_slot()
 
@@ -401,7 +403,7 @@ class LogStorage:
             self._write_records([record], shape, self._hard_state)
         except DiskFull:
             if (record.meta.index, record.meta.term) not in self._received:
-                self._store.remove(record.meta)  # nothing names it, and space is short
+                self._store.remove(record.meta)  # nothing refers to this snapshot, and disk space is short
             raise
         return True
 
@@ -429,6 +431,6 @@ def _newest_index(snapshots: Sequence[SnapshotRecord]) -> int:
 
 
 def _mentions(snapshots: Sequence[SnapshotRecord]) -> Iterator[SnapshotRecord]:
-    """Return records that name these snapshots, for a segment that must not depend on older
-    ones."""
+    """Return log records that name these snapshots, for a segment that must not depend on older
+    segments."""
     return (replace(record, installed=False) for record in snapshots)

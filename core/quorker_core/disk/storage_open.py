@@ -159,7 +159,7 @@ def make_directory(
     for directory in _DIRECTORIES:
         if directory not in names:
             fs.mkdir(directory)
-    for name in fs.listdir(WAL_DIRECTORY):  # left by an attempt that was killed
+    for name in fs.listdir(WAL_DIRECTORY):  # these files are left over from an attempt that was killed
         if set_aside.ASIDE not in name:
             fs.unlink(f"{WAL_DIRECTORY}/{name}")
     segments = SegmentWriter(fs, identity, segment_bytes, lambda: False)

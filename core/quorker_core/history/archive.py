@@ -23,10 +23,10 @@ from quorker_core.jobs.records.finished import Record
 T = TypeVar("T")
 
 UNWRITTEN_BYTES_MAX: Final = 48 << 20
-WRITE_BYTES: Final = 4 << 20  # of queued records, in one transaction
+WRITE_BYTES: Final = 4 << 20  # bytes of queued records that one transaction writes
 COPY_RECORDS: Final = 2000
 COPY_BYTES: Final = 1 << 20
-REMOVED_MAX: Final = 5000  # in one transaction
+REMOVED_MAX: Final = 5000  # records that one transaction removes
 
 
 class Copy(NamedTuple):
@@ -79,17 +79,18 @@ class Archive:
         self.database = database
         self.covered: Ranges = ()  # the records that are stored, or were removed on purpose
         self.has_space = True
-        self.trouble = ""  # the last failure
-        self.has_removed = True  # since the last `sync`, or perhaps before a crash
-        self.next_expiry_lt = INT64_MAX  # as of the last `trim`
+        self.trouble = ""  # the message of the last failure
+        self.has_removed = True  # whether records were removed since the last `sync` (or before a crash)
+        self.next_expiry_lt = INT64_MAX  # when the next record expires, as of the last `trim`
         self.watchers: tuple[Callable[[Archive, Sequence[Record]], None], ...] = ()
-        """These see the records that are about to be stored, before tombstones take effect."""
+        """These functions see the records that are about to be stored, before tombstones take
+        effect."""
         self._is_open = False
         self._deleted = 0
         self._is_stuck = False  # the queued records could not be written
-        self._stuck: dict[int, Record] = {}  # those of them that the current `perform` may see
+        self._stuck: dict[int, Record] = {}  # the unwritten records that the current `perform` may see
         self._unwritten: deque[tuple[Sequence[Record], int]] = deque()
-        self._added_bytes = self._taken_bytes = 0  # two counters, so that each has one writer
+        self._added_bytes = self._taken_bytes = 0  # two counters, so that only one thread writes each
 
     def add(self, records: Sequence[Record]) -> None:
         """Queue the records of one log entry. If the disk is too far behind, they become a gap."""
@@ -261,7 +262,7 @@ class Archive:
                 )
         surplus = sum(group.size for group in groups) - max_bytes
         if surplus > 0 and (hits := up_to_bytes(database.scan(RecordScan("number", REMOVED_MAX)), surplus)):
-            older = 1, hits[-1].number  # what is missing before it would not fit either
+            older = 1, hits[-1].number  # older records that are missing would not fit either
             self._write((), [hit.number for hit in hits], union([older, *self.covered]))
             has_more |= len(hits) == REMOVED_MAX
         self.next_expiry_lt = next(
@@ -271,7 +272,8 @@ class Archive:
 
 
 def up_to_bytes(hits: Sequence[Hit], size: int) -> Sequence[Hit]:
-    """Return the first hits, up to the one with which they reach `size` bytes."""
+    """Return the first hits, up to and including the hit at which their total size reaches `size`
+    bytes."""
     for count, hit in enumerate(hits, 1):
         size -= hit.size
         if size <= 0:

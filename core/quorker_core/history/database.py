@@ -9,7 +9,7 @@ from quorker_core.history.ranges import Ranges
 from quorker_core.jobs.commands.bounds import INT64_MAX
 from quorker_core.jobs.records.finished import Record
 
-RECORD_BYTES: Final = 200  # that a record takes in addition to its data, mostly in indexes
+RECORD_BYTES: Final = 200  # overhead of a record beyond its data, mostly in indexes
 
 
 class HistoryUnavailable(Exception):
@@ -68,7 +68,7 @@ class Database(Protocol):
     def scan(self, scan: RecordScan) -> list[Hit]: ...
 
     def read(self, numbers: Sequence[int]) -> list[Record]:
-        """Return those of the records that exist and are not damaged, in order of number."""
+        """Return the requested records that exist and are not damaged, in order of their number."""
         ...
 
     def groups(self) -> list[Group]: ...

@@ -94,7 +94,7 @@ def _results(tables: Tables, name: str, args: Fields) -> Read | None:
         for job_id, row in zip(args["job_ids"], known, strict=False):
             is_on_disk = row is None and _load(archive, loaded, job_id)
             rows += catalogue.run(loaded, name, {"job_ids": [job_id]}) if is_on_disk else [row]
-            if loaded.jobs.size() > RESULTS_BYTES_MAX // 4:  # memory may have filled the answer
+            if loaded.jobs.size() > RESULTS_BYTES_MAX // 4:  # jobs from memory may fill most of the answer
                 break
         return rows
 

@@ -12,7 +12,7 @@ from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.tables import Tables
 from quorker_core.wire.records import pack
 
-RECALL_BYTES_MAX: Final = 3 << 20  # It must fit into one frame between members.
+RECALL_BYTES_MAX: Final = 3 << 20  # A recall must fit into one frame between members.
 
 
 class Recall:
@@ -23,7 +23,8 @@ class Recall:
         self.job_ids = [job_id for job_id in deferred.job_ids if job_id not in tables.jobs]
         self._deferred = deferred
         self._as_of, self._lt = tables.history.last, tables.lt
-        self._replaced = frozenset(tables.history.recalled)  # A member with a gap may still have them.
+        # A member whose history has a gap may still hold these replaced records.
+        self._replaced = frozenset(tables.history.recalled)
 
     def can_use(self, results: Sequence[Found]) -> bool:
         """Return whether results that are shared with other recalls bring this one further."""

@@ -36,9 +36,9 @@ CLUSTER_KEYS: Final = (ADDRESSES_KEY, MEMBERS_KEY, LEVEL_KEY)
 """These hashes hold the members' addresses, their directories, and the control of upgrades."""
 LEAST_RETENTION: Final = "least_retention_ms"
 DIGITS: Final = re.compile("[0-9]{1,15}")
-AGES: Final = 16  # marks of log time in one least retention
-PASSED_OVER_MAX: Final = 1000  # jobs that may not go, at the head of the line
-SURPLUS_MAX: Final = 1000  # jobs that one entry evicts on top of those that it makes
+AGES: Final = 16  # samples of the running number that are taken per minimum retention period
+PASSED_OVER_MAX: Final = 1000  # eviction skips at most this many jobs that must be kept
+SURPLUS_MAX: Final = 1000  # jobs that one log entry may evict beyond the number that it creates
 FAILED_EVICTED: Final = "stats:failed-evicted"
 """This counter has the number of failed jobs that were evicted before their retention ended."""
 FAILED_EVICTED_RECENTLY: Final = "stats:failed-evicted:recently"

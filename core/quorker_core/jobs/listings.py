@@ -82,7 +82,7 @@ class Listings(JobIndex):
         if not self.changed:
             return
         changed, self.changed = self.changed, {}
-        recent = self._jobs.recent  # `Jobs.pack` updates the index first, so it has all of them
+        recent = self._jobs.recent  # has every changed job, as `Jobs.pack` updates the index first
         states: defaultdict[str, Listed] = defaultdict(dict)
         left: defaultdict[str, Listed] = defaultdict(dict)
         created: list[Job] = []
@@ -151,7 +151,7 @@ class Listings(JobIndex):
 
     def _change_pinned(self, job: Job, change: Callable[[Retention, Expiry], None], row: Expiry) -> None:
         if job.id in self.fetched or job.id in self.read_later:
-            return  # It stays pinned when its batch is released.
+            return  # The job stays pinned even when its batch is released.
         by_queue = self.pinned_members.setdefault(BATCH_REFERENCE + job.spec.batch_id, {})
         queue = job.spec.queue if job.state == FAILED else ""
         if queue not in by_queue:

@@ -165,14 +165,14 @@ def evict_jobs(tables: Tables, limit: int) -> tuple[int, int]:
     children = tables.continuations.children
     for expires_lt, _, job_id in expired_jobs(tables, limit):
         if spent >= limit or job_id in tables.unresolved:
-            break  # continuations of an end that is not yet handled are released first
+            break  # The continuations of an ended job must be released before the job is evicted.
         job = tables.jobs[job_id]
         if job.expires_lt != expires_lt:
-            continue  # It waited for an earlier job of this list, and was deleted just now.
+            continue  # The job waited for an earlier job of this list, and was deleted just now.
         if job_id in children:
             spent += delete_waiting(tables, job_id, limit - spent)
             if job_id in children:
-                break  # the next command continues with them
+                break  # the next command continues with this job's continuations
             job = tables.jobs[job_id]
         spent += 1
         orphans += evict(tables, job)

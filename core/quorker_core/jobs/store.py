@@ -134,7 +134,7 @@ class JobStore(Tables):
 
     def undo_start(self, job: Job, lease: Lease) -> None:
         if self.steps.has_started(job.id):
-            return  # It may have run steps, so it must not expire.
+            return  # The job may have run steps, so it must not expire.
         self.start_by.put(job.id, lease.start_by_wt)
         if lease.had_key:
             unique_keys.retake_key(self, job)
@@ -152,7 +152,8 @@ class JobStore(Tables):
         if self.history.rules and state != FAILED:
             default_ms = self.history.keep_ms(spec.task, spec.queue) or default_ms
         if spec.unique_key and self.at_level.keeps_unique_jobs:
-            return max(default_ms, spec.unique_ms)  # An enqueue returns it while it holds its key.
+            # Keep the job while it holds its unique key, because a duplicate enqueue returns it.
+            return max(default_ms, spec.unique_ms)
         return default_ms
 
     def on_state_change(self, job: Job, before: str, after: str) -> None:
@@ -172,7 +173,7 @@ class JobStore(Tables):
     # --- levels ---
 
     def obey(self, level: int) -> None:
-        """Behave as a level says from now on."""
+        """Apply the log as this level prescribes from now on."""
         self.use_level(LEVELS[level])
         if self.at_level.makes_room:
             self.continuations.keep_parents()

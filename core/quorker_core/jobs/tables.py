@@ -43,7 +43,7 @@ _NO_JOBS: Final = frozenset[str]()
 class FollowedJobs(Jobs):
     """Tells the indexes of features about each change of a job."""
 
-    index: Listings  # pyright: ignore[reportIncompatibleVariableOverride]  # never replaced
+    index: Listings  # pyright: ignore[reportIncompatibleVariableOverride]  # narrows the type; the attribute is never replaced
 
     def __init__(self, queues: FairQueues) -> None:
         super().__init__(cast(QueueTable[Queue], queues), Listings)

@@ -16,7 +16,7 @@ from quorker_core.member.reads import NEVER
 from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import NodeId
 
-SESSIONS_MAX: Final = 1000  # of one command
+SESSIONS_MAX: Final = 1000  # sessions that one command names
 
 
 class Absences:
@@ -31,13 +31,13 @@ class Absences:
         """Suspend these sessions, whose connections have ended."""
         store, received, taking = self._replica.store, self._replica.connected_through, list[int]()
         for each in session_ids:
-            received.pop(each, None)  # until it speaks again
+            received.pop(each, None)  # the session counts as absent until it sends something again
             if each in store.sessions and store.sessions[each].slots:
                 taking.append(each)
         if taking and SuspendSessions.OP in store.at_level.commands:
             command = encode(SuspendSessions(tuple(taking[:SESSIONS_MAX])))
             self._replica.submit(encode_group(0, 0, [(0, command)]), self._replica.node_id)
-            self._check_later()  # the log may refuse the command, and nobody repeats it
+            self._check_later()  # the leader may refuse the command, and nobody else would repeat it
 
     def on_member_gone(self, peer: NodeId) -> None:
         """Suspend the sessions of a disconnected member until they return through another one."""

@@ -44,7 +44,7 @@ T = TypeVar("T")
 MAGIC: Final = b"QKBACK\x01\n"
 MAGIC_WITH_LOG_TAIL: Final = b"QKBACK\x02\n"
 MAGIC_WITH_HISTORY: Final = b"QKBACK\x03\n"
-PIECE_BYTES: Final = 256 << 10  # encoded in one turn of the event loop
+PIECE_BYTES: Final = 256 << 10  # bytes that are encoded in one turn of the event loop
 REPLAYED_AT_ONCE: Final = 256
 CLUSTER_CHARS_MAX: Final = 4096
 

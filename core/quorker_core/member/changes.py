@@ -24,7 +24,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.raft.confchange import ChangeKind, ChangeStep, ConfigChange, Configuration
 from quorker_core.raft.messages import NodeId
 
-CAUGHT_UP_ENTRIES: Final = 500  # a learner that lacks at most this many gets its vote
+CAUGHT_UP_ENTRIES: Final = 500  # a learner gets its vote once it lacks at most this many entries
 MEMBER_ID_MAX: Final = 2**32 - 1
 _MEMBER_ID: Final = re.compile("[1-9][0-9]{0,9}")
 _VOTER, _LEARNER, _REMOVED = "voter", "learner", "removed"
@@ -36,8 +36,8 @@ class Action(IntEnum):
     ADD = 1
     PROMOTE = 2
     REMOVE = 3
-    UPDATE = 4  # change its address
-    LEAD = 5  # make it the leader; 0.1.0 refuses this
+    UPDATE = 4  # change the member's address
+    LEAD = 5  # make the member the leader; version 0.1.0 refuses this
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,9 +8,9 @@ from typing import Final
 from quorker_core.raft.config import RaftConfig
 
 # Real members use these limits, and the simulator starts from them.
-KEEP_BYTES: Final = 4 << 20  # of the applied log in memory, for followers that lag
-APPLY_BYTES: Final = 128 << 10  # of a long log, before other tasks run
-INFLIGHT_BYTES: Final = 2 << 20  # for a follower that catches up, so much is encoded in one go
+KEEP_BYTES: Final = 4 << 20  # bytes of applied log that stay in memory for followers that lag
+APPLY_BYTES: Final = 128 << 10  # bytes of a long log that are applied before other tasks get a turn
+INFLIGHT_BYTES: Final = 2 << 20  # bytes that are encoded in one go for a follower that catches up
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,7 +22,7 @@ class ReplicaConfig:
     batch_bytes_max: int = 1 << 20
     pending_bytes_max: int = 16 << 20
     pending_groups_max: int = 4096
-    reserved_bytes: int = 1 << 20  # on top, for commands that are more urgent than new work
+    reserved_bytes: int = 1 << 20  # extra room for commands that are more urgent than new work
     reserved_groups: int = 1024
     snapshot_after_bytes: int = 16 << 20
     snapshot_after_entries: int = 20_000
@@ -31,7 +31,7 @@ class ReplicaConfig:
     busy_retry_ms: int = 50
     claim_every_entries: int = 64
     full_disk_retry_ms: int = 500
-    keep_bytes: int = 1 << 62  # of applied entries in memory; recordings of 0.1.0 lack it
+    keep_bytes: int = 1 << 62  # bytes of applied entries kept in memory (not in recordings of 0.1.0)
 
     @property
     def leader_silent_ms(self) -> int:

@@ -13,10 +13,12 @@ from quorker_core.member.store_health import sample_jobs
 
 SLOW_WRITE_MS: Final = 250
 WINDOW_MS: Final = 20_000
-SLOW_DISK_MS: Final = 3_000  # spent in slow writes within the window
-FAST_DISK_SHARE: Final = 0.25  # of that time; the gap keeps similar disks from swapping the leadership
+SLOW_DISK_MS: Final = 3_000  # a disk is slow if it spends this long in slow writes within the window
+# A disk is fast below this share of `SLOW_DISK_MS`. The gap between the two limits keeps members
+# with similar disks from passing the leadership back and forth.
+FAST_DISK_SHARE: Final = 0.25
 
-RECLAIM_AFTER_MS: Final = 3_000  # a member with free space has taken over by then
+RECLAIM_AFTER_MS: Final = 3_000  # by then, a member with free space has taken over the leadership
 RECLAIM_BYTES_MIN: Final = 4 << 20
 
 
@@ -24,7 +26,8 @@ class DiskSpeed:
     """Judges a disk by the time that its slow writes have recently taken together."""
 
     def __init__(self) -> None:
-        self._writes = deque[tuple[int, int]](maxlen=WINDOW_MS // SLOW_WRITE_MS)  # end and duration
+        # (end time, duration) of each slow write.
+        self._writes = deque[tuple[int, int]](maxlen=WINDOW_MS // SLOW_WRITE_MS)
 
     def add(self, took_ms: int, now_ms: int) -> None:
         """Record a slow write that has just ended."""
@@ -50,7 +53,7 @@ class SpaceReclaimer:
 
     def __init__(self, now_ms: int = 0) -> None:
         self._check_at_ms = now_ms + RECLAIM_AFTER_MS
-        self._cursor: int | None = None  # in the list of deleted jobs, during a pass over it
+        self._cursor: int | None = None  # the position in the list of deleted jobs, during a pass over it
 
     def due(self, store: JobStore, now_ms: int) -> list[Wire]:
         """Return the next commands. They must directly follow the last entry that `store` has

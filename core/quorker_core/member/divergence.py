@@ -14,8 +14,8 @@ from quorker_core.jobs.commands.outcome import DigestClaim
 from quorker_core.raft.messages import NodeId
 from quorker_core.raft.quorum import JointVoters
 
-REMEMBERED: Final = 512  # digests of the newest entries; claims about older ones are not judged
-DISPUTES_MAX: Final = 16  # indices whose claims are kept
+REMEMBERED: Final = 512  # how many recent digests are kept; claims about older entries are ignored
+DISPUTES_MAX: Final = 16  # how many log indexes with disputed digests are remembered
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +70,7 @@ class DivergenceDetector:
         own = self._own
         own[index] = digest
         if len(own) > REMEMBERED:
-            own.popitem(last=False)  # a dict would step over all that have gone
+            own.popitem(last=False)  # in a plain dict, finding the oldest key gets slow after many removals
 
     def begin_anew(self, index: int, digest: bytes) -> None:
         """Forget all digests and claims, because a snapshot has replaced the state."""

@@ -174,7 +174,8 @@ KINDS: Final = {kind.code: kind for kind in list(globals().values()) if isinstan
 
 
 def first_findings(findings: Sequence[Finding], count: int, total: int) -> list[Finding]:
-    """Return the first `count` of `total` findings of one kind. The last one counts the others."""
+    """Return the first `count` of `total` findings of one kind. The last finding says how many are
+    left out."""
     listed = [*findings[:count]]
     return [*listed[:-1], replace(listed[-1], unlisted=total - len(listed))] if listed else []
 

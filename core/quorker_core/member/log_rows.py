@@ -18,8 +18,8 @@ from quorker_core.raft.log import RaftLog
 from quorker_core.raft.messages import CONFIG_KINDS, LEVEL, Entry
 
 ROWS_MAX: Final = 100
-COMMANDS_MAX: Final = 8  # of one entry
-DECODED_BYTES_MAX: Final = 1 << 18  # of one answer, so that the member is not delayed
+COMMANDS_MAX: Final = 8  # commands that are shown for one log entry
+DECODED_BYTES_MAX: Final = 1 << 18  # bytes that are decoded for one answer, so that the member is not delayed
 CHARS_MAX: Final = 120
 ABOUT: Final = ("job_id", "batch_id", "recurring_id", "queue", "resource", "key", "name", "token")
 """A command's description includes the first of these fields that the command has."""

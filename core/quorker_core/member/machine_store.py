@@ -1,4 +1,4 @@
-"""Runs a user's state machine in a member, in the place of jobs.
+"""Runs a user's state machine in a member, instead of the job store.
 
 A replica needs more from its store than `apply`: sessions that make commands take effect once, the
 addresses of members, levels, and a digest that shows when members differ. `MachineStore` inherits
@@ -51,7 +51,7 @@ class HostedMachine(Table):
         self.machine = machine()
         self.name = name_of(machine)
         self._on_error = on_error
-        self._pieces: list[bytes] = []  # of the snapshot that is being read
+        self._pieces: list[bytes] = []  # the parts of the snapshot that is being read
 
     def apply(self, command: bytes, now_ms: int) -> Reply:
         self.machine.now_ms = now_ms
@@ -74,7 +74,8 @@ class HostedMachine(Table):
     def _result_of(self, method: str, argument: bytes, bytes_max: int | None) -> bytes:
         try:
             return pack_value(getattr(self.machine, method)(unpack_value(argument)), "its result", bytes_max)
-        except (Rejected, MemoryError):  # A lack of memory is not the same on every member.
+        except (Rejected, MemoryError):
+            # A lack of memory differs between members, so it must not become a reply.
             raise
         except Exception as error:
             raise self._failure(method, error) from error

@@ -31,7 +31,8 @@ from quorker_core.wire.records import group_names, session_of
 from quorker_core.wire.requests import ProposeRefused
 
 ClientT = TypeVar("ClientT")
-DISK_SLOW: Final = "DISK_SLOW"  # the reason of an offer of the leadership; older members ignore it
+# The reason with which a leader offers its leadership; older members ignore it.
+DISK_SLOW: Final = "DISK_SLOW"
 _SESSION: Final = itemgetter(0)
 
 
@@ -103,14 +104,17 @@ class Member(Generic[ClientT]):
         self.clocks = ClockWatch(replica)
         self.disk_speed = DiskSpeed()
         self.overloaded_ms: int | None = None  # when it last refused commands because too many waited
-        self.on_records: Callable[[Sequence[Record]], None] | None = None  # queues them for the history
-        self.on_deferred: Callable[[Deferred], None] | None = None  # gets those of this member's clients
+        # Queues finished jobs for the history.
+        self.on_records: Callable[[Sequence[Record]], None] | None = None
+        # Receives the deferred commands of this member's clients.
+        self.on_deferred: Callable[[Deferred], None] | None = None
         self._by_session: dict[int, ClientT] = {}
         self._by_nonce: dict[int, ClientT] = {}  # sessions that are being opened
         self._offer_at_ms = 0  # when to offer the leadership again, on a full disk
         self._offers = 0
         self._outbox: list[MemberEffect[ClientT]] = []
-        self._replies: dict[ClientT, list[tuple[int, int, Reply]]] = {}  # of this drain, may grow
+        # The replies of the current drain, to which more may be added.
+        self._replies: dict[ClientT, list[tuple[int, int, Reply]]] = {}
         self._handlers: dict[type[Any], Callable[[Any], None]] = {
             Applied: self._on_applied,
             Refused: self._on_refused,
@@ -232,7 +236,7 @@ class Member(Generic[ClientT]):
         return {node: raft.last_index - known.match_index for node, known in progress if node != raft.node_id}
 
     def view(self, addresses: Mapping[NodeId, str], connected: Collection[NodeId]) -> ClusterView:
-        """Return what a leader needs to judge a membership change."""
+        """Return what a leader needs to know to accept or refuse a membership change."""
         raft = self.replica.raft
         reached = [node for node in connected if not raft.progress[node].rejoin]
         store, reachable = self.replica.store, (raft.node_id, *reached)

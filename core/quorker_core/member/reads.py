@@ -29,8 +29,8 @@ class Freshness:
 
     refresh_ms: int
     _proven_ms: int | None = None
-    _index: int = 0  # the proof counts once the state has reached this index
-    _older_ms: int | None = None  # the proof before it, used until the state reaches `_index`
+    _index: int = 0  # the latest confirmation counts once this log index is applied
+    _older_ms: int | None = None  # the time of the previous confirmation, used until `_index` is applied
     _older_index: int = 0
     _asked: dict[int, int] = field(default_factory=dict[int, int])  # context -> request time
     _last_requested_ms: int | None = None
@@ -98,12 +98,13 @@ class Waits:
         self._reads = 0
         self._unasked: dict[Wait, None] = {}
         self._asked: dict[int, dict[Wait, None]] = {}  # by read context
-        self.behind: dict[Wait, None] = {}  # the state has not reached their index
+        self.behind: dict[Wait, None] = {}  # waits whose log index has not been applied yet
         self._by_job: dict[str, dict[Wait, None]] = {}
 
     def begin(self, wait: Wait) -> bool:
         """Start a wait, and return True if there is nothing to wait for."""
-        if is_placeholder(self._replica.store):  # it would answer that there are no jobs
+        # A placeholder store would wrongly answer that there are no jobs.
+        if is_placeholder(self._replica.store):
             wait.index = max(wait.index, PLACEHOLDER_INDEX + 1)
         if wait.is_linearizable:
             self._unasked[wait] = None

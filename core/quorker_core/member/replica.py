@@ -62,8 +62,8 @@ from quorker_core.wire.records import session_of
 
 __all__ = ["Replica", "ReplicaConfig"]
 
-WALL_CHECK_MS: Final = 1_000  # how long a leader relies on its wall clock, which others may set
-SESSIONS_SPARE: Final = 1000  # ended ones that a leader may remember
+WALL_CHECK_MS: Final = 1_000  # how often a leader reads its wall clock again, since it can be changed
+SESSIONS_SPARE: Final = 1000  # how many ended sessions a leader may still remember
 OWN_GROUPS: Final = 0  # the session number of commands that the leader itself proposes
 
 
@@ -91,11 +91,11 @@ class Replica:
     """The leader records here which member forwarded the last commands of each session in this
     term."""
     has_space: bool = True  # whether this node's disk has space for new work
-    level: int = FIRST_LEVEL  # what the log or a snapshot here needs: the store's level or higher
+    level: int = FIRST_LEVEL  # the level that this member's log or snapshot needs; at least the store's
     job_counts: JobCounts = field(default_factory=JobCounts)
     replay_check: ReplayCheck = field(default_factory=ReplayCheck)
-    leader_changes: int = 0  # that this member has seen
-    _led_term: int = 0  # the last one in which this member led
+    leader_changes: int = 0  # how many changes of the leader this member has seen
+    _led_term: int = 0  # the last term in which this member was the leader
     _effects: list[ReplicaEffect] = field(default_factory=list[ReplicaEffect])
     _groups: deque[PendingGroup] = field(default_factory=deque[PendingGroup])
     _groups_bytes: int = 0
@@ -311,7 +311,7 @@ class Replica:
         """Return the time at which `tick` has something to do, or None."""
         deadline = self.raft.next_deadline()
         if not self._can_maintain():
-            return deadline  # the obstacle ends with an apply, which wakes the driver anyway
+            return deadline  # maintenance is blocked until the next apply, which wakes the driver anyway
         due_lt, due_wt = self.store.next_due(has_space=self.has_space)
         waits: list[int] = []
         if due_lt is not None:
@@ -423,14 +423,14 @@ class Replica:
     def _settle(self) -> None:
         """Process Raft's effects. This gives Raft nothing new to decide, so once is enough."""
         for effect in self.raft.drain():
-            if type(effect) is Send:  # the most frequent one: a `match` is slow
+            if type(effect) is Send:  # the most frequent effect, tested first because `match` is slow
                 self._effects.append(effect)
             else:
                 self._take(effect)
 
     def _take(self, effect: Effect) -> None:
         match effect:
-            case Persist():  # the frequent ones take nothing apart, which is slow
+            case Persist():  # frequent effects are matched without unpacking their fields, which is slow
                 for entry in effect.entries:
                     if entry.kind is LEVEL:
                         self._need_level(level_in(entry))
@@ -455,14 +455,15 @@ class Replica:
                 self.leader_changes += leader != NOBODY
                 self._effects.append(effect)
             case Truncated():
-                pass  # LeaderChanged makes sessions resend what got no reply
+                pass  # on `LeaderChanged`, sessions resend the commands that got no reply
 
     def _on_dropped(self, context: int, reason: DropReason) -> None:
         for group in self._rounds.pop(context, []):
             self._refuse(group, reason)
         if context == self._maintenance_context:
             self._maintenance_context = 0
-            self._maintenance_at_ms = self.now_ms + 1  # or new groups would take the freed capacity first
+            # Retry soon, before new commands take the freed capacity.
+            self._maintenance_at_ms = self.now_ms + 1
 
     def _on_role(self, effect: RoleChanged) -> None:
         self._effects.append(effect)

@@ -42,11 +42,11 @@ PLACEHOLDER_INDEX: Final = 2  # a snapshot at index 1 counts as empty
 
 # Changing one of these four values could put a later restore before an earlier one.
 CLOCK_ORIGIN_WT: Final = 1_735_689_600_000  # 2025-01-01 UTC
-FIRST_CLOCK_EPOCH: Final = 32  # the epochs below are those that 0.2.0 counted up from 1
+FIRST_CLOCK_EPOCH: Final = 32  # lower epochs are reserved, because version 0.2.0 counted up from 1
 ENTRIES_PER_MS: Final = 32
 START_INDEXES: Final = (INDEX_MAX + 1) // 2  # the other half of an epoch is room for the log to grow
 
-CLOCK_SKEW_MS: Final = 60_000  # by which a backup may seem to come from the future
+CLOCK_SKEW_MS: Final = 60_000  # how far in the future a backup's time may be
 _NUMBER: Final = re.compile("[0-9]{1,18}")
 
 

@@ -10,7 +10,7 @@ from quorker_core.raft.messages import NodeId
 from quorker_core.session import ClientSession, SessionState
 
 STOP_MS: Final = 5_000
-OPENING_MS: Final = 1_000  # wait for sessions that are being opened, or they would stay open
+OPENING_MS: Final = 1_000  # how long to wait for sessions that are being opened, so that they can be closed
 
 
 class SessionOwner(Protocol):

@@ -11,7 +11,7 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import NOBODY, NodeId
 
 SILENT_MS: Final = 3_000
-STEP_MS_MAX: Final = 1_250  # a longer step is a pause of this process, not of the others
+STEP_MS_MAX: Final = 1_250  # a longer time between ticks means that this process was paused, not its peers
 
 
 class Silence:
@@ -19,7 +19,7 @@ class Silence:
     `tick` once a second."""
 
     def __init__(self, raft: Raft) -> None:
-        self.heard_ms: dict[NodeId, int] = {}  # since the last tick
+        self.heard_ms: dict[NodeId, int] = {}  # when each peer was heard from since the last tick
         self._silent_ms: dict[NodeId, int] = {}
         self._raft = raft
         self._ticked_ms = raft.now

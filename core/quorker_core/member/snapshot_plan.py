@@ -14,14 +14,16 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.log import ENTRY_OVERHEAD_BYTES
 from quorker_core.raft.roles import Leader
 
-SNAPSHOTS_HELD_BACK: Final = 5  # a slow follower delays trimming the log by at most this many
+SNAPSHOTS_HELD_BACK: Final = 5  # a slow follower delays trimming the log by at most this many snapshots
 FULL_DISK_SHARE: Final = 8  # a nearly full disk needs snapshots this many times as often
-MOVED_JOBS_MAX: Final = 20_000  # between two snapshots: small jobs take little log, but long to replay
+# Take a snapshot after this many jobs have moved to disk: small jobs take little space in the log,
+# but a long time to replay.
+MOVED_JOBS_MAX: Final = 20_000
 CHANGES_MAX: Final = 300_000
 """A snapshot is due after this many changes of the store, which take about 5 s to replay."""
-ENTRY_CHANGES: Final = 8  # Replaying an entry takes as long as this many changes.
-MARKS_KEPT: Final = 4  # in `keep_bytes` of log
-MARKS_HELD_BACK: Final = 16 * MARKS_KEPT  # for a follower that lags or is down
+ENTRY_CHANGES: Final = 8  # Replaying one log entry takes as long as this many changes of jobs.
+MARKS_KEPT: Final = 4  # how many marks lie within `keep_bytes` of log
+MARKS_HELD_BACK: Final = 16 * MARKS_KEPT  # how many marks of log are kept for a follower that lags or is down
 
 
 class ReplicaState(Protocol):
@@ -42,15 +44,17 @@ class SnapshotPlan:
         self.log_bytes_min = 0
         self._replica = replica
         self._raft = replica.raft
-        self._bytes = 0  # of the log since `index`
-        self._bytes_before = 0  # between the last two snapshots
+        self._bytes = 0  # bytes of log since `index`
+        self._bytes_before = 0  # bytes of log between the last two snapshots
         self._saved: deque[int] = deque(maxlen=SNAPSHOTS_HELD_BACK)
-        self._marks: deque[int] = deque(maxlen=MARKS_HELD_BACK + 1)  # indexes, equally many bytes apart
+        # Log indexes, with the same number of bytes between neighbors.
+        self._marks: deque[int] = deque(maxlen=MARKS_HELD_BACK + 1)
         self._unmarked_bytes = 0
         self._retry_at_ms = 0
-        self._last_record = replica.store.history.last  # at the last snapshot
-        self._last_order = replica.store.order  # likewise
-        self._store_bytes = deque([replica.store.state_bytes], maxlen=KEPT)  # at the last snapshots
+        self._last_record = replica.store.history.last  # its value at the last snapshot
+        self._last_order = replica.store.order  # its value at the last snapshot
+        # The size of the store at each of the last snapshots.
+        self._store_bytes = deque([replica.store.state_bytes], maxlen=KEPT)
 
     def on_applied(self, entries: int, size: int) -> None:
         """Count newly applied entries with `size` bytes of batches, and trim the log in memory."""
@@ -88,7 +92,7 @@ class SnapshotPlan:
         raft, config, size = self._raft, self._replica.config, self._bytes
         entries = raft.applied_index - self.index
         if raft.wants_snapshot and raft.now >= self._retry_at_ms:
-            self.index = raft.snapshot.index  # also if the last one failed
+            self.index = raft.snapshot.index  # updated even if the last snapshot failed
             return True
         # An entry takes about as long to replay as a job, so single jobs count twice.
         moved = self._replica.store.history.last - self._last_record
@@ -98,7 +102,8 @@ class SnapshotPlan:
             return True
         if not self._replica.has_space and self._has_shrunk():
             return True
-        if not self._replica.has_space:  # the next snapshot also frees the log since the one before the last
+        # The next snapshot also frees the log between the last two snapshots.
+        if not self._replica.has_space:
             size, entries = (size + self._bytes_before) * FULL_DISK_SHARE, entries * FULL_DISK_SHARE
         elif size + entries * ENTRY_OVERHEAD_BYTES < self.log_bytes_min:
             return False

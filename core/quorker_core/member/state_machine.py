@@ -16,10 +16,10 @@ from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import Command, Urgency
 
-VALUE_BYTES_MAX: Final = 256 << 10  # of a command, a query, or the result of a command
+VALUE_BYTES_MAX: Final = 256 << 10  # size limit of a command, a query, or the result of a command
 READ_QUERY: Final = "machine_read"
 FAILED: Final = "machine_error"  # the reason of the reply when the machine's code fails
-REFUSED: Final = "machine:"  # precedes the machine's own reasons, which sessions must not act on
+REFUSED: Final = "machine:"  # prefix of a machine's own refusal reasons, so that sessions ignore them
 CLUSTER_MARK: Final = " (machine "
 
 

@@ -33,7 +33,7 @@ LATE_MS: Final = 5 * 60_000
 SAMPLE_JOBS: Final = 32
 SUBJECTS_MAX: Final = 10
 QUEUES_CHECKED_MAX: Final = 500
-LINES_CHECKED_MAX: Final = 1000  # each priority and each tenant of a queue is a waiting line
+LINES_CHECKED_MAX: Final = 1000  # waiting lines to check; a queue has one for each priority and tenant
 _REMEDIES: Final = {
     "jobs": "raise the limit with `quorker store set --max-jobs`",
     "bytes": "raise the limit with `quorker store set --max-mib` if all members have the memory",

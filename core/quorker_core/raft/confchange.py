@@ -27,7 +27,7 @@ class ChangeKind(IntEnum):
 
     ADD_VOTER = 0  # add as a voter, or promote a learner
     REMOVE = 1
-    UPDATE = 2  # changes nothing here: carries the context of something outside Raft
+    UPDATE = 2  # changes nothing in Raft, and only carries context for the application
     ADD_LEARNER = 3  # add as a learner, or demote a voter
 
 
@@ -35,9 +35,9 @@ class Transition(IntEnum):
     """Says whether a change uses a joint configuration, and how the joint configuration ends. The
     numbers are stored in the log."""
 
-    AUTO = 0  # joint only if there is more than one step; left by itself
-    IMPLICIT = 1  # joint; left by itself
-    EXPLICIT = 2  # joint; stays until an empty change is proposed
+    AUTO = 0  # joint consensus only if there are several steps; it ends automatically
+    IMPLICIT = 1  # always joint consensus, which ends automatically
+    EXPLICIT = 2  # joint consensus, which lasts until an empty change is proposed
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +151,7 @@ def decode_change(data: bytes, entry_kind: EntryKind = EntryKind.CONFIG_V2) -> C
 def _unpacked(data: bytes) -> object:
     try:
         value: object = packing.unpackb(data, use_list=False, max_array_len=STEPS_MAX)
-    except Exception as error:  # msgpack has no common base for what hostile bytes can cause
+    except Exception as error:  # malformed bytes can make msgpack raise errors with no common base
         raise ValueError("not a configuration change: not msgpack") from error
     return value
 
@@ -274,7 +274,7 @@ class _Edit:
         if node_id in self.learners:
             return
         self._forget(node_id)
-        waits = node_id in self._config.voters.outgoing  # it may not be voter and learner at a time
+        waits = node_id in self._config.voters.outgoing  # a member cannot be a voter and a learner at once
         (self.learners_next if waits else self.learners).append(node_id)
         self._track(node_id, is_learner=not waits)
 

@@ -29,7 +29,7 @@ from quorker_core.raft.messages import NOBODY, NORMAL, EntryKind, Message, NodeI
 from quorker_core.raft.roles import Follower, Leader
 from quorker_core.raft.state import RaftState
 
-TERM_JUMP_MAX: Final = 1 << 20  # a message with a later term is from a confused peer
+TERM_JUMP_MAX: Final = 1 << 20  # a message that skips more terms than this comes from a faulty peer
 TERMLESS: Final = frozenset({m.ForwardProposal, m.ForwardRead, m.RejoinRequest, m.RejoinResponse})
 RESPONSES: Final = frozenset({m.AppendResponse, m.HeartbeatResponse, m.VoteResponse, m.ReadResponse})
 FROM_LEADER: Final = frozenset(election.FROM_LEADER)
@@ -92,7 +92,7 @@ class Raft(RaftState):
         """Return when `tick` must be called at the latest; None if nothing waits for time."""
         return election.next_deadline(self)
 
-    # What the node wants
+    # Requests of this member
 
     def propose(self, items: Sequence[bytes], context: int, kind: EntryKind = NORMAL) -> None:
         """Append one entry per item, or forward the items to the leader. An append yields
@@ -228,7 +228,7 @@ class Raft(RaftState):
         """Report whether the snapshot that was offered to `peer` has arrived there."""
         snapshots.on_status(self, peer, ok)
 
-    # What is to be done
+    # Effects for the driver
 
     @property
     def needs_drain(self) -> bool:
@@ -241,7 +241,7 @@ class Raft(RaftState):
     def drain(self) -> tuple[Effect, ...]:
         """Return the effects of all inputs since the last call, in the order in which to perform
         them."""
-        if not self.is_silent:  # sends first, so that others work while our disk does
+        if not self.is_silent:  # messages go first, so that peers work while our disk writes
             leader = self.acting_as
             if type(leader) is Leader and (leader.appends_due or leader.reads.is_due):
                 replication.flush(self, leader)
@@ -249,7 +249,8 @@ class Raft(RaftState):
                 rejoin.finish_if_due(self, self.rejoining)
             seq = self.lane.seq
             self.write_changes()
-            is_urgent = self.config.lazy_commit and self.lane.seq != seq  # others wait for this write
+            # Other members are waiting for this write.
+            is_urgent = self.config.lazy_commit and self.lane.seq != seq
             if self.commit_index > self.applying_index and not is_urgent:
                 replication.flush_applies(self)
         effects = self.effects

@@ -56,7 +56,7 @@ def tick(raft: RaftState) -> None:
 def _tick_leader(raft: RaftState, leader: Leader) -> None:
     if raft.now - raft.timer_base >= raft.config.election_timeout:
         raft.timer_base = raft.now
-        leader.transfer_to = NOBODY  # a transfer has one election timeout
+        leader.transfer_to = NOBODY  # give up a transfer after one election timeout
         if raft.config.check_quorum and not _check_quorum(raft):
             return
     if raft.now - leader.heartbeat_base >= raft.config.heartbeat_interval:
@@ -174,7 +174,7 @@ def admit_higher_term(raft: RaftState, message: Message) -> bool:
         if message.pre_vote:
             return True
     if isinstance(message, VoteResponse) and message.pre_vote and message.granted:
-        return True  # it carries the term we asked about, which no member has entered
+        return True  # a granted pre-vote carries the proposed term, which no member has entered
     leader = message.sender if isinstance(message, FROM_LEADER) else NOBODY
     raft.become_follower(message.term, leader)
     return True
@@ -204,7 +204,7 @@ def on_lower_term(raft: RaftState, message: Message) -> None:
         answer = VoteResponse(raft.node_id, message.sender, raft.term, False, message.pre_vote)
         if message.pre_vote:
             raft.send(answer)
-        elif not config.pre_vote:  # else its pre-vote gets our term
+        elif not config.pre_vote:  # with pre-vote, the sender learns our term from its next pre-vote
             raft.hold(answer)
 
 
@@ -218,7 +218,7 @@ def heed_leader(raft: RaftState, leader: NodeId) -> bool:
     another leader."""
     acting = raft.acting_as
     if type(acting) is Follower and acting.leader == leader:
-        pass  # as nearly always
+        pass  # the usual case: we already follow this leader
     elif isinstance(acting, (PreCandidate, Candidate)):
         raft.become_follower(raft.term, leader)
     elif acting.leader in (leader, NOBODY) and isinstance(acting, Follower):
@@ -245,14 +245,15 @@ def on_request_vote(raft: RaftState, message: RequestVote) -> None:
     granted = (
         may_vote and raft.rejoining is None and raft.log.is_up_to_date(message.last_index, message.last_term)
     )
-    # A grant has the term asked about: not ours in a pre-vote, and the asker ignores older ones.
+    # A granted vote carries the requested term. In a pre-vote that is not our term, and the
+    # candidate ignores older terms.
     term = message.term if granted else raft.term
     commit, commit_term = (0, 0) if granted else (raft.commit_index, raft.log.term_at(raft.commit_index) or 0)
     response = VoteResponse(
         raft.node_id, message.sender, term, granted, message.pre_vote, commit, commit_term
     )
     if message.pre_vote:
-        raft.send(response)  # promises nothing
+        raft.send(response)  # a pre-vote promises nothing, so it need not wait for the disk
         return
     raft.hold(response)
     if granted:
@@ -263,7 +264,8 @@ def on_request_vote(raft: RaftState, message: RequestVote) -> None:
 def on_vote_response(raft: RaftState, message: VoteResponse) -> None:
     """Count answers to our campaign: pre-votes for a pre-candidate, votes for a candidate."""
     acting = raft.acting_as
-    # A grant has the term asked about. One of our term is from the pre-vote before this term.
+    # A granted pre-vote carries the requested term. If that is our current term, it answers an
+    # earlier pre-vote.
     is_stale = message.pre_vote and message.granted and message.term != raft.term + 1
     if isinstance(acting, PreCandidate if message.pre_vote else Candidate) and not is_stale:
         _count_vote(raft, acting, message.sender, message.granted)

@@ -1,4 +1,5 @@
-"""Implements the log in memory: entries after a base, which stands for all compacted ones."""
+"""Implements the log in memory. It has the entries after a base entry, which stands for all
+compacted entries."""
 
 from __future__ import annotations
 
@@ -8,7 +9,7 @@ from typing import Final
 
 from quorker_core.raft.messages import Entry, SnapshotMeta
 
-ENTRY_OVERHEAD_BYTES: Final = 64  # added to its data, so that byte limits also limit empty entries
+ENTRY_OVERHEAD_BYTES: Final = 64  # added to each entry's size, so that byte limits also limit empty entries
 
 
 def entry_bytes(entry: Entry) -> int:
@@ -63,7 +64,7 @@ class RaftLog:
         stop = high - first
         if stop <= start + 1:
             return tuple(self._entries[start:stop]) if stop > start else ()
-        if max_bytes is not None:  # a long log is not copied to send its beginning
+        if max_bytes is not None:  # avoid copying a long log when only its beginning is sent
             fitting = start + (max_bytes // ENTRY_OVERHEAD_BYTES if max_bytes > ENTRY_OVERHEAD_BYTES else 1)
             stop = min(stop, fitting)
         found = self._entries[start:stop]

@@ -110,7 +110,7 @@ def switch(raft: RaftState, members: confchange.Members, index: int) -> None:
         return
     if replication.maybe_commit(raft):
         replication.on_commit(raft, leader)
-    else:  # a new member need not wait for a heartbeat
+    else:  # send at once, so that a new member need not wait for a heartbeat
         replication.request_all(raft, leader, send_if_empty=False)
     if leader.transfer_to not in raft.configuration.voters:
         leader.transfer_to = NOBODY

@@ -25,7 +25,7 @@ class EntryKind(IntEnum):
 
 CONFIG_KINDS: Final = frozenset({EntryKind.CONFIG, EntryKind.CONFIG_V2})
 LEVEL: Final = EntryKind.LEVEL
-NORMAL: Final = EntryKind.NORMAL  # used for every entry, and slow to look up on Python 3.11
+NORMAL: Final = EntryKind.NORMAL  # cached, because enum members are slow to look up on Python 3.11
 
 
 @record
@@ -43,12 +43,12 @@ class DataLoss(IntEnum):
     member must rejoin before it votes again."""
 
     NOTHING = 0
-    ENTRIES = 1  # acknowledged entries; term and vote are intact
-    PROMISES = 2  # term and vote as well; `quorker status` shows this name
+    ENTRIES = 1  # acknowledged entries were lost; term and vote are intact
+    PROMISES = 2  # term and vote were lost as well; `quorker status` shows this name
     HARD_STATE = PROMISES
 
 
-NOTHING: Final = DataLoss.NOTHING  # as with `NORMAL`
+NOTHING: Final = DataLoss.NOTHING  # cached, because enum members are slow to look up
 
 
 @record
@@ -58,7 +58,7 @@ class HardState:
 
     term: int = 0
     voted_for: NodeId = NOBODY
-    commit_index: int = 0  # a hint: may lag behind the truth after a restart, never ahead
+    commit_index: int = 0  # only a hint: after a restart it may be too low, but never too high
     forgotten: DataLoss = DataLoss.NOTHING
 
 
@@ -99,8 +99,8 @@ class AppendEntries(_Addressed):
     previous_term: int
     entries: tuple[Entry, ...]
     commit_index: int
-    session: int = 0  # echoed, so that an ack from an earlier membership never counts
-    flight: int = 0  # echoed as well: a rejection is stale once its flight is over
+    session: int = 0  # the response repeats it, so that responses from an earlier membership are ignored
+    flight: int = 0  # the response repeats it, so that rejections of earlier appends are ignored
 
 
 @record
@@ -114,7 +114,7 @@ class AppendResponse(_Addressed):
     hint_term: int = 0
     commit_index: int = 0  # the sender's commit index
     session: int = 0
-    rejoin: int = 0  # the sender's rejoin id while it rejoins: then this does not count
+    rejoin: int = 0  # set while the sender rejoins; its response then does not count toward a quorum
     flight: int = 0
 
 
@@ -139,7 +139,7 @@ class RequestVote(_Addressed):
     last_index: int
     last_term: int
     pre_vote: bool = False
-    transfer: bool = False  # the leader asked for this campaign: its lease does not prevent it
+    transfer: bool = False  # the leader asked for this campaign, so voters ignore their leader lease
 
 
 @record

@@ -18,7 +18,7 @@ from quorker_core.raft.quorum import JointVoters, VoteResult, joint_committed_in
 class ProgressState(Enum):
     """Says how a leader currently sends its log to a follower."""
 
-    PROBE = "probe"  # where the logs meet is unknown: one append at a time
+    PROBE = "probe"  # it is unknown where the logs match, so send one append at a time
     REPLICATE = "replicate"  # pipelined: next_index runs ahead of the acknowledgements
     SNAPSHOT = "snapshot"  # a snapshot is on its way: no appends
 
@@ -152,7 +152,7 @@ class Progress:
     def become_probe(self) -> None:
         """Start to probe for the point where the logs match, after `match_index` or a pending
         snapshot."""
-        base = max(self.match_index, self.pending_snapshot)  # 0 outside SNAPSHOT
+        base = max(self.match_index, self.pending_snapshot)  # `pending_snapshot` is 0 in other states
         self._enter(PROBE, base + 1)
         self.flight += 1
         self.sent_commit = min(self.sent_commit, base)

@@ -9,7 +9,7 @@ from typing import Final
 
 from quorker_core.raft.messages import NodeId
 
-UNBOUNDED: Final = (1 << 63) - 1  # what an empty half has committed: the other one decides
+UNBOUNDED: Final = (1 << 63) - 1  # the commit index of an empty set of voters, so that the other set decides
 
 
 class VoteResult(Enum):

@@ -66,7 +66,7 @@ def start_round(raft: RaftState, leader: Leader) -> int:
 def on_acknowledged(raft: RaftState, leader: Leader, peer: NodeId, read_round: int) -> None:
     rounds = leader.reads
     if read_round > rounds.confirmed + len(rounds.waiting):
-        return  # a confused peer confirms a round that never began
+        return  # a faulty peer has confirmed a round that never began
     if read_round > rounds.acked.get(peer, 0):
         rounds.acked[peer] = read_round
     confirm(raft, leader)

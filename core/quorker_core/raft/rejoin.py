@@ -37,7 +37,7 @@ def on_disk_went_back(raft: RaftState, remembered: int) -> None:
         raft.fatal("acknowledged entries stay", f"the leader commits {remembered}, our log ends at {last}")
         return
     raft.rejoining = Rejoining(DataLoss.HARD_STATE, rejoin_id(raft.config))
-    raft.lane.held.clear()  # leaders would have counted these messages
+    raft.lane.held.clear()  # drop the held responses, which a leader would count as valid
     raft.effects += [DiskWentBack(raft.node_id, remembered, last), RejoinChanged(DataLoss.HARD_STATE)]
 
 
@@ -93,7 +93,7 @@ def finish_if_due(raft: RaftState, waits: Rejoining) -> None:
     elif _is_complete(raft, waits):
         waits.is_over = True
         if waits.forgotten is DataLoss.HARD_STATE and raft.voted_for == NOBODY:
-            raft.voted_for = raft.node_id  # an earlier incarnation may have given this vote
+            raft.voted_for = raft.node_id  # before it lost its data, this member may have voted
 
 
 def _is_complete(raft: RaftState, waits: Rejoining) -> bool:

@@ -72,7 +72,8 @@ def request_rest(raft: RaftState, leader: Leader, peer: NodeId) -> None:
 
 
 def flush(raft: RaftState, leader: Leader) -> None:
-    """Send what is due since the last drain: heartbeats for all reads, joined appends."""
+    """Send what has become due since the last drain: one round of heartbeats for all reads, and the
+    combined appends."""
     if leader.reads.is_due:
         send_heartbeats(raft, reads.start_round(raft, leader))
     if not leader.appends_due:
@@ -169,11 +170,11 @@ def on_response(raft: RaftState, message: AppendResponse | HeartbeatResponse) ->
     if not isinstance(leader, Leader) or known is None or known.session != message.session:
         return
     if message.rejoin != known.rejoin:
-        if message.rejoin:  # a rejoin that we did not know of
+        if message.rejoin:  # the peer is rejoining, which we did not know yet
             rejoin.start_anew(raft, known, message.sender, message.rejoin)
             request_append(raft, leader, message.sender, send_if_empty=True)
             return
-        known.rejoin = 0  # it has rejoined, so the entries that it got meanwhile count now
+        known.rejoin = 0  # the peer has rejoined, so the entries that it got meanwhile count now
         if maybe_commit(raft):
             on_commit(raft, leader)
     known.recent_active = True
@@ -181,7 +182,7 @@ def on_response(raft: RaftState, message: AppendResponse | HeartbeatResponse) ->
         _on_alive(raft, leader, known, message)
     elif message.rejected:
         _on_rejected(raft, leader, known, message)
-    elif message.index <= raft.log.last_index:  # a confused peer may claim more than we ever sent
+    elif message.index <= raft.log.last_index:  # a faulty peer may claim more than we ever sent
         _on_accepted(raft, leader, known, message)
 
 
@@ -232,7 +233,7 @@ def _advance_state(raft: RaftState, known: Progress, index: int) -> None:
     elif known.state is REPLICATE:
         known.inflight.free_to(index)
     elif known.match_index + 1 >= raft.log.first_index:
-        # Wherever its snapshot came from, our log continues it. Probing respects the snapshot.
+        # The follower now has a snapshot that our log continues, so probing can begin after it.
         known.become_probe()
         known.become_replicate()
 
@@ -274,7 +275,8 @@ def _difference(raft: RaftState, message: AppendEntries) -> str:
 
 
 def _take(raft: RaftState, entries: Sequence[Entry]) -> bool:
-    """Truncate what conflicts and append what is new. A short or old message never truncates."""
+    """Truncate the conflicting entries, and append the new ones. A short or old message never
+    truncates."""
     log = raft.log
     start = log.find_conflict(entries)
     if not start:

@@ -20,7 +20,7 @@ TRANSITIONS: Final = {
     Role.LEADER: (Role.FOLLOWER,),
 }
 
-_REJOIN: Final = 1  # a purpose of draws
+_REJOIN: Final = 1  # separates the random draws for rejoin ids from other draws
 _NAMES: Final = 1 << 62
 
 

@@ -21,7 +21,8 @@ def send(raft: RaftState, peer: NodeId, known: Progress) -> bool:
     seems to be down, or if a newer snapshot must be saved first."""
     if not known.recent_active:
         return False
-    raft.wants_snapshot = raft.snapshot.index < raft.log.first_index - 1  # the log would not continue it
+    # If the log does not continue the snapshot, a newer snapshot is needed.
+    raft.wants_snapshot = raft.snapshot.index < raft.log.first_index - 1
     if raft.wants_snapshot:
         return False
     known.become_snapshot(raft.snapshot.index)
@@ -36,7 +37,7 @@ def on_status(raft: RaftState, peer: NodeId, ok: bool) -> None:
     if not isinstance(raft.acting_as, Leader) or known is None or known.state is not ProgressState.SNAPSHOT:
         return
     if not ok:
-        known.pending_snapshot = 0  # or the next probe would follow a snapshot that never arrived
+        known.pending_snapshot = 0  # otherwise the next probe would assume that the snapshot arrived
     known.become_probe()
     known.paused = True
 
@@ -73,7 +74,7 @@ def _restore(raft: RaftState, snapshot: SnapshotMeta) -> bool:
     if snapshot.index <= raft.commit_index:
         return False
     if raft.log.matches(snapshot.index, snapshot.term):
-        raft.commit_to(snapshot.index)  # we hold all of its entries
+        raft.commit_to(snapshot.index)  # our log already has all entries of the snapshot
         return False
     try:
         members = confchange.restore(snapshot.conf_state, raft.progress_template())

@@ -49,7 +49,7 @@ from quorker_core.raft.roles import (
 )
 
 READS_PER_LIFE: Final = 1 << 40
-INCARNATIONS: Final = 1 << 22  # together they fit a signed 64-bit number
+INCARNATIONS: Final = 1 << 22  # multiplied by `READS_PER_LIFE`, this fits a signed 64-bit number
 
 
 class RaftState:
@@ -94,7 +94,8 @@ class RaftState:
         self.lane = PersistenceLane(self.log.last_index, hard_state)
         self._start_applying()
         self._start_timers()
-        # What we promised to a leader before a restart is forgotten, so under leases we outwait it.
+        # A restart forgets the lease that we promised to a leader, so with lease reads we wait
+        # until it has passed.
         is_bound = config.lease_reads and hard_state.term > 0
         self.silent_until = now + config.election_timeout if is_bound else now
         self.sessions = 0
@@ -168,7 +169,7 @@ class RaftState:
         no leader has, and `now` if this member leads."""
         return self.now if self.leader == self.node_id else self.leader_contact
 
-    # What every part does
+    # Helpers that all roles use
 
     def send(self, message: Message) -> None:
         """Send a message at once. The message must not depend on a write that is not durable

@@ -44,7 +44,7 @@ ID_BYTES: Final = 16
 NONCE_BYTES: Final = 32
 PROOF_BYTES: Final = 32
 SECRET_BYTES_MIN: Final = 16
-SECRETS_MAX: Final = 2  # the current one and, while it is being changed, the next
+SECRETS_MAX: Final = 2  # the current secret and, during a rotation, the next one
 HELLO_BYTES_MAX: Final = 512
 NAME_MAX: Final = 64
 ADDRESS_MAX: Final = 272  # a host name of 253 characters, and a port
@@ -174,9 +174,9 @@ class Established:
     """Holds the result of a successful handshake. The keys are None if frames carry no tags."""
 
     proto: int
-    role: DiallerRole  # of the dialling side
+    role: DiallerRole  # the role of the side that dialled
     remote: PeerIdentity
-    name: str  # of the dialling side
+    name: str  # the name of the side that dialled
     connection: int  # numbered by the accepting side
     send_key: bytes | None
     receive_key: bytes | None

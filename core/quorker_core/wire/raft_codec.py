@@ -39,8 +39,9 @@ from quorker_core.wire.records import INT_MAX, list_of, pack, unpack, unpack_fla
 
 Data: TypeAlias = bytes | memoryview
 
-_pack_flat: Final[Callable[[object], bytes]] = packing.new_packer().pack  # threads may share it for scalars
-ENTRIES_MAX: Final = 1 << 17  # in one message; its bytes are bounded by the frame
+# Threads may share this packer, because it only packs scalars.
+_pack_flat: Final[Callable[[object], bytes]] = packing.new_packer().pack
+ENTRIES_MAX: Final = 1 << 17  # entries in one message; the frame size limits their bytes
 MEMBERS_MAX: Final = 1 << 10
 _INT: Final = {int}
 _SHORT_BYTES: Final = 512

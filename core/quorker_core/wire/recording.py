@@ -43,9 +43,9 @@ def to_primitive(value: Any) -> Any:
     if isinstance(value, JobGrant) and not value.is_prefetched:
         value = value[: JobGrant._fields.index("is_prefetched")]  # as earlier releases recorded it
     if isinstance(value, dict):
-        return [[to_primitive(key), to_primitive(each)] for key, each in value.items()]  # pyright: ignore[reportUnknownVariableType]  # of anything
+        return [[to_primitive(key), to_primitive(each)] for key, each in value.items()]  # pyright: ignore[reportUnknownVariableType]  # the element type is unknown
     if isinstance(value, (list, tuple)):
-        return [to_primitive(each) for each in value]  # pyright: ignore[reportUnknownVariableType]  # of anything
+        return [to_primitive(each) for each in value]  # pyright: ignore[reportUnknownVariableType]  # the element type is unknown
     name = getattr(value, "NAME", type(value).__name__)  # a renamed class keeps the former one
     return [name, *(to_primitive(getattr(value, field.name)) for field in fields(value))]
 
@@ -79,7 +79,8 @@ def _other_than_none(wanted: Any) -> Any:
     return only
 
 
-_LATER_FIELDS: Final = frozenset({"keep_bytes", "lazy_commit"})  # their defaults say what 0.1.0 did
+# Version 0.1.0 did not record these fields. Their defaults match its behavior.
+_LATER_FIELDS: Final = frozenset({"keep_bytes", "lazy_commit"})
 
 
 def _record(wanted: Any, plain: Any) -> Any:

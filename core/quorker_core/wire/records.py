@@ -84,7 +84,7 @@ def list_of(value: Any, length: int | None = None) -> list[Any]:
     """Return `value`, checked to be a list of this length. Raises `ProtocolError`."""
     if not isinstance(value, list):
         raise ProtocolError(f"expected a list, got {type(value).__name__}")
-    items: list[Any] = value  # pyright: ignore[reportUnknownVariableType]  # elements are the caller's to check
+    items: list[Any] = value  # pyright: ignore[reportUnknownVariableType]  # the caller checks the elements
     if length is not None and len(items) != length:
         raise ProtocolError(f"expected {length} fields, got {len(items)}")
     return items
@@ -169,7 +169,7 @@ def _check(value: Any, depth_max: int, finite: bool) -> None:
             if isinstance(item, list):
                 inner.append(item)  # pyright: ignore[reportUnknownArgumentType]  # any value is fine here
             elif isinstance(item, dict):
-                inner.append(_values(item))  # pyright: ignore[reportUnknownArgumentType]  # as above
+                inner.append(_values(item))  # pyright: ignore[reportUnknownArgumentType]  # any value is fine here
             elif finite and isinstance(item, float) and not math.isfinite(item):
                 raise ProtocolError(f"not a valid record: {item} is not a number")
         if not inner:
@@ -186,9 +186,9 @@ def _values(value: dict[Any, Any]) -> list[Any]:
 
 _INT_BYTES_MAX: Final = 9
 _HEAD_BYTES_MAX: Final = 5 + _INT_BYTES_MAX
-_OF_NUMBERS: Final = frozenset((*range(0x80), *range(0xCC, 0xD4)))  # first bytes
+_OF_NUMBERS: Final = frozenset((*range(0x80), *range(0xCC, 0xD4)))  # msgpack's first bytes of integers
 _ARRAY_OF_THREE: Final = 0x93
-_UINT_BYTES: Final = {0x00: 0, 0xCE: 4, 0xCF: 8}  # that follow the first byte of usual sessions
+_UINT_BYTES: Final = {0x00: 0, 0xCE: 4, 0xCF: 8}  # first byte of a session id -> number of bytes that follow
 
 
 def group_names(group: bytes) -> tuple[int, tuple[int, ...]]:
@@ -215,7 +215,7 @@ def session_of(group: bytes) -> int:
     size = _UINT_BYTES.get(group[1])
     if group[0] == _ARRAY_OF_THREE and size is not None:  # an `Unpacker` takes five times as long
         return int.from_bytes(group[2 : 2 + size], "big")
-    reader = packing.new_unpacker(None, read_size=_HEAD_BYTES_MAX)  # else it allocates 1 MiB
+    reader = packing.new_unpacker(None, read_size=_HEAD_BYTES_MAX)  # the default buffer has 1 MiB
     reader.feed(group[:_HEAD_BYTES_MAX])
     reader.read_array_header()
     session: int = reader.unpack()

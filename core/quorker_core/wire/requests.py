@@ -489,7 +489,7 @@ class Encoder:
         cls = type(message)
         kind = _KINDS.get(cls)
         if kind is None:
-            return RAFT, self.raft.encode(message)  # type: ignore[arg-type]  # a message of Raft
+            return RAFT, self.raft.encode(message)  # type: ignore[arg-type]  # every other message is a Raft message
         if isinstance(message, SnapshotBegin):
             return kind, pack((message.transfer, self.raft.encode(message.message)))
         values = _FIELDS[cls](message)

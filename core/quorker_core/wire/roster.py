@@ -35,8 +35,10 @@ class Roster:
         self._replaced: dict[NodeId, PeerIdentity] = {}  # replaced by another process that rejoined
         self._refused: dict[NodeId, str] = {}  # why a member was refused last
         self._on_alarm = on_alarm
-        self.recall: Callable[[NodeId], PeerIdentity | None] = _ignore  # from the replicated state
-        self.on_change: Callable[[NodeId, str, int], None] = _ignore  # a member that is ahead: address, index
+        # Looks up a member's identity in the replicated state.
+        self.recall: Callable[[NodeId], PeerIdentity | None] = _ignore
+        # Called with the address and log index of a member that is ahead of this one.
+        self.on_change: Callable[[NodeId, str, int], None] = _ignore
         self.as_of: Callable[[], int] = int  # the log index up to which the members are known
 
     def set_members(self, members: Iterable[NodeId], removed: Collection[NodeId] = ()) -> None:
@@ -59,7 +61,7 @@ class Roster:
         if is_ahead and hello.party.can_share_log(self.local):
             self.on_change(node, hello.address, hello.member_since)
             if self._members is not None and node not in self._members:
-                return None  # it joined while this node was down
+                return None  # the peer joined the cluster while this node was down
         return self.admit_member(hello.party)
 
     def admit_member(self, party: PeerIdentity) -> Refusal | None:
@@ -113,7 +115,7 @@ class Roster:
         seen = self._seen.get(node)
         if party.rejoins:
             return None
-        if seen is None or not seen.instance:  # never connected: the replicated state may know more
+        if seen is None or not seen.instance:  # the peer never connected here, so ask the replicated state
             seen = self.recall(node) or seen
         return None if seen is None else _compare(seen, party)
 

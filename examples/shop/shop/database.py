@@ -41,7 +41,8 @@ class Report(Table):
 
 
 def create_tables() -> None:
-    """Those that are missing. If two processes do this at once, PostgreSQL refuses one of them."""
+    """Create the missing tables. If two processes do this at once, PostgreSQL refuses one of
+    them."""
     for table in Table.metadata.sorted_tables:
         with suppress(IntegrityError), engine.begin() as connection:
             connection.execute(CreateTable(table, if_not_exists=True))

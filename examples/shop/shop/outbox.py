@@ -42,7 +42,7 @@ def move(app: App) -> None:
             call = app.tasks[task].using(unique=key, unique_for=timedelta(days=1)).call(*args)
             tenant = call.job.start.tenant if call.job.start else ""
             if tenant in over_quota:
-                continue  # its rows stay in order, and other tenants do not wait for them
+                continue  # this tenant's rows stay in order, and other tenants do not wait for them
             try:
                 call.enqueue()
             except Rejected as refused:

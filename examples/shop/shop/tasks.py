@@ -36,7 +36,7 @@ def ship(order_id: int) -> None:
     """There is one printer for all labels, so only one job in the whole cluster may use it."""
     with app.lock("label printer", ttl=60), Session(engine) as session, session.begin():
         if not session.scalar(select(Order.is_shipped).where(Order.id == order_id)):
-            sleep(0.2)  # prints
+            sleep(0.2)  # stands for printing a label
             session.execute(update(Order).where(Order.id == order_id).values(is_shipped=True))
 
 

@@ -37,11 +37,11 @@ from quorker_sim.world.kernel import MS
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection
 
-REGISTERS: Final = 16  # many, which keeps the linearizability search small
+REGISTERS: Final = 16  # many registers keep the linearizability search small
 FIELD: Final = "value"
 LOCK_HELD: Final = "lock_held"
 PATIENCE_SECONDS: Final = 8.0
-DEFINITE_SECONDS: Final = 60.0  # a client must learn whether it holds a lock
+DEFINITE_SECONDS: Final = 60.0  # long, because a client must learn whether it holds a lock
 SESSION_SECONDS: Final = 120.0  # longer than any run, so no lock expires
 BARE_JOB_MS: Final = 5
 
@@ -205,7 +205,7 @@ class ScenarioWorkload:
         """Enqueue the jobs of an operation in one command."""
         requested = self.record.asked
         numbers = [self.record.number() for _ in range(op.count)]
-        requested.unknown.update(numbers)  # They stay unknown unless an answer comes.
+        requested.unknown.update(numbers)  # The jobs' outcomes stay unknown unless an answer comes.
         jobs = tuple(self._new_job(number, op) for number in numbers)
 
         def note(kind: LineKind, value: object) -> None:
@@ -295,7 +295,8 @@ class ScenarioWorkload:
                 return None
             if state == "waiting":
                 await trio.sleep(hold_seconds)
-                await _release(connection, key, token)  # also if the lock was granted meanwhile
+                # Release it even if the lock was granted after the wait ended.
+                await _release(connection, key, token)
                 raise Unknown(f"{key} may have been granted during the wait")
             return int(token)
 

@@ -73,7 +73,7 @@ class LinkedCluster(ProcessCluster):
             nursery.cancel_scope.cancel()
 
     async def recover(self) -> None:
-        """Also heal all links."""
+        """End the faults, and heal all links too."""
         self.links.free()
         await super().recover()
 
@@ -121,7 +121,7 @@ class RealNemesis:
                 nursery.start_soon(self._strike, fault, started)
 
     async def wait_struck(self) -> None:
-        """Returns when every fault has struck. On a busy machine the last one may be late."""
+        """Return when every fault has happened. On a busy machine the last fault may be late."""
         if self._case.plan:
             await self._struck_all.wait()
 

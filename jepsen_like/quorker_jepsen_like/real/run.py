@@ -72,8 +72,8 @@ def judge(
     records: Mapping[str, JobRecord],
     executions: Sequence[Execution],
 ) -> RealVerdict:
-    """Judge the recorded calls against `records`, which has all jobs of the store, and against what
-    ran."""
+    """Check the recorded calls against `records`, which has all jobs of the store, and against the
+    runs of the jobs."""
     by_job: dict[str, list[Execution]] = {}
     for execution in executions:
         by_job.setdefault(execution.job_id, []).append(execution)

@@ -28,9 +28,10 @@ HASH_SEEDS: Final = ("0", "1", "4711")
 VERSIONS: Final = ("3.11", "3.12", "3.13", "3.14")
 NEEDED: Final = ("quorker_core", "quorker_sim", "quorker_transport", "quorker", "trio", "simpy", "msgpack")
 CHILD: Final = "from quorker_sim.campaign.determinism import answer_stdin; answer_stdin()"
-UNRELATED_SEEDS: Final = 2  # a child runs these first, to show that runs share no state
+# A child process runs this many other seeds first, to show that runs share no state.
+UNRELATED_SEEDS: Final = 2
 PROBE: Final = "import sys; assert sys.version_info >= (3, 11); import simpy, msgpack"
-APP_PROBE: Final = "import quorker_sim.real.application.workload"  # It needs compiled packages.
+APP_PROBE: Final = "import quorker_sim.real.application.workload"  # This import needs compiled packages.
 
 
 @dataclass(frozen=True, slots=True)

@@ -373,7 +373,7 @@ def try_folder(folder: Path) -> None:
             pass
     finally:
         for each in fresh:
-            with suppress(OSError):  # it was never created, or another process uses it
+            with suppress(OSError):  # the folder was never created, or another process uses it
                 each.rmdir()
 
 

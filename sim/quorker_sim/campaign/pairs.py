@@ -1,4 +1,4 @@
-"""Counts the jobs in which two features have met, and what those jobs have lived through.
+"""Counts the jobs that combine two features, and the faults that those jobs have lived through.
 
 The features of a job are its options, as they are declared, and being durable. A job lives through
 an event if it was acknowledged before the event, and ended after it.

@@ -37,7 +37,7 @@ Candidates: TypeAlias = Iterator[tuple[T, str]]
 Run: TypeAlias = Callable[[Case], RunReport]
 
 RESEEDS: Final = 4
-FINE_RESEEDS: Final = 1  # milder cases change fewer random draws
+FINE_RESEEDS: Final = 1  # few, because small simplifications change fewer random draws
 RUNS_MAX: Final = 800
 REFINED: Final = 4  # a quarter of the runs is reserved for refining
 EVENTS_FACTOR: Final = 3  # a candidate may have this many times the events of the first run
@@ -449,7 +449,7 @@ def _with_knob(case: Case, section: str, name: str, value: object) -> Case:
 def _changed(record: T, name: str, value: object) -> T:
     """Return a copy of the record in which the field `name` has this value."""
     changes: FieldValues = {name: value}
-    return replace(record, **changes)  # type: ignore[type-var]  # a dataclass, whichever
+    return replace(record, **changes)  # type: ignore[type-var]  # any dataclass can arrive here
 
 
 def _put(case: Case, name: str, place: int, item: object) -> Case:

@@ -134,7 +134,7 @@ class Point(StrEnum):
     SNAPSHOT_RECEIVED = "snapshot-received"  # a leader's snapshot has arrived and is not installed
 
 
-# Passed all the time, and slow to look up in their class on Python 3.11.
+# Cached, because they are used all the time, and enum members are slow to look up on Python 3.11.
 PERSIST_ISSUED: Final = Point.PERSIST_ISSUED
 DURABLE: Final = Point.DURABLE
 RELEASED: Final = Point.RELEASED
@@ -144,7 +144,7 @@ AFTER_APPLY: Final = Point.AFTER_APPLY
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """One fault, refused where it could strike nothing.
+    """Describes one fault. A fault that could have no effect in its case is refused.
 
     A fault that finds nothing when it strikes, such as a member that is down already, does not
     count for `sometimes`.
@@ -280,7 +280,7 @@ class Op:
 
 @dataclass(frozen=True, slots=True)
 class CustomStep:
-    """A request of one of the simulation's workloads, or a strike of one of its faults."""
+    """A request of one of the simulation's workloads, or one occurrence of one of its faults."""
 
     at_ns: int
     name: str  # the class of the workload or fault

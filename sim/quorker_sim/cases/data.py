@@ -68,7 +68,7 @@ def _slot(cls: type, each: Field[object], kind: TypeHint, form: bool) -> FieldSp
     for suffix, meaning in UNITS.items():
         if form is READABLE and kind is int and key.endswith(suffix):
             key, unit = key.removesuffix(suffix), meaning
-    if unit is CHANCE and cls is ClockKnobs:  # a clock may be too slow
+    if unit is CHANCE and cls is ClockKnobs:  # negative values are allowed, because a clock may be too slow
         unit = FRACTION
     words, numbers = each.metadata.get("words", ()), each.metadata.get("range")
     return FieldSpec(each.name, key, kind, unit, default, words, numbers)
@@ -125,7 +125,7 @@ def from_table(cls: type[T], table: object, where: str, form: bool = READABLE) -
     if not isinstance(table, Mapping):
         raise InvalidInput(f"{where}: {table!r} is not a table")
     given, kind = dict(cast("Table", table)), None
-    if cls is JobsKnobs and "housed" in given:  # the key for `colocated` in 0.1.0
+    if cls is JobsKnobs and "housed" in given:  # version 0.1.0 called `colocated` "housed"
         given["colocated"] = given.pop("housed")
     if cls is Op and given.get("kind") in list(OpKind):
         kind = OpKind(given["kind"])

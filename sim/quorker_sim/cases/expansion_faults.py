@@ -182,5 +182,5 @@ def on_files(case: Case, share_ppm: int, faults_max: int) -> Case:
     dead = case.dead_in_calm
     if draw.chance(600_000) and not case.spares:
         faults += _draw_some(draw, case, DAMAGE_OF_FILES, faults_max // 4)
-        dead = 0  # a member that lost its promises needs all others before it may vote again
+        dead = 0  # a member that lost its term and vote needs all other members before it may vote again
     return replace(with_plan(case, faults), disk=disk, dead_in_calm=dead)

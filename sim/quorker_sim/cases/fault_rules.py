@@ -101,7 +101,7 @@ def rule_of(kind: FaultKind) -> FaultRule:
 
 
 def why_idle(fault: Fault, case: Case) -> Iterator[str]:
-    """Yield the reasons why the fault would strike nothing in this case, each with its key and a
+    """Yield the reasons why the fault would have no effect in this case, each with its key and a
     remedy."""
     kind, rule = fault.kind, rule_of(fault.kind)
     if rule.of == "files" and not case.disk.files:

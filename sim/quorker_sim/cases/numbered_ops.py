@@ -14,7 +14,7 @@ bits."""
 
 WHOLE: Final = (0, range(1 << 62))
 FLAG: Final = (False, True)
-# The last one is invalid.
+# The last expression is invalid on purpose.
 CRONS: Final = 7 * ("* * * * * *", "*/2 * * * * *") + ("* * * * * *", "61 * * * *")
 ACTS: Final = ("every", "cron", "pause", "resume", "trigger", "remove", "every", "every")
 

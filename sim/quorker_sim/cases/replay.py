@@ -40,7 +40,7 @@ def case_of(token: str) -> tuple[Case, str]:
     try:
         inflater = zlib.decompressobj()
         packed = inflater.decompress(base64.b85decode(token.removeprefix(PREFIX)), CASE_BYTES_MAX)
-        if not inflater.eof:  # cut short, or larger than any case
+        if not inflater.eof:  # the input is truncated, or larger than any valid case
             raise ValueError("incomplete")
         code, table = unpackb(packed)
     except (ValueError, TypeError, zlib.error, UnpackException):

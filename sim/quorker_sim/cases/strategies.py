@@ -122,7 +122,7 @@ CHOICES: Final[dict[type, dict[str, Sequence[object]]]] = {
         "max_jobs": (1_000_000, 1_000_000, 5),
         "least_retention_ms": (0, 200),
         "max_locks": (100_000, 1),
-        "durable_jobs": (0,),  # They would switch the reference model off.
+        "durable_jobs": (0,),  # Durable jobs would switch the reference model off.
         "max_bytes": (0,),  # This limit would switch the reference model off.
         "compare_entries": (True,),
         "expire_all": (True,),

@@ -41,8 +41,8 @@ IDLE_MS: Final = 100
 SHUTDOWN_NS: Final = 500 * MS
 GRANTED: Final = -1  # replaces the ticket once the lock is granted
 REBORN_NS: Final = 40 * MS
-FAIL, RELEASE = 8, 9  # Of ten drawn outcomes of a job, the other eight succeed.
-RELIABLE: Final = 256  # the draw of a job that takes `work_ms` and succeeds
+FAIL, RELEASE = 8, 9  # Two of ten drawn outcomes; the other eight mean success.
+RELIABLE: Final = 256  # the drawn number for which a job takes `work_ms` and succeeds
 POSTPONE_MS: Final = (0, 0, 30)  # the delays with which jobs are released
 RETRY_MS: Final = (None, 0, 10)  # the delays that failed jobs ask for
 
@@ -237,7 +237,7 @@ class SimClient(SessionClient, OrderingClient):
         self._beliefs.let_go(grant.job_id, grant.token)
         if not self.worker.on_finished(grant.token):
             return
-        if stopped and word >> 10 & 1:  # Some stopped jobs report anyway.
+        if stopped and word >> 10 & 1:  # Some jobs report an outcome although they were stopped.
             self._report(grant, RELEASE)
         else:
             self._report(grant, (word >> 12) % 10 if not self.calm else 0)

@@ -93,7 +93,8 @@ def completed(options: Iterable[str]) -> set[str]:
 
 
 def is_well_formed(command: c.Command) -> bool:
-    """Return whether a client library would send this command. `strange` sends the others."""
+    """Return whether a client library would send this command. The operation `strange` sends
+    malformed commands."""
     try:
         c.decode(c.encode(command))
     except BadCommand:
@@ -111,7 +112,8 @@ class Swarm:
         self.options = [name for name in job_options(self.level) if self._is_on(name)]
         # The options that were declared last are the least tested. Most jobs get some of them.
         self.favourites = draw.sample(job_options(self.level)[-NEWEST_OPTIONS:], draw.below(4))
-        uses_storage_api = draw.chance(250_000)  # It takes jobs away from the other features.
+        # Rare, because the storage API takes jobs away from the other features.
+        uses_storage_api = draw.chance(250_000)
         self.commands = [
             kind
             for kind in DRAWN
@@ -139,8 +141,8 @@ class Swarm:
 
 
 class DrawnRequests(Requests):
-    """Performs the operations `jobs` and `command`, and those that are one of the two with a fixed
-    option or command."""
+    """Performs the operations `jobs` and `command`, and their variants that have a fixed option or
+    command."""
 
     def __init__(self, client: Requester, case: Case) -> None:
         super().__init__(client, case)
@@ -207,7 +209,8 @@ class DrawnRequests(Requests):
             rules = c.StartRules(f"{rule.name.partition('/')[0]}/pressed", limit=2)
         made = [self.drawn_job(draw, 0) for _ in range(draw.between(1, 4))]
         self.enqueue(*((job._replace(start=rules), order) for job, order in made))
-        for tenant in (rules.tenant, "rival") if rule.weight else ():  # Weights need a contest.
+        # A weight matters only if another tenant competes.
+        for tenant in (rules.tenant, "rival") if rule.weight else ():
             made = [self.drawn_job(draw, 0) for _ in range(5)]
             self.enqueue(*((job._replace(start=c.StartRules(tenant=tenant)), order) for job, order in made))
 

@@ -23,7 +23,7 @@ OF_BATCHES: Final[tuple[ON, ...]] = ("success", "success", "any", "failure")
 BRIEF_MS: Final = 150
 KEPT: Final = 4  # how many recent batches a client remembers
 MANY_QUEUES: Final = 300
-SMALL: Final = 1 << 12  # Jobs with numbers below this have short request timeouts.
+SMALL: Final = 1 << 12  # Jobs with drawn numbers below this have short request timeouts.
 ONCE: Final = c.RetryPolicy(attempts=0)
 LIMITS: Final = ("mutex", "pool", "rate", "both", "mixed", "")
 """All clients share these limit keys."""
@@ -43,7 +43,7 @@ class JobRequests(Requests):
         super().__init__(client, case)
         self._batches: list[str] = []
         self._least_ms = spread_ms(case) // CAUGHT_UP_MAX
-        self._strange = 0  # how many odd commands were sent so far
+        self._strange = 0  # how many malformed commands were sent so far
 
     def forget(self) -> None:
         self._batches.clear()
@@ -266,7 +266,7 @@ class JobRequests(Requests):
         by_cron = op.act == "cron" and least_ms <= 1_000
         cron, interval_ms = (op.cron, 0) if by_cron else ("", max(op.interval_ms, least_ms))
         declare: Callable[..., Command] = c.SetRecurring
-        misfire: MISFIRE = op.misfire  # type: ignore[assignment]  # one of its words
+        misfire: MISFIRE = op.misfire  # type: ignore[assignment]  # the case only allows valid words
         if op.start_ms or op.end_ms:
             start_wt, end_wt = (ms and self.client.wall_ms() + ms for ms in (op.start_ms, op.end_ms))
             declare = partial(c.SetDatedRecurring, start_wt=start_wt, end_wt=end_wt)
@@ -308,7 +308,7 @@ def record_of(wire: Sequence[Decoded]) -> Command:
 
 
 def _frozen(value: Decoded) -> object:
-    return tuple(map(_frozen, value)) if type(value) is list else value  # pyright: ignore[reportUnknownArgumentType]  # any list
+    return tuple(map(_frozen, value)) if type(value) is list else value  # pyright: ignore[reportUnknownArgumentType]  # the element type is unknown
 
 
 STRANGE: Final[tuple[Command, ...]] = (*map(record_of, MALFORMED), *EXTREME)

@@ -14,7 +14,7 @@ from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import JobsKnobs, Op, OpKind
 from quorker_sim.oracles.job_checks import JobOracles, Order
 
-POISON: Final = "poison"  # a task that kills its worker, unless that runs in a member
+POISON: Final = "poison"  # a task that kills its worker, unless the worker runs inside a member
 RETRIES: Final = (
     RetryPolicy(attempts=2, delays_ms=(20, 40)),
     RetryPolicy(attempts=2, base_ms=20, cap_ms=30, jitter=True),

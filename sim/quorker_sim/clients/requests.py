@@ -109,9 +109,10 @@ class StoreRequests(Requests):
 
     def __init__(self, client: Requester, case: Case) -> None:
         super().__init__(client, case)
-        self._reads: dict[int, tuple[SimQuery, int]] = {}  # with the oldest allowed index
+        # Each open read, with the oldest log index that its answer may reflect.
+        self._reads: dict[int, tuple[SimQuery, int]] = {}
         self._numbers = 0
-        self._given_up: set[int] = set()  # the tickets of locks that it no longer waits for
+        self._given_up: set[int] = set()  # the tickets of locks that the client no longer waits for
         self._reported: c.JobGrant | None = None
 
     def forget(self) -> None:

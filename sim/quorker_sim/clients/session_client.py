@@ -92,7 +92,7 @@ class SessionClient(ABC):
     def _on_lost(self, reason: str) -> None:
         """Handle the end of the session."""
 
-    def _on_sent(self, group: bytes, *, is_new_connection: bool) -> None:  # noqa: B027  # optional
+    def _on_sent(self, group: bytes, *, is_new_connection: bool) -> None:  # noqa: B027  # subclasses need not override this
         """Show the oracles a group of commands that is about to be sent."""
 
     @property
@@ -100,7 +100,7 @@ class SessionClient(ABC):
         """Return whether this client must `_give_up` when its lease deadline passes."""
         return False
 
-    def _give_up(self) -> None:  # noqa: B027  # optional
+    def _give_up(self) -> None:  # noqa: B027  # subclasses need not override this
         """Stop everything that depends on the session."""
 
     # ------------------------------------------------------------------ process

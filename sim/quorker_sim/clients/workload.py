@@ -20,7 +20,7 @@ from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import What
 from quorker_sim.world.randomness import Stream
 
-MARK: Final = b"op"  # begins each payload, and no configuration entry
+MARK: Final = b"op"  # every payload begins with this, and no configuration entry does
 SIZES: Final = (8, 8, 20, 100, 400)  # bytes of a payload
 
 

@@ -145,7 +145,7 @@ class _GatewaysByProcess(UserList[Gateway]):
         self._lists: dict[object, list[Gateway]] = {}
 
     @property
-    def data(self) -> list[Gateway]:  # type: ignore[override]  # UserList only reads it
+    def data(self) -> list[Gateway]:  # type: ignore[override]  # `UserList` only reads this attribute
         return self._lists.setdefault(this_machine().devices, [])
 
 

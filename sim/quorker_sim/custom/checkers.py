@@ -124,7 +124,7 @@ def _problem_of(count: int, calls: Sequence[ClientCall]) -> str:
 
 
 def _listed(calls: Iterable[ClientCall]) -> str:
-    """Return the calls as text. Of many calls, it shows those that may have had an effect."""
+    """Return the calls as text. If there are many, show only those that may have had an effect."""
     every = list(calls)
     shown = every if len(every) <= CALLS_SHOWN else sorted(every, key=lambda call: call.failed)[:CALLS_SHOWN]
     more = f"; and {len(every) - len(shown)} more" if len(shown) < len(every) else ""

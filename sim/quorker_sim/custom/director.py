@@ -73,8 +73,8 @@ def _overrides(kind: type[Oracle], hook: str) -> bool:
 
 
 class Director:
-    """Leads the parts of a simulation through one run: `setup`, `start`, and, once nothing is
-    `owed`, `check`."""
+    """Leads the parts of a simulation through one run: `setup`, `start`, and `check` once no
+    request is open."""
 
     def __init__(self, parts: Mapping[str, Part], cluster: SimulatedCluster, story: Story | None) -> None:
         self.cluster = cluster
@@ -106,7 +106,7 @@ class Director:
         self.cluster.timeout_ms = TIMEOUT_MS
 
     def start(self) -> None:
-        """Start a process for each request and strike of the case, and the background processes."""
+        """Start a process for each request and fault of the case, and the background processes."""
         env = self.cluster.env
         for step in self.cluster.case.custom:
             process = env.process(self._perform(step))

@@ -21,7 +21,7 @@ from quorker_sim.world.kernel import MS, SimKernel
 
 TIMEOUT_MS: Final = 1_000
 PATIENT_MS: Final = 20_000  # the timeout in `setup` and `check`, when no fault strikes
-REFUSAL_MS: Final = 20  # so that time passes in a loop that retries while its client is down
+REFUSAL_MS: Final = 20  # a refusal takes this long, so that time passes in a retry loop
 VERBS: Final = {"submit": "submits", "read": "reads", "read locally": "reads locally", "call": "calls"}
 Verb: TypeAlias = Literal["submit", "read", "read locally", "call"]
 Done: TypeAlias = Callable[[UserValue, Exception | None], None]

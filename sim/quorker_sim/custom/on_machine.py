@@ -93,7 +93,7 @@ class MachineRun(MachineCluster):
 
 @dataclass(frozen=True, slots=True)
 class _Hooks:
-    """Makes one hook of all parts the goal of a phase."""
+    """Makes a phase wait until one hook of all parts has finished."""
 
     name: str
     watch: Callable[[], ProcessGenerator]

@@ -50,8 +50,8 @@ class CustomFault(Oracle, ABC):
     too."""
 
     strikes = 2
-    """The highest number of strikes in a run."""
+    """How often this fault happens in a run, at most."""
 
     @abstractmethod
     def strike(self, draw: Stream) -> ProcessGenerator | None:
-        """Strike once, as a simpy process that begins at a random time."""
+        """Inject the fault once, as a simpy process that begins at a random time."""

@@ -55,7 +55,7 @@ SHRINK_RUNS: Final = 150
 FAULTS_MAX: Final = 8
 K = FaultKind
 AIMED: Final = (K.CRASH, K.ISOLATE, K.DEAF, K.PAUSE, K.POWER_CUT, K.LINE_STALL, K.CLIENT_CRASH)
-UNNAMED: Final = "unnamed"  # the reference of a simulation that is no variable of a file
+UNNAMED: Final = "unnamed"  # the name of a simulation that is not a variable in a file
 
 
 class Simulation:
@@ -95,7 +95,7 @@ class Simulation:
         if isinstance(self._target, type):
             case = machine_case(seed, self._members)
         else:
-            from quorker_sim.custom.on_app import app_case  # late, because it is slow
+            from quorker_sim.custom.on_app import app_case  # imported late, because importing it is slow
 
             case = app_case(seed, self._members)
         case = replace(case, custom=by_time(self._draw_steps(case)), simulation=self._reference())
@@ -183,7 +183,7 @@ class Simulation:
         if isinstance(self._target, type):
             cluster = MachineRun(case, trace, self._target, self._parts)
             return report_of(cluster), cluster.director.cluster.history
-        from quorker_sim.custom.on_app import AppRun  # late, because it is slow
+        from quorker_sim.custom.on_app import AppRun  # imported late, because importing it is slow
 
         real = AppRun(case, trace, self._target, self._parts)
         return report_of_real(real), real.director.cluster.history
@@ -288,7 +288,8 @@ class SimulationRun:
         case = self.case
 
         def run_alike(candidate: Case) -> RunReport:
-            """Keep the number of members, and the heartbeats, because faster ones add noise."""
+            """Run a smaller case with the same number of members and the same heartbeats, because
+            faster heartbeats add noise."""
             if (candidate.voters, candidate.raft.heartbeat_ms) != (case.voters, case.raft.heartbeat_ms):
                 return RunReport(candidate, "", None, 0, 0, 0)
             return self._simulation.report(candidate, Trace())

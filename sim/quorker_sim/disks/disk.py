@@ -46,7 +46,7 @@ class DurableLog:
         self.votes: dict[int, int] = {}  # every vote that this member has cast, by term
         self.lost: dict[int, int] = {}  # the term of each damaged entry, by index
         self.is_damaged = False  # true once this disk has been damaged in the run
-        self.level = 0  # the level that a build needs to open this disk, or 0
+        self.level = 0  # the level that a version needs to open this disk, or 0
 
     @property
     def last(self) -> int:
@@ -156,7 +156,7 @@ class SimDisk:
         self._draws = 0
         self.knobs = knobs
         self.durable = durable
-        self.supports = NEWEST  # the highest level that the installed build can apply
+        self.supports = NEWEST  # the highest level that the installed version can apply
         self.slowness = 1
         self.stalled = self.failing = False
         self._lane: deque[tuple[Persist, SnapshotState, int]] = deque()

@@ -97,7 +97,7 @@ def measure_one(lease_time: LeaseTime, skew_ms: int, seed: int) -> Overlap:
 def holder_cut_off(skew_ms: int, seed: int) -> Case:
     """Return a case of three members with a client each. One member is cut off repeatedly while its
     client works."""
-    start_ns = SECOND + 4 * skew_ms * MS  # The skew shows only in older leases.
+    start_ns = SECOND + 4 * skew_ms * MS  # The clock skew only affects leases that are old enough.
     cuts = tuple(
         Fault(start_ns + number * 2 * CUT_NS, FaultKind.ISOLATE, CUT_NS, Target.ANY, HOLDER)
         for number in range(CUTS)
@@ -119,7 +119,7 @@ def holder_cut_off(skew_ms: int, seed: int) -> Case:
 def _run(case: Case, lease_time: LeaseTime, skew_ms: int) -> Overlap:
     with collection_paused():
         cluster = JobsCluster(case, Trace())
-        cluster.jobs.judges_time = False  # these checks expect log time
+        cluster.jobs.judges_time = False  # these checks assume log time, which this experiment replaces
         cluster.jobs.model = cluster.jobs.late_ends = None
         beliefs = cluster.beliefs = MeasuredBeliefs(cluster.world)
         cluster.jobs.on_revoked = beliefs.revoke

@@ -203,7 +203,7 @@ def _files_of(node: MemberHost) -> FileDisk:
 
 # ---------------------------------------------------------------------- kinds of damage
 
-# Each returns what it did, or "".
+# Each function returns a description of the damage that it did, or "".
 
 
 def rot(fs: ForgetfulFileSystem, word: int) -> str:

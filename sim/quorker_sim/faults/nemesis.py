@@ -43,7 +43,7 @@ class Nemesis:
         nodes: Mapping[NodeId, MemberHost],
         others: Mapping[FaultKind, Strike] | None = None,
     ) -> None:
-        """Prepare the faults. `others` has the functions that strike anything other than a
+        """Prepare the faults. `others` has the functions for faults whose target is not a
         member."""
         self._world = world
         self._nodes = nodes
@@ -77,7 +77,7 @@ class Nemesis:
             faults.scan()
 
     def _perform(self, fault: Fault) -> ProcessGenerator:
-        """Wait for the fault's time, strike, wait for its duration, and heal."""
+        """Wait for the fault's time, inject it, wait for its duration, and heal it."""
         world = self._world
         yield world.kernel.until(fault.at_ns)
         node = self._target(fault)

@@ -113,7 +113,7 @@ class _Search:
         self._seen: set[tuple[int, Hashable]] = set()  # states on the current path, or known dead ends
         self._path = [(first, iter([first]))]
         self._luck, self._shuffled_share = Random(0), 0.0
-        self._progress_at = self._retreat_at = 0  # the number of steps at the last progress
+        self._progress_at = self._retreat_at = 0  # the step count when the search last made progress
 
     def run(self, until_steps: int) -> None:
         """Continue the search until it has a verdict or has made `until_steps` steps in total."""
@@ -139,8 +139,8 @@ class _Search:
             self.verdict = Verdict.NOT_LINEARIZABLE
 
     def _retreat(self) -> None:
-        """Undo the latest choices after a turn without progress, and make some of them again at
-        random.
+        """Backtrack after a stretch without progress: undo the latest choices, and make some of
+        them again at random.
 
         The wrong choice may lie too far back for backtracking. This happens ever more rarely, so
         that the search ends.

@@ -23,7 +23,7 @@ class Wildcard(Enum):
 
     ANY = auto()
     SAME = auto()
-    LONGER = auto()  # a text that begins with the one before
+    LONGER = auto()  # a text that begins with the previous text
 
 
 class Use(NamedTuple):

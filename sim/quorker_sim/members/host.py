@@ -52,7 +52,7 @@ class MemberHost(ABC):
         self.raft: Raft | None = None
         self.incarnation = 0
         self.paused = False
-        self.crawling = False  # true while a frozen process runs for a moment
+        self.crawling = False  # true while a paused process runs for a moment
         self._catching_up = False  # true while a resumed process reads its inbox
         self.apply_ns = world.case.machine.apply_ns  # the time that applying one batch takes
         self.on_read: Callable[[NodeId, int], None] = ignore
@@ -60,10 +60,10 @@ class MemberHost(ABC):
         self.inbox = self.observer.inbox()  # what arrived while the process was frozen
         self._received: dict[
             SnapshotMeta, SnapshotState
-        ] = {}  # snapshots whose bytes arrived, not written yet
+        ] = {}  # received snapshots that are not written to disk yet
         self.loadable: dict[
             SnapshotMeta, SnapshotState
-        ] = {}  # snapshots that are on disk and not in the machine yet
+        ] = {}  # snapshots that are on disk, but not loaded into the state machine yet
         self._timer_ms = NO_TIMER
         self._timers = 0  # counts the timers that were set; only the last one fires
         self._armed = world.traps.armed
@@ -108,7 +108,7 @@ class MemberHost(ABC):
     def forget(self) -> None:
         """Drop everything that the crashed process held in memory."""
 
-    # These are called for every event, so a host may have them from its core as they are.
+    # These are called for every event, so a host may assign its core's methods to them directly.
     drain: Callable[[], Sequence[object]]  # the effects to perform now
     deadline: Callable[[], int | None]  # when `tick_core` has something to do, in the node's milliseconds
     observe_core: Callable[[int], None]
@@ -325,7 +325,7 @@ class MemberHost(ABC):
             if self._catching_up:
                 return
             effects = self.drain()
-            if observer.has_story:  # saves a call for each event
+            if observer.has_story:  # checked here, to save a function call for each event
                 observer.on_drained(raft)
             for effect in effects:
                 perform[type(effect)](effect)

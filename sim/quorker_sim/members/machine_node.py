@@ -67,7 +67,8 @@ class MachineNode(MemberNode):
             story.decide(f"applies {value_words(unpack_value(command))} -> {machine_reply_words(reply)}")
 
     def check_applied(self, effect: Applied) -> None:
-        if effect.index == self.store.applied_index:  # Otherwise the machine is beyond this entry.
+        # Otherwise the machine has already applied later entries.
+        if effect.index == self.store.applied_index:
             self._on_applied(self.id, effect.index, self.machine)
 
     def answer(self, connection: SimConnection, query: SimQuery, floor: int) -> None:

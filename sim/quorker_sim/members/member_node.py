@@ -364,7 +364,7 @@ class MemberNode(MemberHost):
 
     def on_submit(self, connection: SimConnection, group: bytes) -> None:
         if self.raft is None:
-            connection.break_now()  # there is no process at this end
+            connection.break_now()  # the member's process is down
         else:
             self._do(lambda: self.member.submit(connection, group))
 

@@ -117,7 +117,8 @@ def session_with_task(state: ModelState, session: ModelSession, queue: str, task
 
 
 def defer(state: ModelState, job: ModelJob) -> None:
-    """Schedule a job whose task no worker has. Repeated offers leave no trace in its history."""
+    """Schedule a job whose task no worker has. Repeated offers leave no trace in its
+    transitions."""
     index, since = job.deferred
     if index and job.history[-2:-1] == [("Scheduled", index)]:
         job.history = job.history[:-2]
@@ -198,7 +199,7 @@ def choose_queue(state: ModelState, session: ModelSession, queues: list[str]) ->
 
 def offer_slot(state: ModelState, session: ModelSession) -> None:
     if session.slots_by_queue and session.id in state.turns and len(session.dispatched) < session.slots:
-        state.turns.remove(session.id)  # It may have a slot for another queue.
+        state.turns.remove(session.id)  # The session may still have a slot for another queue.
     if session.id not in state.turns and len(session.dispatched) < session.slots:
         state.turns.append(session.id)
 

@@ -34,7 +34,7 @@ class ModelJob:
     spec: NewJob
     parent: str
     created: int
-    term: int = 0  # the term in which the job was created
+    term: int = 0  # the Raft term in which the job was created
     by_slot: bool = False  # true if a recurring job created this job
     state: str = ""
     entered: int = 0
@@ -49,16 +49,17 @@ class ModelJob:
     reported: int = 0  # the token that reported the current state
     start_by: int = 0  # latest wall time of its first start
     waited: bool = False  # true if its limit was reached when the job was created
-    gave_up: tuple[int, bool] = (0, False)  # before its last start: `start_by`, and whether it held its key
+    # (`start_by`, whether it held its unique key) before its last start.
+    gave_up: tuple[int, bool] = (0, False)
     taken_from: str = ""  # the queue that it was last granted from
-    deferred: tuple[int, int] = (0, 0)  # the log index and time since which no worker has its task
-    isolated_at: int = 0  # the log index at which it last had to wait as a suspect
+    deferred: tuple[int, int] = (0, 0)  # (log index, time) since which no worker has the job's task
+    isolated_at: int = 0  # the log index at which it last had to wait because it often lost its worker
     has_extra_history: bool = False  # true if its last transition is not its current state
     former_due: tuple[int, int] = (0, 0)  # `due_wt` and `due_lt` of its previous state
     former_start_by: int = 0  # `start_by` when it was deleted
     deleted_with_parent: bool = False
     created_wt: int = 0
-    in_line_since: int = 0  # when it joined the line of its ordered key; 0 outside it
+    in_line_since: int = 0  # when the job joined the line of its ordered key, or 0
     debounce_record: tuple[str, int] | None = None  # the transition of its last debounce
     history: list[tuple[str, int]] = field(default_factory=list[tuple[str, int]])  # (state, log index)
     parameters: dict[str, str | None] = field(default_factory=dict[str, str | None])
@@ -171,20 +172,22 @@ class ModelState:
         self.unique: dict[str, tuple[str, int]] = {}
         self.locks: dict[str, ModelLock] = {}
         self.deadlines: dict[str, int] = {}
-        self.unresolved: list[str] = []  # ended jobs and batches with undecided continuations
+        # Ended jobs and batches whose continuations are not yet released or deleted.
+        self.unresolved: list[str] = []
         self.stats = {"succeeded": 0, "failed": 0, "deleted": 0}
         # the default retention of each final state
         self.kept = {"Succeeded": DAY_MS, "Deleted": DAY_MS, "Failed": 7 * DAY_MS}
         self.batches: dict[str, ModelBatch] = {}
-        self.used_until: dict[str, int] = {}  # by key: when its rate has covered all starts, in µs
+        # By limit key: the time in µs at which its rate allows all starts so far.
+        self.used_until: dict[str, int] = {}
         self.shut: set[str] = set()  # keys whose rate blocks starts
         self.wakes: dict[str, int] = {}  # by key: when its rate is checked again
-        self.too_late: set[str] = set()  # jobs that ended unstarted
+        self.too_late: set[str] = set()  # jobs that expired before they started
         self.rules: dict[tuple[str, str], dict[str, Any]] = {}  # settings by kind and name
         self.lent: dict[int, int] = {}  # maps a lender's token to that of its last borrower
         self.has_tenants = False
         self.tenants_by_key: dict[str, set[str]] = defaultdict(set)  # the tenants that have used each key
-        self.taken_in_turn: list[str] = []  # the store's choices among tenants
+        self.taken_in_turn: list[str] = []  # the jobs that the store chose when tenants took turns
         self.passed: dict[str, dict[tuple[str, str, QueueEntry], Counter[str]]] = defaultdict(dict)
         """Counts, by queue, how often each tenant has passed a (tenant, shared key, entry)."""
         self.evicts = False
@@ -193,7 +196,7 @@ class ModelState:
         self.least_ms = self.least_since = 0  # the minimum retention, and since when it applies
         self.evicted: Iterator[str] = iter(())  # the jobs that the store evicted in this entry
         self.fetched: dict[int, Fetched] = {}  # by token, the longest without renewal first
-        self.foreign: dict[str, None] = {}  # jobs that storage API calls moved
+        self.foreign: dict[str, None] = {}  # jobs whose state a storage API call has changed
         self.call_value: Decoded = None  # the store's value of the current call
         self.caller = 0
         self.on_failed_evicted: Callable[[], None] = lambda: None

@@ -154,7 +154,8 @@ REPLICA: Final = (
         oracles=("liveness",), case=cases.joining),
     bug("leaders-wake-themselves", "A leader without room for due maintenance wakes itself without end.",
         around(Replica, "next_deadline", _wake_at_once),
-        instead(MemberNode, "deadline", lambda node: node.replica.next_deadline()),  # removes the driver's minimum wait
+        # Removes the driver's minimum wait.
+        instead(MemberNode, "deadline", lambda node: node.replica.next_deadline()),
         oracles=("event budget",), case=cases.busy, known="this replica, jobs profile, seed 1"),
     bug("maintenance-of-the-past", "A leader plans maintenance before it has applied what it took over.",
         instead(Replica, "has_applied_own_term", property(always(True))),

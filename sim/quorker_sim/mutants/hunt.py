@@ -25,7 +25,7 @@ class HuntResult(StrEnum):
     FOUND = "found"
     MISTAKEN = "found by another oracle"
     MISSED = "missed"
-    SILENT = "equivalent"  # No oracle reported the equivalent bug, which is right.
+    SILENT = "equivalent"  # The bug changes no behavior, so it is right that no oracle reported it.
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,7 +19,7 @@ from quorker_sim.mutants.hunt import HuntResult, digests_in, hunt, left_behind
 from quorker_sim.mutants.mutant import Mutant, planted
 
 SHRINK_RUNS: Final = 200
-QUIET_RUNS: Final = 60  # runs of an equivalent bug, in which no oracle may object
+QUIET_RUNS: Final = 60  # runs of a bug that changes no behavior, in which no oracle may report anything
 FOUND_PERCENT_MIN: Final = 90
 
 

@@ -17,7 +17,7 @@ from quorker_sim.mutants.mutant import Argument, Original, always, around, befor
 if TYPE_CHECKING:
     from quorker.worker.reports import Reports
 
-# These are names, because the playground loads the catalogue and has no transport.
+# These are given as names, because the playground loads the catalogue and has no transport.
 CLIENT: Final = "quorker_transport.client.client.Client"
 ENQUEUES: Final = "quorker_transport.client.coalescing.Enqueues"
 RECEIVER: Final = "quorker_transport.client.session_driver.JobReceiver"

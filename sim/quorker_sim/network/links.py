@@ -20,7 +20,7 @@ from quorker_sim.world.randomness import LATENCIES, MILLION, key, latency_ns, mi
 Delivery: TypeAlias = tuple[Any, Any]
 """Pairs a message of Raft, of a member or of a user's protocol with the content of its snapshot, or
 with None."""
-KIND_SHIFT: Final = 50  # a message's name begins with its kind
+KIND_SHIFT: Final = 50  # the top bits of a message's name are its kind
 BURST_BYTES: Final = 16 << 10  # the bytes that an idle, narrow link accepts at once
 
 
@@ -89,7 +89,7 @@ class Network:
     def set_knobs(self, knobs: NetworkKnobs) -> None:
         self._table, self._median_ns = LATENCIES[knobs.latency], knobs.median_ns
         self.knobs = knobs
-        self._lost_below = -(-(knobs.loss_ppm << 20) // MILLION)  # the chance of a loss, scaled to 20 bits
+        self._lost_below = -(-(knobs.loss_ppm << 20) // MILLION)  # The chance of a loss, scaled to 20 bits.
         self._misbehaves = bool(knobs.duplicate_ppm or knobs.late_ppm)
         self._connects = knobs.wire_bytes
         self._is_plain = not (knobs.in_order or self._connects)

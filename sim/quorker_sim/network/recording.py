@@ -41,7 +41,7 @@ class RecordingKernel(SimKernel):
     def step(self) -> None:
         before = self._story.cause
         super().step()
-        self._story.follow(before)  # an exception keeps its cause, from which the violation follows
+        self._story.follow(before)  # skipped on an exception, so that the violation keeps its cause
 
 
 class TracedMessage(tuple[object, ...]):

@@ -94,7 +94,8 @@ class Wire:
         if len(self._reader.feed(torn)) >= whole:
             raise Violation(ORACLE, f"{len(torn)} of {len(data)} bytes pass for all of it")
         try:
-            self._reader.feed(bytes(byte ^ 0xFF for byte in data[len(torn) :]))  # garbage as the rest
+            # Replace the rest with garbage.
+            self._reader.feed(bytes(byte ^ 0xFF for byte in data[len(torn) :]))
         except ProtocolError:
             return
         raise Violation(ORACLE, "a frame was completed by bytes of another connection")

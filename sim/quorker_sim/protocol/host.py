@@ -88,7 +88,7 @@ class ServiceMachine:
     """A simulated machine, which runs one process at a time. `process` is the current one, or None.
     With `connects`, messages in flight are lost when a process ends."""
 
-    raft: Final = None  # faults look for a leader here; this protocol need not have one
+    raft: Final = None  # faults look for a leader here, but this protocol need not have one
 
     def __init__(
         self,

@@ -43,7 +43,7 @@ def shrink(service: type[Service], case: Case) -> shrinking.Shrunk:
 
 
 def tell(service: type[Service], case: Case, limit: int = LINES_MAX) -> str:
-    """Return an explanation of what led to the broken promise."""
+    """Return an explanation of what led to the broken guarantee."""
     story = Story()
     _run(service, case, story=story)
     return "\n".join(explain(story, limit=limit))

@@ -79,7 +79,7 @@ class Service(ABC):
 
     @abstractmethod
     def judge(self, hosts: Mapping[int, UserValue]) -> None:
-        """Check the promises at the end, after all hosts have lost power and restarted without a
+        """Check the guarantees at the end, after all hosts have lost power and restarted without a
         network."""
 
     @property

@@ -29,7 +29,7 @@ from quorker_sim.stories.words import (
 Key: TypeAlias = tuple[int, int, bytes]
 """Identifies a message by its sender, its receiver and its bytes."""
 
-LOST_NS: Final = 2_000_000_000  # an older message was lost, if an equal one was sent since
+LOST_NS: Final = 2_000_000_000  # a message counts as lost if it is this old and an equal one was sent since
 QUIET: Final = frozenset({InputKind.OBSERVE_TIME, InputKind.TICK})
 
 
@@ -200,7 +200,7 @@ def merged(parts: Sequence[MemberStory]) -> Story:
     for (part, old), number in numbers.items():
         event = parts[part].story[old]
         at_ns = event.at_ns - shifts[part] - zero_ns
-        latest_ns = max(latest_ns, at_ns)  # clocks may still differ by less than a message takes
+        latest_ns = max(latest_ns, at_ns)  # clocks may still differ by less than the travel time of a message
         causes = [numbers[part, cause] for cause in event.causes]
         sending = sendings.get((part, old))
         details = dict(event.details)
@@ -300,6 +300,7 @@ def _in_order(
         free = [head for head in heads if head[1:] not in sendings or sendings[head[1:]] in order]
         _, part, number = min(free or heads)
         if not free:
-            sendings.pop((part, number), None)  # equal messages crossed, so this pair is wrong
+            # Two equal messages overtook each other, so this match was wrong.
+            sendings.pop((part, number), None)
         order[part, number] = None
         next_of[part] += 1

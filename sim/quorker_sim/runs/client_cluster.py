@@ -26,7 +26,8 @@ ClientT = TypeVar("ClientT", bound=SessionClient)
 
 
 class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
-    """Starts the clients, which are numbered from 1, strikes them, and changes the members."""
+    """Starts the clients, which are numbered from 1, injects their faults, and changes the
+    members."""
 
     empty_state = b""
 

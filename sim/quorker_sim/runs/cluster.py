@@ -42,7 +42,8 @@ if TYPE_CHECKING:
 
     from quorker_sim.real.cluster import RealCluster
 
-# The core never raises, whatever it is fed: any of these is a bug, of the core or of the simulator.
+# The core never raises, whatever its input. So each of these errors is a bug in the core or in the
+# simulator.
 BUGS: Final = (
     ArithmeticError,
     AssertionError,
@@ -120,7 +121,7 @@ def run_case(
             raise InvalidInput(f"simulation {case.simulation!r} must be a quorker_sim.Simulation")
         return simulation.report(case, trace)
     if case.real:
-        from quorker_sim.real.cluster import RealCluster  # the playground has no trio
+        from quorker_sim.real.cluster import RealCluster  # imported late, because the playground has no trio
 
         return report_of_real(RealCluster(case, trace))
     return replace(report_of(build(case, trace)), case=case)

@@ -41,7 +41,7 @@ from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 
 POLL_MS = 50
-JUDGED_NS: Final = 8_000 * MS  # for this long, the recovery checks with true clocks that no job is late
+JUDGED_NS: Final = 8_000 * MS  # for this long, the recovery phase checks that no job starts late
 
 
 class JobsCluster(ClientCluster[ReplicaNode, SimClient]):
@@ -56,7 +56,7 @@ class JobsCluster(ClientCluster[ReplicaNode, SimClient]):
         if self.knobs.max_bytes:
             self.jobs.check_byte_limit()
         if self.knobs.durable_jobs:
-            self.jobs.model = None  # It does not know durable jobs.
+            self.jobs.model = None  # The reference model does not know durable jobs.
         if self.knobs.compare_entries or self.knobs.durable_jobs:
             self.jobs.check_in_general(self.case.seed)
         self.beliefs = Beliefs(self.world)
@@ -346,7 +346,7 @@ class JobsRecovery:
         if client is None:
             client = self._clients[node.id] = self._cluster.hire_probe(node)
             client.calm = True
-        process = node.id, client.incarnation  # a probe's request ends with its process
+        process = node.id, client.incarnation  # a request that tests the recovery ends with its process
         order = self._probes.get(process)
         if order is None or order.fate not in ("asked", "acknowledged"):
             self._probes[process] = client.probe()

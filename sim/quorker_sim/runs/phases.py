@@ -84,7 +84,8 @@ class Phases(ABC, Generic[HostT]):
 
     @abstractmethod
     def strikes(self) -> Mapping[FaultKind, Strike]:
-        """Return the functions that strike targets other than members, by kind of fault."""
+        """Return the functions that inject faults into targets other than members, by kind of
+        fault."""
 
     @abstractmethod
     def begin(self) -> None:

@@ -27,10 +27,11 @@ from quorker_sim.world.randomness import Stream
 
 AWAY: Final = 4  # This and the next three constants are numbers of election timeouts.
 SETTLES: Final = 3
-HANDOVER: Final = 3  # one to notice the stalled disk, and two to elect a successor
+HANDOVER: Final = 3  # one timeout to notice the stalled disk, and two to elect a successor
 SUCCESSION: Final = 12  # votes may split a few times
 SUCCEEDED: Final = "leader succeeded in a steady cluster"
-EVEN: Final = NetworkKnobs(latency="constant", median_ns=3 * MS)  # All members get a message at once.
+# All members get a message at the same time.
+EVEN: Final = NetworkKnobs(latency="constant", median_ns=3 * MS)
 WRITE: Final = 1 << 43  # the context of our own proposal, which no workload uses
 
 

@@ -1,4 +1,5 @@
-"""Records which functions of the core run, and finds those that never ran and have no excuse."""
+"""Records which functions of the core run, and finds those that never ran and are not listed as
+exceptions."""
 
 from __future__ import annotations
 

@@ -66,7 +66,7 @@ def compile_files(trees: Mapping[Path, ast.Module], probe: object) -> dict[Place
         if not isinstance(value, CodeType):
             return probe if isinstance(value, str) and value == PLACEHOLDER else value
         code = value.replace(co_consts=tuple(map(link, value.co_consts)))
-        if code.co_name.isidentifier():  # Two lambdas may have the same place.
+        if code.co_name.isidentifier():  # Skip lambdas, because two of them may be on the same line.
             found[_place(code)] = code
         return code
 
@@ -81,7 +81,7 @@ def _place(code: CodeType) -> Place:
 
 @contextmanager
 def installed(codes: Mapping[Place, CodeType]) -> Generator[None]:
-    """Let the functions at these places run the given code during the block."""
+    """Replace the code of the functions at these source locations during the block."""
     gc.unfreeze()  # `get_objects` omits frozen objects.
     functions = [each for each in gc.get_objects() if type(each) is FunctionType]
     originals = {each: each.__code__ for each in functions if _place(each.__code__) in codes}

@@ -46,7 +46,7 @@ OUTLINE_MAX: Final = 60
 PROBE: Final = re.compile(r"c\d{3}")  # matches the clients that only test the recovery
 # matches an id or a token, but not the name of a lane
 NAME: Final = re.compile(r"(?<![\w.])(?![nc]\d+\b)(?=\w*\d)\w{2,}")
-NAMING: Final = 3  # the number of direct causes whose names are followed
+NAMING: Final = 3  # how many direct causes are searched for names of jobs and sessions
 COMMON: Final = 40  # names that occur in more events than this are ignored
 DIRECT_PART: Final = 2  # direct causes take up to half of the lines
 OTHER_PART: Final = 4  # each other group takes up to a quarter of the lines
@@ -80,7 +80,8 @@ def previous_events(story: Story) -> list[int]:
 def causal_past(story: Story, number: int) -> list[int]:
     """Return the numbers of the event and of all events that may have influenced it, in order."""
     if story[number].kind is EventKind.VIOLATION and story[number].lane in (NEMESIS, RUN):
-        return list(range(1, number + 1))  # any event may have broken a guarantee of the cluster
+        # Any event may have caused a violation that concerns the whole cluster.
+        return list(range(1, number + 1))
     before = previous_events(story)
     return sorted(_reached(number, lambda each: (*story[each].causes, before[each])))
 

@@ -17,7 +17,7 @@ Detail: TypeAlias = int | str | list[str]
 P = ParamSpec("P")
 T = TypeVar("T")
 
-NOTHING: Final = 0  # stands for no event, because their numbers begin at 1
+NOTHING: Final = 0  # means "no event"; event numbers begin at 1
 NEMESIS: Final = "nemesis"
 RUN: Final = "run"
 LOG: Final = "log"  # the lane of the replicated state machine's decisions
@@ -98,7 +98,7 @@ class Story:
         self._terms: dict[str, int] = {}
         self._issued: dict[tuple[int, int], int] = {}
         self._last_decision = NOTHING
-        self._undated: list[int] = []  # decisions of the entry that is being applied
+        self._undated: list[int] = []  # decisions of the entry being applied, which have no time yet
         self._decided: dict[int, list[int]] = {}
         self._first_appliers: dict[int, str] = {}  # by log index
         self._requests: dict[tuple[int, int], int] = {}

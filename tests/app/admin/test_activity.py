@@ -51,7 +51,7 @@ def small_budget(monkeypatch):
 
 
 @pytest.mark.trio
-async def test_every_complete_interval_is_exact():
+async def test_activity_counts_are_exact_for_every_complete_interval():
     shop, draw, completeness = Shop(), Random(1), set()
     counted = Activity(shop, WINDOW)
     for _ in range(60):

@@ -59,7 +59,7 @@ async def test_only_applied_changes_are_recorded(connection):
     assert await trail(connection) == [f"ann: Delete: job {job_id}"]
 
 
-async def test_change_succeeds_when_its_entry_is_refused(connection, monkeypatch, caplog):
+async def test_change_succeeds_when_its_audit_entry_is_refused(connection, monkeypatch, caplog):
     (job_id,) = await enqueue(connection)
     refuse(monkeypatch, connection, AppendAudit, OutOfSpace("the disk is full"))
     assert (await run(connection, changes.change_job("ann", DELETE, job_id))).ending == "changed"
@@ -76,7 +76,7 @@ async def test_changes_that_free_a_full_store_are_recorded(connection):
     ]
 
 
-async def test_older_level_stores_the_entry_too(connection, monkeypatch):
+async def test_older_level_stores_the_audit_entry_too(connection, monkeypatch):
     refuse(monkeypatch, connection, AppendAudit, Rejected("bad_command"))
     await run(connection, changes.pause("ann", kinds.QUEUE, "mail", "outage"))
     assert await trail(connection) == ["ann: Pause: queue mail (outage)"]
@@ -101,7 +101,7 @@ async def test_interrupted_purge_leaves_an_entry(connection, monkeypatch):
     assert await trail(connection) == ["ann: Delete: 2 jobs (so far) matching state:enqueued"]
 
 
-async def test_long_and_foreign_entries_can_be_read(connection):
+async def test_long_audit_entries_and_those_of_other_programs_can_be_read(connection):
     await run(connection, write("😀" * 999, "😀" * 999, "/jobs?q=" + "x" * 590))
     for text in ("not JSON", "[1]", '[1, "a", "b", "//elsewhere.example"]'):
         await connection.submit(InsertToList(AUDIT_KEY, text))

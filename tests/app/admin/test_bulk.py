@@ -25,7 +25,7 @@ from tests.app.admin.test_audit import refuse, trail
 def work(): ...
 
 
-def test_job_and_its_continuation_come_back_as_they_were(app, quorker):
+def test_deleted_job_and_its_continuation_are_restored_as_they_were(app, quorker):
     task = app.task(work)
     first = task.using(delay="30d").enqueue()
     second, due = first.then(task.call()), app.monitoring.job(first.id).summary.due
@@ -40,7 +40,7 @@ def test_job_and_its_continuation_come_back_as_they_were(app, quorker):
         app.job("0" * 13).restore()
 
 
-def test_purge_is_undone_without_older_deletions(app, quorker):
+def test_undoing_a_purge_does_not_restore_older_deletions(app, quorker):
     task = app.task(work)
     old = task.enqueue()
     old.cancel()

@@ -40,7 +40,7 @@ async def at_once(connection, verb, search, ids):
     ("change", "verb"),
     [(by_id, RESTORE), (by_id, REQUEUE), (in_steps, RESTORE), (in_steps, REQUEUE), (at_once, RESTORE)],
 )
-async def test_jobs_return_in_their_first_order(memory, change, verb):
+async def test_restored_ordered_jobs_keep_their_original_order(memory, change, verb):
     connection = memory.connect()
     ids = await enqueue(connection, "ab" * 5)
     await connection.submit(c.DeleteJobs(ids))

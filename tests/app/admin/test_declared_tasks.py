@@ -43,7 +43,7 @@ async def by_name(connection, *args, **options):
         {"mutex": True, "unique": "fixed", "unique_while": "queued"},
     ],
 )
-async def test_job_by_name_equals_the_job_of_the_code(app, memory, options):
+async def test_job_enqueued_by_name_equals_the_job_enqueued_in_code(app, memory, options):
     task, connection = await published(app, memory, **options)
     assert await by_name(connection, "ann", 5) == task.new_job("ann", 5)
     assert await by_name(connection, "ann", 5, queue="other") == task.using(queue="other").new_job("ann", 5)
@@ -51,7 +51,7 @@ async def test_job_by_name_equals_the_job_of_the_code(app, memory, options):
 
 
 @pytest.mark.parametrize("key", [lambda customer, cents: customer, "{customer.id}", "{customer:%Y}"])
-async def test_keys_that_need_the_code_are_left_out(app, memory, key):
+async def test_keys_that_need_the_tasks_code_are_left_out(app, memory, key):
     _, connection = await published(
         app, memory, queue="payments", unique=key, concurrency=Limit(1, key=key), rate="1/s"
     )
@@ -68,7 +68,7 @@ async def test_call_for_a_newer_version_of_the_task_is_enqueued(app, memory):
     assert (job.queue, dict(job.headers)[HIDDEN_HEADER]) == ("payments", "customer 0")
 
 
-async def test_request_cannot_reveal_what_the_task_hides(app, memory):
+async def test_request_cannot_reveal_arguments_that_the_task_hides(app, memory):
     _, connection = await published(app, memory, hide=["cents"])
     job = await by_name(connection, "ann", 5, hide=["customer"])
     assert set(dict(job.headers)[HIDDEN_HEADER].split()) == {"customer", "0", "cents", "1"}

@@ -49,7 +49,7 @@ def test_long_list_of_tasks_is_cut() -> None:
 
 
 async def nothing() -> None:
-    """A task."""
+    """A task that does nothing."""
 
 
 @pytest.mark.trio
@@ -81,7 +81,7 @@ async def test_worker_with_too_many_tasks_announces_none(app: App, memory: Memor
 
 
 def test_unknown_task_fails_with_similar_names(app: App, quorker: AppUnderTest) -> None:
-    """In a test, no other worker will come and have it."""
+    """In a test, the job fails at once, because no other worker can come that has the task."""
 
     @app.task
     def send_welcome() -> None: ...

@@ -340,7 +340,7 @@ async def test_tail_prints_each_change_once_in_order(
     await connection.submit(DeleteJob(ids[0]))
     memory.advance(10)
     await connection.submit(RequeueJob(ids[0]))
-    assert await watcher.see(1) == [(ids[0], "Enqueued")]  # the last of its states
+    assert await watcher.see(1) == [(ids[0], "Enqueued")]  # only the job's latest state is shown
     memory.advance(10)
     (job_id,) = await enqueue(memory, connection, NewJob("count", b""))
     assert await watcher.see(1) == [(job_id, "Enqueued")]

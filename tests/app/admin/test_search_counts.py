@@ -14,7 +14,7 @@ from quorker_core.jobs.store import JobStore
 
 @pytest.fixture
 def store():
-    """700 jobs, half of them of each task."""
+    """Return a store with 700 jobs, half of them of each task."""
     jobs = [
         NewJob("send" if number % 2 else "count", encode_call((number % 7,), {}, bytes_max=99), tags=("eu",))
         for number in range(700)
@@ -25,7 +25,7 @@ def store():
 
 
 def counted(store, plan, is_old=False):
-    """What the plan returns. Members of 0.1.0 cannot count."""
+    """Return the result of the count. Members of 0.1.0 cannot count."""
     asked = next(plan)
     try:
         while True:

@@ -21,7 +21,7 @@ def test_terms_become_a_search():
     assert search.created_from == NOW - 10_000
 
 
-def test_word_alone_is_a_part_of_the_task():
+def test_single_word_searches_in_task_names():
     assert read_search("receipt", NOW).task == "*receipt*"
     assert read_search('"-mail"', NOW).task == "*-mail*"
     assert read_search("state:failed not", NOW).task == "*not*"
@@ -101,7 +101,7 @@ def test_plain_text_is_offered_as_a_search_in_errors(text, search):
     assert search_in_errors(text) == search
 
 
-def test_one_term_is_replaced():
+def test_one_search_term_can_be_replaced():
     text = 'state:failed error:"timed out"'
     assert with_term(text, "state", "deleted") == 'error:"timed out" state:deleted'
     assert with_term(text, "state", "") == 'error:"timed out"'

@@ -21,7 +21,7 @@ from tests.support.local_cluster import local_cluster
 
 pytestmark = pytest.mark.trio
 
-JOBS = 200  # more than a pipe holds, and more than one piece
+JOBS = 200  # more than a pipe holds, and more than one chunk of the backup
 
 
 @pytest.fixture
@@ -62,7 +62,7 @@ async def test_dash_means_standard_output_and_standard_input(back_up, tmp_path, 
 
 
 async def test_links_are_followed_and_kept(back_up, tmp_path):
-    """/dev/stdout is such a link."""
+    """This matters because /dev/stdout is a symbolic link."""
     with (tmp_path / "out").open("w") as out, redirect_stdout(out):
         (tmp_path / "stdout").symlink_to(f"/dev/fd/{out.fileno()}")
         assert await back_up("stdout") == EXIT_OK
@@ -86,7 +86,7 @@ async def test_backup_is_restored_through_a_named_pipe(back_up, tmp_path):
     assert (tmp_path / "new/IDENT").exists()
 
 
-async def test_reader_that_leaves_fails_the_backup(back_up, tmp_path, capsys):
+async def test_backup_fails_if_its_reader_exits(back_up, tmp_path, capsys):
     os.mkfifo("pipe")
 
     def read_a_little():

@@ -102,7 +102,7 @@ def member_options(cluster: ProcessCluster, number: int, data: Path, address: st
 async def cluster(tmp_path: Path) -> AsyncIterator[ProcessCluster]:
     async with process_cluster(tmp_path, options=IDLE) as running:
         await running.wait_leader()
-        for number in running.addresses:  # the others know its directory once it could say so
+        for number in running.addresses:  # wait until each member has announced its directory to the others
             async with open_client([running.addresses[number]], name=f"client-{number}") as client:
                 await enqueue(client)
         await running.wait_leader()
@@ -165,7 +165,7 @@ async def test_file_left_by_root_is_refused(open_path: Path) -> None:
 async def test_unreadable_working_directory_has_no_configuration_file(
     open_path: Path,
 ) -> None:
-    """For example, a service started in root's home."""
+    """This happens, for example, to a service that was started in root's home directory."""
     if os.geteuid() != ROOT:
         pytest.skip("only root can become another user")
     home = open_path / "home"
@@ -211,7 +211,7 @@ async def test_member_of_another_cluster_is_refused(cluster: ProcessCluster, tmp
     assert "wrong cluster: this node belongs to cluster 'recorded', " in ran.err
     assert "the name in App(\"...\") or --cluster (here: node 2 of cluster 'other')" in ran.err
     await cluster.stop(2)
-    for _ in range(2):  # the first mistake must not hide whose directory it is
+    for _ in range(2):  # the first refusal must not change which cluster the directory belongs to
         ran = await node(*member_options(cluster, 2, cluster.data_path(2)), "--cluster", "other")
         assert ran.is_refusal(EXIT_REFUSED), ran
         named = f"{cluster.data_path(2)}: the data directory belongs to cluster 'recorded', not to 'other': "

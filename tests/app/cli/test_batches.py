@@ -28,7 +28,7 @@ async def report() -> None: ...
 
 @pytest.fixture(scope="module")
 def address(tmp_path_factory: pytest.TempPathFactory) -> Generator[str]:
-    """A node without workers."""
+    """Return the address of a node without workers."""
     with app.node(tmp_path_factory.mktemp("node"), profile="fast", workers=0) as node:
         yield node.address
 

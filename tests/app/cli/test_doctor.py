@@ -61,7 +61,7 @@ def test_healthy_machine_has_no_error_and_keeps_no_file(doctor, tmp_path):
 @pytest.mark.skipif(shutil.which("strace") is None, reason="strace slows the disk down")
 @pytest.mark.parametrize(("delay_ms", "results"), [(15, {"warning", "error"}), (105, {"error"})])
 def test_slow_disk_is_found(tmp_path, delay_ms, results):
-    """A busy disk adds its own delay."""
+    """The test allows for the delay that a busy disk adds."""
     slow = ["strace", "-f", "-qq", "-o", os.devnull, "-e", "trace=fdatasync"]
     slow += ["-e", f"inject=fdatasync:delay_exit={delay_ms}000"]
     ran = subprocess.run(
@@ -123,7 +123,7 @@ def test_unsafe_file_systems_are_found(kind, result):
     ],
 )
 def test_processor_quota_is_found(tmp_path, files, said):
-    """In the files of cgroups, version 2 and 1."""
+    """The quota is read from the files of cgroups version 2 and version 1."""
     for root in (tmp_path / "2", tmp_path / "1/cpu"):
         root.mkdir(parents=True)
         for name, text in files.items():
@@ -161,7 +161,7 @@ def test_member_that_last_ran_without_authentication_is_reported():
 
 @pytest.fixture
 def members(tmp_path):
-    """Two of three, with different clocks and settings."""
+    """Return the reports of two of three members, with different clocks and settings."""
     addresses = free_addresses(3)
     named = ",".join(f"{node}={address}" for node, address in enumerate(addresses, 1))
     begin = ["node", "--cluster", "shop", "--members", named]
@@ -179,7 +179,7 @@ def members(tmp_path):
 
 
 @pytest.mark.slow
-def test_troubles_of_a_real_cluster_are_found(doctor, members, capsys):
+def test_problems_of_a_real_cluster_are_found(doctor, members, capsys):
     addresses, (_, other) = members
 
     def answer():
@@ -230,7 +230,7 @@ FINE = replace(FINE, disk_free_bytes=1 << 40)
 
 
 def three(**changes):
-    """Three members that are well, the last one with these changes."""
+    """Return three healthy members, the last one with these changes."""
     statuses = [FINE, replace(FINE, node_id=2), replace(FINE, node_id=3)]
     seen = [
         Probe(each.node_id, f"m{each.node_id}:7701", each, "", ("10.0.0.1",), 1.0, 0.0) for each in statuses
@@ -265,7 +265,7 @@ def three(**changes):
         ),
     ],
 )
-def test_answers_of_members_are_judged(changes, expected):
+def test_answers_of_members_are_checked(changes, expected):
     found = [
         each for each in judge_cluster(FINE, three(**changes), is_kubernetes=False) if each.result != "ok"
     ]

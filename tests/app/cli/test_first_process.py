@@ -40,7 +40,7 @@ def leave_orphan() -> None: ...
 
 @pytest.fixture
 def directory(tmp_path):
-    """Has the tasks. Skips where no process namespace can be made."""
+    """Return a directory with the tasks. Skips the test where no process namespace can be made."""
     try:
         allowed = subprocess.run([*CONTAINER, "true"], capture_output=True, text=True, check=False)
     except FileNotFoundError:
@@ -66,13 +66,13 @@ def contained(directory, *words):
             process.kill()
 
 
-def test_node_reaps_orphans_as_first_process(directory):
+def test_node_reaps_orphans_when_it_is_process_1(directory):
     node = "node", "contained:app", "--listen", "127.0.0.1:0", "--data", "data"
     with contained(directory, *node) as up, app.connect(up.split(", ")[1]):
         leave_orphan.enqueue().result(timeout=60)
 
 
-def test_worker_reaps_orphans_as_first_process(directory):
+def test_worker_reaps_orphans_when_it_is_process_1(directory):
     with (
         app.node(directory / "data", workers=0) as member,
         contained(directory, "worker", "contained:app", "--address", member.address),

@@ -240,7 +240,7 @@ def test_changing_all_matches_needs_yes(quorker: Quorker) -> None:
     assert ok(quorker(*which, "--limit", "1", "--yes")) == "requeued 1 job\n"
     until(lambda: states(quorker, *ids) == ["Failed"] * 3)
     deliveries = [each["deliveries"] for each in documents(quorker("job", "show", *ids, "-o", "jsonl"))]
-    assert deliveries == [1, 1, 2]  # the newest
+    assert deliveries == [1, 1, 2]  # only the newest job ran again
     assert ok(quorker("job", "delete", "--state", "failed", "--tag", "bulk", "-y")) == "deleted 3 jobs\n"
     assert ok(quorker(*which, "--yes")) == "no job matches\n"
     assert ok(quorker(*which, "--dry-run")) == "no job matches\n"
@@ -258,7 +258,7 @@ def test_cancel_by_filter_needs_no_state(quorker: Quorker) -> None:
 @pytest.mark.parametrize(
     ("answer", "code", "state"), [("y", EXIT_OK, "Deleted"), ("n", EXIT_REFUSED, "Scheduled")]
 )
-def test_terminal_is_asked_before_changes(
+def test_confirmation_is_asked_on_the_terminal_before_changes(
     quorker: Quorker, node: Node, answer: str, code: int, state: str
 ) -> None:
     ids = waiting(quorker, f"terminal-{answer}", 2)
@@ -312,7 +312,7 @@ def test_terminal_is_asked_before_changes(
         (("completion", "tcsh"), 'Choose from: "bash", "zsh", "fish"'),
     ],
 )  # fmt: skip
-def test_mistakes_are_one_line_and_exit_code_2(
+def test_usage_errors_are_one_line_and_exit_code_2(
     quorker: Quorker, arguments: tuple[str, ...], said: str
 ) -> None:
     ran = quorker(*arguments)
@@ -409,7 +409,7 @@ def test_enqueueing_to_an_unserved_queue_is_noted(quorker: Quorker) -> None:
     assert "no worker" not in quorker("job", "enqueue", "send", "1", "--queue", "mail").err
 
 
-def test_workers_are_processes_that_run_jobs(quorker: Quorker) -> None:
+def test_worker_list_shows_the_processes_that_run_jobs(quorker: Quorker) -> None:
     rows = documents(quorker("workers", "ls", "-o", "jsonl"))
     assert [(row["name"], row["slots"], row["queues"]) for row in rows] == [
         ("node-1", 4, ["mail", "default"])
@@ -554,7 +554,7 @@ def test_search_cannot_widen_a_delete(quorker, search):
 @pytest.mark.parametrize(
     "group", ["job", "queue", "workers", "server", "cron", "batch", "task", "limit", "lock"]
 )
-def test_list_of_a_member_without_a_leader_says_so(quorker, monkeypatch, group):
+def test_job_list_warns_if_the_member_has_no_leader(quorker, monkeypatch, group):
     status = Client.status
 
     async def without_leader(client):

@@ -49,7 +49,7 @@ class Command:
         self._capsys = capsys
 
     async def __call__(self, *words: str, at: Sequence[int] = (1,)) -> tuple[int, str]:
-        """(exit code, everything printed)."""
+        """Return the exit code and everything that was printed."""
         doors = [word for node in at for word in ("--address", self.addresses[node])]
         code = await trio.to_thread.run_sync(partial(run, ["member", *words, *doors]))
         shown = self._capsys.readouterr()

@@ -32,7 +32,7 @@ def pay(order): ...
 
 @pytest.fixture
 def node(tmp_path):
-    """Its process, with the app connected. Output and log share one pipe."""
+    """Return the node's process, with the app connected. Output and log share one pipe."""
     (tmp_path / "tasks.py").write_text(TASKS)
     words = "node tasks:app --data data --listen 127.0.0.1:0 --workers 1 --log-level info"
     pipe = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}

@@ -9,7 +9,7 @@ from quorker_transport.connection import Status
 from quorker_transport.member.health import status_findings
 
 
-def test_status_of_a_member_without_a_vote(capsys: pytest.CaptureFixture[str]) -> None:
+def test_status_describes_a_member_without_a_vote(capsys: pytest.CaptureFixture[str]) -> None:
     member = Status(2, "shop", "follower", 5, 1, (1, 2, 3), 9, 9, 9, 0, 12, "", rejoining="hard_state")
     print_status(member, {}, [], [])
     shown = capsys.readouterr().out
@@ -17,7 +17,7 @@ def test_status_of_a_member_without_a_vote(capsys: pytest.CaptureFixture[str]) -
     assert re.search(r"^leader +1, heard 12 ms ago$", shown, re.MULTILINE)
 
 
-def test_status_of_a_leader_whose_follower_is_behind(capsys: pytest.CaptureFixture[str]) -> None:
+def test_status_shows_a_follower_that_is_behind(capsys: pytest.CaptureFixture[str]) -> None:
     leader = Status(
         1, "shop", "leader", 5, 1, (1, 2, 3), 90, 88, 95, 7, None, "", "1.2.3", 7, learners=(4,),
         followers=((2, 0), (3, 61), (4, 2)), level=7,
@@ -49,7 +49,7 @@ def test_status_says_how_many_more_members_may_fail(
     assert "warning: member 6 at an unknown address is unreachable" in shown
 
 
-def test_status_of_a_member_that_is_cut_off(capsys: pytest.CaptureFixture[str]) -> None:
+def test_status_describes_a_member_that_is_cut_off(capsys: pytest.CaptureFixture[str]) -> None:
     alone = Status(2, "shop", "pre_candidate", 5, 0, (1, 2, 3), 9, 9, 9, None, None, "")
     print_status(alone, {}, [], [])
     shown = capsys.readouterr().out

@@ -60,7 +60,7 @@ def read(word, annotation):
         ("42", "NotImported", 42),
     ],
 )
-def test_word_is_read_as_its_annotation_says(word, annotation, value, capsys):
+def test_argument_is_converted_to_its_annotated_type(word, annotation, value, capsys):
     found = read(word, annotation)
     assert (found, type(found)) == (value, type(value))
     assert capsys.readouterr().err == ""
@@ -81,13 +81,13 @@ def test_word_is_read_as_its_annotation_says(word, annotation, value, capsys):
         ("Ulm", Address),
     ],
 )
-def test_word_that_does_not_fit_is_passed_with_a_note(word, annotation, capsys):
+def test_argument_that_does_not_fit_its_type_is_passed_with_a_note(word, annotation, capsys):
     assert read(word, annotation) == argument(word)
     assert f"argument value is {word!r}, but the task takes" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("word", ["False", "None", "['a']", "{'a': 1}", '{"a": 1', '["a",]'])
-def test_almost_json_is_text_with_a_note_without_the_app(word, capsys):
+def test_malformed_json_is_passed_as_text_with_a_note_without_the_app(word, capsys):
     assert read_call([], [f"flag={word}"], None) == ([], {"flag": word})
     assert f"argument flag is {word!r}, which is not valid JSON" in capsys.readouterr().err
 
@@ -97,7 +97,7 @@ def test_last_value_of_a_duplicate_key_is_passed_with_a_note(capsys):
     assert "argument args[0]: 'a' is given twice" in capsys.readouterr().err
 
 
-def test_word_that_is_nested_too_deeply_is_refused():
+def test_argument_that_is_nested_too_deeply_is_refused():
     with pytest.raises(InvalidInput, match="nested too deeply"):
         read_call(["[" * 100_000], [], None)
 

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.trio
 @pytest.fixture
 def upgrade(capsys):
     async def call(node, *words):
-        """(exit code, everything printed)."""
+        """Return the exit code and everything that was printed."""
         line = ["upgrade", *words, "--address", node.address]
         code = await trio.to_thread.run_sync(partial(run, line))
         shown = capsys.readouterr()
@@ -35,7 +35,7 @@ async def start_newer(cluster, number):
     await cluster.wait_leader()
 
 
-async def test_operators_follow_hold_and_finish_an_upgrade(tmp_path, upgrade):
+async def test_operators_can_watch_delay_and_finish_an_upgrade(tmp_path, upgrade):
     async with local_cluster(tmp_path, supports=3) as cluster:
         await cluster.wait_leader()
         await start_newer(cluster, 1)
@@ -76,7 +76,7 @@ async def test_operators_follow_hold_and_finish_an_upgrade(tmp_path, upgrade):
         await cluster.wait_equal()
 
 
-async def test_reason_of_a_hold_is_bounded(tmp_path, upgrade):
+async def test_length_of_the_reason_for_delaying_an_upgrade_is_limited(tmp_path, upgrade):
     async with local_cluster(tmp_path, 1) as cluster:
         code, text = await upgrade(cluster[1], "hold", "--reason", "x" * 201)
         assert (code, text) == (EXIT_USAGE, "quorker: --reason has 201 characters: give 1 to 200\n")

@@ -49,7 +49,7 @@ def count_down(number):
 
 @pytest.fixture
 def app():
-    """The same task names as the worker has."""
+    """Return an app with the same task names as the worker has."""
     app = App("shop")
     for name in ("in_process", "in_thread", "wait_for", "count_down"):
         app.task(name=name)(lambda *args: None)

@@ -200,7 +200,7 @@ def test_enqueue_many_splits_only_above_1000_jobs(requests):
     assert len(set(jobs)) == 1001
 
 
-def test_parts_keep_chains_whole_and_find_earlier_parents(requests, small_commands):
+def test_split_commands_keep_chains_whole_and_find_earlier_parents(requests, small_commands):
     shared = double.call(100)
     chains = [double.call(x).then(add_one).then(add_one) for x in range(7)]
     jobs = app.enqueue_many([shared, *chains, shared.then(add_one)])
@@ -325,7 +325,7 @@ def test_batch_that_took_too_long_does_not_start(quorker, requests, small_comman
     assert ran == ["failure", "finally"]
 
 
-def test_large_stage_does_not_end_between_its_parts(quorker, requests, small_commands):
+def test_large_batch_does_not_end_between_its_commands(quorker, requests, small_commands):
     first = note.enqueue("first")
     requests.after = lambda ask: quorker.drain()
     batch = fill_batch(25, double.using(after=first))
@@ -337,7 +337,7 @@ def test_large_stage_does_not_end_between_its_parts(quorker, requests, small_com
 # Results
 
 
-def test_results_are_typed_and_errors_can_take_their_place(quorker):
+def test_results_are_typed_and_errors_can_be_returned_instead(quorker):
     good, bad, deleted = app.enqueue_many([day.call(3), fail, double.using(delay="1h").call(1)])
     deleted.cancel()
     jobs = [good, bad, deleted.id, "unknown", good]

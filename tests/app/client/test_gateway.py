@@ -55,7 +55,7 @@ def lose_commands(monkeypatch, client):
     monkeypatch.setattr(client.route, "send_from_thread", lambda *_: None)
 
 
-def test_calls_of_one_asyncio_turn_cross_together(client, monkeypatch):
+def test_calls_in_one_asyncio_iteration_are_handed_over_together(client, monkeypatch):
     crossings = recorded(monkeypatch, app.gateway(), "_start_calls")
     jobs = together([send.aenqueue(number) for number in range(64)])
     assert [len(calls) for (calls,) in crossings] == [64]
@@ -147,7 +147,8 @@ async def test_client_starts_at_the_leader_if_it_was_given_its_address(tmp_path,
     monkeypatch.setattr("quorker_transport.client.route._in_order_of_trial", lambda given, _: list(given))
     async with local_cluster(tmp_path) as cluster:
         await cluster.elect(3)
-        await cluster[1].query("clock", {}, consistency="linearizable")  # it knows the leader
+        # Wait until this member knows the leader.
+        await cluster[1].query("clock", {}, consistency="linearizable")
         addresses = [cluster[number].address for number in (1, 2, 3)]
         for given, member in ((addresses, 3), (addresses[:2], 1)):
             async with app.connect(*given, cluster=cluster.configs[1].cluster) as opened:

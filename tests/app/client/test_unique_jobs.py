@@ -27,7 +27,7 @@ def test_handle_tells_whether_the_job_existed(app, quorker, refresh):
 
 
 @pytest.mark.parametrize("count", [2, pytest.param(1001, marks=pytest.mark.slow)])
-def test_enqueue_many_tells_it_for_each_call(app, quorker, refresh, count):
+def test_enqueue_many_tells_for_each_call_whether_the_job_existed(app, quorker, refresh, count):
     refresh.enqueue(0)
     jobs = app.enqueue_many(refresh.call(account) for account in [*range(count), 1])
     assert [job.existed for job in jobs] == [True, *[False] * (count - 1), True]
@@ -35,7 +35,9 @@ def test_enqueue_many_tells_it_for_each_call(app, quorker, refresh, count):
 
 @pytest.mark.trio
 @pytest.mark.parametrize(("level", "answers"), [(5, [False, True]), (4, [None, None])])
-async def test_older_cluster_enqueues_the_job_but_cannot_tell(app, memory, serve, refresh, level, answers):
+async def test_older_cluster_enqueues_the_job_but_cannot_tell_whether_it_existed(
+    app, memory, serve, refresh, level, answers
+):
     memory.store.obey(level)
     async with serve(app, workers=0):
         jobs = [await refresh.aenqueue(1), await refresh.aenqueue(1)]
@@ -72,7 +74,7 @@ def test_job_that_holds_its_key_for_a_week_can_be_read_that_long(app, quorker):
     assert (again.existed, again.result()) == (True, "sent")
 
 
-def test_window_without_a_key_causes_one_warning(app, quorker, caplog):
+def test_unique_window_without_a_key_causes_one_warning(app, quorker, caplog):
     warn_about_missing_key.cache_clear()
 
     @app.task(unique_for=60)

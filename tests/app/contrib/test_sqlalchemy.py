@@ -25,7 +25,7 @@ from quorker import BadPayload
 from quorker.contrib.django import enqueue_on_commit
 
 with app.testing() as quorker:
-    for task in (send, welcome):  # of the app, of Django
+    for task in (send, welcome):  # a task of the app, and a Django task
         with transaction.atomic():
             enqueue_on_commit(task, 1)
             quorker.drain()
@@ -72,7 +72,7 @@ def welcome(number: int) -> None:
 
 
 @pytest.mark.slow
-def test_django_transaction_decides_about_the_job(tmp_path):
+def test_job_is_enqueued_only_if_the_django_transaction_commits(tmp_path):
     (tmp_path / "shop.py").write_text(SHOP)
     subprocess.run([sys.executable, "-c", DJANGO], cwd=tmp_path, check=True)
 
@@ -86,7 +86,7 @@ def send(app):
 
 
 class AsyncSession:
-    """Stands for that of SQLAlchemy, which needs another package."""
+    """Stands in for SQLAlchemy's `AsyncSession`, which needs another package."""
 
 
 @pytest.fixture
@@ -106,7 +106,7 @@ def enqueued(quorker):
     return [job.args[0] for job in quorker.jobs()]
 
 
-def test_commit_enqueues_and_rollback_forgets(send, session, quorker):
+def test_commit_enqueues_the_job_and_rollback_drops_it(send, session, quorker):
     enqueue_on_commit(session, send, 1)
     session.execute(text("select 1"))
     assert enqueued(quorker) == []
@@ -122,7 +122,7 @@ def test_commit_enqueues_and_rollback_forgets(send, session, quorker):
     assert enqueued(quorker) == [1, 4]
 
 
-def test_savepoint_decides_about_its_own_jobs(send, session, quorker):
+def test_rolled_back_savepoint_drops_only_its_own_jobs(send, session, quorker):
     enqueue_on_commit(session, send, 1)
     with session.begin_nested():
         enqueue_on_commit(session, send, 2)
@@ -137,7 +137,7 @@ def test_savepoint_decides_about_its_own_jobs(send, session, quorker):
     assert enqueued(quorker) == [1, 2, 3]
 
 
-def test_scoped_session_is_taken_and_an_async_one_refused(engine, send, quorker):
+def test_scoped_session_is_accepted_and_an_async_session_is_refused(engine, send, quorker):
     scoped = scoped_session(sessionmaker(engine))
     enqueue_on_commit(scoped, send, 1)
     scoped.commit()
@@ -151,8 +151,8 @@ def test_wrong_arguments_are_refused_before_the_commit(send, session):
         enqueue_on_commit(session, send, object())
 
 
-def test_cluster_is_down_after_the_commit(app, send, session):
-    """The data is stored, the caller learns that the job is not, and the session works on."""
+def test_enqueue_failure_after_the_commit_is_reported(app, send, session):
+    """The data is stored, the caller learns that the job is not, and the session still works."""
     session.execute(text("create table orders (id integer)"))
     enqueue_on_commit(session, send, 1)
     session.execute(text("insert into orders values (1)"))

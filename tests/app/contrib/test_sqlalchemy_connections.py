@@ -56,7 +56,7 @@ def orders_of(engine):
         return connection.scalars(text("select id from orders order by id")).all()
 
 
-def test_job_gets_the_arguments_of_the_call(engine, send, quorker):
+def test_job_gets_the_arguments_as_they_were_at_the_call(engine, send, quorker):
     chunk = [1, 2]
     with Session(engine) as session, session.begin():
         enqueue_on_commit(session, send, chunk)
@@ -84,7 +84,9 @@ def test_job_exists_exactly_if_its_order_does(
 
 
 @all_modes
-def test_savepoints_of_the_session_and_the_connection_decide(engine, connection, order, quorker, mode):
+def test_savepoints_of_the_session_and_the_connection_decide_whether_the_job_is_enqueued(
+    engine, connection, order, quorker, mode
+):
     with connection.begin():
         for number, end in ((1, "rollback"), (3, "commit"), (5, "rollback")):
             outer = connection.begin_nested()
@@ -109,7 +111,9 @@ def test_failed_commit_enqueues_nothing(connection, order, quorker):
 
 
 @pytest.mark.parametrize("has_joined", [True, False])
-def test_connection_and_session_work_on_after_the_enqueue_failed(app, engine, connection, order, has_joined):
+def test_connection_and_session_still_work_after_the_enqueue_failed(
+    app, engine, connection, order, has_joined
+):
     if has_joined:
         connection.begin()
     with Session(connection) as session:

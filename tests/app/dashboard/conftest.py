@@ -24,7 +24,7 @@ Open = Callable[..., AbstractAsyncContextManager[httpx2.AsyncClient]]
 
 @dataclass
 class Seen(HTMLParser):
-    """What a browser makes of a page."""
+    """The contents of a page, as a browser would show them."""
 
     html: str
     tags: list[tuple[str, dict[str, str | None]]] = field(default_factory=list)

@@ -30,7 +30,7 @@ async def test_new_jobs_wait_behind_a_button(shop, open_dashboard, open_chromium
         keys = await page.run("[...document.querySelectorAll('tbody tr')].map(row => row.dataset.key)")
         assert keys == [second.id, first.id]
         assert await page.run("document.getElementById('waiting').hidden")
-        assert await page.run("window.row.isConnected")  # it was moved, not made again
+        assert await page.run("window.row.isConnected")  # the row was moved, not created again
         assert page.errors == []
 
 
@@ -65,7 +65,9 @@ async def test_page_continues_when_its_member_is_killed(tmp_path, open_dashboard
 
 
 @pytest.mark.trio
-async def test_page_that_lost_its_server_says_so_until_it_is_back(shop, open_dashboard, open_chromium):
+async def test_page_that_lost_its_server_shows_a_warning_until_it_is_back(
+    shop, open_dashboard, open_chromium
+):
     network = {"latency": 0, "downloadThroughput": -1, "uploadThroughput": -1}
     async with open_dashboard(workers=0) as browser, open_chromium() as page:
         await page.visit(f"{browser.base_url}/queues")
@@ -140,7 +142,7 @@ async def test_search_box_completes_names_and_values(shop, open_dashboard, open_
 
 
 @pytest.mark.trio
-async def test_keys_are_listed_and_move_through_the_jobs(shop, open_dashboard, open_chromium):
+async def test_keyboard_shortcuts_are_listed_and_move_through_the_jobs(shop, open_dashboard, open_chromium):
     async with open_dashboard(workers=0) as browser, open_chromium() as page:
         jobs = await shop.aenqueue_many([shop.tasks["welcome"].call(number) for number in range(3)])
         await page.visit(f"{browser.base_url}/jobs")
@@ -221,7 +223,7 @@ async def test_pages_and_searches_use_the_zone_of_the_browser(shop, open_dashboa
 
 
 @pytest.mark.trio
-async def test_full_store_is_freed_from_its_finding(shop, open_dashboard, open_chromium):
+async def test_full_store_can_be_freed_from_its_finding(shop, open_dashboard, open_chromium):
     async def set_max_jobs(number):
         await page.run("document.getElementById('max_jobs').focus()")
         await page.call("Input.insertText", text=str(number))

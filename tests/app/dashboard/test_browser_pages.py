@@ -39,7 +39,8 @@ def add_export(shop):
 
 
 async def fill(shop, export, started):
-    """One of each thing that pages show, with hostile texts. Returns pages that no link names."""
+    """Create one of each thing that pages show, with hostile texts. Return the pages that no link
+    leads to."""
     welcome, receipt = shop.tasks["welcome"], shop.tasks["receipt"]
     await receipt.using(retry=Retry(max=1, delays=[3600])).aenqueue(0, to=HOSTILE)
     failed = await receipt.using(ordered=HOSTILE[:200]).aenqueue(1, to=HOSTILE)
@@ -69,7 +70,7 @@ async def fill(shop, export, started):
 
 
 def kind(address):
-    """The same for pages that differ only in what they show."""
+    """Return a key that is equal for pages that differ only in the data that they show."""
     parts = urlsplit(address)
     return re.sub(r"(jobs|batches)/[^/*]+", r"\1/ID", parts.path), *sorted(
         parse_qs(parts.query).keys() - {"by"}
@@ -77,7 +78,7 @@ def kind(address):
 
 
 async def pages_of(page, root, seeds):
-    """One address of each kind that links lead to, with `page` there."""
+    """Yield one address for each kind of page that links lead to, with `page` showing it."""
     waiting = [root, *(f"{root}{path}" for path in seeds)]
     seen = set(map(kind, waiting))
     while waiting:
@@ -92,7 +93,7 @@ async def pages_of(page, root, seeds):
 
 
 async def faults_of(page):
-    """What is wrong with the open page, on each screen."""
+    """Return the problems of the open page, on each screen size."""
     await page.run(f"{AXE.read_text()}; 0")
     for scheme, rules in RULES.items():
         await page.show(scheme)

@@ -163,7 +163,7 @@ def main():
 
 
 @pytest.mark.slow
-def test_django_and_its_tasks(tmp_path):
+def test_forms_work_in_django_with_django_tasks(tmp_path):
     (tmp_path / "project.py").write_text(DJANGO_PROJECT)
     command = [sys.executable, "-c", "import project; project.main()"]
     ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)

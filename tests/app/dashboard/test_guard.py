@@ -80,7 +80,7 @@ async def test_token_is_needed_for_every_page(open_dashboard, see):
         assert (await browser.get("/")).headers["location"] == "/login"
 
 
-def test_login_ends_and_needs_the_same_token(monkeypatch):
+def test_login_expires_and_needs_the_same_token(monkeypatch):
     access = Access(TOKEN)
     login = access.new_login()
     assert access.is_login(login)
@@ -118,7 +118,7 @@ def test_short_or_missing_token_is_refused(tmp_path):
 
 
 def test_other_machines_need_a_token(capsys):
-    (nobody,) = free_addresses(1)  # even a broken check reaches no cluster
+    (nobody,) = free_addresses(1)  # an unused address, so that even a broken check reaches no cluster
     assert main(["dashboard", "--listen", "0.0.0.0:0", "--address", nobody]) == 2
     assert "--token-file" in capsys.readouterr().err
 

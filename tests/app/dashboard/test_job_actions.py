@@ -59,7 +59,7 @@ async def confirmation(browser, see, action, **query):
 
 
 @pytest.mark.slow
-async def test_pages_and_api_change_a_subset_of_what_they_list(shop, open_dashboard, see):
+async def test_pages_and_api_change_only_jobs_that_they_list(shop, open_dashboard, see):
     chance, changes = random.Random(35), 0
     searches = [("cancel", [term]) for term in TERMS]
     searches += [
@@ -86,7 +86,7 @@ async def test_pages_and_api_change_a_subset_of_what_they_list(shop, open_dashbo
 
 
 @pytest.mark.slow
-async def test_commands_change_a_subset_of_what_they_list(shop, tmp_path, capsys):
+async def test_commands_change_only_jobs_that_they_list(shop, tmp_path, capsys):
     chance, changes = random.Random(35), 0
     async with shop.node(tmp_path, listen="127.0.0.1:0", profile="fast", workers=0) as node:
 
@@ -112,7 +112,7 @@ async def test_commands_change_a_subset_of_what_they_list(shop, tmp_path, capsys
     assert changes >= 5
 
 
-async def test_purge_in_python_changes_a_subset_of_what_monitoring_lists(shop, tmp_path):
+async def test_purge_in_python_changes_only_jobs_that_monitoring_lists(shop, tmp_path):
     async with shop.node(tmp_path, profile="fast", workers=0):
         for search, count in (
             ({"task": "welcome"}, 0),

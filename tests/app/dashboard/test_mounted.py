@@ -134,7 +134,7 @@ class Users(AuthenticationBackend):
         return None
 
 
-def test_example_of_the_guide(tmp_path, monkeypatch):
+def test_example_of_the_guide_runs(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     code = re.findall(r"^```python\n(.*?)^```$", GUIDE.read_text(), re.MULTILINE | re.DOTALL)[0]
     Path("web.py").write_text(code)

@@ -106,7 +106,7 @@ def test_mounted_dashboard_needs_allow_behind_a_proxy(shop, tmp_path):
             assert "`allow`" in answer.json()["error"]["message"]
 
 
-def test_flask_passes_on_the_signs_of_a_proxy(shop, tmp_path):
+def test_flask_passes_on_the_proxy_headers(shop, tmp_path):
     web = Flask(__name__)
     web.register_blueprint(dashboard(shop), url_prefix="/quorker")
     with shop.node(tmp_path, profile="fast", workers=0):

@@ -123,7 +123,7 @@ def test_pages_and_api_work_inside_the_framework(browser, see):
             assert browser.get(address).status_code == 200, address
 
     body = {"task": "welcome", "args": ["ä" * 20_000], "unchecked": True, "delay": 3600}
-    with browser.stream("GET", "/quorker/api/v1/events") as events:  # endless
+    with browser.stream("GET", "/quorker/api/v1/events") as events:  # this stream never ends
         chunks = events.iter_text()
         assert "retry: 1000" in next(chunks)
         job_id = browser.post("/quorker/api/v1/jobs", json=body).json()["id"]

@@ -31,7 +31,7 @@ def run(
 def verdict_of(
     found: dict[str, Any] | None, runs: list[Execution], *kills: Kill
 ) -> tuple[int, int, int, int, bool]:
-    """(succeeded, lost, stuck, completed twice, passed) of one job."""
+    """Return the verdict about one job: (succeeded, lost, stuck, completed twice, passed)."""
     judged = judge(["J"], {"J": found}, runs, kills)
     return judged.succeeded, judged.lost, judged.stuck, judged.completed_twice, judged.is_good
 
@@ -40,18 +40,18 @@ def test_job_that_ran_once_passes() -> None:
     assert verdict_of(record("Succeeded", 5), [run(5)]) == (1, 0, 0, 0, True)
 
 
-def test_job_missing_from_the_store_is_lost() -> None:
+def test_job_missing_from_the_store_counts_as_lost() -> None:
     assert verdict_of(None, [run(5)]) == (0, 1, 0, 0, False)
 
 
-def test_success_without_a_finished_run_is_lost() -> None:
+def test_success_without_a_finished_run_counts_as_lost() -> None:
     assert verdict_of(record("Succeeded", 5), []) == (1, 1, 0, 0, False)
     assert verdict_of(record("Succeeded", 5), [run(5, ending="")]) == (1, 1, 0, 0, False)
     assert verdict_of(record("Succeeded", 6), [run(5)]) == (1, 1, 0, 0, False)
 
 
 @pytest.mark.parametrize("state", ["Enqueued", "Scheduled", "Processing", "Awaiting"])
-def test_unfinished_job_is_stuck(state: str) -> None:
+def test_unfinished_job_counts_as_stuck(state: str) -> None:
     assert verdict_of(record(state), []) == (0, 0, 1, 0, False)
 
 
@@ -67,7 +67,7 @@ def repeats(runs: list[Execution], *kills: Kill) -> dict[str, int]:
     return judge(["J"], {"J": record("Succeeded", runs[-1].fence)}, runs, kills).repeats
 
 
-def test_repeats_are_explained() -> None:
+def test_repeated_runs_are_explained() -> None:
     killed = run(5, node=2, at=10, ending="")
     assert repeats([killed, run(9, at=12)], Kill(2, 11)) == {"node 2 was killed during the run": 1}
     unheard = run(5, node=2, at=10)

@@ -290,7 +290,7 @@ def test_large_values_of_a_child_are_written_once(tmp_path):
     assert len([*tmp_path.glob("*/arguments=double/*")]) == 1
 
 
-def test_swallowed_wait_has_no_effect(app, store, note, calls):
+def test_wait_whose_exception_is_swallowed_has_no_effect(app, store, note, calls):
     @app.task(durable=True)
     def flow():
         with suppress(BaseException):
@@ -309,7 +309,7 @@ def test_swallowed_wait_has_no_effect(app, store, note, calls):
 
 
 @pytest.mark.parametrize("trouble", [Busy("overloaded"), Unknown("no answer")])
-def test_trouble_of_the_cluster_never_reaches_a_body(app, store, note, monkeypatch, trouble):
+def test_cluster_errors_never_reach_the_body_of_a_durable_job(app, store, note, monkeypatch, trouble):
     @app.task(durable=True, retry=NO_RETRY)
     def flow():
         with suppress(Exception):
@@ -429,7 +429,7 @@ def test_worker_that_shuts_down_starts_no_further_step(app, tmp_path, calls):
     async def work(number):
         calls.append(number)
         begun.set()
-        while number == 1 and not current_job.is_shutting_down:  # noqa: ASYNC110  # there is no event
+        while number == 1 and not current_job.is_shutting_down:  # noqa: ASYNC110  # polls, because there is no event to wait for
             await trio.sleep(0.001)
 
     @app.task(durable=True, runs_in="trio")

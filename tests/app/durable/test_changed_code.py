@@ -28,7 +28,7 @@ def deploy(app, calls, code, version=1):
 
     @app.task(durable=True, version=version)
     def order():
-        exec(code, names)  # noqa: S102  # the lines are below
+        exec(code, names)  # noqa: S102  # runs the lines that the test has set
         current_job.receive("go")
         return names["pay"](9)
 

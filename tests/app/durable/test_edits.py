@@ -134,7 +134,7 @@ def play(old, new, with_undo, hours, **options):
         [saved] = run_sync(shop.app, "", read_unfinished(shop.app))
         shop.records = saved.records
         got, verdict = {*shop.got}, check_job(shop.app, saved)
-        shop.got = got  # without the guesses of the check
+        shop.got = got  # restore the results, which the check has changed
         if options:
             job.requeue()
         store.run(20 * HOUR)
@@ -156,7 +156,7 @@ def test_check_accepts_exactly_the_edits_that_replay():
         assert works or "Quarantined" in (continued, undone), seed
         assert works == (not verdict.problem), (seed, verdict, continued, undone)
         assert len(shop.ran) == len({*shop.ran}) or edit in ("move", "rename", "argument"), seed
-        if continued == "Succeeded" and edit != "move":  # Equal calls that trade places are no edit.
+        if continued == "Succeeded" and edit != "move":  # Swapping two equal calls changes nothing.
             assert all(site == result for site, result in shop.got), seed
         if works and not verdict.warnings and edit == "remove":
             slept = {(each.delay_ms - HOUR * 1000) // 100 for each in shop.records if each.kind == "sleep"}

@@ -441,7 +441,7 @@ def test_job_stops_when_a_timeout_fires_while_its_wait_begins(app, store, monkey
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "trio"])
-def test_timeouts_that_do_not_matter_are_left_alone(app, store, send, loop):
+def test_timeouts_that_cannot_fire_during_a_wait_are_allowed(app, store, send, loop):
     @app.task(durable=True, runs_in=loop, timeout=5)
     async def flow():
         with anyio.fail_after(2) as ended:
@@ -503,7 +503,7 @@ def test_bare_except_in_a_loop_still_waits(app, store, runs_in, body, culprit):
 
 
 async def first_completed(racers):
-    return [await each for each in asyncio.as_completed(racers)][0]  # noqa: RUF015  # it waits for all
+    return [await each for each in asyncio.as_completed(racers)][0]  # noqa: RUF015  # this waits for all racers
 
 
 async def cancels_the_losers(racers):

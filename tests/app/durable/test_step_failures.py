@@ -58,7 +58,7 @@ async def raises_an_old_cancellation():
         ("trio", raises_an_old_cancellation, "Cancelled"),
     ],
 )
-def test_any_exception_fails_only_the_try(app, store, loop, fail, kind):
+def test_any_exception_fails_only_that_try_of_the_step(app, store, loop, fail, kind):
     @app.task(durable=True, runs_in=loop)
     async def flow():
         try:
@@ -101,7 +101,7 @@ def test_timeout_holds_if_a_driver_waits_again_to_close(app, store):
 
 
 @pytest.mark.slow
-def test_step_that_hangs_in_a_driver_or_ends_its_process(tmp_path):
+def test_step_that_hangs_in_a_driver_or_ends_its_process_is_handled(tmp_path):
     (provider := TracerProvider()).add_span_processor(SimpleSpanProcessor(spans := InMemorySpanExporter()))
     lost_steps.app.add_filter(Tracing(provider))
     cases = [("process", how) for how in ("hang", "give up", "swallow", "crash")] + [("thread", "hang")]

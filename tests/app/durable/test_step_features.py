@@ -24,7 +24,7 @@ class Stage:
     name: str
 
 
-def test_large_results_arguments_and_published_values(tmp_path, calls):
+def test_large_results_arguments_and_published_values_are_stored(tmp_path, calls):
     app = App("large", large_values=tmp_path, payload_bytes_max=1000)
 
     @app.step(undo=lambda text, result: calls.append(len(result)))

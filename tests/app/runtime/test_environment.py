@@ -9,7 +9,7 @@ from quorker_core.errors import ConfigurationError, QuorkerError
 
 @pytest.fixture
 def cluster(tmp_path):
-    """A member with a secret; and what a client must know."""
+    """Start a member with a secret, and return the settings that a client needs."""
     (tmp_path / "secret").write_text(f"{'s' * 32}\n")
     absent, address = free_addresses(2)
     with App("shop").node(tmp_path / "n1", listen=address, cluster="teas", secret="s" * 32, workers=0):
@@ -26,7 +26,7 @@ def test_client_takes_the_cluster_from_the_environment(cluster, monkeypatch):
     with App("shop").connect() as client:
         assert client.status().node_id == 1
     with pytest.raises(QuorkerError, match="secret"), App("shop").connect(secret="x" * 32, timeout=0.5):
-        pass  # what the call says counts
+        pass  # the argument takes precedence over the environment
 
 
 def test_missing_address_is_named(monkeypatch):

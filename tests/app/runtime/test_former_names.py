@@ -9,7 +9,8 @@ import pytest
 from quorker.runtime.former_names import MODULES
 
 FORMER = (
-    *(name for name in MODULES if name not in ("quorker.app", "quorker.core")),  # those have a file
+    # These two still exist as files.
+    *(name for name in MODULES if name not in ("quorker.app", "quorker.core")),
     "quorker.app.gateway.locks",
     "quorker.app.plans.job_facts",
     "quorker.core.jobs.commands.bounds",
@@ -24,7 +25,7 @@ def test_former_name_gives_the_module_itself(former):
     assert module.__spec__.name == module.__name__ != former
 
 
-def test_names_that_type_checkers_read_give_the_same_objects():
+def test_names_for_type_checkers_refer_to_the_same_objects():
     from quorker import App, errors
     from quorker.app import App as FormerApp
     from quorker.app.errors import JobFailed

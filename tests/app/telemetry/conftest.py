@@ -25,7 +25,7 @@ class Scrape:
 
 @pytest.fixture
 def scrape() -> Callable[[str], Awaitable[Scrape]]:
-    """`await scrape("127.0.0.1:7780")`."""
+    """Return a function that fetches the metrics: `await scrape("127.0.0.1:7780")`."""
 
     def ask(address: str) -> Scrape:
         connection = http.client.HTTPConnection(address, timeout=20)

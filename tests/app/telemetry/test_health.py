@@ -51,7 +51,7 @@ async def test_member_with_a_leader_is_ready(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_member_without_a_majority_lives_but_is_not_ready(tmp_path: Path) -> None:
+async def test_member_without_a_majority_is_live_but_not_ready(tmp_path: Path) -> None:
     own, *others, http_address = free_addresses(4)
     members = dict(enumerate((own, *others), 1))
     node = App("shop").node(
@@ -71,7 +71,7 @@ async def test_member_answers_while_it_reads_its_log(tmp_path: Path, monkeypatch
     seen: list[tuple[int, str]] = []
     read = start._read
 
-    def ask_and_read(*args: Any) -> Any:  # it runs in a thread
+    def ask_and_read(*args: Any) -> Any:  # this function runs in a thread
         seen.extend(ask_blocking(http_address, path) for path in ("/livez", "/readyz"))
         return read(*args)
 
@@ -90,7 +90,7 @@ async def test_worker_is_ready_while_it_takes_jobs(tmp_path: Path) -> None:
         worker.connect(node.address, workers=1, http=http_address) as connection,
     ):
         await wait_ready(http_address)
-        await connection.connection.driver.worker.stop()  # type: ignore[attr-defined]  # a client's
+        await connection.connection.driver.worker.stop()  # type: ignore[attr-defined]  # stops the client's worker
         status, why = await ask(http_address, "/readyz")
     assert (status, why) == (503, "not ready: it takes no jobs: it is starting or stopping\n")
 

@@ -60,7 +60,7 @@ async def test_body_of_a_request_is_read_and_ignored() -> None:
 
 
 @pytest.mark.trio
-async def test_silent_connections_do_not_keep_a_probe_out() -> None:
+async def test_silent_connections_do_not_block_a_probe() -> None:
     async with server() as port, AsyncExitStack() as stack:
         for _ in range(CONNECTIONS_MAX + 5):
             await stack.enter_async_context(await trio.open_tcp_stream("127.0.0.1", port))

@@ -54,7 +54,7 @@ def test_long_tracestate_loses_large_entries_first_and_then_the_last():
     assert headers["tracestate"].split(",") == small[:8]
 
 
-def test_job_without_capacity_for_more_headers_is_enqueued_without_its_trace(caplog):
+def test_job_with_too_many_headers_is_enqueued_without_its_trace(caplog):
     full = {f"h{number}": "" for number in range(29)}
     assert headers_of_job("v=1", full) == full
     assert "enqueued without its trace" in caplog.text

@@ -14,7 +14,7 @@ from tests.support.local_cluster import local_cluster
 
 
 @pytest.mark.trio
-async def test_scrape_takes_turns_with_a_task_that_changes_queues_and_counters(tmp_path, monkeypatch):
+async def test_scrape_works_while_a_task_changes_queues_and_counters(tmp_path, monkeypatch):
     turn, calls = 0, Counter()
 
     def count_calls(module, name):

@@ -177,7 +177,7 @@ def test_waiting_for_a_result_runs_the_jobs(app: App, quorker: AppUnderTest) -> 
         gone.result()
 
 
-def test_continuations_and_unique_keys(app: App, quorker: AppUnderTest) -> None:
+def test_continuations_and_unique_keys_work_in_tests(app: App, quorker: AppUnderTest) -> None:
     order: list[str] = []
 
     @app.task(retry=NO_RETRY)
@@ -444,7 +444,7 @@ def test_ctrl_c_ends_the_drain(app: App, quorker: AppUnderTest) -> None:
 # ---------------------------------------------------------------------- locks
 
 
-def test_locks_exclude_and_end(app: App, quorker: AppUnderTest) -> None:
+def test_locks_are_exclusive_and_are_released(app: App, quorker: AppUnderTest) -> None:
     with app.lock("a") as held:
         with pytest.raises(LockTimeout, match="nothing else runs that could free it"), app.lock("a"):
             pass
@@ -521,11 +521,11 @@ async def check_in_async_code() -> None:
 
 
 @pytest.mark.trio
-async def test_app_testing_on_trio() -> None:
+async def test_app_testing_works_on_trio() -> None:
     await check_in_async_code()
 
 
-def test_app_testing_on_asyncio() -> None:
+def test_app_testing_works_on_asyncio() -> None:
     asyncio.run(check_in_async_code())
 
 

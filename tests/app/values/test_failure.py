@@ -30,7 +30,7 @@ class Unprintable(Exception):
 
 
 def raised(error: BaseException) -> BaseException:
-    with pytest.raises(BaseException) as caught:  # noqa: PT011  # whatever it is, with its traceback
+    with pytest.raises(BaseException) as caught:  # noqa: PT011  # catches any exception, with its traceback
         raise error
     return caught.value
 
@@ -43,7 +43,7 @@ def test_failure_has_type_message_and_trace() -> None:
     assert "raise error" in failure.trace
 
 
-def test_error_of_ours_has_no_frames() -> None:
+def test_quorker_error_has_no_traceback_frames() -> None:
     with pytest.raises(ResultNotStored) as caught:
         packed_result(raised, object(), 100)
     frame = caught.value.__traceback__
@@ -52,13 +52,13 @@ def test_error_of_ours_has_no_frames() -> None:
     assert shown.startswith("quorker.errors.ResultNotStored: the job did its work")
 
 
-def test_group_of_one_counts_as_its_member() -> None:
+def test_exception_group_of_one_counts_as_its_member() -> None:
     inner = ValueError("x")
     assert describe(ExceptionGroup("g", [ExceptionGroup("h", [inner])])).kind == "ValueError"
     assert sole_member(ExceptionGroup("g", [inner])) is inner
 
 
-def test_group_of_two_stays_a_group() -> None:
+def test_exception_group_of_two_stays_a_group() -> None:
     assert describe(ExceptionGroup("g", [ValueError(), KeyError()])).kind == "ExceptionGroup"
 
 
@@ -137,7 +137,7 @@ def test_other_errors_get_no_such_hint() -> None:
         ("\x9b31m", r"\x9b31m"),
     ],
 )
-def test_text_of_jobs_stays_text(text: str, shown: str) -> None:
+def test_text_of_jobs_is_escaped(text: str, shown: str) -> None:
     assert printable(text) == shown
     assert error_line("ValueError", text).isprintable()
 

@@ -28,16 +28,17 @@ def app():
 
 
 @pytest.mark.trio
-async def test_workers_get_what_people_do_not_see(app, tmp_path):
+async def test_workers_get_the_arguments_that_are_hidden_from_people(app, tmp_path):
     async with app.node(tmp_path, profile="fast"):
         job = await app.tasks["charge"].aenqueue(1, SECRET)
         assert await job.aresult(timeout=20) == SECRET
         assert (await app.monitoring.ajob(job.id)).summary.args == (1, SECRET)
-        assert not (await app.monitoring.ajobs(where={"token": SECRET})).items  # nor can it be guessed
+        # A search cannot be used to guess the secret.
+        assert not (await app.monitoring.ajobs(where={"token": SECRET})).items
 
 
 @pytest.mark.slow
-def test_commands_hide_them_without_the_code_of_the_task(app, tmp_path, capsys):
+def test_commands_hide_arguments_without_the_code_of_the_task(app, tmp_path, capsys):
     with app.node(tmp_path, listen="127.0.0.1:0", profile="fast", workers=0) as node:
         charge = app.tasks["charge"].using(retry=Retry(max=1))
         ids = [charge.enqueue(1, SECRET).id, charge.enqueue(2, token=SECRET, note="x").id]

@@ -34,7 +34,7 @@ def search_of(filters, ids):
 
 EQUAL = [
     ({"a": 1, "b": {2: 0, "c": 0}}, {"b": {"c": 0, 2: 0}, "a": 1}),
-    (set([0, 8]), set([8, 0])),  # noqa: C405  # These two collide, so they keep their order.
+    (set([0, 8]), set([8, 0])),  # noqa: C405  # These numbers collide in a set, so their order differs.
     (search_of({"a": 1, "b": 2}, [0, 8]), search_of({"b": 2, "a": 1}, [8, 0])),
 ]
 

@@ -224,7 +224,7 @@ ANY_LEAF = Paid | Refunded | Yes | No | Cat | Dog | Up | Down | Color | Size | N
 
 
 @given(st.dictionaries(st.text(max_size=2), st.lists(_leaves, max_size=4), max_size=3))
-def test_any_mix_of_members_keeps_its_classes(value):
+def test_any_mix_of_union_members_keeps_its_classes(value):
     assert repr(carried(value, dict[str, list[ANY_LEAF]])) == repr(value)
 
 
@@ -256,7 +256,7 @@ def test_arguments_step_results_and_signals_keep_their_class():
         (Price(euros=5), Price, {"euros": 500}),
     ],
 )
-def test_earlier_releases_do_not_see_marks(value, wanted, data):
+def test_earlier_releases_ignore_type_marks(value, wanted, data):
     assert msgpack.unpackb(stored(value, wanted)) == decode_result(stored(value, wanted)) == data
 
 
@@ -264,11 +264,11 @@ def test_earlier_releases_do_not_see_marks(value, wanted, data):
     ("value", "wanted"),
     [(Paid(1), Paid | Refunded), (Declined(1, ""), Paid | Declined), (Home(pets=[], notes=Paid(1)), Home)],
 )
-def test_data_that_tells_its_class_has_no_mark(value, wanted):
+def test_data_whose_class_is_unambiguous_has_no_type_mark(value, wanted):
     assert b"quorker" not in stored(value, wanted)
 
 
-def test_plain_data_goes_by_its_keys_and_is_validated_once():
+def test_plain_data_is_matched_by_its_keys_and_validated_once():
     assert carried({"order": 1, "reason": "no"}, Paid | Declined) == Declined(1, "no")
     assert carried({"euros": 5}, Price).cents == 500
 
@@ -301,7 +301,7 @@ def test_receiver_that_lacks_the_class_takes_a_base_class_or_refuses(caplog):
         received(Refunded(1), Paid | Refunded, Paid | renamed)
 
 
-def test_what_cannot_arrive_whole_is_refused():
+def test_value_that_cannot_be_sent_without_loss_is_refused():
     @dataclass
     class Total:
         cents: int

@@ -55,14 +55,14 @@ def refusal(*args: object, **kwargs: object) -> str:
 @pytest.mark.slow
 @calm
 @given(st.lists(values), st.dictionaries(st.text("abc", min_size=1), values))
-def test_call_comes_back_as_it_was(args: list[Any], kwargs: dict[str, Any]) -> None:
+def test_call_survives_encoding_and_decoding(args: list[Any], kwargs: dict[str, Any]) -> None:
     assert decode_call(encode(*args, **kwargs)) == (args, kwargs)
 
 
 @pytest.mark.slow
 @calm
 @given(values)
-def test_result_comes_back_as_it_was(value: Any) -> None:
+def test_result_survives_encoding_and_decoding(value: Any) -> None:
     assert decode_result(encode_result(value, bytes_max=65536)) == value
 
 
@@ -140,7 +140,7 @@ def test_subclasses_become_their_base_type() -> None:
     assert decode_call(encode(OrderedDict([("a", 1)])))[0] == [{"a": 1}]
 
 
-def test_no_result_bytes_mean_none() -> None:
+def test_empty_result_bytes_mean_none() -> None:
     assert decode_result(b"") is None
 
 

@@ -19,6 +19,6 @@ def test_invisible_characters_outside_words_are_escaped(text):
     assert printable(text) == ascii(text)[1:-1]
 
 
-def test_joiners_survive_repr_but_a_backslash_of_the_text_stays():
+def test_joiner_characters_survive_repr_but_a_backslash_in_the_text_stays_escaped():
     assert with_joiners(repr([PERSIAN, FAMILY])) == f"['{PERSIAN}', '{FAMILY}']"
     assert with_joiners(repr("\xe9\\u200d")) == repr("\xe9\\u200d")

@@ -32,7 +32,7 @@ def lines(error):
     return [line for line in "".join(traceback.format_exception(error)).splitlines() if line.strip("| ^~")]
 
 
-def test_stand_in_prints_like_the_exception():
+def test_remote_error_prints_like_the_original_exception():
     def look_up():
         return {}["card"]
 

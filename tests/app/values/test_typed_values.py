@@ -150,7 +150,7 @@ def test_ambiguous_unions_take_the_first_type_that_fits() -> None:
 
 
 def test_tuples_arrive_as_tuples() -> None:
-    """They are stored as lists."""
+    """Tuples are stored as lists, so they must be converted back."""
     assert carried(Point(1), Point) == Point(1)
     assert type(carried(Point(1), Point)) is Point
     assert carried([Point(1, SINCE.date())], list[Point]) == [Point(1, SINCE.date())]
@@ -185,8 +185,8 @@ def test_unreadable_arguments_are_refused_when_enqueueing(value: Any, wanted: An
         carried(value, wanted)
 
 
-def test_unfit_data_fails_the_job_with_its_location() -> None:
-    """Another program or older code may have written it."""
+def test_data_of_the_wrong_type_fails_the_job_and_names_its_location() -> None:
+    """Another program or older code may have written such data."""
     app = App("shop")
 
     def register(kind: Any) -> Any:
@@ -291,7 +291,7 @@ def test_result_that_can_never_be_stored_is_refused_by_the_call(returned: Any) -
         ),
     ],
 )
-def test_result_that_may_be_stored_is_left_to_the_job(returned: Any) -> None:
+def test_result_type_that_may_be_storable_is_checked_when_the_job_runs(returned: Any) -> None:
     def charge(order): ...
 
     charge.__annotations__["return"] = returned

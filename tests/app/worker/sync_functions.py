@@ -53,7 +53,7 @@ tenant: ContextVar[str] = ContextVar("tenant", default="nobody")
 
 
 def surroundings() -> list[Any]:
-    """What a task can change for everything else in its process."""
+    """Return the process-wide state that a task can change."""
     mask = os.umask(0)
     os.umask(mask)
     return [
@@ -79,7 +79,7 @@ def change_surroundings(directory: str) -> list[Any]:
 
 
 def remove_working_directory() -> int:
-    """Nothing can bring its process back there."""
+    """Remove the working directory, so that the process cannot return to it."""
     directory = os.getcwd()
     os.chdir("/")
     os.rmdir(directory)
@@ -91,7 +91,7 @@ def process_id() -> int:
 
 
 def set_alarm(seconds: int) -> int:
-    """Returns how many seconds were left."""
+    """Set an alarm, and return how many seconds were left of the previous one."""
     return signal.alarm(seconds)
 
 
@@ -121,7 +121,7 @@ def read_batch() -> list[Any]:
 
 
 def kill_itself() -> None:
-    """Like the kernel when memory runs out."""
+    """Kill this process, as the kernel does when memory runs out."""
     os.kill(os.getpid(), signal.SIGKILL)
 
 
@@ -241,7 +241,7 @@ def leave_a_thread(when: str) -> None:
 
 
 def hear_left_thread() -> list[Any]:
-    """The replies to this job and to the thread."""
+    """Return the replies that this job and the leftover thread have received."""
     return [echo("the job"), left_thread_heard.get(timeout=60)]
 
 

@@ -35,7 +35,8 @@ def run_project(folder, files, **environment):
 
 @pytest.mark.slow
 def test_worker_process_loads_everything_that_built_the_app(tmp_path):
-    """The module of the task imports none of it, and the script has no `__main__` guard."""
+    """The module of the task imports none of the app's parts, and the script has no `__main__`
+    guard."""
     files = {
         "steps.py": """
             import logging

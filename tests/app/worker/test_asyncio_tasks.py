@@ -42,7 +42,7 @@ async def test_asyncio_task_runs_on_its_own_loop(app: App, serve: Serve) -> None
 
 @pytest.mark.trio
 async def test_asyncio_tasks_share_one_loop(app: App, serve: Serve) -> None:
-    """So tasks can share a client or a connection pool."""
+    """This lets tasks share a client or a connection pool."""
     loops: set[asyncio.AbstractEventLoop] = set()
 
     @app.task(runs_in="asyncio")
@@ -195,7 +195,7 @@ def test_asyncio_tasks_run_in_app_testing(app: App) -> None:
 
 
 @pytest.mark.trio
-async def test_calls_of_one_turn_wake_the_asyncio_thread_once(monkeypatch):
+async def test_calls_in_one_loop_iteration_wake_the_asyncio_thread_once(monkeypatch):
     sizes, create_tasks = [], loops._Crossing._create_tasks
 
     def counted(crossing, calls):

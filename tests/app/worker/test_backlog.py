@@ -22,7 +22,7 @@ def _any_speed(monkeypatch):
         monkeypatch.setattr(backlog, name, 600)
 
 
-async def test_only_tasks_whose_recent_jobs_were_short_are_requested():
+async def test_only_tasks_whose_recent_jobs_were_short_are_prefetched():
     recent = backlog.RecentJobs()
     for _ in range(backlog.STREAK_MIN):
         assert recent.prefetch_request() is None
@@ -34,14 +34,14 @@ async def test_only_tasks_whose_recent_jobs_were_short_are_requested():
 
 
 @pytest.mark.parametrize(("apart", "count"), [(70, 9), (7000, 9), (35, 18)])
-async def test_count_grows_with_parallel_jobs_and_ignores_idle_time(apart, count):
+async def test_prefetch_count_grows_with_parallel_jobs_and_ignores_idle_time(apart, count):
     recent = backlog.RecentJobs()
     for number in range(50):
         recent.add("mail", number * apart, number * apart, number * apart + 70)
     assert recent.prefetch_request() == PrefetchJobs(count, ("mail",))
 
 
-async def test_time_that_jobs_wait_for_a_busy_event_loop_lowers_the_count():
+async def test_waiting_for_a_busy_event_loop_lowers_the_prefetch_count():
     recent = backlog.RecentJobs()
     for number in range(50):
         recent.add("mail", 0, number * 70, number * 70)

@@ -119,7 +119,7 @@ async def test_transaction_that_a_job_leaves_open_is_rolled_back(how: str) -> No
 
 
 @pytest.mark.slow
-async def test_process_that_a_job_changed_for_good_is_replaced(
+async def test_process_that_a_job_changed_permanently_is_replaced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     home = tmp_path / "home"
@@ -241,7 +241,7 @@ async def test_busy_worker_process_dies_with_its_node(alive: Alive) -> None:
     await alive.wait_gone()
 
 
-async def test_pool_has_at_most_processes_max() -> None:
+async def test_pool_never_exceeds_processes_max() -> None:
     pids: list[int] = []
 
     async with open_child_pool(2) as pool:
@@ -373,7 +373,7 @@ async def test_script_that_uses_multiprocessing_is_loaded_once(
     name = call("name")._replace(module_name=MAIN_IN_CHILD, module_file=str(script))
     async with open_child_pool(1) as pool:
         if is_imported_before:
-            assert await result(pool, call("add", 1, 1)) == 2  # its module imports it
+            assert await result(pool, call("add", 1, 1)) == 2  # the task's module imports multiprocessing
         assert [await result(pool, name) for _ in range(3)] == [MAIN_IN_CHILD] * 3
     assert (tmp_path / "script.py.loads").read_text() == MAIN_IN_CHILD
 
@@ -401,8 +401,8 @@ async def test_forked_process_cannot_reach_the_store() -> None:
 
 
 async def test_worker_process_ignores_sigterm() -> None:
-    """systemd sends it to all processes of a service. Worker processes died of it, and each running
-    job lost an attempt."""
+    """systemd sends SIGTERM to all processes of a service. If worker processes died of it, each
+    running job would lose an attempt."""
     async with open_child_pool(1) as pool:
         assert await result(pool, call("outlive_sigterm")) == [-signal.SIGTERM] * 21
 
@@ -443,7 +443,7 @@ async def lose(pool: ChildPool, alive: Alive) -> None:
 
 
 @pytest.mark.slow
-async def test_c_code_ends_with_its_lease(alive: Alive) -> None:
+async def test_task_stuck_in_c_code_is_killed_when_its_lease_ends(alive: Alive) -> None:
     lease_seconds = math.inf
     async with open_child_pool(1, lambda: lease_seconds) as pool, trio.open_nursery() as nursery:
         nursery.start_soon(lose, pool, alive)
@@ -538,7 +538,7 @@ async def test_worker_process_ends_silently_without_its_node() -> None:
     assert ended.returncode != 0
 
 
-async def test_modules_of_the_app_may_be_called_like_those_of_python(monkeypatch, tmp_path):
+async def test_modules_of_the_app_may_have_the_names_of_standard_modules(monkeypatch, tmp_path):
     for name in ("json", "queue", "types"):
         (tmp_path / f"{name}.py").write_text("raise AssertionError('this is no module of Python')")
     monkeypatch.syspath_prepend(tmp_path)

@@ -140,7 +140,7 @@ async def test_hanging_threads_do_not_block_other_threads(app: App, serve: Serve
 
 
 @pytest.mark.slow
-async def test_stubborn_task_does_not_delay_shutdown(
+async def test_task_that_ignores_cancellation_does_not_delay_shutdown(
     app: App, serve: Serve, autojump_clock: trio.abc.Clock, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Its job goes to another worker, which finishes it long before the first one wakes up. A
@@ -166,7 +166,7 @@ async def test_stubborn_task_does_not_delay_shutdown(
         assert await job.aresult() == fences[1]
 
 
-async def test_stubborn_task_does_not_delay_cancellation(
+async def test_task_that_ignores_cancellation_does_not_delay_cancelling_the_worker(
     app: App, serve: Serve, autojump_clock: trio.abc.Clock
 ) -> None:
     @app.task

@@ -95,7 +95,7 @@ def test_values_reach_worker_processes_and_asyncio_tasks_and_stay_in_the_history
     assert len(files(folder)) == 4
 
 
-def test_every_way_to_enqueue_writes_large_values_only(app, task, jobs, folder):
+def test_every_way_to_enqueue_writes_only_large_values_to_files(app, task, jobs, folder):
     small = task.enqueue(b"x")
     made = [small.then(task.call(LARGE)), task.call(LARGE).enqueue(), *app.enqueue_many([task.call(LARGE)])]
     with app.batch("pages") as batch:
@@ -106,7 +106,7 @@ def test_every_way_to_enqueue_writes_large_values_only(app, task, jobs, folder):
     assert len(files(folder)) == 8
 
 
-def test_files_stay_for_a_requeue_and_go_a_grace_period_after_their_job(app, task, jobs, folder):
+def test_files_stay_for_a_requeue_and_are_removed_a_grace_period_after_their_job(app, task, jobs, folder):
     job = task.enqueue(LARGE)
     jobs.drain()
     sweep(app)
@@ -134,7 +134,7 @@ def test_a_result_stays_while_a_durable_job_has_recorded_it(app, task, folder):
         job = flow.enqueue()
         jobs.drain()
         (child,) = folder.glob("*/result=*")
-        app.job(child.name.removeprefix("result=")).requeue()  # which replaces its result
+        app.job(child.name.removeprefix("result=")).requeue()  # running the child again replaces its result
         jobs.drain()
         sweep(app)
         jobs.run(601)
@@ -161,7 +161,9 @@ def test_a_step_result_stays_until_its_job_restarts(app, jobs, folder):
     assert (sorted(files(folder)), job.steps()[0].value) == (second, LARGE)
 
 
-def test_the_file_of_a_duplicate_goes_and_those_on_all_pages_stay(app, task, jobs, folder, monkeypatch):
+def test_file_of_a_duplicate_job_is_removed_and_files_of_all_listed_jobs_stay(
+    app, task, jobs, folder, monkeypatch
+):
     monkeypatch.setattr(large_values, "PAGE_ROWS", 1)
     made = [task.using(unique=key).enqueue(LARGE) for key in "aabc"]
     sweep(app)

@@ -83,7 +83,7 @@ async def test_cancelled_task_cleans_up() -> None:
     assert (scope.cancelled_caught, ended) == (True, ["cleaned up"])
 
 
-async def test_exceptions_thrown_in_reach_the_task() -> None:
+async def test_exceptions_thrown_into_the_coroutine_reach_the_task() -> None:
     async def waits() -> str:
         try:
             await trio.sleep_forever()

@@ -101,7 +101,7 @@ async def test_every_job_runs_once_wherever_the_deadline_falls(tmp_path, run_sec
     assert slot.outcomes == slot.started == list(range(400))
 
 
-async def test_run_keeps_to_the_limit_on_jobs_per_process(tmp_path, run_seconds, monkeypatch):
+async def test_run_of_jobs_obeys_the_limit_of_jobs_per_process(tmp_path, run_seconds, monkeypatch):
     run_seconds(600)
     monkeypatch.setattr("quorker.worker.pool.SPREAD", 0)
     slot = Slot(tmp_path, [""] * 5)

@@ -83,7 +83,7 @@ async def test_thread_sees_its_timeout(app: App, serve: Serve, stubborn: Stubbor
 async def test_thread_that_stops_at_its_timeout_has_not_succeeded(
     app: App, serve: Serve, stubborn: Stubborn, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also if it returns before the event loop notices the timeout."""
+    """This holds even if the thread returns before the event loop notices the timeout."""
     monkeypatch.setattr("quorker.worker.attempts.timeout_seconds", lambda grant: PATIENCE_SECONDS)
     async with serve(app):
         job = await start(app, stubborn, timeout=0.05, retry=NO_RETRY)
@@ -106,7 +106,7 @@ async def test_error_of_a_job_whose_time_is_up_is_kept(app: App, serve: Serve) -
 async def test_process_that_stops_at_its_timeout_has_not_succeeded(
     app: App, serve: Serve, sync_functions: Any
 ) -> None:
-    """Also if it returns before it is killed."""
+    """This holds even if the task returns before its process is killed."""
     async with serve(app):
         job = await app.task(retry=NO_RETRY, timeout=0.5)(sync_functions.work_until_its_time_is_up).aenqueue()
         with pytest.raises(JobFailed, match="its timeout"):

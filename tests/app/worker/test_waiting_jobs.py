@@ -36,7 +36,9 @@ async def wait_for_batch() -> int:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("workers", [1, {"default": 1}])
-def test_jobs_that_wait_for_jobs_get_through_one_slot(tmp_path: Path, workers: int | dict[str, int]) -> None:
+def test_jobs_that_wait_for_other_jobs_finish_with_a_single_slot(
+    tmp_path: Path, workers: int | dict[str, int]
+) -> None:
     with app.node(tmp_path, workers=workers):
         jobs = count_down.enqueue(2), count_down_in_threads.enqueue(1), count_down_in_processes.enqueue(1)
         assert [job.result(60) for job in jobs] == [2, 1, 1]

@@ -31,7 +31,8 @@ class Beats:
 
     @property
     def instants(self) -> list[float]:
-        """Times of `time.monotonic()`, without an incomplete last one."""
+        """Return the times of `time.monotonic()` that were written, except an incomplete last
+        one."""
         return [float(line) for line in self._read.split(b"\n")[:-1]]
 
     def have_begun(self) -> bool:
@@ -45,7 +46,8 @@ class Beats:
         return self._take() == b""
 
     def _take(self) -> bytes | None:
-        """New bytes; b"" if no process has the other end open, None if there are none."""
+        """Return the new bytes: None if there are none, and b"" if no process has the other end
+        open."""
         try:
             news = os.read(self._pipe, 65536)
         except BlockingIOError:
@@ -69,7 +71,7 @@ async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncGenerato
         await members.stop_all()
 
 
-async def test_function_ends_at_its_timeout_under_a_frozen_node(
+async def test_task_is_killed_at_its_timeout_while_the_node_is_frozen(
     node: LocalMembers, sync_functions: ModuleType, tmp_path: Path
 ) -> None:
     """An earlier job starts the worker process, because the start would count for the timeout."""
@@ -87,7 +89,7 @@ async def test_function_ends_at_its_timeout_under_a_frozen_node(
     beats.close()
 
 
-async def test_function_ends_with_its_lease_under_a_frozen_node(
+async def test_task_is_killed_when_its_lease_ends_while_the_node_is_frozen(
     node: LocalMembers, sync_functions: ModuleType, tmp_path: Path
 ) -> None:
     beats = Beats(tmp_path / "beats")

@@ -73,7 +73,7 @@ async def test_old_cancellation_is_an_ordinary_exception(app: App, serve: Serve)
         raise kept[0]
 
     outcomes: list[str] = []
-    async with serve(app):  # a worker that were cancelled would skip the rest of the block without a word
+    async with serve(app):  # If the worker were cancelled, the rest of this block would be skipped silently.
         with pytest.raises(JobFailed) as failed:
             await (await raise_it_again.aenqueue()).aresult()
         outcomes.append(failed.value.error_type)

@@ -355,7 +355,7 @@ async def test_lost_lease_stops_the_job(app: App, memory: MemoryStore) -> None:
 
 
 @pytest.mark.parametrize("args", [b"", b"\xc1", b"\x92\x91\x01\x80"])
-async def test_bad_arguments_fail_the_job_only(app: App, serve: Serve, args: bytes) -> None:
+async def test_bad_arguments_fail_only_the_job(app: App, serve: Serve, args: bytes) -> None:
     @app.task(retry=NO_RETRY)
     async def takes_nothing() -> None: ...
 
@@ -368,7 +368,7 @@ async def test_bad_arguments_fail_the_job_only(app: App, serve: Serve, args: byt
 
 
 class Detached:
-    """Like a row of a database whose session is closed."""
+    """Behaves like a database row whose session is closed."""
 
     model_validate = None
 

@@ -45,7 +45,7 @@ def fs() -> ForgetfulFileSystem:
 
 @pytest.fixture
 def witness(fs: ForgetfulFileSystem, opener: Opener, first_snapshot: SnapshotMeta) -> Witness:
-    """A member of a new cluster, and the oracle of what it holds."""
+    """Return a member of a new cluster, with an oracle that knows what its disk must hold."""
     witness = Witness(opener(fs))
     witness.bootstrap(first_snapshot)
     return witness

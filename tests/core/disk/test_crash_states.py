@@ -58,7 +58,7 @@ class Inquest:
         self.write_on(fs, storage, found)
 
     def write_on(self, fs: ForgetfulFileSystem, storage: LogStorage, before: StoredData) -> None:
-        """Data written after a recovery survives the next one."""
+        """Check that data written after a recovery survives the next recovery."""
         entry = Entry(before.term + 1, storage.last_index + 1, b"after the crash")
         storage.write([Persist(1, HardState(before.term + 1, 1, 1), entries=(entry,))])
         expected = StoredData(before.term + 1, 1, before.snapshot, before.state, (*before.entries, entry))
@@ -192,7 +192,8 @@ def test_crash_during_a_recovery_loses_nothing(
 def test_kill_restart_and_power_cut_lose_nothing(
     name: str, opener: Opener, first_snapshot: SnapshotMeta
 ) -> None:
-    """The second process may have read data that was only in memory. Stopped before each call."""
+    """The second process may have read data that was only in memory. It is stopped before each of
+    its calls in turn."""
     calls, number = Calls(), 0
     while number == 0 or calls.stopped:
         number += 1
@@ -255,7 +256,7 @@ CHANGES_SEGMENTS: Final = {
 
 
 def forget_to(_: object) -> None:
-    """Skips the sync."""
+    """Plant a bug that skips one kind of sync."""
 
 
 LAZY: Final = [("append", "fdatasync"), ("segment change", "fdatasync"), ("segment change", "fsync_dir"),
@@ -271,7 +272,7 @@ def test_missing_sync_is_detected(
     opener: Opener,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The mutants: without any one kind of sync, some crash state loses something."""
+    """If any one kind of sync is left out, some crash state must lose data."""
     prepare, act = SCENARIOS[name]
     prepare(witness)
     monkeypatch.setattr(fs, left_out, forget_to)

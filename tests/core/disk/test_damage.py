@@ -31,7 +31,8 @@ Outcome = StoredData | str
 
 @dataclass
 class Case:
-    """A directory left by a killed process. `versions` has those of all files, oldest first."""
+    """A directory left by a killed process. `versions` has the earlier contents of all files,
+    oldest first."""
 
     image: Image
     acknowledged: StoredData
@@ -55,7 +56,7 @@ class Case:
         return {**self.image, path: content}
 
     def flipped(self, path: str) -> Iterator[tuple[int, Image]]:
-        """(byte, image with one bit of it flipped), for every bit of the file."""
+        """Yield (byte offset, image with one bit flipped) for every bit of the file."""
         content = self.content(path)
         for bit in range(8 * len(content)):
             damaged = bytearray(content)
@@ -142,7 +143,7 @@ def test_undamaged_directory_is_complete(case: Case, snapshot_case: Case, sealed
 
 @pytest.mark.slow
 def test_flipped_bit_in_an_older_segment_is_corruption(case: Case) -> None:
-    """Everywhere: in the header, in records, in the zeros behind them."""
+    """The bit may be in the header, in a record, or in the zeros after the records."""
     assert len(case.segments) > 1
     for path in case.segments[:-1]:
         assert {outcome(image) for _, image in case.flipped(path)} == {CORRUPT}
@@ -150,8 +151,8 @@ def test_flipped_bit_in_an_older_segment_is_corruption(case: Case) -> None:
 
 @pytest.mark.slow
 def test_flipped_bit_loses_at_most_the_last_batch(case: Case) -> None:
-    """Before the last batch: corruption. Inside: it is cut, or corruption. Behind: nothing is
-    lost."""
+    """A flip before the last batch is corruption. A flip inside it drops the batch or is
+    corruption. A flip after it loses nothing."""
     found: dict[str, set[Outcome]] = {"before": set(), "inside": set(), "behind": set()}
     for byte, image in case.flipped(case.segments[-1]):
         where = "before" if byte < case.last_start else "inside" if byte < case.last_end else "behind"
@@ -178,7 +179,7 @@ def test_flipped_bit_in_one_state_slot_loses_nothing(name: str, case: Case) -> N
     assert {outcome(image) for _, image in case.flipped(name)} == {case.acknowledged}
 
 
-def test_damaged_slot_never_repeats_an_incarnation(case: Case) -> None:
+def test_damaged_state_slot_never_makes_an_incarnation_number_repeat(case: Case) -> None:
     once = reopened(ForgetfulFileSystem(case.image)).identity.incarnation
     for name in ("STATE.0", "STATE.1"):
         again = reopened(ForgetfulFileSystem(case.with_file(name, bytes(512))))
@@ -186,7 +187,7 @@ def test_damaged_slot_never_repeats_an_incarnation(case: Case) -> None:
         assert any(name in note for note in again.notes)
 
 
-def test_incarnation_is_in_both_slots_before_use(case: Case) -> None:
+def test_incarnation_is_written_to_both_state_slots_before_use(case: Case) -> None:
     fs = ForgetfulFileSystem(case.image)
     used = reopened(fs).identity.incarnation
     for name in ("STATE.0", "STATE.1"):
@@ -228,7 +229,7 @@ def test_damaged_snapshot_is_not_removed(snapshot_case: Case) -> None:
 
 @pytest.mark.slow
 def test_truncated_files_are_detected_or_harmless(case: Case, snapshot_case: Case) -> None:
-    """Every file, shortened to every length: found, or harmless."""
+    """Every file is shortened to every possible length."""
     for whole in (case, snapshot_case):
         fallback = whole.ledger.held(SnapshotMeta(4, 2, MEMBERS))
         for path in (path for path, content in whole.image.items() if content is not None):
@@ -259,7 +260,7 @@ def test_last_batch_torn_at_any_byte_is_dropped_whole(case: Case, sealed_case: C
         assert {outcome(whole.with_file(newest, image)) for image in written} == allowed
 
 
-def test_zeros_over_several_batches_lose_only_unsealed_ones(case: Case) -> None:
+def test_zeros_over_several_batches_lose_only_unsealed_batches(case: Case) -> None:
     """Zeros before the end that a slot names are damage. Later batches without a seal are lost
     unnoticed.
 
@@ -358,8 +359,8 @@ def test_zeroed_reverted_or_swapped_sector_loses_no_sealed_data(
 
 
 def is_prefix_from_seal(found: StoredData, case: Case) -> bool:
-    """At least what was sealed, at most what was acknowledged, whichever snapshot it starts
-    from."""
+    """Return whether the log has at least what was sealed and at most what was acknowledged,
+    whichever snapshot it starts from."""
     most, least = case.ledger.held(found.snapshot), case.sealed
     return (
         most is not None
@@ -369,7 +370,7 @@ def is_prefix_from_seal(found: StoredData, case: Case) -> bool:
     )
 
 
-def test_torn_bytes_are_saved(case: Case) -> None:
+def test_torn_bytes_are_saved_to_a_separate_file(case: Case) -> None:
     newest = case.segments[-1]
     content = bytearray(case.content(newest))
     content[case.last_end - 1] ^= 1
@@ -377,4 +378,4 @@ def test_torn_bytes_are_saved(case: Case) -> None:
     storage = reopened(fs)
     assert storage.torn_path is not None
     assert fs.image()[storage.torn_path] == bytes(content[case.last_start :]).rstrip(b"\0")
-    assert fs.image()[newest] == bytes(content)  # evidence: nothing is overwritten in place
+    assert fs.image()[newest] == bytes(content)  # the torn file is kept as evidence, not overwritten

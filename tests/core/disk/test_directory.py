@@ -144,7 +144,7 @@ def test_two_processes_can_create_the_directory(
 
     def slower(path: str, mode: int) -> None:
         monkeypatch.undo()
-        real(path, mode)  # the other one
+        real(path, mode)  # another process creates the directory first
         real(path, mode)
 
     monkeypatch.setattr(os, "mkdir", slower)
@@ -213,7 +213,7 @@ Fail = Callable[..., None]
 
 @pytest.fixture
 def fail(monkeypatch: pytest.MonkeyPatch) -> Fail:
-    """Let a call of `os` fail for paths that end so, as root cannot be refused anything."""
+    """Make a call of `os` fail for paths with this ending. Permissions would not stop root."""
 
     def arrange(call: str, code: int, ending: str) -> None:
         real = getattr(os, call)
@@ -232,7 +232,7 @@ def fail(monkeypatch: pytest.MonkeyPatch) -> Fail:
 def test_unreadable_file_is_named_with_its_owner(
     data_dir: Path, reopen: Callable[[], Disk], fail: Fail
 ) -> None:
-    """As after one start by another user."""
+    """This happens after the member was once started by another user."""
     reopen().close()
     (segment,) = (data_dir / "wal").iterdir()
     os.chown(segment, 4321, -1)
@@ -275,7 +275,7 @@ def test_errors_name_the_absolute_path(
 
 
 @pytest.mark.parametrize("call", ["open", "listdir"])
-def test_device_error_while_opening_is_storage_failed(
+def test_device_error_while_opening_raises_storage_failed(
     call: str, data_dir: Path, reopen: Callable[[], Disk], fail: Fail
 ) -> None:
     fail(call, errno.EIO, "LOCK" if call == "open" else "wal")
@@ -287,7 +287,7 @@ def test_device_error_while_opening_is_storage_failed(
 def test_too_little_space_at_the_first_start_is_named(
     call: str, data_dir: Path, reopen: Callable[[], Disk], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whether it lacks for the log or for the first file of all."""
+    """The space may be too little for the log, or already for the very first file."""
 
     def no_room(*_: int) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -354,7 +354,7 @@ def test_forked_child_does_not_keep_the_lock(data_dir: Path, reopen: Callable[[]
     with holder(data_dir, "fork") as (process, pids):
         process.kill()
         process.wait()
-        os.kill(pids[1], 0)  # the child lives
+        os.kill(pids[1], 0)  # raises if the child process has ended
         reopen().close()
 
 

@@ -54,7 +54,9 @@ def test_data_of_a_newer_version_is_refused_unchanged(
     assert opened(there, 5).durable.entries[-1].data == NEW_ENTRY, "a still newer one reads it"
 
 
-def test_newer_version_can_be_taken_back_before_the_raise(fs: ForgetfulFileSystem, witness: Witness) -> None:
+def test_older_version_can_open_the_data_until_the_level_is_raised(
+    fs: ForgetfulFileSystem, witness: Witness
+) -> None:
     witness.append(1, b"two")
     witness.storage.close()
     newer = newer_version(fs)

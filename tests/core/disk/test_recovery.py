@@ -128,20 +128,20 @@ def test_zeros_after_the_last_record_are_a_clean_end(segment: Segment) -> None:
     assert log.hard_state == HardState(1, 1, 0)
 
 
-def test_unproven_last_batch_must_be_rewritten(segment: Segment) -> None:
+def test_last_batch_not_known_to_be_durable_must_be_rewritten(segment: Segment) -> None:
     log = recovered(segment.named())
     assert log.dirty
     assert log.tail is not None
     assert [record for record in log.tail.records if isinstance(record, Entry)] == log.entries[1:]
 
 
-def test_later_slot_proves_the_last_batch(segment: Segment) -> None:
+def test_later_state_slot_proves_that_the_last_batch_was_durable(segment: Segment) -> None:
     log = recovered(segment.named(), slot=sealed(2, 1, segment.end))
     assert not log.dirty
     assert log.end.offset == segment.end
 
 
-def test_seal_proves_its_batch_but_not_itself(segment: Segment) -> None:
+def test_seal_proves_that_its_batch_was_durable_but_not_the_seal_itself(segment: Segment) -> None:
     start = segment.seal()
     log = recovered(segment.named())
     assert log.tail is None
@@ -149,13 +149,13 @@ def test_seal_proves_its_batch_but_not_itself(segment: Segment) -> None:
     assert log.dirty
 
 
-def test_file_name_proves_the_first_batch() -> None:
+def test_segment_name_proves_that_its_first_batch_was_durable() -> None:
     segment = Segment.begin()
     segment.add(Entry(1, 1), last_index=1)
     assert not recovered(segment.named()).dirty
 
 
-def test_log_shorter_than_its_slot_is_corruption(segment: Segment) -> None:
+def test_log_shorter_than_the_state_slot_says_is_corruption(segment: Segment) -> None:
     """Only the slot shows that the end of the log is missing."""
     with pytest.raises(CorruptionError, match="ends with batch 2, but batch 3 was known to be durable"):
         recovered(segment.named(), slot=sealed(3))
@@ -164,7 +164,7 @@ def test_log_shorter_than_its_slot_is_corruption(segment: Segment) -> None:
 # Rule 2: a torn tail
 
 
-def test_batch_without_its_commit_is_torn(segment: Segment) -> None:
+def test_batch_without_its_commit_record_counts_as_a_torn_write(segment: Segment) -> None:
     complete = segment.end
     segment.raw(wal.ENTRY, 1, bytes(8) + b"never closed")
     log = recovered(segment.named())
@@ -174,13 +174,13 @@ def test_batch_without_its_commit_is_torn(segment: Segment) -> None:
     assert log.torn.data == segment.data[complete:].rstrip(b"\0")
 
 
-def test_damage_inside_the_last_batch_is_torn(segment: Segment) -> None:
+def test_damage_inside_the_last_batch_counts_as_a_torn_write(segment: Segment) -> None:
     start = segment.add(Entry(1, 4, b"four"), last_index=4)
     log = recovered(segment.named({start + 40: 1}))
     assert indexes(log) == [1, 2, 3]
 
 
-def test_damaged_batch_named_by_a_slot_is_corruption(segment: Segment) -> None:
+def test_damaged_batch_that_a_state_slot_calls_durable_is_corruption(segment: Segment) -> None:
     start = segment.add(Entry(1, 4, b"four"), last_index=4)
     with pytest.raises(CorruptionError, match="batch 3 was known to be durable") as caught:
         recovered(segment.named({start + 40: 1}), slot=sealed(3))
@@ -194,7 +194,7 @@ def test_damaged_batch_before_its_seal_is_corruption(segment: Segment) -> None:
         recovered(segment.named({start + 40: 1}))
 
 
-def test_garbage_after_the_end_is_torn(segment: Segment) -> None:
+def test_garbage_after_the_end_counts_as_a_torn_write(segment: Segment) -> None:
     log = recovered(segment.named({1500: 0xFF}))
     assert indexes(log) == [1, 2, 3]
     assert log.torn is not None
@@ -284,7 +284,7 @@ def test_missing_segment_is_corruption(segment: Segment) -> None:
         recovered(segment.named(), following(replace(next_header(segment), segment=3)))
 
 
-def test_segment_must_end_where_the_next_one_says(segment: Segment) -> None:
+def test_segment_must_end_where_the_next_header_says(segment: Segment) -> None:
     header = next_header(segment)
     claims = [
         replace(header, previous_batch=7),
@@ -326,7 +326,7 @@ def test_segment_of_another_directory_is_corruption(segment: Segment) -> None:
 
 
 def test_shortened_segment_is_corruption(segment: Segment) -> None:
-    """Also where the cut falls between two batches, and everything left is valid."""
+    """This holds even if the cut falls between two batches, so that everything left is valid."""
     name, content = segment.named()
     with pytest.raises(CorruptionError, match="but was made with 2048") as caught:
         recovered((name, content[: segment.end]))
@@ -347,7 +347,7 @@ def test_shortened_segment_is_corruption(segment: Segment) -> None:
     ],
 )
 def test_unknown_record_is_refused(segment: Segment, kind: int, version: int, payload: bytes) -> None:
-    """It is never skipped: a newer version may have written it."""
+    """An unknown record is never skipped, because a newer version may have written it."""
     start = segment.raw(kind, version, payload)
     with pytest.raises(CorruptionError) as caught:
         recovered(segment.named())
@@ -418,8 +418,8 @@ def snapshot_file(body: SnapshotEncoder, chunk: bytes, footer: SnapshotRecord) -
 
 
 def test_snapshot_must_match_its_record_in_the_log() -> None:
-    """Other members, other bytes under the right name, or bytes that are not what the footer
-    says."""
+    """The snapshot may name other members, have other bytes under the right name, or differ from
+    its footer."""
     meta, chunk = SnapshotMeta(5, 1, ConfState((1, 2))), b"the state"
     right = SnapshotRecord(meta, len(chunk), sha256(chunk).digest())
 
@@ -476,7 +476,7 @@ def test_slots_and_identities_are_read_back() -> None:
             Identity(cluster_id, node_id, restore_epoch=epoch)
 
 
-def test_chain_of_a_segment_depends_on_its_header() -> None:
+def test_checksum_chain_of_a_segment_depends_on_its_header() -> None:
     headers = [SegmentHeader(1, 1, SIZE), SegmentHeader(1, 1, SIZE, previous_chain=5)]
     assert len({wal.first_chain(wal.encode_segment_header(header, OWNER)) for header in headers}) == 2
 

@@ -106,7 +106,8 @@ def test_damage_after_a_clean_stop_keeps_term_and_vote() -> None:
 
 
 def test_damage_that_may_hide_a_vote_makes_it_uncertain() -> None:
-    """Killed before a seal: no slot has the vote after the damage."""
+    """The member was killed before a seal, so no state slot has the vote that follows the
+    damage."""
 
     def killed(storage: LogStorage) -> None:
         storage.write([Persist(0, HardState(7, 1, 9))])
@@ -134,7 +135,7 @@ def voted() -> Image:
 
 
 def lost_from(image: Image, from_byte: int) -> ForgetfulFileSystem:
-    """The rest of the first sector of the log reads as zeros."""
+    """Return the image with the rest of the log's first sector zeroed."""
     (path,) = segments(image)
     content = image[path] or b""
     lost = content[:from_byte] + bytes(SECTOR_BYTES - from_byte) + content[SECTOR_BYTES:]
@@ -150,7 +151,7 @@ def test_lost_sector_may_have_held_a_later_vote() -> None:
         assert (state.term, state.forgotten) == (1, DataLoss.HARD_STATE), from_byte
 
 
-def test_zeros_within_the_last_record_prove_nothing() -> None:
+def test_zeros_inside_the_last_record_do_not_prove_that_no_vote_followed() -> None:
     """The header of that record survived, the rest and the term behind it did not. Zeros prove that
     nothing followed only if they begin behind a whole record."""
     image = voted()
@@ -171,7 +172,7 @@ def test_missing_newest_segment_makes_the_vote_uncertain() -> None:
     assert opened(fs).hard_state.forgotten is DataLoss.HARD_STATE
 
 
-def test_both_snapshots_damaged() -> None:
+def test_member_with_both_snapshots_damaged_loses_entries_but_keeps_its_vote() -> None:
     image = written()
     for path in snapshots(image)[-2:]:
         image = flipped(image, path, 70)
@@ -186,7 +187,7 @@ def test_one_damaged_snapshot_needs_no_rejoin() -> None:
 
 
 @pytest.mark.parametrize("trust", [Trust(), None])
-def test_damage_without_other_members_changes_nothing(trust: Trust | None) -> None:
+def test_damaged_single_member_refuses_to_start_and_changes_no_file(trust: Trust | None) -> None:
     image = flipped(written(), segments(written())[0], 300)
     fs = ForgetfulFileSystem(image)
     with pytest.raises(CorruptionError) as caught:
@@ -201,7 +202,7 @@ def every_damage(image: Image) -> Iterator[Image]:
             yield flipped(image, path, offset)
 
 
-def test_no_damage_leads_to_a_second_vote() -> None:
+def test_no_kind_of_damage_allows_a_second_vote_in_one_term() -> None:
     """The member starts unchanged, or without a vote until it has caught up."""
     image = written()
     for damaged in every_damage(image):

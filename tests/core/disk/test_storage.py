@@ -69,14 +69,14 @@ def test_used_directory_is_not_fresh(fs: ForgetfulFileSystem, witness: Witness, 
     assert not restarted(fs, opener).fresh
 
 
-def test_vote_makes_a_directory_used(fs: ForgetfulFileSystem, opener: Opener) -> None:
+def test_directory_with_a_stored_vote_is_not_fresh(fs: ForgetfulFileSystem, opener: Opener) -> None:
     opener(fs).write([Persist(1, HardState(1, 2))])
     again = restarted(fs, opener)
     assert not again.fresh
     assert again.durable == DurableState(HardState(1, 2))
 
 
-def test_every_opening_has_its_own_incarnation(fs: ForgetfulFileSystem, opener: Opener) -> None:
+def test_every_opening_gets_a_new_incarnation_number(fs: ForgetfulFileSystem, opener: Opener) -> None:
     seen: list[int] = []
     for _ in range(4):
         storage = opener(fs)
@@ -180,7 +180,7 @@ def test_commit_index_is_never_ahead_of_the_log(
     assert restarted(fs, opener).durable.hard_state.commit_index == 2
 
 
-def test_entries_of_all_kinds_and_sizes_come_back(
+def test_entries_of_all_kinds_and_sizes_are_read_back(
     fs: ForgetfulFileSystem, witness: Witness, opener: Opener
 ) -> None:
     for size in range(40):
@@ -255,7 +255,7 @@ def test_unclean_restart_rewrites_the_last_batch(
     opener(fs)
     newer = [name for name in fs.listdir("wal") if name not in names]
     assert len(newer) == 1
-    opener(fs)  # that one is proven now
+    opener(fs)  # now the rewritten batch is known to be durable
     assert fs.listdir("wal") == [*names, *newer]
 
 
@@ -338,7 +338,7 @@ def test_snapshot_older_than_the_newest_is_not_kept(witness: Witness, fs: Forget
     assert fs.listdir("snap") == names
 
 
-def test_received_snapshot_counts_only_after_a_persist_names_it(
+def test_received_snapshot_counts_only_after_a_log_write_refers_to_it(
     fs: ForgetfulFileSystem, witness: Witness, opener: Opener
 ) -> None:
     some_entries(witness, 5)

@@ -48,7 +48,7 @@ class Fault:
 
 
 def busy_life(witness: Witness) -> None:
-    """One of each operation that writes."""
+    """Perform one of each operation that writes."""
     for number in range(12):
         witness.append(2, bytes([number]) * 150)
     witness.write(Persist(0, HardState(3, 2, 5), 9, (Entry(3, 9, b"other"),)))
@@ -217,7 +217,9 @@ def test_full_disk_removes_an_unfinished_snapshot(fs: ForgetfulFileSystem, witne
     witness.append(1, b"three")
 
 
-def test_disk_full_in_allocated_space_is_storage_failed(fs: ForgetfulFileSystem, witness: Witness) -> None:
+def test_full_disk_inside_preallocated_space_raises_storage_failed(
+    fs: ForgetfulFileSystem, witness: Witness
+) -> None:
     """This should be impossible, so the contents of the disk are in doubt."""
 
     def full(operation: str, path: str) -> None:
@@ -257,8 +259,8 @@ def test_reserve_of_another_size_is_replaced(fs: ForgetfulFileSystem, identity: 
 def test_full_disk_does_not_prevent_a_restart(
     fs: ForgetfulFileSystem, witness: Witness, opener: Opener
 ) -> None:
-    """Except for the one segment that an unclean stop may need; then it is refused with the reason
-    named."""
+    """The exception is the one segment that an unclean stop may need: without space for it, the
+    start is refused with that reason."""
     witness.append(1, b"x")
     image = fs.image()
     full = ForgetfulFileSystem(image, capacity=0)
@@ -280,7 +282,7 @@ def test_snapshot_may_use_the_reserve(fs: ForgetfulFileSystem, identity: Identit
     assert "RESERVE" not in fs.listdir("")
 
 
-def test_snapshot_is_removed_if_the_log_cannot_name_it(
+def test_snapshot_is_removed_if_the_disk_has_no_room_for_its_log_record(
     fs: ForgetfulFileSystem, witness: Witness, opener: Opener
 ) -> None:
     while witness.storage.log_bytes % 2048 < 1900:

@@ -11,7 +11,8 @@ from quorker_sim.disks.storage_ledger import StorageLedger, StoredData
 
 
 class Witness:
-    """Drives a storage. `acknowledged`: what it must hold. `told`: with the write under way."""
+    """Drives a storage. `acknowledged` is what the storage must hold, and `told` also has the write
+    in progress."""
 
     def __init__(self, storage: LogStorage) -> None:
         self.storage = storage
@@ -57,5 +58,5 @@ class Witness:
         self.sealed = self.acknowledged.copy()
 
     def explains(self, found: StoredData) -> bool:
-        """Whether a restart may find this."""
+        """Return whether a restart may find this state."""
         return found in (self.acknowledged.held(), self.told.held())

@@ -50,7 +50,7 @@ def database(new_database):
     return new_database()
 
 
-def test_queries_do_not_show_where_a_job_is(database, new_database):
+def test_queries_answer_the_same_for_jobs_in_memory_and_on_disk(database, new_database):
     moved, kept = Stored(database), Stored(new_database(), 1000)
     assert (len(moved.store.jobs), len(kept.store.jobs)) == (28, 150)
     lists = {
@@ -129,7 +129,9 @@ def test_full_store_evicts_to_the_history(database):
     assert all(lone.query("job_results", job_ids=lone.ids))
 
 
-def test_stalled_disk_causes_a_gap_that_is_copied_in_parts(database, new_database, monkeypatch):
+def test_stalled_disk_causes_a_gap_that_is_filled_from_another_member_in_parts(
+    database, new_database, monkeypatch
+):
     source = Stored(database)
     monkeypatch.setattr(archives, "UNWRITTEN_BYTES_MAX", -1)
     monkeypatch.setattr(archives, "COPY_RECORDS", 50)

@@ -79,11 +79,11 @@ def commands_for(job_id):
 
 
 @pytest.mark.parametrize("exists", [True, False])
-def test_commands_do_not_show_where_a_job_is(exists):
+def test_commands_act_the_same_on_jobs_in_memory_and_on_disk(exists):
     job_id = Member().ids[0] if exists else job_id_of(1)
     for command in commands_for(job_id):
         moved, kept = Member(), Member(1000)
-        kept.apply(b"")  # in place of the entry that defers
+        kept.apply(b"")  # matches the log entry in which the other member defers the command
         assert moved.call(command) == kept.call(command), command
         assert moved.query("job_details", job_id=job_id) == kept.query("job_details", job_id=job_id)
         assert moved.query("state_counts") == kept.query("state_counts")
@@ -97,7 +97,7 @@ def test_every_command_that_names_jobs_looks_in_the_history_or_needs_a_lease():
     assert naming <= CHECKED_FIRST | CHECKED_IF_REFUSED == {*map(type, commands_for("id")), c.WriteStep}
 
 
-def test_job_in_memory_takes_one_entry():
+def test_command_for_a_job_in_memory_takes_one_log_entry():
     member = Member()
     assert member.do(c.DeleteJob(*member.enqueue(JOB)), member.session)
 
@@ -138,7 +138,7 @@ def test_jobs_that_do_not_fit_into_one_recall_take_several(monkeypatch):
     assert member.call(c.Transaction((), calls)) == (0, (True, True, True, False))
 
 
-def test_command_that_does_not_fit_into_its_recall_is_repeated(monkeypatch):
+def test_command_too_large_to_travel_with_its_recall_is_sent_again(monkeypatch):
     monkeypatch.setattr(recalls, "RECALL_BYTES_MAX", 1)
     member = Member()
     recall = member.defer(command := c.RequeueJob(member.ids[0]))
@@ -212,7 +212,7 @@ def test_steps_and_signals_move_with_their_job_and_its_waits_find_their_jobs():
 
 @pytest.mark.parametrize("kind", [c.RequeueJob, c.RescheduleJob])
 @pytest.mark.parametrize("level", [5, 6])
-def test_continuation_that_runs_again_brings_its_parent_back(kind, level):
+def test_requeued_continuation_recalls_its_parent_from_disk(kind, level):
     member = Member(level=level)
     parent = member.ids[0]
     ((child,),) = member.call(c.EnqueueJobs((JOB._replace(parent_id=parent, on="deleted"),)))[-1:]

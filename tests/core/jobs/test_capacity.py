@@ -55,7 +55,7 @@ def keep_at_least(lone: LoneStore, ms: int) -> None:
 
 
 @pytest.mark.slow
-def test_store_for_50_jobs_runs_10_000_one_after_the_other() -> None:
+def test_store_for_50_jobs_runs_10000_jobs_one_after_the_other() -> None:
     lone = store_for(50, careful=False)
     lone.worker()
     done = [run(lone) for _ in range(10_000)]
@@ -117,13 +117,13 @@ def test_deleting_frees_capacity_at_once() -> None:
     assert first not in lone.store.jobs
 
 
-def test_ended_jobs_stay_for_the_least_retention() -> None:
+def test_ended_jobs_stay_for_the_minimum_retention() -> None:
     lone = store_for(1)
     lone.worker(ttl_ms=24 * HOUR)
     run(lone)
     keep_at_least(lone, HOUR)
     lone.pass_time(1)
-    kept = run(lone)  # what had ended before the setting was not promised to stay
+    kept = run(lone)  # jobs that ended before the setting was made need not stay
     for _ in range(7):
         assert lone.reply(ONE_MORE)[:2] == FULL
         lone.pass_time(HOUR // 8)
@@ -136,7 +136,7 @@ def test_ended_jobs_stay_for_the_least_retention() -> None:
     run(lone)
 
 
-def test_least_retention_that_was_set_before_the_raise_holds() -> None:
+def test_minimum_retention_set_before_the_level_was_raised_still_holds() -> None:
     """The old level does not note when jobs end, so they count as ended at the raise."""
     lone = LoneStore(Limits(max_jobs=1), level=3)
     lone.worker(ttl_ms=24 * HOUR)
@@ -152,7 +152,7 @@ def test_least_retention_that_was_set_before_the_raise_holds() -> None:
     assert kept not in lone.store.jobs
 
 
-def test_longer_least_retention_keeps_what_was_free_to_go_free() -> None:
+def test_longer_minimum_retention_does_not_protect_jobs_that_were_already_evictable() -> None:
     lone = store_for(2)
     lone.worker(ttl_ms=24 * HOUR)
     keep_at_least(lone, HOUR)
@@ -167,7 +167,7 @@ def test_longer_least_retention_keeps_what_was_free_to_go_free() -> None:
 
 
 @pytest.mark.parametrize("setting", ["", "-1", "an hour", "9" * 5000, "\u0663"])
-def test_senseless_least_retention_has_no_effect(setting: str) -> None:
+def test_invalid_minimum_retention_has_no_effect(setting: str) -> None:
     lone = store_for(1)
     lone.worker()
     lone.do(SetRangeInHash(SETTINGS_KEY, ((LEAST_RETENTION, setting),)))
@@ -175,7 +175,7 @@ def test_senseless_least_retention_has_no_effect(setting: str) -> None:
     run(lone)
 
 
-def test_wall_clock_ends_no_least_retention() -> None:
+def test_wall_clock_jump_does_not_end_a_minimum_retention() -> None:
     lone = store_for(1)
     lone.worker()
     keep_at_least(lone, HOUR)
@@ -204,7 +204,7 @@ def test_job_stays_while_its_continuation_may_read_its_result() -> None:
     assert parent not in lone.store.jobs
 
 
-def test_ended_job_that_a_command_names_does_not_free_capacity_for_it() -> None:
+def test_command_does_not_evict_an_ended_job_that_it_refers_to() -> None:
     lone = store_for(2)
     lone.worker()
     first, second = run(lone), run(lone)
@@ -259,7 +259,7 @@ def test_fetched_and_queued_ended_jobs_stay() -> None:
     assert lone.reply(ONE_MORE)[:2] == FULL
 
 
-def test_full_memory_frees_capacity_too() -> None:
+def test_store_at_its_byte_limit_also_evicts_ended_jobs() -> None:
     lone = store_for(1000, max_state_bytes=40_000)
     lone.worker()
     for _ in range(50):
@@ -267,7 +267,7 @@ def test_full_memory_frees_capacity_too() -> None:
     assert lone.store.state_bytes < 50_000
 
 
-def test_lowered_limit_refuses_nothing_while_ended_jobs_can_go() -> None:
+def test_lowered_limit_refuses_nothing_while_ended_jobs_can_be_evicted() -> None:
     lone = LoneStore(careful=False)
     count = 2 * SURPLUS_MAX
     for job_id in lone.enqueue(*[TASK] * 1000) + lone.enqueue(*[TASK] * 1000):
@@ -280,7 +280,7 @@ def test_lowered_limit_refuses_nothing_while_ended_jobs_can_go() -> None:
     assert sizes == [count - SURPLUS_MAX, 10, 10, 10]
 
 
-def test_jobs_that_must_stay_hide_no_others() -> None:
+def test_protected_jobs_do_not_prevent_the_eviction_of_later_jobs() -> None:
     lone = store_for(2 * PASSED_OVER_MAX, careful=False)
     lone.worker()
     parents = [run(lone) for _ in range(PASSED_OVER_MAX + 10)]
@@ -290,7 +290,7 @@ def test_jobs_that_must_stay_hide_no_others() -> None:
     assert set(parents[:900]) < set(lone.store.jobs)
 
 
-def test_recurring_jobs_find_capacity() -> None:
+def test_recurring_jobs_evict_ended_jobs_to_make_room() -> None:
     lone = store_for(2)
     lone.worker()
     run(lone)
@@ -304,7 +304,7 @@ def test_recurring_jobs_find_capacity() -> None:
     assert lone.store.next_due()[1] is not None
 
 
-def test_recurring_jobs_wait_while_nothing_can_go() -> None:
+def test_recurring_jobs_wait_while_nothing_can_be_evicted() -> None:
     lone = store_for(1)
     lone.enqueue()
     declare(lone, every())
@@ -312,7 +312,7 @@ def test_recurring_jobs_wait_while_nothing_can_go() -> None:
     assert lone.store.due(lone.lt, lone.wt) == []
 
 
-def test_ended_batches_free_capacity() -> None:
+def test_ended_batches_are_evicted_to_make_room() -> None:
     lone = store_for(100, max_batches=1)
     first = lone.do(EnqueueBatch("a", (), ()))[0]
     second = lone.do(EnqueueBatch("b", (NewJob("task"),), ()))[0]
@@ -320,7 +320,7 @@ def test_ended_batches_free_capacity() -> None:
     assert lone.reply(EnqueueBatch("c", (), ()))[:2] == FULL
 
 
-def test_names_of_unused_queues_free_capacity() -> None:
+def test_unused_queues_are_removed_to_make_room() -> None:
     lone = store_for(100, max_queues=3)
     for number in range(20):
         worker = lone.open(f"worker {number}", ttl_ms=1000)
@@ -333,8 +333,8 @@ def test_names_of_unused_queues_free_capacity() -> None:
     assert lone.reply(EnqueueJobs((NewJob("task", queue="one-more"),)))[:2] == FULL
 
 
-def test_no_name_is_kept_for_good() -> None:
-    """Queues, tasks, tags, limits, unique keys and workers of jobs that have expired."""
+def test_no_name_of_a_queue_is_kept_forever() -> None:
+    """This covers the queues, tasks, tags, limits, unique keys and workers of expired jobs."""
     lone = store_for(100)
     lone.pass_time(40 * 24 * HOUR)
     empty = lone.store.state_bytes
@@ -375,7 +375,7 @@ def test_frequent_commands_free_capacity_as_single_ones_do(level: int) -> None:
     assert stores[0] == stores[1]
 
 
-def test_batch_that_a_new_member_waits_for_frees_no_capacity() -> None:
+def test_batch_that_a_new_job_waits_for_is_not_evicted() -> None:
     lone = store_for(100, max_batches=2)
     first, second = (lone.do(EnqueueBatch(name, (), ()))[0] for name in ("a", "b"))
     member = NewJob("task", parent_id=f"batch#{first}")

@@ -35,7 +35,7 @@ def enqueue_when_full(pair):
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_old_results_go_before_ended_jobs_and_recent_results_after_them(restarts):
+def test_old_results_are_evicted_before_ended_jobs_and_recent_results_after_them(restarts):
     pair = without_model()
     store_result(pair, "old")
     pair.lt += OLD_RESULT_MS
@@ -82,7 +82,7 @@ def test_results_stay_if_only_the_number_of_jobs_is_at_its_limit():
     assert "kept" in pair.store.collections.hashes
 
 
-def test_follow_ups_use_the_reserve_and_no_more():
+def test_follow_up_messages_may_use_the_store_reserve_but_no_more():
     pair = RestartingPair()
     pair.set_limits(max_jobs=5)
     first, *_ = pair.jobs(5)

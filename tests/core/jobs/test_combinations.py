@@ -175,7 +175,7 @@ def watch_changes_and_refusals(monkeypatch, watched):
 
 
 @pytest.mark.parametrize("seed", range(SEEDS or 3))
-def test_restarted_store_decides_alike_and_refusals_change_nothing(monkeypatch, seed):
+def test_restarted_store_behaves_like_the_original_and_refusals_change_nothing(monkeypatch, seed):
     draw = Random(seed)
     lone = LoneStore(draw.choice((Limits(max_jobs=14), Limits(max_state_bytes=20_000))))
     wrong = watch_changes_and_refusals(monkeypatch, lone.store)

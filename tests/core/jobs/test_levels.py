@@ -86,7 +86,7 @@ def row_constants() -> dict[str, int]:
 
 
 def row_lines(rules: Level) -> Iterator[str]:
-    """The contents of a snapshot: kinds of rows, and the fields of their records."""
+    """Describe the contents of a snapshot: the kinds of rows, and the fields of their records."""
     yield f"snapshot mark {rules.mark}"
     later = LEVELS[NEWEST].rows - rules.rows
     for name, value in sorted(row_constants().items()):
@@ -126,7 +126,7 @@ def is_record(value: Any) -> bool:
 
 
 def shape_of(record: Any, count: int | None = None) -> str:
-    """Its name, and its first `count` fields with types and defaults."""
+    """Return a record's name, and its first `count` fields with types and defaults."""
     types = get_type_hints(record)
     if is_dataclass(record):
         defaults = {each.name: each.default for each in fields(record)}
@@ -175,8 +175,8 @@ def test_each_level_matches_its_description(level: int) -> None:
     )
 
 
-def test_levels_are_compared_only_in_their_table() -> None:
-    """So one commit can delete an old level."""
+def test_level_numbers_are_compared_only_in_the_table_of_levels() -> None:
+    """This allows one commit to delete an old level."""
     table = Path(levels.__file__)
     compared = [
         f"{path}:{node.lineno}"
@@ -211,7 +211,7 @@ def test_wall_time_follows_the_leader_from_level_4() -> None:
 
 
 def test_recorded_log_covers_most_commands() -> None:
-    """It contains most commands, and most succeeded."""
+    """The log contains most commands, and most of them succeeded."""
     store, accepted = JobStore(), 0
     for index, entry in enumerate(recorded_log(), start=1):
         accepted += sum(reply[0] == 0 for _, _, reply in store.apply(index, entry).replies)

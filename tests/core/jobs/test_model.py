@@ -71,7 +71,7 @@ class StoreMachine(RuleBasedStateMachine):
         return outcome
 
     def send(self, session, command):
-        """Returns the reply."""
+        """Apply a command, and return its reply."""
         self.seq += 1
         outcome = self.entry(session, [(self.seq, c.encode(command))])
         ((whose, seq, reply),) = outcome.replies
@@ -92,7 +92,7 @@ class StoreMachine(RuleBasedStateMachine):
     @precondition(lambda self: any(session.held for session in self.state.sessions.values()))
     @rule(data=st.data())
     def a_worker_dies(self, data):
-        """Its session is no longer renewed; the others are."""
+        """Stop renewing the session of one worker, and keep renewing the others."""
         busy = [session.id for session in self.state.sessions.values() if session.held]
         dead = data.draw(st.sampled_from(busy))
         others = [session for session in self.state.sessions if session != dead]

@@ -95,7 +95,7 @@ class Naive:
         return any(held == job_id for held, _, _ in self.leases.values())
 
     def maintain(self, invisibility_ms: int) -> tuple[int, int]:
-        """(jobs evicted, leases reclaimed)."""
+        """Return the numbers of evicted jobs and reclaimed leases."""
         due = [
             job_id
             for job_id, job in self.jobs.items()
@@ -271,7 +271,7 @@ class StorageApiMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.naive.leases)
     @rule(data=st.data(), others=st.integers(0, 3))
     def leases_grow_old(self, data: st.DataObject, others: int) -> None:
-        """One of them is renewed halfway."""
+        """Let the leases age, and renew one of them halfway."""
         for _ in range(others):
             self.fetch(("q1", "q2"), in_batch=False)
         self.time_passes(500)
@@ -446,7 +446,7 @@ class StorageApiMachine(RuleBasedStateMachine):
     @invariant()
     def collections_are_equal(self) -> None:
         naive = self.naive
-        self.reply(c.KeepAlive())  # refused outside a session; brings the store's clock up to date
+        self.reply(c.KeepAlive())  # this command only brings the store's clock up to date
         for key in ("k1", "k2"):
             ordered = sorted((score, value) for value, score in naive.sets.get(key, {}).items())
             scores = self.read("set_scores", key=key, first=0, last=99)

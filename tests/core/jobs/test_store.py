@@ -214,7 +214,7 @@ def test_bug_in_dispatch_reports_a_fault_and_stops_nothing(
 
 
 @pytest.mark.parametrize("error", [MemoryError(), RecursionError()])
-def test_machine_errors_stop_this_member(
+def test_errors_of_the_host_machine_stop_this_member(
     lone: LoneStore, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
     monkeypatch.setitem(LEVELS[NEWEST].handlers, KeepAlive.OP, broken(error))
@@ -332,7 +332,7 @@ def test_entry_out_of_tokens_still_completes_and_releases() -> None:
     check_store(lone.store)
 
 
-def test_lock_without_a_token_is_passed_on_by_the_next_command() -> None:
+def test_lock_that_expires_when_tokens_ran_out_is_passed_on_by_the_next_command() -> None:
     lone = LoneStore(careful=False)
     one, other = lone.open("one"), lone.open("other")
     token = lone.do(AcquireLock("r"), one)[1]

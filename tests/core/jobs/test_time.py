@@ -112,7 +112,7 @@ def test_keep_alive_never_shortens_a_session(lone: LoneStore) -> None:
 
 
 def test_commands_carry_durations_and_no_instants_of_log_time(lone: LoneStore) -> None:
-    """So no client can shorten or extend what others hold."""
+    """This keeps a client from shortening or extending what other clients hold."""
     lone.advance(777)
     lone.do(CreateJob("a", "t", b"", "default", (), 100))
     lone.do(AddToSet("s", "v"))
@@ -256,7 +256,7 @@ def test_sessions_expire_in_chunks() -> None:
 
 
 def test_jobs_of_a_crashed_worker_return_when_its_session_expires() -> None:
-    """They do not wait for the invisibility timeout."""
+    """The jobs do not wait for the invisibility timeout."""
     lone = LoneStore(Limits(invisibility_ms=HOUR))
     session = lone.open(ttl_ms=5000)
     lone.enqueue(NewJob("t"))

@@ -185,7 +185,8 @@ def cluster() -> Iterator[Cluster]:
 
 @pytest.fixture
 def lone() -> Cluster:
-    """One member, which leads; in a larger cluster it would claim its digest every second entry."""
+    """Return a single member, which leads. In a larger cluster it would claim its digest every
+    second entry."""
     made = Cluster()
     made.add(1, start_of(1), config_of(1, claim_every_entries=2))
     made.elect(1)

@@ -78,7 +78,7 @@ def test_other_files_are_refused():
         restored(MAGIC[:6] + b"\x04\n")
 
 
-def test_first_state_depends_only_on_the_backup_and_the_position():
+def test_restored_state_depends_only_on_the_backup_and_the_log_position():
     data = backup_of(busy_store())
     stores = [restored(data) for _ in range(3)]
     for store in stores:
@@ -135,7 +135,7 @@ def test_epoch_must_exceed_that_of_the_backup(epoch):
         first_position(store, 0, 0, epoch)
 
 
-def test_empty_store_starts_after_the_placeholders():
+def test_empty_store_starts_after_the_placeholder_index():
     """A snapshot at index 1 counts as empty, and the other members begin at index 2."""
     store = JobStore()
     begin_anew(store, first_position(store, 0, 0))

@@ -12,7 +12,8 @@ from tests.support.lone_store import LoneStore
 
 
 def differences(ahead_ms, *instants):
-    """At these instants, in a cluster where the clock of a follower is wrong from 1 s to 10 s."""
+    """Return the reported clock differences at these instants, while a follower's clock is wrong
+    from 1 s to 10 s."""
     fault = Fault(1_000 * MS, FaultKind.CLOCK_WRONG_FOR_GOOD, 9_000 * MS, Target.FOLLOWER, 1, ahead_ms)
     jobs = JobsKnobs(clients=3, colocated=3, supports=NEWEST)
     work = tuple(Op(at_ms * MS, OpKind.ENQUEUE, 1 + at_ms // 200 % 3) for at_ms in range(200, 16_000, 200))
@@ -22,7 +23,7 @@ def differences(ahead_ms, *instants):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("ahead_ms", [3_600_000, -2_000])
-def test_member_with_another_clock_is_named_until_it_agrees(ahead_ms):
+def test_member_with_a_wrong_clock_is_reported_until_its_clock_agrees(ahead_ms):
     wrong, right = differences(ahead_ms, "9s", "15900ms")
     ((_, found_ms),) = wrong.items()
     assert abs(found_ms - ahead_ms) < 500
@@ -30,11 +31,11 @@ def test_member_with_another_clock_is_named_until_it_agrees(ahead_ms):
 
 
 @pytest.mark.slow
-def test_usual_difference_is_not_named():
+def test_small_clock_difference_is_not_reported():
     assert differences(900, "9s") == [{}]
 
 
-def test_other_contents_of_the_hash_are_ignored():
+def test_other_contents_of_the_clock_hash_are_ignored():
     lone = LoneStore()
     pairs = (("1", "2000"), ("2", ""), ("x", "1"), ("3", "much"), ("4", None), ("5", "9" * 5_000))
     lone.do(SetRangeInHash(CLOCKS_KEY, pairs))

@@ -40,14 +40,14 @@ def member(node: int, own: bytes | None) -> DivergenceDetector:
 
 
 def hear_all(agreement: DivergenceDetector, *digests: bytes, voters: JointVoters = THREE) -> list[Any]:
-    """The verdicts after the claims of node 1, 2 and so on."""
+    """Return the verdicts after the digest claims of node 1, node 2 and so on."""
     return [
         agreement.hear(DigestClaim(5, node, digest), voters).verdict
         for node, digest in enumerate(digests, start=1)
     ]
 
 
-def test_equal_claims_are_silent() -> None:
+def test_equal_digest_claims_cause_no_report() -> None:
     agreement = member(3, RIGHT)
     for node in (1, 2):
         hearing = agreement.hear(DigestClaim(5, node, RIGHT), THREE)
@@ -89,7 +89,7 @@ def test_joint_configuration_needs_a_majority_of_both_halves() -> None:
     )
 
 
-def test_claims_about_forgotten_entries_are_ignored() -> None:
+def test_digest_claims_about_forgotten_entries_are_ignored() -> None:
     agreement = member(3, RIGHT)
     for index in range(6, 6 + REMEMBERED):
         agreement.remember(index, OTHER)
@@ -97,7 +97,7 @@ def test_claims_about_forgotten_entries_are_ignored() -> None:
     assert (hearing.alarm, hearing.verdict, hearing.report) == (None, None, None)
 
 
-def test_old_disputes_are_dropped() -> None:
+def test_old_digest_disputes_are_dropped() -> None:
     agreement = member(3, WRONG)
     agreement.hear(DigestClaim(5, 1, RIGHT), THREE)
     for index in range(6, 6 + DISPUTES_MAX):
@@ -119,7 +119,7 @@ def opened() -> tuple[JobStore, JobStore]:
     return stores
 
 
-def test_chain_is_equal_for_equal_entries_and_survives_a_restore() -> None:
+def test_chain_digest_is_equal_for_equal_entries_and_survives_a_restore() -> None:
     one, other = opened()
     other = JobStore.restore(other.snapshot().chunks())
     assert one.chain == other.chain != JobStore().chain
@@ -128,7 +128,7 @@ def test_chain_is_equal_for_equal_entries_and_survives_a_restore() -> None:
     assert one.chain == other.chain
 
 
-def test_chain_differs_forever_after_one_different_result() -> None:
+def test_chain_digest_differs_forever_after_one_different_result() -> None:
     one, other = opened()
     count = entry(encode_group(0, 0, [(1, encode(IncrementCounter("c", 1)))]))
     one.apply(2, count)
@@ -202,7 +202,7 @@ def collect_claims(members: Any, claims: list[DigestClaim]) -> None:
     members.on_applied = collect
 
 
-def test_claims_are_sent_only_with_other_commands(trio: Any) -> None:
+def test_digest_claims_are_sent_only_with_other_commands(trio: Any) -> None:
     claims: list[DigestClaim] = []
     collect_claims(trio, claims)
     before = trio.replicas[1].raft.last_index
@@ -212,7 +212,7 @@ def test_claims_are_sent_only_with_other_commands(trio: Any) -> None:
     assert trio.replicas[1].raft.last_index == before + 12
 
 
-def test_single_member_sends_no_claims(lone: Any) -> None:
+def test_single_member_sends_no_digest_claims(lone: Any) -> None:
     claims: list[DigestClaim] = []
     collect_claims(lone, claims)
     for each in range(8):

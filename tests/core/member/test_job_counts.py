@@ -68,7 +68,7 @@ def test_labels_are_bounded() -> None:
     assert labels["queue7"] == "queue7"
 
 
-def test_histogram_counts_a_bound_below_itself() -> None:
+def test_histogram_counts_a_value_equal_to_a_bound_in_that_bounds_bucket() -> None:
     histogram = Histogram((1.0, 2.0))
     for value in (0.5, 1.0, 1.5, 9.0):
         histogram.add(value)

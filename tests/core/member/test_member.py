@@ -41,7 +41,7 @@ class Caller(Wait):
 
 
 def test_read_at_an_entry_without_commands_completes(cluster: Any) -> None:
-    """A new leader's first entry has none, and an idle cluster writes nothing after it."""
+    """A new leader's first entry has no commands, and an idle cluster writes nothing after it."""
     cluster.cut = {3}
     cluster.replicas[1].transfer(2)
     cluster.settle()
@@ -75,7 +75,7 @@ def test_wait_for_a_job_ends_when_it_finishes_or_is_unknown(cluster: Any) -> Non
     assert waiting.is_over
 
 
-def test_wait_for_a_job_ends_after_a_snapshot_with_its_end(cluster: Any) -> None:
+def test_wait_for_a_job_ends_when_a_snapshot_shows_the_job_as_ended(cluster: Any) -> None:
     (job_id,) = cluster.submit(1, EnqueueJobs((NewJob("t"),))).value
     caller = Caller(cluster, 3, job_id=job_id)
     cluster.cut = {3}
@@ -130,7 +130,7 @@ def test_leadership_goes_to_the_connected_voter_with_the_longest_log(cluster: An
 
 
 class Owner:
-    """Has the session of its member's process."""
+    """Owns the session of its member's process."""
 
     def __init__(self, cluster: Any, node: int) -> None:
         self.session = cluster.sessions[node]
@@ -158,7 +158,7 @@ def test_stopping_leader_closes_its_session_and_hands_over(cluster: Any) -> None
     assert cluster.replicas[2].raft.term == term + 1
 
 
-def test_stopping_member_waits_for_no_lost_majority(cluster: Any) -> None:
+def test_stopping_member_does_not_wait_if_the_majority_is_lost(cluster: Any) -> None:
     assert _asked_until_over(cluster, 1, []) == 1
 
 
@@ -180,7 +180,7 @@ def test_replies_of_one_drain_share_one_message(lone: Any) -> None:
 
 
 def _performed(member: Any) -> list[Any]:
-    """The next effects; writes are durable at once."""
+    """Return the next effects. Writes are durable at once."""
     effects: list[Any] = member.drain()
     for effect in effects:
         if isinstance(effect, Persist):
@@ -217,7 +217,7 @@ def test_leader_stays_while_all_disks_are_full(cluster: Any) -> None:
 
 @pytest.fixture
 def workers(cluster: Any) -> Any:
-    """The cluster at the newest level; its members take jobs, and each runs one."""
+    """Return a cluster at the newest level whose members take jobs, and run one job each."""
     assert cluster.replicas[1].raise_level(NEWEST)
     for node in cluster.members:
         cluster.submit(node, Subscribe(("default",), 100))
@@ -226,13 +226,13 @@ def workers(cluster: Any) -> Any:
 
 
 def takers(cluster: Any, node: int, count: int) -> list[int]:
-    """The members that get new jobs, which `node` enqueues."""
+    """Let `node` enqueue jobs, and return the members that get them."""
     ids = cluster.submit(node, EnqueueJobs((NewJob("t"),) * count)).value
     store, owners = cluster.replicas[node].store, {each.session_id: n for n, each in cluster.sessions.items()}
     return [owners[store.leases[store.jobs[job_id].token].session] for job_id in ids]
 
 
-def test_dead_member_gets_no_new_job_and_keeps_what_it_has(workers: Any) -> None:
+def test_dead_member_gets_no_new_job_and_keeps_its_running_jobs(workers: Any) -> None:
     workers.cut = {3}
     workers.members[1].peer_unreachable(3)
     assert set(takers(workers, 2, 10)) == {1, 2}
@@ -251,17 +251,17 @@ def test_client_whose_connection_ended_gets_no_new_job_until_it_returns(workers:
     assert set(takers(workers, 1, 10)) == {1, 2, 3}
 
 
-def test_leader_does_not_take_its_own_worker_for_gone(cluster: Any) -> None:
+def test_leader_does_not_suspend_the_session_of_its_own_worker(cluster: Any) -> None:
     leader, session_id = cluster.replicas[1], cluster.sessions[1].session_id
     assert leader.raise_level(NEWEST)
-    leader.connected_through.clear()  # as at the begin of a term
+    leader.connected_through.clear()  # as at the beginning of a term
     cluster.submit(1, Subscribe(("default",), 1))
     cluster.members[1].absences.check()
     cluster.settle()
     assert not leader.store.sessions[session_id].suspended
 
 
-def test_dead_leader_gets_no_new_job_from_the_next_one(workers: Any) -> None:
+def test_dead_leader_gets_no_new_job_from_the_next_leader(workers: Any) -> None:
     workers.cut = {1}
     while not (workers.replicas[2].is_leader or workers.replicas[3].is_leader):
         workers.advance(10)
@@ -269,7 +269,7 @@ def test_dead_leader_gets_no_new_job_from_the_next_one(workers: Any) -> None:
     assert set(takers(workers, 3, 10)) == {2, 3}
 
 
-def test_first_level_cannot_stop_grants(cluster: Any) -> None:
+def test_level_3_cannot_stop_grants_to_an_unreachable_member(cluster: Any) -> None:
     cluster.submit(3, Subscribe(("default",), 100))
     last = cluster.replicas[1].raft.last_index
     cluster.members[1].peer_unreachable(3)

@@ -38,7 +38,7 @@ def test_confirmed_read_counts_once_its_index_is_applied() -> None:
     assert freshness.age_ms(9, 210) == 10
 
 
-def test_of_two_reads_not_yet_applied_the_first_is_kept() -> None:
+def test_first_of_two_confirmed_reads_is_kept_until_it_is_applied() -> None:
     freshness = proven(requested_ms=100, index=7)
     for context, requested_ms in ((2, 200), (3, 300)):
         freshness.on_asked(context, requested_ms)

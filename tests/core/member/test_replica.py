@@ -65,7 +65,7 @@ def test_waiting_commands_share_one_entry(cluster: Any) -> None:
     assert cluster.replicas[1].raft.last_index == before + 1
 
 
-def test_commands_that_arrive_during_a_round_go_into_the_next(cluster: Any) -> None:
+def test_commands_that_arrive_while_entries_are_in_flight_go_into_the_next_entry(cluster: Any) -> None:
     leader = cluster.replicas[1]
     before = leader.raft.last_index
     for _ in range(5):
@@ -171,8 +171,8 @@ def test_8_refused_client_retries_until_there_is_a_leader(cluster: Any) -> None:
     assert value_of(cluster, 1) == 1
 
 
-def test_command_never_sent_is_not_applied_at_its_deadline(cluster: Any) -> None:
-    cluster.sessions[1].open(cluster.now_ms, nonce=77)  # opening: nothing else leaves before it is open
+def test_command_that_was_never_sent_raises_not_applied_at_its_deadline(cluster: Any) -> None:
+    cluster.sessions[1].open(cluster.now_ms, nonce=77)  # while the session is opening, it sends nothing else
     cluster.cut = {1}
     cluster.advance(3_000)
     result = cluster.submit(1, counter(), patience_ms=100)
@@ -180,14 +180,14 @@ def test_command_never_sent_is_not_applied_at_its_deadline(cluster: Any) -> None
     assert isinstance(result.error, NotApplied)
 
 
-def test_command_sent_without_a_reply_is_unknown_at_its_deadline(cluster: Any) -> None:
+def test_command_sent_without_a_reply_raises_unknown_at_its_deadline(cluster: Any) -> None:
     cluster.cut = {3}
     result = cluster.submit(3, counter(), patience_ms=100)
     cluster.advance(200)
     assert isinstance(result.error, Unknown)
 
 
-def test_overloaded_leader_says_busy_before_it_appends(cluster: Any) -> None:
+def test_overloaded_leader_refuses_commands_instead_of_appending_them(cluster: Any) -> None:
     leader = cluster.replicas[1]
     cluster.cut = {2, 3}
     last = leader.raft.last_index
@@ -259,7 +259,8 @@ def test_maintenance_that_cannot_be_proposed_sets_no_deadline(cluster: Any) -> N
 
 
 def test_refused_maintenance_is_proposed_when_there_is_capacity(cluster: Any) -> None:
-    """It waited for its next interval, while each commit freed capacity for commands of clients."""
+    """Maintenance must not wait for its next interval while each commit frees capacity for the
+    commands of clients."""
     cluster.submit(1, EnqueueJobs((NewJob("t", queue="q", delay_ms=50),)))
     leader = cluster.replicas[1]
     leader.raft.config = replace(leader.raft.config, max_uncommitted_bytes=1)
@@ -329,7 +330,7 @@ def test_leader_with_a_nearly_full_disk_accepts_only_commands_without_new_data(c
 
 
 def test_leader_with_a_nearly_full_disk_fires_no_schedules(cluster: Any) -> None:
-    """They are delayed. Schedules can still be paused and removed."""
+    """The schedules are delayed, and can still be paused and removed."""
     leader = cluster.replicas[1]
     cluster.submit(1, SetRecurring("r", NewJob("t"), every_ms=100))
     cluster.submit(1, SetRecurring("s", NewJob("t"), every_ms=100))
@@ -364,8 +365,8 @@ def test_commands_waiting_when_the_disk_fills_are_refused(cluster: Any) -> None:
     assert len(cluster.refused) == 1
 
 
-def test_full_disk_triggers_two_snapshots_and_no_more(cluster: Any) -> None:
-    """Two snapshots are kept, so only the second new one allows to remove old segments."""
+def test_full_disk_triggers_exactly_two_snapshots(cluster: Any) -> None:
+    """Two snapshots are kept, so old segments can only be removed after the second new snapshot."""
     leader = cluster.replicas[1]
     size = leader.config.snapshot_after_bytes // 4
     for _ in range(8):

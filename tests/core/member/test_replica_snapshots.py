@@ -19,7 +19,7 @@ VOTERS = ConfState((1, 2, 3))
 
 @pytest.fixture
 def small(cluster: Any) -> Any:
-    """The same cluster with a snapshot every 10 entries; 3 entries stay in the log."""
+    """Return a cluster that takes a snapshot every 10 entries, and keeps 3 entries in the log."""
     for node, replica in cluster.replicas.items():
         replica.config = ReplicaConfig(replica.config.raft, snapshot_after_entries=10, keep_entries=3)
         assert replica.config.raft.node_id == node
@@ -71,7 +71,8 @@ def test_member_behind_the_trimmed_log_is_restored_from_a_snapshot(small: Any) -
 
 @pytest.fixture
 def large(small):
-    """Its snapshots are far apart, and 4,000 bytes of log stay in memory: about 25 entries."""
+    """Return a cluster whose snapshots are far apart, and which keeps about 25 entries (4,000
+    bytes) in memory."""
     for replica in small.replicas.values():
         replica.config = replace(replica.config, keep_bytes=4_000)
         replica.space_snapshots(10**9)
@@ -83,7 +84,7 @@ def entries_in_memory(replica):
 
 
 def without_third(cluster, jobs):
-    """It returns after so many jobs."""
+    """Keep the third member down during this many jobs."""
     cluster.cut = {3}
     for _ in range(jobs):
         cluster.submit(1, EnqueueJobs((NewJob("t", bytes(50), queue="q"),)))
@@ -121,7 +122,7 @@ def test_leader_keeps_the_log_for_a_member_that_is_down_briefly(large):
 
 @pytest.mark.parametrize("fails_first", [False, True])
 def test_member_that_was_down_for_long_gets_a_new_snapshot(large, fails_first):
-    """The log in memory does not continue the last one."""
+    """The log in memory does not continue the last snapshot."""
     leader = large.replicas[1]
     without_third(large, 600)
     assert entries_in_memory(leader) <= 50
@@ -207,7 +208,7 @@ def test_no_snapshot_is_taken_while_an_installed_one_is_written(
     assert replica.store.digest() == small.replicas[1].store.digest()
 
 
-def test_log_that_is_long_to_replay_gets_a_snapshot_however_small_it_is(cluster, monkeypatch):
+def test_small_log_that_is_slow_to_replay_gets_a_snapshot(cluster, monkeypatch):
     monkeypatch.setattr("quorker_core.member.snapshot_plan.CHANGES_MAX", 1000)
     cluster.replicas[1].snapshots.log_bytes_min = 1 << 30
     indexes = []

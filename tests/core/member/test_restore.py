@@ -31,7 +31,7 @@ NOW = CLOCK_ORIGIN_WT + 700 * DAY_MS
 END_OF_AN_EPOCH = CLOCK_ORIGIN_WT + 9 * START_INDEXES // ENTRIES_PER_MS - 1
 
 
-def test_positions_of_the_clock_never_change():
+def test_restore_positions_derived_from_the_clock_never_change():
     """Restores by different versions must be ordered too."""
     assert clock_position(1_800_000_000_000) == Position(39, 133_787_451_395)
 
@@ -39,13 +39,15 @@ def test_positions_of_the_clock_never_change():
 @pytest.mark.parametrize("now", [NOW, END_OF_AN_EPOCH])
 @pytest.mark.parametrize("later_ms", [1, 1000, 400 * DAY_MS])
 @pytest.mark.parametrize(("first_epoch", "second_epoch"), [(0, 0), (5, 0), (33, 1)])
-def test_later_restore_begins_after_all_that_an_earlier_one_wrote(now, later_ms, first_epoch, second_epoch):
+def test_later_restore_begins_after_every_index_of_an_earlier_restore(
+    now, later_ms, first_epoch, second_epoch
+):
     first = first_position(JobStore(epoch=first_epoch), 0, now)
     reached = Position(first.epoch, first.log_index + 30 * later_ms)
     assert first_position(JobStore(epoch=second_epoch), 0, now + later_ms) > reached
 
 
-def test_epoch_from_an_old_script_does_not_go_back_behind_the_clock():
+def test_epoch_from_an_old_script_is_not_lower_than_the_clocks_epoch():
     assert first_position(JobStore(), 0, NOW, epoch=2) == clock_position(NOW)
 
 
@@ -81,7 +83,7 @@ def test_jobs_finish_if_a_new_epoch_begins_at_a_lower_index():
     assert [store.jobs[each].state for each in (*old_ids, new_id)] == ["Succeeded"] * 3
 
 
-def test_founder_and_placeholder_name_the_same_backup():
+def test_restored_store_and_its_placeholder_name_the_same_backup():
     store = JobStore()
     store.apply(5, b"")
     placeholder = placeholder_for(store)
@@ -90,7 +92,7 @@ def test_founder_and_placeholder_name_the_same_backup():
     assert mark_of(store) == RestoreMark(mark_of(placeholder).backup_id, 3)
 
 
-def test_mark_that_a_client_has_overwritten_counts_as_missing():
+def test_restore_mark_that_a_client_has_overwritten_counts_as_missing():
     store = JobStore()
     store.collections.hashes.merge(RESTORE_KEY, {"backup_id": "9" * 30, "first_index": None})
     assert mark_of(store) == RestoreMark()

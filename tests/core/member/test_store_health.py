@@ -56,7 +56,7 @@ def test_large_waiting_jobs_give_a_warning_before_the_store_is_full():
     assert 15 <= seen.count(("store_nearly_full", "bytes")) <= 25
 
 
-def test_succeeded_jobs_count_while_the_least_retention_protects_them():
+def test_succeeded_jobs_count_while_the_minimum_retention_protects_them():
     lone = limited(max_jobs=10)
     lone.do(SetRangeInHash(SETTINGS_KEY, ((LEAST_RETENTION, "5000"),)))
     worker = lone.worker("default")
@@ -70,7 +70,7 @@ def test_succeeded_jobs_count_while_the_least_retention_protects_them():
     assert keys(lone) == []
 
 
-def test_many_queues_reach_their_limit_and_only_the_longest_are_named():
+def test_queue_limit_is_reported_and_only_the_longest_queues_are_listed():
     lone = limited(max_queues=30)
     lone.enqueue(*(NewJob("t", queue=f"q{number}") for number in (*range(30), 29)))
     assert keys(lone) == [("store_full", "queues")]
@@ -78,7 +78,7 @@ def test_many_queues_reach_their_limit_and_only_the_longest_are_named():
     assert (named[0], len(named)) == ("q29", SUBJECTS_MAX)
 
 
-def test_every_queue_gets_its_turn_and_a_finding_lasts_as_long_as_its_cause():
+def test_every_queue_is_checked_in_turn_and_a_finding_lasts_as_long_as_its_cause():
     def check():
         return {each.key for each in store_findings(lone.store, lone.wt, rotation)}
 
@@ -97,7 +97,7 @@ def test_every_queue_gets_its_turn_and_a_finding_lasts_as_long_as_its_cause():
 
 
 @pytest.mark.parametrize("level", [4, 5])
-def test_lowering_the_least_retention_frees_a_store_beyond_its_reserve(level):
+def test_lowering_the_minimum_retention_frees_an_overfull_store(level):
     lone = LoneStore(level=level)
     lone.do(SetRangeInHash(SETTINGS_KEY, ((LEAST_RETENTION, "5000"),)))
     worker = lone.worker("default")

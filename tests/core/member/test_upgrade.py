@@ -16,7 +16,7 @@ NEW, OLD = 4, 3
 
 
 def start(cluster: Any, node: int, supports: int) -> None:
-    """This member was started again, with a build that supports this level."""
+    """Restart this member with a version that supports this level."""
     member = cluster.members[node]
     member.upgrade = Upgrade(member.replica, supports)
     for other in cluster.members:
@@ -32,7 +32,7 @@ def levels(cluster: Any) -> list[int]:
 
 @pytest.fixture
 def upgraded(cluster: Any) -> Any:
-    """All members support the new level, and another one leads than when the cluster began."""
+    """Return a cluster whose members all support the new level, and whose leader has changed."""
     cluster.replicas[1].transfer(2)
     cluster.settle()
     for node in (1, 2, 3):
@@ -40,7 +40,7 @@ def upgraded(cluster: Any) -> Any:
     return cluster
 
 
-def test_new_cluster_is_raised_before_its_first_job(lone: Any) -> None:
+def test_new_cluster_reaches_the_newest_level_before_its_first_job(lone: Any) -> None:
     member = lone.members[1]
     member.upgrade = Upgrade(member.replica, NEW)
     member.upgrade.on_leader_changed()
@@ -66,7 +66,7 @@ def test_level_rises_some_minutes_after_the_last_member_supports_it(cluster: Any
     assert not cluster.members[2].upgrade.is_pending
 
 
-def test_member_that_disconnects_starts_the_wait_anew(upgraded: Any) -> None:
+def test_member_that_disconnects_restarts_the_wait_for_the_new_level(upgraded: Any) -> None:
     upgraded.advance(RAISE_AFTER_MS - 5_000, step=500)
     upgraded.members[2].peer_unreachable(3)
     upgraded.advance(10_000)
@@ -78,7 +78,7 @@ def test_member_that_disconnects_starts_the_wait_anew(upgraded: Any) -> None:
     assert levels(upgraded) == [NEW] * 3
 
 
-def test_operators_hold_and_finish_the_raise(upgraded: Any) -> None:
+def test_operators_can_delay_or_finish_raising_the_level(upgraded: Any) -> None:
     upgraded.submit(1, hold("we look at graphs first"))
     upgraded.submit(1, finish(NEW))
     upgraded.advance(2 * RAISE_AFTER_MS, step=500)
@@ -89,7 +89,7 @@ def test_operators_hold_and_finish_the_raise(upgraded: Any) -> None:
     assert levels(upgraded) == [NEW] * 3
 
 
-def test_raise_waits_for_a_change_of_the_members(upgraded: Any) -> None:
+def test_raising_the_level_waits_for_a_membership_change(upgraded: Any) -> None:
     replica = upgraded.replicas[2]
     replica.raft.acting_as.pending_config_index = replica.raft.last_index + 100
     upgraded.submit(1, finish(NEW))
@@ -97,7 +97,9 @@ def test_raise_waits_for_a_change_of_the_members(upgraded: Any) -> None:
     assert levels(upgraded) == [OLD] * 3
 
 
-def test_version_fence_is_set_before_the_raise_is_written_or_sent(upgraded: Any, monkeypatch: Any) -> None:
+def test_old_versions_are_locked_out_before_the_new_level_is_written_or_sent(
+    upgraded: Any, monkeypatch: Any
+) -> None:
     seen: dict[int, list[Any]] = {node: [] for node in upgraded.members}
     perform = upgraded._perform
 
@@ -125,8 +127,8 @@ def carries_level(effect: object) -> bool:
     return any(entry.kind is LEVEL for entry in entries)
 
 
-def test_level_cannot_be_raised_by_another_member(cluster: Any) -> None:
-    """As a forwarded entry it would come without the checks of the leader."""
+def test_only_the_leader_can_raise_the_level(cluster: Any) -> None:
+    """A forwarded entry would bypass the checks of the leader."""
     cluster.replicas[2].raft.propose([bytes([NEW])], 99, EntryKind.LEVEL)
     cluster.advance(1_000)
     assert levels(cluster) == [OLD] * 3

@@ -60,7 +60,7 @@ def test_empty_change_is_encoded_as_no_bytes() -> None:
 
 
 @given(st.binary(max_size=40), st.sampled_from(EntryKind))
-def test_hostile_bytes_are_a_value_error_or_canonical(data: bytes, kind: EntryKind) -> None:
+def test_arbitrary_bytes_raise_value_error_or_decode_canonically(data: bytes, kind: EntryKind) -> None:
     try:
         change = decode_change(data, kind)
     except ValueError:
@@ -119,7 +119,9 @@ def test_impossible_changes_are_refused() -> None:
         (ConfigChange((), Transition.EXPLICIT), True, False),
     ],
 )
-def test_transition_decides_how_a_change_is_made(change: ConfigChange, joint: bool, by_itself: bool) -> None:
+def test_transition_mode_decides_whether_joint_consensus_is_used(
+    change: ConfigChange, joint: bool, by_itself: bool
+) -> None:
     config, _ = apply_change(members(1, 2), change, TEMPLATE)
     assert config.is_joint is joint
     assert config.auto_leave is (joint and by_itself)
@@ -152,7 +154,7 @@ def test_demotion_and_promotion_keep_the_progress() -> None:
     assert (promoted[1][3].is_learner, promoted[1][3].match_index) == (False, 8)
 
 
-def test_removal_and_return_start_another_session() -> None:
+def test_member_that_is_removed_and_added_again_gets_a_new_replication_session() -> None:
     before = members(1, 2, 3)
     before[1][3].match_index = 8
     removed = simple(before, (ChangeStep(ChangeKind.REMOVE, 3),), TEMPLATE)

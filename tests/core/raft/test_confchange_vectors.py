@@ -19,7 +19,7 @@ from quorker_core.raft.progress import ProgressTemplate
 from tests.support.transcript.format import format_configuration, format_progress_map, parse_steps
 from tests.support.transcript.parser import Directive, parse_transcript
 
-WORDING = {  # how etcd words the refusals
+WORDING = {  # etcd's wording of each refusal
     ChangeRefusal.ALREADY_JOINT: "config is already joint",
     ChangeRefusal.NOT_JOINT: "can't leave a non-joint config",
     ChangeRefusal.SIMPLE_IN_JOINT: "can't apply simple config change in joint config",
@@ -29,7 +29,7 @@ WORDING = {  # how etcd words the refusals
 }
 
 
-def test_confchange_vector(confchange_vector: Path) -> None:
+def test_configuration_changes_match_the_etcd_test_vectors(confchange_vector: Path) -> None:
     directives = parse_transcript(confchange_vector.read_text()).directives
     assert directives
     members: Members = (Configuration(), {})
@@ -58,7 +58,7 @@ def changed(directive: Directive, members: Members, template: ProgressTemplate) 
 
 
 def assert_restorable(members: Members) -> None:
-    """What a snapshot says about a configuration gives that configuration again."""
+    """Check that the configuration can be restored from what a snapshot says about it."""
     config, progress = members
     again, fresh = restore(to_conf_state(config), ProgressTemplate(1, max_inflight_messages=1))
     assert again == config

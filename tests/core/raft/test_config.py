@@ -56,7 +56,7 @@ def test_draws_depend_on_seed_and_counter_only() -> None:
     assert draws != [prng.uniform(8, counter, 10, 19) for counter in range(1000)]
 
 
-def test_draws_are_even() -> None:
+def test_random_draws_are_evenly_distributed() -> None:
     draws = [prng.uniform(1, counter, 0, 9) for counter in range(10_000)]
     assert all(900 < draws.count(value) < 1100 for value in range(10))
 
@@ -75,7 +75,8 @@ BASE_AT_5 = SnapshotMeta(5, 2, ConfState((1,)))
         DurableState(HardState(2), BASE_AT_5, (Entry(2, 7),)),  # a gap
         DurableState(HardState(2), BASE_AT_5, (Entry(1, 6),)),  # a term before the snapshot's
         DurableState(HardState(2), BASE_AT_5, (Entry(3, 6),)),  # a term that was never entered
-        DurableState(HardState(2), BASE_AT_5, (Entry(2, 6),), applied_index=7),  # a state from the future
+        # Applied beyond the end of the log.
+        DurableState(HardState(2), BASE_AT_5, (Entry(2, 6),), applied_index=7),
     ],
 )
 def test_contradictory_disk_contents_are_fatal(durable: DurableState) -> None:
@@ -100,7 +101,7 @@ def test_bootstrapped_member_may_be_at_term_zero() -> None:
 @pytest.mark.parametrize(
     ("before", "after"), [(member, RaftState.become_leader), (leader, RaftState.become_candidate)]
 )
-def test_roles_change_only_along_the_table(
+def test_role_change_outside_the_transition_table_is_an_assertion_error(
     before: Callable[[], Raft], after: Callable[[Raft], object]
 ) -> None:
     with pytest.raises(AssertionError, match="no way"):

@@ -69,7 +69,8 @@ def test_pre_vote_does_not_reset_the_election_timer() -> None:
 
 
 def test_pre_vote_of_an_old_term_is_refused_with_the_current_one() -> None:
-    """E5: if it were ignored, a member that once had a higher term could wait for ever."""
+    """Known bug E5: if it were ignored, a member that once had a higher term could wait for
+    ever."""
     raft = member(term=4)
     raft.step(RequestVote(2, 1, 3, 9, 9, pre_vote=True))
     (answer,) = heard(raft, VoteResponse)
@@ -85,13 +86,13 @@ def test_refused_pre_vote_raises_the_term_of_the_candidate() -> None:
 
 
 def test_answers_to_the_pre_vote_do_not_count_in_the_election() -> None:
-    """E4: they say nothing about a vote."""
+    """Known bug E4: an answer to a pre-vote says nothing about the real vote."""
     raft = candidate()
     raft.step(VoteResponse(2, 1, raft.term, granted=True, pre_vote=True))
     assert raft.role is Role.CANDIDATE
 
 
-def test_late_answer_to_the_pre_vote_before_does_not_count_in_this_one() -> None:
+def test_late_answer_to_an_earlier_pre_vote_does_not_count() -> None:
     """A grant names the term that was asked about. An answer to the previous pre-vote is about the
     term that this member is in by now; counted, it unseated a leader that all others heard."""
     raft = member(term=4, pre_vote=True)
@@ -123,14 +124,14 @@ def test_returning_member_does_not_unseat_the_leader() -> None:
 
 
 def test_repeated_vote_counts_once() -> None:
-    """E3: votes are counted by voter."""
+    """Known bug E3: votes are counted by voter."""
     raft = candidate(conf_state=ConfState((1, 2, 3, 4, 5)))
     for _ in range(3):
         raft.step(VoteResponse(2, 1, raft.term, granted=True))
     assert raft.role is Role.CANDIDATE
 
 
-def test_first_answer_of_a_voter_stands() -> None:
+def test_only_the_first_answer_of_a_voter_counts() -> None:
     raft = candidate()
     raft.step(VoteResponse(2, 1, raft.term, granted=False))
     raft.step(VoteResponse(2, 1, raft.term, granted=True))
@@ -145,7 +146,7 @@ def test_votes_of_non_members_and_learners_do_not_count() -> None:
 
 
 def test_learner_answers_vote_requests() -> None:
-    """E10: it may have been promoted without knowing it yet."""
+    """Known bug E10: it may have been promoted without knowing it yet."""
     raft = member(conf_state=ConfState((2, 3), learners=(1,)))
     raft.step(RequestVote(2, 1, 5, 9, 9))
     assert [answer.granted for answer in heard(raft, VoteResponse)] == [True]
@@ -165,7 +166,7 @@ def test_non_voter_never_campaigns(conf_state: ConfState) -> None:
 def test_leader_that_hears_from_no_quorum_steps_down() -> None:
     raft = settled_leader()
     raft.tick(TIMEOUT)
-    assert raft.role is Role.LEADER  # they were heard in this interval
+    assert raft.role is Role.LEADER  # the followers answered during this interval
     raft.tick(2 * TIMEOUT)
     assert (raft.role, raft.leader, raft.term) == (Role.FOLLOWER, 0, 2)
 
@@ -207,7 +208,8 @@ def test_leadership_transfer_breaks_the_lease() -> None:
 
 
 def test_leader_of_an_old_term_is_answered_with_the_current_one() -> None:
-    """E6: an answer at our term, or it would send for ever and we would never follow anyone."""
+    """Known bug E6: without an answer at our term, the old leader would send forever and we would
+    never follow anyone."""
     raft = member(term=5)
     raft.step(Heartbeat(2, 1, 3, 1))
     raft.step(AppendEntries(2, 1, 3, 1, 1, (), 1))
@@ -231,7 +233,7 @@ def test_non_voter_always_answers_a_leader_of_an_old_term(conf_state: ConfState)
 
 
 def test_restarted_member_waits_out_old_leases_before_it_votes() -> None:
-    """E14: under lease reads it may have promised a leader not to vote for another."""
+    """Known bug E14: under lease reads it may have promised a leader not to vote for another."""
     raft = member(term=4, lease_reads=True)
     raft.step(RequestVote(2, 1, 5, 9, 9))
     assert said(raft) == []
@@ -240,7 +242,7 @@ def test_restarted_member_waits_out_old_leases_before_it_votes() -> None:
     assert [answer.granted for answer in heard(raft, VoteResponse)] == [True]
 
 
-def test_forgotten_leader_is_not_protected() -> None:
+def test_follower_that_forgets_its_leader_no_longer_refuses_votes() -> None:
     raft = member(term=2)
     beat(raft)
     raft.forget_leader()
@@ -299,13 +301,13 @@ def test_single_member_has_no_deadline() -> None:
     assert raft.next_deadline() is None
 
 
-def test_long_jump_sends_one_heartbeat_per_peer() -> None:
+def test_long_clock_jump_sends_one_heartbeat_per_peer() -> None:
     raft = settled_leader(check_quorum=False)
     raft.tick(1000)
     assert [message.to for message in heard(raft, Heartbeat)] == [2, 3]
 
 
-def test_long_jump_starts_one_election() -> None:
+def test_long_clock_jump_starts_one_election() -> None:
     raft = member(term=4)
     raft.tick(1000)
     assert raft.term == 5
@@ -314,7 +316,7 @@ def test_long_jump_starts_one_election() -> None:
 
 
 def test_timeout_is_drawn_anew_at_every_change_of_role() -> None:
-    """E12: with a fixed draw two members could split the vote for ever."""
+    """Known bug E12: with a fixed draw two members could split the vote for ever."""
     raft = member(seed=2)
     draws: list[int] = []
     for _ in range(20):
@@ -363,7 +365,7 @@ def test_same_leader_in_a_new_term_is_a_change() -> None:
     assert of_kind(effects, LeaderChanged) == [LeaderChanged(2, 2), LeaderChanged(2, 3)]
 
 
-def test_only_a_follower_heeds_timeout_now() -> None:
+def test_only_a_follower_obeys_a_timeout_now_message() -> None:
     raft = member(term=2, pre_vote=True)
     raft.step(TimeoutNow(2, 1, 2))
     assert (raft.role, raft.term) == (Role.CANDIDATE, 3)
@@ -372,9 +374,9 @@ def test_only_a_follower_heeds_timeout_now() -> None:
 
 
 def test_rejected_candidate_learns_what_is_committed() -> None:
-    """M3: with an even number of voters, a demoted voter rejected a candidate that had not seen the
-    demotion committed, and the cluster stayed without a leader. A rejection carries the commit
-    index."""
+    """Known bug M3: with an even number of voters, a demoted voter rejected a candidate that had
+    not seen the demotion committed, and the cluster stayed without a leader. A rejection carries
+    the commit index."""
     raft = candidate([2, 2], term=2)
     raft.step(VoteResponse(2, 1, raft.term, granted=False, commit_index=3, commit_term=2))
     assert raft.commit_index == 3
@@ -383,7 +385,7 @@ def test_rejected_candidate_learns_what_is_committed() -> None:
     assert raft.commit_index == 1
 
 
-def test_rejection_says_what_is_committed_a_grant_does_not() -> None:
+def test_refused_vote_carries_the_commit_index_and_a_granted_vote_does_not() -> None:
     raft = member([2, 2], term=2, commit=3)
     raft.step(RequestVote(2, 1, 4, 2, 2))
     raft.step(RequestVote(3, 1, 4, 3, 2))

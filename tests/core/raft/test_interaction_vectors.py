@@ -37,7 +37,7 @@ def difference(directive: Directive, output: str) -> str:
     return f"line {directive.line}: {directive.head}\n" + "\n".join(lines)
 
 
-def test_interaction_vector(interaction_vector: Path) -> None:
+def test_interaction_matches_the_etcd_transcript(interaction_vector: Path) -> None:
     found = differences(parse_transcript(interaction_vector.read_text()))
     deviation = DEVIATIONS.get(interaction_vector.name)
     if deviation is None:
@@ -47,13 +47,13 @@ def test_interaction_vector(interaction_vector: Path) -> None:
         assert deviation.first in found[0]
 
 
-def test_interaction_vector_without_our_deviations(interaction_vector: Path) -> None:
+def test_interaction_matches_the_etcd_transcript_without_our_deviations(interaction_vector: Path) -> None:
     found = differences(parse_transcript(interaction_vector.read_text()), as_etcd=True)
     assert not found, f"{interaction_vector.name}, {found[0]}"
 
 
 @pytest.mark.parametrize("path", OWN_FILES, ids=lambda path: path.stem)
-def test_own_transcript(path: Path) -> None:
+def test_interaction_matches_our_own_transcript(path: Path) -> None:
     transcript = parse_transcript(path.read_text())
     if os.environ.get("QUORKER_REWRITE"):
         outputs = (output for _, output in run_transcript(transcript))

@@ -59,7 +59,7 @@ def invariants_broken(raft: Raft) -> list[str]:
         RequestVote(2, 3, 5, 99, 99),  # to somebody else
         RequestVote(1, 1, 5, 99, 99),  # from ourselves
         RequestVote(0, 1, 5, 99, 99),  # from nobody
-        RequestVote(2, 1, 2 + TERM_JUMP_MAX + 1, 99, 99),  # from a future that cannot be
+        RequestVote(2, 1, 2 + TERM_JUMP_MAX + 1, 99, 99),  # an impossibly high term
         RequestVote(2, 1, -1, 99, 99),
     ],
 )
@@ -97,8 +97,8 @@ def test_append_below_the_commit_index_truncates_nothing() -> None:
 
 
 def test_leader_that_lacks_a_committed_entry_is_fatal() -> None:
-    """The follower would reject every append forever, and no log line would say so. What only a
-    broken promise can cause stops the member."""
+    """Otherwise the follower would reject every append forever, without a log line. Only a broken
+    guarantee can cause this, so the member stops."""
     raft = member([2, 2], term=3, commit=3)
     raft.step(AppendEntries(2, 1, 3, 3, 3, (Entry(3, 4),), 0))
     assert invariants_broken(raft) == ["committed entries never change"]
@@ -131,7 +131,8 @@ def test_two_leaders_in_one_term_are_fatal() -> None:
 
 
 def test_commit_of_an_acknowledged_entry_that_is_gone_is_fatal() -> None:
-    """A heartbeat names only acknowledged entries: our disk lost one, and one voter cannot help."""
+    """A heartbeat names only acknowledged entries, so our disk has lost one, and a single voter
+    cannot recover it."""
     raft = member([2, 2], term=2, conf_state=ConfState((1, 2)))
     beat(raft, commit=4)
     assert invariants_broken(raft) == ["acknowledged entries stay"]
@@ -161,7 +162,7 @@ def test_applying_out_of_order_is_fatal(index: int) -> None:
         (Entry(2, 3),),  # a gap
         (Entry(2, 2), Entry(2, 2)),
         (Entry(3, 2),),  # from after the leader's term
-        (Entry(2, 2), Entry(1, 3)),  # terms fall
+        (Entry(2, 2), Entry(1, 3)),  # a term after the leader's
     ],
 )
 def test_malformed_appends_are_ignored(entries: tuple[Entry, ...]) -> None:

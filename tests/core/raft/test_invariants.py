@@ -180,7 +180,7 @@ BREAKERS = [
 
 
 @pytest.mark.parametrize(("breaker", "named"), BREAKERS, ids=lambda value: getattr(value, "__name__", ""))
-def test_broken_state_is_named(breaker: Callable[[Raft], None], named: str) -> None:
+def test_broken_state_invariant_is_reported(breaker: Callable[[Raft], None], named: str) -> None:
     raft = settled_leader()
     raft.propose([b"a"], 9)
     assert check_state(raft) == []
@@ -188,7 +188,7 @@ def test_broken_state_is_named(breaker: Callable[[Raft], None], named: str) -> N
     assert any(named in violation for violation in check_state(raft))
 
 
-def test_candidate_that_did_not_vote_for_itself_is_named() -> None:
+def test_candidate_that_did_not_vote_for_itself_is_reported() -> None:
     raft = candidate()
     raft.voted_for = 2
     assert check_state(raft) == ["a candidate voted for 2"]
@@ -227,7 +227,7 @@ def healthy() -> MemberView:
         ({"match_indexes": ((2, 1, 9),)}, {"match_indexes": ((2, 1, 8),)}, "the match of 2 falls"),
     ],
 )
-def test_broken_step_is_named(before: dict[str, Any], after: dict[str, Any], named: str) -> None:
+def test_broken_step_invariant_is_reported(before: dict[str, Any], after: dict[str, Any], named: str) -> None:
     violations = check_step(replace(healthy(), **before), replace(healthy(), **after))
     assert any(named in violation for violation in violations)
 

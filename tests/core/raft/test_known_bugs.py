@@ -38,7 +38,7 @@ ELSEWHERE: Final = {
     "E8 a removed member disrupts": "core/raft/test_paper_cluster.py::test_6_a_removed_server_does_not_disrupt_the_cluster",
     "S4 a rename that is not synced": "core/disk/test_crash_states.py::test_missing_sync_is_detected",
     "S5 damage is taken for a torn end": "core/disk/test_damage.py::test_flipped_bit_loses_at_most_the_last_batch",
-    "S7 one damaged member takes everybody's data": "core/disk/test_set_aside.py::test_no_damage_leads_to_a_second_vote",
+    "S7 one damaged member takes everybody's data": "core/disk/test_set_aside.py::test_no_kind_of_damage_allows_a_second_vote_in_one_term",
     "S10 what was applied and its index differ": "core/jobs/test_replicas.py::test_replica_restored_at_any_point_stays_equal",
     "S11 term and vote are two writes": "core/disk/test_crash_states.py::test_every_crash_state_recovers",
     "S12 a full disk leaves half a record": "core/disk/test_storage_errors.py::test_full_disk_refuses_a_batch_until_there_is_space",
@@ -51,7 +51,7 @@ ELSEWHERE: Final = {
 
 
 @pytest.mark.parametrize("bug", ELSEWHERE)
-def test_tests_of_bugs_that_are_elsewhere_exist(bug: str) -> None:
+def test_tests_that_are_referenced_for_other_known_bugs_exist(bug: str) -> None:
     file, _, name = ELSEWHERE[bug].partition("::")
     assert f"def {name}(" in (TESTS / file).read_text()
 
@@ -64,7 +64,7 @@ def take(cluster: Cluster, kind: type[Message]) -> list[Message]:
 
 
 def step(cluster: Cluster, *nodes: int) -> None:
-    """The members do what they have to do, and their disks finish; nothing is delivered."""
+    """Let the members perform their effects and finish their writes, but deliver no message."""
     for node in nodes:
         cluster.perform(node)
         cluster.sync(node)
@@ -202,7 +202,7 @@ def test_l2_stale_append_truncates_nothing() -> None:
     cluster.queue.extend(first)
     cluster.settle()
     propose(cluster, 1, b"c", b"d")
-    for message in first:  # it was also delayed, and arrives again
+    for message in first:  # the first append was also delayed, and arrives again
         cluster[2].step(message)
     cluster[2].step(AppendEntries(1, 2, cluster[1].term, 2, cluster[1].term, (), 2))
     assert cluster[2].last_index == cluster[1].last_index
@@ -346,7 +346,8 @@ def test_r2_isolated_leader_serves_no_stale_read() -> None:
 
 
 def test_r3_late_answer_to_an_old_round_confirms_no_new_read() -> None:
-    """Also when the same member leads again, in a later term: rounds are numbered per term."""
+    """This holds even if the same member leads again in a later term, because rounds are numbered
+    per term."""
     cluster = Cluster(3, pre_vote=False)
     cluster.elect(1)
     session = cluster[1].progress[2].session

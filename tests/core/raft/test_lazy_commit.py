@@ -14,7 +14,7 @@ def raft():
 
 
 def commit(raft, *peers):
-    """The (receiver, commit index) of what follows."""
+    """Return (receiver, commit index) for each of the next messages."""
     flush(raft)
     for peer in peers:
         accept(raft, peer, raft.last_index)
@@ -35,7 +35,7 @@ def test_commit_index_waits_until_it_is_announced(raft):
     assert told(raft) == []
 
 
-def test_next_entries_carry_it(raft):
+def test_next_entries_carry_the_commit_index(raft):
     raft.propose([b"one"], 1)
     commit(raft, 2)
     raft.propose([b"two"], 2)
@@ -47,7 +47,7 @@ def test_removed_member_is_notified_at_once(raft):
     assert (3, raft.last_index) in commit(raft, 2)
 
 
-def test_late_acknowledgement_needs_no_drain(raft):
+def test_acknowledgement_after_the_commit_causes_no_effects(raft):
     raft.propose([b"one"], 1)
     flush(raft)
     accept(raft, 2, raft.last_index)
@@ -57,7 +57,7 @@ def test_late_acknowledgement_needs_no_drain(raft):
     assert not raft.needs_drain
 
 
-def test_write_goes_before_what_is_to_be_applied(raft):
+def test_urgent_write_is_drained_before_entries_to_apply(raft):
     raft.propose([b"one"], 1)
     flush(raft)
     accept(raft, 2, raft.last_index)

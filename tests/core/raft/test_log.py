@@ -14,7 +14,7 @@ def log() -> RaftLog:
     return RaftLog(10, 1, [Entry(term, index, b"x" * 10) for index, term in enumerate(TERMS, 11)])
 
 
-def test_bounds() -> None:
+def test_log_knows_its_first_and_last_index() -> None:
     assert (log().first_index, log().last_index, log().last_term) == (11, 16, 6)
     empty = RaftLog(10, 3)
     assert (empty.first_index, empty.last_index, empty.last_term) == (11, 10, 3)
@@ -34,15 +34,15 @@ def test_entry_is_found_by_its_index() -> None:
     assert log().entry(10) is log().entry(17) is None
 
 
-def test_entries_of_a_half_open_range() -> None:
+def test_entries_returns_a_half_open_range() -> None:
     assert [entry.index for entry in log().entries(12, 14)] == [12, 13]
     assert log().entries(14, 14) == ()
-    assert [entry.index for entry in log().entries(1, 12)] == [11]  # what is compacted is not there
+    assert [entry.index for entry in log().entries(1, 12)] == [11]  # compacted entries are left out
     assert [entry.index for entry in log().entries(16, 99)] == [16]
 
 
 @pytest.mark.parametrize(("fit", "count"), [(0, 1), (1, 1), (2, 2), (5, 5), (9, 6)])
-def test_byte_limit_takes_as_many_as_fit_and_at_least_one(fit: int, count: int) -> None:
+def test_byte_limit_returns_as_many_entries_as_fit_but_at_least_one(fit: int, count: int) -> None:
     size = ENTRY_OVERHEAD_BYTES + 10
     assert len(log().entries(11, 17, max_bytes=fit * size)) == count
     assert len(log().entries(11, 17, max_bytes=fit * size + size - 1)) == count
@@ -52,7 +52,9 @@ def test_byte_limit_takes_as_many_as_fit_and_at_least_one(fit: int, count: int) 
     ("last_index", "last_term", "is_up_to_date"),
     [(16, 6, True), (17, 6, True), (15, 6, False), (11, 7, True), (99, 5, False)],
 )
-def test_which_of_two_logs_is_more_up_to_date(last_index: int, last_term: int, is_up_to_date: bool) -> None:
+def test_up_to_date_check_compares_last_term_then_last_index(
+    last_index: int, last_term: int, is_up_to_date: bool
+) -> None:
     assert log().is_up_to_date(last_index, last_term) is is_up_to_date
 
 
@@ -60,7 +62,9 @@ def test_which_of_two_logs_is_more_up_to_date(last_index: int, last_term: int, i
     ("first", "terms", "conflict"),
     [(11, [1, 1, 4], 0), (15, [5, 6, 6], 17), (13, [4, 5], 14), (17, [6], 17), (11, [2], 11), (11, [], 0)],
 )
-def test_first_entry_that_is_new_or_different(first: int, terms: list[int], conflict: int) -> None:
+def test_find_conflict_returns_the_first_new_or_different_entry(
+    first: int, terms: list[int], conflict: int
+) -> None:
     assert log().find_conflict([Entry(term, index) for index, term in enumerate(terms, first)]) == conflict
 
 
@@ -71,16 +75,16 @@ def test_first_entry_that_is_new_or_different(first: int, terms: list[int], conf
         (16, 5, (15, 5)),
         (16, 4, (14, 4)),
         (16, 3, (12, 1)),
-        (16, 0, (9, 0)),  # everything we know is of a later term; below the base nothing is known
+        (16, 0, (9, 0)),  # all known entries have a later term, and nothing is known below the base
         (99, 4, (99, 0)),
         (0, 3, (0, 0)),
     ],
 )
-def test_where_two_logs_may_agree_skips_whole_terms(index: int, term: int, found: tuple[int, int]) -> None:
+def test_find_conflict_by_term_skips_whole_terms(index: int, term: int, found: tuple[int, int]) -> None:
     assert log().find_conflict_by_term(index, term) == found
 
 
-def test_append_and_truncate() -> None:
+def test_entries_can_be_appended_and_truncated() -> None:
     subject = log()
     subject.truncate_from(13)
     assert (subject.last_index, subject.last_term) == (12, 1)
@@ -126,9 +130,9 @@ def test_payload_counts_data_only() -> None:
         ([], True),
         ([(3, 11), (3, 12), (5, 13)], True),
         ([(3, 12)], False),  # a gap
-        ([(3, 11), (3, 11)], False),  # twice the same
+        ([(3, 11), (3, 11)], False),  # the same index twice
         ([(4, 11), (3, 12)], False),  # terms fall
-        ([(1, 11)], False),  # before the term of what precedes it
+        ([(1, 11)], False),  # a term below that of the preceding entry
         ([(6, 11)], False),  # after the leader's term
     ],
 )

@@ -33,7 +33,7 @@ GROUPS = st.sampled_from(((1, 2, 3), (1, 2), (2, 3), (1, 3)))
 
 
 class Adversary(RuleBasedStateMachine):
-    """Three members; whatever they ever said can be delivered at any time."""
+    """Runs three members, and may deliver any message that they ever sent, at any time."""
 
     messages = Bundle("messages")
 
@@ -46,8 +46,8 @@ class Adversary(RuleBasedStateMachine):
         )
         self.leaders: dict[int, NodeId] = {}
         self.proposed = self.asked = 0
-        self.floors: dict[int, int] = {}  # of each read: what was committed when it was asked for
-        self.offered: dict[int, Message] = {}  # what waits and is in the bundle already
+        self.floors: dict[int, int] = {}  # for each read, the commit index when it was requested
+        self.offered: dict[int, Message] = {}  # waiting messages that are already in Hypothesis's bundle
 
     # ------------------------------------------------------------------ what the adversary may do
 
@@ -75,7 +75,7 @@ class Adversary(RuleBasedStateMachine):
 
     @rule(target=messages, node=MEMBERS)
     def read(self, node: NodeId) -> object:
-        """What is committed by now must be seen, whenever the read is answered."""
+        """Request a read, which must see everything committed so far, whenever it is answered."""
         self.asked += 1
         self.floors[self.asked] = max(self.cluster.committed, default=1)
         self.cluster[node].read(self.asked)
@@ -94,7 +94,7 @@ class Adversary(RuleBasedStateMachine):
 
     @rule(target=messages, message=messages)
     def deliver(self, message: Message) -> object:
-        """It stays in the bundle: it can come again, and to the next life of its receiver."""
+        """Deliver a message, and keep it, so that it can arrive again, even after a restart."""
         self.cluster[message.to].step(message)
         return self._said(message.to)
 
@@ -128,7 +128,7 @@ class Adversary(RuleBasedStateMachine):
 
     @rule(target=messages, among=GROUPS, rounds=st.integers(1, 4))
     def talk(self, among: tuple[NodeId, ...], rounds: int) -> object:
-        """As `settle`, for a few rounds and with disks that finish nothing."""
+        """Like `settle`, but only for a few rounds, and no disk write finishes."""
         for _ in range(rounds):
             for node in among:
                 self.cluster.perform(node)

@@ -54,14 +54,14 @@ def config_entry(term: int, index: int, wanted: ConfigChange) -> Entry:
 
 
 def commit_all(raft: Raft) -> list[Effect]:
-    """The peers of the present configuration acknowledge all."""
+    """Let the peers of the current configuration acknowledge all entries."""
     effects = flush(raft)
     for peer in raft.peers:
         accept(raft, peer, raft.last_index)
     return effects + flush(raft)
 
 
-# When it takes effect
+# When a change takes effect
 
 
 def test_change_takes_effect_when_it_is_applied() -> None:
@@ -74,7 +74,7 @@ def test_change_takes_effect_when_it_is_applied() -> None:
     assert of_kind(effects, ConfigChanged) == [ConfigChanged(ConfState((1, 2, 3, 4)), raft.applied_index)]
 
 
-def test_new_member_is_sent_to_at_once() -> None:
+def test_leader_sends_to_a_new_member_at_once() -> None:
     raft = settled_leader()
     raft.propose_config(add(4), 1)
     flush(raft)
@@ -120,7 +120,7 @@ def test_change_takes_effect_once() -> None:
 def test_impossible_or_unreadable_changes_are_skipped_by_all() -> None:
     raft = member(term=2)
     entries = (
-        config_entry(2, 2, ConfigChange()),  # nothing to leave
+        config_entry(2, 2, ConfigChange()),  # leaves a joint configuration, although there is none
         Entry(2, 3, b"\xff not a change", EntryKind.CONFIG_V2),
         config_entry(2, 4, remove(1, 2, 3)),
         config_entry(2, 5, add(4)),
@@ -142,7 +142,7 @@ def test_after_a_restart_changes_up_to_the_applied_index_hold_and_later_ones_wai
 
 
 def refused(raft: Raft, wanted: ConfigChange) -> list[Dropped]:
-    """The answer to a refused proposal; in its place stands an empty entry."""
+    """Return the answer to a refused proposal, which an empty entry replaces in the log."""
     raft.propose_config(wanted, 9)
     effects = flush(raft)
     entry = raft.log.entry(raft.last_index)
@@ -152,7 +152,7 @@ def refused(raft: Raft, wanted: ConfigChange) -> list[Dropped]:
     return of_kind(effects, Dropped)
 
 
-def test_one_change_at_a_time() -> None:
+def test_second_change_is_refused_while_one_is_pending() -> None:
     raft = settled_leader()
     raft.propose_config(add(4), 1)
     flush(raft)
@@ -162,8 +162,8 @@ def test_one_change_at_a_time() -> None:
     assert [accepted.context for accepted in of_kind(flush(raft), Accepted)] == [2]
 
 
-def test_new_leader_assumes_that_a_change_is_on_its_way() -> None:
-    """M1: until everything it found in its log is applied."""
+def test_new_leader_refuses_changes_until_its_log_is_applied() -> None:
+    """Known bug M1: the leader waits until everything that it found in its log is applied."""
     raft = leader([2, 2])
     assert refused(raft, add(4)) == [Dropped(9, DropReason.CONFIG_PENDING, 1)]
     accept_all(raft)
@@ -210,7 +210,8 @@ def test_forwarded_changes_are_checked_like_local_ones() -> None:
 
 
 def test_member_with_an_unapplied_committed_change_does_not_campaign() -> None:
-    """M2: two members with configurations two changes apart could both win an election."""
+    """Known bug M2: two members with configurations two changes apart could both win an
+    election."""
     raft = member(term=2)
     raft.step(AppendEntries(2, 1, 2, 1, 1, (config_entry(2, 2, add(4)),), 2))
     raft.forget_leader()
@@ -230,7 +231,8 @@ def test_uncommitted_change_does_not_prevent_a_campaign() -> None:
 
 
 def test_second_change_in_a_log_proves_the_first_committed() -> None:
-    """Even if a restart lost the commit index: the second was proposed after the first applied."""
+    """This holds even if a restart lost the commit index, because the second change was proposed
+    after the first was applied."""
     entries = [config_entry(1, 2, add(4)), Entry(1, 3), config_entry(1, 4, add(5)), Entry(1, 5)]
     assert proven_commit(RaftLog(1, 1, entries)) == 2
     assert proven_commit(RaftLog(1, 1, entries[:2])) == 0
@@ -243,7 +245,7 @@ def test_second_change_in_a_log_proves_the_first_committed() -> None:
 
 
 def test_removed_leader_steps_down_or_drops_what_is_proposed() -> None:
-    """M6."""
+    """Known bug M6: a removed leader must not keep accepting proposals."""
     stays = settled_leader(step_down_on_removal=False)
     goes = settled_leader()
     for raft in (stays, goes):
@@ -256,7 +258,7 @@ def test_removed_leader_steps_down_or_drops_what_is_proposed() -> None:
 
 
 def test_demoted_leader_steps_down() -> None:
-    """E9."""
+    """Known bug E9: a leader must step down when it loses its vote."""
     raft = settled_leader()
     raft.propose_config(change(ChangeKind.ADD_LEARNER, 1), 1)
     commit_all(raft)
@@ -278,7 +280,7 @@ def test_two_steps_go_through_a_joint_configuration_that_ends_by_itself() -> Non
 
 
 def test_new_leader_ends_the_joint_configuration_of_its_predecessor() -> None:
-    """M3: the old leader crashes as soon as the change is committed."""
+    """Known bug M3: the old leader crashes as soon as the change is committed."""
     cluster = Cluster(3)
     raft = cluster.elect(1)
     raft.propose_config(change(ChangeKind.REMOVE, 1, 3), 1)
@@ -289,7 +291,7 @@ def test_new_leader_ends_the_joint_configuration_of_its_predecessor() -> None:
         cluster.perform(node)
         cluster.sync(node)
     cluster.deliver()
-    cluster.perform(1)  # 1 knows that it is committed, and nobody else does
+    cluster.perform(1)  # only member 1 knows that the change is committed
     cluster.queue.clear()
     cluster.isolate(1)
     cluster.tick(6 * TIMEOUT)
@@ -299,7 +301,7 @@ def test_new_leader_ends_the_joint_configuration_of_its_predecessor() -> None:
 
 def test_joint_configurations_wait_for_a_transfer_before_they_end() -> None:
     raft = settled_leader(conf_state=ConfState((1, 2, 3), voters_outgoing=(1, 2), auto_leave=True))
-    assert raft.conf_state.auto_leave is False  # it had nothing else to wait for
+    assert raft.conf_state.auto_leave is False  # no transfer was pending, so it left at once
     raft = leader(conf_state=ConfState((1, 2, 3), voters_outgoing=(1, 2), auto_leave=True))
     raft.transfer(2)
     accept_all(raft)
@@ -324,8 +326,9 @@ def test_transfer_to_a_removed_member_is_cancelled(node: int) -> None:
     assert len(of_kind(flush(raft), Accepted)) == (node == 2)
 
 
-def test_two_voters_become_one_although_the_demotion_is_unknown_to_it() -> None:
-    """M3, even size: only the demoted leader, with its longer log, knows that this is committed."""
+def test_remaining_voter_leads_although_it_never_learned_of_the_demotion() -> None:
+    """Known bug M3, even size: only the demoted leader, with its longer log, knows that this is
+    committed."""
     cluster = Cluster(2)
     raft = cluster.elect(2)
     raft.propose_config(change(ChangeKind.ADD_LEARNER, 2), 1)
@@ -338,7 +341,7 @@ def test_two_voters_become_one_although_the_demotion_is_unknown_to_it() -> None:
     cluster.perform(2)
     cluster.sync(2)
     cluster.queue = type(cluster.queue)(message for message in cluster.queue if message.to == 2)
-    cluster.deliver()  # 2 commits its demotion and steps down; what it tells 1 is lost
+    cluster.deliver()  # member 2 commits its demotion and steps down; its message to 1 is lost
     cluster.perform(2)
     cluster.queue.clear()
     assert (cluster[2].conf_state.learners, cluster[1].conf_state.voters) == ((2,), (1, 2))

@@ -343,7 +343,8 @@ def test_5_3_the_leader_includes_its_commit_index_in_appends_and_heartbeats() ->
         for message in sent
         if isinstance(message, (AppendEntries, Heartbeat))
     ]
-    assert told == [(AppendEntries, 2), (Heartbeat, 2), (Heartbeat, 0)]  # 3 acknowledged nothing yet
+    # Member 3 has acknowledged nothing yet.
+    assert told == [(AppendEntries, 2), (Heartbeat, 2), (Heartbeat, 0)]
 
 
 def test_5_3_a_follower_applies_committed_entries_in_log_order() -> None:
@@ -490,16 +491,16 @@ def test_5_4_3_an_entry_applied_at_an_index_is_the_same_everywhere() -> None:
     cluster.elect(1)
     cluster.isolate(1, 2)
     cluster[1].propose([b"blue"], 1)
-    cluster.settle()  # (a): on 1 and 2
+    cluster.settle()  # figure 8 (a): the entry is on members 1 and 2
     cluster.elect_alone(5, 3, 4)
     cluster[5].propose([b"red"], 2)
-    cluster.settle()  # (b): on 5 only
+    cluster.settle()  # figure 8 (b): the entry is on member 5 only
     cluster.heal()
     cluster.isolate(4, 5)
     cluster.members[1].restart()
     cluster.elect_among(1, 2, 3)  # (c): 1 spreads "blue", and commits it with an entry of its own
     cluster.heal()
-    cluster.tick(2 * TIMEOUT)  # (e)
+    cluster.tick(2 * TIMEOUT)  # figure 8 (e)
     assert {tuple(cluster.members[node].data()) for node in cluster.members} == {(b"blue",)}
 
 
@@ -546,7 +547,7 @@ def test_5_5_requests_are_idempotent() -> None:
     first = append(raft, (1, 1), entries)
     assert append(raft, (1, 1), entries) == first
     assert append(raft, (1, 1), entries[:1]).index == 2
-    assert list(raft.log.entries(2, 99)) == entries  # a shorter, older request cuts nothing
+    assert list(raft.log.entries(2, 99)) == entries  # a shorter, older request truncates nothing
 
 
 def test_5_5_a_crashed_follower_catches_up_after_its_restart() -> None:

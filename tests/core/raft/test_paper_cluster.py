@@ -135,7 +135,7 @@ def test_6_a_leader_outside_the_new_configuration_does_not_count_itself_and_step
     assert raft.conf_state.voters == (2,)
 
 
-def test_6_while_it_still_leads_it_does_not_count_itself() -> None:
+def test_6_removed_leader_does_not_count_itself_while_it_still_leads() -> None:
     """An entry proposed before its removal took effect needs a majority of the others."""
     raft = settled_leader(conf_state=ConfState((1, 2, 3, 4)), step_down_on_removal=False)
     raft.propose_config(remove(1), 1)
@@ -152,7 +152,7 @@ def test_6_while_it_still_leads_it_does_not_count_itself() -> None:
     assert raft.commit_index == entry
 
 
-def test_6_a_leader_that_was_removed_takes_nothing_new() -> None:
+def test_6_a_removed_leader_accepts_no_new_proposals() -> None:
     raft = settled_leader(step_down_on_removal=False)
     raft.propose_config(remove(1), 1)
     flush(raft)
@@ -265,7 +265,7 @@ def test_7_each_server_takes_snapshots_by_itself_covering_just_the_committed_ent
 
 
 def test_7_a_snapshot_restarts_the_election_timer() -> None:
-    """Its chunks are the driver's affair; heartbeats go on beside them."""
+    """The driver sends the snapshot's chunks, and heartbeats continue meanwhile."""
     raft = member(term=2)
     raft.set_randomized_election_timeout(TIMEOUT)
     beat(raft)
@@ -343,7 +343,7 @@ def test_8_reads_write_nothing_into_the_log() -> None:
     assert raft.last_index == last
 
 
-def test_8_the_accepted_position_is_known_before_the_outcome_is() -> None:
+def test_8_proposal_learns_its_log_position_before_it_commits() -> None:
     raft = settled_leader()
     raft.propose([b"x", b"y"], 7)
     assert of_kind(flush(raft), Accepted) == [Accepted(7, raft.last_index, raft.term)]

@@ -44,7 +44,8 @@ from tests.support.raft_members import (
 def receive(
     raft: Raft, term: int, previous: tuple[int, int], entries: tuple[Entry, ...]
 ) -> tuple[Effect, ...]:
-    """Member 2 appends as leader of `term`. What the member asks for, not done yet."""
+    """Let member 2 append as the leader of `term`, and return the effects without performing
+    them."""
     raft.step(AppendEntries(2 if term % 2 else 3, 1, term, *previous, entries, 1))
     return raft.drain()
 
@@ -67,7 +68,7 @@ def test_entries_that_come_between_two_drains_share_one_write() -> None:
     assert [entry.data for entry in only_persist(raft.drain()).entries] == [b"0", b"1", b"2"]
 
 
-def test_write_carries_only_what_no_earlier_one_does() -> None:
+def test_write_contains_only_what_no_earlier_write_does() -> None:
     raft = settled_leader()
     raft.propose([b"a"], 1)
     raft.drain()
@@ -85,7 +86,7 @@ def test_acknowledgements_are_cumulative() -> None:
     assert raft.stable_index == 4
 
 
-def test_append_is_acknowledged_only_by_the_write_that_holds_it() -> None:
+def test_append_is_acknowledged_only_after_its_entries_are_written() -> None:
     effects = receive(member(term=2), 3, (1, 1), entries_of(3, 2, 2))
     assert messages(effects) == []
     assert [send.message for send in only_persist(effects).then] == [
@@ -125,7 +126,7 @@ def test_heartbeats_are_answered_at_once() -> None:
     assert len(messages(raft.drain())) == 1
 
 
-def test_vote_is_given_only_by_the_write_that_holds_it() -> None:
+def test_vote_is_sent_only_after_it_is_written() -> None:
     raft = member()
     raft.step(RequestVote(2, 1, 2, 1, 1))
     effects = raft.drain()
@@ -136,7 +137,8 @@ def test_vote_is_given_only_by_the_write_that_holds_it() -> None:
 
 
 def test_vote_requests_wait_for_the_candidates_own_vote() -> None:
-    """E13: else an old grant could be counted for a log that lost its unwritten end in a crash."""
+    """Known bug E13: else an old grant could be counted for a log that lost its unwritten end in a
+    crash."""
     raft = member()
     raft.campaign()
     effects = raft.drain()
@@ -167,7 +169,7 @@ def test_own_vote_of_an_earlier_campaign_does_not_count() -> None:
     assert raft.role is Role.CANDIDATE
 
 
-def test_pre_vote_leaves_at_once() -> None:
+def test_pre_vote_is_sent_without_waiting_for_a_write() -> None:
     raft = member(pre_vote=True)
     raft.campaign()
     effects = raft.drain()
@@ -250,7 +252,8 @@ def test_unwritten_entries_are_not_truncated_on_disk() -> None:
 
 
 def test_late_acknowledgement_does_not_cover_truncated_entries() -> None:
-    """L10: the late confirmation of an overwritten write proves nothing about its entries."""
+    """Known bug L10: the late confirmation of an overwritten write proves nothing about its
+    entries."""
     raft = member(term=2)
     receive(raft, 3, (1, 1), entries_of(3, 2, 3))
     receive(raft, 4, (2, 3), entries_of(4, 3, 1))
@@ -260,7 +263,7 @@ def test_late_acknowledgement_does_not_cover_truncated_entries() -> None:
     assert raft.stable_index == 3
 
 
-def test_same_entry_written_overwritten_and_written_again() -> None:
+def test_entry_that_is_overwritten_and_written_again_is_stable_only_after_the_last_write() -> None:
     """The ABA race: (2, term 3) is written, replaced by (2, term 4) and written again in flight."""
     raft = member(term=2)
     receive(raft, 3, (1, 1), entries_of(3, 2, 1))
@@ -282,7 +285,7 @@ def test_unsent_acknowledgement_of_truncated_entries_is_dropped() -> None:
     assert answers == [AppendResponse(1, 3, 4, 2, commit_index=1)]
 
 
-def test_snapshot_is_one_write_and_cuts_what_contradicts_it() -> None:
+def test_snapshot_is_one_write_that_also_truncates_conflicting_entries() -> None:
     lane = PersistenceLane(5, HardState(2, 0, 3))
     snapshot = SnapshotMeta(9, 2, BASE.conf_state)
     lane.replace(snapshot, kept_to=3, last_index=5)

@@ -36,7 +36,7 @@ def test_window_is_full_at_its_number_of_messages() -> None:
     assert (len(window), window.bytes) == (1, 10)
 
 
-def test_window_is_full_once_its_bytes_are_reached_and_lets_one_append_cross() -> None:
+def test_window_accepts_one_append_beyond_its_byte_limit_and_is_then_full() -> None:
     window = InflightWindow(100, 20)
     window.add(1, 19)
     assert not window.is_full
@@ -67,7 +67,7 @@ def test_window_refuses_misuse() -> None:
         other.add(7, 1)
 
 
-def test_probe_starts_after_what_matches() -> None:
+def test_probe_starts_after_the_match_index() -> None:
     known = replicating(4)
     known.sent_entries(3, 30)
     known.sent_commit = 6
@@ -142,11 +142,11 @@ def test_rejection_of_what_was_acknowledged_is_stale() -> None:
 @pytest.mark.parametrize(
     ("match", "next_index", "rejected", "hint", "changed", "expected"),
     [
-        (0, 10, 8, 5, False, 10),  # not the last probe
+        (0, 10, 8, 5, False, 10),  # rejects an earlier probe, so it is ignored
         (0, 10, 9, 9, True, 9),
-        (0, 10, 9, 2, True, 3),  # the hint skips
-        (0, 10, 9, 50, True, 9),  # but never forward
-        (4, 10, 9, 2, True, 5),  # nor behind what matches
+        (0, 10, 9, 2, True, 3),  # the hint skips entries
+        (0, 10, 9, 50, True, 9),  # a hint never moves the next index forward
+        (4, 10, 9, 2, True, 5),  # a hint never moves the next index below the match
     ],
 )
 def test_rejected_probe_steps_back(
@@ -165,10 +165,10 @@ def test_commit_index_is_sent_once() -> None:
     known.sent_entries(2, 1)
     assert known.can_bump_commit(6)
     known.sent_commit = 7
-    assert not known.can_bump_commit(8)  # it cannot have more than the entries up to 7
+    assert not known.can_bump_commit(8)  # the follower has only the entries up to 7
 
 
-def test_promotion_keeps_what_is_known_and_leaves_the_original() -> None:
+def test_promotion_copies_the_progress_and_leaves_the_original_unchanged() -> None:
     known = replicating(5)
     known.session, known.sent_commit = 9, 4
     known.sent_entries(2, 8)

@@ -19,7 +19,7 @@ from tests.support.transcript.parser import Directive, parse_transcript
 VERDICTS = {VoteResult.WON: "VoteWon", VoteResult.LOST: "VoteLost", VoteResult.PENDING: "VotePending"}
 
 
-def test_quorum_vector(quorum_vector: Path) -> None:
+def test_quorum_matches_the_etcd_test_vectors(quorum_vector: Path) -> None:
     directives = parse_transcript(quorum_vector.read_text()).directives
     assert directives
     for directive in directives:
@@ -67,7 +67,7 @@ def verdict(voters: JointVoters, votes: dict[int, bool]) -> str:
 
 
 def checked_committed(voters: JointVoters, acked: dict[int, int]) -> int:
-    """The committed index, after asking for it in every other way that must agree."""
+    """Return the committed index, after checking that all other ways to compute it agree."""
     committed = joint_committed_index(voters, acked)
     assert committed == joint_committed_index(JointVoters(voters.outgoing, voters.incoming), acked)
     if not voters.outgoing:

@@ -46,7 +46,7 @@ TEMPLATES = {  # {0} and {1} are members, {2} is a set of them, {3} are steps of
 
 
 class Walk:
-    """One random transcript, and what was ever true in it."""
+    """One random transcript, with everything that was ever true in it."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)

@@ -37,7 +37,7 @@ def ready(raft: Raft) -> list[ReadReady]:
     return of_kind(flush(raft), ReadReady)
 
 
-def test_one_round_confirms_all_reads_that_wait() -> None:
+def test_one_heartbeat_round_confirms_all_waiting_reads() -> None:
     raft = settled_leader()
     for context in (5, 6, 7):
         raft.read(context)
@@ -59,7 +59,8 @@ def test_older_round_confirms_older_reads_only() -> None:
 
 
 def test_repeated_answer_confirms_nothing_new() -> None:
-    """R3: rounds are the leader's numbers, so an answer to an old one cannot pass for a new one."""
+    """Known bug R3: rounds are the leader's numbers, so an answer to an old one cannot pass for a
+    new one."""
     raft = settled_leader()
     raft.read(5)
     flush(raft)
@@ -79,7 +80,7 @@ def test_answer_to_a_round_that_was_never_started_is_ignored() -> None:
     raft.read(5)
     flush(raft)
     beat_back(raft, 3, read_round=1)
-    assert ready(raft) == []  # 1 and 3 are two of five
+    assert ready(raft) == []  # members 1 and 3 are only two of five
 
 
 def test_later_heartbeats_repeat_the_open_round() -> None:
@@ -138,7 +139,7 @@ def test_single_member_serves_reads_at_once() -> None:
 
 
 def test_single_member_serves_no_read_before_its_first_commit() -> None:
-    """R1: after a restart the commit index lags behind what was acknowledged."""
+    """Known bug R1: after a restart the commit index lags behind what was acknowledged."""
     raft = member([2, 2, 2], conf_state=ConfState((1,)))
     raft.campaign()
     raft.drain()
@@ -198,7 +199,8 @@ def test_forwarded_reads_of_two_followers_are_kept_apart() -> None:
 
 
 def test_read_response_from_before_a_restart_is_ignored() -> None:
-    """No number is used in two lives, so a late response cannot answer a newer read."""
+    """A member never reuses a read number after a restart, so a late response cannot answer a newer
+    read."""
     cluster = Cluster(3)
     cluster.elect(1)
     numbers: set[int] = set()
@@ -210,7 +212,7 @@ def test_read_response_from_before_a_restart_is_ignored() -> None:
     assert len(numbers) == 3
 
 
-def test_reads_through_a_follower_end_to_end() -> None:
+def test_read_through_a_follower_is_answered() -> None:
     cluster = Cluster(3)
     cluster.elect(1).propose([b"x"], 1)
     cluster.settle()
@@ -274,7 +276,7 @@ def test_follower_does_not_answer_forwarded_reads() -> None:
 
 
 def test_removed_leader_needs_a_majority_for_reads() -> None:
-    """A configuration of one voter is served at once only by that voter."""
+    """With a single voter, only that voter may answer a read at once."""
     raft = settled_leader(conf_state=ConfState((1, 2)), step_down_on_removal=False)
     raft.propose_config(ConfigChange((ChangeStep(ChangeKind.REMOVE, 1),)), 1)
     flush(raft)

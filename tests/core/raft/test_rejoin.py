@@ -54,7 +54,8 @@ def grown(size: int = 3, entries: int = 5, **settings: Any) -> Cluster:
 
 
 def damage(cluster: Cluster, node: int, forgotten: DataLoss, keep: int = 2) -> Raft:
-    """Restart `node` with only its first entries on disk, and with PROMISES nothing else."""
+    """Restart `node` with only its first entries on disk. With PROMISES, it also loses its term and
+    vote."""
     member = cluster.members[node]
     if forgotten is PROMISES:
         member.disk = DurableLog(HardState(), SnapshotMeta(), None)
@@ -69,7 +70,7 @@ def has_a_say(cluster: Cluster, node: int) -> bool:
     return durably and cluster[node].rejoining is None
 
 
-# What it does not do
+# What a rejoining member does not do
 
 
 @pytest.mark.parametrize("pre_vote", [False, True])
@@ -101,7 +102,7 @@ def test_leadership_is_not_transferred_to_a_rejoining_member() -> None:
     assert cluster.leaders() == [1]
 
 
-def test_responses_of_a_rejoining_member_are_marked() -> None:
+def test_responses_of_a_rejoining_member_carry_its_rejoin_id() -> None:
     raft = damage(grown(), 2, ENTRIES)
     raft.step(Heartbeat(1, 2, raft.term, 0, 7, 1))
     raft.step(AppendEntries(1, 2, raft.term, raft.last_index, raft.log.last_term, (), 0, 1))
@@ -113,14 +114,14 @@ def test_responses_of_a_rejoining_member_are_marked() -> None:
     assert {answer.rejoin for answer in answers} == {raft.rejoin_name} != {0}
 
 
-def test_each_restart_while_rejoining_has_a_new_name() -> None:
+def test_each_restart_while_rejoining_gets_a_new_rejoin_id() -> None:
     cluster = grown()
     first = damage(cluster, 2, ENTRIES).rejoin_name
     cluster.members[2].restart()
     assert cluster[2].rejoin_name not in (0, first)
 
 
-# How it is not counted
+# A rejoining member does not count toward a quorum
 
 
 def test_acknowledgements_of_a_rejoining_member_commit_nothing() -> None:
@@ -159,7 +160,8 @@ def test_rejoining_member_confirms_no_read() -> None:
 
 
 def test_acknowledgements_from_before_the_loss_do_not_count() -> None:
-    """L7, S8: acknowledgements, in flight or remembered, of entries that the disk has lost."""
+    """Known bug L7, S8: acknowledgements, in flight or remembered, of entries that the disk has
+    lost."""
     raft = settled_leader()
     raft.propose([b"x"], 1)
     flush(raft)
@@ -171,7 +173,7 @@ def test_acknowledgements_from_before_the_loss_do_not_count() -> None:
     assert raft.commit_index < raft.last_index
 
 
-def test_marked_response_resets_the_progress_of_the_member() -> None:
+def test_response_with_a_rejoin_id_resets_the_progress_of_the_member() -> None:
     raft = settled_leader()
     session = raft.progress[2].session
     raft.step(HeartbeatResponse(2, 1, raft.term, 0, session, 77))
@@ -179,7 +181,7 @@ def test_marked_response_resets_the_progress_of_the_member() -> None:
     assert raft.progress[2].session != session
 
 
-def test_unmarked_response_ends_rejoining_at_the_leader() -> None:
+def test_response_without_a_rejoin_id_ends_rejoining_at_the_leader() -> None:
     raft = settled_leader()
     raft.step(RejoinRequest(2, 1, 0, 77, 1))
     raft.propose([b"x"], 1)
@@ -209,7 +211,7 @@ def test_entries_that_a_member_got_while_rejoining_commit_when_it_has_rejoined(i
     assert raft.commit_index == last
 
 
-# When it has its say again
+# When a rejoining member votes again
 
 
 @pytest.mark.parametrize("forgotten", [ENTRIES, PROMISES])
@@ -300,7 +302,8 @@ def test_rejoin_response_of_another_term_is_ignored() -> None:
 
 
 def test_leader_answers_rejoin_requests_after_its_first_commit() -> None:
-    """Before, its commit index may be behind what the former self helped to commit."""
+    """Before that, the leader's commit index may be behind what the member helped to commit before
+    its loss."""
     cluster = grown()
     cluster.cut = {(1, 2), (2, 1), (1, 3), (3, 1)}
     cluster[3].forget_leader()
@@ -318,7 +321,7 @@ def test_leader_answers_rejoin_requests_after_its_first_commit() -> None:
 
 
 def test_end_of_rejoining_is_durable_before_it_takes_effect() -> None:
-    """A crash in between finds it without a say, and it asks again."""
+    """After a crash in between, the member is still rejoining, and asks again."""
     cluster = grown()
     raft = damage(cluster, 2, ENTRIES)
     while not (raft.rejoining is not None and raft.rejoining.is_over):
@@ -362,7 +365,8 @@ def test_rejoining_member_commits_only_entries_it_received_again() -> None:
 
 @pytest.mark.parametrize("settings", [{}, {"pre_vote": False, "check_quorum": False}])
 def test_leader_learns_the_higher_term_of_a_rejoining_member(settings: dict[str, Any]) -> None:
-    """It campaigns never, so it must not be ignored for ever by a leader whose term it is past."""
+    """A rejoining member never campaigns, so a leader of an older term must not ignore it
+    forever."""
     cluster = grown(**settings)
     disk = cluster.members[2].disk
     disk.hard_state = replace(disk.hard_state, term=cluster[1].term + 3)
@@ -394,10 +398,10 @@ def test_learner_rejoins_like_a_voter() -> None:
     assert cluster[2].last_index == cluster[1].last_index
 
 
-# A disk that went back
+# A disk that lost acknowledged entries
 
 
-def test_follower_notices_that_its_disk_went_back() -> None:
+def test_follower_notices_that_its_disk_lost_acknowledged_entries() -> None:
     cluster = grown()
     disk = cluster.members[2].disk
     disk.entries = disk.entries[:2]
@@ -412,7 +416,7 @@ def test_follower_notices_that_its_disk_went_back() -> None:
     assert has_a_say(cluster, 2)
 
 
-def test_leader_reports_the_disk_that_went_back() -> None:
+def test_leader_reports_a_follower_whose_disk_lost_entries() -> None:
     cluster = grown()
     last = cluster[1].last_index
     disk = cluster.members[2].disk

@@ -111,7 +111,7 @@ def test_every_proposal_is_accepted_with_the_index_of_its_last_entry() -> None:
 def test_new_leader_probes_with_one_append_at_a_time() -> None:
     raft = leader()
     raft.propose([b"a"], 1)
-    assert appends(raft) == []  # the answer to the first one is still to come
+    assert appends(raft) == []  # the first append has not been answered yet
     accept(raft, 2, 2)
     assert [entry.data for sent in appends(raft) for entry in sent.entries] == [b"a"]
 
@@ -123,7 +123,7 @@ def test_lost_probe_is_repeated_after_a_heartbeat() -> None:
     assert (again.previous_index, len(again.entries)) == (1, 1)
 
 
-def test_follower_that_matches_is_sent_to_without_waiting() -> None:
+def test_follower_with_a_matching_log_gets_appends_without_waiting() -> None:
     raft = settled_leader()
     for number in range(3):
         raft.propose([b"%d" % number], number)
@@ -152,7 +152,8 @@ def test_window_is_limited_by_bytes_too() -> None:
 
 
 def test_replication_resumes_after_a_whole_window_is_lost() -> None:
-    """L12: each heartbeat sends one empty append past a full window; its rejection restarts."""
+    """Known bug L12: each heartbeat sends one empty append past a full window; its rejection
+    restarts."""
     raft = settled_leader(max_inflight_messages=2)
     base = raft.last_index
     for number in range(3):
@@ -194,7 +195,7 @@ def test_stale_rejection_is_ignored() -> None:
 
 
 def test_next_index_stays_above_the_match_index() -> None:
-    """L11: however low the hint of a rejection is."""
+    """Known bug L11: however low the hint of a rejection is."""
     raft = settled_leader()
     raft.propose([b"a"], 1)
     said(raft)
@@ -204,7 +205,7 @@ def test_next_index_stays_above_the_match_index() -> None:
 
 
 def test_leader_skips_terms_that_the_follower_lacks() -> None:
-    """L13: one probe per term in conflict, not one per entry."""
+    """Known bug L13: one probe per term in conflict, not one per entry."""
     raft = leader([3] * 20 + [5] * 20)
     reject(raft, 2, raft.last_index - 1, 30, 4)
     (probe,) = appends(raft)
@@ -218,7 +219,7 @@ def test_acknowledgement_beyond_our_log_is_ignored() -> None:
 
 
 def test_late_acknowledgement_lowers_no_match_index() -> None:
-    """L6: match and commit only rise within a term."""
+    """Known bug L6: match and commit only rise within a term."""
     raft = settled_leader()
     accept(raft, 2, 1)
     assert raft.progress[2].match_index == raft.last_index
@@ -228,7 +229,8 @@ def test_late_acknowledgement_lowers_no_match_index() -> None:
 
 
 def test_answers_of_another_session_do_not_count() -> None:
-    """L7: a member removed and added again in one term may lack what it acknowledged before."""
+    """Known bug L7: a member removed and added again in one term may lack what it acknowledged
+    before."""
     raft = settled_leader(conf_state=ConfState((1, 2), learners=(3,)))
     old = raft.progress[3].session
     for kind in (ChangeKind.REMOVE, ChangeKind.ADD_LEARNER):
@@ -244,7 +246,7 @@ def test_answers_of_another_session_do_not_count() -> None:
     assert raft.progress[3].match_index == raft.last_index
 
 
-def test_only_the_first_rejection_of_a_flight_makes_the_leader_probe() -> None:
+def test_only_the_first_rejection_of_pipelined_appends_makes_the_leader_probe() -> None:
     """A network that reorders has one append rejected after the other. Each rejection started a
     probe and each confirmation sent everything again, so traffic multiplied without end. Appends
     and their answers carry the number of their flight."""
@@ -258,7 +260,7 @@ def test_only_the_first_rejection_of_a_flight_makes_the_leader_probe() -> None:
     assert not appends(raft)
 
 
-def test_late_answer_to_an_earlier_flight_ends_no_probing() -> None:
+def test_late_answer_to_earlier_appends_does_not_end_probing() -> None:
     raft, flight = in_flight(1)
     met = raft.last_index - 1
     raft.peer_unreachable(2)
@@ -268,14 +270,14 @@ def test_late_answer_to_an_earlier_flight_ends_no_probing() -> None:
     assert (after_late, raft.progress[2].state) == (ProgressState.PROBE, ProgressState.REPLICATE)
 
 
-def test_acknowledgement_of_an_earlier_flight_counts() -> None:
+def test_acknowledgement_of_earlier_pipelined_appends_counts() -> None:
     raft, flight = in_flight(1)
     raft.peer_unreachable(2)
     answer(raft, raft.last_index, flight)
     assert raft.progress[2].match_index == raft.commit_index == raft.last_index
 
 
-def test_follower_echoes_session_and_flight() -> None:
+def test_follower_echoes_the_session_and_flight_numbers() -> None:
     raft = member(term=2)
     raft.step(AppendEntries(2, 1, 2, 1, 1, (), 1, session=7, flight=3))
     raft.step(AppendEntries(2, 1, 2, 9, 2, (), 1, session=8, flight=4))
@@ -286,7 +288,7 @@ def test_follower_echoes_session_and_flight() -> None:
     assert [message.session for message in answers if isinstance(message, HeartbeatResponse)] == [9]
 
 
-def test_promotion_keeps_the_session() -> None:
+def test_promotion_keeps_the_replication_session() -> None:
     raft = settled_leader(conf_state=ConfState((1, 2), learners=(3,)))
     session = raft.progress[3].session
     raft.propose_config(ConfigChange((ChangeStep(ChangeKind.ADD_VOTER, 3),)), 1)
@@ -316,14 +318,14 @@ def test_heartbeat_commits_what_the_follower_acknowledged() -> None:
 
 
 def test_follower_commits_no_more_than_the_append_proves() -> None:
-    """L4: its own last entry may be of another branch."""
+    """Known bug L4: the follower's last entry may come from another leader."""
     raft = member([2, 2, 2], term=3)
     append(raft, (2, 2), commit=4)
     assert raft.commit_index == 2
 
 
 def test_append_below_the_commit_index_is_answered_with_it() -> None:
-    """L5: what is compacted there is not a conflict."""
+    """Known bug L5: compacted entries below the commit index are not a conflict."""
     raft = member([2, 2, 2], term=3, commit=4)
     flush(raft)
     compact(raft, keep_from=5)
@@ -350,7 +352,7 @@ def test_size_limit_allows_the_first_proposal_and_empty_entries() -> None:
     assert [accepted.context for accepted in of_kind(flush(raft), Accepted)] == [1, 2]
 
 
-def test_applies_are_bounded_over_all_that_are_unfinished() -> None:
+def test_byte_limit_covers_all_unfinished_applies_together() -> None:
     size = ENTRY_OVERHEAD_BYTES + 10
     raft = member(term=2, max_committed_bytes_per_apply=2 * size)
     raft.step(AppendEntries(2, 1, 2, 1, 1, tuple(Entry(2, index, b"x" * 10) for index in range(2, 7)), 6))

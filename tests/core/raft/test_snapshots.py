@@ -98,15 +98,15 @@ def test_acknowledgement_of_a_snapshot_resumes_replication() -> None:
     assert (sent.previous_index, len(sent.entries)) == (raft.snapshot.index, 1)
 
 
-def test_acknowledgement_that_the_log_continues_ends_the_snapshot() -> None:
+def test_acknowledgement_that_reaches_the_leaders_log_ends_the_snapshot_state() -> None:
     raft = behind()
     beat_back(raft, 3)
     flush(raft)
-    accept(raft, 3, raft.first_index - 1)  # older than the one we offered
+    accept(raft, 3, raft.first_index - 1)  # an index before the snapshot that we offered
     assert raft.progress[3].state is ProgressState.REPLICATE
 
 
-def test_acknowledgement_before_the_log_does_not_end_the_snapshot() -> None:
+def test_acknowledgement_before_the_leaders_log_keeps_the_snapshot_state() -> None:
     raft = behind()
     beat_back(raft, 3)
     flush(raft)
@@ -114,7 +114,7 @@ def test_acknowledgement_before_the_log_does_not_end_the_snapshot() -> None:
     assert raft.progress[3].state is ProgressState.SNAPSHOT
 
 
-def test_member_past_its_snapshot_may_still_lack_the_log() -> None:
+def test_follower_beyond_the_offered_snapshot_may_still_need_a_snapshot() -> None:
     """Appends sent before the snapshot can take a follower past it. An invariant that forbade this
     made a healthy leader stop."""
     raft = behind()
@@ -178,7 +178,7 @@ def test_snapshot_is_written_then_installed_then_acknowledged() -> None:
 
 
 def test_entries_after_a_snapshot_are_applied_only_when_it_is_installed() -> None:
-    """N3: nothing is applied on top of a state that is not there."""
+    """Known bug N3: nothing is applied on top of a state that is not there."""
     raft = member(term=2)
     offer(raft)
     raft.step(AppendEntries(2, 1, 2, 9, 2, entries_of(2, 10, 2), 11))
@@ -191,7 +191,7 @@ def test_entries_after_a_snapshot_are_applied_only_when_it_is_installed() -> Non
 
 
 def test_member_that_installs_a_snapshot_does_not_campaign() -> None:
-    """N7."""
+    """Known bug N7: a member must not campaign while it installs a snapshot."""
     raft = member(term=2)
     offer(raft)
     raft.drain()
@@ -201,7 +201,7 @@ def test_member_that_installs_a_snapshot_does_not_campaign() -> None:
 
 
 def test_older_snapshot_never_replaces_a_newer_log() -> None:
-    """N1: it may have been delayed, or sent twice."""
+    """Known bug N1: a snapshot may have been delayed, or sent twice."""
     raft = member(term=2)
     offer(raft)
     flush(raft)
@@ -213,7 +213,7 @@ def test_older_snapshot_never_replaces_a_newer_log() -> None:
 
 
 def test_snapshot_replaces_a_suffix_that_contradicts_it() -> None:
-    """N2: an entry at the snapshot's index, of another term, must not stay."""
+    """Known bug N2: an entry at the snapshot's index, of another term, must not stay."""
     raft = member([1] * 12, term=2)
     beat(raft, commit=3)
     flush(raft)
@@ -224,7 +224,7 @@ def test_snapshot_replaces_a_suffix_that_contradicts_it() -> None:
     assert (raft.first_index, raft.last_index, raft.log.last_term) == (10, 9, 2)
 
 
-def test_snapshot_of_entries_that_are_there_only_commits_them() -> None:
+def test_snapshot_of_entries_that_are_already_in_the_log_only_commits_them() -> None:
     raft = member([2] * 10, term=2)
     offer(raft)
     effects = flush(raft)
@@ -232,8 +232,8 @@ def test_snapshot_of_entries_that_are_there_only_commits_them() -> None:
     assert (raft.first_index, raft.last_index, raft.commit_index) == (2, 11, 9)
 
 
-def test_two_snapshots_in_a_row() -> None:
-    """N6: the second comes while the first is being written."""
+def test_second_snapshot_that_arrives_while_the_first_is_written_is_installed() -> None:
+    """Known bug N6: the second comes while the first is being written."""
     raft = member(term=2)
     offer(raft)
     first = raft.drain()
@@ -256,14 +256,14 @@ def test_entries_under_way_may_be_applied_after_a_snapshot_arrives() -> None:
     offer(raft)
     effects = raft.drain()
     raft.applied(3)
-    assert raft.applied_meta is None  # what is in the state machine now has no name any more
+    assert raft.applied_meta is None  # the state machine's position is unknown until the snapshot is loaded
     raft.persisted(of_kind(effects, Persist)[0].seq)
     flush(raft)
     assert raft.applied_meta == SNAPSHOT
 
 
 def test_snapshot_brings_its_configuration() -> None:
-    """N4."""
+    """Known bug N4: a member must adopt the configuration of an installed snapshot."""
     raft = member(term=2)
     offer(raft, SnapshotMeta(9, 2, ConfState((1, 2, 4), learners=(5,))))
     flush(raft)
@@ -271,7 +271,7 @@ def test_snapshot_brings_its_configuration() -> None:
 
 
 def test_snapshot_that_does_not_name_its_receiver_is_installed() -> None:
-    """The leader may have no newer one; the entry that adds us follows."""
+    """The leader may have no newer snapshot. The entry that adds the receiver follows it."""
     raft = member(term=2, conf_state=ConfState())
     offer(raft, SnapshotMeta(9, 2, ConfState((2, 3))))
     flush(raft)
@@ -282,7 +282,7 @@ def test_snapshot_that_does_not_name_its_receiver_is_installed() -> None:
     "snapshot",
     [
         SnapshotMeta(9, 3, ConfState(VOTERS)),  # of a term after the leader's
-        SnapshotMeta(9, 2, ConfState(VOTERS, learners=(1,))),  # voter and learner
+        SnapshotMeta(9, 2, ConfState(VOTERS, learners=(1,))),  # member 1 is both a voter and a learner
         SnapshotMeta(9, 2, ConfState((), learners=(1,))),  # nobody votes
     ],
 )
@@ -304,7 +304,7 @@ def test_compaction_never_goes_beyond_the_snapshot() -> None:
     assert (raft.first_index, raft.snapshot.index) == (7, 6)
 
 
-def test_snapshot_of_what_is_not_applied_is_ignored() -> None:
+def test_snapshot_beyond_the_applied_index_is_ignored() -> None:
     raft = member([2] * 10, term=2, commit=6)
     flush(raft)
     raft.snapshot_made(SnapshotMeta(8, 2, ConfState(VOTERS)), keep_from=9)
@@ -367,7 +367,7 @@ def test_only_applied_entries_are_trimmed() -> None:
 
 
 @pytest.mark.parametrize("reports", [(2, 9), (9,)])
-def test_entries_that_a_snapshot_overtakes_do_not_use_up_the_limit_of_applies(reports) -> None:
+def test_entries_replaced_by_a_snapshot_do_not_count_against_the_apply_limit(reports) -> None:
     raft = member(term=2, max_committed_bytes_per_apply=100)
 
     def persisted():

@@ -34,7 +34,7 @@ def test_up_to_date_target_is_asked_to_campaign_at_once() -> None:
 
 
 def test_target_that_is_behind_is_brought_up_to_date_first() -> None:
-    """E15."""
+    """Known bug E15: the target must have the whole log before it campaigns."""
     raft = settled_leader()
     raft.propose([b"x"], 1)
     flush(raft)
@@ -44,7 +44,7 @@ def test_target_that_is_behind_is_brought_up_to_date_first() -> None:
     assert heard(raft, TimeoutNow) == [TimeoutNow(1, 2, 2)]
 
 
-def test_target_that_is_probed_is_sent_what_it_lacks() -> None:
+def test_transfer_target_in_probe_state_is_sent_the_entries_it_lacks() -> None:
     raft = settled_leader()
     raft.peer_unreachable(2)
     raft.propose([b"x"], 1)
@@ -75,7 +75,7 @@ def test_transfer_is_cancelled_after_an_election_timeout() -> None:
     assert [accepted.context for accepted in of_kind(effects, Accepted)] == [2]
 
 
-def test_end_of_a_transfer_is_a_deadline() -> None:
+def test_transfer_timeout_is_among_the_deadlines() -> None:
     raft = settled_leader(check_quorum=False, heartbeat_interval=TIMEOUT - 1)
     raft.tick(TIMEOUT - 1)
     raft.tick(TIMEOUT + 3)
@@ -123,7 +123,7 @@ def test_leader_performs_a_forwarded_transfer() -> None:
     assert heard(raft, TimeoutNow) == [TimeoutNow(1, 2, 2)]
 
 
-def test_target_campaigns_without_a_pre_vote_and_says_why() -> None:
+def test_target_campaigns_without_a_pre_vote_and_marks_the_request_as_a_transfer() -> None:
     raft = member(term=2, pre_vote=True)
     beat(raft)
     flush(raft)

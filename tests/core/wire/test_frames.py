@@ -86,7 +86,7 @@ def test_each_flipped_bit_is_detected(key: bytes | None) -> None:
         try:
             assert reader.feed(bytes(damaged)) == [], (
                 f"bit {position}"
-            )  # a larger length: the rest is awaited
+            )  # with a larger length, the reader waits for the rest
         except ProtocolError:
             pass
         else:
@@ -116,7 +116,8 @@ def test_both_sides_agree_on_tags(keys: tuple[bytes | None, bytes | None]) -> No
     data = FrameWriter(LIMIT, keys[0]).frame(1, b"x" * 32)
     reader = FrameReader(LIMIT, keys[1])
     if keys[1] is None:
-        assert len(plain(reader.feed(data))[0][1]) == 32 + TAG_BYTES  # the record in it will not parse
+        # The tag stays in the payload, so the record will not parse.
+        assert len(plain(reader.feed(data))[0][1]) == 32 + TAG_BYTES
     else:
         with pytest.raises(ProtocolError):
             reader.feed(data)
@@ -130,7 +131,7 @@ def test_reader_refuses_all_data_after_an_error() -> None:
             reader.feed(data)
 
 
-def test_secure_applies_to_buffered_frames() -> None:
+def test_frames_already_buffered_are_verified_after_the_key_is_set() -> None:
     reader = FrameReader(8)
     reader.push(FrameWriter(8).frame(4, b"welcome") + FrameWriter(LIMIT, KEY).frame(9, b"x" * 100))
     frame = reader.pull()
@@ -144,7 +145,7 @@ def test_only_an_incomplete_frame_is_buffered() -> None:
     reader = FrameReader(LIMIT)
     data = FrameWriter(LIMIT).join([(1, b"x" * LIMIT)] * 50)
     assert len(reader.feed(data[:-1])) == 49
-    assert len(reader._partial) == LIMIT + HEADER_BYTES - 1  # pyright: ignore[reportPrivateUsage]  # memory is the point
+    assert len(reader._partial) == LIMIT + HEADER_BYTES - 1  # pyright: ignore[reportPrivateUsage]  # the test is about memory, so it reads a private field
 
 
 @pytest.mark.parametrize("key", [None, KEY], ids=["plain", "tagged"])
@@ -158,7 +159,7 @@ def test_any_bytes_give_frames_or_a_protocol_error(key: bytes | None, data: byte
         pass
 
 
-def test_corpus_gives_frames_or_a_protocol_error() -> None:
+def test_malformed_input_corpus_gives_frames_or_a_protocol_error() -> None:
     valid = [(1, b"hello"), (3, b"proof" * 30), (33, b"\x93\x01\x02\x03")]
     refused = 0
     for stream in WireCorpus(1, valid).streams(500):

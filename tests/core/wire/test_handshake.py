@@ -83,7 +83,7 @@ def converse(dialler: Dialler, acceptor: Acceptor) -> list[Outgoing]:
 
 
 def refused(dialler: Dialler, acceptor: Acceptor) -> Refusal:
-    """The reason, which both sides know."""
+    """Return the reason for the refusal, and check that both sides know it."""
     converse(dialler, acceptor)
     assert dialler.established is None
     assert dialler.refusal is not None
@@ -154,7 +154,7 @@ def test_member_without_data_accepts_any_epoch(ours: int | None, theirs: int | N
 
 
 def test_version_0_1_0_counts_as_epoch_0() -> None:
-    """It sends no epoch and ignores the received one."""
+    """Version 0.1.0 sends no epoch, and ignores the one that it receives."""
     said = pack(hello_fields()[:16])
     assert accepting(party=replace(TWO, restore_epoch=0)).receive(HELLO, said)[0] == CHALLENGE
     acceptor = accepting(party=replace(TWO, restore_epoch=1))
@@ -184,7 +184,7 @@ def test_either_secret_works_during_a_rotation(near: tuple[bytes, ...], far: tup
     assert dialler.established.send_key == acceptor.established.receive_key
 
 
-def test_client_needs_no_identity() -> None:
+def test_client_needs_no_member_identity() -> None:
     hello = Hello(DiallerRole.CLIENT, PeerIdentity(), b"d" * 32, name="web")
     dialler, acceptor = Dialler(hello, (SECRET,)), accepting(SECRET)
     converse(dialler, acceptor)
@@ -192,7 +192,7 @@ def test_client_needs_no_identity() -> None:
     assert acceptor.established.role is DiallerRole.CLIENT
 
 
-def test_hello_carries_address_and_member_since() -> None:
+def test_hello_carries_the_address_and_the_index_at_which_the_member_joined() -> None:
     told: list[Hello] = []
     longest = "h" * 253 + ":65535"
     hello = replace(HELLO_OF_ONE, name="", address=longest, member_since=2**40)
@@ -243,11 +243,11 @@ def test_wrong_or_missing_secret_is_refused(
         (replace(HELLO_OF_ONE, proto_min=0, proto_max=0), Reason.VERSION),
     ],
 )
-def test_refusals_of_the_accepting_side(hello: Hello, reason: Reason) -> None:
+def test_accepting_side_refuses_invalid_hellos(hello: Hello, reason: Reason) -> None:
     assert refused(Dialler(hello, (SECRET,)), accepting(SECRET)).reason is reason
 
 
-def test_wrong_cluster_receives_the_name_of_this_one() -> None:
+def test_dialler_of_another_cluster_is_told_the_name_of_this_cluster() -> None:
     """Operators do not know the id of a cluster."""
     hello = replace(HELLO_OF_ONE, party=replace(ONE, cluster_id=cluster_id_of("staging")))
     named = Acceptor(TWO, (SECRET,), b"a" * 32, 42, let_in, cluster="prod")
@@ -361,7 +361,7 @@ def test_replayed_messages_are_refused_when_dialling(pair: tuple[str, str]) -> N
 
 
 def test_replay_succeeds_only_with_equal_nonces() -> None:
-    """The two tests above can fail."""
+    """This shows that the two tests above can fail."""
     acceptor = accepting(SECRET)
     acceptor.receive(*RECORDED["hello"])
     acceptor.receive(*RECORDED["proof"])
@@ -397,7 +397,7 @@ def test_proof_covers_every_field_of_hello(change: dict[str, object]) -> None:
     """A man in the middle changes HELLO and forwards all other messages."""
     dialler, acceptor = Dialler(HELLO_OF_ONE, (SECRET,)), accepting(SECRET)
     dialler.start()
-    challenge = acceptor.receive(*Dialler(replace(HELLO_OF_ONE, **change)).start())  # type: ignore[arg-type]  # varies
+    challenge = acceptor.receive(*Dialler(replace(HELLO_OF_ONE, **change)).start())  # type: ignore[arg-type]  # each case changes another field
     proof = dialler.receive(*challenge)
     assert proof is not None
     acceptor.receive(*proof)
@@ -423,7 +423,7 @@ def hello_fields(hello: Hello = HELLO_OF_ONE) -> list[object]:
 
 
 def hello_of_size(size: int) -> bytes:
-    """With one more field, as a later version may send."""
+    """Return a hello of this size with an extra field, as a later version may send."""
     fields = hello_fields()
     return pack([*fields, b"x" * (256 + size - len(pack([*fields, b"x" * 256])))])
 
@@ -579,7 +579,7 @@ def test_handshake_fails_after_any_changed_byte(data: st.DataObject) -> None:
     assert dialler.established is None
 
 
-def test_corpus_never_authenticates() -> None:
+def test_malformed_input_corpus_never_authenticates() -> None:
     valid = [RECORDED[name] for name in ("hello", "proof", "challenge", "welcome")]
     for (kind, payload), stream in product(valid, WireCorpus(2, valid).streams(50)):
         for machine in (accepting(SECRET, nonce=b"n" * 32), Dialler(HELLO_OF_ONE, (SECRET,))):

@@ -68,7 +68,7 @@ APPEND = AppendEntries(1, 2, 3, 10, 3, ENTRIES, 9, 5)
 
 
 @given(MESSAGES)
-def test_round_trip(message: Message) -> None:
+def test_every_message_survives_encoding_and_decoding(message: Message) -> None:
     data = RaftEncoder().encode(message)
     assert decode(data) == message
     assert decode(memoryview(data)) == message
@@ -90,7 +90,7 @@ def test_every_message_of_raft_has_its_own_kind() -> None:
 
 def test_entries_are_packed_once_for_all_followers(monkeypatch: pytest.MonkeyPatch) -> None:
     packed: list[tuple[Entry, ...]] = []
-    original = raft_codec._pack_entries  # pyright: ignore[reportPrivateUsage]  # how often is the point
+    original = raft_codec._pack_entries  # pyright: ignore[reportPrivateUsage]  # the test counts calls of this private function
 
     def counting(entries: tuple[Entry, ...]) -> bytes:
         packed.append(entries)
@@ -201,7 +201,7 @@ def test_any_bytes_give_a_message_or_a_protocol_error(data: bytes) -> None:
 
 @pytest.mark.parametrize("kind", range(1, 13))
 @pytest.mark.parametrize("bomb", BOMBS, ids=lambda bomb: bomb[:6].hex())
-def test_bombs_are_refused(kind: int, bomb: bytes) -> None:
+def test_messages_that_would_exhaust_memory_are_refused(kind: int, bomb: bytes) -> None:
     for data in (bytes((kind, min(255, len(bomb)))) + bomb, bytes((kind, 1, 0x90)) + bomb):
         with pytest.raises(ProtocolError):
             decode(data)

@@ -39,12 +39,12 @@ def nested(depth: int) -> list[Any]:
 
 
 @given(VALUES)
-def test_round_trip(value: object) -> None:
+def test_value_survives_encoding_and_decoding(value: object) -> None:
     assert unpack(pack(value)) == value
 
 
 @given(st.lists(SCALARS, max_size=20))
-def test_flat_round_trip(value: list[object]) -> None:
+def test_flat_record_survives_encoding_and_decoding(value: list[object]) -> None:
     assert unpack_flat(pack(value)) == value
 
 
@@ -66,7 +66,7 @@ def test_values_outside_the_protocol_are_refused(value: object) -> None:
         unpack(MSGPACK.packb([value]))
 
 
-def test_infinities_are_accepted_unless_finite() -> None:
+def test_infinities_are_refused_only_if_finite_values_are_required() -> None:
     assert unpack(pack([float("-inf")]), finite=False) == [float("-inf")]
 
 
@@ -114,8 +114,8 @@ def test_flat_record_is_one_array_of_scalars(data: bytes) -> None:
 
 
 def test_large_malicious_record_is_refused_quickly() -> None:
-    """Counted, not timed: the hook that counts elements is called at most once per element
-    allowed."""
+    """The test counts instead of timing: the hook that counts elements is called at most once per
+    allowed element."""
     with pytest.raises(ProtocolError):
         unpack(b"\xdc\x27\x10" + b"\xdc\x27\x10" * 100 + b"\x90" * (1 << 20))
 

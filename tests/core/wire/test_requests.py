@@ -91,7 +91,7 @@ SAMPLES: list[WireRecord] = [
 
 
 @pytest.mark.parametrize("record", SAMPLES, ids=lambda record: type(record).__name__)
-def test_round_trip(record: WireRecord) -> None:
+def test_every_record_survives_encoding_and_decoding(record: WireRecord) -> None:
     kind, payload = encode(record)
     assert kind in KNOWN
     assert decode(kind, payload) == record
@@ -162,7 +162,7 @@ def test_unknown_kinds_are_refused_when_decoded() -> None:
 
 @pytest.mark.parametrize("kind", sorted(KNOWN - {RAFT}))
 @pytest.mark.parametrize("bomb", BOMBS, ids=lambda bomb: bomb[:6].hex())
-def test_bombs_are_refused(kind: int, bomb: bytes) -> None:
+def test_requests_that_would_exhaust_memory_are_refused(kind: int, bomb: bytes) -> None:
     with pytest.raises(ProtocolError):
         decode(kind, bomb)
 
@@ -197,7 +197,7 @@ def test_any_change_gives_a_record_or_a_protocol_error(record: WireRecord, data:
         (FailureKind.BUSY, Busy),
         (FailureKind.REJECTED, Rejected),
         (FailureKind.UNKNOWN, Unknown),
-        (77, Unknown),  # whatever a later version says: the honest guess
+        (77, Unknown),  # a kind from a later version counts as an unknown outcome
     ],
 )
 def test_failures_become_the_matching_error(failure: int, error: type[Exception]) -> None:

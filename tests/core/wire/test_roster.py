@@ -71,7 +71,7 @@ def test_any_id_is_admitted_while_members_are_unknown() -> None:
     assert Roster(LOCAL, None).admit_member(TWO) is None
 
 
-def test_replicated_identity_counts_for_unseen_members() -> None:
+def test_identity_from_the_log_is_used_for_members_that_never_connected() -> None:
     roster = Roster(LOCAL, [1, 2])
     roster.recall = {2: replace(TWO, instance=b"")}.get
     refusal = roster.admit_member(replace(TWO, dir_uuid=b"x" * 16, incarnation=1))

@@ -143,7 +143,7 @@ async def test_stale_backup_needs_no_majority(tmp_path):
     assert [path.name for path in tmp_path.iterdir() if path.is_file()] == ["backup"]
 
 
-async def test_copy_ends_with_its_connection(tmp_path):
+async def test_backup_copy_is_released_when_its_connection_ends(tmp_path):
     async with local_cluster(tmp_path, 2) as cluster:
         await cluster.wait_leader()
         await enqueue(cluster[1], 300, args=bytes(2000))
@@ -164,8 +164,8 @@ async def test_interrupted_backup_keeps_the_former_file(tmp_path):
     assert list(tmp_path.iterdir()) == [file]
 
 
-async def test_backup_never_leaves_much_for_one_fsync(tmp_path, monkeypatch):
-    """It often lies on the disk of a member, whose log would wait."""
+async def test_backup_syncs_in_small_chunks(tmp_path, monkeypatch):
+    """A backup is often written to the disk of a member, whose log would wait for a large fsync."""
     synced, unsynced = [0], []
 
     def sync(handle):
@@ -202,7 +202,8 @@ async def test_restore_needs_an_empty_directory(tmp_path):
 async def test_clusters_of_0_1_0_are_backed_up_and_restored(shape, count, level, tmp_path):
     file = tmp_path / "backup"
     with tarfile.open(RELEASED / f"{shape}.tar.gz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 has it
+        # The filter exists from Python 3.11.4 on.
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(tmp_path)
     for data_dir in tmp_path.glob("n?"):
         data_dir.chmod(0o700)

@@ -48,7 +48,7 @@ async def test_listener_continues_after_its_member_restarted(cluster):
         assert await news.receive() == ("news", b"back")
 
 
-async def test_no_prefix_ends_listening(cluster):
+async def test_listening_to_no_prefixes_ends_the_subscription(cluster):
     heard = []
 
     def hear(topic, _):
@@ -63,7 +63,7 @@ async def test_no_prefix_ends_listening(cluster):
 
 
 @pytest.mark.slow
-async def test_member_without_a_majority_refuses(cluster):
+async def test_member_without_a_majority_refuses_a_broadcast(cluster):
     await cluster.stop(1, 3)
     await wait_until(lambda: not cluster[2].replica.raft.leader, "no member leads")
     async with client_of(cluster, 2, default_timeout=2) as client:

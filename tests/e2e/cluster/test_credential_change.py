@@ -27,7 +27,7 @@ PLACES = ("client", "1", "2", "3")
 
 
 class Members(LocalMembers):
-    """`options_of`: the options of a member, by the folder with its files."""
+    """Runs members. `options_of` returns a member's options, given the folder with its files."""
 
     options_of = None
 
@@ -40,7 +40,7 @@ class Load:
 
     def __init__(self, members, credentials):
         self.members = members
-        self.credentials = credentials  # as keywords of `app.connect`
+        self.credentials = credentials  # keyword arguments for `app.connect`
         self.enqueued = 0
 
     async def run(self, *, task_status):
@@ -92,7 +92,8 @@ async def members_under_load(directory, options_of, credentials, monkeypatch):
 
 
 async def change(load, step):
-    """Takes the step at one place after the other. In between, a member dials and is dialled.
+    """Make the change on one member after the other. In between, check that connections work in
+    both directions.
 
     Nobody is refused.
     """
@@ -114,7 +115,7 @@ async def test_secret_is_changed_under_load(tmp_path, monkeypatch):
     options_of, own = lambda folder: ("--secret-file", str(folder / "key")), tmp_path / "client/key"
     async with members_under_load(tmp_path, options_of, {"secret": own}, monkeypatch) as load:
         await change(load, lambda folder: (folder / "key.next").write_text(NEW))
-        for secret in (OLD, NEW):  # of clients that read no file
+        for secret in (OLD, NEW):  # clients that were given the secret directly
             async with make_app()[0].connect(*load.members.addresses.values(), secret=secret):
                 pass
         await change(load, lambda folder: (folder / "key.next").replace(folder / "key"))

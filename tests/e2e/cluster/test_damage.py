@@ -113,7 +113,7 @@ async def test_damaged_snapshot_falls_back_to_the_previous_one(damaged: Damaged)
 async def test_member_with_two_damaged_snapshots_recovers_and_votes(damaged: Damaged) -> None:
     await damaged.cluster.stop(3)
     contents = [damaged.flip(path, 5_000) for path in damaged.files(3, "snap/*.snap")]
-    assert len(contents) in (2, 3)  # It keeps a third one if it stops before it compacts.
+    assert len(contents) in (2, 3)  # The member keeps a third snapshot if it stops before it compacts.
     await damaged.cluster.start(3)
     assert damaged.kept_aside(3, contents)
     await damaged.check(3)
@@ -132,7 +132,7 @@ async def test_member_with_damaged_log_and_snapshots_recovers_and_votes(damaged:
 
 @pytest.mark.slow
 async def test_damaged_member_has_no_vote_while_another_is_missing(damaged: Damaged) -> None:
-    """It needs both other members, and this survives a restart."""
+    """The damaged member needs both other members, even after a restart."""
     cluster = damaged.cluster
     await cluster.stop(2, 3)
     damaged.flip(damaged.files(3, "wal/*.wal")[-1], 2_000)

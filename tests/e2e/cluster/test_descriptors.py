@@ -98,7 +98,7 @@ def run(tmp_path: Path, script: str) -> list[str]:
     return ran.stdout.splitlines()
 
 
-def test_member_works_while_there_are_no_descriptors(tmp_path: Path) -> None:
+def test_member_works_while_no_file_descriptors_are_left(tmp_path: Path) -> None:
     assert run(tmp_path, MEMBER) == [
         "limit 128 128",
         "new connections wait, because this process cannot accept them: Too many open files",
@@ -109,5 +109,5 @@ def test_member_works_while_there_are_no_descriptors(tmp_path: Path) -> None:
     ]
 
 
-def test_jobs_wait_for_descriptors(tmp_path: Path) -> None:
+def test_jobs_wait_until_file_descriptors_are_free(tmp_path: Path) -> None:
     assert run(tmp_path, WORKER) == ["plain", "on asyncio"]

@@ -14,7 +14,7 @@ from tests.support.local_cluster import local_cluster
 
 pytestmark = pytest.mark.trio
 
-CLAIM_WITHIN = 80  # entries: more than lie between two claims of a leader
+CLAIM_WITHIN = 80  # more entries than lie between two digest claims of a leader
 
 
 @pytest.mark.parametrize("damaged", [1, 3], ids=["the leader", "a follower"])

@@ -57,7 +57,7 @@ async def test_member_rejoins_by_itself(tmp_path, given):
 
 
 async def test_first_member_of_a_grown_cluster_rejoins(tmp_path):
-    """All get the same options, as the pods of a StatefulSet do."""
+    """All members get the same options, as the pods of a StatefulSet do."""
     async with local_cluster(tmp_path, start=False, rejoin_if_empty=True) as cluster:
         addresses = cluster.configs[1].members
         cluster.configs[1] = replace(cluster.configs[1], members={})
@@ -78,7 +78,9 @@ async def test_first_member_of_a_grown_cluster_rejoins(tmp_path):
         assert set(jobs) <= set(cluster[1].replica.store.jobs)
 
 
-async def test_two_empty_members_wait_for_the_third_and_begin_only_if_it_is_empty(tmp_path, caplog):
+async def test_two_empty_members_wait_for_the_third_and_found_a_cluster_only_if_it_is_empty_too(
+    tmp_path, caplog
+):
     async with local_cluster(tmp_path) as cluster, trio.open_nursery() as nursery:
         await lose_disks(cluster, 1, 2, 3)
         nursery.start_soon(cluster.start, 1, 2)
@@ -116,7 +118,7 @@ async def test_second_process_with_an_id_does_not_replace_the_first(tmp_path, ca
         nursery.cancel_scope.cancel()
 
 
-async def test_stranger_with_members_is_told_to_join(tmp_path):
+async def test_unknown_node_started_with_members_is_told_to_join_instead(tmp_path):
     async with local_cluster(tmp_path) as cluster:
         await cluster.elect(1)
         members = {**cluster.configs[1].members, 4: "127.0.0.1:1"}

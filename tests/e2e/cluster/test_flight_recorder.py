@@ -38,7 +38,7 @@ Capture = pytest.CaptureFixture[str]
 
 @dataclass(frozen=True)
 class Recorded:
-    """`files`: one for each run of a member, sorted by name."""
+    """A recorded cluster. `files` has one recording for each run of a member, sorted by name."""
 
     files: tuple[Path, ...]
 
@@ -64,7 +64,8 @@ async def _work(cluster: LocalCluster) -> None:
     await cluster.stop(1)
     leader = await cluster.wait_leader(1)
     last = leader.replica.raft.last_index
-    while leader.replica.raft.first_index <= last + 1:  # until it needs a snapshot
+    # Until the stopped member can only catch up by a snapshot.
+    while leader.replica.raft.first_index <= last + 1:
         await count_up(cluster[2], "counter")
     await cluster.start(1)
     await cluster[1].change_member(MemberChange(Action.UPDATE, 1, cluster[1].address))
@@ -202,7 +203,7 @@ def test_merged_story_is_in_order_of_time(story: Story) -> None:
         assert all(cause < event.number for cause in event.causes)
 
 
-def test_cause_of_a_leader_includes_the_votes_of_others(story: Story) -> None:
+def test_causes_of_an_election_include_the_votes_of_other_members(story: Story) -> None:
     leader = next(event for event in story.events if event.details.get("role") == "leader")
     why = [story[number] for number in causal_past(story, leader.number)]
     assert any(event.text.endswith(": votes for you") and event.lane != leader.lane for event in why)
@@ -279,7 +280,7 @@ def test_command_reports_missing_files(tmp_path: Path, capsys: Capture) -> None:
 
 def lone(directory: Path, **settings: object) -> NodeConfig:
     config = NodeConfig(data_dir=directory / "n1", profile="fast", segment_bytes=1 << 20, reserve_bytes=0)
-    return replace(config, **settings)  # type: ignore[arg-type]  # whatever the test sets
+    return replace(config, **settings)  # type: ignore[arg-type]  # the test may override any setting
 
 
 def test_nothing_is_recorded_by_default(tmp_path: Path) -> None:

@@ -30,7 +30,8 @@ SMALL: Final[dict[str, Any]] = {
     "segment_bytes": 1 << 20,
     "reserve_bytes": 2 << 20,
     "low_bytes": 4 << 20,
-    "snapshot_after_bytes": 1 << 30,  # whatever is full stays full until the test makes space
+    # No snapshot frees space, so the disk stays full until the test frees it.
+    "snapshot_after_bytes": 1 << 30,
 }
 
 
@@ -131,8 +132,8 @@ def free_of(root: Path) -> int:
     return found.f_bavail * found.f_frsize
 
 
-async def test_leader_alone_on_a_full_disk_hands_over(tmp_path: Path, small_disk: Path) -> None:
-    """Its clients enqueue on, without an error."""
+async def test_leader_hands_over_if_only_its_disk_is_full(tmp_path: Path, small_disk: Path) -> None:
+    """The leader's clients continue to enqueue without an error."""
     others = tmp_path / "members"
     others.mkdir()
     (small_disk / "n1").mkdir(mode=0o700)

@@ -31,7 +31,7 @@ async def test_new_leader_remembers_why_the_former_one_is_gone(cluster: LocalClu
     assert [event["node"] for event in await events(leader, "lost")] == [1]
 
 
-async def test_any_member_makes_another_one_the_leader(cluster: LocalCluster) -> None:
+async def test_any_member_can_transfer_the_leadership_to_another(cluster: LocalCluster) -> None:
     await cluster[3].change_member(MemberChange(Action.LEAD, 2))
     assert cluster[3].replica.raft.leader == 2
     assert cluster[2].is_leader
@@ -51,8 +51,8 @@ async def test_only_a_connected_voter_can_take_over(cluster: LocalCluster) -> No
     assert cluster[1].is_leader
 
 
-async def test_leaderless_time_begins_with_the_last_leader(cluster: LocalCluster) -> None:
-    """Also at a member that led before, and heard from no leader meanwhile."""
+async def test_time_without_a_leader_is_counted_from_the_last_known_leader(cluster: LocalCluster) -> None:
+    """This also holds at a member that led before, and has heard from no leader since."""
     await cluster[1].change_member(MemberChange(Action.LEAD, 2))
     began = (await events(cluster[1], "start"))[0]["at_wt"]
     await cluster[2].change_member(MemberChange(Action.LEAD, 1))

@@ -94,8 +94,10 @@ async def test_replacing_all_members_loses_no_history(tmp_path):
             assert await node.submit(c.RequeueJob(ids[node.node_id]))
 
 
-async def test_member_that_cannot_copy_uses_the_only_copy_and_protects_it(tmp_path, monkeypatch):
-    monkeypatch.setattr(Copy, "from_wire", int)  # It raises TypeError.
+async def test_member_that_cannot_copy_the_history_reads_it_remotely_and_blocks_removing_the_only_copy(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(Copy, "from_wire", int)  # Calling `int` on a copy raises TypeError.
     async with local_cluster(tmp_path, 1, keep_entries=0) as cluster:
         ids = await fill(cluster)
         new = await add_member(cluster, 2, tmp_path)
@@ -107,7 +109,7 @@ async def test_member_that_cannot_copy_uses_the_only_copy_and_protects_it(tmp_pa
             await new.change_member(MemberChange(Action.REMOVE, 1))
 
 
-async def test_member_whose_history_fails_uses_those_of_the_others(tmp_path, monkeypatch):
+async def test_member_whose_history_fails_reads_from_the_other_members(tmp_path, monkeypatch):
     async with local_cluster(tmp_path, keep_entries=0) as cluster:
         ids = await fill(cluster)
         broken = cluster[2]

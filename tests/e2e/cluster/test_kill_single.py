@@ -10,7 +10,7 @@ import pytest
 from quorker_jepsen_like.enqueues import CallOutcomes, judge_calls
 from quorker_jepsen_like.kill_single import kill_single
 
-KILLS = 8  # `make kill-test` makes 200
+KILLS = 8  # `make kill-test` kills 200 times
 
 
 @pytest.mark.slow
@@ -26,7 +26,7 @@ def record(*tags: str) -> dict[str, Any]:
     return {"tags": list(tags)}
 
 
-def test_one_job_for_each_acknowledged_call_is_good() -> None:
+def test_checker_accepts_one_job_for_each_acknowledged_call() -> None:
     assert judge_calls(CallOutcomes({"A": 1}, unknown={2}), {"A": record("1"), "B": record("2")}) == (0, 0)
     assert judge_calls(CallOutcomes({"A": 1}, unknown={2}, refused={3}), {"A": record("1")}) == (0, 0)
 

@@ -75,7 +75,7 @@ async def test_large_store_survives_snapshot_restart_and_transfer(tmp_path: Path
 
 @pytest.fixture
 def small_limits(monkeypatch):
-    """As if 64 KiB were the usual distance of snapshots, and 16 KiB of log stayed in memory."""
+    """Take a snapshot every 64 KiB of log, and keep 16 KiB of log in memory."""
     monkeypatch.setattr("quorker_transport.member.config.SNAPSHOT_BYTES", 64 << 10)
     monkeypatch.setattr("quorker_transport.member.start.KEEP_BYTES", 16 << 10)
     return {"snapshot_after_bytes": 64 << 10}
@@ -103,7 +103,7 @@ async def test_snapshots_become_rarer_as_the_store_grows(tmp_path, small_limits)
         assert len(cluster[1].replica.store.jobs) == 2000, "it saved a snapshot when it stopped"
 
 
-async def test_slow_log_gets_a_snapshot_before_it_is_as_large(tmp_path, small_limits, monkeypatch):
+async def test_slowly_growing_log_gets_a_snapshot_after_a_time_limit(tmp_path, small_limits, monkeypatch):
     async with local_cluster(tmp_path, 1, **small_limits) as cluster:
         await store_jobs(cluster[1], 50)
         await wait_until(lambda: cluster[1].replica.saving is None, "the snapshot is on disk")

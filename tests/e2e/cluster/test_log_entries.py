@@ -31,8 +31,8 @@ pytestmark = pytest.mark.slow
 
 # ------------------------------------------------------------------ jobs under load
 
-CALLERS: Final = 20  # of each member, all at the same time
-JOBS_EACH: Final = 5  # one after the other
+CALLERS: Final = 20  # concurrent callers at each member
+JOBS_EACH: Final = 5  # each caller enqueues these one after the other
 ENTRIES_PER_JOB_MAX: Final = 2
 
 
@@ -91,9 +91,9 @@ async def test_job_under_load_costs_at_most_two_entries(tmp_path: Path) -> None:
 # ------------------------------------------------------------------ idle members
 
 RECURRING: Final = 100
-PERIOD_MS: Final = 5_000  # of the only recurring job that fires
+PERIOD_MS: Final = 5_000  # the period of the only recurring job that fires
 SESSIONS: Final = JobsKnobs(clients=3, colocated=3, slots=0)
-"""Each member is a process with a session of its own, and nobody runs what fires."""
+"""Each member is a process with its own session, and no worker runs the recurring jobs."""
 SETTLED_MS: Final = 1_000
 IDLE_MS: Final = 15_000
 
@@ -120,7 +120,7 @@ def entries_of(cluster: JobsCluster) -> list[tuple[int, list[tuple[int, Any]]]]:
 
 
 def test_idle_cluster_writes_only_keep_alives_and_recurring_jobs() -> None:
-    """Simulated, so that intervals are exact on any machine."""
+    """The test is simulated, so that the intervals are exact on any machine."""
     case = Case(seed=1, chaos_ns=(SETTLED_MS + IDLE_MS) * SECOND // 1_000, events_max=10**6, jobs=SESSIONS)
     cluster = IdleCluster(case, Trace())
     cluster.suffer()

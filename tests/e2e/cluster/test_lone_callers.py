@@ -22,7 +22,7 @@ async def node(tmp_path):
         yield cluster[1]
 
 
-async def test_callers_of_one_turn_share_entries(node):
+async def test_concurrent_callers_share_log_entries(node):
     before = node.replica.raft.last_index
     async with trio.open_nursery() as nursery:
         for _ in range(100):
@@ -42,6 +42,6 @@ async def test_a_caller_in_a_loop_lets_others_run_and_can_be_cancelled(node):
     assert len(node.replica.store.jobs) < 10
 
 
-async def test_a_lone_caller_gets_its_refusal(node):
+async def test_single_caller_gets_the_refusal_of_its_command(node):
     with pytest.raises(Rejected, match="not_found"):
         await node.submit(DeleteJob("nobody"))

@@ -68,8 +68,8 @@ async def wait_votes(cluster: LocalCluster, *numbers: int) -> None:
 
 
 async def test_restart_with_new_configured_members_is_refused(lone: LocalCluster) -> None:
-    """It ignored the setting and stayed alone, while the two others formed a second cluster; its
-    jobs were stranded. A setting that would be ignored is refused."""
+    """A member that ignored the setting would stay alone while the two others formed a second
+    cluster, and its jobs would be stranded."""
     await count_up(lone[1], "counter")
     await lone.stop(1)
     addresses = dict(enumerate(free_addresses(3), 1))
@@ -138,7 +138,7 @@ async def test_removed_member_stops_and_says_why(lone: LocalCluster) -> None:
 
 async def test_removed_leader_transfers_its_leadership_first(lone: LocalCluster) -> None:
     await grow(lone, 2, 3)
-    async with open_client([lone[1].address]) as client:  # which it still answers
+    async with open_client([lone[1].address]) as client:  # the removed leader still answers this client
         await client.change_member(MemberChange(Action.REMOVE, 1))
     assert isinstance(await lone.wait_failed(1), MemberRemoved)
     leader = await lone.wait_leader()

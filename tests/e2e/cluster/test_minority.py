@@ -40,7 +40,9 @@ async def try_all(cluster: LocalCluster, number: int) -> dict[str, OperationErro
 
 
 @pytest.mark.parametrize("alone", [1, 3], ids=["the leader", "a follower"])
-async def test_errors_of_a_minority_are_truthful(cluster: LocalCluster, alone: int) -> None:
+async def test_errors_of_a_minority_correctly_say_whether_a_command_may_have_applied(
+    cluster: LocalCluster, alone: int
+) -> None:
     others = [number for number in (1, 2, 3) if number != alone]
     await cluster.stop(*others)
     errors = await try_all(cluster, alone)

@@ -121,8 +121,8 @@ def start_starter(directory: Path) -> subprocess.Popen[str]:
 
 
 @pytest.mark.slow
-async def test_members_end_when_their_starter_is_killed(tmp_path: Path) -> None:
-    """Not even a paused one, which cannot notice it."""
+async def test_members_end_when_the_process_that_started_them_is_killed(tmp_path: Path) -> None:
+    """Even a paused member ends, although it cannot notice the kill."""
     with start_starter(tmp_path) as starter:
         assert starter.stdout is not None
         addresses = (await trio.to_thread.run_sync(starter.stdout.readline)).split()

@@ -141,7 +141,7 @@ async def test_healed_link_closes_connections_from_before_the_cut() -> None:
             assert await heard(again, b"two") == b"two"
 
 
-def test_links_of_a_partition_and_of_a_bridge() -> None:
+def test_partition_and_bridge_faults_cut_the_right_links() -> None:
     links = Proxies({node: f"127.0.0.1:{node}" for node in (1, 2, 3)})
     assert links_across(0b0010, links.nodes) == [(1, 2), (1, 3), (2, 1), (3, 1)]
     assert links_cut_by(Fault(0, FaultKind.BRIDGE, 0, amount=0b0010), 2, links.nodes, 0) == [(1, 3), (3, 1)]
@@ -171,7 +171,7 @@ def test_impossible_faults_are_named_before_any_start() -> None:
     )
 
 
-def test_key_that_the_simulator_gains_is_refused() -> None:
+def test_scenario_key_that_real_runs_do_not_know_is_refused() -> None:
     @dataclass(frozen=True, slots=True)
     class NewOp(Op):
         colour: str = ""
@@ -188,7 +188,9 @@ def test_key_that_the_simulator_gains_is_refused() -> None:
 
 @pytest.mark.trio
 @pytest.mark.parametrize(("kind", "key"), [(kind, key) for kind in OPS for key in OPS[kind].split()])
-async def test_each_honoured_key_changes_what_a_client_does(kind: OpKind, key: str, autojump_clock) -> None:
+async def test_each_supported_scenario_key_changes_what_a_client_does(
+    kind: OpKind, key: str, autojump_clock
+) -> None:
     async def calls_of(op: Op) -> list[object]:
         calls, began = [], trio.current_time()
 
@@ -220,7 +222,7 @@ async def test_options_of_jobs_and_locks_reach_real_members(tmp_path: Path) -> N
     case = Case(voters=1, chaos_ns=SECOND // 10, jobs=JobsKnobs(), ops=(*[unique] * 10, *locks))
     verdict = (await run_real(Scenario("mine", case), 1, tmp_path)).verdict
     assert verdict.broken == []
-    assert verdict.acknowledged == 2  # with the job that the member accepts at the end
+    assert verdict.acknowledged == 2  # includes the job that the member accepts at the end
 
 
 def test_command_refuses_an_impossible_scenario_in_one_line(capsys: pytest.CaptureFixture[str]) -> None:
@@ -285,7 +287,7 @@ def test_valid_run_breaks_no_guarantee() -> None:
         ),
     ],
 )
-def test_broken_guarantee_is_named(records: dict[str, Any], runs: list[Execution], said: str) -> None:
+def test_broken_guarantee_is_reported(records: dict[str, Any], runs: list[Execution], said: str) -> None:
     record = record_of()
     record.asked.refused.add(2)
     assert judge(record, records, runs).broken == [said]
@@ -317,7 +319,7 @@ def call(process: int, function: str, argument: object, result: object) -> list[
     ]
 
 
-def test_locks_of_killed_clients_are_judged() -> None:
+def test_locks_of_killed_clients_are_checked_too() -> None:
     """The next session of a client ends the previous one and releases its lock."""
     heard, unheard = call(1, "acquire", None, 7), [HistoryLine(1, LineKind.INVOKE, "acquire", None, "l")]
     for died in (heard, unheard):

@@ -69,4 +69,4 @@ async def test_recording_of_a_killed_member_can_be_replayed(tmp_path: Path) -> N
     matched = [event for event in deliveries if "sent" in event.details]
     assert len(matched) > 50
     missing = {event.text.split()[1] for event in deliveries if "sent" not in event.details}
-    assert missing <= {f"n{killed}"}  # it sent its last message before recording it
+    assert missing <= {f"n{killed}"}  # the killed member may have sent its last message before recording it

@@ -36,7 +36,7 @@ SECONDS = 8.0
 
 
 def make_app(seen: list[Any]) -> App:
-    """The same code on each member."""
+    """Return an app with the same code for each member."""
     app = App("shop")
 
     @app.recurring("* * * * * *", id="tick", tags=["v1"])
@@ -54,7 +54,8 @@ def make_app(seen: list[Any]) -> App:
 async def apps(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> AsyncIterator[tuple[dict[int, App], list[Any]]]:
-    """Three members that have declared what the code says: later they would undo an edit."""
+    """Return three members that have already declared their schedules, which later would undo an
+    edit."""
     caplog.set_level(logging.DEBUG, "quorker")
     seen: list[Any] = []
     addresses = dict(enumerate(free_addresses(3), 1))
@@ -144,7 +145,8 @@ async def test_idle_cluster_with_recurring_jobs_writes_only_keep_alives(tmp_path
         first = await cluster.wait_equal() + 1
         await wait_until(lambda: len(written(leader, first)) >= KEEP_ALIVES, "sessions are renewed")
         kinds = {type(command) for command in written(leader, first)}
-        assert kinds - {ClaimDigest} == {KeepAlive}  # a digest only joins what is written anyway
+        # A digest claim is only added to entries that are written anyway.
+        assert kinds - {ClaimDigest} == {KeepAlive}
 
 
 def all_planned(node: Node) -> bool:
@@ -174,7 +176,7 @@ async def test_jobs_due_together_are_enqueued_by_one_entry(tmp_path: Path) -> No
 
 PERIOD_MS = 50
 GRACE_MS = 3 * PERIOD_MS
-"""Together less than it takes members that start to elect a leader."""
+"""Together, these times are shorter than the first election of starting members."""
 MISFIRES: dict[MISFIRE, int] = {"once": 0, "all": 0, "skip": GRACE_MS}
 
 
@@ -231,7 +233,7 @@ def job(slot: int, state: str = "Succeeded", recurring_id: str = "a") -> dict[st
     return {"headers": {"quorker-recurring": recurring_id, "quorker-slot": str(slot)}, "state": state}
 
 
-def test_one_job_for_each_slot_is_good() -> None:
+def test_checker_accepts_one_job_for_each_slot() -> None:
     verdict = judge_slots(SPANS, {"1": job(11_000), "2": job(12_000)}, ["1", "2", "2"], 1)
     assert verdict.is_good
     assert (verdict.expected, verdict.made, verdict.repeated) == (2, 2, 1)

@@ -60,7 +60,7 @@ async def test_client_gets_larger_ids_after_each_restore(tmp_path):
     assert sessions == sorted(set(sessions))
 
 
-async def test_members_wait_for_the_founder_and_then_do_without_it(tmp_path):
+async def test_restored_members_wait_for_the_first_member_and_then_work_without_it(tmp_path):
     file = tmp_path / "backup"
     async with local_cluster(tmp_path) as cluster:
         await cluster.wait_leader()
@@ -74,7 +74,7 @@ async def test_members_wait_for_the_founder_and_then_do_without_it(tmp_path):
         cluster[2].replica.campaign()
         async with open_client([cluster[2].address], observer=True) as client:
             client.default_timeout = 0.5
-            with pytest.raises(NotApplied):  # instead of an answer from the empty placeholder
+            with pytest.raises(NotApplied):  # the empty placeholder store must not answer
                 await read_counter(client)
         with pytest.raises(Rejected, match="member 2 has not received any data yet"):
             await back_up(tmp_path / "nothing", cluster[2], stale=True)

@@ -110,7 +110,8 @@ async def test_member_behind_the_compacted_log_gets_a_snapshot(tmp_path: Path) -
 
 @pytest.mark.slow
 async def test_large_snapshot_arrives_during_writes(tmp_path: Path) -> None:
-    """It is larger than the window of unacknowledged bytes, so flow control has to work."""
+    """The snapshot is larger than the window of unacknowledged bytes, so flow control has to
+    work."""
     settings: dict[str, Any] = SMALL_LOG | {"segment_bytes": 1 << 20}
     async with local_cluster(tmp_path, start=False, **settings) as cluster:
         await cluster.start(1, 2)

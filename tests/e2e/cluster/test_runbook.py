@@ -195,7 +195,7 @@ async def test_lost_majority_is_restored_paused_from_the_survivors_directory(ope
     assert [name for name, queue in store.queues.items() if queue.paused] == ["mail"]
 
 
-async def test_member_that_gets_no_entries_is_behind(operator, three, monkeypatch):
+async def test_member_that_gets_no_entries_is_reported_as_behind(operator, three, monkeypatch):
     monkeypatch.setattr(health, "BEHIND_ENTRIES", 10)
     with monkeypatch.context() as disk:
         disk.setattr(three[3].driver, "_write", lambda: False)
@@ -206,7 +206,7 @@ async def test_member_that_gets_no_entries_is_behind(operator, three, monkeypatc
 
 
 @pytest.mark.slow
-async def test_member_with_another_state_rejoins(operator, three, monkeypatch):
+async def test_member_with_a_diverged_state_rejoins(operator, three, monkeypatch):
     three[3].replica.store.chain = bytes(16)
     while 3 in three.running:
         await count_up(three[1])
@@ -231,7 +231,7 @@ async def keep_writing(connection):
 
 
 @pytest.mark.slow
-async def test_wrong_clock(operator, three, monkeypatch, nursery):
+async def test_wrong_clock_is_reported_until_it_is_corrected(operator, three, monkeypatch, nursery):
     monkeypatch.setattr(clocks, "CHECK_MS", 100)
     wrong, tick = three[3].replica, type(three[3].replica).tick
     nursery.start_soon(keep_writing, three[3])
@@ -243,7 +243,7 @@ async def test_wrong_clock(operator, three, monkeypatch, nursery):
     await operator.sees_end("clock_skew")
 
 
-async def test_more_commands_than_the_leader_can_buffer(operator, node, monkeypatch):
+async def test_overloaded_leader_is_reported_until_the_load_ends(operator, node, monkeypatch):
     node.replica.config = replace(node.replica.config, pending_bytes_max=10_000)
     with pytest.raises(Busy):
         await enqueue(node, args=bytes(20_000), timeout=0.5)
@@ -307,7 +307,7 @@ async def test_leader_with_a_slow_disk_hands_over(operator, tmp_path, monkeypatc
 # The store ----------------------------------------------------------------------------------------
 
 
-async def test_runaway_producer_fills_the_store(operator, node):
+async def test_store_filled_by_a_runaway_producer_is_reported(operator, node):
     await operator.run("store set --max-jobs 100")
     await enqueue(node, 81)
     assert "81 of 100 jobs" in (await operator.sees("store_nearly_full"))["summary"]
@@ -324,7 +324,7 @@ async def test_runaway_producer_fills_the_store(operator, node):
     await enqueue(node)
 
 
-async def test_failed_jobs_fill_the_store(operator, node):
+async def test_store_filled_by_failed_jobs_is_reported(operator, node):
     await operator.run("store set --max-jobs 10")
     async with working(node) as worker:
         for _ in range(12):
@@ -339,7 +339,9 @@ async def test_failed_jobs_fill_the_store(operator, node):
 
 
 @pytest.mark.slow
-async def test_queue_is_paused_then_has_no_worker_then_too_few(operator, node, monkeypatch):
+async def test_queue_is_reported_as_paused_then_without_a_worker_then_with_too_few_workers(
+    operator, node, monkeypatch
+):
     await enqueue(node, 2)
     await operator.run("queue pause default")
     await operator.follows(await operator.sees("queue_paused"))
@@ -371,7 +373,7 @@ async def test_tenant_reaches_its_quota_behind_a_paused_limit_and_a_held_key(ope
         await operator.sees_end("key_held")
 
 
-async def test_no_worker_has_the_task(operator, node):
+async def test_task_that_no_worker_has_is_reported(operator, node):
     job = c.EnqueueJobs((c.NewJob("new"),))
     async with working(node, tasks=("old",)):
         await node.submit(job)
@@ -386,7 +388,7 @@ async def test_no_worker_has_the_task(operator, node):
         await operator.sees_end("jobs_quarantined")
 
 
-async def test_leader_does_not_know_the_time_zone_of_a_schedule(operator, node):
+async def test_time_zone_that_the_leader_does_not_know_is_reported(operator, node):
     await node.submit(c.SetRecurring("nightly", c.NewJob("t"), cron="0 3 * * *", zone="Mars/Olympus"))
     await operator.follows(await operator.sees("schedule_broken"), "--yes")
     await operator.sees_end("schedule_broken")
@@ -402,7 +404,9 @@ async def test_bug_in_a_check_is_logged_once_and_ends_no_member(operator, node, 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("front_end", ["command line", "dashboard"])
-async def test_history_that_no_member_has(operator, node, front_end):
+async def test_history_gap_that_no_member_can_fill_is_reported_and_can_be_forgotten(
+    operator, node, front_end
+):
     await operator.run("history set --memory-jobs 0")
     await node.submit(c.DeleteJobs(await node.submit(c.EnqueueJobs((c.NewJob("task"),) * 300))))
     node.replica.request_snapshot()

@@ -24,7 +24,7 @@ async def test_acknowledged_jobs_survive_on_the_disk_of_the_last_leader(tmp_path
         leader = await cluster.wait_leader()
         address = cluster.addresses[leader]
         async with open_client([address]) as client:
-            ids = await enqueue(client, 300, args=bytes(2000))  # more than one piece
+            ids = await enqueue(client, 300, args=bytes(2000))  # more than one chunk of the backup
             for number in (leader, *cluster.addresses.keys() - {leader}):
                 await cluster.kill(number)
         await cluster.start(leader)

@@ -25,7 +25,8 @@ pytestmark = pytest.mark.trio
 
 
 class Syncs:
-    """The fsyncs of one member. They wait for `go`, except on the loop: those are counted."""
+    """Controls the fsyncs of one member. Those in threads wait for `go`, and those on the event
+    loop are counted."""
 
     def __init__(self, cluster, number, monkeypatch):
         self.go = threading.Event()
@@ -80,7 +81,9 @@ async def times_out(node):
         await node.submit(EnqueueJobs((NewJob("late", b""),)), timeout=0.1)
 
 
-async def test_calls_end_in_time_and_are_written_in_order_afterwards(tmp_path, monkeypatch):
+async def test_calls_end_in_time_during_a_disk_stall_and_are_written_in_order_afterwards(
+    tmp_path, monkeypatch
+):
     async with local_cluster(tmp_path, 1) as cluster:
         node = await cluster.wait_leader()
         await fill(node)
@@ -98,7 +101,7 @@ async def test_calls_end_in_time_and_are_written_in_order_afterwards(tmp_path, m
 
 
 @pytest.mark.slow
-async def test_leader_steps_down_and_the_others_go_on(tmp_path, monkeypatch):
+async def test_leader_with_a_stalled_disk_steps_down_and_the_others_continue(tmp_path, monkeypatch):
     async with local_cluster(tmp_path) as cluster:
         await cluster.elect(1)
         await fill(cluster[1])

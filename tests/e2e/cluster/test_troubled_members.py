@@ -38,7 +38,8 @@ async def endless(): ...
 
 @contextmanager
 def three_members(directory, before=""):
-    """Yields the first, and the process of the third. It runs `before`, and has the only worker."""
+    """Yield the first member, and the process of the third, which runs `before` and has the only
+    worker."""
     (directory / "tasks.py").write_text(TASKS)
     members = dict(enumerate(free_addresses(3), 1))
     listed = ",".join(f"{node}={address}" for node, address in members.items())
@@ -67,7 +68,7 @@ def test_killed_member_gets_no_new_job_and_keeps_its_lease(tmp_path):
 
 
 def test_wrong_clock_is_named_in_log_and_status(tmp_path, caplog, capsys):
-    differs = re.compile(r"is 3,[56]\d\d s (ahead of|behind)")  # behind: the third member leads
+    differs = re.compile(r"is 3,[56]\d\d s (ahead of|behind)")  # "behind" appears if the third member leads
     with three_members(tmp_path, HOUR_AHEAD) as (first, _):
         until(lambda: differs.search(caplog.text), "the log names the wrong clock")
         assert main(["status", "--address", first.address]) == 0

@@ -65,7 +65,7 @@ async def test_level_rises_while_the_cluster_works(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_member_can_be_taken_back_until_the_raise(
+async def test_member_can_be_downgraded_until_the_level_is_raised(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.ERROR)
@@ -135,7 +135,7 @@ async def test_new_member_of_an_older_version_is_refused_by_name(
         cluster.configs[3] = replace(cluster.configs[3], supports=OLD)
         await cluster.start(1, 2)
         leader = await cluster.wait_leader()
-        leader.replica.raise_level(NEW)  # as if the third had been there with the new version
+        leader.replica.raise_level(NEW)  # as if the third member had run the new version
         leader.driver.wake()
         await wait_level(cluster, NEW)
         await cluster.start(3)

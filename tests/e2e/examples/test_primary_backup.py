@@ -24,7 +24,7 @@ def bugs(monkeypatch):
     del sys.modules["bugs"], sys.modules["store"]
 
 
-def test_store_keeps_its_promise(bugs):
+def test_primary_backup_store_loses_no_acknowledged_write(bugs):
     assert find(bugs.Stores, seeds=40) is None
 
 

@@ -19,17 +19,17 @@ def run(*command, **options):
     )  # fmt: skip
 
 
-def test_its_own_tests_pass():
+def test_shop_examples_own_tests_pass():
     ran = run("-m", "pytest", "-q", "-p", "no:cacheprovider", cwd=SHOP)
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
-def test_its_types_are_right():
+def test_shop_example_passes_the_type_checker():
     ran = run("-m", "mypy", SHOP / "shop", cwd=ROOT)
     assert ran.returncode == 0, ran.stdout
 
 
-def test_docs_show_its_code():
+def test_docs_show_the_code_of_the_shop_example():
     page = (ROOT / "docs/frameworks.md").read_text()
     tasks = (SHOP / "shop/tasks.py").read_text()
     assert f"```python\n{tasks[tasks.index('@app.recurring(every=1,') :]}```" in page

@@ -12,7 +12,7 @@ import msgpack
 from quorker.core.jobs.commands.new_job import grant_to_wire
 from quorker.core.jobs.store import JobStore
 
-Limits = type(JobStore().limits)  # Its module differs between versions.
+Limits = type(JobStore().limits)  # The module of this class differs between versions.
 LATER_MS = (0, 10_000, 40 * 24 * 3600 * 1000)
 
 

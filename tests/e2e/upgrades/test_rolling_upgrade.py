@@ -57,8 +57,8 @@ SLOT_MS = 1000
 
 
 class MixedCluster(ProcessCluster):
-    """`released`: the members that run the release and record their inputs. The others raise the
-    level after a second."""
+    """A cluster of two versions. The members in `released` run the release and record their inputs.
+    The others raise the level after a second."""
 
     def __init__(self, directory, python):
         super().__init__(directory, 3, options=("--workers", "4"))
@@ -84,7 +84,7 @@ class MixedCluster(ProcessCluster):
         return [RELEASED_APP, *options, "--record", str(self.directory / f"n{node}.recording")]
 
     async def replace(self, node, *, released=False):
-        """Stops it, and starts this build or 0.1.0 on its directory."""
+        """Stop a member, and start this version or 0.1.0 on its directory."""
         assert await self.stop(node) == EXIT_OK
         self.released = self.released | {node} if released else self.released - {node}
         await self.start(node)
@@ -95,7 +95,8 @@ class MixedCluster(ProcessCluster):
             await client.submit(command)
 
     async def levels(self):
-        """By which the members apply their logs, and which their data needs."""
+        """Return the levels at which the members apply their logs, and the levels that their data
+        needs."""
         found = [await self.status(node) for node in self.running]
         return {status and (status.level, status.state_machine) for status in found}
 
@@ -106,7 +107,7 @@ class MixedCluster(ProcessCluster):
         await poll(ask, f"all members are at level {level}", PROCESS_PATIENCE_SECONDS)
 
     async def wait_killed(self):
-        """The member that was killed."""
+        """Wait until a member was killed, and return it."""
 
         async def ask():
             return next(iter(self._processes.keys() - set(self.running)), None)
@@ -214,7 +215,7 @@ async def cluster_under_load(directory, python, record_property):
 
 
 def check_jobs(acknowledged, records, executions, kills):
-    """All ran, and none twice without a cause."""
+    """Check that all jobs ran, and that none ran twice without a cause."""
     assert acknowledged
     assert set(acknowledged) <= records.keys()
     result = judge(records, records, executions, kills)
@@ -223,7 +224,7 @@ def check_jobs(acknowledged, records, executions, kills):
 
 
 def check_slots(records):
-    """Each second made one job of each recurring job."""
+    """Check that each recurring job made one job each second."""
     slots = defaultdict(list)
     for record in records.values():
         if RECURRING_HEADER in record["headers"]:
@@ -240,7 +241,7 @@ def check_logs(directory):
 
 
 def check_recordings(directory):
-    """This build does what the members of 0.1.0 did with the same inputs."""
+    """Check that this version does what the members of 0.1.0 did with the same inputs."""
     paths = list(directory.glob("*.recording*"))
     assert paths
     for path in paths:
@@ -260,7 +261,7 @@ async def test_members_are_replaced_one_at_a_time(tmp_path, released_python, rec
         await check_new_member(cluster)
 
 
-async def test_members_of_0_2_are_replaced_and_then_offer_what_level_5_brings(
+async def test_members_of_0_2_are_replaced_and_then_offer_the_features_of_level_5(
     tmp_path, python_of_0_2, record_property
 ):
     app = recorded_app()
@@ -289,7 +290,7 @@ async def test_members_of_0_2_are_replaced_and_then_offer_what_level_5_brings(
 
 
 async def check_refusal_of_directory(cluster, node):
-    """0.1.0 cannot use it any more, and leaves it as it is."""
+    """Check that 0.1.0 refuses the upgraded directory, and leaves it unchanged."""
     await cluster.stop(node)
     before = files(cluster.data_path(node))
     cluster.released = {node}
@@ -306,7 +307,7 @@ def files(directory):
 
 
 async def check_new_member(cluster):
-    """0.1.0 cannot join. This build can."""
+    """Check that 0.1.0 cannot join the cluster, and that this version can."""
     node = 4
     (cluster.addresses[node],) = free_addresses(1)
     cluster.released = {node}
@@ -321,7 +322,7 @@ async def check_new_member(cluster):
     await cluster.wait_level(NEW)
 
 
-async def test_process_of_this_build_takes_over_the_directory_that_it_shares(tmp_path, released_python):
+async def test_process_of_this_version_takes_over_a_shared_directory(tmp_path, released_python):
     app, data_dir, acknowledged = recorded_app(), tmp_path / "n1", []
     async with AsyncExitStack() as stack:
         async with released_client(released_python, [str(data_dir)], acknowledged):
@@ -349,7 +350,7 @@ async def test_level_rises_although_a_member_was_down_and_leaders_are_killed(
         await cluster.wait_leader()
         assert await cluster.levels() == {(OLD, OLD)}
         (tmp_path / "acknowledged").touch()
-        await cluster.start(killed)  # others have truncated the raise in its log
+        await cluster.start(killed)  # the other members have truncated the entry that raised the level
 
         killed = await cluster.wait_killed()
         await cluster.wait_level(NEW)

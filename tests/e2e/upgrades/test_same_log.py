@@ -60,12 +60,12 @@ NUMBERS = [*(-each for each in reversed(POINTS[1:-1])), *POINTS]
 LENGTHS = [each for each in POINTS if each <= 2 * bounds.VALUE_CHARS_MAX]
 COUNTS = [each for each in POINTS if each <= 2 * bounds.VALUES_PER_COMMAND_MAX]
 EXAMPLES = {int: 1000, str: "0" * 13, bytes: b"0", float: 0.5, bool: True}
-"""Every required field of such a type accepts it."""
+"""Each example is a value that every required field of its type accepts."""
 STRANGE = (None, True, -1, 0.5, float("nan"), float("inf"), "", "ä b", b"", [], [[]], {})
 
 
 def answer(wire):
-    """Why this build refuses a command; "" if it does not."""
+    """Return why this version refuses a command, or "" if it accepts it."""
     try:
         command = decode(wire)
         if type(command) is SetLimits:
@@ -136,7 +136,7 @@ def cases(kind, command):
             yield from around(NUMBERS, command)
         elif each in (str, bytes):
             yield from around(LENGTHS, lambda length, one=EXAMPLES[each][:1]: command(one * length))
-        elif hasattr(each, "OP"):  # in a transaction; it has cases of its own
+        elif hasattr(each, "OP"):  # a call inside a transaction, which has test cases of its own
             yield command(example(each))
         elif each not in (bool, NoneType):
             yield from record_cases(each, command)
@@ -146,7 +146,7 @@ def cases(kind, command):
 def array_cases(items, command):
     if items[-1] is ...:
         yield from cases(items[0], lambda value: command([value]))
-        long = ["0" * 64] if items[0] is str else []  # some arrays also have a bound for all together
+        long = ["0" * 64] if items[0] is str else []  # some arrays also limit the total length of their items
         for one in (*long, example(items[0])):
             yield from around(COUNTS, lambda count, one=one: command([one] * count))
         return
@@ -157,7 +157,7 @@ def array_cases(items, command):
 
 
 def record_cases(record, command):
-    """One field at a time; those before it have their defaults."""
+    """Yield cases that vary one field at a time. The fields before it have their defaults."""
     known = parts(record)
     whole = [example(kind) if default is MISSING else default for kind, default in known]
     required = sum(default is MISSING for _, default in known)
@@ -188,7 +188,8 @@ TOO_LARGE = tuple(each + more for each in (INSTANT_MAX, SEQUENCE_MAX, INT64_MAX)
 
 
 def log_of(commands):
-    """Each command in a session, and without one. There is a job with the id of the examples."""
+    """Return a log with each command inside a session and outside of one. A job with the examples'
+    id exists."""
     entries = [encode_entry(STEP_MS, STEP_MS, [encode_group(0, 0, list(enumerate(map(encode, SCENE))))])]
     session = JobStore().apply(1, entries[0]).replies[0][2][1]
     for first in range(0, len(commands), COMMANDS_PER_ENTRY):
@@ -200,7 +201,7 @@ def log_of(commands):
 
 
 def spoiled(good):
-    """With one field wrong, missing or too many."""
+    """Return the command with one wrong, missing or extra field."""
     for at in range(len(good)):
         yield from ([*good[:at], wrong, *good[at + 1 :]] for wrong in (*WRONG, *TOO_LARGE))
     yield from ([*good, None], good[:-1], [], None, {})
@@ -216,7 +217,7 @@ def broken_entries():
 
 
 def full_entry():
-    """More locks than one entry has tokens for."""
+    """Return an entry that acquires more locks than it has tokens for."""
     command = encode(Transaction((), (TryLock("a", "b", 0), Unlock("a", "b")) * 500))
     numbered = [(seq, command) for seq in range(ORDINALS_FOR_COMMANDS // 500 + 2)]
     return encode_entry(0, 0, [encode_group(0, 0, numbered)])
@@ -224,7 +225,7 @@ def full_entry():
 
 @pytest.fixture(scope="module")
 def logs():
-    """By name: the limits of the store, and the entries."""
+    """Return the store limits and the entries of each log, by name."""
     bounded = {each.__name__: list(record_cases(each, lambda command: command)) for each in COMMANDS.values()}
     bounded["limits"] = list(limit_cases())
     bounded["unknown commands"] = [[number] for number in range(300)]
@@ -241,7 +242,8 @@ def logs():
 
 
 def applied(logs, python=sys.executable, path="", options=()):
-    """What each entry of each log leads to in the build that this Python has."""
+    """Return the outcome of each entry of each log in the version that this Python has
+    installed."""
     environment = {**os.environ, "PYTHONPATH": str(path)}
     done = subprocess.run(
         [python, APPLY_LOG, *options], input=pack(logs), stdout=subprocess.PIPE, env=environment, check=True
@@ -250,7 +252,7 @@ def applied(logs, python=sys.executable, path="", options=()):
 
 
 def differences(old, new):
-    """The first one of each log."""
+    """Return the first difference in each log."""
     for name, outcomes in old.items():
         for index, (before, after) in enumerate(zip(outcomes, new[name], strict=True), start=1):
             if before != after:
@@ -263,11 +265,11 @@ def released(logs, released_python):
     return applied(logs, released_python)
 
 
-def test_same_outcome_of_every_entry(logs, released):
+def test_released_and_current_code_give_the_same_outcome_for_every_entry(logs, released):
     assert list(differences(released, applied(logs))) == []
 
 
-def test_same_outcome_of_every_entry_at_level_4(logs, python_of_0_2):
+def test_released_and_current_code_give_the_same_outcome_at_level_4(logs, python_of_0_2):
     old, new = (applied(logs, python, options=["4"]) for python in (python_of_0_2, sys.executable))
     assert list(differences(old, new)) == []
 
@@ -282,7 +284,7 @@ class LoggingStore(LoneStore):
         return super().apply(data)
 
 
-def test_same_outcome_of_tenants_debounce_and_durable_jobs_at_level_5(python_of_0_3):
+def test_released_and_current_code_agree_on_tenants_debounce_and_durable_jobs_at_level_5(python_of_0_3):
     """This includes the quota that 0.3.0 widens with each wake-up."""
     stores = {f"mix {seed}": LoggingStore() for seed in range(4)}
     for name, lone in stores.items():
@@ -301,8 +303,8 @@ CHANGES = {
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_changed_build_is_noticed(change, logs, released, tmp_path):
-    """In what its jobs lead to alone."""
+def test_comparison_notices_changed_behavior(change, logs, released, tmp_path):
+    """The change affects only the outcome of jobs."""
     shutil.copytree(Path(quorker_core.__file__).parent, tmp_path / "quorker_core")
     was, changed = CHANGES[change]
     sources = [path for path in tmp_path.rglob("*.py") if was in path.read_text()]

@@ -13,7 +13,7 @@ from tests.e2e.upgrades.sleeping_workflows import app
 pytestmark = pytest.mark.slow
 
 
-def test_jobs_of_0_3_continue(tmp_path, python_of_0_3):
+def test_durable_jobs_from_version_0_3_continue_after_the_upgrade(tmp_path, python_of_0_3):
     command = [python_of_0_3, sleeping_workflows.__file__, tmp_path]
     ids = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True, timeout=120).stdout)
     (tmp_path / "retries.fixed").touch()

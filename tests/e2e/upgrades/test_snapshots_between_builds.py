@@ -34,7 +34,7 @@ TOLD = ("node_id", "listen", "cluster", "profile", "reserve_bytes", "segment_byt
 
 @pytest.fixture
 async def cluster(tmp_path):
-    """No member runs yet. Each will record its inputs."""
+    """Return a cluster that has not started yet, whose members will record their inputs."""
     async with local_cluster(tmp_path, start=False, **SETTINGS) as cluster:
         for node, config in cluster.configs.items():
             cluster.configs[node] = replace(config, record=tmp_path / f"{node}.recording")
@@ -43,7 +43,7 @@ async def cluster(tmp_path):
 
 @asynccontextmanager
 async def released_members(python, *configs):
-    """Members of 0.1.0 while the block runs."""
+    """Run members of 0.1.0 during the block."""
     async with trio.open_nursery() as nursery:
         processes = []
         for config in configs:
@@ -52,15 +52,15 @@ async def released_members(python, *configs):
             command = [python, MEMBER, json.dumps(settings | paths)]
             run = partial(trio.run_process, command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
             processes.append(await nursery.start(run))
-            assert await processes[-1].stdout.receive_some()  # it listens
+            assert await processes[-1].stdout.receive_some()  # the member prints a line once it listens
         yield
         for process in processes:
             await process.stdin.aclose()
 
 
 async def fill(connection, *configs):
-    """Until snapshots have replaced all that is in the logs of these members, also what a leader
-    keeps for a slow follower."""
+    """Write until snapshots have replaced the logs of these members, including what a leader keeps
+    for a slow follower."""
     last = (await connection.status()).last_index
     made = {config.data_dir: set() for config in configs}
     while min(len(each) for each in made.values()) <= SNAPSHOTS_HELD_BACK:
@@ -134,7 +134,7 @@ async def test_snapshots_of_both_levels_reach_a_member_of_0_1_0(cluster, release
             await anext(client.copy_store())
 
     leader = await cluster.wait_leader()
-    assert leader.replica.raise_level(NEWEST)  # as if the third had supported it before it left
+    assert leader.replica.raise_level(NEWEST)  # as if the third member had supported the level before it left
     leader.driver.wake()
     await fill(cluster[1], first, second)
     await cluster.start(3)

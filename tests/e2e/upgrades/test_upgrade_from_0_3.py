@@ -102,7 +102,7 @@ async def archived_jobs(connection):
     return (await connection.query("history_status", {})).value["jobs"] or None
 
 
-async def test_steps_of_the_changelog_lose_no_job_under_load(tmp_path, python_of_0_3):
+async def test_upgrade_steps_of_the_changelog_lose_no_job_under_load(tmp_path, python_of_0_3):
     acknowledged, is_over = {}, trio.Event()
     async with miscounting_cluster(tmp_path, 3, python_of_0_3) as (cluster, connection, waiting):
         await connection.submit(ConfigureHistory(memory_jobs=10))
@@ -131,7 +131,7 @@ async def test_steps_of_the_changelog_lose_no_job_under_load(tmp_path, python_of
     )
 
 
-async def test_member_warns_if_the_steps_were_left_out(tmp_path, python_of_0_3):
+async def test_member_warns_if_the_upgrade_steps_were_left_out(tmp_path, python_of_0_3):
     async with miscounting_cluster(tmp_path, 1, python_of_0_3) as (cluster, _, _):
         await cluster.replace(1)
         await wait_until(lambda: "have refused 2 enqueues" in cluster.log_path(1).read_text(), "the warning")

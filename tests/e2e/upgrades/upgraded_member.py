@@ -11,7 +11,7 @@ from pathlib import Path
 
 from quorker_core.member import upgrade
 
-upgrade.RAISE_AFTER_MS = 1000  # before the settings of members take it as their default
+upgrade.RAISE_AFTER_MS = 1000  # set before the members' settings take it as their default
 
 from quorker.members.local_members import run_member
 from quorker_core.member.replica import Replica

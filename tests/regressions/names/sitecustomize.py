@@ -36,7 +36,8 @@ def definitions(package):
 
 
 def find(module, name):
-    """What 0.1.0 has under this name. Of several, the one whose module is called most alike."""
+    """Return what 0.1.0 has under this name. If there are several, choose the one in the most
+    similarly named module."""
     if name.startswith("__"):
         raise AttributeError(name)
     package, *parts = module.split(".")

@@ -28,13 +28,13 @@ def run_seeds(profile: Profile, seeds: range) -> set[str]:
     [(SHORT, 30), (CHURN, 50), (LONG, 2), (JOBS, 12)],
     ids=["short", "churn", "long", "jobs"],
 )
-def test_no_seed_breaks_a_promise(profile: Profile, seeds: int) -> None:
+def test_no_seed_breaks_a_guarantee(profile: Profile, seeds: int) -> None:
     run_seeds(profile, range(seeds))
 
 
 @pytest.mark.slow
-def test_campaign_reaches_its_situations() -> None:
-    """All kinds of faults strike with effect: otherwise a clean campaign proves little."""
+def test_campaign_reaches_all_rare_situations_that_it_must() -> None:
+    """All kinds of faults must have an effect, or a clean campaign would prove little."""
     seen = run_seeds(SHORT, range(1000, 1120))
     elsewhere = {kind for kind in FaultKind if kind.startswith(("client-", "line-", "file-", "wall-"))} | {
         FaultKind.CLOCK_WRONG_FOR_GOOD,
@@ -58,7 +58,7 @@ def test_campaign_on_files_reaches_its_situations() -> None:
 
 
 @pytest.mark.slow
-def test_job_stores_on_full_disks_keep_their_promises() -> None:
+def test_job_stores_on_full_disks_keep_their_guarantees() -> None:
     missing = {"fault file-full", "disk nearly full", "disk has space again"}
     profile = replace(JOBS, files_ppm=FILES.files_ppm)
     for seed in range(25):

@@ -25,7 +25,7 @@ def digests() -> list[str]:
     return [run_case(expand(seed)).digest for seed in SEEDS]
 
 
-def test_seed_expands_to_one_case() -> None:
+def test_seed_always_expands_to_the_same_case() -> None:
     assert expand(5) == expand(5) != expand(6)
     assert expand(5, LONG) != expand(5)
 
@@ -41,7 +41,7 @@ def test_runs_do_not_depend_on_their_order(digests: list[str]) -> None:
     assert [again[seed] for seed in SEEDS] == digests
 
 
-def test_trace_changes_nothing(digests: list[str]) -> None:
+def test_tracing_does_not_change_a_run(digests: list[str]) -> None:
     lines: list[str] = []
     assert run_case(expand(40), lines.append).digest == digests[0]
     assert any("becomes leader" in line for line in lines)
@@ -49,7 +49,7 @@ def test_trace_changes_nothing(digests: list[str]) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("hash_seed", ["1", "4711"])
-def test_another_process_with_another_hash_seed(digests: list[str], hash_seed: str) -> None:
+def test_run_is_the_same_in_a_process_with_another_hash_seed(digests: list[str], hash_seed: str) -> None:
     environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
     child = subprocess.run(
         [sys.executable, "-c", PRINT_DIGESTS], env=environment, capture_output=True, text=True, check=True

@@ -47,7 +47,7 @@ def campaign(plan: FuzzPlan, totals: Totals | None = None) -> Totals:
 
 @pytest.fixture
 def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A core that sends before its disk has written."""
+    """Plant a bug: the core sends messages before its disk write is durable."""
     monkeypatch.setattr(RaftState, "hold", RaftState.send)
 
 
@@ -101,7 +101,7 @@ def test_clean_campaign_counts_its_runs() -> None:
 
 
 @pytest.mark.slow
-def test_two_processes_find_what_one_does() -> None:
+def test_two_processes_give_the_same_results_as_one() -> None:
     plan = FuzzPlan(("short",), 60, start=100)
     alone, together = campaign(plan), campaign(FuzzPlan(("short",), 60, start=100, jobs=2))
     assert (alone.runs, alone.events, alone.true_ns) == (together.runs, together.events, together.true_ns)
@@ -166,7 +166,9 @@ def test_state_is_read_back(tmp_path: Path) -> None:
     assert [each.name for each in tmp_path.iterdir()] == ["state.json"]
 
 
-def test_state_of_other_sources_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_campaign_state_from_another_source_version_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     path = tmp_path / "state.json"
     save_state(path, Totals())
     monkeypatch.setattr("quorker_sim.campaign.fuzz.code_hash", lambda: "000000000000")

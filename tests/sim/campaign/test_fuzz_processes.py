@@ -22,7 +22,7 @@ if __name__ == "__main__":
 
 @pytest.mark.slow
 def test_processes_end_when_the_campaign_is_killed() -> None:
-    """Living ones would keep its standard output open."""
+    """Surviving processes would keep the campaign's standard output open."""
     campaign = subprocess.Popen([sys.executable, "-c", SCRIPT], stdout=subprocess.PIPE, text=True)
     told, _ = campaign.communicate(timeout=60)
     assert len(told.split()) == 2, "one of them had begun"

@@ -36,12 +36,12 @@ def occasions_met(delay_ms):
     return [occasion for occasion in OCCASIONS if PAIR not in pairs.missing(occasion)]
 
 
-def test_only_events_during_the_life_of_a_job_count():
+def test_coverage_counts_only_events_during_the_life_of_a_job():
     assert occasions_met(delay_ms=1) == [IN_ONE_JOB]
     assert occasions_met(delay_ms=1_400) == [*OCCASIONS]
 
 
-def test_features_are_the_options_and_being_durable():
+def test_features_of_a_job_are_its_options_and_being_durable():
     job = NewJob("durable", b"arguments", priority=1, start=StartRules(tenant="a"))
     assert features_of(job) == ["durable", "priority", "start.tenant"]
     assert ("durable", "start.tenant") in possible_pairs()
@@ -49,7 +49,7 @@ def test_features_are_the_options_and_being_durable():
 
 
 @pytest.mark.slow
-def test_command_fails_while_pairs_are_missing(capsys):
+def test_command_fails_while_pairs_of_features_are_untested(capsys):
     assert main(["sim", "pairs", "--seeds", "1", "--start", "1"]) == EXIT_REFUSED
     assert "never across a change of leader: " in capsys.readouterr().out
     assert main(["sim", "pairs", "--profile", "short"]) == EXIT_USAGE

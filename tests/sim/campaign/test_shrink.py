@@ -32,7 +32,7 @@ Judge = Callable[[Case], str]
 
 
 def judged(judge: Judge) -> Callable[[Case], RunReport]:
-    """Runs a case without simulating it: `judge` names the broken promise, or ""."""
+    """Replace the simulation by `judge`, which returns the name of the broken guarantee, or ""."""
 
     def run(case: Case) -> RunReport:
         oracle = judge(case)
@@ -56,7 +56,7 @@ def has(case: Case, *kinds: FaultKind) -> bool:
     return {*kinds} <= {each.kind for each in case.plan}
 
 
-def test_only_needed_parts_are_left() -> None:
+def test_shrinking_leaves_only_the_parts_that_the_failure_needs() -> None:
     needs = (FaultKind.POWER_CUT, FaultKind.WALL_JUMP)
     found = shrink(
         big_case(), judged(lambda case: "lost" if has(case, *needs) and len(case.ops) >= 2 else "")
@@ -69,12 +69,12 @@ def test_only_needed_parts_are_left() -> None:
     assert all(each.for_ns == MS for each in found.case.plan)
 
 
-def test_needed_knob_stays() -> None:
+def test_shrinking_keeps_a_setting_that_the_failure_needs() -> None:
     found = shrink(big_case(), judged(lambda case: "slow" if case.network.loss_ppm else ""))
     assert found.case == Case(5, 1, chaos_ns=MS, network=NetworkKnobs(loss_ppm=1), events_max=2_000)
 
 
-def test_other_violation_is_not_accepted() -> None:
+def test_shrinking_does_not_accept_a_different_violation() -> None:
     def judge(case: Case) -> str:
         return "first" if has(case, FaultKind.CRASH, FaultKind.PAUSE) else "second"
 
@@ -210,7 +210,7 @@ PLANTED: dict[str, tuple[Case, Callable[[Case], bool], Callable[[Case], object],
 
 
 @pytest.mark.parametrize("what", PLANTED)
-def test_each_dimension_shrinks(what: str) -> None:
+def test_shrinking_reduces_each_dimension_of_a_case(what: str) -> None:
     case, fails, measure, smallest = PLANTED[what]
     assert measure(case) != smallest
     found = shrink(case, judged(lambda case: "planted" if fails(case) else "")).case
@@ -218,13 +218,13 @@ def test_each_dimension_shrinks(what: str) -> None:
     assert measure(found) == smallest
 
 
-def test_time_for_the_recovery_stays() -> None:
-    """Without it every run breaks a promise of progress."""
+def test_shrinking_keeps_the_recovery_time() -> None:
+    """Without the recovery time, every run would fail for lack of progress."""
     assert shrink(big_case(), judged(lambda _: "liveness")).case.calm_ns == big_case().calm_ns
 
 
 @pytest.mark.slow
-def test_some_runs_are_kept_for_refining() -> None:
+def test_shrinking_reserves_some_runs_for_refining() -> None:
     """Shortening the list could use up all runs."""
     case = replace(big_case(), plan=tuple(fault(kind, at, for_ms=512) for at, kind in enumerate(FaultKind)))
 
@@ -236,7 +236,7 @@ def test_some_runs_are_kept_for_refining() -> None:
     assert any(each.for_ns == MS for each in found.case.plan)
 
 
-def test_nothing_is_tried_twice() -> None:
+def test_shrinking_tries_no_case_twice() -> None:
     tried: list[Case] = []
 
     def run(case: Case) -> RunReport:
@@ -262,7 +262,7 @@ def test_number_of_runs_is_bounded() -> None:
     assert shrink(big_case(), run, runs_max=4).runs == len(runs) == 4
 
 
-def test_steps_describe_each_change() -> None:
+def test_each_shrinking_step_describes_its_change() -> None:
     heard: list[ShrinkStep] = []
     found = shrink(big_case(), judged(lambda _: "always"), on_step=heard.append)
     assert list(found.steps) == heard
@@ -273,7 +273,7 @@ def test_steps_describe_each_change() -> None:
 
 
 def test_forgotten_vote_shrinks_to_a_few_crashes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """In real runs: the smallest case fails every time."""
+    """This test uses real runs, and the smallest case fails every time."""
 
     def keep_nothing(*_: object) -> None:
         return None

@@ -38,7 +38,7 @@ RARE = {
 }  # fmt: skip
 
 
-def test_sources_note_every_situation() -> None:
+def test_every_situation_is_noted_somewhere_in_the_source() -> None:
     texts = "".join(
         path.read_text() for path in (ROOT / "sim/quorker_sim").rglob("*.py") if path.stem != "coverage"
     )
@@ -49,7 +49,7 @@ def test_sources_note_every_situation() -> None:
     assert 'note(f"duplicate of {kind_of(name)}")' in texts
 
 
-def test_profiles_must_reach_only_what_they_can() -> None:
+def test_profiles_require_only_situations_that_they_can_reach() -> None:
     short, jobs = set(wanted_of(["short"])), set(wanted_of(["jobs"]))
     assert "truncated several" in short - jobs
     assert "stale report refused" in jobs - short
@@ -115,7 +115,7 @@ def member(node_id: int = 1) -> Raft:
 
 
 def noted(*changes: tuple[int, Role, int], led: tuple[int, ...] = (), is_stalled: bool = False) -> list[str]:
-    """The notes on these changes of role: (member, role, term)."""
+    """Return the situations that are noted for these changes of role: (member, role, term)."""
     notes: list[str] = []
     elections = Elections(led, notes.append)
     for node_id, role, term in changes:
@@ -138,7 +138,7 @@ def test_leader_steps_down_by_itself_only_in_its_own_term() -> None:
     assert noted((1, Role.LEADER, 2), (1, Role.FOLLOWER, 2), is_stalled=True) == [
         "leader gave way with a stalled disk"
     ]
-    assert noted((4, Role.LEADER, 2), (4, Role.FOLLOWER, 2)) == []  # it was removed
+    assert noted((4, Role.LEADER, 2), (4, Role.FOLLOWER, 2)) == []  # this leader was removed
 
 
 def test_crash_clears_what_is_known_of_a_member() -> None:
@@ -214,4 +214,5 @@ def test_operator_may_ask_any_member_for_another_leader() -> None:
 
     by_asked = [sent(asked) for asked in (0, 1, 2, 3)]
     assert all("fault transfer" in seen for seen in by_asked)
-    assert sum("duplicate of ForwardTransfer" in seen for seen in by_asked) == 2  # one of the three leads
+    # One of the three members is the leader.
+    assert sum("duplicate of ForwardTransfer" in seen for seen in by_asked) == 2

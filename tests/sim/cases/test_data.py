@@ -65,13 +65,13 @@ def values_of_kind(kind: Any) -> st.SearchStrategy[Any]:
 @pytest.mark.parametrize("form", [READABLE, RAW], ids=["readable", "raw"])
 @settings(max_examples=60, deadline=None)
 @given(case=made_of(Case))
-def test_case_survives_a_table(form: bool, case: Case) -> None:
+def test_case_survives_conversion_to_a_table_and_back(form: bool, case: Case) -> None:
     assert from_table(Case, to_table(case, form), "case", form) == case
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("profile", PROFILES.values(), ids=lambda profile: profile.name)
-def test_seed_survives_a_token_and_keeps_the_limits(profile: Any) -> None:
+def test_seed_survives_conversion_to_a_token_and_stays_within_the_limits(profile: Any) -> None:
     for seed in range(4):
         case = expand(seed, profile)
         check_case(case, "case")
@@ -99,7 +99,7 @@ def test_defaults_are_left_out() -> None:
     assert to_table(Case(seed=4)) == {"seed": 4}
 
 
-def test_token_of_other_sources_runs_with_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_token_from_another_source_version_runs_with_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
     here, case = code_hash(), expand(3)
     monkeypatch.setattr("quorker_sim.cases.replay.code_hash", lambda: "000000000000")
     token = token_of(case)

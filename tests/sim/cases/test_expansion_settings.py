@@ -29,7 +29,7 @@ def test_some_seed_has_exactly_the_raft_settings_of_a_real_member():
     assert comparable(real) in map(comparable, simulated)
 
 
-def test_every_size_is_both_lowered_and_kept_by_seeds():
+def test_every_internal_size_is_lowered_by_some_seeds_and_kept_by_others():
     assert [each.name for each in fields(SizeKnobs)] == list(CONSTANTS) == list(SMALL[SizeKnobs])
     drawn = [expand(seed, JOBS).sizes for seed in range(20)]
     for knob, (constant, modules) in CONSTANTS.items():

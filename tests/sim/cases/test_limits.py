@@ -30,7 +30,7 @@ from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS
 
 FITTING = {"voters", "spares", "dead_in_calm", "colocated"}
-"""What they may be depends on each other."""
+"""The allowed values of these settings depend on each other."""
 TROUBLE = (
     Fault(250 * MS, FaultKind.CRASH, 50 * MS, Target.LEADER),
     Fault(280 * MS, FaultKind.SNAPSHOT, 0, Target.LEADER),
@@ -50,7 +50,7 @@ JOBS = replace(
 
 
 def ends() -> Iterator[tuple[str, str, int]]:
-    """(table, attribute, value): both ends of each range."""
+    """Return (table, attribute, value) for both ends of each range."""
     for section in ("raft", "network", "disk", "machine", "jobs"):
         for slot in slots_of(type(getattr(JOBS, section))):
             yield from ((section, slot.attribute, value) for value in slot.range or ())
@@ -82,7 +82,7 @@ def test_every_number_has_a_range() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("end", list(ends()), ids=lambda end: f"{end[0]}.{end[1]}={end[2]}")
 def test_allowed_numbers_run(end: tuple[str, str, int]) -> None:
-    """It may be too slow to recover in time, but nothing raises or loops forever."""
+    """The cluster may be too slow to recover in time, but nothing may raise or loop forever."""
     case = with_knob(*end)
     check_case(case, "case")
     violation = run_case(case).violation

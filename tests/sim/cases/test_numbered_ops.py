@@ -89,7 +89,7 @@ def test_amounts_of_0_1_0_keep_their_meaning(former, named):
 
 
 @pytest.mark.slow
-def test_every_number_survives_its_names():
+def test_every_operation_number_converts_to_names_and_back():
     for kind in OpKind:
         for number in range(0, 1 << 17, 997):
             op = op_from_number(1, kind, 1, number)

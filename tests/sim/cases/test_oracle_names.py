@@ -15,7 +15,7 @@ from quorker_sim.mutants.catalogue import MUTANTS
 ROOT: Final = Path(__file__).parents[3]
 TABLE: Final = tomllib.loads((ROOT / "tests/oracles.toml").read_text())
 WITHOUT_A_BUG: Final = TABLE["without_a_planted_bug"]
-WITHOUT_A_BUG_MAX: Final = 3  # only ever lower
+WITHOUT_A_BUG_MAX: Final = 3  # this number may only be lowered
 SOURCES: Final = {
     path: path.read_text()
     for path in (ROOT / "sim/quorker_sim").rglob("*.py")
@@ -29,7 +29,7 @@ def test_every_oracle_has_one_row_in_the_order_of_the_names():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("oracle", ORACLES)
-def test_oracle_is_raised_and_has_its_test(oracle):
+def test_every_oracle_is_used_in_the_source_and_has_a_test(oracle):
     assert any(f'"{oracle}"' in source for source in SOURCES.values())
     file, _, name = TABLE["rejects"][oracle].partition("::")
     text = (ROOT / "tests/sim" / file).read_text()
@@ -41,7 +41,7 @@ def test_oracle_is_raised_and_has_its_test(oracle):
 
 
 @pytest.mark.parametrize("oracle", ORACLES)
-def test_oracle_has_a_planted_bug_or_a_reason(oracle):
+def test_every_oracle_has_a_planted_bug_or_a_reason_for_having_none(oracle):
     bugs = [mutant.name for mutant in MUTANTS.values() if oracle in mutant.oracles]
     assert bool(bugs) != (oracle in WITHOUT_A_BUG), bugs
 

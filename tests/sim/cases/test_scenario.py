@@ -120,8 +120,8 @@ def test_seed_survives_writing_and_reading(profile: Profile) -> None:
         "voters = 3\nseed = 7\n[seeds]\nfirst = 7\ncount = 2",
     ],
 )
-def test_first_seed_has_two_names(text: str) -> None:
-    """Each was once ignored by some commands."""
+def test_first_seed_can_be_given_under_two_keys(text: str) -> None:
+    """Every command must honor both keys."""
     scenario = parse(text)
     assert scenario.case.seed == 7
     assert [case.seed for case in scenario.cases()] == [7, 8]

@@ -46,7 +46,7 @@ SLOW = (HealthCheck.too_slow, HealthCheck.data_too_large)
 @pytest.mark.slow
 @settings(suppress_health_check=SLOW)
 @given(raft_cases())
-def test_raft_members_keep_their_promises(case: Case) -> None:
+def test_raft_members_keep_their_guarantees(case: Case) -> None:
     report = run_case(case)
     assert report.violation is None, f"{report.violation}: {describe(case)}"
 
@@ -54,7 +54,7 @@ def test_raft_members_keep_their_promises(case: Case) -> None:
 @pytest.mark.slow
 @settings(suppress_health_check=SLOW, max_examples=settings().max_examples // 4)
 @given(jobs_cases())
-def test_members_with_jobs_keep_their_promises(case: Case) -> None:
+def test_members_with_jobs_keep_their_guarantees(case: Case) -> None:
     report = run_case(case)
     assert report.violation is None, f"{report.violation}: {describe(case)}"
 
@@ -171,7 +171,7 @@ def test_every_kind_of_fault_is_drawn(expanded: list[Case]) -> None:
 
 @pytest.mark.slow
 def test_every_kind_of_operation_is_drawn() -> None:
-    assert {*MEMBER_OP_KINDS, *CHANGES, *CLIENT_OP_KINDS} == {*OpKind} - {OpKind.USE}  # it needs an App
+    assert {*MEMBER_OP_KINDS, *CHANGES, *CLIENT_OP_KINDS} == {*OpKind} - {OpKind.USE}  # USE needs an App
     for asked, kinds in (
         (member_ops(500, 4, 0), MEMBER_OP_KINDS),
         (member_ops(500, 4, 1), (*MEMBER_OP_KINDS, *CHANGES)),
@@ -211,8 +211,8 @@ def test_every_drawn_case_is_within_the_limits(examples: list[Case]) -> None:
 
 
 @pytest.mark.slow
-def test_simplest_cases_are_plain() -> None:
-    """Shrinking ends here if nothing matters."""
+def test_simplest_generated_cases_have_no_faults_and_default_settings() -> None:
+    """Shrinking ends at these cases if no detail matters."""
     for strategy in (raft_cases(), jobs_cases()):
         case = find(strategy, lambda _: True, settings=settings(database=None, derandomize=True))
         assert (case.plan, case.traps, case.ops, case.dead_in_calm) == ((), (), (), 0)

@@ -57,7 +57,7 @@ def test_written_duration_is_read_back(unit: Unit, number: int) -> None:
 
 
 @given(st.integers(-5_000_000, 5_000_000))
-def test_every_millionth_is_read_back(parts: int) -> None:
+def test_every_chance_in_millionths_is_read_back(parts: int) -> None:
     assert FRACTION.read(FRACTION.write(parts)) == parts
 
 

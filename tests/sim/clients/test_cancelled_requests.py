@@ -101,7 +101,7 @@ def test_waiter_leaves_even_after_a_late_grant() -> None:
 
 
 @pytest.mark.slow
-def test_lock_that_stays_with_a_former_waiter_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oracle_rejects_a_lock_that_stays_with_a_former_waiter(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(StoreRequests, "_leave", ignore)
     violation = run_case(CANCELLING).violation
     assert violation is not None
@@ -110,7 +110,7 @@ def test_lock_that_stays_with_a_former_waiter_is_rejected(monkeypatch: pytest.Mo
 
 
 @pytest.mark.slow
-def test_job_that_stays_with_a_client_that_takes_none_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oracle_rejects_a_job_kept_by_a_client_that_takes_no_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
     def on_grant(client: SimClient, grant: Any) -> None:
         if client.takes_jobs:
             take(client, grant)

@@ -52,7 +52,7 @@ def test_every_command_is_drawn_with_each_of_its_options(sent):
     assert all(map(is_well_formed, sent))
 
 
-def test_seeds_turn_on_different_subsets():
+def test_seeds_turn_on_different_subsets_of_features():
     swarms = [Swarm(replace(DURABLE, seed=seed)) for seed in range(20)]
     assert len({(*swarm.options, *swarm.commands) for swarm in swarms}) > 10
     for option in job_options(NEWEST):

@@ -56,7 +56,7 @@ def planned(*steps):
 
 
 @pytest.mark.slow
-def test_right_machine_passes_under_faults_and_a_run_repeats_from_its_token():
+def test_correct_machine_passes_under_faults_and_a_run_repeats_from_its_token():
     simulation = Simulation(KeyValue, Puts, CrashLeader, Linearizable)
     search = simulation.check(seeds=12)
     assert (search.runs, search.faults > 12, search.calls["ok"] > 50, search.calls["unknown"] > 0) == (
@@ -71,7 +71,7 @@ def test_right_machine_passes_under_faults_and_a_run_repeats_from_its_token():
 
 
 @pytest.mark.slow
-def test_stale_read_is_found_shrunk_and_told():
+def test_stale_read_is_found_shrunk_and_explained():
     failure = Simulation(KeyValue, StalePuts, Linearizable).search().failure
     smallest = failure.shrink(runs=40)
     assert len(smallest.case.custom) < len(failure.case.custom)

@@ -98,7 +98,7 @@ def test_failed_fsync_makes_nothing_durable() -> None:
     assert machine.safe == []
 
 
-def test_slow_disk_is_slow() -> None:
+def test_slow_disk_fault_delays_writes() -> None:
     for slowness, done in ((1, True), (50, False)):
         machine = Machine(DiskKnobs(latency="constant", median_ns=MS))
         machine.disk.slowness = slowness

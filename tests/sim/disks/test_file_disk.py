@@ -169,7 +169,8 @@ def test_failed_fsync_makes_nothing_durable() -> None:
         assert machine.problems == ["failed 3"]
         assert machine.safe == [2]
         assert machine.restart()
-        assert machine.durable.last in (2, 3)  # what the page cache still shows was written anew
+        # Entries that were only in the page cache may have been written again.
+        assert machine.durable.last in (2, 3)
         found = machine.durable.last
         assert machine.restart()
         assert machine.durable.last == found
@@ -243,7 +244,7 @@ def test_damaged_snapshot_is_replaced_by_the_one_before() -> None:
     assert "older snapshot taken" in machine.disk.happened
 
 
-def test_only_data_before_a_slot_is_proven_durable() -> None:
+def test_data_is_known_to_be_durable_only_after_a_state_slot_is_written() -> None:
     machine = Machine()
     machine.append(1)
     machine.run()
@@ -261,7 +262,7 @@ def segment_of(machine: Machine) -> str:
 
 
 @pytest.mark.slow
-def test_damage_stays_within_the_budget() -> None:
+def test_faults_damage_no_more_disks_than_the_cluster_tolerates() -> None:
     case = expand(1, FILES)
     blows = tuple(
         Fault((10 + node) * MS, kind, 5 * MS, node=node, amount=1)
@@ -341,7 +342,7 @@ def test_damaged_member_of_three_starts_anew_and_keeps_its_files() -> None:
     assert "began anew" in machine.disk.happened
 
 
-def test_replaced_or_lost_disk_is_marked() -> None:
+def test_replaced_or_lost_disk_is_marked_as_having_lost_data() -> None:
     machine = used()
     early = machine.disk.keep()
     machine.append(3)
@@ -431,7 +432,7 @@ def test_disk_can_change_durable_data() -> None:
 
 
 @pytest.mark.parametrize("others_help", [False, True])
-def test_giving_up_although_a_second_copy_exists_is_rejected(others_help: bool) -> None:
+def test_oracle_rejects_giving_up_although_a_second_copy_exists(others_help: bool) -> None:
     """The oracle hears of damage to one snapshot only, so it expects the other one to be used."""
     machine = used()
     disk = machine.disk

@@ -33,7 +33,7 @@ def test_planted_bug_is_found(bug, scope, violation):
 
 
 @pytest.mark.slow
-def test_forgotten_vote_shows_only_with_a_crash():
+def test_forgotten_vote_bug_shows_only_with_a_crash():
     with planted(MUTANTS["vote-not-persisted"]):
         result = search(Scope(3, 2, 0, 1, instant_writes=True))
     assert result.violation.startswith("election safety")

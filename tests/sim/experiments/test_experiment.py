@@ -81,14 +81,14 @@ def test_instant_shows_the_members_at_that_time() -> None:
     assert leader.commit_index <= leader.last_index
     assert [row.index for row in leader.log] == list(range(leader.log[0].index, leader.last_index + 1))
     assert during.node(leader.id).role == DOWN
-    assert during.node(leader.id).term == leader.term  # its disk remembers
+    assert during.node(leader.id).term == leader.term  # the term comes from the member's disk
     assert after.leader is not None
     assert after.leader.term > leader.term
     assert after.commit_index > before.commit_index
     assert (before.at_ns, before.is_over) == (299 * MS, False)
 
 
-def test_same_instant_is_the_same_world() -> None:
+def test_inspecting_the_same_instant_twice_shows_the_same_state() -> None:
     r = run(CASE)
     first, second = r.at("450ms"), r.at(450 * MS)
     assert first.table() == second.table()
@@ -109,7 +109,7 @@ def test_inspecting_changes_nothing_later() -> None:
         assert (f"n{leader.id}", leader.term) == (event.lane, event.details["term"])
 
 
-def test_end_is_the_last_instant() -> None:
+def test_end_of_a_run_is_its_last_instant() -> None:
     r = run(CASE)
     end = r.at("1h")
     assert end.is_over
@@ -213,7 +213,7 @@ def test_package_loads_nothing_before_it_is_used() -> None:
     )
     subprocess.run([sys.executable, "-c", script], check=True)
     with pytest.raises(AttributeError, match=r"has no attribute 'walk'"):
-        getattr(quorker_sim, "walk")  # noqa: B009  # the name is not there, so no checker lets us write it
+        getattr(quorker_sim, "walk")  # noqa: B009  # type checkers would refuse the attribute written directly
 
 
 @pytest.mark.slow

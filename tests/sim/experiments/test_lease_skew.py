@@ -20,7 +20,7 @@ ROUNDING_MS = 2
 
 @pytest.mark.slow
 @pytest.mark.parametrize("skew_ms", [0, 2_000])
-def test_log_time_prevents_overlaps_for_any_wall_clock(skew_ms: int) -> None:
+def test_log_time_prevents_overlapping_leases_for_any_wall_clock(skew_ms: int) -> None:
     found = measure_one(LeaseTime.LOG, skew_ms, seed=1)
     assert found.overlap_ms == 0
     assert found.handovers > 10, "jobs went from hand to hand, so they could have overlapped"
@@ -28,14 +28,14 @@ def test_log_time_prevents_overlaps_for_any_wall_clock(skew_ms: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("skew_ms", [400, 700])
-def test_submitter_time_overlaps_within_the_formula(skew_ms: int) -> None:
+def test_submitter_time_lets_leases_overlap_as_the_formula_predicts(skew_ms: int) -> None:
     overlaps = [found.overlap_ms for found in measure(LeaseTime.SUBMITTER, [skew_ms], range(2))]
     bound = bound_ms(LeaseTime.SUBMITTER, skew_ms)
     assert max(overlaps) <= bound + ROUNDING_MS
     assert max(overlaps) >= bound * 0.7
 
 
-def test_formula_is_zero_within_the_margin() -> None:
+def test_formula_predicts_no_overlap_within_the_safety_margin() -> None:
     margin = LEASE_MS * (1 - LEASE_SHARE)
     assert bound_ms(LeaseTime.SUBMITTER, int(margin)) == pytest.approx(0)
     assert bound_ms(LeaseTime.SUBMITTER, 10**6) == LEASE_MS * LEASE_SHARE
@@ -43,7 +43,7 @@ def test_formula_is_zero_within_the_margin() -> None:
 
 
 def test_experiment_restores_the_rules_of_time() -> None:
-    before = JobStore._apply_session_commands  # pyright: ignore[reportPrivateUsage]  # the place that the experiment changes
+    before = JobStore._apply_session_commands  # pyright: ignore[reportPrivateUsage]  # the method that the experiment replaces
     with submitter_time():
-        assert JobStore._apply_session_commands is not before  # pyright: ignore[reportPrivateUsage]  # as above
-    assert JobStore._apply_session_commands is before  # pyright: ignore[reportPrivateUsage]  # as above
+        assert JobStore._apply_session_commands is not before  # pyright: ignore[reportPrivateUsage]  # private, as above
+    assert JobStore._apply_session_commands is before  # pyright: ignore[reportPrivateUsage]  # private, as above

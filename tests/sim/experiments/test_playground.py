@@ -40,7 +40,8 @@ def told(playground):
 
 
 def course(story, before_ms):
-    """The events of a run. Those of faults name a duration, which a session does not know yet."""
+    """Return the events of a run. Fault events name a duration, which a session does not know
+    yet."""
     events = [each for each in story.events if each.at_ns < before_ms * 1_000_000]
     return [line_of(each) for each in events if each.kind is not EventKind.FAULT]
 

@@ -36,7 +36,7 @@ def filled() -> DurableLog:
     return durable
 
 
-def test_lost_suffix_was_held_once() -> None:
+def test_disk_remembers_that_it_once_held_a_lost_suffix() -> None:
     durable = filled()
     durable.lose_from(5)
     assert (durable.last, durable.holds(5, 3), durable.held(5, 3), durable.held(5, 2)) == (
@@ -57,14 +57,14 @@ def test_old_image_replaces_the_disk() -> None:
     assert durable.held(8, 4)
 
 
-def test_data_loss_only_grows() -> None:
+def test_recorded_data_loss_never_becomes_less_severe() -> None:
     durable = filled()
     durable.forget(DataLoss.HARD_STATE)
     durable.forget(DataLoss.ENTRIES)
     assert durable.hard_state.forgotten is DataLoss.HARD_STATE
 
 
-def test_half_of_the_members_never_forget_at_once() -> None:
+def test_faults_never_wipe_half_of_the_members_at_once() -> None:
     plan = tuple(
         Fault(at_ms * MS, FaultKind.WIPE, 5 * MS, Target.ANY, 1 + at_ms % 3) for at_ms in range(100, 110)
     )
@@ -75,7 +75,7 @@ def test_half_of_the_members_never_forget_at_once() -> None:
 
 
 def test_current_voters_are_counted_after_membership_changes() -> None:
-    """One of four may forget. After two have left, none may."""
+    """One of four voters may lose its data. After two have left, none may."""
     wipe = Fault(300 * MS, FaultKind.WIPE, 5 * MS, Target.ANY, 2)
     gone = (Op(100 * MS, OpKind.REMOVE, 3), Op(160 * MS, OpKind.REMOVE, 4))
     case = Case(1, voters=4, spares=1, plan=(wipe,))
@@ -83,7 +83,7 @@ def test_current_voters_are_counted_after_membership_changes() -> None:
     assert "fault wipe" not in run_case(replace(case, ops=gone)).sometimes
 
 
-def test_roll_back_after_the_chaos_never_strikes() -> None:
+def test_roll_back_fault_after_the_chaos_phase_has_no_effect() -> None:
     fault = Fault(100 * MS, FaultKind.ROLL_BACK, 200 * MS, Target.ANY, 2)
     assert "fault roll-back" in run_case(Case(1, plan=(fault,))).sometimes
     assert "fault roll-back" not in run_case(Case(1, plan=(fault,), chaos_ns=250 * MS)).sometimes
@@ -94,7 +94,7 @@ def test_roll_back_after_the_chaos_never_strikes() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("profile", "seeds"), [(DAMAGE, 120), (DAMAGED_JOBS, 8)], ids=["raft", "jobs"])
-def test_no_damage_breaks_a_promise(profile: Profile, seeds: int) -> None:
+def test_disk_damage_breaks_no_guarantee(profile: Profile, seeds: int) -> None:
     seen: Counter[str] = Counter()
     for seed in range(seeds):
         report = run_case(expand(seed, profile))
@@ -119,6 +119,6 @@ def test_leader_and_member_notice_a_roll_back() -> None:
 
 
 def test_runs_without_damage_stay_the_same() -> None:
-    """Profiles without damage draw none."""
+    """Profiles without damage draw no damage faults."""
     kinds = {fault.kind for seed in range(50) for fault in expand(seed, SHORT).plan}
     assert not kinds & {*DAMAGE_OF_LOGS}

@@ -35,7 +35,7 @@ def struck(kind: FaultKind, amount: int) -> Cluster:
 
 
 def wall_at(cluster: Cluster, at_ms: int) -> int:
-    """How far the wall clock of member 2 is ahead of true time, ms."""
+    """Return how many ms the wall clock of member 2 is ahead of true time."""
     cluster.world.kernel.run(until=at_ms * MS)
     return cluster.nodes[2].clock.wall_ms(at_ms * MS) - EPOCH_MS - at_ms
 
@@ -138,8 +138,8 @@ def test_clients_have_their_own_clocks() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("point", [point for point in Point if point is not Point.SNAPSHOT_RECEIVED])
-def test_every_trap_can_spring_under_a_job_store(point: Point) -> None:
-    """Snapshots come every few entries. A received one needs a member that lags."""
+def test_every_crash_point_can_be_reached_with_a_job_store(point: Point) -> None:
+    """Snapshots are taken every few entries. A received snapshot needs a member that lags."""
     case = expand(11, LONG_JOBS)
     case = replace(
         case,
@@ -178,7 +178,7 @@ def sprung(case: Case, point: Point) -> bool:
 @pytest.mark.parametrize(
     ("profile", "kinds"), [(SHORT, {*OF_HOSTS} - OF_WALL_CLOCKS), (LONG_JOBS, {*OF_HOSTS, *OF_CLIENTS})]
 )
-def test_seeds_draw_every_possible_kind(profile: Profile, kinds: set[FaultKind]) -> None:
+def test_seeds_draw_every_possible_kind_of_fault(profile: Profile, kinds: set[FaultKind]) -> None:
     drawn = {fault.kind for seed in range(300) for fault in expand(seed, profile).plan}
     assert kinds <= drawn
     assert profile.jobs or not drawn & OF_WALL_CLOCKS

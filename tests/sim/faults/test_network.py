@@ -52,7 +52,7 @@ class Struck:
 
 
 @pytest.mark.parametrize("count", [3, 4, 5, 7])
-def test_ring_gives_everybody_another_majority(count: int) -> None:
+def test_ring_partition_gives_every_member_a_different_majority(count: int) -> None:
     ring = list(range(1, count + 1))
     cut = unseen(ring)
     heard = [frozenset(one for one in ring if (one, node) not in cut) for node in ring]
@@ -60,10 +60,10 @@ def test_ring_gives_everybody_another_majority(count: int) -> None:
     assert all(one != other for one, other in combinations(heard, 2))
 
 
-def test_cut_ring_ends() -> None:
+def test_ring_partition_heals_when_the_fault_ends() -> None:
     struck = Struck(FaultKind.RING, amount=7)
     struck.at(600)
-    assert len(struck.cut()) == 10  # of 20, each of five members misses two others
+    assert len(struck.cut()) == 10  # 10 of 20 links: each of five members cannot reach two others
     struck.at(750)
     assert struck.cut() == set()
 
@@ -76,7 +76,7 @@ def test_flapping_member_comes_and_goes() -> None:
         seen.append(len(struck.cut()))
     assert set(seen) == {0, 8}
     changes = sum(one != other for one, other in pairwise(seen))
-    assert changes in (5, 6, 7)  # 200 ms of 30 ms each
+    assert changes in (5, 6, 7)  # one change every 30 ms, for 200 ms
     assert seen[-8:] == [0] * 8
 
 

@@ -26,7 +26,7 @@ CASE = Case(
 
 
 def suffered(*plan: Fault, case: Case = CASE) -> JobsCluster:
-    """A cluster at the end of its faults."""
+    """Return a cluster at the end of its faults."""
     case = replace(case, plan=plan)
     check_case(case, "case")
     cluster = JobsCluster(case, Trace())

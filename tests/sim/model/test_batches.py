@@ -7,7 +7,7 @@ from tests.support.store_and_model import RETRY, pair, rejects, says
 
 MEMBER = c.NewJob("m", queue="default", retry=RETRY)
 
-__all__ = ["pair"]  # the fixture
+__all__ = ["pair"]  # re-exports the fixture
 
 
 def make(pair, *members, on=("success", "failure", "any"), keep_ms=0):
@@ -15,7 +15,7 @@ def make(pair, *members, on=("success", "failure", "any"), keep_ms=0):
     return pair.do(c.EnqueueBatch("b", members, callbacks, keep_ms))
 
 
-def test_life_of_batches_is_followed(pair):
+def test_model_follows_the_life_cycle_of_batches(pair):
     empty = make(pair)
     members = (MEMBER, MEMBER._replace(parent_id="#0", on="any"))
     _, (first, second), _ = made = make(pair, *members, keep_ms=100)
@@ -34,7 +34,7 @@ def test_life_of_batches_is_followed(pair):
     assert list(pair.store.batches) == [empty[0]]
 
 
-def test_refusals_are_foreseen(pair):
+def test_model_predicts_refusals_of_batches(pair):
     batch_id, _, _ = make(pair, MEMBER._replace(unique_key="k"))
     done, _, _ = make(pair)
     joins = MEMBER._replace(batch_id=batch_id)
@@ -77,7 +77,7 @@ def test_wrong_counts_of_a_batch_are_rejected(pair):
     rejects(lambda: pair.model.compare(pair.store), "batches")
 
 
-def test_batch_is_kept_as_long_as_it_asks_for(pair):
+def test_batch_is_kept_for_its_requested_retention(pair):
     batch_id, _, _ = make(pair, keep_ms=50)
     pair.lt = 49
     assert pair.do(c.ExpireRecords()) == 0

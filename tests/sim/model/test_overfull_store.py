@@ -8,7 +8,7 @@ from tests.support.store_and_model import RestartingPair
 
 @pytest.mark.parametrize("has_ended_job", [False, True])
 @pytest.mark.parametrize("growing", ["schedule", "arguments", "log", "set"])
-def test_record_grows(growing, has_ended_job):
+def test_overfull_store_refuses_growing_a_record_unless_it_can_evict_a_job(growing, has_ended_job):
     pair = RestartingPair()
     pair.set_limits(max_jobs=4)
     running, waiting, *_, last = pair.do(c.EnqueueFollowUps((c.NewJob("t"),) * 5))

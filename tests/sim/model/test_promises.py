@@ -8,7 +8,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import UNTIL_START
 from tests.support.store_and_model import RETRY, grants, pair, rejects, says, says_nothing
 
-__all__ = ["pair"]  # the fixture
+__all__ = ["pair"]  # re-exports the fixture
 BATCH = "batches are whole [J19]"
 LAST = "callbacks come last [J20]"
 
@@ -143,7 +143,7 @@ def test_repeated_opening_gives_the_same_session(pair):
 # ---------------------------------------------------------------------- unique keys
 
 
-def test_unique_key_stands_for_one_job(pair):
+def test_unique_key_belongs_to_only_one_job(pair):
     (job,) = pair.do(keyed())
     assert pair.do(keyed()) == (job,)
     rejects(lambda: pair.do(keyed(), tamper=says((0, ("J2",)))), promise="one job per key")
@@ -211,7 +211,7 @@ def test_batch_that_must_be_refused_is_not_made(pair):
         ("any", "m1+ m1! m2+"),
     ],
 )
-def test_callback_does_not_come_before_its_members_have_ended(pair, on, story):
+def test_callback_does_not_start_before_its_members_have_ended(pair, on, story):
     session = pair.worker(3)
     members, callback = make(pair, on)
     play(pair, members, story)
@@ -231,7 +231,7 @@ def test_callback_waits_for_members_that_joined(pair):
     ("on", "story"),
     [("any", "m1+ m2-"), ("failure", "m1+ m2-"), ("success", "m1+ m2- m2! m2+"), ("success", "m1+ m2+")],
 )
-def test_callback_comes_once_when_its_members_have_ended(pair, on, story):
+def test_callback_starts_once_when_its_members_have_ended(pair, on, story):
     session = pair.worker(3)
     members, callback = make(pair, on)
     play(pair, members, story)
@@ -241,7 +241,7 @@ def test_callback_comes_once_when_its_members_have_ended(pair, on, story):
     rejects(lambda: pair.do(tamper=grants(callback, session)), promise=LAST)
 
 
-def test_callback_that_is_kept_back_is_missed(pair):
+def test_oracle_notices_a_callback_that_is_not_released(pair):
     session = pair.worker(1)
     members, _ = make(pair, members=1)
     end = c.CompleteJob(members["m1"], pair.token(members["m1"]))
@@ -259,7 +259,7 @@ MUTEX = c.StartRules("k", 1)
 
 
 @pytest.mark.parametrize("rules", [(MUTEX, MUTEX), (c.StartRules("k", 2), MUTEX)])
-def test_job_does_not_start_beside_as_many_as_its_limit(pair, rules):
+def test_job_does_not_start_while_its_concurrency_limit_is_reached(pair, rules):
     session = pair.worker(3)
     _, job = limited(pair, *rules)
     assert "limit of a key reached" in pair.noted or rules[0].limit == 2
@@ -288,7 +288,7 @@ def test_job_that_waited_for_its_key_starts_when_the_holder_ends(pair):
 
 @pytest.mark.parametrize("burst", [1, 3])
 def test_no_more_jobs_start_than_rate_and_burst_allow(pair, burst):
-    """In any period: the burst, plus what the rate allows in it."""
+    """In any period, the limit is the burst plus what the rate allows in that period."""
     session = pair.worker(9)
     jobs = limited(pair, *[c.StartRules("k", 0, 1, 100, burst=burst)] * (burst + 2))
     assert [bool(pair.token(job)) for job in jobs] == [True] * burst + [False, False]
@@ -317,7 +317,7 @@ def test_job_does_not_start_too_late(pair, rules, fields):
     rejects(lambda: pair.do(tamper=grants(job, session)), promise="not too late [J23]")
 
 
-def test_second_start_and_one_by_hand_are_never_too_late(pair):
+def test_retried_and_manually_requeued_jobs_have_no_start_deadline(pair):
     session = pair.worker(1)
     one, two = limited(pair, *[c.StartRules(within_ms=100)] * 2)
     pair.do(c.FailJob(one, pair.token(one), "E", "m", ""), session=session)
@@ -342,7 +342,7 @@ def test_time_of_a_callback_begins_with_the_end_of_its_batch(pair):
 
 @pytest.mark.parametrize("gone", [["waiting"], [], ["ended", "waiting"]])
 def test_only_ended_jobs_are_evicted(pair, gone):
-    """Neither waiting ones nor more than it takes."""
+    """Waiting jobs are never evicted, and no more jobs are evicted than necessary."""
     pair.do(c.SetLimits((2,)))
     waiting, ended = pair.jobs(2)
     pair.do(c.DeleteJob(ended))

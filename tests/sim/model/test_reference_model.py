@@ -13,10 +13,10 @@ from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
 from tests.support.store_and_model import Pair, grants, pair, rejects, says, says_nothing
 
-__all__ = ["pair"]  # the fixture
+__all__ = ["pair"]  # re-exports the fixture
 
 
-def test_lawful_life_is_accepted(pair):
+def test_model_accepts_a_correct_job_life_cycle(pair):
     session = pair.worker(1)
     one, two = pair.jobs(2)
     token = pair.token(one)
@@ -70,7 +70,7 @@ def misdirect(outcome):
 
 @pytest.mark.parametrize("tamper", [reverse, misdirect, says_nothing])
 def test_wrong_order_or_receiver_of_grants_is_rejected(pair, tamper):
-    """[J11]"""
+    """This checks guarantee J11."""
     pair.worker(2)
     rejects(lambda: pair.do(c.EnqueueJobs((c.NewJob("t"), c.NewJob("t"))), tamper=tamper), "grants ")
 
@@ -128,7 +128,7 @@ def test_store_that_ends_up_different_is_rejected(pair, what):
     rejects(lambda: pair.model.compare(store))
 
 
-def test_reads_are_judged_at_their_position_in_the_log(pair):
+def test_reads_are_checked_at_their_position_in_the_log(pair):
     pair.do(c.IncrementCounter("k", 1))
     first = pair.store.applied_index
     (job,) = pair.jobs(1)
@@ -145,7 +145,7 @@ def test_reads_are_judged_at_their_position_in_the_log(pair):
 
 
 @pytest.mark.slow
-def test_runs_ask_for_everything_and_are_judged():
+def test_runs_send_every_kind_of_request_and_the_model_checks_them():
     """Otherwise a clean campaign proves little."""
     reads = linearizable = 0
     asked = set()
@@ -184,7 +184,7 @@ def ticking():
     return pair
 
 
-def test_recurring_jobs_are_followed(ticking):
+def test_model_follows_recurring_jobs(ticking):
     pair = ticking
     assert [slot for _, slot, _ in maintain(pair)] == [150, 250]
     assert pair.do(TICK) is False
@@ -200,7 +200,7 @@ def test_recurring_jobs_are_followed(ticking):
     pair.model.compare(pair.store)
 
 
-def test_refusals_about_recurring_jobs_are_followed(ticking):
+def test_model_follows_refusals_about_recurring_jobs(ticking):
     pair = ticking
     session = pair.worker(0)
     pair.do(c.SetRecurring("r", c.NewJob("t")), c.TriggerRecurring("s"), c.PauseRecurring("s", True))
@@ -224,7 +224,7 @@ def test_other_slots_than_those_of_the_step_are_rejected(ticking, wrong):
 
 
 def test_step_that_no_longer_counts_is_rejected(ticking):
-    """It was right until a new declaration."""
+    """The step was valid until the schedule was declared again."""
     stale = [c.decode(wire) for wire in ticking.store.due(ticking.lt, ticking.lt)]
     ticking.do(replace(TICK, every_ms=70))
     answer = (0, (("r", 150, "J1"), ("r", 250, "J2")))

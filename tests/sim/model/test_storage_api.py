@@ -9,7 +9,7 @@ import pytest
 from quorker_core.jobs.commands import catalogue as c
 from tests.support.store_and_model import pair, rejects, says
 
-__all__ = ["pair"]  # the fixture
+__all__ = ["pair"]  # re-exports the fixture
 
 
 def create(job_id, queue="contract", expire_in_ms=10_000):
@@ -23,7 +23,7 @@ def fetched(pair, *job_ids, session=0):
     return [pair.do(c.FetchNext(("contract",)), session=session)[2] for _ in job_ids]
 
 
-def test_life_by_the_storage_api_is_followed(pair):
+def test_model_follows_a_jobs_life_cycle_through_the_storage_api(pair):
     job_id = pair.do(create(""))
     steps = (
         c.SetJobState(job_id, "Enqueued", "", ()),
@@ -43,13 +43,13 @@ def test_life_by_the_storage_api_is_followed(pair):
 
 
 def test_dispatched_job_can_be_moved_by_the_storage_api(pair):
-    """Its worker loses it."""
+    """The worker that runs the job loses it."""
     session = pair.worker(1)
     pair.do(create("j", "default"), c.SetJobState("j", "Enqueued", "", ()), c.AddToQueue("default", "j"))
     pair.do(c.SetJobState("j", "Odd", "", ()))
     assert not pair.store.sessions[session].leases
     pair.do(c.AddToQueue("default", "j"), c.RequeueJob("j"))
-    pair.do(c.CompleteJob("j", 0), session=session)  # refused: no token is none
+    pair.do(c.CompleteJob("j", 0), session=session)  # refused, because 0 is not a token
     pair.do(c.FailJob("j", pair.store.jobs["j"].token, "E", "m", ""), session=session)
     pair.model.compare(pair.store)
 
@@ -120,7 +120,7 @@ def test_store_that_ends_up_different_is_rejected(pair, what):
     rejects(lambda: pair.model.compare(store))
 
 
-def test_reads_of_job_data_are_judged_at_their_position_in_the_log(pair):
+def test_reads_of_job_data_are_checked_at_their_position_in_the_log(pair):
     pair.do(create("j"))
     first = pair.store.applied_index
     pair.do(c.SetJobParameter("j", "p", "2"), c.SetJobState("j", "Odd", "", ()))
@@ -131,7 +131,7 @@ def test_reads_of_job_data_are_judged_at_their_position_in_the_log(pair):
     rejects(lambda: model.on_read("job", "j", last, {"state": "Odd", "parameters": {"p": "1"}}), "job of j")
 
 
-def test_default_expiry_by_state_is_foreseen(pair):
+def test_model_predicts_the_default_expiry_of_each_state(pair):
     made = pair.jobs(2, retention_ms=700)
     for job_id, state in zip((*made, pair.do(create("j"))), ("Deleted", "Odd", "Failed"), strict=True):
         pair.do(c.SetJobState(job_id, state, "", ()), c.ExpireJob(job_id, None), c.ExpireJob("nobody", None))

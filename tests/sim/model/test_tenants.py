@@ -10,7 +10,7 @@ from quorker_sim.runs.cluster import run_case
 from tests.support.store_and_model import Pair, rejects
 
 
-def test_tenant_that_keeps_its_turn_is_rejected():
+def test_oracle_rejects_a_tenant_that_keeps_its_turn():
     pair = Pair()
     first, second, _ = pair.jobs(3, start=c.StartRules(tenant="a"))
     pair.jobs(1, start=c.StartRules(tenant="b"))
@@ -20,7 +20,7 @@ def test_tenant_that_keeps_its_turn_is_rejected():
         rejects(lambda: pair.complete(second), promise="tenants take turns [F1]")
 
 
-def test_idle_slot_is_rejected():
+def test_oracle_rejects_an_idle_slot():
     pair = Pair()
     pair.jobs(2, start=c.StartRules(tenant="a"))
     with planted(MUTANTS["weights-are-limits"]):
@@ -54,7 +54,7 @@ def test_start_against_a_rule_is_rejected():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
-def test_runs_with_tenants_break_no_promise(seed):
+def test_runs_with_tenants_break_no_guarantee(seed):
     assert run_case(expand(seed, TENANTS)).violation is None
 
 

@@ -6,10 +6,10 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_sim.model.state import DAY_MS
 from tests.support.store_and_model import pair, rejects, says
 
-__all__ = ["pair"]  # the fixture
+__all__ = ["pair"]  # re-exports the fixture
 
 
-def test_job_logs_are_foreseen(pair):
+def test_model_predicts_job_logs(pair):
     session = pair.worker(1)
     one, two = pair.jobs(2)
     token = pair.token(one)
@@ -42,7 +42,7 @@ def divided(pair, slots, weights, each=()):
     return session
 
 
-def test_weights_and_slots_by_queue_are_foreseen(pair):
+def test_model_predicts_weights_and_slots_by_queue(pair):
     one, two = divided(pair, 1, (3, 1)), divided(pair, 3, (), (1, 2))
     pair.do(c.Subscribe(("default",), 1, (1, 2)), session=two)
     jobs = [*pair.jobs(9), *pair.jobs(9, queue="other")]
@@ -103,7 +103,7 @@ def test_job_goes_to_a_worker_that_has_its_task(pair):
     pair.model.compare(pair.store)
 
 
-def test_wait_for_a_worker_with_the_task_is_foreseen(pair):
+def test_model_predicts_the_wait_for_a_worker_with_the_task(pair):
     session = int(pair.do(c.OpenSession("worker", DAY_MS)))
     pair.do(c.Subscribe(("default",), 2, tasks=("other",)), session=session)
     late, found = pair.jobs(2)

@@ -29,10 +29,11 @@ pytestmark = pytest.mark.slow
 FAST: Final = [mutant.name for mutant in fast()]
 EQUIVALENT: Final = [mutant.name for mutant in MUTANTS.values() if mutant.equivalent]
 OTHERS: Final = [python for python in interpreters() if python != sys.executable]
-CLEAN_RUNS: Final = {True: 1, False: 3}  # with and without a job store
+CLEAN_RUNS: Final = {True: 1, False: 3}  # runs without a bug, with and without a job store
 CASES: Final = {MUTANTS[name].case.__name__: MUTANTS[name].case for name in FAST}
 EQUIVALENT_RUNS: Final = {True: 2, False: 8}
-REPLAYED_EVENTS_MAX: Final = 1_500  # what fails late, for want of progress, is left to `make mutants`
+# Bugs that show only late, as a lack of progress, are left to `make mutants`.
+REPLAYED_EVENTS_MAX: Final = 1_500
 
 
 @cache
@@ -83,14 +84,14 @@ def test_failing_run_passes_without_the_setting_that_reveals_its_bug(name, secti
 
 
 @pytest.mark.parametrize("name", EQUIVALENT)
-def test_equivalent_bug_is_never_found(name):
+def test_bug_that_changes_no_behavior_is_never_reported(name):
     mutant = MUTANTS[name]
     runs = EQUIVALENT_RUNS[mutant.case(0).jobs is not None]
     assert hunt(mutant, runs).verdict is HuntResult.SILENT
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_runs_made_for_bugs_are_clean_without_them(name):
+def test_runs_designed_for_planted_bugs_pass_without_them(name):
     make = CASES[name]
     for seed in range(CLEAN_RUNS[make(0).jobs is not None]):
         assert run_case(make(seed)).violation is None, seed
@@ -130,7 +131,7 @@ def test_planted_bug_ends_with_its_block_even_when_that_raises():
         (around(RaftState, "send", lambda send, raft: None), "send is called with 2 arguments"),
     ],
 )
-def test_row_whose_patched_code_has_moved_is_named(change, told):
+def test_planted_bug_whose_patched_code_has_moved_is_reported(change, told):
     hold = RaftState.hold
     misplaced = bug("misplaced", "It is planted where nothing is.", instead(RaftState, "hold", None), change)
     with pytest.raises(PlantError, match=f"misplaced cannot be planted: .*{told}"), planted(misplaced):
@@ -138,7 +139,7 @@ def test_row_whose_patched_code_has_moved_is_named(change, told):
     assert RaftState.hold is hold
 
 
-def test_bug_that_another_oracle_reports_is_not_found():
+def test_bug_reported_by_an_unexpected_oracle_does_not_count_as_found():
     mistaken = replace(MUTANTS["acknowledge-before-fsync"], oracles=("liveness",))
     finding = hunt(mistaken)
     assert finding.verdict is HuntResult.MISTAKEN
@@ -163,7 +164,7 @@ ROW: Final = Row("a-bug", "area", ("one vote",), HuntResult.FOUND)
         ([HuntResult.SILENT], True),
     ],
 )
-def test_one_in_ten_may_be_missed_but_none_mistaken(verdicts, accepted):
+def test_one_bug_in_ten_may_be_missed_but_none_may_trigger_the_wrong_oracle(verdicts, accepted):
     assert is_accepted([replace(ROW, verdict=verdict) for verdict in verdicts]) is accepted
 
 
@@ -172,7 +173,8 @@ def test_one_in_ten_may_be_missed_but_none_mistaken(verdicts, accepted):
 
 @cache
 def failures():
-    """The failing run of median length in each area. `make mutants` replays all."""
+    """Return the failing run of median length in each area. `make mutants` replays all failing
+    runs."""
     areas: dict[str, list[tuple[int, str]]] = {}
     for name in FAST:
         report = found(name).report

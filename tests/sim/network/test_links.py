@@ -48,7 +48,7 @@ def test_cut_is_one_way() -> None:
     assert post.items_until(SECOND) == ["to 1"]
 
 
-def test_connection_repeats_nothing() -> None:
+def test_connection_never_duplicates_a_message() -> None:
     """A repeated refusal once made a client report "never applied" for an applied command."""
     post = Post(NetworkKnobs(duplicate_ppm=MILLION))
     post.network.send(1, 2, 7, "Raft's own")
@@ -89,7 +89,7 @@ def test_healing_releases_and_reconnects() -> None:
     assert post.items_until(SECOND) == ["again"]
 
 
-def test_total_loss_and_certain_duplication() -> None:
+def test_network_can_lose_or_duplicate_every_message() -> None:
     lossy = Post(NetworkKnobs(loss_ppm=MILLION))
     assert not any(lossy.network.send(1, 2, name, name) for name in range(50))
     doubling = Post(NetworkKnobs(duplicate_ppm=MILLION))
@@ -107,7 +107,7 @@ def test_messages_overtake_each_other_unless_in_order() -> None:
         assert (order == list(range(100))) is in_order
 
 
-def test_late_messages_arrive_long_after() -> None:
+def test_late_messages_arrive_long_after_they_were_sent() -> None:
     post = Post(NetworkKnobs(median_ns=MS, late_ppm=MILLION, late_max_ns=SECOND))
     for name in range(20):
         post.network.send(1, 2, name, name)
@@ -115,8 +115,8 @@ def test_late_messages_arrive_long_after() -> None:
     assert post.arrived[-1][0] > 500 * MS
 
 
-def test_fate_of_a_message_does_not_depend_on_others() -> None:
-    """So removing a fault does not change all later latencies."""
+def test_delay_and_loss_of_a_message_do_not_depend_on_other_messages() -> None:
+    """This way, removing a fault does not change all later latencies."""
     quiet, busy = (Post(NetworkKnobs(latency="exponential")) for _ in range(2))
     for other in range(100, 150):
         busy.network.send(1, 2, other, "other")
@@ -128,7 +128,7 @@ def test_fate_of_a_message_does_not_depend_on_others() -> None:
     assert quiet.arrived[0] in busy.arrived
 
 
-def test_repeated_message_has_a_new_fate() -> None:
+def test_repeated_message_gets_its_own_random_delay_and_loss() -> None:
     post = Post(NetworkKnobs(latency="exponential"))
     for _ in range(5):
         post.network.send(1, 2, 7, "same")

@@ -44,7 +44,7 @@ def test_messages_arrive_as_they_were_sent(item: tuple[Any, Any], word: int) -> 
         wire.read(wire.write(item), item, word)
 
 
-def test_anything_else_is_rejected() -> None:
+def test_message_that_differs_from_what_was_sent_is_rejected() -> None:
     wire, (item, other) = Wire(), SAID[:2]
     with pytest.raises(Violation, match=r"^wire: "):
         wire.read(wire.write(item), other, 0)
@@ -99,8 +99,8 @@ def test_reset_tears_the_first_message_in_flight() -> None:
 
 
 @pytest.mark.slow
-def test_run_over_real_bytes_is_the_same_run() -> None:
-    """Nothing else depends on the bytes."""
+def test_run_with_real_encoded_bytes_equals_the_run_without() -> None:
+    """Nothing else in a run depends on the encoded bytes."""
     ops = tuple(Op(at * MS, OpKind.PROPOSE, 0) for at in range(150, 600, 5))
     plan = (Fault(300 * MS, FaultKind.CRASH, 20 * MS),)
     case = Case(seed=5, chaos_ns=600 * MS, ops=ops, plan=plan)

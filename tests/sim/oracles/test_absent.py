@@ -26,7 +26,8 @@ def lone() -> LoneStore:
 
 
 def told(lone: LoneStore, session: int, leader: Leader) -> AbsentSessions:
-    """The leader has just noticed that member 3, which passed on the session, is gone."""
+    """Return a state in which the leader has just noticed that member 3, which hosts the session,
+    is gone."""
     raft = SimpleNamespace(acting_as=leader, term=TERM)
     config = ReplicaConfig(RaftConfig(1))
     replica: Any = SimpleNamespace(raft=raft, store=lone.store, connected_through={session: 3}, config=config)

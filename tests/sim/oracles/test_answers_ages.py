@@ -26,7 +26,7 @@ def ages() -> Ages:
     return ages
 
 
-def test_answer_older_than_it_says_is_rejected(ages: Ages) -> None:
+def test_oracle_rejects_an_answer_that_is_older_than_it_claims(ages: Ages) -> None:
     with pytest.raises(
         Violation, match=f"{TOO_NEW}: n1 answers as of 5, 80 ms old by its clock; 6 was applied 100"
     ):
@@ -46,15 +46,17 @@ def test_negative_age_is_rejected(ages: Ages) -> None:
 @pytest.mark.parametrize(
     ("index", "age_ms", "now_ms"),
     [
-        (6, 0, 300),  # it has everything
-        (5, 0, 200),  # what others came to know in this moment
+        (6, 0, 300),  # the member has every entry
+        (5, 0, 200),  # the other members learned of the entry just now
         (5, 100, 300),
         (5, 90, 300),  # 100 ms by true time, on a clock that is 10 % too slow
-        (0, UNKNOWN, 300),  # nothing was promised
+        (0, UNKNOWN, 300),  # an unknown age promises nothing
         (0, 0, 99),
     ],
 )
-def test_answer_as_new_as_it_says_is_accepted(ages: Ages, index: int, age_ms: int, now_ms: int) -> None:
+def test_oracle_accepts_an_answer_that_is_as_fresh_as_it_claims(
+    ages: Ages, index: int, age_ms: int, now_ms: int
+) -> None:
     ages.on_answer(1, index, age_ms, now_ms * MS)
     assert ages.told == (age_ms != UNKNOWN)
 

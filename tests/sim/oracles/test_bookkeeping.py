@@ -31,7 +31,7 @@ BUGS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("text", BUGS)
-def test_mistake_is_reported(text):
+def test_bookkeeping_mistake_in_raft_is_reported(text):
     profile, change = BUGS[text]
     with planted(bug(text, "", change)):
         assert any(text in str(run_case(expand(seed, profile)).violation) for seed in range(40))

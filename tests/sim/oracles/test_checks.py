@@ -73,7 +73,7 @@ class Trial:
         self.oracles.on_durable(node_id, self.disks[node_id].write(record, None))
 
     def lead(self, node_id: int, term: int, voters: tuple[int, ...] | None = None) -> None:
-        """It becomes leader by the votes of `voters`, by default of its neighbor."""
+        """Make the member the leader with the votes of `voters`, by default of its neighbor."""
         self.members[node_id].term = term
         for voter in (node_id % 3 + 1,) if voters is None else voters:
             self.oracles.seen[voter].granted.setdefault(term, node_id)
@@ -102,7 +102,7 @@ def rejects(oracle: str, act: Callable[[], object]) -> None:
         act()
 
 
-def test_lawful_run_is_accepted(trial: Trial) -> None:
+def test_correct_run_is_accepted(trial: Trial) -> None:
     trial.committed(entry(2), entry(3, data=b"job"))
     trial.commit(2, 3, leads=False)
     trial.oracles.on_apply(2, [entry(2), entry(3, data=b"job")])
@@ -157,7 +157,8 @@ def test_leader_without_committed_entries_is_rejected(trial: Trial) -> None:
 
 
 def test_late_leader_need_not_hold_commits_of_newer_terms(trial: Trial) -> None:
-    """Its votes arrived late. The term of the commit counts, not that of the entry."""
+    """The leader's votes arrived late. What counts is the term of the commit, not that of the
+    entry."""
     trial.lead(1, 4)
     trial.write(1, entry(2, 4))
     trial.write(2, entry(2, 4))
@@ -166,7 +167,7 @@ def test_late_leader_need_not_hold_commits_of_newer_terms(trial: Trial) -> None:
     rejects("leader completeness", lambda: trial.lead(3, 5))
 
 
-def test_commit_that_a_newer_leader_lacks_is_rejected(trial: Trial) -> None:
+def test_oracle_rejects_a_commit_that_a_newer_leader_lacks(trial: Trial) -> None:
     trial.lead(1, 2)
     trial.write(1, entry(2))
     trial.write(2, entry(2))
@@ -248,7 +249,7 @@ LEADING = AppendEntries(1, 2, 5, 1, 1, (), 1)
 @pytest.mark.parametrize(
     "message", [VOTE, CANDIDACY, ACKNOWLEDGEMENT, LEADING], ids=lambda each: type(each).__name__
 )
-def test_promise_before_it_is_durable_is_rejected(trial: Trial, message: Message) -> None:
+def test_oracle_rejects_a_response_sent_before_its_write_is_durable(trial: Trial, message: Message) -> None:
     rejects("durable before sent", lambda: trial.oracles.on_send(1, message))
     voted_for = message.to if isinstance(message, VoteResponse) else 1
     trial.disks[1].write(Persist(1, HardState(5, voted_for, 1), entries=(entry(2, 5),)), None)
@@ -265,7 +266,7 @@ def test_one_write_may_bring_a_vote_and_the_end_of_its_term(
     rejects("durable before sent", lambda: trial.oracles.on_send(1, message))
 
 
-def test_messages_without_a_promise_may_leave_at_once(trial: Trial) -> None:
+def test_messages_that_promise_nothing_may_be_sent_before_the_write(trial: Trial) -> None:
     trial.oracles.on_send(1, RequestVote(1, 2, 5, 1, 1, pre_vote=True))
     trial.oracles.on_send(1, VoteResponse(1, 2, 5, granted=True, pre_vote=True))
     trial.oracles.on_send(1, VoteResponse(1, 2, 5, granted=False))
@@ -278,7 +279,7 @@ def test_two_votes_in_one_term_are_rejected(trial: Trial) -> None:
     rejects("one vote", lambda: trial.oracles.on_send(1, VoteResponse(1, 3, 5, granted=True)))
 
 
-def test_restart_before_a_term_with_a_vote_is_rejected(trial: Trial) -> None:
+def test_oracle_rejects_a_restart_in_a_term_before_one_with_a_vote(trial: Trial) -> None:
     trial.disks[1].write(Persist(1, HardState(5, 2, 1)), None)
     trial.oracles.on_send(1, VOTE)
     rejects("durability", lambda: trial.oracles.on_started(1, Member(term=4), 1))
@@ -310,8 +311,8 @@ def test_rejoining_member_may_send_what_is_not_counted(trial: Trial) -> None:
         trial.oracles.on_send(2, message)
 
 
-def test_commit_may_count_an_entry_that_damage_took_since(trial: Trial) -> None:
-    """No member could know of the damage. The scan at the end accepts no excuse."""
+def test_commit_may_count_an_entry_that_was_later_lost_to_damage(trial: Trial) -> None:
+    """No member could know of the damage. The final scan of the disks still checks the entry."""
     trial.lead(1, 2)
     for node_id in (1, 2):
         trial.write(node_id, entry(2))
@@ -320,7 +321,7 @@ def test_commit_may_count_an_entry_that_damage_took_since(trial: Trial) -> None:
     rejects("durability", trial.oracles.scan)
 
 
-def test_lost_promises_excuse_a_restart_before_a_vote(trial: Trial) -> None:
+def test_member_that_lost_its_hard_state_may_restart_in_an_earlier_term(trial: Trial) -> None:
     trial.disks[2].votes[5] = 1
     trial.disks[2].hard_state = HardState(5, 1, 1)
     trial.oracles.on_send(2, VoteResponse(2, 1, 5, granted=True))
@@ -347,7 +348,7 @@ def test_applying_another_entry_than_the_others_is_rejected(trial: Trial) -> Non
     rejects("state-machine safety", lambda: trial.oracles.on_apply(1, [entry(2, data=b"other")]))
 
 
-def test_applying_what_the_own_disk_lacks_is_rejected(trial: Trial) -> None:
+def test_oracle_rejects_applying_an_entry_that_the_members_disk_lacks(trial: Trial) -> None:
     trial.committed(entry(2))
     trial.oracles.on_started(1, Member(), 1)
     trial.disks[1].entries.clear()

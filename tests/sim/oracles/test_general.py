@@ -43,7 +43,7 @@ def check(story, bug, oracle):
     log = Log()
     story(log)
     log.checks.finish()
-    with planted(MUTANTS[bug]), pytest.raises(Violation) as caught:  # noqa: PT012  # Either line may find it.
+    with planted(MUTANTS[bug]), pytest.raises(Violation) as caught:  # noqa: PT012  # either of the two lines may find the bug
         story(log := Log())
         log.checks.finish()
     assert caught.value.oracle == oracle
@@ -63,7 +63,7 @@ def test_count_that_differs_from_a_recount_is_rejected():
     check(wake_up_under_a_quota, "woken-jobs-leave-the-quota-twice", "store invariant")
 
 
-def test_state_that_no_snapshot_has_is_rejected():
+def test_oracle_rejects_state_that_is_missing_from_snapshots():
     check(wake_up_under_a_quota, "wake-ups-widen-the-quota", "a loaded store continues identically")
 
 
@@ -140,11 +140,11 @@ def enqueue_under_a_rate(log):
     log.complete_all()
 
 
-def test_tenant_that_is_passed_too_often_is_rejected():
+def test_oracle_rejects_skipping_a_tenant_too_often():
     check(enqueue_for_two_tenants, "turns-are-not-counted", "tenants take turns [F1]")
 
 
-def test_slot_that_idles_beside_a_free_job_is_rejected():
+def test_oracle_rejects_an_idle_slot_while_a_job_could_start():
     check(start_two_jobs_of_a_tenant, "weights-are-limits", "no slot idles for fairness [F2]")
 
 

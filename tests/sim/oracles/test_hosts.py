@@ -39,7 +39,7 @@ def node() -> Any:
     return cluster.nodes[1]
 
 
-def test_undamaged_disk_that_went_back_is_rejected(node: Any) -> None:
+def test_oracle_rejects_an_undamaged_disk_that_lost_data(node: Any) -> None:
     effect = DiskWentBack(1, remembered=9, found=4)
     rejects("undamaged disks lose nothing", lambda: node.observer.on_disk_went_back(effect))
     node.observer.on_disk_went_back(replace(effect, node=2))
@@ -64,7 +64,7 @@ def test_core_that_contradicts_itself_is_rejected(node: Any) -> None:
     rejects("invariant", lambda: node.observer._check_invariants(raft))
 
 
-def test_disks_that_lead_to_no_store_are_rejected() -> None:
+def test_oracle_rejects_disks_from_which_no_store_can_be_rebuilt() -> None:
     jobs = replace(CASE, jobs=JobsKnobs(), ops=(Op(100 * MS, OpKind.ENQUEUE, 1),), chaos_ns=1_000 * MS)
     cluster = JobsCluster(jobs, Trace())
     cluster.suffer()
@@ -112,7 +112,7 @@ def disk() -> Any:
     return disk
 
 
-def test_directory_opened_twice_under_one_number_is_rejected(disk: Any) -> None:
+def test_oracle_rejects_two_openings_with_one_incarnation_number(disk: Any) -> None:
     directory, _ = disk._opened
     disk.crash()
     disk._opened = (directory, 1 << 20)

@@ -71,7 +71,7 @@ def rejects(oracle, act):
 # ---------------------------------------------------------------------- the log
 
 
-def test_job_without_an_order_is_rejected(log):
+def test_oracle_rejects_a_job_that_no_client_enqueued(log):
     log.apply(EnqueueJobs((log.order(b"a"),)))
     rejects("no job from nowhere [J2]", lambda: log.apply(EnqueueJobs((NewJob("task", b"?"),))))
 
@@ -83,7 +83,7 @@ def test_answer_to_another_command_is_rejected(log):
     rejects("answers in order", lambda: log.apply(CompleteJob("J1", 1), tamper=misname))
 
 
-def test_entry_without_a_meaning_is_rejected(log):
+def test_oracle_rejects_a_log_entry_that_cannot_be_decoded(log):
     rejects(
         "entries make sense", lambda: log.apply(tamper=lambda outcome: outcome.faults.append("what is this?"))
     )
@@ -117,7 +117,7 @@ def test_only_the_log_ends_a_session(log):
 
 
 def test_lease_counts_from_the_command_that_was_acknowledged_last(log):
-    """The log had renewed it before that command was sent."""
+    """The log had renewed the lease before that command was sent."""
     session = log.apply(OpenSession("c", 1_000))
     log.apply(KeepAlive(), session=session)
     log.jobs.lease_gaps.on_sent(session, [2], 200 * MS)
@@ -180,7 +180,7 @@ def test_refused_job_that_exists_is_rejected(log):
 
 
 def test_half_a_batch_is_rejected(log):
-    """One member exists, or is granted, without the others."""
+    """One job of the batch exists, or is granted, without the others."""
     orders = [Order(), Order()]
     for order, payload in zip(orders, (b"m1", b"m2"), strict=True):
         order.batch = orders
@@ -200,8 +200,8 @@ def test_unfinished_jobs_are_named(log):
     assert log.jobs.unfinished(store_of()) == []
 
 
-def test_jobs_that_the_storage_api_moved_are_owed_no_end(log):
-    """Nor are jobs that wait for them."""
+def test_jobs_that_the_storage_api_moved_need_not_finish(log):
+    """Jobs that wait for such jobs need not finish either."""
     (parent,) = log.apply(EnqueueJobs((log.order(b"a", "acknowledged"),)))
     (child,) = log.apply(EnqueueJobs((log.order(b"b", parent_id=parent, on="any"),)))
     log.apply(EnqueueJobs((log.order(b"c", parent_id=child, on="any"),)))
@@ -211,7 +211,7 @@ def test_jobs_that_the_storage_api_moved_are_owed_no_end(log):
     log.jobs.scan(store_of())
 
 
-def test_continuations_that_a_failure_does_not_release_are_owed_no_end(log):
+def test_continuations_of_a_failed_parent_need_not_finish(log):
     (parent,) = log.apply(EnqueueJobs((log.order(b"a"),)))
     waiting = tuple(
         log.order(b"%d" % n, parent_id=parent, on=on) for n, on in enumerate(("success", "deleted"))
@@ -221,7 +221,7 @@ def test_continuations_that_a_failure_does_not_release_are_owed_no_end(log):
     assert log.jobs.unfinished(log.store) == []
 
 
-def test_callback_of_a_failed_batch_is_owed_no_end(log):
+def test_callback_of_a_failed_batch_need_not_finish(log):
     command = EnqueueBatch("b", (log.order(b"m"),), (log.order(b"c"),))
     _, (member,), (callback,) = log.apply(command)
     assert log.jobs.unfinished(log.store) == [f"{member} Enqueued", f"{callback} Awaiting"]

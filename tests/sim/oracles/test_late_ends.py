@@ -18,12 +18,12 @@ from quorker_sim.world.kernel import MS
 
 PACE = Pace(slow_ppm=100_000, interval_ms=10, heartbeat_ms=20, rounds=2)
 TERM = 3
-END_MS = 1_100  # of session 7, in true time, by a clock that is a tenth too slow: at 1,000 of log time
+END_MS = 1_100  # the true time at which session 7 ends: 1,000 ms of log time on a clock that is 10% slow
 LATE_MS = END_MS + 70
 
 
 class Throne:
-    """A leader since 100 ms, when the newest entry of its log was made."""
+    """A member that has led since 100 ms, when the newest entry of its log was made."""
 
     def __init__(self, pace: Pace = PACE) -> None:
         self.sessions = {7: ModelSession(7, 900, 1_000), 8: ModelSession(8, 5_000, 5_100)}
@@ -75,7 +75,7 @@ def test_log_time_slower_than_the_slowest_clock_is_rejected(term: int) -> None:
 
 def test_slowest_clock_is_that_of_any_member_at_any_time() -> None:
     clocks = (ClockKnobs(5_000), ClockKnobs(-3_000), ClockKnobs(0), ClockKnobs(-80_000))
-    case = Case(seed=1, chaos_ns=MS, clocks=clocks)  # the last is a client's
+    case = Case(seed=1, chaos_ns=MS, clocks=clocks)  # the last clock is a client's
     assert slowest_ppm(case) == 3_000
     slower = Fault(MS, FaultKind.CLOCK_RATE, 0, amount=-40_000)
     assert slowest_ppm(replace(case, plan=(slower,))) == 40_000
@@ -91,7 +91,7 @@ def test_one_entry_may_block_the_next_when_there_is_little_capacity() -> None:
 # ---------------------------------------------------------------- the leader
 
 
-def test_idle_leader_that_lets_a_session_live_on_is_rejected(throne: Throne) -> None:
+def test_oracle_rejects_an_idle_leader_that_does_not_expire_a_session(throne: Throne) -> None:
     throne.check(END_MS + 30)
     rejects("nothing has blocked its end", lambda: throne.check(LATE_MS))
 
@@ -105,17 +105,17 @@ def test_renewed_or_ended_session_is_not_late(throne: Throne) -> None:
 
 def test_leader_that_proposes_the_end_is_accepted(throne: Throne) -> None:
     throne.make(END_MS + 12, ExpireSessions((7,)))
-    throne.check(LATE_MS + 10_000)  # it takes as long as there is no majority
+    throne.check(LATE_MS + 10_000)  # without a majority, committing may take any time
 
 
-def test_leader_is_excused_only_while_all_rounds_are_under_way(throne: Throne) -> None:
+def test_late_expiry_is_allowed_only_while_all_proposal_rounds_are_in_flight(throne: Throne) -> None:
     throne.make(END_MS, KeepAlive(), session=8)
     rejects("nothing has blocked its end", lambda: throne.check(LATE_MS))
     throne.make(END_MS, KeepAlive(), session=8)
     throne.check(LATE_MS)
 
 
-def test_leader_that_was_free_again_for_a_while_is_rejected(throne: Throne) -> None:
+def test_oracle_rejects_a_late_expiry_if_the_leader_was_idle_for_a_while(throne: Throne) -> None:
     made = [throne.make(END_MS, KeepAlive(), session=8) for _ in range(2)]
     throne.check(LATE_MS + 50)
     throne.apply(LATE_MS + 100, made[0])
@@ -123,19 +123,19 @@ def test_leader_that_was_free_again_for_a_while_is_rejected(throne: Throne) -> N
     rejects("nothing has blocked its end", lambda: throne.check(LATE_MS + 150))
 
 
-def test_leader_that_hands_over_or_has_just_begun_is_excused(throne: Throne) -> None:
+def test_late_expiry_is_allowed_during_a_handover_or_just_after_an_election(throne: Throne) -> None:
     throne.check(LATE_MS, hindered=True)
     throne.make(LATE_MS + 5, KeepAlive(), session=8)
     throne.check(LATE_MS + 20)
     rejects("nothing has blocked its end", lambda: throne.check(LATE_MS + 50))
 
 
-def test_leader_that_was_frozen_is_excused(throne: Throne) -> None:
+def test_late_expiry_is_allowed_if_the_leader_was_frozen(throne: Throne) -> None:
     throne.reign.free_ns = LATE_MS * MS
     throne.check(LATE_MS)
 
 
-def test_other_proposal_before_a_late_end_is_rejected(throne: Throne) -> None:
+def test_oracle_rejects_another_proposal_ahead_of_an_overdue_expiry(throne: Throne) -> None:
     throne.make(END_MS + 30, KeepAlive(), session=8)
     rejects("another entry is proposed", lambda: throne.make(LATE_MS, KeepAlive(), session=8))
 
@@ -151,19 +151,19 @@ def test_other_proposal_while_maintenance_is_under_way_is_accepted(throne: Thron
     throne.make(LATE_MS, KeepAlive(), session=8)
 
 
-def test_session_learned_of_after_its_time_is_excused(throne: Throne) -> None:
+def test_late_expiry_is_allowed_if_the_leader_learned_of_the_session_late(throne: Throne) -> None:
     opening = throne.make(100, KeepAlive(), session=7)
     throne.apply(LATE_MS - 1, opening)
     throne.make(LATE_MS, KeepAlive(), session=8)
     rejects("another entry is proposed", lambda: throne.make(LATE_MS + 40, KeepAlive(), session=8))
 
 
-def test_entry_applied_in_time_excuses_nothing(throne: Throne) -> None:
+def test_entry_applied_in_time_does_not_excuse_a_late_expiry(throne: Throne) -> None:
     throne.apply(LATE_MS - 1, throne.make(END_MS - 200, KeepAlive(), session=8))
     rejects("another entry is proposed", lambda: throne.make(LATE_MS, KeepAlive(), session=8))
 
 
-def test_former_leader_is_not_judged(throne: Throne) -> None:
+def test_former_leader_is_not_checked_for_late_expiry(throne: Throne) -> None:
     throne.late.on_takeover(TERM + 1, 200 * MS)
     throne.late.on_batch(TERM + 1, 200, 300 * MS)
     throne.check(LATE_MS)

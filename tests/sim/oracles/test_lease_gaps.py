@@ -12,7 +12,7 @@ from quorker_sim.world.kernel import MS
 
 DONE: Reply = (0, None)
 TTL_MS = 1_100
-SHORTEST_MS = 1_000  # by a clock that is a tenth too fast
+SHORTEST_MS = 1_000  # the shortest gap on a clock that is 10% fast
 ROUNDED_MS = 998
 
 
@@ -32,12 +32,12 @@ def too_soon(gaps: LeaseGaps, at_ms: int) -> None:
         gaps.on_expired(9, TTL_MS, at_ms * MS)
 
 
-def test_session_that_lives_its_time_is_accepted(gaps: LeaseGaps) -> None:
+def test_oracle_accepts_a_session_that_lasts_its_full_ttl(gaps: LeaseGaps) -> None:
     gaps.on_reply(9, 1, DONE)
     gaps.on_expired(9, TTL_MS, (500 + SHORTEST_MS) * MS)
 
 
-def test_session_that_expires_sooner_is_rejected(gaps: LeaseGaps) -> None:
+def test_oracle_rejects_a_session_that_expires_early(gaps: LeaseGaps) -> None:
     gaps.on_reply(9, 1, DONE)
     too_soon(gaps, 500 + ROUNDED_MS - 1)
 
@@ -52,7 +52,7 @@ def test_opening_renews_a_session(gaps: LeaseGaps) -> None:
 
 
 @pytest.mark.parametrize("reply", [None, (1, "session_expired", "")], ids=["lost", "too late"])
-def test_unacknowledged_command_promises_nothing(gaps: LeaseGaps, reply: Reply | None) -> None:
+def test_unacknowledged_command_guarantees_no_renewal(gaps: LeaseGaps, reply: Reply | None) -> None:
     if reply is not None:
         gaps.on_reply(9, 1, reply)
     gaps.on_expired(9, TTL_MS, (100 + SHORTEST_MS) * MS)
@@ -70,7 +70,7 @@ def test_fastest_clock_is_that_of_any_member_at_any_time() -> None:
         ClockKnobs(3_000),
         ClockKnobs(0),
         ClockKnobs(80_000),
-    )  # the last is a client's
+    )  # the last clock is a client's
     assert fastest_ppm(Case(seed=1, chaos_ns=MS, clocks=clocks)) == 3_000
     faster = Fault(MS, FaultKind.CLOCK_RATE, 0, amount=40_000)
     assert fastest_ppm(Case(seed=1, chaos_ns=MS, clocks=clocks, plan=(faster,))) == 40_000

@@ -114,7 +114,7 @@ def test_too_many_appends_and_bytes_of_a_leader_are_rejected(replica: Replica) -
     rejects("appends under way to n2", lambda: weigh(1, replica))
 
 
-def test_what_waits_at_rest_is_rejected(replica: Replica) -> None:
+def test_oracle_rejects_too_many_reads_waiting_on_an_idle_leader(replica: Replica) -> None:
     leader = leading(replica)
     leader.queued_reads = [ReadRequest(1, context) for context in range(AT_REST)]
     weigh_at_rest(1, replica)
@@ -126,7 +126,7 @@ def test_log_behind_the_newest_snapshots_is_accepted() -> None:
     share = LogShare(keep_entries=3)
     for saved in range(10, 60, 10):
         share.on_saved(1, saved, first_index=8, last_index=saved + 2)
-    share.on_saved(1, 60, first_index=18, last_index=62)  # of six, the newest five count
+    share.on_saved(1, 60, first_index=18, last_index=62)  # only the newest five of the six snapshots count
     rejects("46 entries behind", lambda: share.on_saved(1, 70, first_index=27, last_index=72))
 
 
@@ -146,6 +146,6 @@ def test_client_that_is_never_answered_is_rejected() -> None:
     rejects("c1 waits for 17", lambda: weigh_client(1, session))
 
 
-def test_some_runs_have_hardly_any_capacity() -> None:
+def test_some_runs_allow_only_a_few_pending_command_groups() -> None:
     rooms = {expand(seed, JOBS).jobs.pending_groups for seed in range(100)}  # type: ignore[union-attr]
     assert rooms == {0, 1, 2, 3, 4}

@@ -53,7 +53,7 @@ def test_job_that_waits_after_its_instant_is_rejected():
     watch.rejects(due_ms + LAG_MS + 1)
 
 
-def test_job_that_a_storage_api_call_calls_scheduled_is_not_judged():
+def test_job_scheduled_through_the_storage_api_is_not_checked_for_lateness():
     watch = Watch(delay_ms=1_000)
     (job_id,) = watch.lone.store.jobs
     watch.lone.do(c.SetJobState(job_id, "Scheduled", "", ()))
@@ -61,7 +61,7 @@ def test_job_that_a_storage_api_call_calls_scheduled_is_not_judged():
     watch.check(YEAR_MS)
 
 
-def test_lag_begins_with_each_leader():
+def test_allowed_lateness_starts_again_with_each_leader():
     watch = Watch(delay_ms=1_000)
     watch.check(20_000)
     watch.check(20_000 + LAG_MS)
@@ -70,7 +70,7 @@ def test_lag_begins_with_each_leader():
     assert not watch.punctual.judged
 
 
-def test_level_that_waits_for_wrong_clocks_is_not_judged():
+def test_lateness_is_not_checked_at_a_level_that_waits_for_wrong_clocks():
     watch = Watch(level=3, delay_ms=1_000)
     watch.check(0)
     watch.check(YEAR_MS)
@@ -99,6 +99,6 @@ def test_clocks_are_wrong_until_they_are_corrected(target, wrong, amount):
         assert [node.id for node in cluster.nodes.values() if node.clock.wall_offset_ms] == expected
 
 
-def test_only_wrong_clocks_strike_all_nodes():
+def test_only_clock_faults_may_target_all_nodes():
     fault = Fault(0, FaultKind.CRASH, 1, Target.ALL)
     assert list(why_idle(fault, Case(1))) == ["target: only clock-wrong-for-good strikes all nodes; name one"]

@@ -63,7 +63,7 @@ def rejects(oracle: str, act: Callable[[], object]) -> None:
         act()
 
 
-def test_lawful_slots_are_accepted(log: Log) -> None:
+def test_correct_slots_are_accepted(log: Log) -> None:
     log.declare()
     log.fire(150, at=150)
     log.fire(450, at=460)
@@ -199,7 +199,7 @@ def test_cron_slot_that_fires_again_after_the_clock_was_set_back_is_rejected(log
     log.fire(10_000, at=10_000)
 
 
-def test_slots_from_before_the_raise_fire_again_only_if_the_store_forgot_them(log: Log) -> None:
+def test_slots_from_before_the_upgrade_fire_again_only_if_the_store_forgot_them(log: Log) -> None:
     log.declare(cron="* * * * * *", misfire="skip", grace_ms=1_000)
     log.fire(1_000, at=1_000)
     log.fire(2_000, at=2_000)
@@ -212,7 +212,7 @@ def test_slots_from_before_the_raise_fire_again_only_if_the_store_forgot_them(lo
     log.fire(8_000, at=8_000)
 
 
-def test_pause_after_the_clock_was_set_back_begins_there(log: Log) -> None:
+def test_pause_after_the_clock_was_set_back_begins_at_the_new_time(log: Log) -> None:
     log.schedules.wall_follows = True
     log.declare(5_050)
     log.fire(5_150, at=5_150)
@@ -231,7 +231,7 @@ def test_job_that_names_another_slot_is_rejected(log: Log) -> None:
     log.grant("J9", recurring="r")
 
 
-def test_step_that_no_longer_fits_is_noted(log: Log) -> None:
+def test_outdated_schedule_advance_is_noted_for_coverage(log: Log) -> None:
     log.declare()
     log.fire(at=150, found=1)
     assert log.notes == Counter({"step of a schedule that no longer fits": 1})
@@ -243,7 +243,7 @@ def test_refused_commands_change_no_schedule(log: Log) -> None:
     assert log.schedules.owed(10**6, 0) == []
 
 
-def test_entry_that_stops_firing_is_owed(log: Log) -> None:
+def test_schedule_that_stops_firing_is_reported_as_overdue(log: Log) -> None:
     log.declare()
     assert log.schedules.owed(60, 50) == ["r after 0"], "it has not fired since then"
     log.fire(150, at=150)
@@ -255,12 +255,14 @@ def test_entry_that_stops_firing_is_owed(log: Log) -> None:
 
 
 @pytest.mark.parametrize(("grace_ms", "is_owed"), [(0, False), (1000, True)])
-def test_skipped_slots_are_owed_only_with_grace(log: Log, grace_ms: int, is_owed: bool) -> None:
+def test_misfire_skip_must_fire_slots_only_if_it_has_a_grace_period(
+    log: Log, grace_ms: int, is_owed: bool
+) -> None:
     log.declare(misfire="skip", grace_ms=grace_ms)
     assert bool(log.schedules.owed(10_000, 50)) is is_owed
 
 
-def test_clock_differences_are_offsets_and_all_jumps() -> None:
+def test_clock_spread_is_the_sum_of_offsets_and_all_jumps() -> None:
     jumps = (Fault(0, FaultKind.WALL_JUMP, 1, amount=-30), Fault(0, FaultKind.CLIENT_WALL_JUMP, 1, amount=12))
     other = (Fault(0, FaultKind.CRASH, 1, amount=999),)
     case = Case(1, clocks=(ClockKnobs(0, -5), ClockKnobs(0, 3)), plan=jumps + other)

@@ -19,7 +19,7 @@ PAGE = Path(__file__).resolve().parents[3] / "docs/simulation.md"
 
 
 class Quiet(Service):
-    """A client that asks host 1 and promises nothing."""
+    """A client that sends requests to host 1 and checks nothing."""
 
     def request(self, draw):
         self.send(1, "please")
@@ -80,7 +80,7 @@ class Three(Connected):
 
 
 @pytest.mark.parametrize("kind", FAULTS)
-def test_fault_strikes(kind):
+def test_each_fault_has_its_effect_on_a_service(kind):
     report = run(Three, one_request(3, Fault(10 * MS, kind, 10 * MS, amount=4)))
     assert (report.violation, report.sometimes[f"fault {kind}"]) == (None, 1)
 
@@ -90,7 +90,7 @@ def test_all_faults_are_drawn():
     assert {fault.kind for seed in range(200) for fault in drawn(Three, seed).plan} == set(FAULTS)
 
 
-def test_message_is_a_copy():
+def test_receiver_gets_a_copy_of_the_message():
     class Changing(Host):
         def on_message(self, source, message):
             if source == 0:
@@ -120,7 +120,7 @@ def test_message_is_a_copy():
 
 
 class Careless(Host):
-    """Would undo its write, if the dead could."""
+    """A host that tries to undo its write after it has crashed."""
 
     def boot(self):
         self.found = self.files.listdir("")
@@ -206,12 +206,12 @@ def test_service_that_stays_broken_is_found():
 
 
 @pytest.mark.slow
-def test_code_of_the_page_finds_its_bug():
-    """The note repeats the smallest run."""
+def test_code_of_the_docs_page_finds_its_bug():
+    """The error's note has a command that repeats the smallest run."""
     code = re.findall(r"^```python\n(.*?)^```$", PAGE.read_text(), re.MULTILINE | re.DOTALL)[-1]
     names = {}
     with pytest.raises(AssertionError) as caught:
-        exec(compile(code, "page.py", "exec"), names)  # noqa: S102  # the page is ours
+        exec(compile(code, "page.py", "exec"), names)  # noqa: S102  # the code comes from our own docs
     story, again = caught.value.__notes__
     assert "n1      crashes" in story or "n1      loses power" in story
     lines = []
@@ -225,11 +225,11 @@ def test_token_repeats_the_run():
     assert run(Datagrams, token_of(case)).digest == run(Datagrams, case).digest
 
 
-def test_case_of_other_hosts_is_refused():
+def test_case_with_another_number_of_hosts_is_refused():
     with pytest.raises(InvalidInput, match="this case has 3 hosts, and Connected 2"):
         run(Connected, one_request(3))
 
 
-def test_fault_of_quorker_alone_is_refused():
+def test_fault_that_only_applies_to_quorker_is_refused():
     with pytest.raises(InvalidInput, match="transfer strikes only members of quorker; use crash, "):
         run(Connected, one_request(2, Fault(0, FaultKind.TRANSFER, 0)))

@@ -86,7 +86,7 @@ def test_planted_bug_breaks_a_run_that_is_otherwise_clean(name):
 
 @pytest.mark.slow
 def test_clients_learn_of_a_restore_from_a_member_that_waited_for_the_restored_state():
-    """Of so many clients, some connect to a member that does not know its epoch yet."""
+    """With this many clients, some connect to a member that does not know its epoch yet."""
     assert (
         run_case(replace(THREE, plan=(), chaos_ns=3 * SECOND, jobs=replace(ALONE.jobs, clients=5))).violation
         is None
@@ -119,7 +119,7 @@ def test_every_supported_fault_and_operation_runs():
         Fault((600 + 20 * at) * MS, kind, 15 * MS, node=2, amount=rule_of(kind).bounds[1])
         for at, kind in enumerate(reversed(FAULTS))
     ]
-    kinds = sorted({*OPS} - {OpKind.SPREAD})  # which takes a second alone
+    kinds = sorted({*OPS} - {OpKind.SPREAD})  # SPREAD alone would take a second
     ops = tuple(
         Op((700 + 10 * at) * MS, kind, 2 if kind is OpKind.CLOSE else 1) for at, kind in enumerate(kinds)
     )
@@ -152,6 +152,6 @@ def test_converted_scenario_keeps_its_faults_and_operations(name):
         ({"traps": (Trap(Point.VOTED, 1, MS),)}, "traps: .* no crash points"),
     ],
 )
-def test_what_the_real_stack_cannot_do_is_refused(changes, told):
+def test_case_that_the_real_stack_cannot_run_is_refused(changes, told):
     with pytest.raises(InvalidInput, match=told):
         check_case(replace(ALONE, **changes), "case")

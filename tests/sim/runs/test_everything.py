@@ -25,14 +25,14 @@ RULES: Final = {
     "tokens-are-used-again": "tokens grow [C6]",
     "scheduled-jobs-start-early": "not before it is due [T6]",
 }
-"""Planted bugs, and who reports them within a few runs."""
+"""Planted bugs, each with the oracle that reports it within a few runs."""
 RUNS: Final = 5
 
 
 def test_clients_use_everything_in_every_run() -> None:
     client_ops = (
         set(OpKind) - OF_MEMBERSHIP - OF_BARE_MEMBERS - {OpKind.SPREAD, OpKind.USE}
-    )  # one doubles the cost
+    )  # a single SPREAD doubles the cost of a run
     for seed in range(50):
         asked = Counter(op.kind for op in expand(seed, EVERYTHING).ops)
         assert client_ops <= set(asked)
@@ -47,7 +47,7 @@ def test_every_run_has_crashes_partitions_and_clock_jumps() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("bug", "oracle"), RULES.items())
-def test_broken_rule_is_found_among_all_the_others(bug: str, oracle: str) -> None:
+def test_planted_bug_is_found_while_all_features_are_in_use(bug: str, oracle: str) -> None:
     with planted(MUTANTS[bug]):
         violations = (run_case(expand(seed, EVERYTHING)).violation for seed in range(RUNS))
         assert any(violation is not None and violation.oracle == oracle for violation in violations)

@@ -154,7 +154,7 @@ class SavesATupleKey(KeyValue):
         (WritesWhileReading, "a read changes nothing", "WritesWhileReading.read('list')"),
     ],
 )
-def test_mistake_is_named(machine, oracle, words):
+def test_mistake_in_a_state_machine_is_reported(machine, oracle, words):
     violation = first_violation(machine)
     assert violation.oracle == oracle
     assert words in violation.detail

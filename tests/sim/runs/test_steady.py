@@ -29,7 +29,7 @@ def oracle_of(report: RunReport) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("voters", [3, 4, 5])
-def test_healthy_cluster_takes_every_step(voters: int) -> None:
+def test_healthy_cluster_passes_every_steady_state_check(voters: int) -> None:
     for seed in range(8):
         report = run_case(replace(CASE, seed=seed, voters=voters))
         assert report.violation is None, seed
@@ -48,27 +48,29 @@ def test_healthy_cluster_takes_every_step(voters: int) -> None:
         replace(CASE, steady=False),
     ],
 )
-def test_cases_that_cannot_keep_a_leader_are_not_judged(case: Case) -> None:
+def test_cases_that_cannot_keep_a_leader_skip_the_steady_state_checks(case: Case) -> None:
     report = run_case(case)
     assert report.violation is None
     assert KEPT not in report.sometimes
 
 
 @pytest.mark.slow
-def test_members_with_a_job_store_are_judged_alike() -> None:
+def test_members_with_a_job_store_get_the_same_steady_state_checks() -> None:
     seen = run_case(replace(JOBS_CASE, seed=2)).sometimes
     for what in (KEPT, "stalled leader handed over", "full leader handed over", "stopped leader handed over"):
         assert seen[what] == 1
 
 
 @pytest.mark.slow
-def test_full_leader_that_stays_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oracle_rejects_a_leader_with_a_full_disk_that_does_not_hand_over(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(Member, "_offer_leadership", always(None))
     assert oracle_of(run_case(replace(JOBS_CASE, seed=2))) == "full leader hands over [D5]"
 
 
 @pytest.mark.slow
-def test_profiles_judge_steadiness_in_a_share_of_their_runs() -> None:
+def test_profiles_run_steady_state_checks_in_a_share_of_their_runs() -> None:
     for profile in PROFILES.values():
         cases = [expand(seed, profile) for seed in range(80)]
         steady = [case for case in cases if case.steady]
@@ -77,7 +79,7 @@ def test_profiles_judge_steadiness_in_a_share_of_their_runs() -> None:
             assert any(expand(seed, profile).steady for seed in range(80, 2_000)), profile.name
 
 
-def test_unnoticed_damage_leaves_no_member_to_spare() -> None:
+def test_case_with_unnoticed_damage_skips_the_steady_state_checks() -> None:
     """The steady phase crashes a leader, so hidden damage to another disk takes the majority."""
     rot = Fault(100 * MS, FaultKind.FILE_MISDIRECTED, 0, node=2, amount=5)
     case = replace(CASE, plan=(rot,), disk=replace(CASE.disk, files=True))
@@ -85,7 +87,7 @@ def test_unnoticed_damage_leaves_no_member_to_spare() -> None:
     assert not expand(3_026_778).steady
 
 
-def test_steps_at_the_end_do_not_change_the_run_before() -> None:
+def test_steady_state_checks_do_not_change_the_run_before_them() -> None:
     plain, steady = run_case(replace(CASE, steady=False)), run_case(CASE)
     assert plain.events < steady.events
     assert plain.true_ns < steady.true_ns

@@ -40,7 +40,7 @@ def downgrade(node: int, at_ms: int) -> Fault:
 
 
 def suffered(*plan: Fault, supports: int = OLD, files: bool = False) -> JobsCluster:
-    """The cluster at the end of its chaos."""
+    """Return the cluster at the end of its faults."""
     case = replace(CASE, plan=plan, jobs=JobsKnobs(colocated=3, supports=supports))
     case = replace(case, disk=replace(case.disk, files=files))
     check_case(case, "case")
@@ -72,7 +72,7 @@ def test_cluster_of_a_later_release_is_rolled_back_and_upgraded(before: int) -> 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("files", [False, True])
-def test_member_is_taken_back_only_before_the_raise(files: bool) -> None:
+def test_member_can_be_downgraded_only_before_the_level_is_raised(files: bool) -> None:
     refused = "older version refused by its disk"
     before = suffered(*upgrade(1, 2), downgrade(1, 900), files=files)
     assert refused not in before.world.sometimes
@@ -92,7 +92,7 @@ FOUND = (
 
 
 @pytest.mark.slow
-def test_no_seed_with_upgrades_breaks_a_promise() -> None:
+def test_no_seed_with_upgrades_breaks_a_guarantee() -> None:
     for seed in (*range(4), *FOUND):
         assert run_case(expand(seed, UPGRADES)).violation is None, seed
 
@@ -100,7 +100,7 @@ def test_no_seed_with_upgrades_breaks_a_promise() -> None:
 # ---------------------------------------------------------------------- oracles
 
 
-def test_raise_without_a_member_is_rejected() -> None:
+def test_oracle_rejects_raising_the_level_without_a_members_support() -> None:
     members = Levels()
     members.on_raise(NEW, (1, 2), {1: NEW, 2: NEW, 3: OLD})
     for connected in ({1: NEW}, {1: NEW, 2: OLD}):

@@ -22,7 +22,7 @@ WITH_BUG = [path for path in FILES if "\nmutant = " in path.read_text()]
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_scenario_ends_as_it_says_and_comes_to_its_point(path: Path) -> None:
+def test_scenario_ends_as_expected_and_reaches_its_situations(path: Path) -> None:
     scenario = load(path)
     reports: list[RunReport] = []
     for case in scenario.cases():
@@ -48,7 +48,7 @@ def test_scenario_is_described_and_says_what_it_is_for(path: Path) -> None:
 
 
 @pytest.mark.parametrize("path", WITH_BUG, ids=lambda path: path.stem)
-def test_a_scenario_shows_the_bug_that_it_is_there_for(path: Path) -> None:
+def test_a_scenario_finds_the_planted_bug_that_it_names(path: Path) -> None:
     scenario = load(path)
     mutant = mutant_named(scenario.expect.mutant, str(path))
     reports = run_with(mutant, scenario.cases())
@@ -71,7 +71,7 @@ def test_a_scenario_that_does_not_show_its_bug_is_noticed() -> None:
         mutant_named("moth", "here")
 
 
-def test_there_are_scenarios_enough_for_both_kinds_of_clusters() -> None:
+def test_there_are_enough_scenarios_for_both_kinds_of_clusters() -> None:
     cases = [load(path).case for path in FILES]
     assert len(cases) >= 40
     assert sum(case.jobs is not None for case in cases) >= 10

@@ -110,7 +110,7 @@ def test_write_lasts_until_it_is_durable_or_its_process_dies() -> None:
     ]
 
 
-def test_open_holds_last_to_the_end() -> None:
+def test_leases_and_locks_that_are_still_held_last_to_the_end_of_the_diagram() -> None:
     story = Story()
     at(story, 1).add("c1", EventKind.HOLD, "holds", what="lock a", token=4)
     at(story, 2).add("c1", EventKind.HOLD, "holds", what="lock b", token=5)
@@ -135,7 +135,7 @@ def test_faults_last_for_their_time() -> None:
     assert (frozen.lane, frozen.from_ns // MS, frozen.to_ns // MS) == ("n1", 300, 400)
 
 
-def test_fault_ends_in_time_in_a_run_that_breaks_a_promise() -> None:
+def test_fault_ends_in_time_in_a_run_that_breaks_a_guarantee() -> None:
     """Such a run has no event for the end of its faults."""
     plan = (
         Fault(20 * MS, FaultKind.PAUSE, 1 * MS, Target.ANY, 1),
@@ -251,7 +251,7 @@ def test_script_runs_over_a_whole_story(jobs: Story, address: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("begin", [0.2, 0.5, 0.8])
 def test_script_paints_every_event(jobs: Story, begin: float) -> None:
-    """Zoomed in, so that no event hides another."""
+    """The view is zoomed in, so that no event hides another."""
     found = shown_in_node(page_of(jobs, "one run"), f"#order,from={begin},to={begin + 0.005}")
     assert found["seen"] > 40
     assert found["missing"] == []
@@ -279,7 +279,7 @@ def test_script_begins_with_the_violation_and_its_causes(broken: Story) -> None:
 
 
 def shown(page: str, directory: Path, address: str = "") -> tuple[str, str]:
-    """(the document after its scripts ran, the browser's messages)."""
+    """Return the document after its scripts have run, and the browser's messages."""
     if BROWSER is None:
         pytest.skip("no chromium here: the page cannot be run")
     file = directory / "story.html"

@@ -49,13 +49,13 @@ def broken(monkeypatch: pytest.MonkeyPatch) -> Story:
     return broken_run()
 
 
-def test_past_is_what_could_have_had_an_influence() -> None:
+def test_causal_past_has_the_events_that_could_have_had_an_influence() -> None:
     story = small()
     assert causal_past(story, 7) == [1, 2, 4, 5, 6, 7]
     assert causal_past(story, 3) == [3]
 
 
-def test_past_of_a_process_ends_at_its_start() -> None:
+def test_causal_past_of_a_process_ends_at_its_start() -> None:
     story = Story()
     story.enter("n1", EventKind.NOTE, "remembers")
     story.cause = 0
@@ -85,8 +85,8 @@ def test_rare_events_and_causes_are_kept() -> None:
     assert chosen(story, last, 10) == ([1, 490, 495, last], 502)
 
 
-def test_what_became_of_the_same_job_is_kept() -> None:
-    """Later decisions about other jobs are not."""
+def test_explanation_keeps_later_events_of_the_same_job() -> None:
+    """Later decisions about other jobs are left out."""
     story = Story()
     started = story.enter("n1", EventKind.OPERATION, "starts 000000000P002 by 1048577")
     taken = story.enter("n1", EventKind.DECISION, "000000000P002 is taken from 1048577")
@@ -97,7 +97,7 @@ def test_what_became_of_the_same_job_is_kept() -> None:
     assert {started, taken, last} <= set(chosen(story, last, 8)[0])
 
 
-def test_promise_of_the_whole_cluster_rests_on_all_events() -> None:
+def test_violation_of_a_cluster_wide_guarantee_depends_on_all_events() -> None:
     story = small()
     story.cause = 0
     last = story.violation("liveness", "no recovery", ())

@@ -26,7 +26,8 @@ def told(case: Case) -> tuple[Story, RunReport]:
 
 
 def suffering(*plan: Fault, profile: Profile = LONG_JOBS, seed: int = 0) -> Case:
-    """Three members and clients with these faults only, on a perfect network."""
+    """Return a run of three members and their clients with only these faults, on a perfect
+    network."""
     case = expand(seed, replace(profile, sizes=(3,)))
     network = replace(case.network, loss_ppm=0, duplicate_ppm=0, late_ppm=0)
     return replace(case, plan=plan, traps=(), network=network, dead_in_calm=0)
@@ -59,7 +60,7 @@ def stories() -> list[Story]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("profile", "seed"), [*RUNS, (LONG, 1)], ids=str)
-def test_recording_changes_nothing(profile: Profile, seed: int) -> None:
+def test_recording_a_story_does_not_change_the_run(profile: Profile, seed: int) -> None:
     story, report = told(expand(seed, profile))
     plain = run_case(expand(seed, profile))
     assert (report.digest, report.events) == (plain.digest, plain.events)
@@ -101,7 +102,7 @@ def test_events_are_numbered_and_follow_from_earlier_ones(stories: list[Story]) 
 
 
 @pytest.mark.slow
-def test_every_delivery_follows_from_its_sending(stories: list[Story]) -> None:
+def test_every_delivery_is_caused_by_its_sending(stories: list[Story]) -> None:
     deliveries = [(story, event) for story in stories for event in of_kind(story, EventKind.DELIVER)]
     assert len(deliveries) > 1000
     for story, event in deliveries:
@@ -112,7 +113,7 @@ def test_every_delivery_follows_from_its_sending(stories: list[Story]) -> None:
         assert sent.details["message"] == event.details["message"]
 
 
-def test_held_messages_follow_from_their_write(stories: list[Story]) -> None:
+def test_held_messages_are_caused_by_their_write(stories: list[Story]) -> None:
     """Votes and acknowledgements leave only after a durable write."""
     for story in stories:
         for event in of_kind(story, EventKind.DURABLE):
@@ -128,16 +129,16 @@ def test_held_messages_follow_from_their_write(stories: list[Story]) -> None:
             assert {cause.kind for cause in causes(story, vote)} == {EventKind.DURABLE}
 
 
-def test_leader_follows_from_votes(stories: list[Story]) -> None:
+def test_election_is_caused_by_votes(stories: list[Story]) -> None:
     for story in stories:
         for event in of_kind(story, EventKind.ROLE):
             if event.details["role"] == "leader":
                 kinds = {each.kind for each in past(story, event)}
-                assert EventKind.DURABLE in kinds  # of its own vote at least
+                assert EventKind.DURABLE in kinds  # at least the write of its own vote
                 assert EventKind.TIMER in kinds or EventKind.OPERATION in kinds or EventKind.FAULT in kinds
 
 
-def test_reply_follows_from_its_request(stories: list[Story]) -> None:
+def test_reply_is_caused_by_its_request(stories: list[Story]) -> None:
     for story in stories:
         for event in of_kind(story, EventKind.SEND):
             if event.details["message"] == "reply":
@@ -163,7 +164,7 @@ def test_fault_causes_its_effects() -> None:
 
 
 @pytest.mark.slow
-def test_lost_message_follows_from_the_cut() -> None:
+def test_lost_message_is_caused_by_the_cut() -> None:
     plan = (Fault(300 * MS, FaultKind.ISOLATE, 200 * MS, Target.LEADER, 1),)
     story, _ = told(suffering(*plan))
     (fault,) = of_kind(story, EventKind.FAULT)
@@ -179,7 +180,7 @@ def test_lost_message_follows_from_the_cut() -> None:
 
 
 @pytest.mark.slow
-def test_held_message_follows_from_its_release() -> None:
+def test_delivery_of_a_held_message_is_caused_by_its_release() -> None:
     plan = (Fault(300 * MS, FaultKind.CLOG, 50 * MS, Target.LEADER, 1),)
     story, _ = told(suffering(*plan))
     (end,) = of_kind(story, EventKind.FAULT_END)
@@ -206,7 +207,7 @@ def test_frozen_process_handles_its_inbox_later() -> None:
 
 @pytest.mark.slow
 def test_slow_node_keeps_the_causes_of_its_answers() -> None:
-    """It is paused and resumed without events."""
+    """A slow node is paused and resumed without events."""
     plan = (Fault(300 * MS, FaultKind.SLOW_NODE, 300 * MS, Target.FOLLOWER, 1, amount=900),)
     story, _ = told(suffering(*plan))
     (fault,) = of_kind(story, EventKind.FAULT)
@@ -224,7 +225,7 @@ def test_slow_node_keeps_the_causes_of_its_answers() -> None:
 
 
 @pytest.mark.slow
-def test_holds_of_clients_begin_and_end() -> None:
+def test_every_lease_or_lock_that_a_client_lets_go_was_held_before() -> None:
     story, _ = told(expand(3, LONG_JOBS))
     held: set[tuple[str, object, object]] = set()
     for event in story.events:
@@ -236,7 +237,7 @@ def test_holds_of_clients_begin_and_end() -> None:
     assert of_kind(story, EventKind.LET_GO)
 
 
-def test_grant_follows_from_its_decision(stories: list[Story]) -> None:
+def test_grant_is_caused_by_its_decision(stories: list[Story]) -> None:
     """The first member that applies an entry records its decisions for all."""
     late = 0
     for story in stories:
@@ -253,7 +254,7 @@ def is_grant(event: StoryEvent) -> bool:
     return event.details["message"] == "notice" and "job " in event.text and " is yours by " in event.text
 
 
-def test_operations_have_no_cause(stories: list[Story]) -> None:
+def test_client_operations_have_no_cause(stories: list[Story]) -> None:
     for story in stories:
         operations = of_kind(story, EventKind.OPERATION)
         assert operations
@@ -299,7 +300,7 @@ def test_violation_ends_the_story(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_run_without_a_story_uses_non_recording_parts() -> None:
-    """It pays nothing for stories."""
+    """A run without a story pays nothing for recording."""
     world = Cluster(expand(40), Trace()).world
     assert (type(world.kernel), type(world.network)) == (SimKernel, Network)
     node = Cluster(expand(40), Trace()).nodes[1]

@@ -62,7 +62,7 @@ def test_commands_are_named_with_their_session() -> None:
     "data",
     [b"", b"\xff", b"\xc1", b"\x93", _codec.packb(3), _codec.packb([1, 2]), _codec.packb([1, 2, [[3, []]]])],
 )
-def test_unreadable_entries_have_no_words(data: bytes) -> None:
+def test_unreadable_entries_have_no_description(data: bytes) -> None:
     assert group_words(data).endswith(f"{len(data)} bytes")
     assert isinstance(entries_words([Entry(1, 1, data), Entry(1, 2, batch(data))]), str)
     assert asks("on_submit", (None, data)) in ([], [(1, 3)])
@@ -74,7 +74,7 @@ def test_entries_are_named_with_their_commands() -> None:
     assert entries_words([]) == "no entries"
 
 
-def test_messages_are_sentences() -> None:
+def test_messages_are_described_in_sentences() -> None:
     append = AppendEntries(1, 2, 3, 4, 3, (Entry(3, 5),), 4)
     assert message_words(append) == "AppendEntries of term 3: entries 5 after 4 of term 3, commit 4"
     assert message_words(AppendResponse(2, 1, 3, 5)) == "AppendResponse of term 3: has it to 5"
@@ -93,7 +93,7 @@ def test_writes_name_the_messages_that_wait() -> None:
     assert persist_words(Persist(9)) == "write 9: nothing"
 
 
-def test_notices_to_clients_have_words() -> None:
+def test_notices_to_clients_have_descriptions() -> None:
     grant = JobGrant("j1", 5, "default", "task", b"", 1, 0, 0, 1)
     assert notice_words(Notice(1, "job", grant)) == "job j1 is yours by 5"
     assert notice_words(Notice(1, "lock", LockGrant("a", 6, 1))) == "lock a is yours by 6"

@@ -14,7 +14,7 @@ RATES = st.integers(-100_000, 100_000)
 
 @pytest.mark.slow
 @given(rate=RATES, reading=st.integers(0, 10**7))
-def test_timer_fires_at_its_reading(rate: int, reading: int) -> None:
+def test_timer_fires_exactly_when_the_clock_reaches_its_time(rate: int, reading: int) -> None:
     clock = NodeClock(rate)
     due = clock.true_ns(reading)
     assert clock.monotonic_ms(due) >= reading
@@ -22,7 +22,7 @@ def test_timer_fires_at_its_reading(rate: int, reading: int) -> None:
 
 
 @given(before=RATES, after=RATES, at=st.integers(0, 10**10))
-def test_change_of_rate_is_no_jump(before: int, after: int, at: int) -> None:
+def test_changing_the_rate_of_a_clock_causes_no_jump(before: int, after: int, at: int) -> None:
     clock = NodeClock(before)
     reading = clock.monotonic_ms(at)
     clock.set_rate(at, after)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from quorker_sim.world.randomness import Stream, key, mix
 
 
-def test_purposes_do_not_share_draws() -> None:
+def test_random_streams_for_different_purposes_are_independent() -> None:
     one = [Stream(1, "network").below(1000) for _ in range(3)]
     assert one == [one[0]] * 3
     assert key(1, "disk", 2) != key(1, "disk", 3) != key(2, "disk", 3)
@@ -27,7 +27,7 @@ def test_draws_stay_within_their_limits() -> None:
         assert 3 <= draw.log_uniform(3, 10_000) <= 10_000
 
 
-def test_both_ends_are_reached() -> None:
+def test_draws_reach_both_ends_of_their_range() -> None:
     draw = Stream(4, "ends")
     assert {draw.between(0, 3) for _ in range(200)} == {0, 1, 2, 3}
     assert {draw.log_uniform(1, 3) for _ in range(200)} == {1, 2, 3}

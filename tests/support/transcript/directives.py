@@ -48,7 +48,7 @@ THREADS: Final = {"append": APPEND_THREAD, "apply": APPLY_THREAD}
 
 
 class DirectiveFailed(Exception):
-    """What a node refused; its text is part of what the directive prints."""
+    """A node refused a directive. The error's text is part of the directive's output."""
 
 
 def structural(text: str) -> list[str]:
@@ -145,7 +145,7 @@ class TranscriptRunner:
         return "".join(_format_state(node) for node in self.nodes)
 
     def do_status(self, directive: Directive) -> str:
-        """What a leader knows of the members; nothing on others."""
+        """Print what a leader knows about the members. Other roles print nothing."""
         raft = self.node(directive.integer(0)).raft
         return format_progress_map(raft.progress) if raft.role is Role.LEADER else ""
 
@@ -237,7 +237,7 @@ class TranscriptRunner:
         return "".join(printed)
 
     def _take(self, node_id: NodeId, kind: str | None, *, with_local: bool = True) -> list[Envelope]:
-        """What is on its way to a node, or only one kind of it, is no longer in flight."""
+        """Remove and return the messages in flight to a node, or only those of one kind."""
         taken = [
             envelope
             for envelope in self.in_flight
@@ -249,7 +249,7 @@ class TranscriptRunner:
         return taken
 
     def do_send_snapshot(self, directive: Directive) -> str:
-        """Send the latest snapshot of a node, whatever its Raft thinks of that."""
+        """Send the latest snapshot of a node, whether or not its Raft core wants to."""
         node, to = self.node(directive.integer(0)), directive.integer(1)
         known = node.raft.progress.get(to)
         session = known.session if known is not None else 0
@@ -337,7 +337,7 @@ def _node_ids(directive: Directive) -> tuple[NodeId, ...]:
 
 
 def _of_each(directive: Directive, title: str, process: Callable[[NodeId], str]) -> str:
-    """What `process` prints for each node; under a title if there are several."""
+    """Return what `process` prints for each node, under a title if there are several nodes."""
     node_ids = _node_ids(directive)
     if len(node_ids) == 1:
         return process(node_ids[0])

@@ -191,7 +191,7 @@ def _format_entries(entries: tuple[Entry, ...], indent: str) -> str:
 
 
 def format_wires(wires: Iterable[Wire]) -> str:
-    """One below the other."""
+    """Format the messages, one on each line."""
     return "".join(format_wire(wire) + "\n" for wire in wires)
 
 
@@ -245,7 +245,8 @@ class SoftState:
 
 @dataclass(frozen=True, slots=True)
 class Ready:
-    """What a driver has to do now, without messages. `soft`, `hard_state`: None if unchanged."""
+    """What a driver has to do now, except for messages. `soft` and `hard_state` are None if
+    unchanged."""
 
     soft: SoftState | None
     hard_state: HardState | None

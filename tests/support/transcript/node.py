@@ -47,7 +47,7 @@ UNKNOWN_PEER: Final = "raft: cannot step as peer not found"
 
 @dataclass(frozen=True, slots=True)
 class LocalResponse:
-    """A message of the disk (`persisted`) or state machine (`applied`) of a node to it."""
+    """A message to a node from its own disk (`persisted`) or state machine (`applied`)."""
 
     to: NodeId
     wire: Wire
@@ -64,7 +64,8 @@ def envelope_wire(envelope: Envelope) -> Wire:
 
 @dataclass(frozen=True, slots=True)
 class Work:
-    """Work of a thread, and what it sends afterwards. `writes`: how many Persists it finishes."""
+    """The work of a thread, and what the thread sends afterwards. `writes` counts the Persists that
+    it finishes."""
 
     wire: Wire
     responses: tuple[Envelope, ...]
@@ -97,7 +98,8 @@ class Outbox:
 
 
 class TranscriptNode(Member):
-    """A member and its driver. `work`: of its two threads. `soft`, `hard_state`: as last shown."""
+    """A member and its driver. `work` has the work of its two threads. `soft` and `hard_state` are
+    the values last shown."""
 
     def __init__(self, config: RaftConfig, base: SnapshotMeta, *, asynchronous: bool) -> None:
         super().__init__(config, DurableLog(HardState(commit_index=base.index), base, None))
@@ -113,7 +115,7 @@ class TranscriptNode(Member):
         self._acknowledged: set[int] = set()
         self._stood_in = 0  # the last term in which this node voted for itself
         self._offered = 0  # the last entry that the state machine was asked to apply
-        self._install: int | None = None  # the snapshot that comes after it
+        self._install: int | None = None  # the snapshot to install after that entry
         self._collect()
         self.soft, self.hard_state = self._soft(), self.raft.hard_state
 
@@ -130,7 +132,7 @@ class TranscriptNode(Member):
         self.ask(lambda raft: raft.snapshot_made(self.latest_snapshot, last + 1))
 
     def receive(self, envelope: Envelope) -> str:
-        """What etcd answers: an error, or nothing."""
+        """Deliver a message, and return what etcd would answer: an error, or nothing."""
         if isinstance(envelope, LocalResponse):
             self._receive_local(envelope)
             return ""
@@ -204,7 +206,7 @@ class TranscriptNode(Member):
             self.ask(lambda raft: raft.persisted(seqs[-1]))
 
     def process(self, thread: str) -> Work:
-        """The thread finishes its oldest work; what it answers is on its way."""
+        """Let the thread finish its oldest work, and send its answers."""
         work = self.work[thread].popleft()
         seqs = [self.write().seq for _ in range(work.writes)]
         if seqs and not any(isinstance(response, LocalResponse) for response in work.responses):
@@ -212,7 +214,7 @@ class TranscriptNode(Member):
         return work
 
     def _queue_write(self, outbox: Outbox, ready: Ready) -> Wire:
-        """Hand the writes to the append thread. Returns how that looks."""
+        """Hand the writes to the append thread, and return the message that etcd would show."""
         hard, responses = ready.hard_state or HardState(), self._responses(outbox, ready.snapshot)
         wire = Wire(
             self.name,
@@ -229,7 +231,8 @@ class TranscriptNode(Member):
         return replace(wire, responses=tuple(map(envelope_wire, responses)))
 
     def _queue_apply(self, entries: tuple[Entry, ...]) -> Wire:
-        """The same for committed entries and the apply thread."""
+        """Hand the committed entries to the apply thread, and return the message that etcd would
+        show."""
         wire = Wire(self.name, APPLY_THREAD, "MsgStorageApply", entries=entries)
         done = Wire(APPLY_THREAD, self.name, "MsgStorageApplyResp", entries=entries)
         response = LocalResponse(self.node_id, done, applied=entries[-1].index)
@@ -304,7 +307,7 @@ class TranscriptNode(Member):
             case Fatal():
                 raise AssertionError(f"{effect.invariant}: {effect.detail}")
             case _:
-                pass  # for observers: a transcript shows states, not their changes
+                pass  # these effects report changes, and a transcript shows only states
 
     def _take_message(self, message: Message) -> None:
         follows_write = isinstance(message, AppendResponse | VoteResponse)

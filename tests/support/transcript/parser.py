@@ -31,7 +31,7 @@ class Argument:
     values: tuple[str, ...] = ()
 
     def one(self) -> str:
-        """The only value."""
+        """Return the argument's only value."""
         if len(self.values) != 1:
             raise TranscriptError(f"{self.key} needs exactly one value, not {self.values}")
         return self.values[0]
@@ -45,7 +45,8 @@ class Argument:
 
 @dataclass(frozen=True, slots=True)
 class Directive:
-    """One block of a transcript. `head`: its first line as written. `line`: its number, from 1."""
+    """One block of a transcript. `head` is its first line as written, and `line` is its line
+    number, from 1."""
 
     name: str
     arguments: tuple[Argument, ...]

@@ -14,7 +14,7 @@ VECTORS_VARIABLE: Final = "QUORKER_VECTORS"
 
 
 class VectorKind(Enum):
-    """What a transcript tests. The value: directives that only such a transcript has."""
+    """What a transcript tests. The value lists the directives that only such a transcript has."""
 
     QUORUM = frozenset({"committed", "vote"})
     CONFCHANGE = frozenset({"simple", "enter-joint", "leave-joint"})
@@ -52,7 +52,8 @@ VOTE_REQUESTS_WAIT: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Deviation:
-    """`differing`: how many directives may print something else; the first shows `first`."""
+    """A known difference from etcd. `differing` directives may print something else, and the first
+    prints `first`."""
 
     reason: str
     equivalent: str

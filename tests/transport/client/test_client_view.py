@@ -15,7 +15,7 @@ pytestmark = pytest.mark.trio
 
 
 async def test_job_never_reads_a_state_before_its_grant() -> None:
-    """Its parent job is finished at each member that answers."""
+    """The job's parent must appear finished at each member that answers."""
     async with (
         cluster(1) as members,
         attached(members) as client,

@@ -38,7 +38,8 @@ def _turns_may_be_slow(monkeypatch):
 
 
 class Line:
-    """A session whose commands reach a store when the test says so. One is always unanswered."""
+    """A session whose commands reach a store when the test says so. One command is always
+    unanswered."""
 
     def __init__(self, limits=None, level=NEWEST, believed=NEWEST):
         self.lone = LoneStore(limits, level=level)
@@ -95,7 +96,7 @@ async def test_each_caller_gets_the_id_of_its_own_job(level):
     assert (line.driver.sent.jobs, sum(line.driver.sent.seconds[""].counts)) == ({"default": 300}, 300)
 
 
-async def test_large_jobs_travel_alone():
+async def test_large_jobs_are_sent_in_commands_of_their_own():
     line = Line()
     headers = tuple((f"h{number}", "x" * 1000) for number in range(20))
     await line.enqueue([*some_jobs(3, 40_000), *[NewJob("send", bytes(20_000), headers=headers)] * 2])
@@ -132,7 +133,7 @@ async def test_each_caller_learns_whether_its_unique_job_existed():
     assert len(line.sent) == 1
 
 
-async def test_a_nearly_full_store_takes_as_many_as_fit():
+async def test_nearly_full_store_accepts_as_many_coalesced_jobs_as_fit():
     line = Line(Limits(max_jobs=3))
     answers = await line.enqueue(some_jobs(5))
     assert sorted(getattr(each, "reason", "") for each in answers) == ["", "", "", "store_full", "store_full"]
@@ -179,7 +180,7 @@ async def test_each_caller_keeps_its_timeout():
     assert [*line.lone.store.jobs] == [line.answers[0]]
 
 
-async def test_a_call_after_a_pause_does_not_get_the_deadline_of_those_before(monkeypatch):
+async def test_call_after_a_pause_does_not_get_the_deadline_of_earlier_calls(monkeypatch):
     monkeypatch.setattr(coalescing, "APART_SECONDS", 0.001)
     line = Line()
     async with trio.open_nursery() as nursery:
@@ -203,7 +204,7 @@ async def test_callers_of_a_lost_session_each_get_an_error_of_their_own():
 
 
 async def complete(line, results, deleted=()):
-    """The ids of the jobs, and the refusals by id."""
+    """Return the ids of the jobs, and the refusals by id."""
     ids, refused = line.lone.enqueue(*some_jobs(len(results))), {}
     async with line.driver.work(["default"], 10, lambda *_: None) as worker:
         line.deliver()
@@ -220,7 +221,7 @@ async def complete(line, results, deleted=()):
     return ids, refused
 
 
-async def test_completions_share_a_command_that_later_ones_do_not_overtake():
+async def test_completions_share_a_command_that_later_commands_do_not_overtake():
     line = Line()
     ids, refused = await complete(line, [b"a", b"b", bytes(100_000), b"c"])
     assert [line.lone.job(job_id).result for job_id in ids] == [b"a", b"b", bytes(100_000), b"c"]
@@ -237,7 +238,7 @@ async def test_a_stale_completion_is_refused_alone_and_with_its_reason():
 
 
 @pytest.mark.parametrize("believed", [FIRST_LEVEL, NEWEST])
-async def test_jobs_are_completed_one_by_one_at_the_first_level(believed):
+async def test_jobs_are_completed_one_by_one_at_level_3(believed):
     line = Line(level=FIRST_LEVEL, believed=believed)
     ids, refused = await complete(line, [b""] * 2)
     assert ([*map(line.lone.state, ids)], refused) == (["Succeeded"] * 2, {})

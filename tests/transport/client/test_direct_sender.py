@@ -54,7 +54,7 @@ async def test_loop_sends_what_the_socket_did_not_take(tmp_path, monkeypatch):
         assert client.route.connections == 1
 
 
-async def test_caller_does_not_outwait_the_client(tmp_path, monkeypatch):
+async def test_calling_thread_stops_waiting_when_the_client_closes(tmp_path, monkeypatch):
     async with local_cluster(tmp_path, 1) as cluster, open_client([cluster[1].address]) as client:
         await client.submit(COUNT)
         await wait_until(lambda: not client.driver.session.unanswered, "it is idle")
@@ -69,7 +69,7 @@ async def test_caller_does_not_outwait_the_client(tmp_path, monkeypatch):
         assert isinstance(answers[0][1], Unknown)
 
 
-async def test_client_moves_to_the_leader_unless_it_listens(tmp_path, monkeypatch):
+async def test_client_moves_to_the_leader_unless_it_listens_to_broadcasts(tmp_path, monkeypatch):
     monkeypatch.setattr(following, "POLL_SECONDS", 0.05)
     monkeypatch.setattr(following, "REFRESH_SECONDS", 0.05)
     async with local_cluster(tmp_path) as cluster:

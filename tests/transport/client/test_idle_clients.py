@@ -34,7 +34,7 @@ async def test_session_is_open_only_while_it_is_used(monkeypatch: pytest.MonkeyP
 
 @pytest.mark.slow
 async def test_quiet_client_does_not_take_its_member_for_silent(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its silence counts from the first question, not from the last answer."""
+    """The member's silence counts from the client's first question, not from the last answer."""
     monkeypatch.setattr(client_module, "STUCK_MS", 250)
     async with cluster(2) as members, open_client(members.addresses, session_ttl=1.0) as client:
         for pause in (0.3, 1.2):  # at first there is no session, then it is renewed

@@ -40,7 +40,7 @@ async def hang_up(stream: trio.abc.Stream) -> None:
 
 
 async def member_that_hangs_up(nursery: trio.Nursery, tls: Tls | None = None) -> str:
-    """Its address."""
+    """Start a member that closes every connection, and return its address."""
     (listener,) = await trio.open_tcp_listeners(0, host=HOST)
     serving = listener if tls is None else trio.SSLListener(listener, tls.server)
     nursery.start_soon(trio.serve_listeners, hang_up, [serving])
@@ -59,7 +59,7 @@ def paths_of(ca: trustme.CA, authority: trustme.CA, directory: Path) -> TlsPaths
 
 
 async def test_closed_handshake_suggests_tls(nursery: trio.Nursery) -> None:
-    """It may be starting behind a proxy, so the client retries until the timeout."""
+    """The member may be starting behind a proxy, so the client retries until the timeout."""
     address = await member_that_hangs_up(nursery)
     hint = r"within 0\.2 s .*does this cluster use TLS\? .*--tls-certificate, .* tls= in code"
     with pytest.raises(NotApplied, match=hint):

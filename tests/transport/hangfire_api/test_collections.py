@@ -102,7 +102,7 @@ async def test_empty_set_is_removed_with_its_expiry(storage: StorageConnection) 
     assert await storage.get_set_ttl("k") < 0
 
 
-async def test_set_counts(storage: StorageConnection) -> None:
+async def test_set_count_returns_the_number_of_values(storage: StorageConnection) -> None:
     await scored(storage, a=1.0, b=2.0)
     await write(storage, lambda tx: tx.add_range_to_set("other", ["x", "y", "z"]))
     assert await storage.get_set_count("k") == 2
@@ -115,7 +115,7 @@ async def test_set_counts(storage: StorageConnection) -> None:
         await storage.get_set_count_limited(["k"], -1)
 
 
-async def test_set_contains(storage: StorageConnection) -> None:
+async def test_set_contains_only_the_values_that_were_added(storage: StorageConnection) -> None:
     await scored(storage, a=1.0)
     assert await storage.get_set_contains("k", "a")
     assert not await storage.get_set_contains("k", "b")
@@ -310,7 +310,9 @@ async def test_ttl_is_negative_without_a_key_or_an_expiry(storage: StorageConnec
     assert max(await ttls(storage)) < 0
 
 
-async def test_keys_expire_and_persist(storage: StorageConnection, advance: Advance) -> None:
+async def test_keys_can_be_given_an_expiry_and_made_persistent(
+    storage: StorageConnection, advance: Advance
+) -> None:
     await all_three(storage)
     await write(
         storage,

@@ -65,7 +65,7 @@ async def test_setting_a_parameter_creates_no_job(storage: StorageConnection) ->
     assert await storage.get_job_data("nothing") is None
 
 
-async def test_state_change_updates_current_state_history_and_index(
+async def test_state_change_updates_the_current_state_the_transitions_and_the_index(
     storage: StorageConnection, new_job: NewJob
 ) -> None:
     job_id = await new_job(state="Processing")
@@ -96,7 +96,7 @@ async def test_keys_of_state_data_ignore_case_and_the_last_one_wins(
     assert len(found.data) == 1
 
 
-async def test_added_state_only_extends_the_history(storage: StorageConnection, new_job: NewJob) -> None:
+async def test_added_state_only_extends_the_transitions(storage: StorageConnection, new_job: NewJob) -> None:
     job_id = await new_job(state="Enqueued")
     transaction = storage.create_write_transaction()
     transaction.add_job_state(job_id, State("Failed", "on the way"))

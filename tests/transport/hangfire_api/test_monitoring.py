@@ -259,7 +259,7 @@ async def test_details_of_a_missing_job_are_none(storage: StorageConnection) -> 
     assert await storage.monitoring.job_details("nothing") is None
 
 
-async def test_details_show_history_parameters_and_expiry(
+async def test_details_show_transitions_parameters_and_expiry(
     storage: StorageConnection, new_job: MakeJob
 ) -> None:
     job_id = await new_job(state="Enqueued", queue="default")

@@ -41,7 +41,9 @@ async def test_second_announcement_replaces_the_first(storage: StorageConnection
     assert after["started_wt"] == before["started_wt"] + 1_000
 
 
-async def test_heartbeat_changes_only_its_time(storage: StorageConnection, advance: Advance) -> None:
+async def test_heartbeat_changes_only_the_heartbeat_time(
+    storage: StorageConnection, advance: Advance
+) -> None:
     await storage.announce_server("a", ONE)
     (before,) = await storage.monitoring.servers()
     await advance(1_000)

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.trio
 
 
 def of_entry(index: int) -> int:
-    """A session that the entry at `index` would have opened."""
+    """Return the id of a session that the entry at `index` would have opened."""
     return index << 16 | 40_000
 
 

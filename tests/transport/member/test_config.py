@@ -52,17 +52,17 @@ def test_heartbeats_follow_the_election_timeout(tmp_path):
 
 
 def test_snapshots_follow_the_interval(tmp_path):
-    """By default, the first one would come after 16 MiB."""
+    """By default, the first snapshot would come after 16 MiB of log."""
     with app.node(tmp_path, workers=0, election_timeout=0.5, snapshot_mib=4):
         for _ in range(50):
             keep.enqueue("x" * 50_000)
-        (first,) = (tmp_path / "snap").iterdir()  # of the empty store
+        (first,) = (tmp_path / "snap").iterdir()  # the snapshot of the empty store
         for _ in range(50):
             keep.enqueue("x" * 50_000)
         until(lambda: max((tmp_path / "snap").iterdir()) != first)
 
 
-def test_command_names_the_limits(capsys, monkeypatch, tmp_path):
+def test_node_command_explains_an_unstable_election_timeout(capsys, monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "quorker.toml").write_text('[node]\ncluster = "shop"\nelection_timeout = 30\n')
     assert main(["node", "--listen", "127.0.0.1:0"]) == EXIT_USAGE

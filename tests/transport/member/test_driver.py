@@ -103,7 +103,7 @@ async def driver(monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery) -> Driv
 
 
 async def open_sessions(driver: Driver, count: int) -> None:
-    """Each in its own log entry."""
+    """Open sessions, each in its own log entry."""
     for nonce in range(1, count + 1):
         group = encode_group(0, 0, [(nonce, encode(OpenSession(f"client {nonce}", TTL_MS)))])
         driver.member.submit(driver.owner, group)

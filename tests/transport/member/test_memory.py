@@ -28,7 +28,7 @@ TTL_MS = 10_000
 
 
 def ignore(token: int, reason: str) -> None:
-    """A worker that is never asked to stop."""
+    """Do nothing, for a worker that is never asked to stop."""
 
 
 async def enqueue(connection: MemoryConnection, *jobs: NewJob) -> Sequence[str]:

@@ -69,7 +69,7 @@ async def say(address: str, requests: list[ClientRequest]) -> None:
             await dialler.send(*(encode(request) for request in requests))
             await stream.send_eof()
         except trio.BrokenResourceError:
-            return  # it has hung up already
+            return  # the member has closed the connection already
         await dialler.wait_closed()
 
 

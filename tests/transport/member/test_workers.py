@@ -26,7 +26,7 @@ def test_worker_is_forgotten_with_its_session():
         {"session": 1, "version": "x" * 65, "memory_mib": 1},
     ],
 )
-def test_report_that_no_worker_sends_is_refused(given):
+def test_malformed_worker_report_is_refused(given):
     workers = WorkerReports()
     with pytest.raises(InvalidInput, match="report_worker"):
         workers.report(given, {1})

@@ -27,7 +27,7 @@ def test_configured_address_counts_until_the_log_has_one(tmp_path: Path) -> None
     assert [text.split(",")[0] for text in book.contradictions()] == ["the cluster knows node 2 at log:2"]
 
 
-def test_member_that_is_ahead_names_its_own_address(tmp_path: Path) -> None:
+def test_address_sent_by_a_member_with_a_newer_log_is_used(tmp_path: Path) -> None:
     book = AddressBook(tmp_path, {})
     book.settle(TABLE)
     book.learn(2, "moved:2", as_of=9)
@@ -51,7 +51,9 @@ def test_addresses_survive_a_restart(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("voters", "help_"), [(1, False), (2, False), (3, True)])
-def test_others_help_if_they_are_a_majority(tmp_path: Path, voters: int, help_: bool) -> None:
+def test_member_can_recover_from_the_others_only_if_they_are_a_majority(
+    tmp_path: Path, voters: int, help_: bool
+) -> None:
     book = AddressBook(tmp_path, {})
     learner = {9: MemberEntry("h:9", votes=False)}
     book.settle(

@@ -26,8 +26,8 @@ def test_next_secret_is_valid_beside_the_former_one(file):
     assert secrets.value == (NEW,)
 
 
-def test_folder_that_is_replaced_as_a_whole(tmp_path):
-    """Kubernetes changes a mounted Secret so: all files lie behind one symbolic link."""
+def test_secrets_are_reloaded_when_their_folder_is_replaced_as_a_whole(tmp_path):
+    """This is how Kubernetes changes a mounted Secret: all files lie behind one symbolic link."""
     for folder, files in {"1": {"key": OLD}, "2": {"key": OLD, "key.next": NEW}, "3": {"key": NEW}}.items():
         (tmp_path / folder).mkdir()
         for name, secret in files.items():

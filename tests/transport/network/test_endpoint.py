@@ -80,7 +80,7 @@ def test_invalid_addresses_are_refused(text: str, words: str) -> None:
 
 
 def test_one_text_may_have_several_addresses() -> None:
-    """As in QUORKER_MEMBERS. The path of a unix socket may have commas of its own."""
+    """QUORKER_MEMBERS has this form. The path of a unix socket may contain commas itself."""
     db1, db2, db3 = (Endpoint(f"db{number}", 7701) for number in (1, 2, 3))
     assert parse_addresses(["db1:7701,db2:7701", "db3:7701"]) == [db1, db2, db3]
     assert parse_addresses(["db1:7701,", " db2:7701"]) == [db1, db2], "commas and spaces"
@@ -122,7 +122,7 @@ def test_client_address_may_be_a_unix_socket() -> None:
         ("db1:1", ("0.0.0.0", "::")),
     ],
 )
-def test_ip_address_binds_one_interface_and_a_name_all(text: str, hosts: tuple[str, ...]) -> None:
+def test_ip_address_binds_one_interface_and_a_host_name_binds_all(text: str, hosts: tuple[str, ...]) -> None:
     assert parse_endpoint(text).bind_hosts == hosts
 
 

@@ -55,7 +55,7 @@ async def answer_of(dialler: RawDialler) -> WireRecord:
 
 
 async def assert_serves(server: ListeningNode) -> None:
-    """A member can connect and send."""
+    """Check that a member can connect and send a message."""
     before = len(server.recorder.named("message"))
     member = await server.connect(hello_of(9), SECRET)
     await member.send(encode(Heartbeat(9, 1, 5, 4)))
@@ -87,7 +87,7 @@ async def test_client_request_is_answered(server: ListeningNode) -> None:
     assert await answer_of(client) == NoticeMessage(5, "job", b"\x90")
     await trio.aclose_forcefully(client.stream)
     assert await server.recorder.wait_named("gone") == [(link,)]
-    link.send(Reply(9, b"\x90"))  # nobody hears it, and nothing happens
+    link.send(Reply(9, b"\x90"))  # sending on a closed link has no effect
 
 
 async def test_observer_can_query(server: ListeningNode) -> None:
@@ -184,8 +184,8 @@ async def test_unix_socket_is_for_clients_without_a_secret(nursery: trio.Nursery
         (OBSERVER, BEAT),
         (hello_of(2), Submit(1, GROUP)),
         (CLIENT, Reply(1, b"\x90")),
-        (hello_of(2), Heartbeat(3, 1, 5, 4)),  # speaks for another member
-        (hello_of(2), Heartbeat(2, 3, 5, 4)),  # to another member
+        (hello_of(2), Heartbeat(3, 1, 5, 4)),  # claims to come from another member
+        (hello_of(2), Heartbeat(2, 3, 5, 4)),  # is addressed to another member
         (hello_of(2), SnapshotBegin(1, InstallSnapshot(3, 1, 5, SnapshotMeta()))),
     ],
 )
@@ -233,7 +233,7 @@ def numbered(kind: str, number: int) -> WireRecord:
 async def test_request_numbers_must_increase(
     server: ListeningNode, numbers: tuple[int, ...], kind: str
 ) -> None:
-    """So that no two unanswered requests are ever confused."""
+    """Otherwise two unanswered requests could be confused."""
     client = await server.connect(CLIENT, SECRET)
     await client.send(*(encode(numbered(kind, number)) for number in numbers))
     await client.wait_closed()
@@ -260,7 +260,7 @@ async def test_error_of_a_handler_ends_one_connection(
 
 
 async def test_failed_disk_ends_the_node() -> None:
-    """Guarantee D4: the one error that ends more than its connection."""
+    """Guarantee D4: this is the only error that ends more than its own connection."""
 
     async def run() -> None:
         async with trio.open_nursery() as nursery:

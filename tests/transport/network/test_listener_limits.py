@@ -23,7 +23,7 @@ LIMITS = WireLimits(unauthenticated_max=64, unauthenticated_per_address_max=8, c
 # ---------------------------------------------------------------------- counting, without a network
 
 
-def test_unauthenticated_limit_per_address() -> None:
+def test_unauthenticated_connections_are_limited_per_address() -> None:
     counts = ConnectionCounts(LIMITS)
     assert [counts.try_enter("192.0.2.1") for _ in range(9)] == [True] * 8 + [False]
     assert counts.try_enter("192.0.2.2")
@@ -52,7 +52,7 @@ async def test_connections_of_one_address_do_their_handshakes_in_turn(nursery: t
     assert not counts.turns
 
 
-def test_unauthenticated_limit_in_total() -> None:
+def test_unauthenticated_connections_are_limited_in_total() -> None:
     counts = ConnectionCounts(LIMITS)
     entered = [counts.try_enter(f"192.0.2.{number}") for number in range(65)]
     assert entered == [True] * 64 + [False]

@@ -83,7 +83,7 @@ async def throw(bound: Endpoint, stream_bytes: bytes, hello: Hello | None = None
                 await stream.send_all(stream_bytes)
                 await stream.send_eof()
             except trio.BrokenResourceError:
-                return  # it hung up in the middle
+                return  # the listener closed the connection in the middle
             await dialler.wait_closed()
 
 
@@ -115,7 +115,9 @@ async def test_malformed_input_without_authentication_has_no_effect() -> None:
 @pytest.mark.parametrize(
     ("hello", "records"), [(CLIENT, CLIENT_SAYS), (hello_of(2), MEMBER_SAYS)], ids=["client", "member"]
 )
-async def test_malformed_input_has_no_effect_beyond_its_role(hello: Hello, records: list[WireRecord]) -> None:
+async def test_malformed_input_from_an_admitted_connection_crashes_no_handler(
+    hello: Hello, records: list[WireRecord]
+) -> None:
     """No secret here, so that frames carry no tags and reach the decoders."""
     valid = [encode(record) for record in records]
     async with real_door() as (server, bound):

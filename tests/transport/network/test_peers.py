@@ -40,7 +40,7 @@ APPEND = AppendEntries(2, 1, 5, 4, 5, (Entry(5, 5, b"data"),), 4, 1)
 
 
 class Dialling:
-    """Node 2, as far as its links."""
+    """The outgoing links of node 2, without the rest of a member."""
 
     def __init__(self, *secrets: bytes, dial: Any = None, party: PeerIdentity | None = None) -> None:
         self.recorder = Recorder()
@@ -163,7 +163,7 @@ async def test_messages_to_unconnected_members_are_dropped() -> None:
 async def test_members_may_start_in_any_order(
     nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
 ) -> None:
-    """Also long before the other listens or has a name."""
+    """A member may start long before its peer listens or can be resolved."""
     dialling, server = Dialling(SECRET), ListeningNode(SECRET)
     await dialling.start(nursery, n1=ONE)
     await trio.sleep(3600)
@@ -301,7 +301,7 @@ async def test_both_sides_alarm_when_a_member_runs_twice(
     for copy in copies:
         copy.network.listeners[ONE] = server.memory
         await copy.start(nursery, n1=ONE)
-        await copy.recorder.wait_until(lambda copy=copy: bool(copy.recorder.events))  # type: ignore[misc]  # bound now
+        await copy.recorder.wait_until(lambda copy=copy: bool(copy.recorder.events))  # type: ignore[misc]  # wait until the copy is listening
     assert copies[0].recorder.named("up") == [(1,)]
     assert copies[1].recorder.named("up") == []
     assert copies[1].recorder.named("refused")[0][1].reason is Reason.DUPLICATE_NODE

@@ -28,7 +28,7 @@ REFUSED = ConnectionRefusedError(
 
 
 def tried_all(*errors: OSError) -> OSError:
-    """As trio raises it."""
+    """Return the error that trio raises when all addresses of a host have failed."""
     made = OSError("all attempts to connect to n2:1 failed")
     made.__cause__ = ExceptionGroup(str(made), errors)
     return made

@@ -54,7 +54,7 @@ async def socket_pair(
 
 
 class Collector:
-    """What a framed stream delivered, wake by wake."""
+    """Collects the frames that a stream delivered, grouped by delivery."""
 
     def __init__(self) -> None:
         self.wakes: list[list[Outgoing]] = []
@@ -77,11 +77,11 @@ class Collector:
 
 
 def ignore(_: list[Frame]) -> None:
-    """Nothing is expected."""
+    """Ignore the frames, because the test expects none."""
 
 
 @KEYS
-async def test_frames_sent_together_arrive_in_one_wake(nursery: trio.Nursery, key: bytes | None) -> None:
+async def test_frames_sent_together_are_delivered_together(nursery: trio.Nursery, key: bytes | None) -> None:
     async with socket_pair() as (near, far):
         sender, receiver, got = framed(near, key), framed(far, key), Collector()
         assert sender.send([(20, b"one"), (21, b""), (22, b"three")])
@@ -98,7 +98,7 @@ async def test_blocked_frames_follow_in_order(nursery: trio.Nursery, key: bytes 
     async with socket_pair(send_buffer=4096) as (near, far):
         sender, receiver, got = framed(near, key), framed(far, key), Collector()
         nursery.start_soon(sender.run, ignore)
-        assert all([sender.send([frame]) for frame in frames])  # noqa: C419  # all are sent, whatever is returned
+        assert all([sender.send([frame]) for frame in frames])  # noqa: C419  # `send` must accept every frame
         assert sender.is_blocked
         nursery.start_soon(receiver.run, got)
         assert await got.wait(len(frames)) == frames
@@ -127,7 +127,7 @@ async def test_queue_is_bounded_by_bytes(extra: int, taken: bool) -> None:
 
 
 @pytest.mark.parametrize("bound", [{"messages": 10}, {"queued": 1000}])
-async def test_offers_leave_half_of_the_queue(bound: dict[str, int]) -> None:
+async def test_optional_frames_may_fill_only_half_of_the_queue(bound: dict[str, int]) -> None:
     near, _ = trio.testing.memory_stream_pair()
     sender = framed(near, **bound)
     assert sender.send([(20, b"in flight")])
@@ -212,7 +212,7 @@ async def test_dialling_side_pings_and_learns_the_round_trip_time(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(dialled.run, ignore)
         nursery.start_soon(accepted.run, ignore)
-        await trio.sleep(100)  # of the test's clock: far more than silence is suffered
+        await trio.sleep(100)  # on the test's clock; much longer than the silence timeout
         assert dialled.last_pong is not None
         assert dialled.last_pong.number == 100 / (LIMITS.ping_ms / 1000) - 1
         assert dialled.rtt_ms is not None
@@ -256,7 +256,7 @@ async def test_damaged_bytes_end_a_connection() -> None:
         await framed(far).run(ignore)
 
 
-async def test_end_of_the_other_side_is_no_error() -> None:
+async def test_close_by_the_other_side_is_no_error() -> None:
     near, far = trio.testing.memory_stream_pair()
     await near.aclose()
     stream = framed(far)
@@ -274,7 +274,7 @@ async def test_closing_from_outside_is_no_error(nursery: trio.Nursery) -> None:
     stream.close()
 
 
-async def test_closing_ends_wait_room(nursery: trio.Nursery) -> None:
+async def test_closing_wakes_a_task_that_waits_for_room_in_the_queue(nursery: trio.Nursery) -> None:
     near, _ = trio.testing.lockstep_stream_pair()
     heard: list[bool] = []
     stream = framed(near)

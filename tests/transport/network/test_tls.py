@@ -192,7 +192,7 @@ async def test_certificate_of_another_authority_is_refused(
 
 
 class BareClient(Tls):
-    """It shows no certificate."""
+    """A TLS client that shows no certificate."""
 
     def __init__(self, authority: Authority, tls_max: ssl.TLSVersion | None = None) -> None:
         super().__init__(authority.paths(host_of_node(2)))
@@ -221,7 +221,9 @@ async def test_older_tls_versions_are_refused(server: ListeningNode, authority: 
 
 
 @pytest.mark.trio
-async def test_plaintext_bytes_at_a_tls_listener(server: ListeningNode, authority: Authority) -> None:
+async def test_plaintext_client_at_a_tls_listener_is_told_to_use_tls(
+    server: ListeningNode, authority: Authority
+) -> None:
     """The reason is sent in the clear."""
     with pytest.raises(ConnectionRefused, match=r"name --tls-certificate, .* or give tls= in code") as raised:
         await enter(server, None)
@@ -231,7 +233,9 @@ async def test_plaintext_bytes_at_a_tls_listener(server: ListeningNode, authorit
 
 
 @pytest.mark.trio
-async def test_tls_at_a_plaintext_listener(authority: Authority, nursery: trio.Nursery) -> None:
+async def test_tls_client_at_a_plaintext_listener_gets_an_error(
+    authority: Authority, nursery: trio.Nursery
+) -> None:
     server = ListeningNode(SECRET)
     await server.open(nursery)
     with pytest.raises(CutShort, match="tls: "):
@@ -343,7 +347,7 @@ CERTIFICATE: dict[str, Any] = {
 }
 
 
-def test_names_in_a_certificate() -> None:
+def test_names_are_read_from_a_certificate() -> None:
     """The common name is ignored."""
     assert certificate_names(CERTIFICATE) == ("node2.example.org", "2001:db8::1")
     assert certificate_names({}) == ()
@@ -361,7 +365,7 @@ def test_names_in_a_certificate() -> None:
         (None, False),
     ],
 )
-def test_node_is_named_by_its_host(host: str | None, named: bool) -> None:
+def test_certificate_without_node_names_is_matched_by_host(host: str | None, named: bool) -> None:
     assert names_node(CERTIFICATE, 2, host) is named
 
 

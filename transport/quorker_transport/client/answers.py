@@ -42,7 +42,7 @@ def status_in(answer: Answer) -> Status:
             known[name] = tuple(list_of(known.get(name, [])))
         for name in ("followers", "addresses", "unreachable", "supports", "clocks", "settings"):
             known[name] = tuple(tuple(list_of(pair, 2)) for pair in list_of(known.get(name, [])))
-        if "level" not in known:  # of 0.1.0
+        if "level" not in known:  # members of version 0.1.0 do not report a level
             known["level"] = known.get("state_machine", 0)
             known["supports"] = ((known["node_id"], known["level"]),)
         return Status(**known)

@@ -31,8 +31,8 @@ from quorker_transport.connection import OnRefused
 from quorker_transport.machine import this_machine
 
 PARTS_MAX: Final = 256
-BYTES_MAX: Final = RESULT_BYTES_MAX  # of the arguments or results in one command
-APART_SECONDS: Final = 0.005  # calls share the deadline of the first one
+BYTES_MAX: Final = RESULT_BYTES_MAX  # limit of the arguments or results in one command
+APART_SECONDS: Final = 0.005  # calls within this time share a command, and the deadline of the first call
 OnAnswer: TypeAlias = Callable[[Any, Exception | None], object]
 """Receives the value of a command and None, or None and its error."""
 Completed: TypeAlias = tuple[JobGrant, bytes, OnRefused | None]

@@ -11,9 +11,9 @@ from quorker_core.raft.messages import NOBODY
 from quorker_transport.client.route import Route
 from quorker_transport.connection import Status
 
-POLL_SECONDS: Final = 2.0  # for a new connection, whose member may know other members
+POLL_SECONDS: Final = 2.0  # how often to look for a new connection, whose member may know other members
 REFRESH_SECONDS: Final = 60.0
-FIRST_MOVE_SECONDS: Final = 1.0  # the most by which the move to the leader delays connecting
+FIRST_MOVE_SECONDS: Final = 1.0  # moving to the leader delays the first connection by at most this long
 
 ReadStatus = Callable[[], Awaitable[Status | None]]
 

@@ -41,10 +41,10 @@ from quorker_transport.network.stream import ConnectionLost, FrameStream
 
 log = logging.getLogger("quorker.transport.client")
 
-STABLE_SECONDS: Final = 10.0  # a connection that lasted so long was a good one
-WARN_SECONDS: Final = 10.0  # without a connection; a restart or an election takes less
+STABLE_SECONDS: Final = 10.0  # a connection that lasted this long counts as stable
+WARN_SECONDS: Final = 10.0  # warn after this long without a connection; a restart or an election is faster
 WARN_AGAIN_SECONDS: Final = 300.0
-NEAR_PAUSE_MAX: Final = 0.1  # seconds between attempts where all addresses are on this machine
+NEAR_PAUSE_MAX: Final = 0.1  # seconds between attempts if all addresses are on this machine
 
 REFUSED: Final = reason_of(ConnectionRefusedError(errno.ECONNREFUSED, ""))
 START_ONE: Final = ": start one with `quorker dev MODULE:app` or `quorker node MODULE:app`"
@@ -86,11 +86,11 @@ class Route:
         self._on_up = on_up
         self._encoder = Encoder()
         self._stream: FrameStream | None = None
-        self._address: Endpoint | Path | None = None  # was dialled last
-        self._wanted: Endpoint | None = None  # is dialled next
-        self._warn_at = math.inf  # `wait_up` reports on the first connection
-        self.connections = 0  # so far
-        self._errors: dict[str, QuorkerError] = {}  # of the last attempt at each address
+        self._address: Endpoint | Path | None = None  # the address that was dialled last
+        self._wanted: Endpoint | None = None  # the address to dial next
+        self._warn_at = math.inf  # no warning before the first connection, which `wait_up` reports on
+        self.connections = 0  # how many connections have been made so far
+        self._errors: dict[str, QuorkerError] = {}  # the error of the last attempt at each address
         self._changed = trio.Event()  # replaced after each connection and each attempt
 
     @property
@@ -113,7 +113,7 @@ class Route:
 
     @property
     def has_capacity(self) -> bool:
-        """Return whether it is connected, and the member keeps up with what is sent."""
+        """Return whether the client is connected, and the member keeps up with what is sent."""
         return self._stream is not None and not self._stream.is_behind
 
     async def wait_sent(self) -> None:
@@ -291,7 +291,7 @@ class Route:
         records: list[WireRecord] = []
         for kind, payload in frames:
             if kind not in KNOWN:
-                continue  # of a newer member
+                continue  # a newer member may send kinds that this version does not know
             if kind not in SENT_TO_CLIENTS:
                 raise ProtocolError(f"a member must not send frames of kind {kind} to a client")
             records.append(requests.decode(kind, payload))

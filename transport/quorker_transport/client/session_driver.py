@@ -43,11 +43,11 @@ from quorker_transport.network.reachability import explained
 log = logging.getLogger("quorker.transport.session")
 
 OUTCOME_DEADLINE_MS: Final = 24 * 3600 * 1000  # the outcome of a job is kept until the session ends
-REDECLARE_MS: Final = 5000  # between offers of durable tasks to a cluster whose level is too low
+REDECLARE_MS: Final = 5000  # how often to offer durable tasks to a cluster whose level is too low
 WORKING_MS: Final = 250  # the longest sleep while jobs run: timers stop while the machine is suspended
 NONCE_BITS: Final = 62
 LEVEL_HINT: Final = "the cluster is at a level without this: `quorker upgrade status` says what it waits for"
-_CLOSED: Final = SessionState.CLOSED  # members of an enum are slow to look up
+_CLOSED: Final = SessionState.CLOSED  # cached, because enum members are slow to look up
 _OPEN: Final = SessionState.OPEN
 
 OnCancel = Callable[[int, str], None]
@@ -103,7 +103,8 @@ class SessionDriver:
         self.worker: JobReceiver | None = None
         self.default_timeout = default_timeout
         self.sent = SendCounts()
-        self.on_alone: Callable[[], None] | None = None  # instead of `wake`, for a caller's lone command
+        # If set, it is called instead of `wake` when only one command is waiting.
+        self.on_alone: Callable[[], None] | None = None
         self.wake = wake
         self.coalescing: list[Callable[[], None]] = []  # what `flush_coalesced` calls
         self._out_of_reach = out_of_reach
@@ -181,12 +182,12 @@ class SessionDriver:
             await trio.lowlevel.checkpoint()
         finally:
             self._was_alone = False
-        return answered.pop().unwrap()  # no frame may hold an error, which holds the frames
+        return answered.pop().unwrap()  # pop it, to avoid a cycle between this frame and an error
 
     async def explain(self, command: Command, error: QuorkerError) -> QuorkerError:
         """Return the error of a command with a hint added: which members are unreachable, or that
         the cluster's level is too low for the command."""
-        if type(error) is NotApplied:  # subclasses name their reason
+        if type(error) is NotApplied:  # subclasses of `NotApplied` already name their reason
             return explained(error, await self._out_of_reach())
         if isinstance(error, Rejected) and needs_higher_level(command, error):
             return Rejected(error.reason, f"{error.detail}; {LEVEL_HINT}")
@@ -194,7 +195,7 @@ class SessionDriver:
 
     def submit_nowait(self, command: Command, resolve: Resolve, timeout_ms: int = OUTCOME_DEADLINE_MS) -> int:
         """Queue a command, and return its sequence number."""
-        self.wake()  # first, so that the owner sees whether anything waited before
+        self.wake()  # wake first, so that the owner sees whether other commands were waiting
         if self.coalescing:
             self.flush_coalesced()
         if self.session.state is _CLOSED and not self._closing:
@@ -335,7 +336,8 @@ class JobReceiver:
         tasks: tuple[str, ...],
         durable: Sequence[tuple[str, int]] = (),
     ) -> None:
-        self.on_arrival: Callable[[list[JobGrant]], None] | None = None  # instead of `receive`
+        # If set, it gets the new jobs instead of `receive`.
+        self.on_arrival: Callable[[list[JobGrant]], None] | None = None
         self._driver = driver
         self._queues = queues
         self._slots = slots
@@ -418,7 +420,7 @@ class JobReceiver:
         if started and self.on_arrival is not None:
             self.on_arrival(started)
         elif started:
-            is_first = not self._arrived  # else `receive` is awake already
+            is_first = not self._arrived  # otherwise `receive` has been woken already
             self._arrived.extend(started)
             if is_first:
                 self._notify()
@@ -431,7 +433,8 @@ class JobReceiver:
         if not self._worker.on_cancelled(token) or token in self._cancelled:
             return
         if any(grant.token == token for grant in self._arrived):
-            # It does not run yet. The store must not wait for it if it is still leased here.
+            # The job has not started yet. Release it, so that the store does not wait for it if it
+            # is still leased here.
             self._release_arrived(token)
             return
         self._cancelled.add(token)

@@ -44,7 +44,8 @@ _NO_PREALLOCATION: Final = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOS
 LARGE_BYTES: Final = 8 << 20
 FREE_PAUSE_SECONDS: Final = 0.001
 SYNCED_BYTES: Final = 1 << 20
-_ZEROS: Final = bytes(1 << 18)  # Linux caches a file in chunks as written, and fsync visits a whole chunk
+# Linux caches a file in chunks of the size written, and fsync visits a whole chunk.
+_ZEROS: Final = bytes(1 << 18)
 _BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
 _IS_LINUX: Final = hasattr(os, "fdatasync")  # macOS has neither this nor posix_fallocate
 T = TypeVar("T")
@@ -139,8 +140,8 @@ class RealFileSystem:
         self._former = former
         self._spares = SpareDescriptors(root)
         self._handles: set[int] = set()
-        self._freeing = threading.Lock()  # one file at a time
-        self.removed: set[int] = set()  # handles of those that are not freed yet
+        self._freeing = threading.Lock()  # the space of only one file is freed at a time
+        self.removed: set[int] = set()  # handles of removed files whose space is not freed yet
         self.notes: tuple[str, ...] = ()
         _open_here.add(self)
 
@@ -249,13 +250,13 @@ class RealFileSystem:
         space."""
         name, held = self._path(path), None
         if LARGE_BYTES <= os.stat(name).st_size <= self.free_bytes() // 4:
-            with suppress(OSError):  # no descriptor is left
+            with suppress(OSError):  # opening fails if no file descriptor is left
                 held = os.open(name, os.O_WRONLY | os.O_CLOEXEC)
         if held is None:
             return os.unlink(name)
         try:
             os.unlink(name)
-            self.fsync_dir(os.path.dirname(path))  # or a crash could bring back a part of it
+            self.fsync_dir(os.path.dirname(path))  # otherwise a crash could bring back part of the file
         except BaseException:
             os.close(held)
             raise
@@ -371,7 +372,7 @@ def _make_directory(root: str) -> None:
     cut."""
     if not os.path.isdir(root):
         _make_durably(root, DIRECTORY_MODE)
-    try:  # always: an earlier start may have been killed before the sync
+    try:  # Always sync: an earlier start may have been killed before its sync.
         fsync_directory(os.path.dirname(os.path.realpath(root)))
     except OSError as error:
         if error.errno not in _NOT_OURS_TO_SYNC:
@@ -382,7 +383,7 @@ def _make_durably(path: str, mode: int) -> None:
     parent = os.path.dirname(path)
     if not os.path.isdir(parent):
         _make_durably(parent, PARENT_MODE)
-    with _opened_directory(parent) as handle:  # before mkdir: create nothing that cannot be synced
+    with _opened_directory(parent) as handle:  # open the parent first: create nothing that cannot be synced
         try:
             os.mkdir(path, mode)
         except FileExistsError:

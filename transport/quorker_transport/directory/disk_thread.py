@@ -20,9 +20,9 @@ from quorker_transport.clock import monotonic_ms
 from quorker_transport.machine import this_machine
 
 PATIENCE_SECONDS: Final = 0.005
-CHECK_SECONDS: Final = 0.0002  # without the GIL, so that the thread can finish
+CHECK_SECONDS: Final = 0.0002  # sleep this long without the GIL, so that the disk thread can finish
 POLL_SECONDS: Final = 0.001
-SLICE_MS: Final = 2  # of work before other tasks run
+SLICE_MS: Final = 2  # how long to work before other tasks get a turn
 COPY_WRITTEN_MS: Final = 10_000  # a member also writes the log since its snapshot
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
@@ -44,7 +44,7 @@ class DiskCall(Generic[T]):
     """Runs one call in a thread. The constructor waits for it for up to `PATIENCE_SECONDS`."""
 
     def __init__(self, call: Callable[[], T]) -> None:
-        self.result: Callable[[], T]  # once it is over: returns or raises what the call did
+        self.result: Callable[[], T]  # after the call has ended, this returns its result or raises its error
         self._over = threading.Event()
 
         def deliver(result: Callable[[], T]) -> None:

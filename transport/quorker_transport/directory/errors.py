@@ -102,7 +102,7 @@ def _space(root: str, needed_bytes: int) -> str:
 
 def _permission(root: str, path: str) -> str:
     user = os.geteuid()
-    with suppress(OSError):  # this user may not read its parent
+    with suppress(OSError):  # this user may not be allowed to read the parent directory
         owner = os.stat(path).st_uid
         if owner != user:
             return f": it belongs to user {owner}, not to {user}: chown -R {user} {root}"

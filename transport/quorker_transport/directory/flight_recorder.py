@@ -135,14 +135,14 @@ class RecordedReplica(Replica):
         self.remember(InputKind.RECEIVE, self.encoder.encode(message))
 
     def request_snapshot(self) -> None:
-        """Record the request if it comes from the driver. A replay repeats those of `drain` by
-        itself."""
+        """Record the request if it comes from the driver. A replay repeats the requests that
+        `drain` makes by itself."""
         super().request_snapshot()
         if not self.draining:
             self.remember(InputKind.REQUEST_SNAPSHOT)
 
     def snapshot_loaded(self, meta: SnapshotMeta, store: JobStore) -> None:
-        loaded = (store_bytes(store), store.epoch)  # before the replica applies more to it
+        loaded = (store_bytes(store), store.epoch)  # encode the store before the replica changes it
         super().snapshot_loaded(meta, store)
         self.remember(InputKind.SNAPSHOT_LOADED, to_primitive(meta), *loaded)
 

@@ -20,7 +20,7 @@ from quorker_transport.directory.disk_thread import DiskThread, run_beside
 from quorker_transport.directory.snapshot_sender import Channel
 
 WAITING_BYTES_MAX: Final = 16 << 20  # received and not yet written; a leader sends 2 MiB ahead
-PIECE_BYTES: Final = 256  # of memory for a chunk, without its data
+PIECE_BYTES: Final = 256  # estimated memory of a chunk, not counting its data
 CONFIRM_BYTES: Final = 512 << 10
 
 

@@ -18,9 +18,9 @@ from quorker_core.wire.requests import PeerMessage, SnapshotBegin, SnapshotChunk
 from quorker_transport.directory.disk_thread import DiskThread, TimeSlice, run_beside
 from quorker_transport.status_log import log_if_slow
 
-WINDOW_BYTES: Final = 2 << 20  # sent and not yet confirmed by the receiver
-TRANSFER_SECONDS: Final = 20.0  # without progress, after which a transfer has failed
-PAUSE_SECONDS: Final = 0.5  # before a transfer that failed is repeated
+WINDOW_BYTES: Final = 2 << 20  # limit of bytes that are sent and not yet confirmed by the receiver
+TRANSFER_SECONDS: Final = 20.0  # a transfer fails after this long without progress
+PAUSE_SECONDS: Final = 0.5  # the pause before a failed transfer is repeated
 
 
 class Channel(Protocol):
@@ -86,7 +86,7 @@ class SnapshotSender:
         try:
             chunks = self._disk.open_snapshot(message.snapshot)
         except InvalidInput:
-            return False  # a newer one replaced it, which Raft sends next
+            return False  # a newer snapshot has replaced this one, and Raft sends that next
         if not self._channel.send_now(message.to, SnapshotBegin(number, message)):
             return False
         digest, size, time_slice = hashlib.sha256(), 0, TimeSlice()

@@ -29,11 +29,11 @@ from quorker_transport.threads import in_thread
 log = logging.getLogger("quorker.transport.node")
 
 STOP_SECONDS: Final = 10.0
-SPACED_MS_MAX: Final = 20 * 60_000  # at 1,000 jobs a second, the log outgrows a million jobs sooner
+SPACED_MS_MAX: Final = 20 * 60_000  # after this long, snapshots return to their usual spacing
 COMPACT_PAUSE_SECONDS: Final = 0.001
 POLL_SECONDS: Final = 0.02
-WRITE_BYTES: Final = 512 << 10  # written at once, as each call costs two switches of threads
-BOOTSTRAP_INDEX: Final = 1  # every first member writes the same empty snapshot at this index and term
+WRITE_BYTES: Final = 512 << 10  # bytes per write, because each write costs two thread switches
+BOOTSTRAP_INDEX: Final = 1  # all founding members write the same empty snapshot at this index and term
 
 
 def _write_and_clear(chunks: list[bytes], writer: SnapshotWriter) -> None:
@@ -96,7 +96,7 @@ class SnapshotMover:
             replica.space_snapshots(0)
             self._wake()
             with trio.move_on_after(STOP_SECONDS):
-                while replica.saving is not None or replica.snapshots.is_due():  # noqa: ASYNC110  # once
+                while replica.saving is not None or replica.snapshots.is_due():  # noqa: ASYNC110  # polls only at shutdown
                     await trio.sleep(POLL_SECONDS)
 
     def save(self, effect: SaveSnapshot) -> None:
@@ -104,7 +104,7 @@ class SnapshotMover:
 
     async def _save(self, effect: SaveSnapshot) -> None:
         began = monotonic_ms()
-        if self._sync_history is not None:  # after the snapshot, no replay writes these records again
+        if self._sync_history is not None:  # after the snapshot, no replay would write the history again
             await self._sync_history()
         try:
             with log_if_slow("node %s: saving a snapshot", self._replica.node_id):
@@ -133,7 +133,7 @@ class SnapshotMover:
             for start in self._disk.segment_starts:
                 await trio.sleep(COMPACT_PAUSE_SECONDS)
                 await self.disk_thread.run(self._disk.compact, min(start, keep_from))
-            while self._disk.is_freeing:  # noqa: ASYNC110  # threads do it
+            while self._disk.is_freeing:  # noqa: ASYNC110  # threads free the space
                 await trio.sleep(POLL_SECONDS)
         self.space_out()
 
@@ -169,7 +169,8 @@ class SnapshotMover:
         freeze_store()
         self._on_state_replaced()
         self._wake()
-        if len(self._disk.snapshots) > KEPT:  # a member that keeps falling behind never saves one
+        # A member that keeps falling behind never saves its own snapshot.
+        if len(self._disk.snapshots) > KEPT:
             await self._compact(meta.index + 1)
         await in_thread(return_free_memory)
 

@@ -51,7 +51,7 @@ from quorker_transport.hangfire_api.transaction import (
     release_lock,
 )
 
-POLL_S: Final = 0.05  # for a connection without `wait_applied`
+POLL_S: Final = 0.05  # the polling interval for a connection that has no `wait_applied`
 WOKEN_POLL_S: Final = 1.0
 MAINTENANCE_COUNTS: Final = ("jobs", "orphans", "leases", "locks", "collections", "queues")
 

@@ -23,7 +23,7 @@ from quorker_core.history.ranges import Ranges
 from quorker_core.jobs.records.finished import Record
 from quorker_core.member.backup import Origin
 
-FILE: Final = "history/jobs.sqlite"  # in a data directory
+FILE: Final = "history/jobs.sqlite"  # relative to the data directory
 ROWS_AT_ONCE: Final = 256
 _DAMAGE: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_CONSTRAINT)
 _SETUP: Final = """
@@ -185,7 +185,7 @@ class SqliteDatabase:
         self._rows("PRAGMA wal_checkpoint(TRUNCATE)")
 
     def reset(self) -> None:
-        """Set the file aside, in place of an earlier damaged one."""
+        """Rename the damaged file, replacing any file that was set aside earlier."""
         self.close()
         try:
             Path(f"{self._path}-wal").unlink(missing_ok=True)

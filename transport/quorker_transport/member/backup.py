@@ -63,7 +63,7 @@ def new_file(path: Path) -> Generator[Write]:
         NamedTemporaryFile(dir=target.parent, prefix=PARTIAL_PREFIX, delete=False) as file,
         _removed_at_sigterm(file.name),
     ):
-        with suppress(OSError):  # where locks do not work, nobody removes the file either
+        with suppress(OSError):  # without working locks, no other process removes the file either
             fcntl.flock(file, fcntl.LOCK_EX)
         unsynced = 0
 
@@ -183,7 +183,8 @@ def write_directory(
             (aside / FILE).parent.mkdir(DIRECTORY_MODE)
             with new_database(aside / FILE) as database:
                 fill_history(Archive(database))
-        for name in (*{*os.listdir(aside)} - {IDENT}, IDENT):  # last: it makes the rest a member's
+        # The identity file moves last, because it marks the directory as complete.
+        for name in (*{*os.listdir(aside)} - {IDENT}, IDENT):
             (aside / name).rename(directory / name)
         fsync_directory(str(directory))
     finally:

@@ -179,7 +179,7 @@ class NodeConfig:
                 f"a recording of {self.record_bytes_max} bytes is too small: allow at least {RECORD_BYTES_MIN}"
             )
         self._validate_machine()
-        open_secrets(self.secret)  # raises if it is invalid
+        open_secrets(self.secret)  # raises if the secret is invalid
 
     def _validate_machine(self) -> None:
         if self.machine is None and CLUSTER_MARK in self.cluster:
@@ -193,7 +193,7 @@ class NodeConfig:
     def _validate_timing(self) -> None:
         longest = TIMINGS[self.profile].session_ttl_ms // ELECTIONS_PER_SESSION / 1000
         shortest, given = ELECTION_MS_MIN / 1000, self.election_timeout
-        if given is not None and not shortest <= given <= longest:  # also for nan
+        if given is not None and not shortest <= given <= longest:  # this form also refuses NaN
             why = "a short pause would replace the leader"
             if given > longest:
                 why = "workers would stop their jobs before a dead leader is replaced"

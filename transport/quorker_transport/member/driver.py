@@ -64,8 +64,8 @@ from quorker_transport.member.pacing import DEFER_MS, DeferredApplies, EagerFoll
 from quorker_transport.member.replay_watch import ReplayWatch
 
 CHECKS_MS: Final = 1_000
-BUSY_PUMPS: Final = 8  # within `DEFER_MS`
-PUMP_ROUNDS_MAX: Final = 8  # then other tasks run
+BUSY_PUMPS: Final = 8  # this many pumps within `DEFER_MS` count as busy
+PUMP_ROUNDS_MAX: Final = 8  # after this many rounds, other tasks get a turn
 
 
 class InvariantBroken(QuorkerError):
@@ -172,7 +172,7 @@ class Driver:
         self.alarm = Alarm()
         self.changed = trio.Event()  # replaced at each change of role, leader, members or state
         self.follows = False  # whether another member is known to lead
-        self.waiting = 0  # calls of `wait`
+        self.waiting = 0  # how many calls of `wait` are in progress
         self.recent = RecentEvents(member, owner.trouble_with)
         self.replay_watch = ReplayWatch(self.replica, disk)
         self.writer = LogWriter(member, disk, snapshots.disk_thread, self.recent, self._on_durable)
@@ -185,8 +185,8 @@ class Driver:
         self._pumps = self._counted_until_ms = 0
         self._woken = self._is_reading = False
         self._parked: trio.lowlevel.Task | None = None  # the task of `run`, while it sleeps
-        self._context: Context | None = None  # of `run`, while it runs
-        self._failure: Exception | None = None  # of a pump in another task
+        self._context: Context | None = None  # the context variables of `run`, while it runs
+        self._failure: Exception | None = None  # the error of a pump that ran in another task
         self._perform = self._performers()
 
     def _performers(self) -> dict[type[Any], Callable[[Any], object]]:
@@ -277,8 +277,8 @@ class Driver:
             trio.lowlevel.reschedule(task)
 
     def pump_now(self, *, has_entries: bool = False) -> None:
-        """Pump in the calling task, unless the driver's task is about to. `has_entries` says that
-        the input was new log entries."""
+        """Process pending input in the calling task, unless the driver's task is about to do so.
+        `has_entries` says that the input was new log entries."""
         if self._is_reading:  # a pump is under way
             return
         if self._parked is None:
@@ -300,7 +300,7 @@ class Driver:
         """Pump for a caller's command: at once, unless other callers may share its log entry."""
         is_alone = self._outbox.expects_only(caller, self.writer.last_fsync_ms)
         if is_alone and self._context is not None:
-            self._context.run(self.pump_now)  # not in the context of a job
+            self._context.run(self.pump_now)  # the pump must not see the context variables of a job
         else:
             self.wake()
 
@@ -394,11 +394,12 @@ class Driver:
         Return True if callers in this process were answered, because their next commands may carry
         the commit index to the followers.
         """
-        if not may_defer:  # else the leader has just sent a message
+        if not may_defer:  # a deferred pump follows a message from the leader, so no timer is due
             self.replica.tick(monotonic_ms(), wall_ms())
         unwritten = self.writer.unwritten
         for number in range(PUMP_ROUNDS_MAX):
-            if number > 1 and self.replica.raft.applying_paused:  # a long log, chunk by chunk
+            # Apply a long log in chunks, so that other tasks can run.
+            if number > 1 and self.replica.raft.applying_paused:
                 break
             has_effects = self._perform_effects()
             if self._outbox.messages:
@@ -485,7 +486,7 @@ class Driver:
             self.eager_followers.on_notices(effect.outcome.notices)
 
     def _change(self, effect: object) -> None:
-        self.links.flush_late()  # before a removed member loses its connection
+        self.links.flush_late()  # send held messages before a removed member loses its connection
         match effect:
             case RoleChanged():
                 self.recent.on_role(effect)

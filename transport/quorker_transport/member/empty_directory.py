@@ -50,7 +50,7 @@ log = logging.getLogger("quorker.transport.node")
 
 ASK_AGAIN_SECONDS: Final = 0.5
 STATUS_SECONDS: Final = 5.0
-# Clients try another member after this reason.
+# A client that gets this refusal tries another member.
 _WAITING: Final = Refusal(Reason.TOO_MANY_CONNECTIONS, "this member has no data yet")
 
 Answer: TypeAlias = Status | Literal["no data"] | None
@@ -71,7 +71,7 @@ async def settled_config(config: NodeConfig, files: LockedDirectory) -> NodeConf
         await nursery.start(trio.serve_listeners, survey.answer, [*map(PatientListener, listeners)])
         try:
             config = await survey.run()
-        except Exception as error:  # noqa: BLE001  # raised again below, without the nursery's wrapping
+        except Exception as error:  # noqa: BLE001  # raised again below, so that no ExceptionGroup wraps it
             failure = error
         nursery.cancel_scope.cancel()
     if failure is not None:
@@ -175,7 +175,8 @@ class _Survey:
             return _WAITING
         if hello.address and self._config.join:
             self._addresses[hello.address] = None
-        # A member that too many others refuse would stop.
+        # Close the connection instead of refusing, because a member stops if too many others refuse
+        # it.
         raise ConnectionLost(_WAITING.detail)
 
     def _host_of(self, node: NodeId) -> str | None:

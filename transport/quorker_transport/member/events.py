@@ -21,7 +21,7 @@ QUERY: Final = "member_history"  # Released clients ask for the events by this n
 EVENTS_MAX: Final = 500
 MINUTES: Final = 60
 MINUTE_MS: Final = 60_000
-SLOW_SECONDS: Final = 0.5  # of one write, or of an event loop that did not run
+SLOW_SECONDS: Final = 0.5  # a disk write or a pause of the event loop counts as slow from here on
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,7 @@ class RecentEvents:
         self._disk_speed = member.disk_speed
         self._trouble_with = trouble_with
         self._role = Role.FOLLOWER
-        self._leader = (NOBODY, 0)  # the last one, and its term
+        self._leader = (NOBODY, 0)  # the last known leader and its term
         self._contact_ms = 0
         self._was_handed_over = False
         self._minute_ms = 0
@@ -69,7 +69,8 @@ class RecentEvents:
 
     def on_role(self, changed: RoleChanged) -> None:
         former, self._role = self._role, changed.role
-        if changed.role is Role.CANDIDATE:  # by itself, it first asks whether it could win
+        # Only a handover skips the pre-vote and goes straight from follower to candidate.
+        if changed.role is Role.CANDIDATE:
             self._was_handed_over = former is Role.FOLLOWER
         why = self._why_not_leading(changed.term) if former is Role.LEADER else ""
         self.add("role", text=changed.role.value, term=changed.term, why=why)
@@ -88,7 +89,7 @@ class RecentEvents:
         """Record a new leader, or the time at which this member lost its leader."""
         raft = self._replica.raft
         if changed.leader == NOBODY:
-            has_led = self._leader[0] == raft.node_id  # then it heard from no other leader
+            has_led = self._leader[0] == raft.node_id  # a former leader has heard from no other leader
             self._contact_ms = self._contact_ms or (raft.now if has_led else raft.last_leader_contact)
             return
         former, found = self._leader, (changed.leader, changed.term)
@@ -108,7 +109,7 @@ class RecentEvents:
 
     def _why_changed(self, former: NodeId) -> str:
         if former == self._replica.node_id:
-            return ""  # the change of its role says why
+            return ""  # the event about this member's change of role has the reason
         if self._role is not Role.LEADER:
             return self._trouble_with(former)
         return (
@@ -159,4 +160,4 @@ def _percentile_ms(counts: Sequence[int], bounds: Sequence[float]) -> float | No
         if left <= count:
             return round(1000 * (low + (high - low) * left / count), 2)
         left -= count
-    return round(1000 * bounds[-1], 2)  # only by a rounding error
+    return round(1000 * bounds[-1], 2)  # only reached through a rounding error

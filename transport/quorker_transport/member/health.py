@@ -19,8 +19,8 @@ from quorker_transport.member.config import LOW_BYTES
 from quorker_transport.network.reachability import out_of_reach
 
 BEHIND_ENTRIES: Final = 10_000
-DISK_LOW_FACTOR: Final = 8  # times the free space below which new jobs are refused
-OVERLOADED_MS: Final = 60_000  # for which a refusal is reported
+DISK_LOW_FACTOR: Final = 8  # warn at this multiple of the free space at which new jobs are refused
+OVERLOADED_MS: Final = 60_000  # how long a refusal because of overload stays in the findings
 
 
 def status_findings(status: Status, low_bytes: int = LOW_BYTES) -> Iterator[Finding]:
@@ -30,7 +30,7 @@ def status_findings(status: Status, low_bytes: int = LOW_BYTES) -> Iterator[Find
         why = out_of_reach(status) or "none is elected yet"
         summary = f"member {node} knows no leader, so calls to it wait ({why})"
         yield kinds.NO_LEADER.found(summary, node, remedy=no_leader_remedy(status))
-    else:  # without a leader, this member may be the one that is cut off
+    else:  # only with a leader: without one, this member may be the one that is cut off
         yield from _other_members(status)
     if status.contradiction:
         yield kinds.MEMBERS_DISAGREE.found(status.contradiction)

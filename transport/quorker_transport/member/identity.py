@@ -31,7 +31,7 @@ _REJOIN: Final = (
     "if it was wiped or restored, start this member once with --members and --rejoin (in code, rejoin=True). "
     "With --rejoin-if-empty, a member on an empty directory does that by itself"
 )
-_VALUE: Final = re.compile("([0-9a-f]{32}):([0-9]{1,18})")  # any client can write there
+_VALUE: Final = re.compile("([0-9a-f]{32}):([0-9]{1,18})")  # strict, because any client can write this value
 
 
 def announcement(identity: Identity) -> SetRangeInHash:
@@ -73,7 +73,7 @@ def _announced_in(cluster_id: bytes, entry: Entry) -> Iterator[PeerIdentity]:
 
 def _is_hash_write(wire: object) -> bool:
     match wire:
-        case [SetRangeInHash.OP, *_]:  # pyright: ignore[reportUnknownVariableType]  # any list
+        case [SetRangeInHash.OP, *_]:  # pyright: ignore[reportUnknownVariableType]  # the element type is unknown
             return True
         case _:
             return False

@@ -56,10 +56,10 @@ log = logging.getLogger("quorker.transport.node")
 T = TypeVar("T")
 
 WRITE_SECONDS: Final = 0.25
-REPAIR_SECONDS: Final = 5.0  # between two attempts to fill the same gaps
+REPAIR_SECONDS: Final = 5.0  # the time between two attempts to fill the same gaps
 STALL_SECONDS: Final = 10.0
 ERASE_SECONDS: Final = 5.0  # how long removed or expired jobs may stay in the files
-UNTRIMMED_BYTES: Final = 64 << 20  # Memory would hold this much, so a lack of space does not remove it.
+UNTRIMMED_BYTES: Final = 64 << 20  # A lack of disk space never trims the history below this size.
 _JOB_IDS: Final = bounds.many("job_ids", bounds.MEMBER, 0, bounds.VALUES_PER_COMMAND_MAX)
 _RANGES: Final = bounds.many("ranges", bounds.many("range", bounds.TOKEN, 2, 2), 0, GAPS_MAX)
 
@@ -117,7 +117,8 @@ class HistoryService:
         self._free_bytes = free_bytes
         self._turn = trio.Lock()
         self._in_use = threading.Lock()  # held by the thread, which outlives a cancelled caller
-        self._sleepers: dict[trio.Event, Callable[[], object]] = {}  # with what each waits for
+        # Each waiting task's event, and the condition that it waits for.
+        self._sleepers: dict[trio.Event, Callable[[], object]] = {}
         self._has_looked = self._is_closed = self._has_logged_bug = False
 
     @property
@@ -208,7 +209,9 @@ class HistoryService:
             ask = partial(client.query, consistency="linearizable")
             try:
                 return (await ask(OWN_ANSWER_QUERY, {"name": name, "args": args})).value
-            except (InvalidInput, Rejected):  # Members of 0.3.0 lack this query, and pass nothing on.
+            except (InvalidInput, Rejected):
+                # Members of version 0.3.0 lack this query, and never forward a query to other
+                # members.
                 return (await ask(name, args)).value
 
     async def _status(self) -> HistoryStatusRow:
@@ -368,7 +371,7 @@ class HistoryService:
             return ConfigureHistory(paused=must_pause)
         lt = replica.clock.lt(monotonic_ms())
         is_idle = lt - store.lt > ERASE_SECONDS * 1000
-        # Only entries advance the log time, so without one an idle cluster would keep expired jobs.
+        # Only entries advance the log time, so an idle cluster needs one to remove expired jobs.
         return ExpireRecords() if is_idle and self.archive.next_expiry_lt <= lt else None
 
     async def repair(self) -> None:

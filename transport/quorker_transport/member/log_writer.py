@@ -29,7 +29,7 @@ from quorker_transport.member.events import RecentEvents
 from quorker_transport.member.replay_watch import DigestDisk
 from quorker_transport.threads import in_thread
 
-SEAL_WITHIN_MS: Final = 1_000  # after the first write that the last seal does not cover
+SEAL_WITHIN_MS: Final = 1_000  # the longest time that a write stays without a seal
 FULL_DISK_PAUSE_SECONDS: Final = 1.0
 FULL_DISK_RETRY_MS: Final = 100
 
@@ -162,7 +162,7 @@ class LogWriter:
             return 0
         if self.unwritten:
             return min(self._seal_at_ms, self._retry_at_ms)
-        if not self._replica.has_space:  # The replica frees space step by step.
+        if not self._replica.has_space:  # On a full disk, the replica frees space step by step.
             return min(self._seal_at_ms, self._replica.now_ms + FULL_DISK_RETRY_MS)
         return self._seal_at_ms
 

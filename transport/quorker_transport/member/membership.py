@@ -37,8 +37,8 @@ from quorker_transport.network.peers import PeerLinks
 
 log = logging.getLogger("quorker.transport.node")
 
-CHECK_SECONDS: Final = 0.1  # between checks whether a learner has caught up
-UNDER_WAY_SECONDS: Final = 1.0  # how long to wait for another change
+CHECK_SECONDS: Final = 0.1  # how often to check whether a learner has caught up
+UNDER_WAY_SECONDS: Final = 1.0  # how long to wait for another membership change to finish
 
 
 def check_change(asked: MemberChange) -> None:
@@ -118,7 +118,8 @@ class Membership:
         self._book.settle(table)
         former, self._removed = self._removed, table.removed.difference(self.members)
         former_address, self._own_address = self._own_address, self.address_of(self._own)
-        if former_address != self._own_address:  # members that know only that address cannot answer
+        # Members that know only the former address cannot reach this one.
+        if former_address != self._own_address:
             self._links.introduce_again()
         self._connect()
         for node in self._removed - former:
@@ -146,7 +147,7 @@ class Membership:
         for node in nodes:
             try:
                 found[node] = parse_endpoint(self._book.where(node, self._raft.config_index))
-            except InvalidInput:  # unknown, or the file was damaged
+            except InvalidInput:  # the address is unknown, or its file was damaged
                 continue
         return found
 
@@ -190,7 +191,7 @@ class Membership:
             await self._answered.wait()
 
     async def _change(self, asked: MemberChange, seconds: float) -> None:
-        is_out = trio.Event()  # once set, the change may take effect
+        is_out = trio.Event()  # set once the change is proposed, after which it may take effect
         with trio.move_on_after(seconds) as scope:
             await self._wait_leader()
             if self._driver.replica.is_leader and self._is_own_removal(asked):
@@ -250,7 +251,7 @@ class Membership:
         if asked.action is Action.ADD:
             self._check_reach(asked.address)
         is_out.set()
-        replica.tick(monotonic_ms(), wall_ms())  # for the stamp of the entry
+        replica.tick(monotonic_ms(), wall_ms())  # so that the entry gets the current time
         index, term = replica.change_members(made.change, made.group), self._raft.term
         driver.wake()
         if not index:

@@ -172,7 +172,7 @@ class MemoryConnection:
         self._renewed_lt = memory.lt
         self._seq = 0
         self._receiver: JobReceiver | None = None
-        self._healed: trio.Event | None = None  # set at the end of a cut
+        self._healed: trio.Event | None = None  # set when a simulated disconnection ends
         self._held_back: list[tuple[Command, Resolve]] = []
         self._undelivered: list[Notice] = []
 

@@ -61,7 +61,7 @@ log = logging.getLogger("quorker.transport.node")
 
 VERSION: Final = version("quorker")
 LOG_QUERY: Final = "log_entries"
-KEPT_MAX: Final = 8  # groups that wait for an entry; more are worth one
+KEPT_MAX: Final = 8  # groups that may wait for the next log entry; more get an entry of their own
 AGREEMENT_MS: Final = 5 * 60_000
 _KIND, _PAYLOAD = itemgetter(1), itemgetter(2)
 
@@ -367,7 +367,8 @@ class Node:
         self.snapshots.tick(now_ms)
         self.job_history.check()
         raft = self.replica.raft
-        if len(raft.configuration.members()) > 1:  # else it elects itself at each start
+        # A single member elects itself at each start, which is not worth logging.
+        if len(raft.configuration.members()) > 1:
             self._status_log.on_leader(raft.leader, raft.term)
             self.silence.tick(now_ms)
         if self.contradiction:
@@ -401,7 +402,8 @@ class Node:
                 if seq == session.nonce and reply[0] == 0:
                     self.own.on_opened(reply[1])
             elif session_id == session.session_id:
-                (self.own.on_reply if reply[0] else session.on_reply)(seq, reply)  # a refusal may end it
+                # A refusal may end the session.
+                (self.own.on_reply if reply[0] else session.on_reply)(seq, reply)
 
     def _on_notices(self, notices: list[Notice]) -> None:
         """Handle the notices of one session, except lock grants: a task that waits polls its

@@ -19,9 +19,9 @@ from quorker_transport.alarm import Alarm
 from quorker_transport.clock import monotonic_ms
 
 DEFER_MS: Final = 25
-DEFERRED_BYTES: Final = 6_000  # more would delay the next append
-EAGER_MS: Final = 250  # for so long after a call, its caller is likely to wait for another commit
-PAUSE_MS: Final = 5  # without a message to a client: nobody is about to send a next command
+DEFERRED_BYTES: Final = 6_000  # limit of unapplied bytes; applying more at once would delay the next append
+EAGER_MS: Final = 250  # for this long after a call, its caller is likely to wait for another commit
+PAUSE_MS: Final = 5  # after this long without a reply to a client, no next command is expected
 _SESSION: Final = attrgetter("session")
 
 
@@ -41,7 +41,8 @@ class EagerFollowers:
 
     def add(self, peer: NodeId) -> None:
         if peer not in (NOBODY, self._replica.node_id):
-            # A follower whose caller keeps waiting renews this once in each heartbeat interval.
+            # A follower whose caller keeps waiting renews this state once in each heartbeat
+            # interval.
             lasts_ms = EAGER_MS + self._replica.config.raft.heartbeat_interval
             self.until_ms[peer] = self._replica.now_ms + lasts_ms
 
@@ -81,13 +82,15 @@ class DeferredApplies:
 
 
 class Outbox:
-    """Collects the messages to clients until a round of the driver has sent those to members."""
+    """Holds back the messages to clients until a round of the driver has sent its messages to other
+    members."""
 
     def __init__(self, deferred: DeferredApplies) -> None:
         self.messages: list[SendToClient[Recipient]] = []
         self._deferred = deferred
         self._sent_ms = 0
-        self._only_caller: Recipient | None = None  # who got the last messages, if they were one reply
+        # The recipient of the last messages, if they were a single reply.
+        self._only_caller: Recipient | None = None
 
     def deliver(self, now_ms: int) -> None:
         """Deliver the messages. Notices normally follow replies. After a pause they go first,

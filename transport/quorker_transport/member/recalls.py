@@ -19,7 +19,7 @@ from quorker_core.member.replica import Replica
 from quorker_transport.member.job_history import HistoryService
 
 JOBS_AT_ONCE: Final = 64
-READ_SECONDS: Final = 4.0  # A client that waits for a reply does not renew its lease.
+READ_SECONDS: Final = 4.0  # Kept short, because a client that waits for a reply does not renew its lease.
 
 
 class RecallService:
@@ -69,6 +69,7 @@ class RecallService:
         if command.records and not self._replica.has_space:
             why = f"no job can return from the history while the disk of member {node} is nearly full"
             command = failed_recall(deferred, f"{why}: free some space")
-        if self._replica.loading is None:  # Else the gaps are unknown, and the client has to repeat.
+        # While a snapshot loads, the gaps are unknown, so the client has to try again.
+        if self._replica.loading is None:
             self._replica.submit(encode_group(0, 0, [(0, encode(command))]), node)
             self._wake()

@@ -68,9 +68,9 @@ from quorker_transport.network.reachability import explained
 
 ROUTE_CHANGED: Final = "LEADER_CHANGED"
 COPY_LOST: Final = "the connection to the member that made the copy ended: begin again"
-NOTICES_MAX: Final = 4096  # that wait for one connection, which is closed beyond that
-UNANSWERED_MAX: Final = 1024  # queries and waits of one connection
-RESPONSES: Final = (AppendResponse, HeartbeatResponse)  # they often leave the leader nothing to do
+NOTICES_MAX: Final = 4096  # notices that may wait for one connection before it is closed
+UNANSWERED_MAX: Final = 1024  # limit of unanswered queries and waits on one connection
+RESPONSES: Final = (AppendResponse, HeartbeatResponse)  # These messages often leave the leader nothing to do.
 
 Start = Callable[[Callable[[], Awaitable[None]]], None]
 Copy = tuple[int, Iterator[bytes]]  # a log index, and the chunks that were not sent yet
@@ -120,7 +120,8 @@ class RequestHandler:
         replica.observe_time(monotonic_ms())
         self._node.silence.heard_ms[peer] = replica.now_ms
         for message in messages:
-            if type(message) is AppendEntries or type(message) is AppendResponse:  # nearly all
+            # The most frequent messages.
+            if type(message) is AppendEntries or type(message) is AppendResponse:
                 replica.receive(message)
                 continue
             match message:
@@ -190,13 +191,13 @@ class ConnectedClient:
         self._store_copy: Copy | None = None
         self._log_tail_copy: Copy | None = None
         self._history_copy: HistoryDownload | None = None
-        self._notices: deque[Notice] = deque()  # while the client is behind
+        self._notices: deque[Notice] = deque()  # notices that wait while the client reads too slowly
 
     # ------------------------------------------------------------------ requests
 
     def on_request(self, request: ClientRequest, *, is_alone: bool = False) -> None:
         match request:
-            case Submit():  # the frequent ones take nothing apart, which is slow
+            case Submit():  # frequent requests are matched without unpacking their fields, which is slow
                 self._last_submit = request.request
                 self._node.submit_group(
                     self, request.group, may_wait=type(request) is SubmitLater, is_alone=is_alone

@@ -30,7 +30,7 @@ from quorker_transport.network.endpoint import UNIX_PREFIX
 
 log = logging.getLogger("quorker.transport.node")
 
-AGAIN_SECONDS: Final = 0.02  # between attempts to lock the directory
+AGAIN_SECONDS: Final = 0.02  # the time between attempts to lock the directory
 SHUTDOWN_SECONDS: Final = 2.0
 
 OnMember = Callable[[str], None]
@@ -42,7 +42,7 @@ class SharedMember:
 
     def __init__(self, connection: Connection, address: str) -> None:
         self.connection = connection
-        self.address = address  # where the member listens, while it is in this process; else ""
+        self.address = address  # where the member listens while it runs in this process, else ""
         self._on_member: OnMember | None = None
 
     def announce_address(self, on_member: OnMember) -> None:
@@ -90,7 +90,7 @@ async def _inheriting(config: NodeConfig, taken: DirectoryInUse) -> AsyncGenerat
             async with _client_of(config, standby, taken) as client:
                 yield standby.begin_sharing(client)
                 await _wait_for_member(client)
-        except Exception as error:  # noqa: BLE001  # raised again below, without the nursery's wrapping
+        except Exception as error:  # noqa: BLE001  # raised again below, so that no ExceptionGroup wraps it
             failure = error
         finally:
             standby.retire()
@@ -114,7 +114,8 @@ async def _client_of(
     opening = open_client(
         [f"{UNIX_PREFIX}{config.data_dir.absolute()}"],
         cluster=config.cluster,
-        name=f"{platform.node()[:100]}:{os.getpid()}:{token_hex(4)}",  # a session ends older ones of its name
+        # The name must be unique, because a new session ends older sessions of the same name.
+        name=f"{platform.node()[:100]}:{os.getpid()}:{token_hex(4)}",
         default_timeout=config.default_timeout,
         session_ttl=config.timing.session_ttl_ms / 1000,
     )
@@ -122,7 +123,7 @@ async def _client_of(
         try:
             client = await stack.enter_async_context(opening)
         except QuorkerError as error:
-            _require_same_terms(config, standby, taken)  # explains more than "wrong cluster"
+            _require_same_terms(config, standby, taken)  # its error says more than "wrong cluster"
             if not isinstance(error, NotApplied):
                 raise
             raise NotApplied(f"{taken}, which does not answer: {error}") from error
@@ -164,12 +165,13 @@ class StandbyMember:
         self._waiting.cancel()
 
     async def run(self, block: trio.CancelScope) -> None:
-        """Run until retired. Shielded, so a cancelled block can still release what it holds."""
+        """Run until this standby is retired. The task is shielded, so that a cancelled block can
+        still release what it holds."""
         with trio.CancelScope(shield=True):
             try:
                 while not self._retired.is_set():
                     await self._try_to_be_member()
-            except Exception as error:  # noqa: BLE001  # raised by `_inheriting`
+            except Exception as error:  # noqa: BLE001  # `_inheriting` raises it again
                 log.error("this process can no longer be node %s: %s", self._config.node_id, error)
                 self.failure = error
                 block.cancel()

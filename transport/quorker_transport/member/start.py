@@ -180,7 +180,7 @@ def _raise_limit() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = FILES_WANTED if hard == resource.RLIM_INFINITY else min(FILES_WANTED, hard)
     if soft != resource.RLIM_INFINITY and soft < wanted:
-        with suppress(OSError, ValueError):  # macOS has another limit, which it does not tell
+        with suppress(OSError, ValueError):  # macOS has a lower limit, which it does not report
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
@@ -201,7 +201,8 @@ def _recover(config: NodeConfig, disk: Disk) -> tuple[DurableState, JobStore]:
     durable = disk.durable
     members, forgotten = durable.snapshot.conf_state, durable.hard_state.forgotten
     is_named = config.node_id in (*members.voters, *members.learners, *members.voters_outgoing)
-    is_named |= any(entry.kind in CONFIG_KINDS for entry in durable.entries)  # perhaps in one of them
+    # A configuration entry in the log may name this member.
+    is_named |= any(entry.kind in CONFIG_KINDS for entry in durable.entries)
     if not is_named and not config.join and not forgotten:
         log.warning("node %s is not among the members %s of its own log", config.node_id, members.voters)
     kind = _store_type(config)
@@ -230,7 +231,8 @@ def _store_type(config: NodeConfig) -> type[JobStore]:
 
 
 def _check_members(config: NodeConfig, durable: DurableState, store: JobStore) -> None:
-    """Refuse other members than those the cluster began with: they would form a second cluster."""
+    """Refuse a member list that differs from the one that the cluster began with, because those
+    members would form a second cluster."""
     first = durable.snapshot.conf_state
     given = sorted(config.members)
     voters = sorted((*first.voters, *first.learners) if is_placeholder(store) else first.voters)
@@ -361,7 +363,7 @@ class _Prepared:
     def fail(self, error: BaseException) -> None:
         """Stop the node, and make `open_node` raise `error`. Only the first error is kept."""
         if self.failure is None:
-            if self.has_started:  # else `open_node` raises it at once
+            if self.has_started:  # during the start, `open_node` raises the error instead
                 log.error("node %s must stop: %s", self.config.node_id, error)
             self.failure = error
             self.node.faulted = str(error) or type(error).__name__
@@ -387,7 +389,7 @@ class _Prepared:
         if refusal.reason is Reason.REMOVED_MEMBER:  # removed ids are never reused
             self.leave(refusal.detail)
             return
-        if refusal.reason is Reason.UNKNOWN_MEMBER and self.addresses:  # it waits to be added
+        if refusal.reason is Reason.UNKNOWN_MEMBER and self.addresses:  # this member is waiting to be added
             return
         final = self.refusals.on_refused(peer, refusal, raft.leader != NOBODY)
         if final is not None:
@@ -430,7 +432,7 @@ async def _running(prepared: _Prepared) -> AsyncGenerator[Node]:
             await block.start(_run_parts, prepared, block.cancel_scope)
             yield node
             await _stop(node)
-        except BaseException as error:  # noqa: BLE001  # raised again below, without the nursery's wrapping
+        except BaseException as error:  # noqa: BLE001  # raised again below, so that no ExceptionGroup wraps it
             failed = error
             with trio.CancelScope(shield=True):
                 await _stop(node)
@@ -455,7 +457,7 @@ async def _run_parts(
                 scope.shield = True
                 prepared.has_started = True
                 task_status.started()
-    except Exception as error:  # noqa: BLE001  # raised by `_running`
+    except Exception as error:  # noqa: BLE001  # `_running` raises it again
         prepared.fail(_sole(error))
     finally:
         block.cancel()
@@ -466,7 +468,7 @@ def _sole(error: BaseException) -> BaseException:
     failed disk raises that error in every task that uses the disk."""
     if not isinstance(error, BaseExceptionGroup):
         return error
-    group: BaseExceptionGroup[BaseException] = error  # pyright: ignore[reportUnknownVariableType]  # narrowed to Unknown
+    group: BaseExceptionGroup[BaseException] = error  # pyright: ignore[reportUnknownVariableType]  # pyright cannot infer the type argument
     first = _sole(group.exceptions[0])
     return first if len(group.exceptions) == 1 or isinstance(first, StorageFailed) else group
 
@@ -519,7 +521,8 @@ async def _join(prepared: _Prepared) -> None:
     joining = Joining(
         prepared.party,
         prepared.credentials,
-        [each for each in prepared.addresses if each != prepared.endpoint],  # all pods may get one list
+        # The list may include this member's own address, because all pods may get the same list.
+        [each for each in prepared.addresses if each != prepared.endpoint],
         membership.address_of(own),
         lambda: prepared.node.replica.raft.leader != NOBODY,
     )

@@ -61,7 +61,7 @@ class FromFiles(Generic[T]):
                 log.warning("%s; the %s read before stays in use", error, self._what)
             self._failed_versions = versions
         else:
-            self._versions = versions  # from before the read, so that a change meanwhile is found later
+            self._versions = versions  # taken before the read, so that a concurrent change is noticed later
             log.info("%s was read again: %s has changed", self._what, self._paths[0])
 
     def _find_versions(self) -> list[tuple[int, int, int] | None]:
@@ -73,7 +73,7 @@ def _version_of(path: Path) -> tuple[int, int, int] | None:
         found = path.stat()
     except OSError:
         return None
-    return found.st_ino, found.st_size, found.st_ctime_ns  # `cp -p` keeps the modification time
+    return found.st_ino, found.st_size, found.st_ctime_ns  # uses ctime, because `cp -p` keeps the mtime
 
 
 Secrets: TypeAlias = tuple[bytes, ...] | FromFiles[tuple[bytes, ...]]

@@ -207,7 +207,7 @@ class ConnectionCounts:
 
 
 class _Admission:
-    """Admits one connection, and counts it until it ends."""
+    """Admits one connection, and counts it against the limits until it ends."""
 
     def __init__(self, counts: ConnectionCounts, roster: Roster, private: bool) -> None:
         self.private = private
@@ -382,7 +382,7 @@ class Listener:
         messages: list[Any] = []
         message: Message | None
         for kind, payload in frames:
-            if kind == RAFT:  # nearly all
+            if kind == RAFT:  # the most frequent kind of frame
                 record = message = raft_codec.decode(payload)
             else:
                 record = _understand(framed, DiallerRole.PEER, kind, payload)
@@ -434,5 +434,5 @@ def _address_of(stream: trio.abc.Stream) -> str:
         return LOCAL
     try:
         return str(stream.socket.getpeername()[0])
-    except OSError:  # it is closed already
+    except OSError:  # the socket is closed already
         return LOCAL

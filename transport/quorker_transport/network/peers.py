@@ -39,7 +39,7 @@ log = logging.getLogger("quorker.transport.peers")
 PAUSE_MIN: Final = 0.05  # seconds
 PAUSE_MAX: Final = 1.0
 DIAL_SECONDS_MAX: Final = 5.0
-PROPOSE_BYTES: Final = 1 << 20  # groups of commands are joined up to here
+PROPOSE_BYTES: Final = 1 << 20  # groups of commands are joined into one message up to this size
 
 Dial = Callable[[Endpoint], Awaitable[trio.abc.Stream]]
 
@@ -103,7 +103,7 @@ class _Link:
         self.last_error = ""
         self.messages: list[Outgoing] = []
         self.beats: dict[int, Outgoing] = {}  # the newest heartbeat and heartbeat response
-        self.late: AppendResponse | None = None  # it repeats the last one
+        self.late: AppendResponse | None = None  # a held response that only repeats the previous one
         self.answered: tuple[int, int] | None = None  # term and index of the last answer to an append
         self.groups: list[bytes] = []
         self.groups_bytes = 0

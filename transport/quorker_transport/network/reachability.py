@@ -18,7 +18,8 @@ def reason_of(error: BaseException) -> str:
     while not getattr(cause, "errno", None) and (inner := _inner(cause)) is not None:
         cause = inner
     number = getattr(cause, "errno", None)
-    if not isinstance(number, int) or isinstance(cause, ssl.SSLError):  # its numbers are not the system's
+    # The error numbers of `ssl` are not those of the operating system.
+    if not isinstance(number, int) or isinstance(cause, ssl.SSLError):
         return str(error) or type(error).__name__
     is_of_system = number > 0 and not isinstance(cause, socket.gaierror)
     text = os.strerror(number) if is_of_system else str(getattr(cause, "strerror", cause))
@@ -28,7 +29,7 @@ def reason_of(error: BaseException) -> str:
 def _inner(error: BaseException) -> BaseException | None:
     """Return the first cause: trio tries each address of a name, and groups the errors."""
     if isinstance(error, BaseExceptionGroup):
-        group: BaseExceptionGroup[BaseException] = error  # pyright: ignore[reportUnknownVariableType]  # narrowed to Unknown
+        group: BaseExceptionGroup[BaseException] = error  # pyright: ignore[reportUnknownVariableType]  # pyright cannot infer the type argument
         return group.exceptions[0]
     return error.__cause__
 

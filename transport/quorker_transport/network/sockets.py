@@ -146,10 +146,11 @@ async def open_unix(path: Path) -> trio.SocketListener:
     sock = trio.socket.from_stdlib_socket(unbound)
     try:
         fresh.unlink(missing_ok=True)
-        await in_thread(unbound.bind, str(fresh))  # trio's own `bind` waits for a thread of the program
+        # Trio's own `bind` would use the program's thread pool, which may be busy.
+        await in_thread(unbound.bind, str(fresh))
         fresh.chmod(0o600)
         sock.listen(BACKLOG)
-        fresh.replace(path)  # no client can connect before the mode is set
+        fresh.replace(path)  # renamed last, so that no client connects before the mode is set
     except OSError as error:
         sock.close()
         raise ConfigurationError(f"cannot listen on {path}: {error}") from error

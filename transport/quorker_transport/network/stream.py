@@ -24,7 +24,7 @@ from quorker_transport.clock import monotonic_ms
 
 READ_BYTES: Final = 64 << 10
 WRITE_BYTES: Final = 256 << 10
-BEHIND_BYTES: Final = 1 << 20  # in the queue, which every later frame waits for
+BEHIND_BYTES: Final = 1 << 20  # with this many bytes in its send queue, a connection counts as behind
 _PONG: Final = requests.encode(Pong(0, 0, 0))[0]
 _OF_PINGS: Final = frozenset({requests.PING, _PONG})
 _KIND: Final = itemgetter(0)
@@ -163,10 +163,10 @@ class StreamConfig:
     """Settings of one connection."""
 
     limits: WireLimits
-    send_limit: int  # bytes of one payload
+    send_limit: int  # the largest payload of a frame, in bytes
     queued_messages_max: int
     queued_bytes_max: int
-    pings: bool  # the dialling side does
+    pings: bool  # whether this side sends pings, which the side that dialled does
 
 
 class FrameStream:
@@ -225,7 +225,7 @@ class FrameStream:
         """Send a frame from another thread while the event loop sleeps. The writer task takes over
         unsent bytes and any error."""
         if self._closed or self._blocked:
-            self.send((frame,))  # it only queues or drops
+            self.send((frame,))  # here `send` only queues or drops the frame
             return
         data, sent = self._pipe.encode(self._writer.join((frame,))), 0
         try:
@@ -238,7 +238,7 @@ class FrameStream:
                 loop.run_sync_soon(self._wake.set)
 
     def offer(self, frame: Outgoing) -> None:
-        """Send this unless it would fill more than half of the queue."""
+        """Send a frame, unless it would fill more than half of the queue."""
         config, (_, payload) = self._config, frame
         has_capacity = 2 * (self._queued_bytes + len(payload)) <= config.queued_bytes_max
         if has_capacity and 2 * len(self._queue) < config.queued_messages_max:
@@ -295,7 +295,8 @@ class FrameStream:
 
     async def _run_tasks(self, on_frames: Callable[[list[Frame]], None]) -> None:
         async with trio.open_nursery() as nursery:
-            self._now = trio.lowlevel.current_clock().current_time  # in a third of the time
+            # Three times as fast as `trio.current_time`.
+            self._now = trio.lowlevel.current_clock().current_time
             self._received_at = self._now()
             nursery.start_soon(self._watch)
             nursery.start_soon(self._write)

@@ -136,7 +136,7 @@ class TlsPipe:
         return self._ssl.getpeercert() or {}
 
     async def receive(self) -> bytes:
-        data = self._decrypt(b"") if self._incoming.pending else b""  # it came with the handshake
+        data = self._decrypt(b"") if self._incoming.pending else b""  # data that arrived with the handshake
         while not data and (encrypted := await self._inner.receive()):
             data = self._decrypt(encrypted)
         return data
@@ -162,7 +162,7 @@ class TlsPipe:
     def encode(self, data: bytes) -> bytes:
         chunks: list[bytes] = []
         done = 0
-        with suppress(ssl.SSLError):  # only after a failed read, which ends the connection
+        with suppress(ssl.SSLError):  # fails only after a failed read, which ends the connection anyway
             while done < len(data):  # in chunks, because OpenSSL's buffer never shrinks
                 done += self._ssl.write(data[done : done + WRITE_BYTES])
                 chunks.append(self._outgoing.read())

@@ -81,7 +81,8 @@ def run(
 
 
 def _for_real_stack(scenario: Scenario) -> Scenario:
-    """Convert a scenario, and say what changes. Raises `InvalidInput` if it cannot run so."""
+    """Convert a scenario for the real stack, and print what changes. Raises `InvalidInput` if it
+    cannot run there."""
     case, real = scenario.case, converted(scenario.case)
     if case.real:
         return scenario

@@ -363,7 +363,7 @@ def _scenario(found: Shrunk, name: str, mutant: str) -> Scenario:
     bug."""
     violation = found.report.violation
     assert violation is not None, "what is shrunk fails"
-    if found.case.simulation and not mutant:  # It must pass once the user has fixed the bug.
+    if found.case.simulation and not mutant:  # The scenario must pass once the user has fixed the bug.
         return Scenario(name, found.case, f"This case broke {violation}")
     outcome = ExpectedOutcome.PASS if mutant else ExpectedOutcome.VIOLATION
     expect = Expect(outcome, violation.oracle, mutant)

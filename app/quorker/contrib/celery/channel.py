@@ -102,7 +102,7 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
         self._reader: QueueReader | None = None
         self._mailboxes: Mailboxes | None = None
         self._bindings = StoredBindings(lambda: connection.cluster, self._prefix)
-        self._auto_delete: dict[str, bool] = {}  # Says of each auto-delete queue whether it is durable.
+        self._auto_delete: dict[str, bool] = {}  # Maps each auto-delete queue to whether it is durable.
         self._consuming: dict[str, Consumer] = {}  # The key is the consumer tag.
         self._by_queue: dict[str, Consumer] = {}  # The key is the name of the queue in the store.
         self._held: dict[int, Delivery] = {}  # The key is the delivery tag.

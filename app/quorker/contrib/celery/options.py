@@ -35,7 +35,7 @@ ENCRYPTION_OPTION: Final = re.compile(r"(ssl|tls|use_ssl|is_secure)(_.*)?")
 QUEUE_ORDERS: Final = ("round_robin", "priority", "sorted")
 NOT_NEEDED: Final = frozenset(
     {
-        # Leases replace these.
+        # Leases make these options unnecessary.
         "visibility_timeout", "ack_emulation", "unacked_key", "unacked_index_key", "unacked_mutex_key",
         "unacked_mutex_expire", "unacked_restore_limit", "unacked_restore_interval", "unacked_restore_throttle",
         # The client finds the leader, checks its connection and repeats commands by itself.

@@ -34,7 +34,7 @@ _asynchronous: Untyped = celery.backends.asynchronous
 Found: TypeAlias = dict[str, Stored | None]  # The key is the task id.
 
 WATCHED_MAX: Final = 32
-SWEEP_SECONDS: Final = 0.9  # Celery calls `drain_events` once a second, and each call should read.
+SWEEP_SECONDS: Final = 0.9  # Just under a second, so that each of Celery's calls of `drain_events` reads.
 SWEPT_PER_SECOND: Final = 2000  # At most this many results are read per second.
 
 

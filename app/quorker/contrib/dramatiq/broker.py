@@ -126,7 +126,7 @@ class QuorkerBroker(Broker):
         message = args[0] if signal in ("process_message", "skip_message") else None
         if not isinstance(message, HeldMessage):
             return super().emit_after(signal, *args, **kwargs)
-        if message.is_skipped:  # `emit_before` has skipped it, so no middleware has seen it.
+        if message.is_skipped:  # `emit_before` skipped the message, so no middleware has seen it.
             return None
         message.set_running(False)
         message.is_skipped = signal == "skip_message"

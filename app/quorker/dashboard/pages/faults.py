@@ -67,7 +67,8 @@ def live_story(reports: Mapping[int, MemberReport], now_wt: int) -> Story:
     ]
     entries += _absences(reports, now_wt)
     entries += _forgotten_leaders(reports)
-    entries.append(_Entry(now_wt, RUN, EventKind.NOTE, "now", {}))  # Bars end with the last event.
+    # The last event decides where the bars end.
+    entries.append(_Entry(now_wt, RUN, EventKind.NOTE, "now", {}))
     story = Story()
     for number, each in enumerate(sorted(entries, key=lambda each: each.at_wt), start=1):
         event = StoryEvent(number, each.at_wt * NS, each.lane, each.kind, each.text, (), dict(each.details))

@@ -190,7 +190,7 @@ def leaderships(reports: Mapping[int, MemberReport]) -> list[Leadership]:
     former_term = 0
     for term, (_, _, event) in sorted(by_term.items()):
         former = found[-1].node if found else event.other
-        if former != event.node:  # A leader that is elected again, as after a restart, is no change.
+        if former != event.node:  # The same leader being elected again, as after a restart, is not a change.
             events = reports[former].events if former in reports else ()
             cause = _cause(former, former_term, event, events) if former else ""
             found.append(Leadership(event.node, term, event.at_wt, former, event.lasted_ms, cause))

@@ -58,7 +58,7 @@ def _class_of(watched: WatchedProxy) -> object:
 
 
 class WatchedProxy:
-    """A proxy for `target`, at whose calls faults can strike. Reports call it `name`."""
+    """A proxy for `target`. Faults can happen at each of its calls, and reports call it `name`."""
 
     __class__: Any = property(_class_of)  # This makes `isinstance` see the class of the target.
 

@@ -33,8 +33,8 @@ def enqueue_batch(tables: Tables, command: EnqueueBatch) -> Reply:
         return refusal
     evict_for_batch(tables, map(parent_of, command.jobs))
     batch_id = tables.new_job_id()
-    # It counts itself as pending until all jobs are made, so that it ends only then, also if it is
-    # empty.
+    # The batch counts itself as pending until all its jobs are created. So it ends only then, even
+    # if it is empty.
     batch = JobBatch(
         batch_id, command.name, tables.next_order(), tables.wt, pending=1, retention_ms=command.retention_ms
     )
@@ -106,7 +106,7 @@ def evict_batches(tables: Tables, limit: int) -> int:
             continue
         spent += 1 + delete_waiting(tables, reference, limit - spent)
         if reference in tables.continuations.children:
-            break  # the next command continues with them
+            break  # the next command continues with the batch's continuations
         tables.batches.remove(batch)
         evicted += 1
     return evicted

@@ -104,7 +104,8 @@ STRICT_ORDER: Final = SlotAllocation()
 """With this allocation, a free slot goes to the worker's first queue that has a job."""
 
 
-@declare(107, level=5, urgency=Urgency.REPORT)  # It travels with completions, and must not delay them.
+# This command is sent together with completions, and must not delay them.
+@declare(107, level=5, urgency=Urgency.REPORT)
 class PrefetchJobs(Command):
     """Request jobs of these tasks until the session has `count` more jobs than slots.
 

@@ -51,7 +51,7 @@ def _numbers_and_array(data: bytes, what: str) -> tuple[int, int, list[Any]]:
         found: Any = packing.unpackb(data, strict_map_key=False)
     except packing.ERRORS as error:
         raise BadEntry(f"not msgpack: {type(error).__name__}") from None
-    if type(found) is not list or len(found) != 3:  # pyright: ignore[reportUnknownArgumentType]  # any list
+    if type(found) is not list or len(found) != 3:  # pyright: ignore[reportUnknownArgumentType]  # the element type is unknown
         raise BadEntry(f"not {what}")
     first, second, items = found  # pyright: ignore[reportUnknownVariableType]  # checked next
     if not (isinstance(first, int) and isinstance(second, int) and type(items) is list):  # pyright: ignore[reportUnknownArgumentType]
@@ -92,7 +92,7 @@ def decode_numbered(commands: list[Any]) -> list[Any]:
     """Return the checked [sequence, wire form] pairs of a group."""
     item: Any
     for item in commands:
-        if type(item) is not list or len(item) != 2:  # pyright: ignore[reportUnknownArgumentType]  # any list
+        if type(item) is not list or len(item) != 2:  # pyright: ignore[reportUnknownArgumentType]  # the element type is unknown
             raise BadEntry("not [sequence, command]")
         seq = item[0]  # pyright: ignore[reportUnknownVariableType]  # checked next
         if type(seq) is not int or not 0 <= seq <= SEQUENCE_MAX:  # pyright: ignore[reportUnknownArgumentType]

@@ -19,7 +19,7 @@ Pairs: TypeAlias = tuple[tuple[str, str | None], ...]
 
 INT64_MAX: Final = 2**63 - 1
 DURATION_MAX: Final = 2**40  # ms: 34 years
-INSTANT_MAX: Final = 2**52  # ms: the largest lt and wt; with a duration added it still fits 64 bits
+INSTANT_MAX: Final = 2**52  # in ms; small enough that a time plus a duration fits into 64 bits
 SEQUENCE_MAX: Final = 2**62
 TASK_CHARS_MAX: Final = 200
 QUEUE_CHARS_MAX: Final = 64
@@ -49,8 +49,8 @@ WEIGHT_MAX: Final = 1000
 START_LIMIT_MAX: Final = 1_000_000
 RATE_MS_MAX: Final = 31 * 24 * 3600 * 1000  # an idle key is kept at most this long
 BURST_MAX: Final = 10_000
-WIDE_PAYLOAD_MAX: Final = 1024 * 1024  # what users are promised
-WIDE_VALUE_MAX: Final = WIDE_PAYLOAD_MAX + 64 * 1024  # with the envelope of Celery or Dramatiq
+WIDE_PAYLOAD_MAX: Final = 1024 * 1024  # the documented limit of arguments and results
+WIDE_VALUE_MAX: Final = WIDE_PAYLOAD_MAX + 64 * 1024  # leaves room for a Celery or Dramatiq envelope
 WIDE_QUEUE_CHARS_MAX: Final = 200
 
 FIRST_LEVEL: Final = 3
@@ -176,7 +176,7 @@ def array(what: str, value: Any) -> Any:
     """Return the value if it is a list or a tuple, and refuse it otherwise."""
     if type(value) is not list and type(value) is not tuple:
         refuse(what, "must be an array")
-    return value  # pyright: ignore[reportUnknownVariableType]  # of anything
+    return value  # pyright: ignore[reportUnknownVariableType]  # the element type is unknown
 
 
 def many(what: str, check_item: Check[T], low: int, high: int) -> Check[tuple[T, ...]]:
@@ -223,7 +223,7 @@ on_exceed: Final = word("on_exceed", ON_EXCEED)
 misfire: Final = word("misfire", MISFIRE)
 
 DURATION: Final = whole("duration", 0, DURATION_MAX)
-UNTIL_START: Final = -1  # instead of a duration: a unique key is held while its job waits
+UNTIL_START: Final = -1  # a special unique window: the key is held until the job starts
 UNIQUE_WINDOW: Final = whole("unique window", UNTIL_START, DURATION_MAX)
 INSTANT: Final = whole("instant", 0, INSTANT_MAX)
 TOKEN: Final = whole("token", 0, INT64_MAX)
@@ -231,7 +231,7 @@ _TASK_CHARS: Final = "[A-Za-z0-9_.:-]"
 _QUEUE_CHARS: Final = "[a-z0-9_-]"
 _WIDE_QUEUE_CHARS: Final = "[A-Za-z0-9_.:@-]"
 TASK: Final = matching("task name", _TASK_CHARS, TASK_CHARS_MAX)
-SIMPLE_QUEUE: Final = matching("queue name", _QUEUE_CHARS, QUEUE_CHARS_MAX)  # of quorker's own tasks
+SIMPLE_QUEUE: Final = matching("queue name", _QUEUE_CHARS, QUEUE_CHARS_MAX)  # for quorker's own tasks
 QUEUE: Final = widened(SIMPLE_QUEUE, matching("queue name", _WIDE_QUEUE_CHARS, WIDE_QUEUE_CHARS_MAX))
 is_task: Final = _remembering(_TASK_CHARS, 1, TASK_CHARS_MAX)
 is_wide_queue: Final = _remembering(_WIDE_QUEUE_CHARS, 1, WIDE_QUEUE_CHARS_MAX)
@@ -318,7 +318,8 @@ def small_results(value: Any) -> tuple[bytes, ...]:
     return tuple(items)
 
 
-# Types of fields: `from_wire` runs their checks. "Maybe": None, or "" for an id, is allowed.
+# The types of fields. `from_wire` runs their checks. A type named "Maybe..." also allows None, or
+# "" for an id.
 
 Flag: TypeAlias = Annotated[bool, flag("flag")]
 Int64: TypeAlias = Annotated[int, whole("number", -(2**63), INT64_MAX)]

@@ -14,12 +14,12 @@ ProgressReport: TypeAlias = tuple[Amount, Amount | None, str]
 """Holds the amount done, the total or None if it is unknown, and a message."""
 
 LINES_MAX: Final = 200
-CHARS_MAX: Final = 32 * 1024  # of all lines of a job together
+CHARS_MAX: Final = 32 * 1024  # total characters in all log lines of one job
 LINE_CHARS_MAX: Final = 1000
 PROGRESS_CHARS_MAX: Final = 200
 
-JOURNAL_BYTES: Final = 600  # without its lines
-LINE_BYTES: Final = 200  # without its text
+JOURNAL_BYTES: Final = 600  # estimated memory of a job's log, not counting its lines
+LINE_BYTES: Final = 200  # estimated memory of a log line, not counting its text
 
 
 class JobProgress(NamedTuple):
@@ -71,7 +71,7 @@ def written(
         return journal._replace(progress=progress)
     older = journal.lines
     gone = journal.dropped + dropped
-    if dropped:  # what is kept has no hole in it
+    if dropped:  # drop all older lines too, so that the kept lines have no gap
         gone, older = gone + len(older), ()
     lines = (*older, *[JournalLine(text, attempt, wt) for text in texts])
     chars = sum([len(line.text) for line in lines])

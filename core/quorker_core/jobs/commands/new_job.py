@@ -171,7 +171,8 @@ class NewJob(NamedTuple):
 options_of: Final = itemgetter(slice(NewJob._fields.index("args") + 1, None))
 """Returns the fields of a `NewJob` that follow its task and its arguments."""
 _DEFAULT_OPTIONS: Final = options_of(NewJob(""))
-_GRANT_HEADERS: Final = bounds.many("headers", bounds.HEADER, 0, bounds.HEADERS_MAX + 2)  # with the store's
+# The store may add two headers of its own.
+_GRANT_HEADERS: Final = bounds.many("headers", bounds.HEADER, 0, bounds.HEADERS_MAX + 2)
 
 
 class JobGrant(NamedTuple):
@@ -191,7 +192,8 @@ class JobGrant(NamedTuple):
     headers: Annotated[tuple[tuple[str, str], ...], _GRANT_HEADERS] = ()
     batch_id: MaybeBatchId = ""
     parent_id: ParentId = ""
-    is_prefetched: Annotated[bool, bounds.flag("prefetched"), FromLevel(5)] = False  # It has no slot yet.
+    # A prefetched job has no worker slot yet.
+    is_prefetched: Annotated[bool, bounds.flag("prefetched"), FromLevel(5)] = False
 
     @property
     def tenant(self) -> str:
@@ -274,4 +276,5 @@ def steps_in(headers: tuple[tuple[str, str], ...]) -> StepsGrant | None:
 placement_of: Final = attrgetter(
     "queue", "priority", "delay_ms", "at_wt", "start", "batch_id", "unique_key", "parent_id"
 )
-"""Consecutive jobs that agree in these fields go to the same place, and are created together."""
+"""Consecutive jobs that agree in these fields enter the same queue or schedule, and are created
+together."""

@@ -78,7 +78,7 @@ class _Unrecorded:
     )
     deferred: list[Deferred]
     evicted: list[str]
-    records: list[Record]  # for the history
+    records: list[Record]  # finished jobs that move to the history
     taken_in_turn: list[str]  # the jobs that dispatch chose among tenants, for the simulator
 
 
@@ -97,7 +97,7 @@ class ApplyResult(_Unrecorded):
     faults: list[str]
     claims: list[DigestClaim]
 
-    def __init__(  # one for every entry: factories of fields cost four times as much
+    def __init__(  # hand-written, because default factories would be four times as slow
         self,
         replies: list[tuple[int, int, Reply]] | None = None,
         notices: list[Notice] | None = None,
@@ -111,9 +111,9 @@ class ApplyResult(_Unrecorded):
         self.faults = [] if faults is None else faults
         self.claims = [] if claims is None else claims
         self.evicted = []  # type: ignore[misc]  # mypy misses the slots of the base
-        self.deferred = []  # type: ignore[misc]  # likewise
-        self.records = []  # type: ignore[misc]  # likewise
-        self.taken_in_turn = []  # type: ignore[misc]  # likewise
+        self.deferred = []  # type: ignore[misc]  # as for `evicted`
+        self.records = []  # type: ignore[misc]  # as for `evicted`
+        self.taken_in_turn = []  # type: ignore[misc]  # as for `evicted`
 
 
 def rejected(reason: str, detail: str = "") -> Reply:

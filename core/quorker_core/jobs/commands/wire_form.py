@@ -44,7 +44,7 @@ class Shape(NamedTuple):
     required: int
     values: Callable[[Any], tuple[Any, ...]]
     numbers: tuple[int, ...]
-    levels: tuple[int, ...]  # the first level of each field that the first level lacks
+    levels: tuple[int, ...]  # for each field added after the first level, the level that added it
 
 
 _shapes: Final[dict[type[Any], Shape]] = {}
@@ -167,5 +167,5 @@ def fields_to_wire(values: Sequence[Any], defaults: Sequence[Any]) -> Wire:
 def _nested_to_wire(value: Any) -> Any:
     if type(value) is not tuple:
         return value if isinstance(value, bytes) else to_wire(value)  # It may be a subclass of bytes.
-    items: tuple[Any, ...] = value  # pyright: ignore[reportUnknownVariableType]  # of anything
+    items: tuple[Any, ...] = value  # pyright: ignore[reportUnknownVariableType]  # the element type is unknown
     return [item if type(item) in _SCALARS else _nested_to_wire(item) for item in items]

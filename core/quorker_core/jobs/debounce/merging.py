@@ -85,6 +85,6 @@ def merge(tables: Tables, holder: Job, spec: NewJob, due_wt: int) -> None:
 
 def _postpone(tables: Tables, job: Job, due_wt: int) -> Job:
     if job.states and job.states[-1].reason == DEBOUNCED:
-        job = forget_records(tables, job, 1)  # Repeated enqueues would displace the real history.
+        job = forget_records(tables, job, 1)  # Repeated enqueues would push out the job's real transitions.
     tables.queues.remove_job(job)
     return postpone(tables, job, DEBOUNCED, due_wt - tables.wt)

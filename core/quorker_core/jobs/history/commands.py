@@ -13,7 +13,7 @@ RetentionScope: TypeAlias = Literal["queue", "task"]
 NOT_RECALLED: Final = "not_recalled"
 """A command is refused for this reason if a job that it needs cannot return from the history."""
 PAUSE_LEVEL: Final = 6
-RECORDS_MAX: Final = 250  # in one `RecallJobs`
+RECORDS_MAX: Final = 250  # records that one `RecallJobs` command carries
 RECORD_BYTES_MAX: Final = 2 * bounds.WIDE_VALUE_MAX
 _RECORD: Final = bounds.binary("record", RECORD_BYTES_MAX)
 

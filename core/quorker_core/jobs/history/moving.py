@@ -24,11 +24,11 @@ from quorker_core.jobs.records.table import Row
 from quorker_core.jobs.steps.children import is_cancelled_child
 from quorker_core.jobs.tables import Tables
 
-MOVE_EVERY: Final = 256  # running numbers; a job takes about four
-MOVED_BYTES_MAX: Final = 16 << 20  # in one entry
+MOVE_EVERY: Final = 256  # move jobs each time the running number has risen this much (about 4 per job)
+MOVED_BYTES_MAX: Final = 16 << 20  # bytes of jobs that one log entry moves to disk
 CROWDED_BYTES: Final = 64 << 20
 CROWDED_JOBS: Final = 100  # finished jobs that stay in memory while jobs take `CROWDED_BYTES`
-DURABLE_BYTES_MAX: Final = 1 << 20  # a job with its steps; half of what `RecallJobs` can carry
+DURABLE_BYTES_MAX: Final = 1 << 20  # limit for a job with its steps: half of what `RecallJobs` can carry
 RULES_MAX: Final = 1000
 
 

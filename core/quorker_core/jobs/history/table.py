@@ -32,8 +32,8 @@ class HistoryState(Table):
         self.deleted = 0  # the records up to this number were deleted with the whole history
         self.is_paused = False  # finished jobs stay in memory, unless a full store evicts them
         self.cursor = 0  # the `order` of the last job that was considered for moving
-        self.resting_lt = 0  # until when the cursor does not return, to spare recalled jobs
-        self.states: set[str] = set()  # in which jobs have moved
+        self.resting_lt = 0  # the cursor does not restart before this log time, so recalled jobs stay
+        self.states: set[str] = set()  # the states of the jobs that have moved to disk
         self.rules: dict[tuple[str, str], RetentionRule] = {}  # by scope and name
         self.recalled: dict[int, int] = {}  # the latest tombstones, by the record that they replace
         self._is_kept = True
@@ -60,7 +60,8 @@ class HistoryState(Table):
     def _row(self) -> Row:
         numbers = self.memory_jobs, self.max_bytes, self.last, self.forgotten, self.cursor, self.resting_lt
         row = HISTORY_ROW, numbers, sorted(self.states), [*self.rules.items()], [*self.recalled.items()]
-        return (*row, self.deleted, self.is_paused) if self.deleted or self.is_paused else row  # level 6
+        # The last two fields exist only from level 6 on.
+        return (*row, self.deleted, self.is_paused) if self.deleted or self.is_paused else row
 
     def freeze(self) -> FrozenRows:
         rows = [] if self._row() == HistoryState()._row() else [self._row()]

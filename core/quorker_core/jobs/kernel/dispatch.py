@@ -27,7 +27,7 @@ from quorker_core.jobs.records.lifecycle import PROCESSING, TAKEABLE
 from quorker_core.jobs.records.ordered import Line
 from quorker_core.jobs.records.sessions import BUSY_KINDS, Lease, LeaseKind, Session
 
-_DISPATCHED: Final = LeaseKind.DISPATCHED  # looked up for every grant
+_DISPATCHED: Final = LeaseKind.DISPATCHED  # cached, because looking up an enum member is slow
 _PREFETCHED: Final = LeaseKind.PREFETCHED
 _new_lease: Final = constructor_of(Lease)
 TOKENS_PER_EMPTY_POP: Final = 64
@@ -59,7 +59,7 @@ def _take_turn(kernel: Kernel, session: Session) -> None:
         ready = (queues.get(name) or queues.ensure(name)).ready
         has_capacity = shares is None or shares.has_capacity(name)
         if has_capacity and len(ready) == 1 and session.id in ready:
-            continue  # alone in this line
+            continue  # no other session is waiting for this queue
         ready.pop(session.id, None)
         if has_capacity:
             ready[session.id] = None
@@ -203,7 +203,8 @@ def grant(
         _start(kernel, session, queue_name, job, token, kind) for job, token in zip(jobs, tokens, strict=True)
     ]
     starting, leases = zip(*starts, strict=True)
-    orders = kernel.next_orders(len(jobs), 2)  # Between two grants, the session takes a turn.
+    # Each grant uses two numbers: one for the job, and one for the session's turn.
+    orders = kernel.next_orders(len(jobs), 2)
     data = [(worker, ("token", token)) for token in tokens]
     running = enter_all(kernel, starting, PROCESSING, "", data, orders, tokens=tokens)
     kernel.leases.add(leases)

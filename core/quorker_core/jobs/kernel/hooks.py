@@ -20,7 +20,8 @@ from quorker_core.jobs.records.sessions import Lease, Session
 
 
 class Hooks:
-    """Has one method for each point, in the order in which a job passes them."""
+    """Has one method for each point at which features join the kernel, in the order in which a job
+    passes these points."""
 
     watched: Container[str] = ()
     """The ids of the jobs whose grants and ends a feature must see."""
@@ -28,8 +29,8 @@ class Hooks:
     # --- a log entry ---
 
     def before_commands(self, lt: int, former_lt: int, back_ms: int) -> None:
-        """Follow the clocks. The entry has the log time `lt`, and says that the wall clock was set
-        back by `back_ms`."""
+        """Let features react to the clocks. The entry has the log time `lt`, and says that the wall
+        clock was set back by `back_ms`."""
 
     def before_dispatch(self) -> None:
         """Enqueue the jobs that the entry's commands have released."""

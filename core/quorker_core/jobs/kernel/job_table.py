@@ -38,7 +38,7 @@ class Jobs(JobMap, Table):
         self.row_names: frozenset[str] = frozenset()
         self._queues = queues
         self._pack_above = RECENT_MAX
-        self.numbers_end = 0  # above the numbers of all generated ids in the snapshot that is loaded
+        self.numbers_end = 0  # every generated id in the loaded snapshot has a lower number than this
         self._last_number = 0
         self._restored: list[Job] = []
         self._restored_bodies: dict[str, bytes] = {}

@@ -40,7 +40,7 @@ class Fenced(Protocol):
 
 
 def free(kernel: Kernel, lease: Lease) -> None:
-    """End a lease, and offer its slot again if it took one."""
+    """End a lease, and make its slot available again if it took one."""
     kernel.leases.remove(lease)
     if lease.kind not in BUSY_KINDS:
         return

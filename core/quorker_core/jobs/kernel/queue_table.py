@@ -24,7 +24,7 @@ from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table, 
 QUEUE_ROW: Final = 1
 ENTRIES_ROW: Final = 2
 QUEUE_BYTES: Final = 1500
-PEEKED_MAX: Final = 512  # A caller may use only the first entry, and then peek again.
+PEEKED_MAX: Final = 512  # kept small, because a caller may use only the first entry and peek again
 NO_ENTRY: Final = ""
 """`pop_next` returns this if it had to rearrange the queue instead of removing an entry."""
 

@@ -52,7 +52,8 @@ class Sessions(dict[int, Session], Table):
         self._paused = paused
         self.by_nonce: dict[int, int] = {}
         self.by_name: dict[str, dict[int, None]] = {}
-        # Every command renews a session, so (expires_lt, id) is corrected only at the top.
+        # A heap of (expires_lt, id). Every command renews a session, so only the top item is kept
+        # up to date.
         self._heap: list[tuple[int, int]] = []
 
     def add(self, session: Session) -> None:

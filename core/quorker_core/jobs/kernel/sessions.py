@@ -144,8 +144,8 @@ def give_slots(kernel: Kernel, session: Session) -> None:
 
 
 def _shares(kernel: Kernel, session: Session, command: Subscribe) -> Shares | None:
-    """Return the shares of a subscription. Running jobs count, even those of queues that it has
-    left."""
+    """Return how a subscription shares its slots among queues. Running jobs count, even those of
+    queues that it has left."""
     if not command.weights and not command.slots_by_queue:
         return None
     shares = Shares(session.queues, command.weights, command.slots_by_queue)

@@ -25,9 +25,9 @@ END_ROW: Final = 10
 END_MARK: Final = b"QEND"
 FOOTER_BYTES: Final = 4 + 8 + 32
 CHUNK_BYTES: Final = 65536
-ROWS_AT_ONCE: Final = 16  # few, as one may be large
+ROWS_AT_ONCE: Final = 16  # kept small, because a single row may be large
 ROW_ITEMS_MAX: Final = 2**20
-TEXT_BYTES_MAX: Final = 2**23  # a character can have four
+TEXT_BYTES_MAX: Final = 2**23  # a character can take four bytes
 
 
 class BadSnapshot(CorruptionError):
@@ -104,9 +104,9 @@ def load(kernel: Kernel, chunks: Iterable[bytes], levels: Mapping[int, Level]) -
         require(has_ended, "the last row is missing")
         for table in kernel.all_tables:
             table.finish_restore()
-    except CorruptionError:  # also of the file that the chunks come from
+    except CorruptionError:  # the file that the chunks come from may be corrupt, too
         raise
-    except Exception as error:  # damaged rows break reading in any way there is
+    except Exception as error:  # a damaged row can cause any kind of exception
         raise BadSnapshot(f"row {rows}: {type(error).__name__}: {error}"[:500]) from error
 
 
@@ -123,7 +123,7 @@ def _restore_head(kernel: Kernel, level: int, fields: Row) -> None:
 
 def read_head(found: Any, levels: Mapping[int, Level]) -> tuple[int, Row]:
     """Return the level of a snapshot and the remaining fields of its first row."""
-    row: Row = found if type(found) is tuple else ()  # pyright: ignore[reportUnknownVariableType]  # of anything
+    row: Row = found if type(found) is tuple else ()  # pyright: ignore[reportUnknownVariableType]  # the element type is unknown
     if row[:1] != (FORMAT,):
         raise BadSnapshot("it does not begin as a snapshot of the job store")
     for number, level in levels.items():

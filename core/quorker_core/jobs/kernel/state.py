@@ -21,7 +21,7 @@ from quorker_core.jobs.records.table import Table
 EPOCH_MAX: Final = 255
 INDEX_MAX: Final = 2**39 - 1
 ORDINALS_MAX: Final = 2**16 - 1
-ORDINALS_FOR_COMMANDS: Final = 60_000  # the rest is for grants
+ORDINALS_FOR_COMMANDS: Final = 60_000  # the remaining ordinals of a log entry are reserved for grants
 TableT = TypeVar("TableT", bound=Table)
 _COUNTED_BYTES: Final = attrgetter("_bytes")
 

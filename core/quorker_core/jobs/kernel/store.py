@@ -34,7 +34,7 @@ _reply_of: Callable[[tuple[int, int, Reply]], Reply] = itemgetter(2)
 CHAIN_BYTES: Final = 16
 WINDOW: Final = 4096
 """A session may have this many commands whose replies it has not acknowledged."""
-DEFERRED: Final = rejected("deferred")  # stands for no reply, and is neither stored nor sent
+DEFERRED: Final = rejected("deferred")  # marks a deferred command; it is neither stored nor sent
 
 
 class KernelStore(Kernel):

@@ -70,7 +70,7 @@ def create(
     kernel.jobs.add(jobs, is_named=is_named)
     kernel.made_in += [specs[0].queue] * len(jobs)
     if name == ENQUEUED:
-        kernel.next_order()  # Each entry has the running number after that of its job.
+        kernel.next_order()  # A queue entry takes the running number that follows its job's number.
         kernel.queues.add_new(jobs)
     return jobs
 

@@ -94,7 +94,8 @@ def pass_on(tables: Tables, lock: LockState) -> None:
     if not lock.waiters:
         tables.locks.remove(lock)
         return
-    if not tables.tokens_left:  # expired without a holder: the next command that needs it passes it
+    # Leave the lock expired and without a holder. The next command that needs it passes it on.
+    if not tables.tokens_left:
         lock.session, lock.owner = 0, ""
         tables.locks.set_expiry(lock, max(1, tables.lt))
         return

@@ -49,7 +49,7 @@ from quorker_core.jobs.steps.children import (
 from quorker_core.jobs.steps.lifecycle import cancel_started, check_rewind, prepare_requeue
 from quorker_core.jobs.tables import Tables
 
-PAUSES_MAX: Final = 1000  # of workers that are gone
+PAUSES_MAX: Final = 1000  # pauses that are remembered for workers that are gone
 
 
 @handles(DeleteJob)
@@ -199,7 +199,7 @@ def _restart(tables: Tables, job: Job, state: str, why: str, data: StateData = (
     deliveries."""
     counted = 0 if job.state in ENDED else KEEP
     job = withdraw(tables, job, why)
-    tables.start_by.put(job.id, 0)  # the caller has decided when it runs
+    tables.start_by.put(job.id, 0)  # clear the start deadline: the caller decides when the job runs
     return enter(tables, job, state, f"{why} by hand", data, due_wt=due_wt, failures=counted, lost=counted)
 
 

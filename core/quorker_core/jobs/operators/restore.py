@@ -34,7 +34,7 @@ from quorker_core.jobs.steps.children import children_of, deleted_with, has_canc
 from quorker_core.jobs.tables import Tables
 
 RESTORED: Final = "restored by hand"
-_STALE_DATA: Final = ("token", "since_lt")  # they describe a lease and a wait that have ended
+_STALE_DATA: Final = ("token", "since_lt")  # these keys describe a lease and a wait that have ended
 
 
 @handles(RestoreJob)
@@ -49,7 +49,7 @@ def restore_job(tables: Tables, command: RestoreJob) -> Reply:
     if tables.steps.of(job.id).progress.closing == "cancel":
         return _not_restorable(job, "was cancelled, so its steps may have been undone")
     former = job.states[-2]
-    if replace(job, current=former).is_parked:  # A replay finds out what it still waits for.
+    if replace(job, current=former).is_parked:  # The job's next replay finds out what it still waits for.
         former = former._replace(name=ENQUEUED)
     refusal = _check_former_state(tables, job, former) or _check_key_and_queue(tables, job, former)
     if refusal is not None:

@@ -12,7 +12,7 @@ from quorker_core.jobs.tables import Tables
 HOUR_MS: Final = 3600 * 1000
 DAY_TTL_MS: Final = 31 * 24 * HOUR_MS
 HOUR_TTL_MS: Final = 24 * HOUR_MS
-LAST_HOUR: Final = 253402300799999 // HOUR_MS  # the year 9999 ends
+LAST_HOUR: Final = 253402300799999 // HOUR_MS  # the last hour of the year 9999
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 COUNTED: Final = {SUCCEEDED: "stats:succeeded", FAILED: "stats:failed", DELETED: "stats:deleted"}
 

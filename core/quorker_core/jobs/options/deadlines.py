@@ -47,6 +47,6 @@ def expire_if_late(tables: Tables, job: Job) -> bool:
     """Delete a job that dispatch has taken too late, and return whether it did."""
     if not 0 < tables.start_by.get(job.id, 0) <= tables.wt:
         return False
-    tables.next_token()  # so that one entry does not end more than it could grant
+    tables.next_token()  # uses up a token, which limits how many jobs one log entry expires
     expire(tables, job)
     return True

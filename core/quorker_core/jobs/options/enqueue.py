@@ -36,7 +36,8 @@ def admit(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
     refusal = (check_targets(tables, jobs) or check_members(tables, jobs)) if has_targets else None
     if refusal is None and evict_for(tables, len(jobs), map(parent_of, jobs)):
         return None
-    refusal = check_capacity(tables, len(jobs), map(parent_of, jobs)) or refusal  # A full store comes first.
+    # A full store takes precedence over other refusals.
+    refusal = check_capacity(tables, len(jobs), map(parent_of, jobs)) or refusal
     assert refusal is not None
     return refusal
 

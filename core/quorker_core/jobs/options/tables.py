@@ -168,7 +168,8 @@ class Continuations(Table):
         self._listings = listings
         self.children: dict[str, dict[str, int]] = {}
         self.deleted_children: dict[str, set[str]] = {}
-        self._readers: Counter[str] | None = Counter()  # stands in for the pins until `keep_parents`
+        # Counts the pins on parents until `keep_parents` is called.
+        self._readers: Counter[str] | None = Counter()
 
     def follow(self, parent_id: str, old: Job | None, new: Job | None) -> None:
         """Follow a continuation that was created, changed or removed."""

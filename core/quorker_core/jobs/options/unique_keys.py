@@ -1,4 +1,4 @@
-"""Lets one job stand for all enqueues with the same unique key.
+"""Lets all enqueues with the same unique key share one job.
 
 A job holds its key for a window of log time, until it ends, or until it starts (`NewJob`).
 """

@@ -20,7 +20,7 @@ from quorker_core.jobs.records.ordered import Timeline
 from quorker_core.jobs.tables import Tables
 
 PAGE_ROWS_MAX: Final = 10_000
-EXAMINED_BYTES_MAX: Final = 16 << 20  # of the jobs that one call of a scanning query decodes
+EXAMINED_BYTES_MAX: Final = 16 << 20  # bytes of jobs that one call of a scanning query may decode
 
 
 class QueryError(InvalidInput):

@@ -150,7 +150,8 @@ def search_jobs(
             break
         examined, number = examined + 1, position
         job = tables.jobs[job_id]
-        bytes_left -= job.size + len(job.spec.args) * len(args_hold)  # each needle is one more pass
+        # Each search text costs one more pass over the arguments.
+        bytes_left -= job.size + len(job.spec.args) * len(args_hold)
         is_past = wanted.wants_only_newer_than(job, by)
         if is_past:
             break

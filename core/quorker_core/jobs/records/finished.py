@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 
 class Record(NamedTuple):
-    """Holds one finished job. Records are numbered from 1, alike on all members.
+    """Holds one finished job. Records are numbered from 1, with the same numbers on all members.
 
     `data` has the snapshot rows of the job and of all that belongs to it. The other fields repeat
     what the history indexes. `created` and `changed` are running numbers of the store.

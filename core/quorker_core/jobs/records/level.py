@@ -25,7 +25,7 @@ class Level:
     handlers: Mapping[int, Callable[..., Reply]]  # by wire number
     decode: Decode  # checks a command against the level's bounds
     untaken_ms: int = 0  # the default of the limit with this name
-    rows: frozenset[str] = frozenset()  # the kinds of snapshot rows that level 3 lacks
+    rows: frozenset[str] = frozenset()  # the kinds of snapshot rows that were added after level 3
     weights: Weights = FIRST_WEIGHTS  # the estimated sizes of records
     follows_clock: bool = False  # wall time goes back with the leader's clock
     makes_room: bool = False  # a full store evicts ended jobs for new ones
@@ -34,10 +34,10 @@ class Level:
     has_history: bool = False  # finished jobs move to disk
     evicts_results: bool = False  # a full store evicts the results of Celery and Dramatiq
     evicts_failed_last: bool = False  # failed jobs go last, and only down to half of the store
-    isolates_suspects: bool = False  # jobs that often lost their worker do not share one
+    isolates_suspects: bool = False  # jobs that often lost their worker run on different workers
     records_deleted_deadlines: bool = False  # a deleted job keeps its start deadline for a restore
     has_exact_quotas: bool = False  # wake-ups of durable jobs do not widen a tenant's quota
-    accepts_member_rows: bool = False  # even a store beyond its reserve records changes of members
+    accepts_member_rows: bool = False  # a store that has used up its reserve still records changes of members
     separates_debounces: bool = False  # debounce respects order, tenants, expiry and other unique jobs
     remembers_deleted_history: bool = False  # a member that missed the deletion catches up on it
     recalls_parents: bool = False  # a requeued continuation brings its parent back from the history

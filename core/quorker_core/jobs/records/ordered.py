@@ -231,7 +231,7 @@ class Numbered(Generic[ItemT]):
         """Put many items whose numbers ascend. This is fastest if they come after all others."""
         last, items = self._numbers[-1], self._items[-1]
         fits = added and last and last[-1] < added[0] and len(last) + len(added) <= CHUNK_ITEMS_MAX
-        if fits and isinstance(items, list):  # nearly always
+        if fits and isinstance(items, list):  # the usual case: append to the last chunk
             last.extend(added)
             items.extend(more)
             self.size += len(added)

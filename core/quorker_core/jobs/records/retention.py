@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 Expiry: TypeAlias = tuple[int, int, str]
 """A row that says when a job expires: (expires_lt, created, job id)."""
 BUCKET_ROWS_MAX: Final = 512
-INSERT_COST: Final = 4  # Inserting a row takes as long as rewriting this many.
+INSERT_COST: Final = 4  # Inserting one row takes as long as rewriting this many rows.
 
 
 class Retention:

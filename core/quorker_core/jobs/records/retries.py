@@ -10,7 +10,7 @@ from quorker_core.jobs.commands.new_job import RetryPolicy
 
 DEFAULT_POLICY: Final = RetryPolicy()
 JITTER_STEPS: Final = 30
-_DOUBLINGS_MAX: Final = 40  # 2**40 ms is the longest duration there is
+_DOUBLINGS_MAX: Final = 40  # 2**40 ms is the longest allowed duration
 
 
 def retry_delay_ms(policy: RetryPolicy | None, job_id: str, failures: int) -> int | None:

@@ -15,10 +15,10 @@ LEASE_ROW: Final = 5
 class LeaseKind(IntEnum):
     """Says how a session got a job."""
 
-    DISPATCHED = 0  # to a free slot of a subscribed session
-    PULLED = 1  # by FetchJobs; takes no slot
-    FETCHED = 2  # by a storage API call; the state stays, and it must be renewed
-    PREFETCHED = 3  # by PrefetchJobs, beyond the slots of the session
+    DISPATCHED = 0  # granted to a free slot of a subscribed session
+    PULLED = 1  # taken by `FetchJobs`; uses no slot
+    FETCHED = 2  # taken by a storage API call; keeps the job's state, and must be renewed
+    PREFETCHED = 3  # taken by `PrefetchJobs`, in addition to the slots of the session
 
 
 BUSY_KINDS: Final = frozenset({LeaseKind.DISPATCHED, LeaseKind.PREFETCHED})
@@ -79,8 +79,8 @@ class Session:
         self.replies: dict[int, Reply] = {}
         self.queues: tuple[str, ...] = ()
         self.tasks: tuple[str, ...] = ()
-        self.task_set: frozenset[str] = frozenset()  # the same, to look into
-        self.versions: dict[str, int] = {}  # of its durable tasks
+        self.task_set: frozenset[str] = frozenset()  # the same task names as a set, for fast lookups
+        self.versions: dict[str, int] = {}  # the version of each of the session's durable tasks
         self.slots = self.asked = self.busy = self.turn = 0
         self.suspended = False
         self.shares: Shares | None = None

@@ -31,7 +31,7 @@ def replan(tables: Tables, by_ms: int) -> None:
     wt = tables.wt
     for entry in list(tables.recurring.values()):
         back_ms = min(by_ms, entry.next_wt - wt) if entry.every_ms else 0
-        if entry.start_wt:  # no slot moves to the start date, where one has fired, or before it
+        if entry.start_wt:  # a slot must not move back to the start date, or before it
             back_ms = min(back_ms, entry.next_wt - entry.start_wt - 1)
         if back_ms > 0:
             entry = entry._replace(

@@ -192,7 +192,7 @@ def _every_showing(expression: str, zone: tzinfo, start: datetime) -> Iterator[d
         if change is None:
             return
         if not _has_star(expression, "hour") and shown < _shown_by(zone, change):
-            yield change  # for the times that the clock skips
+            yield change  # a time that the clock skips fires at the moment of the change
         moment, offset = change - _SECOND, _offset(zone, change)
 
 
@@ -225,7 +225,7 @@ def _normalized(cron: str) -> str:
     if not cron.startswith("@"):
         parts = cron.upper().split()
         if len(parts) not in (5, 6):
-            return cron  # cronsim refuses it
+            return cron  # cronsim will refuse a wrong number of fields
         names = list(FIELDS)[-len(parts) :]
         return " ".join(_normalized_field(cron, *field) for field in zip(names, parts, strict=True))
     expression = MACROS.get(cron.lower())
@@ -290,7 +290,8 @@ def zone_name(zone: str | tzinfo) -> str:
     """
     if isinstance(zone, str):
         return "UTC" if zone.upper() == "UTC" else _spelled_correctly(zone)
-    name: object = getattr(zone, "key", None) or getattr(zone, "zone", None)  # of zoneinfo and of pytz
+    # Zoneinfo calls it `key`, and pytz `zone`.
+    name: object = getattr(zone, "key", None) or getattr(zone, "zone", None)
     if isinstance(name, str):
         return name
     if isinstance(zone, timezone) and not zone.utcoffset(None):

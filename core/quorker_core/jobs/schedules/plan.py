@@ -20,7 +20,7 @@ from quorker_core.jobs.schedules.handlers import has_capacity
 from quorker_core.jobs.schedules.table import Recurring, Stretches
 from quorker_core.jobs.tables import Tables
 
-EVALUATIONS_MAX: Final = 200  # at a time; each may take 0.1 ms of the leader's only thread
+EVALUATIONS_MAX: Final = 200  # cron evaluations in one go; each can block the leader for 0.1 ms
 SLOTS_PER_STEP_MAX: Final = 50
 
 After: TypeAlias = Callable[[int], int]

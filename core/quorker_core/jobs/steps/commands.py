@@ -20,7 +20,7 @@ SIGNAL_KEY_MS: Final = 24 * 3600 * 1000
 STEP_RETRY_REASONS: Final = frozenset({"store_full", "over_quota", "mailbox_full", "entry_full"})
 """These refusals depend on load, so they are never recorded and must not reach a body."""
 KEEPS_CHILDREN: Final = "children@#kept"
-"""A record at this place tells the store that a delete must not cancel the job's children."""
+"""A step record with this name tells the store that a delete must not cancel the job's children."""
 
 StepKind: TypeAlias = Literal["step", "sleep", "receive", "job", "any", "all", "command", "commit", "cancel"]
 StepState: TypeAlias = Literal["waiting", "done", "failed", "due", "timed_out"]

@@ -213,7 +213,8 @@ def _end(tables: Tables, job: Job, command: c.EndRun) -> Job:
         begin_generation(tables, job, 0, version_min=tables.steps[job.id].progress.version)
         job = replace_call(tables, job, job.spec._replace(args=command.args))
         tables.jobs.change(job, job := replace(job, deliveries=1))
-        return requeue(tables, job, "restarted itself", failures=0, lost=0)  # A loop must not starve others.
+        # A job that keeps restarting itself must not starve other jobs.
+        return requeue(tables, job, "restarted itself", failures=0, lost=0)
     failure = tables.steps[job.id].progress.failure
     return fail_for_good(tables, job, failure) if failure else enter(tables, job, DELETED, "cancelled")
 

@@ -88,7 +88,8 @@ class Steps(dict[str, DurableJob], Table):
 
     def __init__(self, jobs: Jobs, listings: Listings) -> None:
         self._jobs, self._listings = jobs, listings
-        self._unshared: set[str] = set()  # A snapshot may be reading the records of all other jobs.
+        # Jobs whose records no snapshot is reading, so they can change in place.
+        self._unshared: set[str] = set()
         self.by_wt: WaitTimers = OrderedRows()  # (instant, job id, place)
         self.by_lt: WaitTimers = OrderedRows()
         self.by_job: OrderedRows[tuple[str, str, str]] = OrderedRows()  # (awaited, job id, place)

@@ -48,7 +48,7 @@ class StorageCall(Command):
 class CreateJob(StorageCall):
     """Store a job without a state. Return its id. An existing job of that id is replaced."""
 
-    job_id: MaybeJobId  # "" lets the store make one
+    job_id: MaybeJobId  # if empty, the store generates an id
     task: TaskName
     args: Args
     queue: QueueName

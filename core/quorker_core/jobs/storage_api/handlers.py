@@ -43,7 +43,8 @@ CallHandler: TypeAlias = Callable[[Tables, Any], Value]
 """Applies a call and returns its value."""
 
 PARAMETERS_MAX: Final = 256
-CLUSTER_HASH_BYTES_MAX: Final = 1 << 20  # up to which clients can write to one in a full store
+# Size up to which clients can write to a cluster hash in a full store.
+CLUSTER_HASH_BYTES_MAX: Final = 1 << 20
 
 GROWING: Final = frozenset(
     {
@@ -186,7 +187,7 @@ def _set_state(tables: Tables, job: Job, record: StateRecord) -> None:
     tables.on_state_change(new, job.state, record.name)
     parent_id = new.spec.parent_id
     if record.name == AWAITING and parent_id and tables.state_of_parent(parent_id) in ENDED:
-        tables.unresolved[parent_id] = None  # a continuation waits again: resolve it
+        tables.unresolved[parent_id] = None  # the job waits for an ended parent, so resolve it again
 
 
 def add_job_state(tables: Tables, call: calls.AddJobState) -> bool:

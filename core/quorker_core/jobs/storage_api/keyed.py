@@ -15,7 +15,7 @@ from typing import Final, Generic, TypeVar
 
 from quorker_core.jobs.records.ordered import OrderedRows
 
-KEY_BYTES: Final = 300  # estimates of what a key, an item and an item of a set need beside text
+KEY_BYTES: Final = 300  # estimated overhead of a key; the next two are for an item and a set's item
 ITEM_BYTES: Final = 120
 SCORED_BYTES: Final = 250
 

@@ -1,4 +1,5 @@
-"""Declares the commands that change the rule of a tenant or limit key, or lend a place under it."""
+"""Declares the commands that change the rule of a tenant or limit key, or lend a running job's
+share of a limit to another job."""
 
 from __future__ import annotations
 

@@ -14,7 +14,7 @@ from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.tenants.commands import RULES_MAX, SetRule
 from quorker_core.jobs.tenants.rule_table import GROUP_END, NO_RULE, Rule
 
-SWEPT_MAX: Final = 500  # tenants or keys in one piece of a sweep
+SWEPT_MAX: Final = 500  # tenants or keys that one step of a sweep updates
 SETTINGS: Final = {
     "tenant": ("concurrency", "weight", "waiting_max"),
     "limit": ("concurrency", "rate", "rate_ms", "burst", "paused"),
@@ -69,7 +69,7 @@ def _changed(rule: Rule, command: SetRule) -> Rule:
 
 
 def sweep(tables: Tables) -> None:
-    """Apply a changed rule to the next piece of the tenants or keys that it covers, if any."""
+    """Apply a changed rule to the next chunk of the tenants or keys that it covers, if any."""
     sweeps, queues = tables.run_rules.sweeps, tables.queues
     if not sweeps:
         return

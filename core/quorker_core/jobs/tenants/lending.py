@@ -1,4 +1,4 @@
-"""Lets a job that waits for another job lend it its place under a concurrency limit.
+"""Lets a job that waits for another job lend that job its place under a concurrency limit.
 
 A parent that waits for its child still counts as running for its tenant and its limit key. If it
 fills the limit, the child could never start. The parent's worker therefore looks for the blocked
@@ -26,7 +26,7 @@ from quorker_core.jobs.steps.lifecycle import has_version
 from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.workers.routing import is_suspect
 
-SEARCHED_MAX: Final = 2000  # jobs and batches that an awaited job depends on
+SEARCHED_MAX: Final = 2000  # how many dependencies (jobs and batches) of an awaited job are searched
 
 
 @handles(LendPlace)

@@ -25,13 +25,13 @@ from quorker_core.jobs.tenants.turns import NO_TENANT, Offer, Party, PartyShare,
 
 LIMITER_BYTES: Final = 600
 LIMIT_QUEUE_BYTES: Final = 700
-_US: Final = 1000  # in a millisecond
+_US: Final = 1000  # microseconds in a millisecond
 
 KeyRefusal: TypeAlias = Literal["limit_paused", "concurrency", "rate"]
 
 
 class FairQueue(Queue):
-    """Adds the offers of limit keys and tenants to a queue.
+    """Extends a queue by its offers: the next job that each limit key and each tenant could start.
 
     `open_limits` has the offers of the limit queues without a tenant, and `turns` all other offers.
     `tenant_leases` counts the leased jobs that have a tenant. `limited_rows` has all `limited` jobs
@@ -245,7 +245,8 @@ class Limiters:
         return limit_queue.entries.pop(row[1])
 
     def turns_within(self, limit_queue: LimitQueue) -> Turns[tuple[int, int]]:
-        """Return the turns of a limit queue. If it has none, its one tenant gets the first lane."""
+        """Return the object that lets tenants take turns in a limit queue. A new one begins with
+        the queue's only tenant."""
         if limit_queue.turns is None:
             limit_queue.turns = Turns((limit_queue.queue.name, limit_queue.key))
             self.shared.add(limit_queue.turns.place)
@@ -253,7 +254,7 @@ class Limiters:
             tenant = limit_queue.entries[first[1]].tenant
             self._tenants.add_offer(limit_queue.turns, tenant, first)
             lane = limit_queue.turns.lanes[tenant, ""]
-            lane.offers = limit_queue.rows.copy()  # far quicker than adding each
+            lane.offers = limit_queue.rows.copy()  # much faster than adding the rows one by one
         return limit_queue.turns
 
     def _offer(self, limiter: Limiter, limit_queue: LimitQueue) -> None:
@@ -270,7 +271,9 @@ class Limiters:
             party = ("", limiter.key) if turns else (job.tenant, "") if job.tenant else NO_TENANT
         if offer == limit_queue.offer and party == limit_queue.party:
             return
-        if offer is not None:  # It is added first, so that the party keeps its lane and its turn.
+        # Add the new offer before removing the old one, so that the party keeps its lane and its
+        # turn.
+        if offer is not None:
             self._add_offer(queue, party, offer)
         if limit_queue.offer is not None:
             self._remove_offer(queue, limit_queue.party, limit_queue.offer)
@@ -306,14 +309,16 @@ class Limiters:
         limiter = self.of(key)
         limiter.holders += 1
         for limit_queue in limiter.queues.values():
-            if limit_queue.offer or limit_queue.turns:  # One more holder allows no further start.
+            # One more holder can only stop an existing offer, not create one.
+            if limit_queue.offer or limit_queue.turns:
                 self._offer(limiter, limit_queue)
 
     def release(self, key: str) -> None:
         limiter = self.by_key[key]
         limiter.holders -= 1
         for limit_queue in limiter.queues.values():
-            if not limit_queue.offer or limit_queue.turns:  # One holder fewer forbids no start.
+            # One holder fewer can only create an offer, not stop one.
+            if not limit_queue.offer or limit_queue.turns:
                 self._offer(limiter, limit_queue)
         self._drop_idle(limiter)
 

@@ -37,7 +37,7 @@ class FairQueues(QueueTable[FairQueue]):
         self._ordered_keys = ordered_keys
         self.tenants = TenantCounts(rules)
         self.limiters = Limiters(rules, self.tenants)
-        self.taken_in_turn: list[str] = []  # of the current `ApplyResult`
+        self.taken_in_turn: list[str] = []  # the same list as in the current `ApplyResult`
         self._in_lanes = 0  # entries with a tenant and no limit key
 
     def dispatch_opened(self) -> None:
@@ -120,7 +120,8 @@ class FairQueues(QueueTable[FairQueue]):
         return next(entry for entry in self.tracked[job_id] if entry.position == position)
 
     def _update_rules_of(self, offer: Offer) -> bool:
-        """Update an offer's rule that a sweep has yet to reach, and return whether it had one."""
+        """Update the rule of an offer that the sweep has not reached yet, and return whether the
+        rule was outdated."""
         entry = self._entry_of(offer)
         return self.update_rule("limit", entry.key) or self.update_rule("tenant", entry.tenant)
 
@@ -293,12 +294,13 @@ class FairQueues(QueueTable[FairQueue]):
 
 
 def _without_key(offers: Iterable[Offer]) -> Iterator[tuple[int, int, str]]:
-    """Yield (-priority, position, job id) of the entries that wait in a lane itself."""
+    """Yield (-priority, position, job id) of a tenant's entries that have no limit key."""
     return ((urgency, position, job_id) for urgency, position, key, job_id in offers if not key)
 
 
 def _next_offer(queue: FairQueue) -> Offer | None:
-    """Return the offer that is next among the jobs without a tenant, or None if it is no offer."""
+    """Return the next offer among the jobs without a tenant, or None if the next job has no limit
+    key."""
     offer = queue.open_limits.head
     return offer if offer and (queue.length == queue.limited or offer < _head_rank(queue)) else None
 

@@ -68,7 +68,8 @@ def _unfinished_if_crowded(tables: Tables, added: int) -> int:
 
 
 def _new_by_tenant(tables: Tables, jobs: tuple[NewJob, ...]) -> Counter[str]:
-    """Count the jobs of each tenant, except those for which the holder of a unique key stands."""
+    """Count the new jobs of each tenant, except those whose unique key another job already
+    holds."""
     if not any(spec.start and spec.start.tenant for spec in jobs):
         return Counter()
     new = (
@@ -79,7 +80,7 @@ def _new_by_tenant(tables: Tables, jobs: tuple[NewJob, ...]) -> Counter[str]:
 
 def _new_jobs(tables: Tables, jobs: tuple[NewJob, ...]) -> Iterator[NewJob]:
     """Yield the jobs that a command would create, without creating them."""
-    made: set[Kind | str] = set()  # the kinds of its debounced jobs, and the keys of its other ones
+    made: set[Kind | str] = set()  # the kinds of the new debounced jobs, and the keys of the other new jobs
     last_in_line: dict[str, Kind | None] = {}
     for spec in jobs:
         kind, line = kind_of(spec), debounce.line_of(spec)
@@ -97,7 +98,7 @@ def _new_jobs(tables: Tables, jobs: tuple[NewJob, ...]) -> Iterator[NewJob]:
 
 
 def _new_jobs_at_level_5(tables: Tables, jobs: tuple[NewJob, ...]) -> Iterator[NewJob]:
-    holders: dict[str, NewJob] = {}  # that this command creates
+    holders: dict[str, NewJob] = {}  # the jobs that this command creates, by unique key
     for spec in jobs:
         key = spec.unique_key
         if key in holders:

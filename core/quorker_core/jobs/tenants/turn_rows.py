@@ -31,7 +31,8 @@ class TurnRows(Table):
     def freeze(self) -> FrozenRows:
         queues, outdated = self._queues, sorted(self._outdated()) if self._rules.sweeps else []
         limited = (queues.limiters.by_key[key].queues[name] for name, key in sorted(queues.limiters.shared))
-        # The turns within a key decide what it offers to its queue, so they come first.
+        # The turns within a limit key decide which job the key offers to its queue, so they come
+        # first.
         used: list[Turns[Any]] = [each.turns for each in limited if each.turns]
         used += [queue.turns for queue in queues.values() if queue.turns.now]
         copies = [

@@ -12,7 +12,7 @@ from typing import Final, Generic, NamedTuple, TypeAlias, TypeVar
 
 from quorker_core.jobs.records.ordered import OrderedRows
 
-STRIDE: Final = 3_603_600  # Small weights divide it, and it exceeds the square of the largest.
+STRIDE: Final = 3_603_600  # divisible by small weights, and larger than the square of the largest weight
 
 Offer: TypeAlias = tuple[int, int, str, str]
 """A job that its limit key allows to start: (-priority, position, limit key, job id)."""
@@ -29,7 +29,8 @@ NO_TENANT: Final[Party] = ("", "")
 
 
 class PartyShare(NamedTuple):
-    """Says what a party uses and may use. It is blocked while it is at its concurrency limit."""
+    """Says how many jobs a party (a tenant, or a limit key of a tenant) runs and may run. It is
+    blocked while it is at its concurrency limit."""
 
     running: int
     weight: int = 1
@@ -37,7 +38,8 @@ class PartyShare(NamedTuple):
 
 
 class TurnLane(Generic[OfferT]):
-    """Holds the offers of one party. `served` is the virtual time of its last turn."""
+    """Holds the jobs that one party offers to start. `served` is the virtual time of its last
+    turn."""
 
     __slots__ = ("offers", "rank", "served", "share")
 
@@ -53,7 +55,8 @@ def rank_of(party: Party, urgency: int, position: int, served: int, share: Party
 
 
 class Turns(Generic[OfferT]):
-    """Ranks the parties that have offers in one place. `now` is the virtual clock.
+    """Decides whose turn it is among the parties of one queue or limit key. `now` is the virtual
+    clock.
 
     A queue keeps its jobs without a tenant outside the lanes, so that they pay nothing for turns.
     `outside_served` is the virtual time of their last turn.
@@ -107,7 +110,7 @@ class Turns(Generic[OfferT]):
         return self.lanes[self.ranks.head[-1]].offers.head if self.ranks.head else None
 
     def serve_first(self) -> None:
-        """Count a turn of the party that made the first offer."""
+        """Count a turn for the party whose offer is first."""
         assert self.ranks.head is not None
         _, _, turn, _, party = self.ranks.head
         self.now = max(self.now, turn)

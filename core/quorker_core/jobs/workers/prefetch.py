@@ -64,7 +64,7 @@ def _top_up(tables: Tables, session: Session, request: PrefetchJobs) -> None:
     own = [tables.queues[name] for name in session.queues if name in tables.queues]
     while (count := min(total - session.busy, tables.tokens_left, tables.takes_left)) > 0:
         queues = [queue for queue in own if queue.has_next and not queue.paused]
-        queues = queues if shares else queues[:1]  # With weights, any of them may be next.
+        queues = queues if shares else queues[:1]  # With weights, any of the queues may be next.
         most = count if len(queues) == 1 else 1
         heads = {queue.name: _next_jobs(tables, queue, tasks, most) for queue in queues}
         if not heads or not all(heads.values()):

@@ -1,4 +1,4 @@
-"""Chooses another worker for a job if the one whose turn it is should not get it.
+"""Chooses another worker for a job if the worker whose turn it is should not get the job.
 
 A job skips workers that lack its task or its version, and is postponed while no worker has them.
 
@@ -102,9 +102,9 @@ def _runs_suspect(tables: Tables, session: Session) -> bool:
 
 def postpone_suspect(tables: Tables, job: Job) -> None:
     """Schedule a suspect that no session can take, so that it does not block its queue."""
-    tables.next_token()  # so that one entry does not postpone more than it could grant
+    tables.next_token()  # uses up a token, which limits how many jobs one log entry postpones
     if len(job.states) > 1 and job.states[-2].reason == ISOLATED:
-        job = forget_records(tables, job, 2)  # repeated offers would displace the real history
+        job = forget_records(tables, job, 2)  # repeated offers would push out the job's real transitions
     tables.queues.remove_job(job)
     postpone(tables, job, ISOLATED, OFFERED_AGAIN_MS)
 
@@ -112,7 +112,7 @@ def postpone_suspect(tables: Tables, job: Job) -> None:
 def defer(tables: Tables, job: Job) -> None:
     """Postpone a job whose task no worker has, as during a deployment. The delay doubles up to half
     a minute, and after `untaken_ms` the job is quarantined."""
-    tables.next_token()  # so that one entry does not defer more than it could grant
+    tables.next_token()  # uses up a token, which limits how many jobs one log entry defers
     since_lt = next((value for name, value in _data_before(job) if name == "since_lt"), None)
     if type(since_lt) is int:  # The job has been offered again since it was last postponed.
         job = forget_records(tables, job, 2)

@@ -33,7 +33,8 @@ PROMISES: Final = {
 
 
 class Sentence(NamedTuple):
-    """Tells one event. Its `tone` is "", "action", "lead", "ok", "warn" or "bad"."""
+    """Describes one event to the visitor. Its `tone` is "", "action", "lead", "ok", "warn" or
+    "bad"."""
 
     at_ns: int
     text: str
@@ -41,8 +42,8 @@ class Sentence(NamedTuple):
 
 
 class Narration:
-    """Tells one run. `own_instants` has the times of the visitor's actions, which the session
-    tells itself."""
+    """Describes the events of one run in sentences. `own_instants` has the times of the visitor's
+    actions, which the session describes itself."""
 
     def __init__(self, cluster: AnyPhases, story: Story, own_instants: list[int]) -> None:
         self.sentences: list[Sentence] = []

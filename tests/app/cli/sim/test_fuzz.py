@@ -30,7 +30,7 @@ def elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.fixture
 def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A core that sends before its disk has written."""
+    """Plant a bug: the core sends messages before its disk write is durable."""
     monkeypatch.setattr(RaftState, "hold", RaftState.send)
 
 
@@ -60,7 +60,7 @@ def test_failing_campaign_prints_commands_that_repeat_it(
         assert "breaks durable before sent: " in capsys.readouterr().out
 
 
-def test_campaign_as_json(capsys: Capture, hasty: None) -> None:
+def test_campaign_prints_json(capsys: Capture, hasty: None) -> None:
     del hasty
     assert main(["sim", "fuzz", "--jobs", "1", "--seeds", "5", "--keep-going", "-o", "json"]) == EXIT_REFUSED
     document = json.loads(capsys.readouterr().out)
@@ -180,7 +180,7 @@ def test_time_too_short_for_a_run_is_refused(capsys: Capture, monkeypatch: pytes
         ("--time soon", "'soon' is not a duration: write 90, 90s, 250ms, 10m, 2h or 1d"),
     ],
 )
-def test_mistakes_are_one_line(capsys: Capture, line: str, complaint: str) -> None:
+def test_usage_errors_are_one_line(capsys: Capture, line: str, complaint: str) -> None:
     assert main(["sim", "fuzz", *line.split()]) == EXIT_USAGE
     told = capsys.readouterr()
     assert told.out == ""

@@ -25,13 +25,13 @@ def test_matrix_names_the_oracle_that_found_a_bug(capsys: Capture) -> None:
     assert told.splitlines()[-1].startswith("1 of 1 found, 1 of them within 1,000 ordinary runs")
 
 
-def test_matrix_as_json(capsys: Capture) -> None:
+def test_matrix_is_printed_as_json(capsys: Capture) -> None:
     assert mutants("--only", "commit-quorum-too-small", "-o", "json") == EXIT_OK
     (row,) = json.loads(capsys.readouterr().out)
     assert (row["verdict"], row["found_by"]) == ("found", "commit on durable majority")
 
 
-def test_matrix_as_json_lines(capsys: Capture) -> None:
+def test_matrix_is_printed_as_json_lines(capsys: Capture) -> None:
     assert mutants("--only", "commit-quorum-too-small", "-o", "jsonl") == EXIT_OK
     (line,) = capsys.readouterr().out.splitlines()
     assert json.loads(line)["name"] == "commit-quorum-too-small"
@@ -45,7 +45,7 @@ def test_matrix_is_the_same_with_two_processes(capsys: Capture) -> None:
 
 
 def test_missed_bug_is_exit_code_1(capsys: Capture) -> None:
-    late = "snapshots-cost-the-entries-behind-them"  # it takes some fifty runs
+    late = "snapshots-cost-the-entries-behind-them"  # this bug takes about fifty runs to find
     assert mutants("--only", late, "--runs", "2") == EXIT_REFUSED
     assert capsys.readouterr().out.endswith(f"missed: {late}\n")
 

@@ -33,7 +33,7 @@ def small(tmp_path: Path) -> str:
 
 @pytest.fixture
 def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A core that sends before its disk has written."""
+    """Plant a bug: the core sends messages before its disk write is durable."""
     monkeypatch.setattr(RaftState, "hold", RaftState.send)
 
 
@@ -116,14 +116,14 @@ def test_expected_violation_is_exit_code_0(capsys: Capture, small: str, hasty: N
     assert "as expected" in capsys.readouterr().out
 
 
-def test_scenario_fails_if_its_situation_never_comes_up(capsys: Capture, small: str) -> None:
+def test_scenario_fails_if_its_situation_is_never_reached(capsys: Capture, small: str) -> None:
     Path(small).write_text('sometimes = ["fault crash"]\n' + SMALL)
     assert main(["sim", "run", small]) == EXIT_REFUSED
     assert "never came up, though the scenario is for it: fault crash\n" in capsys.readouterr().out
     assert main(["sim", "run", small, "--seed", "1"]) == EXIT_OK  # one seed need not reach everything
 
 
-def test_runs_as_json(capsys: Capture, small: str) -> None:
+def test_runs_are_printed_as_json(capsys: Capture, small: str) -> None:
     assert main(["sim", "run", small, "-o", "json"]) == EXIT_OK
     document = json.loads(capsys.readouterr().out)
     assert document["scenario"] == "small"
@@ -136,7 +136,7 @@ def test_runs_as_json(capsys: Capture, small: str) -> None:
     assert told.err.count("\n") > 20, "the story goes where it is in no program's way"
 
 
-def test_violation_as_json(capsys: Capture, small: str, hasty: None) -> None:
+def test_violation_is_printed_as_json(capsys: Capture, small: str, hasty: None) -> None:
     del hasty
     assert main(["sim", "run", small, "-o", "json"]) == EXIT_REFUSED
     (row,) = json.loads(capsys.readouterr().out)["runs"]
@@ -181,7 +181,7 @@ def test_exception_in_the_core_is_shown_with_its_traceback(
         ("dance", 'Unknown command "dance"'),
     ],
 )
-def test_mistakes_are_one_line_and_exit_code_2(capsys: Capture, line: str, complaint: str) -> None:
+def test_usage_errors_are_one_line_and_exit_code_2(capsys: Capture, line: str, complaint: str) -> None:
     assert main(["sim", *line.split()]) == EXIT_USAGE
     told = capsys.readouterr()
     assert told.out == ""

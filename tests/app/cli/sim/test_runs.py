@@ -21,7 +21,7 @@ Capture = pytest.CaptureFixture[str]
 
 @pytest.fixture
 def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A core that sends before its disk has written."""
+    """Plant a bug: the core sends messages before its disk write is durable."""
     monkeypatch.setattr(RaftState, "hold", RaftState.send)
 
 
@@ -35,7 +35,7 @@ def test_violation_is_explained_by_seed_and_by_token(capsys: Capture, hasty: Non
     assert capsys.readouterr().out == by_seed
 
 
-def test_explanation_and_diagram_as_json(capsys: Capture, tmp_path: Path, hasty: None) -> None:
+def test_explanation_and_diagram_are_printed_as_json(capsys: Capture, tmp_path: Path, hasty: None) -> None:
     del hasty
     file = tmp_path / "run.html"
     assert main(["sim", "explain", "--seed", "3", "-o", "json"]) == EXIT_REFUSED

@@ -26,7 +26,7 @@ Capture = pytest.CaptureFixture[str]
 
 @pytest.fixture
 def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A core that sends before its disk has written."""
+    """Plant a bug: the core sends messages before its disk write is durable."""
     monkeypatch.setattr(RaftState, "hold", RaftState.send)
 
 
@@ -48,7 +48,7 @@ def test_failing_seed_is_shrunk_to_a_small_scenario(capsys: Capture, tmp_path: P
     assert violation.oracle == "durable before sent"
 
 
-def test_shrunk_run_as_json(
+def test_shrunk_run_is_printed_as_json(
     capsys: Capture, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hasty: None
 ) -> None:
     del hasty
@@ -88,7 +88,7 @@ def test_interrupted_shrinking_writes_the_smallest_run(
     assert run_case(case).violation is not None
 
 
-def test_interrupted_shrinking_as_json(
+def test_interrupted_shrinking_is_printed_as_json(
     capsys: Capture, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hasty: None
 ) -> None:
     del hasty

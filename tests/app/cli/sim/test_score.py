@@ -41,7 +41,7 @@ def test_bad_option_is_refused(capsys, options, text):
 
 
 @pytest.mark.slow
-def test_campaign_fails_for_functions_that_never_ran_and_have_no_excuse(capsys, tmp_path):
+def test_campaign_fails_for_unlisted_functions_that_never_ran(capsys, tmp_path):
     options = ["--seeds", "1", "--jobs", "1", "--require-functions", "--failures", str(tmp_path)]
     assert main(["sim", "fuzz", *options]) == 1
     lines = capsys.readouterr().out.splitlines()
@@ -57,7 +57,7 @@ def test_campaign_fails_for_functions_that_never_ran_and_have_no_excuse(capsys, 
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
-def test_runs_without_a_job_store_miss_the_goals_for_lines(capsys):
+def test_runs_without_a_job_store_miss_the_line_coverage_goals(capsys):
     assert main(["sim", "lines", "--profile", "short", "--seeds", "1", "--jobs", "1", "-o", "json"]) == 1
     shares = {each["package"]: each["percent"] for each in json.loads(capsys.readouterr().out)}
     assert 0 == shares["quorker.durable"] < shares["quorker_core"] < 90

@@ -43,7 +43,7 @@ def total(numbers):
 
 @app.task(acks_late=True)
 def run_long(log):
-    """The first run never ends."""
+    """The first run of this task never ends."""
     is_first = not Path(log).read_text()
     with open(log, "a") as file:
         file.write("started\n")

@@ -90,7 +90,8 @@ def test_closing_returns_messages_without_acknowledgement(url, channel):
 
 @pytest.mark.parametrize(("prefetch", "entries"), [(2, 6), (8, 2)])
 def test_acknowledgements_share_log_entries(url, channel, monkeypatch, prefetch, entries):
-    """With 8 slots, four go together, and the last two when the channel closes."""
+    """With 8 slots, four acknowledgements are sent together, and the last two when the channel
+    closes."""
     monkeypatch.setattr(reader, "COALESCE_SECONDS", math.inf)
     sent, name = [], f"gathered-{prefetch}"
     send_reports = reader._Session._send_reports
@@ -132,7 +133,7 @@ def test_leader_may_delay_acknowledgements_only_while_slots_are_free(
             assert len(deferred) == kept
 
 
-def test_purge_deletes_what_waits(channel):
+def test_purge_deletes_the_waiting_messages(channel):
     for number in range(3):
         send(channel, "purged", number)
     assert channel.queue_declare("purged", passive=True).message_count == 3
@@ -167,7 +168,7 @@ def test_mailbox_gets_what_matches_its_pattern(channel):
         channel.connection.client.drain_events(timeout=60)
     (message,) = received
     assert message.body == b"\xffworker.up"
-    message.reject()  # nothing holds it
+    message.reject()  # harmless, because no lease holds a broadcast
 
 
 def test_mailbox_that_is_not_drained_stays_bounded(channel, monkeypatch):
@@ -230,7 +231,7 @@ def test_job_of_another_program_is_kept_as_failed(address, channel):
             job.result(timeout=60)
 
 
-def test_sending_without_members_fails_in_one_sentence(tmp_path, monkeypatch):
+def test_sending_without_members_fails_with_a_short_error(tmp_path, monkeypatch):
     from quorker.contrib.broker import client
 
     monkeypatch.setattr(client, "CALL_SECONDS", 1.0)
@@ -337,7 +338,7 @@ def test_consumer_reads_more_queues_than_one_session_can(channel):
     assert sorted(each.decode() for each in received) == [0, 63, 64]
 
 
-def test_refused_subscription_is_repeated_within_the_limit(channel, store_limits):
+def test_refused_subscription_is_retried_within_the_limit(channel, store_limits):
     store_limits(max_session_leases=4)
     send(channel, "limited", "a")
     assert consume(channel, ["limited"], 1)[0].decode() == "a"

@@ -33,8 +33,8 @@ def shop_at(address):
 
 @pytest.mark.slow
 def test_countdown_of_two_days_runs_once(tmp_path, monkeypatch):
-    """With a visibility timeout, it would be delivered again each hour. The member's clock starts
-    two days late, and catches up."""
+    """With a visibility timeout, the task would be delivered again each hour. The member's clock
+    starts two days late, and catches up."""
     right, late = time.time_ns, [48 * HOUR_NS]
     monkeypatch.setattr(time, "time_ns", lambda: right() - late[0])
     (address,) = free_addresses(1)
@@ -58,7 +58,7 @@ def test_countdown_of_two_days_runs_once(tmp_path, monkeypatch):
 
 @pytest.mark.slow
 def test_long_task_runs_once(app, monkeypatch):
-    """It outlasts several leases, as one of two hours would."""
+    """The task outlasts several leases, as a task of two hours would."""
     monkeypatch.setattr(client, "open_client", partial(client.open_client, session_ttl=LEASE_SECONDS))
     starts = []
 

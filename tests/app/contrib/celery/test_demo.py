@@ -12,7 +12,7 @@ DEMO = Path(__file__).resolve().parents[4] / "examples/celery_shop/demo.py"
 
 @pytest.mark.slow
 def test_no_task_is_lost_while_the_leader_is_killed():
-    """And the worker takes new tasks from the next leader."""
+    """The worker also takes new tasks from the next leader."""
     command = [sys.executable, DEMO, "--orders", "8", "--kills", "1"]
     ran = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=240, check=False)
     assert ran.returncode == 0, ran.stdout

@@ -17,7 +17,7 @@ from quorker_transport.client.client import Client
 SECONDS = 60
 
 
-def test_result_wakes_those_who_wait(app):
+def test_stored_result_wakes_waiting_callers(app):
     results = [app.AsyncResult(f"awaited-{number}") for number in range(3)]
     with ThreadPoolExecutor() as threads:
         waiting = [threads.submit(result.get, SECONDS) for result in results]
@@ -64,7 +64,7 @@ def test_too_large_result_is_refused(app):
 
 
 def test_part_of_a_chord_that_runs_twice_counts_once(app, url):
-    """As after the death of a worker, with late acknowledgement."""
+    """This happens after the death of a worker that acknowledges late."""
     callback = app.signature("shop.total", queue="totals")
     sender = Celery("shop", broker=url, backend=url, set_as_current=False)
     parts = [sender.AsyncResult(part) for part in ("first", "second")]
@@ -80,7 +80,7 @@ def test_part_of_a_chord_that_runs_twice_counts_once(app, url):
 
 
 def test_end_of_a_chord_costs_few_log_entries(app):
-    """Not one for each part."""
+    """The number of entries must not grow with the number of parts."""
     callback = app.signature("shop.total", queue="many")
     parts = [app.AsyncResult(f"part-{number}") for number in range(30)]
     app.backend.apply_chord(("large", parts), callback)
@@ -113,7 +113,7 @@ def test_chord_that_is_applied_again_calls_back_again(app):
 
 @pytest.mark.slow
 def test_reads_of_a_chord_part_do_not_grow_with_the_chord(app, monkeypatch):
-    """Each one read the whole header, so a thousand took minutes."""
+    """If each part read the whole header, a chord of a thousand parts would take minutes."""
     callback, size = app.signature("shop.total", queue="wide"), chords.ROWS_MAX + 1
     app.backend.apply_chord(("wide", [app.AsyncResult(f"wide-{number}") for number in range(size)]), callback)
     app.backend.set_chord_size("wide", size)
@@ -140,7 +140,7 @@ def test_generated_header_is_not_read_ahead(app):
 
 
 def test_part_that_runs_twice_at_the_same_time_fails_no_chord(app, monkeypatch):
-    """One of the two removes the outcomes while the other is about to read them."""
+    """One of the two runs removes the outcomes while the other is about to read them."""
     backend, callback = app.backend, app.signature("shop.total", queue="racing")
     callback_id, part = callback.freeze().id, Context(id="racer", group="race", chord=callback)
     backend.apply_chord(("race", [app.AsyncResult("racer")]), callback)

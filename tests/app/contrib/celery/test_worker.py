@@ -44,7 +44,7 @@ def test_unchanged_project_runs(app, start_worker):
 
 
 @pytest.mark.slow
-def test_events_and_remote_control_cost_the_log_nothing(app, start_worker):
+def test_events_and_remote_control_write_nothing_to_the_log(app, start_worker):
     def stored():
         """Events as jobs would need enqueues, and sessions to receive them."""
         rows = app.backend.client.query("sessions", "linearizable")
@@ -119,7 +119,7 @@ def test_other_pools_run_tasks(app, pool):
 def test_documented_urls_select_the_broker_and_the_backend():
     page = (ROOT / "docs/celery.md").read_text()
     names = {}
-    exec(page.partition("```python\n")[2].partition("```")[0], names)  # noqa: S102  # the page is ours
+    exec(page.partition("```python\n")[2].partition("```")[0], names)  # noqa: S102  # the code comes from our own docs
     app = names["app"]
     assert {app.connection().as_uri(), app.backend.as_uri()} == {names["members"]}
     assert app.connection().transport.driver_type == "quorker"

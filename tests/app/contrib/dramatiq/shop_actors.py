@@ -21,7 +21,7 @@ def add(a, b):
 
 @dramatiq.actor(store_results=True)
 def run_long(log):
-    """The first run never ends."""
+    """The first run of this actor never ends."""
     is_first = not Path(log).exists()
     with open(log, "a") as file:
         file.write("started\n")

@@ -24,7 +24,7 @@ ROOT = Path(__file__).resolve().parents[4]
 
 
 def jobs_of(broker, actor):
-    """Newest first."""
+    """Return the jobs of an actor, newest first."""
     return broker.client.query("jobs_by_task", task=actor)["rows"]
 
 
@@ -108,7 +108,7 @@ def test_code_of_the_docs_runs(address, working):
     names = {}
     for code in re.findall(r"```python\n(.*?)```", page, re.DOTALL):
         code = re.sub(r"10\.0\.0\.1:7701(,.*:7701)?", address, code)
-        exec(code, names)  # noqa: S102  # the page is ours
+        exec(code, names)  # noqa: S102  # the code comes from our own docs
 
     names["import_daily"]()
     with names["app"].connect(address), working(names["broker"]):
@@ -157,12 +157,13 @@ def test_too_large_messages_and_results_are_refused(broker, url):
 
 
 @pytest.mark.slow
-def test_sending_without_members_fails_in_one_sentence(tmp_path, monkeypatch):
+def test_sending_without_members_fails_with_a_short_error(tmp_path, monkeypatch):
     monkeypatch.setattr(client, "CALL_SECONDS", 1.0)
     with App("shop").node(tmp_path, workers=0, listen="127.0.0.1:0") as node:
         broker = QuorkerBroker(f"quorker://{node.address}")
         broker.enqueue(Message("default", "lost", (1,), {}, {}))
-    with pytest.raises(ConnectionClosed):  # this one may be sent before the client sees the end
+    # This message may be sent before the client notices the closed connection.
+    with pytest.raises(ConnectionClosed):
         broker.enqueue(Message("default", "lost", (2,), {}, {}))
     with pytest.raises(ConnectionClosed, match="no member can be reached"):
         broker.enqueue(Message("default", "lost", (3,), {}, {}))

@@ -32,7 +32,7 @@ def test_mutex_has_one_holder_at_a_time(backend):
 
 
 @pytest.mark.slow
-def test_window_limits_threads_that_race(backend):
+def test_window_rate_limit_holds_for_racing_threads(backend):
     window = WindowRateLimiter(backend, "window", limit=3, window=60)
 
     def try_it(_):
@@ -43,7 +43,7 @@ def test_window_limits_threads_that_race(backend):
         assert sum(threads.map(try_it, range(8))) == 3
 
 
-def test_barrier_wakes_those_who_wait(backend):
+def test_barrier_wakes_waiting_callers(backend):
     barrier = Barrier(backend, "barrier")
     assert [barrier.create(2), barrier.create(2)] == [True, False]
     with ThreadPoolExecutor() as threads:

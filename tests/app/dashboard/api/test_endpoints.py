@@ -11,12 +11,13 @@ METHODS = {"GET", "POST", "DELETE"}
 
 
 def check(document, schema, value):
-    """Against a schema of the description, which may refer to others."""
+    """Validate a value against a schema of the API description, which may refer to other
+    schemas."""
     Draft202012Validator({**schema, "components": document["components"]}).validate(value)
 
 
 def operations(document):
-    """Each with its method and path."""
+    """Return each operation of the API with its method and path."""
     for path, methods in document["paths"].items():
         for method, operation in methods.items():
             yield method, path, operation
@@ -45,7 +46,7 @@ async def test_every_operation_answers_as_described(shop, open_dashboard, has_jo
             names = {"job_id": job.id, "recurring_id": "nightly", "batch_id": batch.id, "worker": worker}
         for method, path, operation in operations(document):
             if path == "/events":
-                continue  # it never ends: see test_streams.py
+                continue  # this stream never ends; test_streams.py tests it
             address = document["servers"][0]["url"] + path.format(
                 **names, queue="mail", task="welcome", member_id=9, name="acme"
             )

@@ -33,7 +33,7 @@ async def refused(browser, method, path, **sent):
 
 
 @pytest.mark.trio
-async def test_result_of_an_enqueued_job(open_dashboard):
+async def test_api_returns_the_result_of_an_enqueued_job(open_dashboard):
     async with open_dashboard() as browser:
         job_id = await enqueued(browser, args=[42], kwargs={"name": "Ada \N{GRINNING FACE}"}, tags=["new"])
         found = await outcome(browser, job_id)
@@ -96,7 +96,7 @@ async def test_jobs_are_cancelled_requeued_and_deleted(open_dashboard):
 
 
 @pytest.mark.trio
-async def test_all_that_match_are_changed_unless_too_many(open_dashboard, monkeypatch):
+async def test_all_matching_jobs_are_changed_unless_there_are_too_many(open_dashboard, monkeypatch):
     monkeypatch.setattr(bulk, "STEP_SECONDS", 0)
     monkeypatch.setattr(bulk, "ROWS_AT_A_TIME", 2)
     async with open_dashboard(workers=0) as browser:
@@ -217,7 +217,7 @@ async def test_jobs_get_the_options_of_their_task(shop, open_embedded):
 
 
 @pytest.mark.trio
-async def test_longest_key_enqueues_a_list_once_with_one_audit_entry(open_embedded):
+async def test_longest_idempotency_key_enqueues_a_list_once_with_one_audit_entry(open_embedded):
     async def send(key):
         jobs = [{"task": "welcome", "args": [number]} for number in range(2)]
         return (

@@ -39,7 +39,7 @@ async def nothing(): ...
 
 
 async def read(program, count, last_id="", on_start=nothing, query=""):
-    """(the id of the last event, `count` jobs with their states)."""
+    """Return the id of the last event, and `count` jobs with their states."""
     text = ""
     async with aclosing(body(program, last_id, query)) as chunks:
         async for chunk in chunks:

@@ -43,7 +43,7 @@ async def test_all_matches_are_exported(shop, open_dashboard):
         await shop.tasks["receipt"].aenqueue(1)
         table = await browser.get(f"{API}/jobs.csv?q=task:welcome")
         assert table.headers["content-disposition"] == "attachment"
-        assert table.content.startswith(b"\xef\xbb\xbfid,")  # for Excel
+        assert table.content.startswith(b"\xef\xbb\xbfid,")  # Excel needs the byte order mark
         rows = list(csv.DictReader(io.StringIO(table.content.decode("utf-8-sig"), newline="")))
         assert len(rows) == 1001
         assert (rows[0]["tags"], rows[0]["priority"]) == ("'=cmd()", "-5")
@@ -54,7 +54,7 @@ async def test_all_matches_are_exported(shop, open_dashboard):
 
 
 @pytest.mark.trio
-async def test_empty_or_wrong_searches(open_dashboard):
+async def test_empty_and_invalid_searches_are_handled(open_dashboard):
     async with open_dashboard(workers=0) as browser:
         assert len((await browser.get(f"{API}/jobs.csv")).text.splitlines()) == 1
         assert (await browser.get(f"{API}/jobs.jsonl")).text == ""

@@ -45,7 +45,7 @@ def job(job_id, parent_id="", part="member"):
     return SimpleNamespace(id=job_id, parent_id=parent_id, part=part, task="t", has_all_arguments=False)
 
 
-def test_continuations_stand_at_the_right_of_their_parents():
+def test_continuations_are_drawn_to_the_right_of_their_parents():
     jobs = [
         job("a"),
         job("b"),

@@ -13,14 +13,14 @@ OWN = {"Sec-Fetch-Site": "same-origin"}
 
 
 async def edit(browser, see, job, **fields):
-    """What the browser shows afterwards."""
+    """Submit the edit form, and return the page that the browser shows afterwards."""
     answer = await browser.post(f"/jobs/{job.id}/edit", data=fields, headers=OWN)
     assert answer.status_code == 303, answer.text
     return see((await browser.get(answer.headers["location"])).text).text
 
 
 @pytest.mark.trio
-async def test_job_gets_other_arguments_and_keeps_all_else(shop, open_dashboard, see):
+async def test_edited_job_gets_other_arguments_and_keeps_everything_else(shop, open_dashboard, see):
     async with open_dashboard(workers=0) as browser:
         welcome = shop.tasks["welcome"]
         job = await welcome.using(priority=7, unique="one", delay=3600).aenqueue(1, name="Adda")

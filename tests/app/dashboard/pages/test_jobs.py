@@ -65,7 +65,7 @@ async def test_history_is_shown_by_hour_day_and_week(shop, open_dashboard, see):
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_job_leads_to_others_with_its_error(shop, open_dashboard, see):
+async def test_job_links_to_other_jobs_with_its_error(shop, open_dashboard, see):
     async with open_dashboard() as browser:
         jobs = [await shop.tasks["receipt"].aenqueue(number) for number in range(3)]
         for job in jobs:
@@ -81,7 +81,7 @@ async def test_job_leads_to_others_with_its_error(shop, open_dashboard, see):
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_words_of_an_error_lead_to_its_jobs(shop, open_dashboard, see):
+async def test_words_of_an_error_link_to_its_jobs(shop, open_dashboard, see):
     async with open_dashboard() as browser:
         await finished(await shop.tasks["receipt"].aenqueue(7, to="nobody"))
         for words in ("ValueError", "no address: nobody"):
@@ -94,7 +94,7 @@ async def test_words_of_an_error_lead_to_its_jobs(shop, open_dashboard, see):
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_text_of_jobs_stays_text(shop, open_dashboard, see):
+async def test_text_of_jobs_is_escaped(shop, open_dashboard, see):
     async with open_dashboard() as browser:
         jobs = [
             await shop.tasks["welcome"].aenqueue(1, name=HOSTILE),
@@ -201,7 +201,9 @@ async def test_page_api_and_python_say_why_a_job_is_not_running(shop, open_embed
 
 
 @pytest.mark.trio
-async def test_odd_tenant_has_a_link_to_its_jobs_and_is_exported_with_the_result(shop, open_embedded, see):
+async def test_tenant_with_an_odd_name_has_a_link_to_its_jobs_and_is_exported_with_the_result(
+    shop, open_embedded, see
+):
     tenant, name = 'O\'Brien "Sons", Inc', "\u0645\u06cc\u200c\u0631\u0648\u0645"
     async with open_embedded(workers=1) as (browser, _):
         await shop.tenants.aset(tenant, weight=2)

@@ -22,7 +22,8 @@ async def test_full_store_accepts_jobs_after_its_limit_is_raised(open_embedded, 
     async with open_embedded() as (browser, _):
         await browser.post(STORE, json={"max_jobs": 1})
         assert [await enqueue(), await enqueue()] == [201, 409]
-        assert see((await browser.get("/")).text).links().count("/store") == 2  # also beside the finding
+        # One link is in the menu, and one beside the finding.
+        assert see((await browser.get("/")).text).links().count("/store") == 2
         changed = (await browser.post(STORE, json={"max_jobs": 9, "max_state_bytes": 1})).json()
         assert (changed["jobs"], changed["limits"]["max_jobs"], await enqueue()) == (1, 9, 409)
         shown = await press(browser, "/store", max_jobs="", max_state_bytes="64", least_retention_ms="2 h")

@@ -19,7 +19,7 @@ town = SimpleNamespace(bank=None, db=None, mails=None, ledger=None, seats=None, 
 
 
 class Bank:
-    """It pays once for each key."""
+    """A bank that pays once for each key."""
 
     def __init__(self):
         self.paid = []
@@ -275,7 +275,7 @@ def next_step_runs_once(world, task):
 
 
 class Ledger:
-    """It refuses a fence that is smaller than one it has seen."""
+    """A ledger that refuses a fence smaller than one it has seen."""
 
     def __init__(self):
         self.numbers = {}
@@ -393,7 +393,7 @@ def account_is_active(world, start):
 
 
 class Site:
-    """It refuses a version that is older than what it shows."""
+    """A site that refuses a version older than the one it shows."""
 
     def __init__(self):
         self.price = None
@@ -432,7 +432,7 @@ def site_shows_the_newest_price(world, task):
 
 
 class Seats:
-    """It refuses a fence that is smaller than one it has seen."""
+    """A booking system that refuses a fence smaller than one it has seen."""
 
     def __init__(self):
         self.taken = {}
@@ -477,7 +477,7 @@ def paid_seat_is_taken(world, task):
     assert (list(seats.taken), bank.paid) == ([7], [(7, 20)])
 
 
-# (scenario, its bug, its right twin, the fault that shows the bug)
+# (buggy scenario, its bug, the corrected scenario, the fault that shows the bug)
 PAIRS = [
     (charged_once, charge, charge_with_key, "dies"),
     (order_is_paid_once, pay_order, pay_order_with_key, "dies"),

@@ -21,10 +21,10 @@ notes = Notes()
 
 
 def strike(name):
-    """The first attempt only."""
+    """Send the signal to this process, but only in the first attempt."""
     if name and not Path(name).exists():
         Path(name).write_text(str(os.getpid()))
-        signal.raise_signal(signal.Signals[name])  # in this thread, which must not run ahead
+        signal.raise_signal(signal.Signals[name])  # signal this thread, so that it cannot run any further
 
 
 @app.task

@@ -102,7 +102,7 @@ RULES = [
     *(("trio", each) for each in (*ASYNC, enqueue_on_thread_of_trio)),
     *(("asyncio", each) for each in (*ASYNC, enqueue_on_thread_of_asyncio)),
 ]
-"""Each: where the task runs, and its function."""
+"""Each entry says where the task runs, and gives its function."""
 TASKS = [
     app.task(name=f"{place}:{each.__name__}", runs_in=place, retry=NO_RETRY)(each) for place, each in RULES
 ]

@@ -39,7 +39,7 @@ def payroll(pay_row):
     return app, scenario
 
 
-def test_each_line_of_a_loop_is_struck_whatever_the_budget():
+def test_faults_hit_each_line_of_a_loop_whatever_the_budget():
     def pay_row(bank, row):
         if row == 2:
             bank.pay(row, False)
@@ -51,7 +51,7 @@ def test_each_line_of_a_loop_is_struck_whatever_the_budget():
 
 
 @pytest.mark.slow
-def test_other_iterations_are_struck_before_pairs_of_faults():
+def test_faults_hit_other_iterations_before_pairs_of_faults_are_tried():
     with pytest.raises(AssertionError, match="One fault is enough"):
         try_faults(*payroll(lambda bank, row: bank.pay(row, row != 2)))
 

@@ -111,7 +111,7 @@ def test_hypothesis_finds_the_smallest_input():
     assert "ann" not in caught.value.__notes__[0]
 
 
-def test_mistakes_are_named():
+def test_misuse_is_explained():
     with pytest.raises(ConfigurationError, match="write def instead of async def"):
 
         @survives(app)

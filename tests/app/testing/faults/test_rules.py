@@ -18,7 +18,7 @@ REFUSED = {
     "trio:blocking_enqueue": "BlockingCall",
     "asyncio:blocking_enqueue": "BlockingCall",
 }
-"""Of the rules, those that depend on the kind of task."""
+"""These are the checks that depend on the kind of task."""
 
 
 @pytest.fixture(scope="module")
@@ -41,7 +41,7 @@ def outcome(job):
     """The error type and the first line, without the id of the job; or what it returned."""
     try:
         return "returned", repr(job.result(timeout=PATIENCE))
-    except Exception as error:  # noqa: BLE001  # all are compared
+    except Exception as error:  # noqa: BLE001  # any error is compared
         return type(error).__name__, str(error).partition("\n")[0].replace(job.id, "ID")
 
 
@@ -52,14 +52,14 @@ def test_production_refuses_what_depends_on_the_kind_of_task(in_production):
 
 
 @pytest.mark.slow
-def test_testing_has_the_rules_of_production(rules, in_production):
+def test_app_testing_refuses_what_production_refuses(rules, in_production):
     with rules.app.testing() as quorker:
         jobs = [task.enqueue() for task in rules.TASKS]
         quorker.drain()
         assert {task.name: outcome(job) for task, job in zip(rules.TASKS, jobs, strict=True)} == in_production
 
 
-def test_world_has_the_rules_of_production(rules, in_production):
+def test_fault_test_world_refuses_what_production_refuses(rules, in_production):
     def scenario(world):
         jobs = [task.enqueue() for task in rules.TASKS]
         world.run()

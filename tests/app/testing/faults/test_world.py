@@ -28,12 +28,12 @@ away = SimpleNamespace(bank=None, log=None, cache=None)
 
 
 def try_faults(app, scenario, **options):
-    """Single faults are enough here."""
+    """Run the scenario with single faults, which are enough here."""
     return faults.try_faults(app, scenario, runs=0, **options)
 
 
 class Log(list):
-    """Calls to it are points."""
+    """A log whose calls are points at which faults can happen."""
 
     def note(self, *what):
         self.append(what if len(what) > 1 else what[0])
@@ -80,7 +80,7 @@ def test_every_kind_of_task_waits_in_virtual_time(app):
     assert try_faults(app, scenario).singles > 20
 
 
-def test_faults_strike_in_the_tasks_of_a_nursery(app):
+def test_faults_hit_the_tasks_of_a_nursery(app):
     @app.task
     async def charge_both():
         async with trio.open_nursery() as nursery:
@@ -262,7 +262,7 @@ def test_arguments_can_be_watched(app):
 
 
 def test_fault_test_runs_inside_a_notebooks_event_loop(app):
-    """There, an asyncio loop runs in the same thread."""
+    """In a notebook, an asyncio loop runs in the same thread."""
 
     @app.task
     def note():
@@ -361,7 +361,7 @@ def charged_twice(world):
     assert bank.paid
 
 
-def test_replay_fails_again_and_passes_after_the_cure():
+def test_replay_fails_again_and_passes_after_the_fix():
     with pytest.raises(AssertionError) as caught:
         try_faults(corpus, lambda world: charged_once(world, charge))
     replay = eval(caught.value.__notes__[0].partition("Again: replay=")[2])
@@ -371,7 +371,7 @@ def test_replay_fails_again_and_passes_after_the_cure():
     assert try_faults(corpus, lambda world: charged_once(world, charge_with_key), replay=cured).runs == 1
 
 
-def test_fault_that_does_not_strike_is_reported():
+def test_fault_that_never_happens_is_reported():
     with pytest.raises(ConfigurationError, match="did not get to"):
         try_faults(corpus, lambda world: charged_once(world, charge), replay="pack(7): at the end | dies")
     with pytest.raises(InvalidInput, match="copy it from the report"):
@@ -426,7 +426,7 @@ def test_fakes_of_earlier_runs_are_refused():
         (lambda world: None, "no job or request has run"),
     ],
 )
-def test_mistakes_are_named(act, message):
+def test_misuse_is_explained(act, message):
     with pytest.raises((InvalidInput, ConfigurationError), match=message):
         try_faults(corpus, act)
 

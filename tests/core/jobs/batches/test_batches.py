@@ -57,7 +57,7 @@ class Made:
 
     @property
     def callback_states(self) -> str:
-        """Of the callbacks for success, failure and completion."""
+        """Return the states of the callbacks for success, failure and completion."""
         return " ".join(self._lone.state(job_id) for job_id in self.callbacks)
 
     def read(self) -> Any:
@@ -372,7 +372,7 @@ def test_grant_of_a_member_names_its_batch(lone: LoneStore) -> None:
 
 
 def test_grant_of_a_callback_names_the_batch_it_follows(lone: LoneStore) -> None:
-    """It is no member of that batch."""
+    """The callback is not a member of that batch."""
     made = Made(lone)
     lone.worker("callbacks")
     grant = lone.take_grant()
@@ -436,7 +436,8 @@ def test_succeeded_batch_expires_sooner_and_pending_ones_never() -> None:
     assert list(lone.store.batches) == [pending.id]
     lone.pass_time(100 * DAY)
     assert list(lone.store.batches) == [pending.id]
-    lone.do(SetJobState(made.callbacks[0], "Awaiting", "", ()))  # the batch is gone: it waits for nothing
+    # The batch is gone, so the callback waits for nothing.
+    lone.do(SetJobState(made.callbacks[0], "Awaiting", "", ()))
     assert lone.state(made.callbacks[0]) == "Awaiting"
 
 
@@ -485,7 +486,7 @@ def test_batches_and_members_are_paged(lone: LoneStore) -> None:
     assert (len(members["rows"]), len(rest["rows"]), members["total"]) == (2, 1, 3)
 
 
-def test_graph_has_members_then_continuations_then_callbacks(lone: LoneStore) -> None:
+def test_batch_graph_lists_members_then_continuations_then_callbacks(lone: LoneStore) -> None:
     made = Made(lone, MEMBER, NewJob("next", parent_id="#0"), MEMBER)
     (other,) = lone.enqueue(NewJob("other", parent_id=made.members[2]))
     rows = lone.store.query("batch_graph", {"batch_id": made.id})

@@ -159,7 +159,7 @@ def test_storage_api_commands_are_1_to_34_and_compound_ones_from_64() -> None:
     assert [getattr(commands, name).OP for name in STORAGE_API] == list(range(1, 35))
     assert [getattr(commands, name).OP for name in COMPOUND] == list(range(64, 84))
     assert [getattr(commands, name).OP for name in RECURRING] == list(range(84, 89))
-    assert commands.ReplaceSessions.OP == 96  # after those that are kept for later
+    assert commands.ReplaceSessions.OP == 96  # the numbers in between are reserved
     assert commands.ClaimDigest.OP == 97
     assert (commands.EnqueueBatch.OP, commands.CancelBatch.OP) == (89, 90)
     assert (commands.WriteJournal.OP, commands.SetServerPaused.OP) == (98, 99)
@@ -262,7 +262,7 @@ JOBS: list[Any] = [
 
 
 @pytest.mark.parametrize(("job", "fits"), JOBS)
-def test_bounds_of_a_job(job: list[Any], fits: bool) -> None:
+def test_job_with_a_value_out_of_bounds_is_refused(job: list[Any], fits: bool) -> None:
     wire = [70, [job]]
     if fits:
         assert encode(decode(wire)) == wire
@@ -279,13 +279,13 @@ RETENTIONS: list[tuple[Any, bool]] = [
 
 
 @pytest.mark.parametrize(("retention", "fits"), RETENTIONS)
-def test_bounds_of_a_retention(retention: Any, fits: bool) -> None:
-    test_bounds_of_a_job(
+def test_retention_out_of_bounds_is_refused(retention: Any, fits: bool) -> None:
+    test_job_with_a_value_out_of_bounds_is_refused(
         ["a", b"", "default", 0, 0, None, 0, None, "", 0, "", "success", [], [], retention], fits
     )
 
 
-def test_bounds_of_reports() -> None:
+def test_report_with_a_value_out_of_bounds_is_refused() -> None:
     decode([71, "j", 1, b"x" * bounds.WIDE_VALUE_MAX])
     decode([72, "j", 1, "t" * 200, "m" * 4096, "s" * 16384])
     for wire in (
@@ -373,7 +373,7 @@ def decoded_jobs(*jobs: Any) -> Any:
 
 
 @given(st.lists(SHORT_FIELDS, max_size=4) | SHORT_FIELDS | st.tuples(SHORT_FIELDS, SHORT_FIELDS))
-def test_job_among_many_is_decoded_as_it_is_alone(job: Any) -> None:
+def test_job_in_a_bulk_command_decodes_as_it_does_alone(job: Any) -> None:
     alone, other = decoded_jobs(job), NewJob("t")
     assert decoded_jobs(["t", b""], job, ["t", b""]) == (
         alone if type(alone) is str else (other, *alone, other)
@@ -381,7 +381,7 @@ def test_job_among_many_is_decoded_as_it_is_alone(job: Any) -> None:
 
 
 @pytest.mark.parametrize("options", [[True, 0, [1]], [1.0, 0, [1]], [1, False, [1]], [1, 0, [True]]])
-def test_option_that_only_equals_a_valid_one_is_refused(options: list[Any]) -> None:
+def test_option_that_equals_a_valid_value_but_has_another_type_is_refused(options: list[Any]) -> None:
     good, bad = ["t", b"", "q", 1, 0, [1]], ["t", b"", "q", *options]
     assert "must be a whole number" in decoded_jobs(good, bad, good)
 
@@ -431,12 +431,12 @@ def test_options_that_jobs_share_are_encoded_once() -> None:
 
 
 @pytest.mark.parametrize("number", [70.0, True, "70", None, 71])
-def test_jobs_under_another_number_are_refused(number: object) -> None:
+def test_job_list_under_another_command_number_is_refused(number: object) -> None:
     with pytest.raises(BadCommand):
         commands.decode([number, [["t", b""]]])
 
 
-def test_only_a_lone_keep_alive_is_a_renewal() -> None:
+def test_only_a_group_with_just_a_keep_alive_counts_as_a_renewal() -> None:
     def group(*sent):
         return encode_group(2**62, 2**40, [(2**40, encode(each)) for each in sent])
 

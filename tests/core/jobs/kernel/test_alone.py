@@ -16,7 +16,7 @@ FEATURES = re.compile(
     r"|(?<!command)(?<!commands\.)batch|\bschedules\b|storage.api|hangfire",
     re.IGNORECASE,
 )
-"""A `CommandBatch` is a log entry, and not a batch of jobs."""
+"""Words that name features. `CommandBatch` is exempt: it is a log entry, not a batch of jobs."""
 
 
 def test_files_of_the_kernel_mention_no_feature():
@@ -25,7 +25,7 @@ def test_files_of_the_kernel_mention_no_feature():
     assert [(path.name, word) for path in files for word in FEATURES.findall(path.read_text())] == []
 
 
-def test_job_store_fills_in_every_hook():
+def test_job_store_implements_every_hook_of_the_kernel():
     hooks = {name for name, value in vars(Hooks).items() if callable(value)}
     assert hooks <= vars(JobStore).keys()
 

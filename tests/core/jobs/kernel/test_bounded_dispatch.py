@@ -44,7 +44,7 @@ def test_level_5_grants_all_jobs_in_one_entry():
     assert count(lone, "Processing") == 10
 
 
-def test_jobs_of_an_unknown_task_are_postponed_in_pieces():
+def test_jobs_of_an_unknown_task_are_postponed_in_chunks():
     lone = LoneStore(FOUR_AT_A_TIME)
     *_, known = lone.enqueue(*[c.NewJob("new")] * 9, JOB)
     subscribe(lone, slots=1)

@@ -94,7 +94,7 @@ DELAYS = [delayed, continued, retried, postponed, rescheduled]
 
 @pytest.mark.parametrize("ahead", AHEAD)
 @pytest.mark.parametrize("plan", DELAYS)
-def test_delay_planned_by_a_clock_ahead_ends_in_time(lone: LoneStore, plan, ahead: int) -> None:
+def test_delay_planned_while_the_clock_was_ahead_ends_on_time(lone: LoneStore, plan, ahead: int) -> None:
     lone.wt += ahead
     job_id = plan(lone)
     lone.wt -= ahead
@@ -122,8 +122,8 @@ def test_delay_planned_before_the_clock_is_set_back_ends_in_time(lone: LoneStore
 
 @pytest.mark.parametrize("ahead", AHEAD)
 @pytest.mark.parametrize("plan", DELAYS)
-def test_delay_that_level_3_planned_by_a_clock_ahead_ends_in_time(plan, ahead: int) -> None:
-    """As in a directory of 0.1.0, whose wall time stays that of the wrong clock."""
+def test_delay_planned_at_level_3_while_the_clock_was_ahead_ends_on_time(plan, ahead: int) -> None:
+    """This is the case in a directory of 0.1.0, whose wall time stays that of the wrong clock."""
     lone = LoneStore(level=3)
     lone.wt += ahead
     job_id = plan(lone)
@@ -136,8 +136,8 @@ def test_delay_that_level_3_planned_by_a_clock_ahead_ends_in_time(plan, ahead: i
 
 
 @pytest.mark.parametrize("level", [3, NEWEST])
-def test_job_for_an_instant_waits_for_it(level: int) -> None:
-    """It is about the wall clock, so only a right one decides."""
+def test_job_scheduled_for_an_instant_waits_until_that_instant(level: int) -> None:
+    """An instant refers to the wall clock, so only a correct clock may release the job."""
     lone = LoneStore(level=level)
     lone.wt += HOUR
     (job_id,) = lone.enqueue(NewJob("t", at_wt=FIRST_WT + 2 * HOUR))
@@ -153,8 +153,8 @@ def test_job_for_an_instant_waits_for_it(level: int) -> None:
     assert (lone.state(job_id), lone.state(other)) == ("Enqueued", "Enqueued")
 
 
-def test_wall_clock_decides_as_long_as_it_is_right(lone: LoneStore) -> None:
-    """After an hour without a cluster, delays have passed."""
+def test_delay_follows_the_wall_clock_as_long_as_that_clock_is_right(lone: LoneStore) -> None:
+    """After the cluster was down for an hour, the delays have passed."""
     job_id = delayed(lone)
     lone.wt += HOUR
     lone.maintain()
@@ -170,7 +170,7 @@ def test_delayed_jobs_become_due_in_chunks() -> None:
     assert {lone.state(each) for each in ids} == {"Enqueued"}
 
 
-def test_no_job_has_run_for_less_than_no_time(lone: LoneStore) -> None:
+def test_duration_of_a_job_is_never_negative(lone: LoneStore) -> None:
     worker = lone.worker()
     (job_id,) = lone.enqueue()
     lone.wt -= HOUR
@@ -191,7 +191,7 @@ SCHEDULES = [
 
 
 def fired(lone: LoneStore) -> list[int]:
-    """The slots, in ms after the start. None fired twice, and none early."""
+    """Return the fired slots in ms after the start, and check that none fired twice or early."""
     found = slots(lone)
     assert max(Counter(found).values(), default=1) == 1
     assert all(
@@ -202,7 +202,7 @@ def fired(lone: LoneStore) -> list[int]:
 
 @pytest.mark.parametrize("ahead", AHEAD)
 @pytest.mark.parametrize("schedule", [each for each in SCHEDULES if each.misfire != "all"])
-def test_recurring_job_fires_on_after_a_clock_was_ahead(
+def test_recurring_job_keeps_firing_after_a_clock_was_ahead(
     lone: LoneStore, ahead: int, schedule: SetRecurring
 ) -> None:
     lone.careful = False
@@ -236,7 +236,9 @@ def test_interval_keeps_its_distance_when_the_clock_is_set_back(
 
 
 @pytest.mark.parametrize("schedule", SCHEDULES[2:4])
-def test_missed_slots_of_a_clock_ahead_are_made_up_for_once(lone: LoneStore, schedule: SetRecurring) -> None:
+def test_slots_skipped_by_a_clock_jump_forward_fire_only_once(
+    lone: LoneStore, schedule: SetRecurring
+) -> None:
     """The leader cannot tell a clock that was set from an hour without a cluster."""
     lone.careful = False
     lone.do(schedule)
@@ -264,7 +266,7 @@ def test_slots_that_fired_early_do_not_fire_a_year_later(schedule: SetRecurring)
 
 @pytest.mark.parametrize("ahead", AHEAD)
 @pytest.mark.parametrize("schedule", SCHEDULES[:2])
-def test_recurring_job_of_level_3_fires_on_after_a_clock_was_ahead(
+def test_recurring_job_from_level_3_keeps_firing_after_a_clock_was_ahead(
     ahead: int, schedule: SetRecurring
 ) -> None:
     lone = LoneStore(careful=False, level=3)
@@ -280,7 +282,7 @@ def test_recurring_job_of_level_3_fires_on_after_a_clock_was_ahead(
     assert len(fired(lone)) - before >= 4
 
 
-def test_plan_that_level_3_moved_ahead_without_firing_is_made_anew() -> None:
+def test_schedule_that_level_3_moved_ahead_without_firing_is_planned_again() -> None:
     """The clock was ahead, and the slots until then were too old for their grace."""
     lone = LoneStore(careful=False, level=3)
     lone.do(by_cron(misfire="skip", grace_ms=SECOND))
@@ -306,8 +308,9 @@ def test_slots_that_level_3_fired_do_not_fire_again() -> None:
     assert len(fired(lone)) == before + 9
 
 
-def test_cron_expression_that_follows_an_interval_fires_on_after_a_clock_was_ahead() -> None:
-    """Level 3 cannot tell their slots apart, and there are more than it is worth remembering."""
+def test_schedule_changed_from_interval_to_cron_keeps_firing_after_a_clock_was_ahead() -> None:
+    """Level 3 cannot tell the slots of the two schedules apart, and there are too many to
+    remember."""
     lone = LoneStore(careful=False, level=3)
     lone.do(every(2 * DAY, misfire="all"))
     run(lone, 3 * STRETCHES_MAX * DAY, DAY)
@@ -371,8 +374,8 @@ def test_leader_replans_without_other_work(lone: LoneStore) -> None:
     assert lone.store.recurring["r"].next_wt <= lone.wt + MINUTE + CLOCK_ERROR_MS
 
 
-def test_fired_slots_are_kept_in_few_stretches(lone: LoneStore) -> None:
-    """After so many interruptions, the shortest ones count as fired."""
+def test_fired_slots_are_remembered_in_a_bounded_number_of_ranges(lone: LoneStore) -> None:
+    """When there are too many gaps between fired slots, the shortest gaps count as fired."""
     lone.careful = False
     lone.do(by_cron())
     for nth in range(2 * STRETCHES_MAX):

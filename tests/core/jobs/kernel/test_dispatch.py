@@ -101,7 +101,7 @@ def test_sessions_take_turns(lone: LoneStore) -> None:
     assert whose(lone) == workers * 2
 
 
-def test_turns_continue_across_entries(lone: LoneStore) -> None:
+def test_sessions_keep_taking_turns_across_log_entries(lone: LoneStore) -> None:
     workers = [lone.worker(slots=2, name=f"w{number}") for number in range(3)]
     order: list[int] = []
     for _ in range(6):
@@ -139,7 +139,7 @@ def test_zero_slots_drain_a_session(lone: LoneStore) -> None:
     assert lone.take_grant().task == "c"
 
 
-def test_new_subscription_replaces_the_old(lone: LoneStore) -> None:
+def test_new_subscription_replaces_the_old_one(lone: LoneStore) -> None:
     worker = lone.worker("a")
     lone.do(Subscribe(("b",), 1), worker)
     lone.enqueue(NewJob("t", queue="a"), NewJob("t", queue="b"))
@@ -278,20 +278,20 @@ def test_released_job_of_a_paused_queue_waits(lone: LoneStore) -> None:
 
 
 def able(lone: LoneStore, *tasks: str, slots: int = 1, queues: tuple[str, ...] = ("default",)) -> int:
-    """A worker that announces its tasks, and lives on."""
+    """Open a worker session that declares its tasks and does not expire."""
     session = lone.open(ttl_ms=DAY_MS)
     lone.do(Subscribe(queues, slots, tasks=tasks), session)
     return session
 
 
 def test_job_skips_workers_that_lack_its_task(lone: LoneStore) -> None:
-    """As during a deployment: the old worker keeps its turn for the tasks it has."""
+    """This happens during a deployment. The old worker keeps its turn for the tasks that it has."""
     old, new = able(lone, "old", slots=5), able(lone, "new", "old", slots=2)
     lone.enqueue(NewJob("new"), NewJob("old"), NewJob("new"))
     assert whose(lone) == [new, old, new]
 
 
-def test_job_that_no_free_worker_can_run_goes_to_the_next_in_turn_at_level_3() -> None:
+def test_level_3_grants_a_job_to_the_next_worker_even_if_it_lacks_the_task() -> None:
     lone = LoneStore(level=3)
     old, new = able(lone, "old", slots=5), able(lone, "new")
     able(lone, "new", queues=("other",))
@@ -349,7 +349,7 @@ def test_latency_includes_the_wait_for_a_worker_with_the_task(patient: LoneStore
     assert patient.job(new).states[-1].data[0] == ("latency_ms", 150_000)
 
 
-def test_offers_of_a_job_without_a_worker_become_rarer(patient: LoneStore) -> None:
+def test_job_without_a_worker_is_offered_less_and_less_often(patient: LoneStore) -> None:
     able(patient, "old")
     (new,) = patient.enqueue(NewJob("new"))
     waits: list[int] = []
@@ -373,7 +373,7 @@ def test_job_is_quarantined_after_no_worker_has_had_its_task_for_a_day(patient: 
     assert patient.state(new) == "Scheduled", "it has another day"
 
 
-def test_wait_for_a_task_is_a_limit_of_the_store(patient: LoneStore) -> None:
+def test_time_to_wait_for_a_worker_with_the_task_is_a_store_limit(patient: LoneStore) -> None:
     able(patient, "old")
     patient.do(SetLimits((*[None] * 18, 5_000)))
     (new,) = patient.enqueue(NewJob("new"))
@@ -388,7 +388,7 @@ def test_wait_for_a_task_is_a_limit_of_the_store(patient: LoneStore) -> None:
     )
 
 
-def test_leader_of_a_store_with_limits_proposes_them_once(patient: LoneStore) -> None:
+def test_leader_proposes_its_configured_limits_only_once(patient: LoneStore) -> None:
     for store in (
         LoneStore(Limits(max_jobs=3), level=3),
         LoneStore(Limits(max_jobs=3, untaken_ms=5), level=3),
@@ -399,13 +399,15 @@ def test_leader_of_a_store_with_limits_proposes_them_once(patient: LoneStore) ->
         assert store.store.limits.max_jobs == 3
 
 
-def test_job_for_a_busy_worker_goes_to_one_that_postpones_it(patient: LoneStore) -> None:
+def test_job_whose_capable_worker_is_busy_goes_to_another_worker_that_postpones_it(
+    patient: LoneStore,
+) -> None:
     busy, old = able(patient, "new"), able(patient, "old")
     patient.enqueue(NewJob("new"), NewJob("new"))
     assert whose(patient) == [busy, old]
 
 
-def test_worker_that_declares_no_tasks_may_have_each(patient: LoneStore) -> None:
+def test_worker_that_declares_no_tasks_gets_jobs_of_any_task(patient: LoneStore) -> None:
     silent = patient.worker()
     patient.enqueue(NewJob("new"))
     assert whose(patient) == [silent]

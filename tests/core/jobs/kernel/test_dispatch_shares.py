@@ -24,7 +24,7 @@ def fill(lone: LoneStore, **counts: int) -> None:
 
 
 def work(lone: LoneStore, session: int, jobs: int) -> str:
-    """The queues of the next jobs, in order."""
+    """Run the next jobs, and return their queues in order."""
     found = ""
     for _ in range(jobs):
         grant = lone.take_grant()
@@ -50,7 +50,7 @@ def test_slots_are_shared_by_weight(lone: LoneStore) -> None:
     assert Counter(grant.queue for grant in lone.take_grants()) == {"a": 6, "b": 2}
 
 
-def test_empty_queue_leaves_its_share_to_others_without_saving_it(
+def test_empty_queue_leaves_its_share_to_others_and_saves_no_credit(
     lone: LoneStore,
 ) -> None:
     session = lone.open()

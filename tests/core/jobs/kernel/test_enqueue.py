@@ -106,7 +106,7 @@ def test_requeued_job_takes_its_key_back_if_it_is_free(lone: LoneStore) -> None:
     assert lone.enqueue(NewJob("t", unique_key="k")) == (second,)
 
 
-def test_unique_window_outlives_its_job(lone: LoneStore) -> None:
+def test_unique_key_with_a_time_window_is_held_after_its_job_ends(lone: LoneStore) -> None:
     spec = NewJob("t", unique_key="k", unique_ms=1000)
     (first,) = lone.enqueue(spec)
     lone.do(DeleteJob(first))
@@ -125,7 +125,7 @@ def test_unique_window_ends_on_time_without_maintenance(lone: LoneStore) -> None
 
 
 def test_key_held_until_start_is_free_when_its_job_starts(lone: LoneStore) -> None:
-    """Neither a retry nor a requeue takes it back."""
+    """Neither a retry nor a requeue takes the key back."""
     spec = NewJob("t", unique_key="k", unique_ms=UNTIL_START, retry=RetryPolicy(attempts=1, delays_ms=(0,)))
     first, again = lone.enqueue(spec, spec)
     assert first == again

@@ -29,7 +29,7 @@ from tests.support.store_traffic import SMALL_LIMITS, StoreTraffic
 
 
 class BulkTraffic(StoreTraffic):
-    """Half of its commands enqueue simple jobs or complete them."""
+    """Traffic in which half of the commands enqueue simple jobs or complete them."""
 
     def _command(self):
         kind = self.random.random()
@@ -50,7 +50,9 @@ class BulkTraffic(StoreTraffic):
 @pytest.mark.slow
 @settings(max_examples=settings().max_examples // 8 + 1)
 @given(st.integers(0, 2**32), st.sampled_from([*LEVELS]), st.sampled_from([6, 2, 1]))
-def test_lists_and_packing_lead_to_the_same_store(seed: int, level: int, history_max: int) -> None:
+def test_bulk_operations_and_packing_of_jobs_do_not_change_the_stores_state(
+    seed: int, level: int, history_max: int
+) -> None:
     traffic, other = BulkTraffic(seed, level), JobStore(SMALL_LIMITS, level=level)
     traffic.store.wanted = replace(SMALL_LIMITS, history_max=history_max)
     for number, (data, outcome) in enumerate(traffic.entries(80)):
@@ -68,7 +70,7 @@ def test_lists_and_packing_lead_to_the_same_store(seed: int, level: int, history
 
 @pytest.mark.parametrize("is_packed", [False, True])
 def test_jobs_are_evicted_whether_packed_or_not(is_packed: bool) -> None:
-    """A cluster that has run for a while evicts one for each new job."""
+    """A cluster that has run for a while evicts one job for each new job."""
     lone = LoneStore(Limits(max_jobs=3, succeeded_ttl_ms=1000), careful=False, level=NEWEST)
     worker = lone.worker(slots=3)
     first, *_ = lone.enqueue(*[NewJob("send", b"x")] * 3)
@@ -96,7 +98,7 @@ def test_restored_jobs_take_as_little_memory_as_before(level: int) -> None:
 
 
 def test_snapshot_keeps_jobs_as_they_were() -> None:
-    """It shares its chunks with the store."""
+    """The snapshot shares its chunks with the store, which keeps changing."""
     lone = LoneStore(careful=False, level=NEWEST)
     for _ in range(6):
         lone.enqueue(*[NewJob("send", b"x")] * 500)
@@ -141,7 +143,8 @@ def measure(rounds: int, slots: int, is_restored: bool) -> tuple[int, int]:
 @pytest.mark.parametrize("is_restored", [False, True])
 @pytest.mark.parametrize(("slots", "bytes_max"), [(0, 385), (500, 500)], ids=["waiting", "succeeded"])
 def test_memory_of_a_job_with_200_bytes(isolated, slots: int, bytes_max: int, is_restored: bool) -> None:
-    """Python's collector need not visit it either, or its passes would grow with the store."""
+    """Python's garbage collector must not have to visit the job, or its passes would grow with the
+    store."""
 
     (small, few), (large, many) = (isolated(measure, rounds, slots, is_restored) for rounds in (2, 8))
     assert large - small < 3000 * bytes_max
@@ -197,7 +200,7 @@ def test_timeout_retry_and_header_need_little_memory(isolated, slots: int) -> No
     assert isolated(bytes_per_job, "usual", slots)[0] < 1.2 * isolated(bytes_per_job, "none", slots)[0]
 
 
-def test_jobs_of_an_earlier_level_free_as_many_bytes_as_they_took() -> None:
+def test_jobs_from_an_earlier_level_free_as_many_bytes_as_they_took() -> None:
     lone = LoneStore(Limits(succeeded_ttl_ms=1, history_max=2), level=4)
     lone.enqueue(NewJob("send"), NewJob("send", **OPTIONS["usual"](1)))
     lone.raise_level(NEWEST)
@@ -214,20 +217,20 @@ def test_replaced_store_is_freed_without_the_garbage_collector() -> None:
 
 
 @given(st.integers(0, 2**63 - 3000), st.integers(0, 2100))
-def test_ids_and_their_numbers(first: int, count: int) -> None:
+def test_job_id_converts_to_its_number_and_back(first: int, count: int) -> None:
     tokens = range(first, first + count)
     assert job_ids_of(tokens) == [*map(job_id_of, tokens)]
     assert number_of(job_id_of(first)) == first
 
 
 @pytest.mark.parametrize("foreign", ["", "a", "000000000000a", "000000000000I", "00000000000_1", "é" * 13])
-def test_other_ids_have_no_number(foreign: str) -> None:
+def test_ids_that_the_store_did_not_generate_have_no_number(foreign: str) -> None:
     assert number_of(foreign) == 0
 
 
 @pytest.mark.slow
 @given(st.lists(st.lists(st.tuples(st.integers(1, 6), st.integers(1, 30)))), st.randoms())
-def test_retention_is_a_sorted_set(batches, random) -> None:
+def test_retention_index_behaves_like_a_sorted_set(batches, random) -> None:
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(retention, "BUCKET_ROWS_MAX", 2)
         real, model = retention.Retention(), set()

@@ -48,7 +48,7 @@ def test_completion_stores_the_result_and_frees_the_slot(lone: LoneStore) -> Non
     assert lone.store.sessions[worker].busy == 0
 
 
-def test_history_names_the_log_index_of_each_state(lone: LoneStore) -> None:
+def test_each_transition_records_its_log_index(lone: LoneStore) -> None:
     """Jobs of one entry share its index, and so do the effects of the entry."""
     first, second = lone.enqueue(NewJob("t"), NewJob("t", retry=RetryPolicy(attempts=0)))
     made = lone.store.applied_index
@@ -251,7 +251,7 @@ def test_retention_can_be_set_for_each_final_state() -> None:
     assert [job.expires_lt - began for job in lone.store.jobs.values()] == [10, 20, 30, 500, 600, 700]
 
 
-def test_history_is_bounded() -> None:
+def test_number_of_transitions_of_a_job_is_bounded() -> None:
     lone = LoneStore(Limits(history_max=5))
     lone.worker()
     (job_id,) = lone.enqueue(NewJob("t", retry=RetryPolicy(100, (0,))))

@@ -16,12 +16,12 @@ from tests.support.lone_store import LoneStore
 SIMPLE = NewJob("a", b"x")
 JOBS = st.sampled_from((*[SIMPLE] * 4, NewJob("b", b"x", "low"), NewJob("a", b"x", priority=2)))
 REPORTS = st.tuples(st.integers(0, 5), st.sampled_from((0, 0, 0, 1000)))
-"""Which of the granted jobs, and what is added to its token."""
+"""Each report says which of the granted jobs it is about, and what is added to its token."""
 
 
 @pytest.mark.slow
 @given(st.lists(JOBS, min_size=6, max_size=9), st.lists(REPORTS, min_size=1), st.sampled_from([(), (2, 1)]))
-def test_one_command_acts_like_one_for_each_job(jobs, reports, weights) -> None:
+def test_completing_many_jobs_in_one_command_equals_completing_each_alone(jobs, reports, weights) -> None:
     def prepared():
         lone = LoneStore(careful=False, level=NEWEST)
         for job in jobs:
@@ -36,12 +36,12 @@ def test_one_command_acts_like_one_for_each_job(jobs, reports, weights) -> None:
     refused = together.do(CompleteJobs(*zip(*[(each.token, each.result) for each in singles], strict=True)))
     assert refused == tuple(each.token for each, reply in zip(singles, replies, strict=True) if reply[0])
     assert together.outcome.notices == apart.outcome.notices
-    together.store.chain = apart.store.chain  # of the bytes of the entries too, which differ
+    together.store.chain = apart.store.chain  # the chain also hashes the bytes of the entries, which differ
     assert together.store.digest() == apart.store.digest()
     check_store(together.store)
 
 
-def test_each_token_needs_a_result() -> None:
+def test_bulk_completion_needs_a_result_for_each_token() -> None:
     lone = LoneStore(level=NEWEST)
     lone.worker()
     (job_id,) = lone.enqueue(SIMPLE)

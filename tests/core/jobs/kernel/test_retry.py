@@ -60,7 +60,7 @@ SPREAD = [
 
 @pytest.mark.parametrize("policy", SPREAD)
 @pytest.mark.parametrize("failures", [1, 2, 5])
-def test_jitter_spreads_delays_between_half_and_full(policy: RetryPolicy, failures: int) -> None:
+def test_jitter_spreads_delays_between_half_and_the_full_delay(policy: RetryPolicy, failures: int) -> None:
     whole = retry_delay_ms(policy._replace(jitter=False), "j", failures)
     assert whole is not None
     drawn = [retry_delay_ms(policy, f"job{number}", failures) or 0 for number in range(600)]

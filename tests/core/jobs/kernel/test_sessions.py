@@ -107,14 +107,14 @@ def test_number_of_sessions_is_limited() -> None:
 # --- deduplication ---
 
 
-def test_sequence_applies_once_and_repeats_its_reply(lone: LoneStore) -> None:
+def test_command_with_one_sequence_number_applies_once_and_repeats_its_reply(lone: LoneStore) -> None:
     session = lone.open()
     first = lone.group(session, 0, [(7, ONE)])
     assert lone.group(session, 0, [(7, ONE), (7, ONE)]) == first * 2
     assert count(lone) == 1
 
 
-def test_sequences_may_arrive_out_of_order(lone: LoneStore) -> None:
+def test_commands_may_arrive_out_of_sequence_order(lone: LoneStore) -> None:
     session = lone.open()
     lone.group(session, 1, [(3, ONE), (1, ONE)])
     lone.group(session, 1, [(2, ONE), (3, ONE)])
@@ -150,7 +150,7 @@ def test_repeated_command_gets_the_same_refusal(lone: LoneStore) -> None:
     assert lone.group(session, 0, [(1, CompleteJob("mine", 5))]) == refused
 
 
-def test_sequence_beyond_the_window_ends_the_session(lone: LoneStore) -> None:
+def test_sequence_number_beyond_the_window_ends_the_session(lone: LoneStore) -> None:
     session = lone.worker()
     (job_id,) = lone.enqueue()
     assert lone.group(session, 0, [(WINDOW - 1, ONE)])[0][0] == 0
@@ -254,7 +254,7 @@ def test_report_after_losing_the_job_is_refused(lone: LoneStore) -> None:
     assert lone.reply(ReleaseJob(job_id, stale.token), worker)[1] == "lease_lost"
 
 
-def test_job_lost_twice_goes_to_the_tail(lone: LoneStore) -> None:
+def test_job_that_lost_its_worker_twice_goes_to_the_end_of_the_queue(lone: LoneStore) -> None:
     first, second = lone.enqueue(NewJob("a"), NewJob("b"))
     for round_number in range(2):
         lone.worker(ttl_ms=1000, name=f"w{round_number}")
@@ -264,7 +264,7 @@ def test_job_lost_twice_goes_to_the_tail(lone: LoneStore) -> None:
     assert lone.take_grant().job_id == second
 
 
-def test_job_lost_too_often_is_quarantined() -> None:
+def test_job_that_lost_its_worker_too_often_is_quarantined() -> None:
     lone = LoneStore(Limits(max_lost_deliveries=3))
     (job_id,) = lone.enqueue()
     for round_number in range(3):
@@ -337,7 +337,7 @@ def test_tasks_of_a_worker_are_known_until_it_stops(lone: LoneStore) -> None:
 # --- renewal ---
 
 
-def test_renewal_says_whether_anything_would_end_with_the_session(lone: LoneStore) -> None:
+def test_renewal_reply_says_whether_the_session_holds_anything(lone: LoneStore) -> None:
     holder, waiter = lone.open("holder"), lone.open("waiter")
     assert lone.reply(KeepAlive(), holder) == NO
     _, ticket = lone.do(AcquireLock("report"), holder)

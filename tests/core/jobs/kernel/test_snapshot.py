@@ -67,7 +67,7 @@ def whole(store: JobStore) -> bytes:
     return b"".join(store.snapshot().chunks())
 
 
-def test_store_of_these_tests_has_rows_of_each_kind() -> None:
+def test_test_store_has_snapshot_rows_of_each_kind() -> None:
     assert {row[0] for row in busy_store().snapshot().rows()} >= {
         queues.QUEUE_ROW, queues.ENTRIES_ROW, jobs.PACKED_JOB_ROW, UNIQUE_KEY_ROW, sessions.SESSION_ROW,
         sessions.LEASE_ROW, LOCK_ROW, recurring.RECURRING_ROW, collections.COLLECTION_ROW,
@@ -125,13 +125,13 @@ def test_snapshot_does_not_change_with_the_store() -> None:
     assert view.digest() != traffic.store.digest()
 
 
-def test_digest_is_that_of_the_footer() -> None:
+def test_store_digest_equals_the_digest_in_the_snapshot_footer() -> None:
     store = busy_store()
     assert whole(store)[-32:] == store.digest() == store.snapshot().digest()
 
 
 @pytest.mark.slow
-def test_digest_with_cached_jobs_is_the_same() -> None:
+def test_caching_encoded_jobs_does_not_change_the_digest() -> None:
     traffic = StoreTraffic(11)
     uncached = JobStore(level=traffic.store.level)
     for data, _ in traffic.entries(300):
@@ -277,7 +277,7 @@ def test_limits_and_epoch_come_from_the_snapshot() -> None:
     assert (restored.limits.max_jobs, restored.wanted, restored.epoch) == (5, Limits(max_jobs=9), 2)
 
 
-def test_restored_history_shares_the_current_state() -> None:
+def test_restored_transitions_share_one_object_with_the_current_state() -> None:
     """The text of an error is stored once, also if it belongs to the current state."""
     lone = LoneStore()
     (job_id,) = lone.enqueue()
@@ -285,7 +285,7 @@ def test_restored_history_shares_the_current_state() -> None:
     assert restored.current is restored.states[-1]
 
 
-def test_snapshot_has_the_counters_of_its_moment() -> None:
+def test_snapshot_does_not_see_later_changes_of_a_counter() -> None:
     lone = LoneStore(careful=False)
     lone.do(IncrementCounter("k", 1))
     view = lone.store.snapshot()

@@ -75,7 +75,7 @@ def test_waiter_cancels_by_its_ticket(lone: LoneStore) -> None:
     assert lone.store.locks == {}
 
 
-def test_ticket_granted_in_the_meantime_releases_the_lock(lone: LoneStore) -> None:
+def test_cancelling_a_wait_that_was_granted_meanwhile_releases_the_lock(lone: LoneStore) -> None:
     """An abandoned acquisition leaks no lock, whichever side wins the race."""
     one, other = lone.open("one"), lone.open("other")
     token = take(lone, one)

@@ -5,7 +5,7 @@ from quorker_core.jobs.operators.audit import AUDIT_ENTRIES_MAX, AUDIT_KEPT_MS, 
 from tests.support.store_and_model import Pair
 
 
-def test_store_beyond_its_reserve_accepts_a_deletion_and_its_audit_entry():
+def test_overfull_store_accepts_a_deletion_and_its_audit_entry():
     pair = Pair()
     (job_id,) = pair.jobs(1)
     pair.do(c.SetLimits((1, 1)))
@@ -28,7 +28,7 @@ def test_level_4_does_not_know_the_command():
     assert Pair(level=4).do(c.AppendAudit("text")) == "bad_command"
 
 
-def test_routine_entries_do_not_displace_those_of_operators():
+def test_routine_audit_entries_do_not_push_out_those_of_operators():
     pair = Pair()
     pair.do(c.AppendAudit("by an operator"), c.AppendAudit("by an app", routine=True))
     assert pair.store.query("list_items", {"key": AUDIT_KEY}) == ["by an operator"]

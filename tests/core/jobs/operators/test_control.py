@@ -61,7 +61,7 @@ def state(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture
 def strict() -> LoneStore:
-    """One lost delivery is enough for quarantine."""
+    """Return a store in which one lost delivery is enough for quarantine."""
     return LoneStore(Limits(max_lost_deliveries=1))
 
 

@@ -26,7 +26,7 @@ def lone() -> LoneStore:
     return LoneStore(level=NEWEST)
 
 
-def test_job_keeps_its_position_its_key_its_batch_and_those_that_wait_for_it(lone: LoneStore) -> None:
+def test_edited_job_keeps_its_position_key_batch_and_continuations(lone: LoneStore) -> None:
     _, members, _ = lone.do(EnqueueBatch("letters", (NewJob("t", b"old", unique_key="one"),)))
     first, (second, child) = (
         members[0],
@@ -42,14 +42,14 @@ def test_job_keeps_its_position_its_key_its_batch_and_those_that_wait_for_it(lon
     assert lone.take_grant().args == b"new 2"
 
 
-def test_scheduled_job_keeps_its_time(lone: LoneStore) -> None:
+def test_edited_scheduled_job_keeps_its_due_time(lone: LoneStore) -> None:
     (job_id,) = lone.enqueue(NewJob("t", b"old", delay_ms=1000))
     due_wt = lone.job(job_id).due_wt
     lone.do(EditJob(job_id, b"new"))
     assert (lone.state(job_id), lone.job(job_id).due_wt) == ("Scheduled", due_wt)
 
 
-def test_job_that_a_worker_has_or_had_keeps_its_arguments(lone: LoneStore) -> None:
+def test_job_that_a_worker_has_or_had_cannot_be_edited(lone: LoneStore) -> None:
     (fetched,) = lone.enqueue(NewJob("t", b"old"))
     assert lone.do(FetchNext(("default",)))[0] == fetched
     worker = lone.worker()
@@ -66,7 +66,7 @@ def test_job_that_a_worker_has_or_had_keeps_its_arguments(lone: LoneStore) -> No
     assert {job.spec.args for job in lone.store.jobs.values()} == {b"old"}
 
 
-def test_longer_arguments_need_capacity() -> None:
+def test_edit_to_longer_arguments_needs_free_capacity() -> None:
     lone = LoneStore(replace(DEFAULT_LIMITS, max_state_bytes=4500), level=NEWEST)
     job_id, *_ = lone.enqueue(NewJob("t", b"x" * 1000), NewJob("t", b"x" * 1000))
     before = lone.store.state_bytes

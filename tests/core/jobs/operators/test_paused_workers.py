@@ -82,7 +82,7 @@ def test_unknown_worker_cannot_be_paused(lone: LoneStore) -> None:
         lone.do(SetServerPaused("node-9", True))
 
 
-def test_pauses_of_absent_workers_are_dropped_at_a_limit(
+def test_pauses_of_absent_workers_are_dropped_beyond_a_limit(
     lone: LoneStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("quorker_core.jobs.operators.control.PAUSES_MAX", 2)
@@ -95,7 +95,7 @@ def test_pauses_of_absent_workers_are_dropped_at_a_limit(
 
 
 def test_suspended_session_keeps_its_job_and_takes_none_until_it_sends_a_command(lone: LoneStore) -> None:
-    """Its connection is gone."""
+    """A session is suspended when its connection is gone."""
     gone, idle = lone.worker(slots=2, name="node-1"), lone.open()
     first, _ = lone.enqueue(NewJob("a"), NewJob("b"))
     grant, _ = lone.take_grants()
@@ -109,7 +109,7 @@ def test_suspended_session_keeps_its_job_and_takes_none_until_it_sends_a_command
     assert [each.task for each in lone.take_grants()] == ["c"]
 
 
-def test_first_level_knows_no_suspension() -> None:
+def test_level_3_does_not_suspend_sessions() -> None:
     lone = LoneStore(level=3)
     with pytest.raises(Rejected, match="bad_command"):
         lone.do(SuspendSessions((lone.worker(),)))

@@ -25,7 +25,7 @@ def state_at(pair, lt, job_id):
 
 
 @pytest.mark.parametrize("when", [{"delay_ms": 5000}, {"at_wt": 5000}])
-def test_scheduled_job_keeps_its_due_time(pair, when):
+def test_restored_scheduled_job_keeps_its_due_time(pair, when):
     (job_id,) = pair.jobs(1, **when)
     for pair.lt in (1000, 2000):
         assert undo(pair, job_id) == ("Scheduled", ())
@@ -34,7 +34,7 @@ def test_scheduled_job_keeps_its_due_time(pair, when):
     assert pair.store.query("statistics", {})["deleted"] == 0
 
 
-def test_running_job_runs_again_with_the_attempts_that_it_had(pair):
+def test_restored_running_job_runs_again_with_the_attempts_that_it_had(pair):
     pair.worker(1)
     (job_id,) = pair.jobs(1)
     pair.do(c.FailJob(job_id, pair.token(job_id), "Error", "", "", delay_ms=0))
@@ -53,7 +53,7 @@ def test_metrics_do_not_count_a_restored_failure():
     assert not counts.ended
 
 
-def test_failed_job_keeps_its_error_and_is_not_counted_again(pair):
+def test_restored_failed_job_keeps_its_error_and_is_not_counted_again(pair):
     (job_id,) = pair.failed_jobs(1)
     assert undo(pair, job_id) == ("Failed", ())
     assert dict(pair.store.query("state", {"job_id": job_id})["data"])["message"] == "why"
@@ -74,7 +74,7 @@ def test_reply_names_the_continuations_that_were_deleted_with_their_parent(pair)
         assert pair.complete(job_id) is None
 
 
-def test_continuation_follows_what_its_parent_did_meanwhile(pair):
+def test_restored_continuation_reacts_to_how_its_parent_ended_meanwhile(pair):
     pair.worker(1)
     (parent,) = pair.jobs(1, retention_ms=10)
     child, orphan = pair.jobs(2, parent_id=parent, queue="other")
@@ -88,7 +88,7 @@ def test_continuation_follows_what_its_parent_did_meanwhile(pair):
     assert pair.do(c.RestoreJob(orphan)) == "not_restorable"
 
 
-def test_cancelled_batch_can_still_succeed(pair):
+def test_cancelled_batch_can_still_succeed_after_a_restore(pair):
     batch, (member,), (callback,) = pair.do(c.EnqueueBatch("b", (c.NewJob("t"),), (c.NewJob("t"),)))
     pair.lt = 1
     pair.do(c.CancelBatch(batch))
@@ -99,7 +99,7 @@ def test_cancelled_batch_can_still_succeed(pair):
 
 
 @pytest.mark.parametrize("unique_ms", [0, UNTIL_START])
-def test_unique_job_is_not_duplicated(pair, unique_ms):
+def test_restore_does_not_duplicate_a_unique_job(pair, unique_ms):
     unique = {"unique_key": "k", "unique_ms": unique_ms}
     (first,) = pair.jobs(1, **unique)
     pair.do(c.DeleteJob(first))
@@ -109,7 +109,7 @@ def test_unique_job_is_not_duplicated(pair, unique_ms):
     assert pair.jobs(1, **unique) == (first,)
 
 
-def test_job_still_expires_on_time(pair):
+def test_restored_job_still_expires_on_time(pair):
     (job_id,) = pair.jobs(1, start=c.StartRules(within_ms=100))
     pair.lt = 50
     undo(pair, job_id)
@@ -165,7 +165,7 @@ def test_quarantined_job_does_not_run_when_it_is_edited_or_restored(pair):
     assert undo(pair, job_id) == ("Quarantined", ())
 
 
-def test_job_takes_back_a_key_whose_other_holder_has_just_expired(pair):
+def test_restored_job_takes_back_a_unique_key_whose_other_holder_has_just_expired(pair):
     (first,) = pair.jobs(1, unique_key="k")
     pair.do(c.DeleteJob(first))
     pair.jobs(1, unique_key="k", unique_ms=10)

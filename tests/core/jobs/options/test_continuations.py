@@ -33,7 +33,7 @@ def family(lone: LoneStore) -> tuple[str, dict[str, str]]:
     """A parent on its own queue, and a child for every condition."""
     parent, *children = lone.enqueue(
         NewJob("parent", queue="parents", retry=RetryPolicy(0)),
-        *[NewJob("child", parent_id="#0", on=on) for on in CONDITIONS],  # type: ignore[arg-type]  # literals
+        *[NewJob("child", parent_id="#0", on=on) for on in CONDITIONS],  # type: ignore[arg-type]  # the conditions are valid literals
     )
     return parent, dict(zip(CONDITIONS, children, strict=True))
 
@@ -87,7 +87,7 @@ def test_child_of_a_finished_parent_is_resolved_at_once(
 ) -> None:
     parent, _ = family(lone)
     end(lone, parent)
-    late = lone.enqueue(*[NewJob("late", parent_id=parent, on=on) for on in CONDITIONS])  # type: ignore[arg-type]  # literals
+    late = lone.enqueue(*[NewJob("late", parent_id=parent, on=on) for on in CONDITIONS])  # type: ignore[arg-type]  # the conditions are valid literals
     assert [lone.state(child) for child in late] == states.split()
 
 
@@ -100,7 +100,8 @@ def test_children_start_in_the_entry_that_finishes_their_parent(lone: LoneStore)
 
 
 def test_grant_of_a_continuation_names_its_parent(lone: LoneStore) -> None:
-    """Also if the command named the parent by position, and if the grant is sent again."""
+    """This holds even if the command named the parent by position, and if the grant is sent
+    again."""
     worker = lone.worker("default", slots=2)
     parent, child = lone.enqueue(NewJob("parent"), NewJob("child", parent_id="#0"))
     first = lone.take_grant()

@@ -80,7 +80,7 @@ def test_pulling_and_fetching_skip_overdue_jobs(lone: LoneStore) -> None:
     assert reason(lone, first) == reason(lone, second) == EXPIRED
 
 
-def test_retry_may_start_after_the_latest_start(lone: LoneStore) -> None:
+def test_retry_may_start_after_the_start_deadline(lone: LoneStore) -> None:
     worker = lone.worker()
     (job_id,) = lone.enqueue(NewJob("t", start=SOON, retry=AT_ONCE))
     grant = lone.take_grant()
@@ -92,8 +92,8 @@ def test_retry_may_start_after_the_latest_start(lone: LoneStore) -> None:
     assert lone.state(job_id) == "Succeeded"
 
 
-def test_latest_start_of_a_delayed_job_counts_from_its_due_time(lone: LoneStore) -> None:
-    """Also if the release itself was late."""
+def test_start_deadline_of_a_delayed_job_counts_from_its_due_time(lone: LoneStore) -> None:
+    """This holds even if the job was released late."""
     (job_id,) = lone.enqueue(NewJob("t", start=SOON, delay_ms=5000))
     lone.pass_time(5999)
     assert lone.state(job_id) == "Enqueued"
@@ -103,7 +103,7 @@ def test_latest_start_of_a_delayed_job_counts_from_its_due_time(lone: LoneStore)
     assert reason(late, other) == EXPIRED
 
 
-def test_latest_start_of_a_continuation_counts_from_its_release(lone: LoneStore) -> None:
+def test_start_deadline_of_a_continuation_counts_from_its_release(lone: LoneStore) -> None:
     worker = lone.worker("work")
     _, child = lone.enqueue(NewJob("a", queue="work"), NewJob("b", parent_id="#0", start=SOON))
     lone.pass_time(5000)
@@ -115,7 +115,7 @@ def test_latest_start_of_a_continuation_counts_from_its_release(lone: LoneStore)
     assert reason(lone, child) == EXPIRED
 
 
-def test_latest_instant_applies_in_every_waiting_state(lone: LoneStore) -> None:
+def test_absolute_start_deadline_applies_in_every_waiting_state(lone: LoneStore) -> None:
     rules = StartRules(by_wt=FIRST_WT + 1000)
     awaited, waiting, delayed, queued = lone.enqueue(
         NewJob("a"),
@@ -129,7 +129,7 @@ def test_latest_instant_applies_in_every_waiting_state(lone: LoneStore) -> None:
     assert lone.state(awaited) == "Enqueued"
 
 
-def test_earlier_of_duration_and_instant_applies(lone: LoneStore) -> None:
+def test_earlier_of_the_relative_and_absolute_deadlines_applies(lone: LoneStore) -> None:
     first, second = lone.enqueue(
         NewJob("a", start=StartRules(within_ms=500, by_wt=FIRST_WT + 1000)),
         NewJob("b", start=StartRules(within_ms=1500, by_wt=FIRST_WT + 1000)),
@@ -140,7 +140,7 @@ def test_earlier_of_duration_and_instant_applies(lone: LoneStore) -> None:
     assert lone.state(second) == "Deleted"
 
 
-def test_instant_in_the_past_deletes_the_job_at_once(lone: LoneStore) -> None:
+def test_deadline_in_the_past_deletes_the_job_at_once(lone: LoneStore) -> None:
     lone.worker()
     (job_id,) = lone.enqueue(NewJob("t", start=StartRules(by_wt=1)))
     assert reason(lone, job_id) == EXPIRED
@@ -222,7 +222,7 @@ def test_overdue_jobs_are_deleted_in_chunks_earliest_first() -> None:
     assert next(iter(lone.store.index.states["Deleted"]))[1] == ids[4]
 
 
-def test_job_details_show_the_latest_start(lone: LoneStore) -> None:
+def test_job_details_show_the_start_deadline(lone: LoneStore) -> None:
     (job_id,) = lone.enqueue(NewJob("t", start=SOON))
     details: Any = lone.store.query("job_details", {"job_id": job_id})
     assert details["start_by_wt"] == lone.wt + 1000
@@ -231,7 +231,7 @@ def test_job_details_show_the_latest_start(lone: LoneStore) -> None:
     assert (details["start_by_wt"], details["data"]) == (0, {"start_by_wt": FIRST_WT + 1000})
 
 
-def test_recurring_job_takes_a_duration_but_no_instant_for_its_start() -> None:
+def test_recurring_job_accepts_a_relative_start_deadline_but_no_absolute_one() -> None:
     kept = SetRecurring("nightly", NewJob("t", start=SOON), "0 0 * * *")
     assert decode(encode(kept)) == kept
     with pytest.raises(BadCommand, match="no instant at which it is too late"):

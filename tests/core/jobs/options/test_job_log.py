@@ -30,7 +30,7 @@ def texts(lone: LoneStore, job_id: str) -> list[str]:
 
 
 def running(lone: LoneStore, *jobs: NewJob) -> tuple[int, str, int]:
-    """(session, job id, token)."""
+    """Return (session, job id, token) of a running job."""
     worker = lone.worker()
     (job_id,) = lone.enqueue(*jobs)
     return worker, job_id, lone.job(job_id).token
@@ -100,7 +100,7 @@ def test_oldest_lines_are_dropped_and_counted(lone: LoneStore) -> None:
     assert journal(lone, job_id, after=2)["dropped"] == 0
 
 
-def test_long_lines_drop_more_lines(lone: LoneStore) -> None:
+def test_long_log_lines_push_out_more_old_lines(lone: LoneStore) -> None:
     worker, job_id, token = running(lone)
     lone.do(WriteJournal(job_id, token, None, ("x" * LINE_CHARS_MAX,) * 100), worker)
     kept = CHARS_MAX // LINE_CHARS_MAX

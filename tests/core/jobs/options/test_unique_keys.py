@@ -25,7 +25,7 @@ def test_only_one_of_two_commands_in_an_entry_creates_the_job():
     assert [existed for _, (_, existed) in replies] == [(False,), (True,)]
 
 
-def test_job_is_new_once_the_key_has_expired():
+def test_enqueue_creates_a_new_job_once_the_unique_key_has_expired():
     lone = LoneStore()
     command = EnqueueUnique((A._replace(unique_ms=10),))
     lone.do(command)
@@ -33,7 +33,7 @@ def test_job_is_new_once_the_key_has_expired():
     assert lone.do(command)[1] == (False,)
 
 
-def test_refusals_are_those_of_any_enqueue():
+def test_unique_enqueue_is_refused_by_a_full_store_like_any_enqueue():
     assert LoneStore(Limits(max_jobs=1)).reply(EnqueueUnique((A, B)))[1] == "store_full"
 
 

@@ -50,7 +50,7 @@ def test_job_has_all_its_blockers_at_once(lone):
     ]
 
 
-def test_job_waits_for_the_stricter_limit_of_the_job_before_it(lone):
+def test_job_is_blocked_by_the_stricter_limit_of_the_job_ahead_of_it(lone):
     lone.worker(slots=5)
     *_, job_id = lone.enqueue(
         limited(key="key", limit=1), limited(key="key", limit=1), limited(key="key", limit=9)
@@ -58,7 +58,7 @@ def test_job_waits_for_the_stricter_limit_of_the_job_before_it(lone):
     assert blockers(lone, job_id) == [BlockerRow(code="concurrency", subject="key", number=1, limit=1)]
 
 
-def test_rate_says_when_it_allows_the_next_start(lone):
+def test_rate_blocker_says_when_the_next_start_is_allowed(lone):
     lone.worker(slots=5)
     _, job_id = lone.enqueue(*[limited(key="key", rate=1, rate_ms=5000)] * 2)
     assert blockers(lone, job_id) == [

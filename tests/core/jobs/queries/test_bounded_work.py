@@ -21,7 +21,7 @@ def large_jobs(monkeypatch):
     return lone.store, lone.enqueue(*(NewJob("t", bytes([n % 3]) * 10_000) for n in range(10)))
 
 
-def test_search_continues_where_its_bytes_ran_out(large_jobs):
+def test_search_continues_where_it_reached_its_byte_limit(large_jobs):
     store, ids = large_jobs
     pages = [store.query("search_jobs", {"args_hold": [b"\0"]})]
     while after := pages[-1]["next"]:
@@ -70,7 +70,7 @@ def test_first_jobs_of_a_queue_are_listed_without_visiting_all_limit_keys(monkey
 
 
 @pytest.mark.parametrize(("left", "right"), [(0, 0), (0, 90), (90, 0), (200, 3), (3, 200), (100, 100)])
-def test_page_of_a_merge_does_not_read_the_skipped_rows(left, right):
+def test_page_of_merged_lists_does_not_read_the_skipped_rows(left, right):
     def pages_of(rows):
         return lambda start, stop: read.extend(rows[start:stop]) or rows[start:stop]
 

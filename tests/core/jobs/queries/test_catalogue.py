@@ -243,7 +243,7 @@ class Unscanned(dict[str, Any]):
     def __iter__(self) -> Iterator[str]:
         raise AssertionError("a query walked all jobs")
 
-    keys = values = items = __iter__  # type: ignore[assignment]  # none of them
+    keys = values = items = __iter__  # type: ignore[assignment]  # no way of iterating is allowed
 
 
 @pytest.mark.parametrize("name", sorted(QUERIES))
@@ -288,7 +288,7 @@ def test_jobs_by_state_are_in_order_of_entering_the_state(store: Store) -> None:
     assert (ids(rest), rest["next"], rest["total"]) == ([second], None, 3)
 
 
-def test_jobs_by_tag(store: Store) -> None:
+def test_jobs_are_listed_by_tag(store: Store) -> None:
     made = store.enqueue(NewJob("a", tags=("x", "y", "x")), NewJob("b", tags=("x",)), NewJob("c"))
     assert ids(store.query("jobs_by_tag", tag="x")) == [made[1], made[0]]
     assert ids(store.query("jobs_by_tag", tag="y")) == [made[0]]
@@ -367,13 +367,13 @@ def test_paused_queue_has_nothing_waiting(store: Store) -> None:
     assert (queue["paused"], queue["reason"], queue["author"]) == (True, "why", "who")
 
 
-def test_history_stops_at_the_year_9999(store: Store) -> None:
+def test_hourly_counts_stop_at_the_year_9999(store: Store) -> None:
     store.store.wt = 2**52
     labels = [label for label, _ in store.query("history", what="failed", unit="day", count=2)]
     assert labels == ["9999-12-31", "9999-12-30"]
 
 
-def test_history_begins_before_the_epoch(store: Store) -> None:
+def test_hourly_counts_may_begin_before_1970(store: Store) -> None:
     store.store.wt = 0
     labels = [label for label, _ in store.query("history", what="failed", unit="hour", count=2)]
     assert labels == ["1970-01-01-00", "1969-12-31-23"]

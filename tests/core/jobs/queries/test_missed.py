@@ -25,7 +25,7 @@ def opened(lone: LoneStore, nonce: int) -> int:
     return session
 
 
-def test_open_session_gets_its_replies_and_jobs_again(lone: LoneStore) -> None:
+def test_reconnecting_session_gets_its_replies_and_grants_again(lone: LoneStore) -> None:
     session = opened(lone, 1)
     replies = lone.group(
         session, 0, [(1, Subscribe(("default",), 2)), (2, EnqueueJobs((NewJob("t"), NewJob("t"))))]

@@ -93,7 +93,7 @@ def test_replies_match_their_declarations():
     assert declared - seen - of_members == {ReplyRow, rows.CallRow}
 
 
-def test_row_travels_as_a_map_and_keeps_what_other_versions_send():
+def test_row_is_sent_as_a_map_and_keeps_unknown_fields_of_other_versions():
     sent = JobPage(rows=[JobRow(id="a", lease=LeaseRow(token=7), from_newer_member=1)], total=1, next=None)
     arrived = msgpack.unpackb(msgpack.packb(sent))
     assert arrived["rows"] == [{"id": "a", "lease": {"token": 7}, "from_newer_member": 1}]

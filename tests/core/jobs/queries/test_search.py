@@ -149,7 +149,7 @@ def test_search_by_time_stops_at_the_first_job_that_is_too_old(
     assert (page["examined"], page["next"]) == (52 if reads_all else 3, None)
 
 
-def test_search_finds_the_last_error_of_a_job_whatever_followed(store: Store) -> None:
+def test_search_finds_the_last_error_of_a_job_whatever_states_followed(store: Store) -> None:
     store.enqueue(NewJob("a", retry=ONCE), NewJob("a", retry=LATER), NewJob("a", retry=ONCE))
     dead = store.fail("ConnectionError", "mx1.example.org refused")
     retried = store.fail("TimeoutError", "MX1.EXAMPLE.ORG did not answer")
@@ -201,7 +201,7 @@ def test_rare_match_is_found_over_pages_of_bounded_cost(store: Store) -> None:
     assert store.found_in_pages(args_hold=[b"needle"], examine=30) == [rare]
 
 
-def test_later_pages_use_the_index_of_the_first(store: Store) -> None:
+def test_later_pages_of_a_search_use_the_same_index_as_the_first_page(store: Store) -> None:
     made = store.enqueue(*[NewJob("a") for _ in range(3)], *[NewJob("b") for _ in range(9)])
     page = store.search(task="a", states=["Enqueued"], count=1)
     assert (page["by"], [row["id"] for row in page["rows"]]) == ("created", [made[2]])
@@ -302,7 +302,7 @@ def test_tasks_are_listed_by_name_with_their_job_counts(store: Store) -> None:
     assert store.query("tasks", start=1, count=1) == [{"task": "b", "jobs": 2}]
 
 
-def test_statistics_of_a_task(store: Store) -> None:
+def test_task_statistics_summarize_the_jobs_of_the_task(store: Store) -> None:
     for wait_ms in range(1, 101):
         store.enqueue(NewJob("a"))
         store.succeed(wait_ms, 2 * wait_ms)

@@ -11,7 +11,7 @@ from quorker_core.jobs.records.jobs import ALPHABET, ID_CHARS, job_id_of
 tokens = st.integers(0, 2**63 - 1)
 
 
-def test_known_ids() -> None:
+def test_known_tokens_give_known_ids() -> None:
     assert job_id_of(0) == "0" * ID_CHARS
     assert job_id_of(31) == "000000000000Z"
     assert job_id_of(2**63 - 1) == "7ZZZZZZZZZZZZ"

@@ -66,7 +66,7 @@ def test_illegal_transition_raises_an_assertion_error() -> None:
         enter(lone.store, lone.job(job_id), SUCCEEDED)
 
 
-def test_every_finished_state_meets_a_condition_besides_any() -> None:
+def test_every_final_state_meets_a_continuation_condition_other_than_any() -> None:
     for state in ENDED:
         assert is_met("any", state)
         assert [on for on in CONDITIONS if on != "any" and is_met(on, state)]

@@ -15,14 +15,14 @@ class TimelineMachine(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        ordered.CHUNK_ITEMS_MAX = 3  # type: ignore[misc]  # a constant, made small here
+        ordered.CHUNK_ITEMS_MAX = 3  # type: ignore[misc]  # make the constant small for this test
         self.real = Timeline()
         self.model: dict[int, str] = {}
         self.number = 0
         self.copied = Timeline(), []
 
     def teardown(self) -> None:
-        ordered.CHUNK_ITEMS_MAX = 512  # type: ignore[misc]  # as it was
+        ordered.CHUNK_ITEMS_MAX = 512  # type: ignore[misc]  # restore the constant
 
     @rule(gap=st.integers(1, 3))
     def append(self, gap: int) -> None:
@@ -92,14 +92,14 @@ TestTimeline = TimelineMachine.TestCase
 
 
 @given(st.integers(0, 2000))
-def test_long_timeline_can_be_paged_from_both_ends(start: int) -> None:
+def test_long_id_list_can_be_paged_from_both_ends(start: int) -> None:
     line = Timeline((number, str(number)) for number in range(1500))
     assert line.page(start, start + 3) == [str(number) for number in range(start, min(start + 3, 1500))]
     assert line.page(start, start + 1, newest_first=True) == ([str(1499 - start)] if start < 1500 else [])
 
 
 @given(st.sampled_from([0, 3, 3000]), st.lists(st.integers(0, 1199), max_size=5))
-def test_packed_rows_stay_what_they_were(size, changed):
+def test_packed_rows_read_back_unchanged_and_copies_are_independent(size, changed):
     model = {number: b"%d" % number * (number % 3) + bytes(size) for number in range(1200)}
     rows = PackedRows(model.items())
     before, copied = [*model.items()], rows.copy()

@@ -21,7 +21,7 @@ DAY = 24 * HOUR
 
 
 def at(*when: int, zone: str = "UTC") -> int:
-    return int(datetime(*when, tzinfo=ZoneInfo(zone)).timestamp()) * 1000  # type: ignore[arg-type, misc]  # y, m, d, ...
+    return int(datetime(*when, tzinfo=ZoneInfo(zone)).timestamp()) * 1000  # type: ignore[arg-type, misc]  # year, month, day, ..
 
 
 def shown(instants: list[int], zone: str) -> list[str]:
@@ -68,8 +68,8 @@ def test_macro_equals_its_expression(macro: str) -> None:
         ("0 3 30-2,15 * *", "0 3 30,31,1,2,15 * *"),
     ],
 )
-def test_ranges_may_go_over_the_end(expression: str, plain: str) -> None:
-    """As in Hangfire."""
+def test_cron_ranges_may_wrap_around(expression: str, plain: str) -> None:
+    """Hangfire allows such ranges too."""
     start = at(2026, 1, 1)
     found = cron.slots(expression, "UTC", start, start + 400 * DAY, 500)
     assert found == cron.slots(plain, "UTC", start, start + 400 * DAY, 500) != []
@@ -165,7 +165,7 @@ OVERLAPS: list[Change] = [
 
 
 @pytest.mark.parametrize(("zone", "day", "expression", "expected"), GAPS + OVERLAPS)
-def test_slots_when_clocks_change(
+def test_slots_are_right_when_daylight_saving_time_changes(
     zone: str, day: tuple[int, int, int], expression: str, expected: list[str]
 ) -> None:
     midnight = at(*day, zone=zone)
@@ -223,7 +223,7 @@ def test_wildcard_hours_match_whenever_the_clock_shows_the_time(
 
 
 def matches(expression: str, when: datetime) -> bool:
-    """For expressions whose days and months are stars."""
+    """Return whether a time matches an expression whose days and months are stars."""
     fields = expression.split()
     second, minute, hour = fields[:3] if len(fields) == 6 else ("0", *fields[:2])
     return all(

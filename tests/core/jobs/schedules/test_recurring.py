@@ -45,7 +45,7 @@ def test_declared_schedule_is_planned_and_fires_at_its_slots(lone: LoneStore) ->
     assert lone.pass_time(SECOND - 1) == 0, "nothing is written but when something fires"
 
 
-def test_job_of_a_slot_is_the_template_with_two_more_headers(lone: LoneStore) -> None:
+def test_job_of_a_slot_is_the_template_plus_two_headers(lone: LoneStore) -> None:
     job = NewJob("t", b"x", "mail", 5, headers=(("own", "1"),), tags=("red",))
     declare(lone, every(job=job))
     lone.pass_time(SECOND)
@@ -84,7 +84,7 @@ def test_declaring_the_same_schedule_again_changes_nothing(lone: LoneStore) -> N
         SetRecurring("r", TICK, "* * * * *"),
     ],
 )
-def test_changed_schedule_is_planned_from_its_change_and_keeps_its_history(
+def test_changed_schedule_is_planned_from_the_change_and_keeps_its_past_runs(
     lone: LoneStore, changed: SetRecurring
 ) -> None:
     declare(lone, every())
@@ -134,8 +134,8 @@ def test_schedule_stops_at_the_end_of_the_calendar(lone: LoneStore) -> None:
     lone.do(SetRecurring("cron", TICK, "* * * * *"))
     lone.wt = INSTANT_MAX
     lone.maintain()
-    assert lone.store.query("recurring:get", {"id": "r"})["error"]  # type: ignore[index]  # a row
-    assert lone.store.query("recurring:get", {"id": "cron"})["error"]  # type: ignore[index]  # a row
+    assert lone.store.query("recurring:get", {"id": "r"})["error"]  # type: ignore[index]  # the reply is a row
+    assert lone.store.query("recurring:get", {"id": "cron"})["error"]  # type: ignore[index]  # the reply is a row
 
 
 def test_number_of_recurring_jobs_is_limited() -> None:
@@ -346,7 +346,7 @@ def finish_all(lone: LoneStore) -> None:
     lone.advance(1)
 
 
-def test_full_store_plans_new_schedules_and_fires_those_with_capacity() -> None:
+def test_full_store_plans_new_schedules_and_fires_only_those_that_fit() -> None:
     lone = LoneStore(Limits(max_queues=1))
     lone.enqueue()
     declare(lone, every(job=NewJob("t", queue="other")))

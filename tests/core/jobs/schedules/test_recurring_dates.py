@@ -63,7 +63,7 @@ def test_interval_counts_from_a_start_date_in_the_past():
 
 @both_kinds
 @pytest.mark.parametrize(("misfire", "fired"), [("once", [3000]), ("all", [1000, 2000, 3000]), ("skip", [])])
-def test_outage_over_the_end_date_makes_up_only_for_earlier_slots(when, misfire, fired):
+def test_outage_across_the_end_date_catches_up_only_on_slots_before_it(when, misfire, fired):
     lone = declared(dated(0, 3500, misfire=misfire, grace_ms=SECOND, **when))
     lone.pass_time(10 * SECOND)
     assert slots(lone) == fired
@@ -96,7 +96,7 @@ def test_resuming_keeps_the_dates(when):
 
 
 @both_kinds
-def test_start_date_stays_when_the_clock_is_set_back(when):
+def test_start_date_is_kept_when_the_clock_is_set_back(when):
     lone = declared(dated(3000, 0, **when))
     lone.wt -= 2 * SECOND
     lone.maintain()

@@ -43,7 +43,7 @@ def step(lone: LoneStore, *at: int, next_at: int, **fields: Any) -> Step:
 # Steps --------------------------------------------------------------------------------------------
 
 
-def test_second_of_two_equal_steps_has_no_effect(lone: LoneStore) -> None:
+def test_repeated_advance_of_a_schedule_has_no_effect(lone: LoneStore) -> None:
     declare(lone, every())
     lone.advance(SECOND)
     first = step(lone, 1000, next_at=2000)
@@ -75,7 +75,7 @@ REFUSED: list[dict[str, Any]] = [
 
 
 @pytest.mark.parametrize("wrong", REFUSED)
-def test_outdated_or_invalid_step_has_no_effect(lone: LoneStore, wrong: dict[str, Any]) -> None:
+def test_outdated_or_invalid_advance_has_no_effect(lone: LoneStore, wrong: dict[str, Any]) -> None:
     declare(lone, every(misfire="all"))
     lone.advance(5000)
     good = step(lone, 1000, 4000, next_at=5000)
@@ -86,7 +86,7 @@ def test_outdated_or_invalid_step_has_no_effect(lone: LoneStore, wrong: dict[str
     assert len(lone.do(AdvanceRecurring((good,)))) == 2
 
 
-def test_first_step_of_a_schedule_only_plans(lone: LoneStore) -> None:
+def test_first_advance_of_a_schedule_only_plans_the_next_slot(lone: LoneStore) -> None:
     lone.do(every())
     lone.advance(5000)
     for wrong in (step(lone, 1000, next_at=2000), step(lone, next_at=0), step(lone, next_at=0, next_wt=0)):
@@ -96,14 +96,14 @@ def test_first_step_of_a_schedule_only_plans(lone: LoneStore) -> None:
     assert row(lone)["next_wt"] == FIRST_WT + 1000
 
 
-def test_misfire_once_accepts_no_step_with_several_slots(lone: LoneStore) -> None:
+def test_misfire_once_accepts_no_advance_with_several_slots(lone: LoneStore) -> None:
     declare(lone, every())
     lone.advance(5000)
     assert len(lone.do(AdvanceRecurring((step(lone, 1000, 2000, next_at=3000),)))) == 0
     assert len(lone.do(AdvanceRecurring((step(lone, 5000, next_at=6000),)))) == 1
 
 
-def test_step_for_a_paused_or_stopped_schedule_has_no_effect(lone: LoneStore) -> None:
+def test_advance_of_a_paused_or_stopped_schedule_has_no_effect(lone: LoneStore) -> None:
     declare(lone, every())
     lone.advance(1000)
     fire = step(lone, 1000, next_at=2000)
@@ -175,7 +175,7 @@ def test_one_command_enqueues_a_limited_number_of_jobs() -> None:
     assert len(lone.do(AdvanceRecurring(tuple(steps)))) == 0
 
 
-def test_step_without_capacity_is_skipped_and_the_next_applied() -> None:
+def test_advance_without_capacity_is_skipped_and_the_next_one_is_applied() -> None:
     lone = LoneStore(Limits(max_jobs=1))
     declare(lone, every(misfire="all"))
     lone.do(SetRecurring("s", TICK, every_ms=1000))
@@ -207,7 +207,7 @@ class Leaders:
         self.stale += self.lone.store.due(self.lone.lt, max(0, self.lone.wt + ahead_ms))
 
     def speak(self, which: int, ahead_ms: int) -> None:
-        """An earlier finding gets into the log, with the wall clock of the current leader."""
+        """Apply an earlier proposal, with the wall clock of the current leader."""
         if self.stale:
             self.lone.wt = max(self.lone.store.wt, self.lone.wt) + max(0, ahead_ms)
             self.lone.reply(decode(self.stale[which % len(self.stale)]))
@@ -275,7 +275,7 @@ WILD_WT = st.sampled_from(
     ),
     MISFIRES,
 )
-def test_arbitrary_steps_keep_the_invariants(steps: list[Step], misfire: Any) -> None:
+def test_arbitrary_advances_keep_the_invariants(steps: list[Step], misfire: Any) -> None:
     """The store checks its invariants after every entry. Declaring a schedule again repairs its
     plan."""
     lone = LoneStore()

@@ -68,7 +68,7 @@ class Flow(LoneStore):
         return self.do(c.FailJob(*self.lease, "Declined", "no", "", final))
 
 
-def test_the_first_record_of_a_place_stays_and_a_stale_token_writes_nothing():
+def test_first_record_of_a_step_is_kept_and_a_stale_token_writes_nothing():
     flow = Flow()
     stale = flow.lease
     flow.write("a#1", value=b"first")
@@ -81,7 +81,7 @@ def test_the_first_record_of_a_place_stays_and_a_stale_token_writes_nothing():
     assert len(flow.store.jobs) == 2
 
 
-def test_a_sleep_holds_nothing_and_its_wake_up_needs_no_rate_or_delivery():
+def test_sleeping_job_holds_no_slot_and_waking_uses_no_rate_or_delivery():
     flow = Flow(start=c.StartRules("key", limit=1, rate=1, rate_ms=DAY))
     flow.enqueue(flow.job(flow.id).spec)
     flow.wait("sleep#1", "sleep", delay_ms=5000)
@@ -99,7 +99,7 @@ def test_a_sleep_ends_although_the_clock_was_set_back():
     assert flow.records["sleep#1"].state == "done"
 
 
-def test_woken_jobs_go_first_and_the_oldest_of_them_leads():
+def test_woken_jobs_start_before_new_jobs_and_the_oldest_starts_first():
     flow = Flow()
     first = flow.id
     flow.wait("sleep#1", "sleep", delay_ms=1)
@@ -112,7 +112,7 @@ def test_woken_jobs_go_first_and_the_oldest_of_them_leads():
     assert [each.job_id for each in flow.take_grants()[2:]] == [first, flow.id, fresh]
 
 
-def test_a_retry_is_a_wait_and_a_repeated_write_does_not_restart_it():
+def test_step_retry_is_stored_as_a_wait_that_a_repeated_write_does_not_restart():
     flow = Flow()
     flow.wait("a#1", "step", state="waiting", tries=1, delay_ms=10)
     flow.pass_time(10)
@@ -137,7 +137,7 @@ def test_signals_arrive_once_and_in_order_also_across_a_restart():
     assert flow.store.steps.size() == 0
 
 
-def test_a_timeout_is_final_and_is_not_missed_by_a_late_park():
+def test_timed_out_receive_stays_timed_out_and_wakes_a_job_that_parks_later():
     flow = Flow()
     flow.write("go#1", "receive", signals=("go",), delay_ms=10)
     flow.pass_time(10)
@@ -169,7 +169,7 @@ def test_children_and_batches_are_kept_until_their_parent_has_finished():
     assert child not in flow.store.jobs
 
 
-def test_a_wait_for_all_ends_with_the_last_job():
+def test_wait_for_several_jobs_ends_when_the_last_one_ends():
     flow = Flow()
     flow.wait("all#1", "all", jobs=flow.spawn(CHILD, CHILD))
     flow.finish_child()
@@ -178,7 +178,7 @@ def test_a_wait_for_all_ends_with_the_last_job():
     assert flow.now == "Processing"
 
 
-def test_a_parked_continuation_is_not_released_by_its_parent():
+def test_deleting_the_parent_does_not_wake_a_sleeping_continuation():
     flow = Flow(queue="children")
     parent = flow.id
     (flow.id,) = flow.enqueue(c.NewJob("flow", parent_id=parent))
@@ -188,7 +188,7 @@ def test_a_parked_continuation_is_not_released_by_its_parent():
     assert flow.now == "Awaiting"
 
 
-def test_a_parent_outwaits_quarantine_and_its_cancel_waits_for_the_undos_of_the_child():
+def test_parent_keeps_waiting_for_a_quarantined_child_and_its_cancel_waits_for_the_childs_undos():
     flow = Flow()
     parent, (child,) = flow.id, flow.spawn(c.NewJob("flow"))
     flow.wait("result#1", "job", jobs=(child,))
@@ -205,7 +205,7 @@ def test_a_parent_outwaits_quarantine_and_its_cancel_waits_for_the_undos_of_the_
     ("report", "fields"),
     [(c.CompleteJob, ()), (c.FailJob, ("E", "", "")), (c.EndRun, ("restart",)), (c.EndRun, ("closed",))],
 )
-def test_however_a_cancelled_run_ends_a_closing_run_follows(report, fields):
+def test_cancelled_run_is_always_followed_by_a_run_that_undoes_its_steps(report, fields):
     flow = Flow()
     assert flow.do(c.CancelJob(flow.id))
     assert flow.do(c.WriteStep(*flow.lease, c.StepRecord("a#1"))) == (True, None)
@@ -223,7 +223,7 @@ def test_cancelling_a_batch_closes_its_durable_members():
     assert (flow.take_grants()[-1].steps.closing, flow.state(plain)) == ("cancel", "Deleted")
 
 
-def test_a_job_fails_only_after_its_undos_and_is_requeued_from_its_commit():
+def test_job_fails_only_after_its_undos_and_a_requeue_resumes_from_its_last_commit():
     flow = Flow()
     flow.write("commit#1", "commit")
     assert not flow.do(c.CancelJob(flow.id))
@@ -252,7 +252,7 @@ def test_a_requeue_retries_only_what_failed_last():
     assert flow.take_grants()[-1].steps == c.StepsGrant(2, 0, 4)
 
 
-def test_a_requeue_from_a_step_returns_signals_and_renews_later_ids():
+def test_requeue_from_a_step_puts_signals_back_and_gives_later_steps_new_ids():
     flow = Flow()
     for value in (b"1", b"2", b"3", b"4"):
         flow.do(c.SignalJob(flow.id, "go", value))
@@ -268,7 +268,7 @@ def test_a_requeue_from_a_step_returns_signals_and_renews_later_ids():
 
 
 @pytest.mark.parametrize(("level", "state"), [(5, "Enqueued"), (6, "Deleted")])
-def test_a_delete_cancels_the_children_piece_by_piece_and_a_restore_brings_them_back(level, state):
+def test_delete_cancels_the_children_in_chunks_and_a_restore_brings_them_back(level, state):
     flow = Flow(Limits(piece=2), {"level": level})
     children = flow.spawn(*[c.NewJob("child", queue="children")] * 5)
     flow.do(c.DeleteJob(flow.id))
@@ -290,7 +290,7 @@ def test_a_restored_job_learns_what_ended_while_it_was_deleted():
 
 
 @pytest.mark.parametrize("older", [0, 1])
-def test_no_older_worker_gets_the_job(older):
+def test_worker_with_an_older_task_version_does_not_get_the_job(older):
     flow = Flow()
     flow.deploy(older)
     flow.end("park")
@@ -303,14 +303,14 @@ def test_no_older_worker_gets_the_job(older):
     assert (flow.now, flow.take_grants()[-1].steps.version) == ("Processing", 2)
 
 
-def test_a_record_resets_the_attempts():
+def test_writing_a_step_record_resets_the_attempts():
     flow = Flow(retry=c.RetryPolicy(1, (0,)))
     for place in ("a#1", "a#2"):
         assert flow.fail(final=False) == "Enqueued"
         flow.write(place)
 
 
-def test_children_use_the_reserve_and_only_lasting_refusals_are_recorded():
+def test_children_may_use_the_store_reserve_and_only_permanent_refusals_are_recorded():
     flow = Flow(Limits(max_jobs=1))
     assert flow.spawn(CHILD)
     assert flow.write("enqueue#2", "command", c.EnqueueJobs((CHILD,) * 5)) == "store_full"
@@ -327,7 +327,7 @@ def test_a_job_with_too_many_records_can_still_undo(monkeypatch):
     assert flow.write("undo/a#1").state == "done"
 
 
-def test_records_that_could_never_end_are_refused():
+def test_wait_records_that_could_never_end_are_refused():
     flow = Flow(start=c.StartRules("key", ordered="hold"))
     for kind in ("step", "sleep", "receive", "job", "any", "command"):
         assert flow.write("a#1", kind, state="waiting") == "bad_command"
@@ -354,7 +354,7 @@ def test_a_snapshot_does_not_see_later_records():
     assert [*JobStore.restore(view.chunks()).steps[flow.id].records] == ["a#1"]
 
 
-def test_waits_for_a_batch_in_the_same_line_or_for_an_own_continuation_are_refused():
+def test_waits_that_would_deadlock_on_an_ordered_key_or_an_own_continuation_are_refused():
     flow = Flow(start=c.StartRules("key", ordered="hold"))
     batch, behind, free = flow.write(
         "b#1", "command", c.EnqueueBatch("b", (flow.job(flow.id).spec, CHILD))
@@ -379,7 +379,7 @@ def test_a_full_store_counts_the_records_that_an_eviction_frees():
 
 
 @pytest.mark.parametrize(("count", "stays"), [(1, False), (6, True)])
-def test_records_move_to_disk_early_unless_they_could_not_be_recalled(monkeypatch, count, stays):
+def test_step_records_move_to_disk_early_unless_they_are_too_large_to_recall(monkeypatch, count, stays):
     monkeypatch.setattr(history, "CROWDED_BYTES", 100_000)
     monkeypatch.setattr(history, "CROWDED_JOBS", 0)
     flow = Flow()
@@ -389,7 +389,7 @@ def test_records_move_to_disk_early_unless_they_could_not_be_recalled(monkeypatc
     assert (flow.id in flow.store.jobs) == stays
 
 
-def test_a_restart_goes_to_no_older_worker_but_a_job_that_starts_over_does():
+def test_restarted_job_needs_its_task_version_but_a_requeued_deleted_job_does_not():
     flow = Flow()
     flow.deploy(1)
     flow.end("restart", args=b"for version 2")
@@ -428,7 +428,7 @@ def test_wake_ups_do_not_change_the_quota_of_a_tenant():
     assert accepted_after_sleeps(Flow(start=c.StartRules(tenant="acme")), 3) == 2
 
 
-def test_level_5_keeps_its_miscount_until_the_level_rises():
+def test_level_5_keeps_its_wrong_quota_count_until_the_level_rises():
     flow = Flow(store_options={"level": 5, "careful": False}, start=c.StartRules(tenant="acme"))
     assert accepted_after_sleeps(flow, 3) == 5
     flow.raise_level(6)

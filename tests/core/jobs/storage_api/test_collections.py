@@ -62,7 +62,7 @@ def test_set_stores_minus_zero_as_zero(tables: Collections) -> None:
     assert str(tables.sets.score("k", "a")) == "0.0"
 
 
-def test_set_lowest_is_inclusive_at_both_ends_and_capped(tables: Collections) -> None:
+def test_lowest_scores_of_a_set_use_inclusive_bounds_and_a_size_limit(tables: Collections) -> None:
     for number in range(-1, 5):
         tables.sets.add("k", f"v{number}", float(number))
     assert tables.sets.lowest("k", 0.0, 2.0, 10) == ["v0", "v1", "v2"]
@@ -91,7 +91,7 @@ def test_set_count_over_keys_is_capped(tables: Collections) -> None:
     assert tables.sets.count([], 4) == 0
 
 
-def test_set_contains(tables: Collections) -> None:
+def test_set_contains_only_the_values_that_were_added(tables: Collections) -> None:
     tables.sets.add("k", "a", 0.0)
     assert tables.sets.contains("k", "a")
     assert not tables.sets.contains("k", "b")
@@ -427,7 +427,7 @@ def test_rows_do_not_depend_on_the_order_of_insertion() -> None:
     assert rows_of(one) == rows_of(other)
 
 
-def test_long_keys_are_split_into_segments_and_joined_again(tables: Collections) -> None:
+def test_large_collections_are_split_into_snapshot_rows_and_joined_again(tables: Collections) -> None:
     for number in range(SEGMENT_ITEMS * 2 + 1):
         tables.lists.prepend("k", str(number))
         tables.sets.add("k", str(number), float(number))

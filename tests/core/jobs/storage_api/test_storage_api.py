@@ -115,7 +115,7 @@ def test_job_has_at_most_256_parameters() -> None:
     assert lone.do(SetJobParameter("a", "7", "new")) is True
 
 
-def test_state_change_updates_current_state_history_and_index(lone: LoneStore) -> None:
+def test_state_change_updates_the_current_state_the_transitions_and_the_index(lone: LoneStore) -> None:
     create(lone, "a")
     assert lone.do(SetJobState("a", "Enqueued", "why", (("Queue", "default"),))) is True
     lone.advance(7)
@@ -140,7 +140,7 @@ def test_keys_of_state_data_ignore_case_and_the_last_one_wins(lone: LoneStore) -
     assert lone.job("a").states[0].data == (("queue", "2"), ("other", None))
 
 
-def test_added_state_only_extends_the_history(lone: LoneStore) -> None:
+def test_added_state_only_extends_the_transitions(lone: LoneStore) -> None:
     create(lone, "a")
     lone.do(SetJobState("a", "Enqueued", "", ()))
     assert lone.do(AddJobState("a", "Failed", "traversed", ())) is True
@@ -179,7 +179,7 @@ def test_jobs_with_equal_times_are_in_log_order(lone: LoneStore) -> None:
     assert ids_in(lone, "Custom") == ["b", "a"]
 
 
-def test_expire_sets_and_persist_clears(lone: LoneStore) -> None:
+def test_expire_sets_the_expiry_of_a_job_and_persist_clears_it(lone: LoneStore) -> None:
     create(lone, "a")
     lone.advance(10)
     assert lone.do(ExpireJob("a", 5)) is True
@@ -220,7 +220,7 @@ def test_eviction_removes_the_queue_entries(lone: LoneStore) -> None:
     assert lone.store.queues == {}
 
 
-def test_current_state_in_the_middle_of_the_history_survives_a_restore(lone: LoneStore) -> None:
+def test_current_state_in_the_middle_of_the_transitions_survives_a_restore(lone: LoneStore) -> None:
     create(lone, "a")
     lone.do(SetJobState("a", "Enqueued", "", ()))
     lone.do(AddJobState("a", "Failed", "", ()))
@@ -229,7 +229,7 @@ def test_current_state_in_the_middle_of_the_history_survives_a_restore(lone: Lon
     assert [record.name for record in restored.states] == ["Enqueued", "Failed"]
 
 
-def test_trimmed_history_keeps_the_current_state() -> None:
+def test_trimming_the_transitions_keeps_the_current_state() -> None:
     lone = LoneStore(Limits(history_max=3))
     create(lone, "a")
     lone.do(SetJobState("a", "Enqueued", "the first", ()))
@@ -265,7 +265,7 @@ def test_setting_processing_keeps_the_lease_of_a_running_job(lone: LoneStore) ->
 # --- queues and fetched jobs ---
 
 
-def test_fetching_is_first_in_first_out_and_none_if_empty(lone: LoneStore) -> None:
+def test_fetching_is_first_in_first_out_and_returns_none_if_empty(lone: LoneStore) -> None:
     queued(lone, "a", "b")
     assert fetch(lone)[:2] == ("a", "default")
     assert fetch(lone)[0] == "b"
@@ -409,7 +409,7 @@ def test_reclaimed_expired_job_survives_the_next_maintenance(lone: LoneStore) ->
     assert fetch(lone)[0] == "a"
 
 
-def test_summary_separates_evicted_from_reclaimed(lone: LoneStore) -> None:
+def test_maintenance_reply_counts_evicted_and_reclaimed_jobs_separately(lone: LoneStore) -> None:
     queued(lone, "a", "b")
     fetch(lone)
     create(lone, "c", 10)

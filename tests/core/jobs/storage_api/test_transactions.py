@@ -98,7 +98,7 @@ def prepared(lone: LoneStore) -> tuple[int, int]:
     return lock, lone.do(FetchNext(("default",)))[2]
 
 
-def test_preconditions_that_hold(lone: LoneStore) -> None:
+def test_transaction_applies_if_its_preconditions_hold(lone: LoneStore) -> None:
     lock, lease = prepared(lone)
     holding: tuple[Precondition, ...] = (
         JobInState("a", ("Processing", "Enqueued")),
@@ -117,7 +117,7 @@ def test_preconditions_that_hold(lone: LoneStore) -> None:
     assert batch(lone, given=holding) == (0, ())
 
 
-def test_preconditions_that_do_not_hold(lone: LoneStore) -> None:
+def test_transaction_is_refused_if_a_precondition_does_not_hold(lone: LoneStore) -> None:
     lock, lease = prepared(lone)
     failing: tuple[Precondition, ...] = (
         JobInState("a", ("Processing",)),

@@ -26,7 +26,7 @@ class Parent(RestartingPair):
 
 
 @pytest.mark.parametrize("rules", [OF_TENANT, OF_KEY, OF_KEY._replace(tenant="a")])
-def test_children_run_one_at_a_time_in_the_place_of_their_parent(rules):
+def test_children_run_one_at_a_time_in_the_concurrency_slot_of_their_waiting_parent(rules):
     parent = Parent(rules)
     other, first, second = parent.jobs(3, start=rules)
     assert parent.borrower(first) == first
@@ -39,7 +39,7 @@ def test_children_run_one_at_a_time_in_the_place_of_their_parent(rules):
     assert parent.store.jobs[other].state == "Enqueued"
 
 
-def test_place_goes_to_the_job_that_the_awaited_job_depends_on():
+def test_concurrency_slot_is_lent_to_the_job_that_the_awaited_job_depends_on():
     parent = Parent()
     line = parent.jobs(2, start=c.StartRules("line", tenant="a", ordered="hold"))
     assert not parent.lend(line[1])
@@ -51,14 +51,14 @@ def test_place_goes_to_the_job_that_the_awaited_job_depends_on():
 @pytest.mark.parametrize(
     "obstacle", [c.SetRule("limit", "k", paused=True), c.SetQueuePaused("default", paused=True)]
 )
-def test_pauses_hold_for_a_borrower(obstacle):
+def test_pauses_also_stop_a_job_that_borrows_a_concurrency_slot(obstacle):
     parent = Parent(OF_KEY)
     (child,) = parent.jobs(1, start=OF_KEY)
     parent.do(obstacle)
     assert not parent.lend(child)
 
 
-def test_rate_holds_for_a_borrower():
+def test_rate_also_limits_a_job_that_borrows_a_concurrency_slot():
     rules = OF_KEY._replace(rate=1, rate_ms=1000)
     parent = Parent(rules)
     (child,) = parent.jobs(1, start=rules)
@@ -67,7 +67,7 @@ def test_rate_holds_for_a_borrower():
     assert parent.lend(child)
 
 
-def test_only_the_own_limit_is_lent():
+def test_parent_lends_its_slot_only_to_jobs_under_the_same_limit():
     parent = Parent()
     parent.worker(1)
     _, blocked = parent.jobs(2, start=OF_KEY._replace(tenant="b"))
@@ -76,7 +76,7 @@ def test_only_the_own_limit_is_lent():
     assert not parent.lend(unlimited)
 
 
-def test_level_5_tells_the_worker_not_to_ask_again():
+def test_level_5_tells_the_worker_that_slots_cannot_be_lent():
     parent = Parent(level=5)
     args = {"job_id": parent.id, "token": parent.token(parent.id), "awaited_id": "any"}
     assert parent.store.query("borrower", args) == {"can_lend": False, "job_id": None}

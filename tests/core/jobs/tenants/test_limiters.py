@@ -117,14 +117,14 @@ def test_priority_orders_jobs_with_and_without_limits(lone: LoneStore) -> None:
     assert order == ["first", "b", "d", "c", "a"]
 
 
-def test_limit_of_the_first_waiting_job_decides(lone: LoneStore) -> None:
-    """No waiting job of the key overtakes it, even if its own limit allows a start."""
+def test_concurrency_limit_of_the_first_waiting_job_applies(lone: LoneStore) -> None:
+    """No later job of the key overtakes the first, even if its own limit allows a start."""
     worker = lone.worker(slots=5)
     lone.enqueue(limited("a", PAIR), limited("b", MUTEX), limited("c", PAIR))
     grant = lone.take_grant()
     assert grant.task == "a"
     finish(lone, grant, worker)
-    assert tasks(lone) == ["b", "c"]  # two may run beside each other when c starts
+    assert tasks(lone) == ["b", "c"]  # c's limit of two applies when c starts
 
 
 WAYS: tuple[Callable[[JobGrant], Command], ...] = (
@@ -298,7 +298,7 @@ def test_id_queued_before_its_job_exists_obeys_the_limit(lone: LoneStore) -> Non
 
 
 def starts(lone: LoneStore, worker: int, ms: int, step_ms: int = 1) -> list[int]:
-    """When jobs start, in ms from the call; each finishes at once."""
+    """Return when the jobs start, in ms after this call. Each job finishes at once."""
     found: list[int] = []
     for at in range(0, ms, step_ms):
         while grants := lone.take_grants():
@@ -357,7 +357,7 @@ def test_state_of_a_rate_is_dropped_when_it_no_longer_matters(lone: LoneStore) -
     assert lone.store.queues.limiters.bytes == 0
 
 
-def test_start_counts_even_if_the_job_is_released(lone: LoneStore) -> None:
+def test_start_counts_against_the_rate_even_if_the_job_is_released(lone: LoneStore) -> None:
     worker = lone.worker()
     lone.enqueue(limited(rules=StartRules("k", 0, 1, 100)))
     grant = lone.take_grant()
@@ -367,7 +367,7 @@ def test_start_counts_even_if_the_job_is_released(lone: LoneStore) -> None:
     assert tasks(lone) == ["t"]
 
 
-def test_job_without_a_rate_ignores_the_rate_of_others(lone: LoneStore) -> None:
+def test_job_without_a_rate_ignores_the_rate_of_other_jobs_with_its_key(lone: LoneStore) -> None:
     lone.worker(slots=5)
     lone.enqueue(limited("a", StartRules("k", 0, 1, 100)))
     lone.enqueue(limited("b", StartRules("k", 5)))

@@ -15,7 +15,7 @@ def waiting_since(lone):
 
 
 @pytest.mark.parametrize("keys", ["aaa", "abc", "aba", "abb"])
-def test_returned_jobs_do_not_reset_the_oldest_wait(keys):
+def test_released_jobs_do_not_reset_the_oldest_waiting_time(keys):
     lone = LoneStore()
     lone.enqueue(*map(limited, keys))
     worker = lone.worker(slots=2)
@@ -25,7 +25,7 @@ def test_returned_jobs_do_not_reset_the_oldest_wait(keys):
 
 
 @pytest.mark.parametrize("key", "ab")
-def test_urgent_job_does_not_reset_the_oldest_wait(key):
+def test_urgent_job_does_not_reset_the_oldest_waiting_time(key):
     lone = LoneStore()
     lone.enqueue(limited("a"))
     lone.advance(8000)

@@ -81,7 +81,7 @@ def test_small_tenant_is_among_the_next_two_starts(lone, kind, large, small):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_changed_weight_divides_the_starts_of_the_backlog(lone, kind):
+def test_changed_tenant_weight_applies_to_jobs_that_already_wait(lone, kind):
     lone.enqueue(*[KINDS[kind](tenant, number) for tenant in "ab" for number in range(7)])
     lone.do(c.SetRule("tenant", "b", weight=3))
     lone.worker()
@@ -109,7 +109,7 @@ def test_tenant_that_comes_and_goes_starves_no_other(lone, rules):
     assert tenants_of(grants) == "aa-a"
 
 
-def test_priority_comes_before_turns_and_no_slot_stays_idle(lone):
+def test_priority_comes_before_tenant_turns_and_no_slot_stays_idle(lone):
     lone.enqueue(job("b"), *[job("a")._replace(priority=1)] * 3)
     lone.worker(slots=4)
     grants = lone.take_grants()
@@ -135,7 +135,7 @@ def test_concurrency_of_a_tenant_spans_queues_and_keys(lone):
 # Quotas -------------------------------------------------------------------------------------------
 
 
-def test_quota_refuses_whole_commands_but_no_retry_or_merge(lone):
+def test_quota_refuses_whole_commands_but_no_retry_or_debounced_call(lone):
     lone.do(c.SetRule("tenant", "a", waiting_max=1))
     lone.worker()
     lone.enqueue(job("a"))
@@ -159,7 +159,7 @@ def test_store_that_one_tenant_has_filled_takes_jobs_of_others(limits):
 # Order --------------------------------------------------------------------------------------------
 
 
-def test_first_job_keeps_its_place_through_delay_retry_and_lost_worker(lone):
+def test_first_ordered_job_stays_first_through_delay_retry_and_lost_worker(lone):
     first, second = lone.enqueue(ordered(delay_ms=5), ordered(priority=9, queue="other"))
     lone.worker("other", "default", slots=2)
     assert lone.store.query("job_details", {"job_id": second})["behind"] == first
@@ -174,7 +174,7 @@ def test_first_job_keeps_its_place_through_delay_retry_and_lost_worker(lone):
 
 
 @pytest.mark.parametrize(("command", "following"), [(c.RequeueJob, 0), (c.DeleteJob, 1)])
-def test_failed_job_holds_only_its_key_and_is_kept(lone, command, following):
+def test_failed_ordered_job_blocks_only_its_own_key_and_is_not_evicted(lone, command, following):
     ids = lone.enqueue(ordered(), ordered(), ordered("other"))
     lone.worker()
     fail(lone, lone.take_grant(), final=True)
@@ -188,7 +188,7 @@ def test_failed_job_holds_only_its_key_and_is_kept(lone, command, following):
     assert lone.store.query("held_keys", {})["total"] == 0
 
 
-def test_requeued_job_joins_at_the_tail_and_its_continuation_after_it(lone):
+def test_requeued_ordered_job_goes_last_and_its_continuation_after_it(lone):
     each = ordered(how="continue")
     parent, child, other = lone.enqueue(each, each._replace(parent_id="#0"), each)
     lone.worker(slots=3)
@@ -200,7 +200,7 @@ def test_requeued_job_joins_at_the_tail_and_its_continuation_after_it(lone):
 # Debounce -----------------------------------------------------------------------------------------
 
 
-def test_enqueues_each_second_give_one_run_a_minute():
+def test_debounced_enqueues_every_second_give_one_run_a_minute():
     lone = LoneStore(careful=False)
     session = lone.worker(slots=20)
     for second in range(600):
@@ -210,14 +210,14 @@ def test_enqueues_each_second_give_one_run_a_minute():
     assert {len(each.states) for each in lone.store.jobs.values()} == {4}
 
 
-def test_full_store_refuses_newer_arguments():
+def test_full_store_refuses_a_debounced_call_with_newer_arguments():
     lone = LoneStore(Limits(max_state_bytes=100))
     (first,) = lone.enqueue(debounced(1))
     assert lone.reply(c.EnqueueJobs((debounced(22),)))[1] == "store_full"
     assert lone.job(first).spec.args == b"1"
 
 
-def test_debounce_without_a_wait_only_replaces(lone):
+def test_debounce_without_a_delay_only_replaces_the_waiting_call(lone):
     first, _, again = lone.enqueue(
         debounced(1, 0), job(), debounced(22, 0)._replace(headers=(("user", "b"),))
     )
@@ -231,7 +231,7 @@ def test_debounce_without_a_wait_only_replaces(lone):
     "change",
     [{"task": "other"}, {"queue": "other"}, {"start": None}, {"start": debounced(0, tenant="b").start}],
 )
-def test_debounce_leaves_another_kind_of_holder_alone(lone, change):
+def test_debounce_does_not_merge_with_a_different_kind_of_job_that_holds_the_key(lone, change):
     ids = lone.enqueue(debounced(1)._replace(**change), debounced(2), debounced(3))
     assert [lone.job(each).spec.args for each in ids] == [b"1", b"3", b"3"]
 
@@ -256,7 +256,7 @@ def test_debounced_calls_of_two_tenants_make_one_job_each(lone):
 
 
 @pytest.mark.parametrize("window_ms", [0, 60_000])
-def test_debounced_and_other_unique_jobs_do_not_stand_for_each_other(lone, window_ms):
+def test_debounced_and_other_unique_jobs_do_not_replace_each_other(lone, window_ms):
     once = c.NewJob("task", b"once", unique_key="u", unique_ms=window_ms)
     first, own, last, repeated = lone.enqueue(debounced(1), once, debounced(2), once)
     assert first == last != own == repeated
@@ -264,7 +264,7 @@ def test_debounced_and_other_unique_jobs_do_not_stand_for_each_other(lone, windo
 
 
 @pytest.mark.parametrize(("first_wait_ms", "within_ms"), [(0, 10_000), (0, 0), (30_000, 10_000)])
-def test_merged_job_expires_like_its_last_call(lone, first_wait_ms, within_ms):
+def test_debounced_job_expires_like_its_last_call(lone, first_wait_ms, within_ms):
     (job_id,) = lone.enqueue(with_rules(debounced(1, first_wait_ms), within_ms=10_000))
     lone.pass_time(9_000)
     lone.enqueue(with_rules(debounced(2, 0), within_ms=within_ms))
@@ -277,7 +277,7 @@ def test_merged_job_expires_like_its_last_call(lone, first_wait_ms, within_ms):
 # Rules at run time --------------------------------------------------------------------------------
 
 
-def test_rule_of_a_key_overrides_its_group_which_overrides_the_jobs(lone):
+def test_rule_of_a_key_overrides_its_groups_rule_which_overrides_job_options(lone):
     lone.enqueue(*[job(name, f"export/{name}", limit=1) for name in "aaaabbbb"])
     lone.worker(slots=9)
     lone.do(c.SetRule("limit", "export/a", concurrency=2))
@@ -300,7 +300,7 @@ def test_changed_rate_applies_to_the_backlog_at_once(lone):
 
 
 @pytest.mark.parametrize(("kind", "name"), [("limit", "g"), ("tenant", "*")])
-def test_rule_for_many_holds_at_once_and_is_applied_in_pieces(lone, monkeypatch, kind, name):
+def test_rule_for_many_keys_takes_effect_at_once_and_is_stored_in_chunks(lone, monkeypatch, kind, name):
     monkeypatch.setattr(run_rules, "SWEPT_MAX", 2)
     monkeypatch.setattr(dispatch, "TOKENS_PER_EMPTY_POP", 40_000)
     lone.enqueue(*[job(each, f"g/{each}", limit=9) for each in "abcde" * 2])
@@ -385,7 +385,7 @@ def any_command(draw, store):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_restored_store_decides_alike_after_any_commands(lone, monkeypatch, seed):
+def test_restored_store_behaves_like_the_original_after_any_commands(lone, monkeypatch, seed):
     monkeypatch.setattr(run_rules, "SWEPT_MAX", 1)
     draw = Random(seed)
     lone.enqueue(*[any_job(draw) for _ in range(8)])

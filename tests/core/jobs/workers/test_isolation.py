@@ -38,7 +38,7 @@ def test_only_the_poison_job_is_quarantined(max_lost, position):
     assert states_after_poison(5, max_lost, position) == ["Quarantined", *["Succeeded"] * 3]
 
 
-def test_level_4_quarantines_all_of_them():
+def test_level_4_quarantines_the_poison_job_and_its_neighbors():
     assert states_after_poison(4, 3, 0) == ["Quarantined"] * 4
 
 
@@ -52,7 +52,7 @@ def test_a_few_lost_workers_do_not_slow_jobs_down():
     assert len(running(pair)) == 1
 
 
-def test_waiting_suspect_blocks_no_job_keeps_its_history_and_goes_to_another_worker():
+def test_postponed_suspect_job_blocks_nothing_keeps_its_transitions_and_goes_to_another_worker():
     pair = RestartingPair()
     pair.set_limits(max_lost_deliveries=2)
     pair.worker(3)

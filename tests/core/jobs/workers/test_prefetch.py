@@ -26,7 +26,7 @@ def marks(grants):
     return [grant.is_prefetched for grant in grants]
 
 
-def test_request_tops_the_session_up_once(lone):
+def test_prefetch_request_grants_jobs_to_the_session_only_once(lone):
     worker = lone.worker()
     ids = lone.enqueue(*[JOB] * 9)
     lone.do(THREE, worker)
@@ -99,7 +99,7 @@ def test_nothing_is_prefetched_if_one_loss_means_quarantine():
     assert marks(lone.take_grants()) == [False]
 
 
-def test_weights_of_queues_hold(lone):
+def test_prefetching_respects_the_weights_of_queues(lone):
     worker = lone.open()
     lone.enqueue(*[JOB._replace(queue=name) for name in "ab" * 8])
     lone.entry((worker, c.Subscribe(("a", "b"), 1, (3, 1))), (worker, c.PrefetchJobs(7, ("task",))))
@@ -112,7 +112,7 @@ def test_request_needs_a_session_and_level_5(lone):
     assert old.reply(THREE, old.worker())[1] == "bad_command"
 
 
-def test_member_that_has_restarted_prefetches_alike_from_a_long_queue():
+def test_restarted_member_prefetches_the_same_jobs_from_a_long_queue():
     """A restored queue begins with a full chunk, whereas the first chunk of the original has
     shrunk."""
     lone = LoneStore(careful=False)

@@ -312,7 +312,7 @@ def test_command_needs_a_backend_of_quorker():
 
 
 @both_kinds
-def test_job_gets_the_arguments_of_the_call(quorker, either):
+def test_job_gets_the_arguments_as_they_were_at_the_call(quorker, either):
     chunk = [1, 2]
     with transaction.atomic():
         enqueue_on_commit(either, chunk)
@@ -385,7 +385,7 @@ def index(rows):
     return rows
 
 
-def test_option_makes_a_plain_enqueue_wait_for_all_commits(quorker, waits_for_commits):
+def test_on_commit_option_makes_a_plain_enqueue_wait_for_all_commits(quorker, waits_for_commits):
     """Packages such as Wagtail enqueue from `post_save`, inside the transaction of their view."""
     rows = [1]
     with transaction.atomic("orders"):
@@ -398,7 +398,9 @@ def test_option_makes_a_plain_enqueue_wait_for_all_commits(quorker, waits_for_co
     assert result.return_value == [1]
 
 
-def test_option_drops_the_jobs_of_a_rollback_and_refuses_bad_calls_early(quorker, waits_for_commits):
+def test_on_commit_option_drops_the_jobs_of_a_rollback_and_refuses_bad_calls_early(
+    quorker, waits_for_commits
+):
     with transaction.atomic():
         with suppress(KeyError), transaction.atomic():
             index.enqueue(1)
@@ -410,7 +412,7 @@ def test_option_drops_the_jobs_of_a_rollback_and_refuses_bad_calls_early(quorker
     assert arguments(quorker) == [2, 3]
 
 
-def test_named_database_outranks_the_option(quorker, waits_for_commits):
+def test_named_database_takes_precedence_over_the_on_commit_option(quorker, waits_for_commits):
     with transaction.atomic():
         with transaction.atomic("orders"):
             enqueue_on_commit_of("orders", index, 1)

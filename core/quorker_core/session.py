@@ -306,6 +306,14 @@ class ClientSession:
             elif pending.unsure:
                 self._settle(pending, Unknown(f"the session ended before the reply arrived: {reason}"))
 
+    def give_up_all(self, reason: str) -> None:
+        """Fail all unanswered commands, because no reply can arrive any more."""
+        for pending in list(self._outstanding.values()):
+            if pending.unsure:
+                self._settle(pending, Unknown(f"{reason} before the reply arrived"))
+            else:
+                self._settle(pending, NotApplied(f"{reason} before a leader took the command"))
+
     # ------------------------------------------------------------------ time
 
     def tick(self, now_ms: int) -> None:

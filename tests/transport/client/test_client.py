@@ -533,6 +533,44 @@ async def test_wait_timeout_raises_and_cancels_the_request() -> None:
         await members.all[0].wait_until(lambda: members.all[0].events[-1][-1] == Cancel(wait.request))
 
 
+async def clean_up_after_cancellation(members: Members, mood: Mood, timeout: float) -> None:
+    """Cancel the block of a client, and then enqueue a job in it."""
+    with trio.CancelScope() as outside:
+        async with attached(members) as client:
+            members.all[0].mood = mood
+            outside.cancel()
+            with trio.fail_after(10, shield=True):
+                await client.submit(ENQUEUE, timeout=timeout)
+
+
+async def test_cancelled_block_still_gets_the_answer_to_a_shielded_command() -> None:
+    async with cluster(1) as members:
+        await clean_up_after_cancellation(members, Mood.SERVE, 30)
+        assert jobs_in(members) == 1
+
+
+async def test_shielded_command_of_a_cancelled_block_ends_at_its_timeout() -> None:
+    async with cluster(1) as members:
+        with pytest.raises((Unknown, NotApplied)):
+            await clean_up_after_cancellation(members, Mood.DEAF, 0.05)
+
+
+async def test_closed_client_fails_waiting_and_later_commands() -> None:
+    async def wait_in_vain(client: Client) -> None:
+        with pytest.raises(Unknown, match="connection was closed"):
+            await client.submit(ENQUEUE)
+
+    async with cluster(1) as members, trio.open_nursery() as callers:
+        with trio.CancelScope() as outside:
+            async with attached(members) as client:
+                members.all[0].mood = Mood.MUTE
+                callers.start_soon(wait_in_vain, client)
+                await members.all[0].wait_until(lambda: jobs_in(members) == 1)
+                outside.cancel()
+        with pytest.raises(NotApplied, match="connection was closed"):
+            await client.submit(ENQUEUE)
+
+
 # ---------------------------------------------------------------------- getting in
 
 

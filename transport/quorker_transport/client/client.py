@@ -123,6 +123,7 @@ class Client:
         self._requests: dict[int, _OpenRequest] = {}
         self._listening: dict[OnBroadcast, tuple[str, ...]] = {}  # to these prefixes of topics
         self._received_ms = 0
+        self._task_scopes: list[trio.CancelScope] = []
 
     # ------------------------------------------------------------------ Connection
 
@@ -365,11 +366,26 @@ class Client:
     # ------------------------------------------------------------------ tasks
 
     def start(self, nursery: trio.Nursery) -> None:
-        """Start the client's tasks in `nursery`."""
-        nursery.start_soon(self.route.run)
-        nursery.start_soon(self._run_pump)
-        nursery.start_soon(self._run_timer)
-        nursery.start_soon(follow_members, self.route, self._status_if_any, self._wants_leader)
+        """Start the client's tasks in `nursery`. Only `stop` ends them, because a cancelled caller
+        that releases what it holds still waits for an answer or a timeout."""
+        follow = partial(follow_members, self.route, self._status_if_any, self._wants_leader)
+        for run in (self.route.run, self._run_pump, self._run_timer, follow):
+            self._task_scopes.append(scope := trio.CancelScope(shield=True))
+            nursery.start_soon(self._run_task, scope, run, name=run)
+
+    def stop(self) -> None:
+        """End the client's tasks, and fail the commands that still wait."""
+        for scope in self._task_scopes:
+            scope.cancel()
+        self.driver.end("the connection was closed")
+
+    async def _run_task(self, scope: trio.CancelScope, run: Callable[[], Awaitable[None]]) -> None:
+        try:
+            with scope:
+                await run()
+        except BaseException:
+            self.stop()
+            raise
 
     async def wait_connected(self, who: str, no_listener_seconds: float = math.inf) -> None:
         """Wait for the first connection, or raise what `open_client` raises. `who` names this side
@@ -633,6 +649,8 @@ async def open_client(
             await client.close()
         except Exception as error:  # noqa: BLE001  # raised again below, without the nursery's wrapping
             failure = error
-        nursery.cancel_scope.cancel()
+        finally:
+            nursery.cancel_scope.cancel()
+            client.stop()
     if failure is not None:
         raise failure

@@ -112,6 +112,7 @@ class SessionDriver:
         self._enqueues = Enqueues(self, self.sent)
         self._opened = trio.Event()
         self._closing = self._was_alone = False
+        self._end_reason = ""
 
     def open(self) -> None:
         self.session.open(monotonic_ms(), this_machine().random.getrandbits(NONCE_BITS))
@@ -127,6 +128,13 @@ class SessionDriver:
         self._closing = True
         self.session.close(monotonic_ms())
         self.wake()
+
+    def end(self, reason: str) -> None:
+        """Fail all waiting and later calls, because the owner delivers no more replies or timeouts.
+        A caller that is shielded from cancellation would otherwise wait for ever."""
+        self._end_reason, self._closing = reason, True
+        self.flush_coalesced()
+        self.session.give_up_all(reason)
 
     async def submit(self, command: Command, timeout: float | None = None) -> Any:
         """Apply one command exactly once and return its value; see `Connection.submit`."""
@@ -150,6 +158,9 @@ class SessionDriver:
         With `may_pump`, an idle member handles the command before this returns. Raises
         `InvalidInput` for a command that is too large.
         """
+        if self._end_reason:
+            on_answer(None, NotApplied(f"{self._end_reason}, so the command was not sent"))
+            return
         session, seconds = self.session, self.default_timeout if timeout is None else timeout
         is_busy = self.coalescing or session.unanswered
         if is_busy and self._enqueues.add(command, seconds, on_answer):

@@ -461,6 +461,7 @@ async def _run_parts(
         prepared.fail(_sole(error))
     finally:
         block.cancel()
+        prepared.node.own.end("the member has stopped")
 
 
 def _sole(error: BaseException) -> BaseException:

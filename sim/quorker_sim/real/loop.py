@@ -14,6 +14,7 @@ import trio
 from trio.lowlevel import Task
 
 from quorker_sim.real.devices import Process, Site
+from quorker_sim.real.watchdog import Abandoned, Watchdog
 from quorker_sim.stories.story import EventKind
 from quorker_transport.machine import this_machine
 
@@ -45,10 +46,10 @@ class Scheduler:
     working, and must not draw the numbers of the run.
     """
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: Site, watchdog: Watchdog) -> None:
         others = Random(0)
         self.random, self.uniform = others.random, others.uniform
-        self._clock = site.clock
+        self._clock, self._watchdog = site.clock, watchdog
         self._frozen = site.frozen
         self._draw = Random(site.case.seed)
         self._held: list[Task] = []
@@ -56,6 +57,7 @@ class Scheduler:
     def shuffle(self, batch: list[Task]) -> None:
         if trio.lowlevel.current_clock() is not self._clock:
             return
+        self._watchdog.on_turn(self._clock.current_time())
         if self._frozen or self._held:
             ready, self._held = self._held + batch, []
             batch.clear()
@@ -77,9 +79,14 @@ class _StoryHandler(logging.Handler):
 
 def run_loop(site: Site, main: Callable[[], Awaitable[None]]) -> None:
     """Run `main` and capture the log. The scheduler uses trio's switch for Hypothesis."""
-    logger = logging.getLogger("quorker")
+    logger, watchdog = logging.getLogger("quorker"), Watchdog(site)
+
+    async def watched() -> None:
+        with watchdog.scope:
+            await main()
+
     with (
-        patch.multiple("trio._core._run", _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=Scheduler(site)),
+        patch.multiple("trio._core._run", _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=Scheduler(site, watchdog)),
         patch.multiple(logger, handlers=[_StoryHandler()], propagate=False),
         ExitStack() as undo,
     ):
@@ -87,8 +94,16 @@ def run_loop(site: Site, main: Callable[[], Awaitable[None]]) -> None:
         undo.callback(sys.setswitchinterval, sys.getswitchinterval())  # loading a snapshot changes it
         logger.setLevel(logging.INFO)
         try:
-            trio.run(main, clock=site.clock)
-        except BaseExceptionGroup as group:
-            if group.subgroup(KeyboardInterrupt):
+            trio.run(watched, clock=site.clock)
+        except (BaseExceptionGroup, trio.TrioInternalError) as error:
+            if _is_interrupt(error):
                 raise KeyboardInterrupt from None
-            raise
+            if not isinstance(error.__cause__, Abandoned):
+                raise
+
+
+def _is_interrupt(error: BaseException | None) -> bool:
+    """Return whether Ctrl-C caused an error. A campaign's handler can interrupt trio itself."""
+    if isinstance(error, trio.TrioInternalError):
+        return _is_interrupt(error.__cause__)
+    return isinstance(error, KeyboardInterrupt) or any(map(_is_interrupt, getattr(error, "exceptions", ())))

@@ -1,0 +1,92 @@
+"""Ends a run of trio that would never end by itself, and reports where its tasks wait.
+
+A task that is shielded from cancellation can wait for ever, and a task that never sleeps stops the
+simulated time. So the watchdog is no task, but is called in each turn of trio's loop. It cancels a
+run that hangs, and takes away all shields. If a task ignores even that, the watchdog raises an
+error in the loop, so that `trio.run` abandons its tasks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+import trio
+from trio.lowlevel import Task
+
+from quorker_sim.oracles.checks import Violation
+from quorker_sim.real.devices import Site
+from quorker_sim.world.kernel import SECOND
+
+RECOVERIES: Final = 10  # A run waits for its setup, two recoveries, and the audits after them.
+SPARE_SECONDS: Final = 60  # for processes to unwind after the run
+TURNS_MAX: Final = 1_000_000  # turns of the loop in one simulated second
+TURNS_TO_UNWIND: Final = 1_000
+PLACES_NAMED: Final = 4
+
+
+class Abandoned(Exception):
+    """Ends trio's loop, because a task ignores its cancellation."""
+
+
+class Watchdog:
+    """Limits the simulated time of a run, and the turns of the loop in each second of it. The run
+    must be inside `scope`, to whose deadline the clock jumps if all tasks wait for ever."""
+
+    def __init__(self, site: Site) -> None:
+        chaos_ns = max([site.case.chaos_ns, *(op.at_ns for op in site.case.ops)])
+        self._deadline = (chaos_ns + RECOVERIES * site.case.calm_ns) / SECOND + SPARE_SECONDS
+        self.scope = trio.CancelScope(deadline=self._deadline)
+        self._site = site
+        self._counts_until, self._turns_left = 0.0, TURNS_MAX
+        self._has_struck = False
+
+    def on_turn(self, now: float) -> None:
+        """Count a turn of the loop, and end the run if it has exceeded a limit."""
+        self._turns_left -= 1
+        if self._has_struck:
+            if self._turns_left < 0:
+                raise Abandoned
+        elif now >= self._deadline:
+            self._strike(f"the run has not ended after {self._deadline:.0f} s")
+        elif now >= self._counts_until:
+            self._counts_until, self._turns_left = now + 1, TURNS_MAX
+        elif self._turns_left < 0:
+            self._strike(f"time does not pass at {now:.3f} s")
+
+    def _strike(self, problem: str) -> None:
+        site, root = self._site, trio.lowlevel.current_root_task()
+        places = [*dict.fromkeys(filter(None, map(_place_of, _tasks_under(root))))]
+        hang = Violation("liveness", f"{problem}; tasks wait in {', '.join(places[:PLACES_NAMED])}")
+        site.violation = site.violation or hang
+        site.end()
+        self._has_struck, self._turns_left = True, TURNS_TO_UNWIND
+        self.scope.cancel()
+        trio.lowlevel.spawn_system_task(_remove_shields)
+
+
+async def _remove_shields() -> None:
+    """Keep removing the shields of all tasks. trio has no public way to find their scopes."""
+    while True:
+        for task in _tasks_under(trio.lowlevel.current_root_task()):
+            status = task._cancel_status  # pyright: ignore[reportPrivateUsage]
+            while status.parent is not None:
+                status._scope.shield = False  # pyright: ignore[reportPrivateUsage]
+                status = status.parent
+        await trio.lowlevel.checkpoint()
+
+
+def _tasks_under(task: Task | None) -> Iterator[Task]:
+    """Yield a task after all its descendants. Siblings are ordered by where they wait."""
+    if task is not None:
+        for nursery in task.child_nurseries:
+            for child in sorted(nursery.child_tasks, key=_place_of):
+                yield from _tasks_under(child)
+        yield task
+
+
+def _place_of(task: Task) -> str:
+    """Return the innermost function outside trio and contextlib in which a task waits, or ""."""
+    frames = (frame for frame, _ in task.iter_await_frames())
+    own = [each for each in frames if each.f_globals["__name__"].split(".")[0] not in ("trio", "contextlib")]
+    return own[-1].f_code.co_qualname if own else ""

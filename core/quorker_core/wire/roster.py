@@ -3,6 +3,11 @@
 The last directory and incarnation of each member tell a restart from a mistake: a second process
 with the same id, or a replaced, copied or restored directory. The handshake itself refuses a wrong
 cluster or node.
+
+The log learns of a rejoined member's new directory only later. A node that restarts before its own
+log has that entry would refuse the member, and could never get the entry if that member leads. So
+each node also saves the identities that it has admitted as rejoining. A rejoin needs an answer from
+every member, so all of them have saved the identity before the member votes again.
 """
 
 from __future__ import annotations
@@ -38,6 +43,8 @@ class Roster:
         # Looks up a member's identity in the replicated state.
         self.recall: Callable[[NodeId], PeerIdentity | None] = _ignore
         # Called with the address and log index of a member that is ahead of this one.
+        self.rejoined: dict[NodeId, PeerIdentity] = {}  # admitted as rejoining, also before a restart
+        self.on_rejoined: Callable[[Iterable[PeerIdentity]], None] = _ignore  # must save all of these
         self.on_change: Callable[[NodeId, str, int], None] = _ignore
         self.as_of: Callable[[], int] = int  # the log index up to which the members are known
 
@@ -70,6 +77,7 @@ class Roster:
         refusal = self._judge(party)
         if refusal is None:
             self._report_replaced(party)
+            self._note_rejoining(party)
             self._seen[party.node_id] = party
             self._refused.pop(party.node_id, None)
         elif refusal.reason not in (Reason.UNKNOWN_MEMBER, Reason.REMOVED_MEMBER):
@@ -94,6 +102,11 @@ class Roster:
             self._replaced[party.node_id] = replace(seen, rejoins=False)
             self._on_alarm(f"node {party.node_id} rejoins and was accepted although {unlike.detail}")
 
+    def _note_rejoining(self, party: PeerIdentity) -> None:
+        if party.rejoins and self.rejoined.get(party.node_id) != party:
+            self.rejoined[party.node_id] = party
+            self.on_rejoined(self.rejoined.values())
+
     def _judge(self, party: PeerIdentity) -> Refusal | None:
         node = party.node_id
         if node == self.local.node_id:
@@ -116,8 +129,17 @@ class Roster:
         if party.rejoins:
             return None
         if seen is None or not seen.instance:  # the peer never connected here, so ask the replicated state
-            seen = self.recall(node) or seen
+            seen = self._expected(party, self.recall(node) or seen)
         return None if seen is None else _compare(seen, party)
+
+    def _expected(self, party: PeerIdentity, recorded: PeerIdentity | None) -> PeerIdentity | None:
+        """Return the identity in the log, unless `party` has rejoined in its place: with another
+        directory, or as the very process that connects now."""
+        rejoined = self.rejoined.get(party.node_id)
+        if rejoined is None or recorded is None or rejoined.dir_uuid != party.dir_uuid:
+            return recorded
+        is_newer = rejoined.dir_uuid != recorded.dir_uuid or rejoined.instance == party.instance
+        return rejoined if is_newer else recorded
 
 
 def _other_level(party: PeerIdentity, local: PeerIdentity) -> Refusal:

@@ -124,6 +124,32 @@ def test_rejoined_member_replaces_its_former_process(
     assert roster.admit_member(replace(again, rejoins=False)) is None, "it has its say again"
 
 
+WIPED = replace(TWO, dir_uuid=b"x" * 16, incarnation=1, instance=b"c" * 8)
+PUT_BACK = replace(TWO, incarnation=3, instance=b"c" * 8)
+
+
+@pytest.mark.parametrize(
+    ("rejoined", "connecting", "is_admitted"),
+    [
+        (WIPED, WIPED, True),
+        (WIPED, replace(WIPED, incarnation=2, instance=b"d" * 8), True),
+        (WIPED, replace(WIPED, instance=b"d" * 8), False),
+        (WIPED, replace(WIPED, dir_uuid=b"y" * 16), False),
+        (PUT_BACK, PUT_BACK, True),
+        (PUT_BACK, replace(PUT_BACK, incarnation=4, instance=b"d" * 8), False),
+    ],
+    ids=["wiped", "then restarted", "then copied", "wiped again", "put back", "put back again"],
+)
+def test_restarted_node_with_an_old_log_knows_who_has_rejoined(
+    roster: Roster, rejoined: PeerIdentity, connecting: PeerIdentity, is_admitted: bool
+) -> None:
+    restarted = Roster(LOCAL, [1, 2, 3])
+    restarted.recall = lambda _: replace(TWO, instance=b"")
+    roster.on_rejoined = lambda parties: restarted.rejoined.update({each.node_id: each for each in parties})
+    assert roster.admit_member(replace(rejoined, rejoins=True)) is None
+    assert (restarted.admit_member(connecting) is None) is is_admitted
+
+
 def test_rejoining_unknown_or_own_id_is_refused(roster: Roster) -> None:
     assert roster.admit_member(replace(TWO, node_id=4, rejoins=True)) is not None
     assert roster.admit_member(replace(TWO, node_id=1, rejoins=True)) is not None

@@ -23,6 +23,7 @@ from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.explain import explain
 from quorker_sim.stories.story import Story
 from quorker_sim.world.kernel import MS, SECOND
+from quorker_transport.member import start
 
 ALONE = Case(
     voters=1,
@@ -155,3 +156,22 @@ def test_converted_scenario_keeps_its_faults_and_operations(name):
 def test_case_that_the_real_stack_cannot_run_is_refused(changes, told):
     with pytest.raises(InvalidInput, match=told):
         check_case(replace(ALONE, **changes), "case")
+
+
+@pytest.mark.slow
+def test_restarted_member_accepts_a_rejoined_leader_whose_new_directory_is_not_in_its_log(monkeypatch):
+    announce = start._announce
+
+    async def announce_first_directory(prepared):
+        if not prepared.config.rejoin:
+            await announce(prepared)
+
+    monkeypatch.setattr(start, "_announce", announce_first_directory)
+    plan = (
+        Fault(1_200 * MS, FaultKind.WIPE, 100 * MS, node=2),
+        Fault(3_000 * MS, FaultKind.TRANSFER, MS, node=2),
+        Fault(3_200 * MS, FaultKind.CRASH, 200 * MS, node=1),
+    )
+    jobs = JobsKnobs(clients=1, colocated=0)
+    report = run_case(replace(THREE, chaos_ns=3_500 * MS, plan=plan, ops=(), jobs=jobs, restores=False))
+    assert report.violation is None

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from quorker_core.disk.identity import Identity
@@ -11,7 +13,16 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.replica import Replica, ReplicaConfig
 from quorker_core.raft.config import DurableState, RaftConfig
 from quorker_core.raft.messages import ConfState, Entry, HardState, SnapshotMeta
-from quorker_transport.member.identity import MEMBERS_KEY, announced, announcement, last_announced
+from quorker_core.wire.handshake import PeerIdentity
+from quorker_transport.member.identity import (
+    MEMBERS_KEY,
+    REJOINED,
+    announced,
+    announcement,
+    last_announced,
+    read_rejoined,
+    save_rejoined,
+)
 
 CLUSTER = b"c" * 16
 OLD, NEW = (
@@ -47,3 +58,18 @@ def test_latest_announcement_in_the_log_counts() -> None:
 )
 def test_entries_similar_to_an_announcement_are_ignored(data: bytes) -> None:
     assert not last_announced(CLUSTER, started(data))
+
+
+def test_rejoined_members_are_read_back_without_malformed_lines(tmp_path: Path) -> None:
+    parties = {node: PeerIdentity(CLUSTER, node, b"n" * 16, 7, b"i" * 8) for node in (2, 3)}
+    assert read_rejoined(tmp_path, CLUSTER) == {}
+    save_rejoined(tmp_path, parties.values())
+    (tmp_path / REJOINED).write_bytes(b"\xff\x00\n4 abc 1 00\n" + (tmp_path / REJOINED).read_bytes())
+    assert read_rejoined(tmp_path, CLUSTER) == parties
+
+
+def test_failure_to_save_rejoined_members_is_only_logged(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    save_rejoined(tmp_path / "missing", [])
+    assert "could not be saved" in caplog.text

@@ -1,15 +1,18 @@
 """Records each member's data directory in the replicated state.
 
 Members write its id and incarnation when their session opens, and compare them at connections, to
-find a wiped, copied or restored directory.
+find a wiped, copied or restored directory. The file REJOINED has the identities of the members that
+this one has admitted as rejoining, because its log may not have them yet at its next start.
 """
 
 from __future__ import annotations
 
 import itertools
+import logging
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
+from pathlib import Path
 from typing import Final
 
 from quorker_core.disk.identity import Identity
@@ -24,7 +27,14 @@ from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import Entry, NodeId
 from quorker_core.wire.handshake import PeerIdentity, Reason, Refusal
 from quorker_core.wire.roster import Roster
+from quorker_transport.network.address_book import read_hints, replace_hints
 
+log = logging.getLogger("quorker.transport.node")
+
+REJOINED: Final = "REJOINED"
+_REJOINED_LINE: Final = re.compile(
+    r"^([0-9]{1,18}) ([0-9a-f]{32}) ([0-9]{1,18}) ((?:[0-9a-f]{2})+)$", re.MULTILINE
+)
 _MARK: Final = MEMBERS_KEY.encode()
 _NOT_LEFT_BEHIND: Final = re.compile("its directory was replaced|its data directory was restored")
 _REJOIN: Final = (
@@ -53,8 +63,8 @@ def last_announced(cluster_id: bytes, replica: Replica) -> dict[NodeId, PeerIden
     directory than they record must not vote until this is known.
     """
     found = announced(cluster_id, replica.store)
-    log = replica.raft.log
-    for entry in log.entries(max(log.first_index, replica.store_index + 1), log.last_index + 1):
+    held = replica.raft.log
+    for entry in held.entries(max(held.first_index, replica.store_index + 1), held.last_index + 1):
         if _MARK in entry.data:
             found |= {party.node_id: party for party in _announced_in(cluster_id, entry)}
     return found
@@ -91,6 +101,28 @@ def seed_roster(roster: Roster, store: JobStore) -> None:
     for party in announced(roster.local.cluster_id, store).values():
         if party.node_id != roster.local.node_id:
             roster.remember(party)
+
+
+def read_rejoined(data_dir: Path, cluster_id: bytes) -> dict[NodeId, PeerIdentity]:
+    """Return the identities that `save_rejoined` has saved. Ignores malformed lines."""
+    lines = _REJOINED_LINE.findall(read_hints(data_dir / REJOINED).decode(errors="replace"))
+    return {
+        int(node): PeerIdentity(
+            cluster_id, int(node), bytes.fromhex(directory), int(incarnation), bytes.fromhex(instance)
+        )
+        for node, directory, incarnation, instance in lines
+    }
+
+
+def save_rejoined(data_dir: Path, parties: Iterable[PeerIdentity]) -> None:
+    """Save identities for the next start. An error is only logged."""
+    lines = (
+        f"{each.node_id} {each.dir_uuid.hex()} {each.incarnation} {each.instance.hex()}\n" for each in parties
+    )
+    try:
+        replace_hints(data_dir / REJOINED, "".join(lines).encode())
+    except OSError as error:
+        log.warning("the rejoining members could not be saved in %s: %s", data_dir / REJOINED, error)
 
 
 def with_advice(refusal: Refusal) -> Refusal:

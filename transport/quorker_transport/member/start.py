@@ -46,6 +46,8 @@ from quorker_transport.member.identity import (
     Refusals,
     announcement,
     last_announced,
+    read_rejoined,
+    save_rejoined,
     seed_roster,
     with_advice,
 )
@@ -317,6 +319,8 @@ class _Prepared:
         self.roster = Roster(self.party, None, log.error)
         self.refusals = Refusals(config.node_id, len(book.known) - 1)
         seed_roster(self.roster, store)
+        self.roster.rejoined = read_rejoined(config.data_dir, identity.cluster_id)
+        self.roster.on_rejoined = partial(save_rejoined, config.data_dir)
         settings = replica_config(config, identity.incarnation)
         self.recorder = Recorder(config.record, config.record_bytes_max) if config.record else None
         if self.recorder is None:

@@ -67,7 +67,7 @@ class AddressBook:
 
     def __init__(self, data_dir: Path, configured: Mapping[NodeId, str]) -> None:
         self._path = data_dir / PEERS
-        self._remembered = _read(self._path)
+        self._remembered = decode_addresses(read_hints(self._path))
         self._configured = dict(configured)
         self._announced: dict[NodeId, tuple[str, int]] = {}
         self._written = b""
@@ -141,21 +141,22 @@ class AddressBook:
         if not known or data == self._written:
             return
         try:
-            _replace(self._path, data)
+            replace_hints(self._path, data)
             self._written = data
         except OSError as error:
             log.warning("the addresses of the members could not be kept in %s: %s", self._path, error)
 
 
-def _read(path: Path) -> dict[NodeId, MemberAddress]:
+def read_hints(path: Path) -> bytes:
+    """Return the content of a file without which a member can start, or nothing after an error."""
     devices = this_machine().devices
     try:
-        return decode_addresses(devices.read_file(path) if devices else path.read_bytes())
+        return devices.read_file(path) if devices else path.read_bytes()
     except OSError:
-        return {}
+        return b""
 
 
-def _replace(path: Path, data: bytes) -> None:
+def replace_hints(path: Path, data: bytes) -> None:
     """Replace the file atomically. Its name need not be durable."""
     if devices := this_machine().devices:
         devices.replace_file(path, data)

@@ -38,7 +38,7 @@ def connect_from_settings(app: object) -> None:
     if not is_django_project():
         return
     backends: Mapping[str, Kwargs] = getattr(sys.modules["django.conf"].settings, "TASKS", {})
-    if any({"app", "open"} <= backend.get("OPTIONS", {}).keys() for backend in backends.values()):
+    if any("open" in backend.get("OPTIONS", {}) for backend in backends.values()):
         import_module(_BACKEND_MODULE).open_connection_of(app)
 
 

@@ -382,7 +382,7 @@ def test_options_transaction_and_test_of_the_django_guide_run(project: Path) -> 
     ("options", "said"),
     [
         ('{"ap": "shop.jobs:app"}', "'ap' is not known; there are app, open, retry, timeout"),
-        ("{}", "'app' is missing, for example 'shop.jobs:app'"),
+        ('{"app": None}', "'app' is None, but must be a string such as 'shop.jobs:app'"),
         ('{"app": "shop.jobs:nothing"}', "has no 'nothing'"),
         ('{"app": "shop.settings:USE_TZ"}', "shop.settings:USE_TZ is a bool, not an App"),
     ],

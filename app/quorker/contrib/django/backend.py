@@ -54,10 +54,10 @@ class QuorkerBackend(BaseTaskBackend):
     """The backend that stores Django's tasks in the cluster: `TASKS = {"default": {"BACKEND":
     "quorker.contrib.django.QuorkerBackend", "OPTIONS": {"app": "shop.jobs:app"}}}`.
 
-    `app` is the App, as MODULE:app. `open` is a function that gets the App and returns its
-    connection, such as `lambda app: app.connect("10.0.0.1:7701")`. Each process opens the
-    connection once, when it first needs the cluster. Without `open`, open a connection yourself in
-    each process.
+    `app` is the App, as MODULE:app. The default is an App called "django" that finds the project's
+    tasks. `open` is a function that gets the App and returns its connection, such as
+    `lambda app: app.connect("10.0.0.1:7701")`. Each process opens the connection once, when it
+    first needs the cluster. Without `open`, open a connection yourself in each process.
 
     `retry` and `timeout` are the defaults for Django's tasks, which `task_options` overrides.
     Without `retry`, tasks are not retried, as with Django's own backends.
@@ -73,6 +73,7 @@ class QuorkerBackend(BaseTaskBackend):
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         super().__init__(alias, params)
+        self.options = {"app": "quorker.contrib.django_app:app", **self.options}
         if mistake := _mistake_in(self.options):
             raise InvalidTaskBackend(f"OPTIONS of the task backend {alias!r}: {mistake}")
 
@@ -221,8 +222,6 @@ def _warn_of_transaction(path: str, alias: str) -> None:
 def _mistake_in(options: Mapping[str, Any]) -> str:
     if unknown := sorted(set(options) - set(OPTIONS)):
         return f"{unknown[0]!r} is not known; there are {', '.join(OPTIONS)}"
-    if "app" not in options:
-        return "'app' is missing, for example 'shop.jobs:app'"
     if not isinstance(options["app"], str):
         return f"'app' is {options['app']!r}, but must be a string such as 'shop.jobs:app'"
     if options.get("open") is not None and not callable(options["open"]):

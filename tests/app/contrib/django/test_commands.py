@@ -102,3 +102,45 @@ def test_mistakes_get_one_line_and_an_exit_code(run):
         assert ran.returncode != 0
         assert said in ran.stderr
         assert ran.stderr.count("\n") == 1, ran.stderr
+
+
+PLAIN_SETTINGS = """
+import os
+SECRET_KEY = "of the tests only"
+INSTALLED_APPS = ["plain"]
+TASKS = {"default": {
+    "BACKEND": "quorker.contrib.django.QuorkerBackend",
+    "OPTIONS": {"open": lambda app: app.connect(os.environ["PLAIN_CLUSTER"])},
+}}
+"""
+PLAIN_TASKS = """
+try:
+    from django.tasks import task
+except ImportError:
+    from django_tasks import task
+
+@task
+def double(number):
+    return 2 * number
+"""
+PLAIN_CALLER = """
+import django; django.setup()
+from plain.tasks import double
+from quorker.contrib.django_app import app
+assert not app.monitoring.queues()  # The App connects by itself, before the first enqueue.
+print(double.enqueue(21).id)
+"""
+
+
+def test_project_that_changes_only_the_setting_tasks_runs_its_tasks(tmp_path, run):
+    (tmp_path / "plain").mkdir()
+    for name, text in {"__init__": "", "settings": PLAIN_SETTINGS, "tasks": PLAIN_TASKS}.items():
+        (tmp_path / f"plain/{name}.py").write_text(text)
+    member = App("django")
+    with member.node(tmp_path / "data", workers=0, profile="fast") as node:
+        variables = {"DJANGO_SETTINGS_MODULE": "plain.settings", "PLAIN_CLUSTER": node.address}
+        caller = run("python", "-c", PLAIN_CALLER, **variables)
+        words = ["worker", "quorker.contrib.django_app:app", "--exit-when-empty", "--address", node.address]
+        worker = run("quorker", *words, **variables)
+        assert (caller.returncode, worker.returncode) == (0, 0), caller.stderr + worker.stderr
+        assert member.job(caller.stdout.strip()).result() == 42

@@ -75,7 +75,7 @@ def _backend_named(alias: str | None) -> QuorkerBackend:
     if not backends:
         raise CommandError(
             'The setting TASKS has no backend of quorker. Add {"default": {"BACKEND": '
-            '"quorker.contrib.django.QuorkerBackend", "OPTIONS": {"app": "shop.jobs:app"}}} with your own App.'
+            '"quorker.contrib.django.QuorkerBackend", "OPTIONS": {"open": lambda app: app.connect(ADDRESS)}}}.'
         )
     if alias is None:
         return next(iter(backends.values()))

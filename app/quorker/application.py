@@ -381,8 +381,9 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
                 process is connected.
             timeout: How long to wait before `LockTimeout` is raised. 0 tries once, and None waits
                 forever.
-            on_lost: A function that is called with the reason, on another thread, if the lock is
-                lost while you hold it.
+            on_lost: A function that is called with the reason if the lock is lost while you hold
+                it. It must not block. If trio code has opened the connection, the function runs
+                in that event loop, and otherwise in another thread.
         """
         resource = checked_option("lock(name)", name, bounds.KEY)
         ttl_ms = 0 if ttl is None else milliseconds(ttl, "ttl")

@@ -35,12 +35,15 @@ class ForeignLoad:
 
 
 def _foreign_seconds() -> dict[int, float]:
-    """Return the CPU time by process id. The id 0 stands for the time that the host withheld."""
+    """Return the CPU time by process id. The id 0 stands for the time that the host withheld.
+
+    Zombies are left out: the children of a killed worker are no longer our descendants."""
     own = {each.pid for each in with_descendants(os.getpid())}
     found = {0: psutil.cpu_times().steal}
     for process in psutil.process_iter():
         with suppress(psutil.Error):
-            if process.pid not in own and process.ppid() not in (0, KERNEL_THREADS):
+            is_foreign = process.pid not in own and process.ppid() not in (0, KERNEL_THREADS)
+            if is_foreign and process.status() != psutil.STATUS_ZOMBIE:
                 used = process.cpu_times()
                 found[process.pid] = used.user + used.system
     return found

@@ -27,15 +27,15 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tenants.handlers import SWEPT_MAX
 from quorker_transport.memory_pauses import tune_gc
 
-RulesOf = Callable[[str, int], c.StartRules]
+RulesOf = Callable[[str, int], c.StartOptions]
 KINDS: Final[dict[str, RulesOf]] = {
-    "no key": lambda tenant, _: c.StartRules(tenant=tenant),
-    "a shared rate": lambda tenant, _: c.StartRules("api", 0, 1, 1, 10_000, tenant=tenant),
-    "ordered keys": lambda tenant, key: c.StartRules(f"{tenant}/{key}", tenant=tenant, ordered="hold"),
+    "no key": lambda tenant, _: c.StartOptions(tenant=tenant),
+    "a shared rate": lambda tenant, _: c.StartOptions("api", 0, 1, 1, 10_000, tenant=tenant),
+    "ordered keys": lambda tenant, key: c.StartOptions(f"{tenant}/{key}", tenant=tenant, ordered="hold"),
 }
 
 
-def filled(rules: Iterator[c.StartRules]) -> Feeder:
+def filled(rules: Iterator[c.StartOptions]) -> Feeder:
     """Return a store without limits of size that has one waiting job for each item."""
     gc.unfreeze()
     gc.collect()  # frees the previous store
@@ -66,7 +66,7 @@ def small_tenant_is_next(kind: str, jobs: int) -> bool:
     return "small" in tenants
 
 
-def starts(names: int, rules_of: Callable[[int], c.StartRules]) -> Callable[[], Figures]:
+def starts(names: int, rules_of: Callable[[int], c.StartOptions]) -> Callable[[], Figures]:
     """Return a measurement of starts in a store whose jobs have this many tenants or keys."""
     slots, steps = 5, BATCH // 5
     feeder = filled(rules_of(number % names) for number in range(max(names, BATCH * (ROUNDS + 2))))
@@ -81,7 +81,7 @@ def starts(names: int, rules_of: Callable[[int], c.StartRules]) -> Callable[[], 
 
 
 def group_opens_in_pieces(keys: int) -> bool:
-    feeder = filled(c.StartRules(f"export/{number}", 1) for number in range(keys))
+    feeder = filled(c.StartOptions(f"export/{number}", 1) for number in range(keys))
     started = feeder.feed([c.SetRule("limit", "export", paused=True), c.Subscribe((c.DEFAULT_QUEUE,), 10)])
     costs: list[float] = []
     while feeder.store.run_rules.sweeps:
@@ -100,7 +100,7 @@ def main() -> int:
     parser.add_argument("--names", type=int, default=100_000)
     given = parser.parse_args()
     tune_gc()
-    spreads: dict[str, Callable[[int], c.StartRules]] = {
+    spreads: dict[str, Callable[[int], c.StartOptions]] = {
         "tenants": lambda number: KINDS["no key"](f"t{number}", 0),
         "sharing": lambda number: KINDS["a shared rate"](f"t{number}", 0),
         "keys": lambda number: KINDS["ordered keys"]("t", number),

@@ -21,7 +21,7 @@ from quorker.admin.search import JobSearch, search_page
 from quorker.client.operations import Operation
 from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, OpenSession, Subscribe
-from quorker_core.jobs.commands.new_job import JobGrant, StartRules
+from quorker_core.jobs.commands.new_job import JobGrant, StartOptions
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.lifecycle import ENQUEUED
 from quorker_core.jobs.store import JobStore
@@ -110,7 +110,7 @@ def with_queues(queues: int) -> Store:
 
     def job_of(number: int) -> NewJob:
         name = f"q{number % queues}"
-        return PLAIN._replace(queue=name, priority=next(priorities) % 7, start=StartRules(name, BATCH))
+        return PLAIN._replace(queue=name, priority=next(priorities) % 7, start=StartOptions(name, BATCH))
 
     store = Store(20_000, job_of)
     for _ in range(2):  # one batch for the worker, and one that waits

@@ -26,7 +26,7 @@ from quorker.telemetry.samples import counted_samples, queue_samples
 from quorker_core.counts import LABELS_MAX
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, encode
-from quorker_core.jobs.commands.new_job import StartRules
+from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.job_counts import JobCounts
@@ -59,7 +59,7 @@ def full_store(size: int) -> JobStore:
 
     def rare(number: int) -> NewJob:
         name, queue = f"name{number * 7919 % NAMES}", f"q{number % (store.limits.max_queues - 1)}"
-        return common._replace(task=name, queue=queue, start=StartRules(key=name, limit=1, tenant=name))
+        return common._replace(task=name, queue=queue, start=StartOptions(key=name, limit=1, tenant=name))
 
     while True:
         stored, index = len(store.jobs), store.applied_index + 1

@@ -18,7 +18,7 @@ from quorker.values.hints import fields_of, is_record, positional, with_fields
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.catalogue import NewJob, StartRules
+from quorker_core.jobs.commands.catalogue import NewJob, StartOptions
 from quorker_core.packing import UserValue
 
 ArgumentKey: TypeAlias = str | Callable[..., object]
@@ -161,19 +161,19 @@ class StartPlan:
     """Makes the start conditions of a task's jobs. `start` has everything but the key, which `key`
     makes from the arguments."""
 
-    start: StartRules
+    start: StartOptions
     group: str
     key: KeyMaker | None
 
     @property
-    def fixed(self) -> StartRules | None:
+    def fixed(self) -> StartOptions | None:
         """Return the conditions of every job, if they do not depend on arguments."""
         if self.key is None:
             is_limited = self.start.limit or self.start.rate or self.start.ordered
             return self.start._replace(key=self.group if is_limited else "")
         return None
 
-    def of_call(self, args: Args, kwargs: Kwargs) -> StartRules:
+    def of_call(self, args: Args, kwargs: Kwargs) -> StartOptions:
         """Return the conditions of a valid call. Raises `InvalidInput` for a wrong key."""
         assert self.key is not None
         text = f"{self.group}/{self.key.key_of(args, kwargs)}"
@@ -210,7 +210,7 @@ def start_plan(
             f"task {task} has both ordered= and a concurrency or mutex, but a job has one limit key, and the "
             f"jobs of an ordered key run one at a time: remove one of the options"
         )
-    start = StartRules(
+    start = StartOptions(
         limit=concurrency.n if concurrency else 0,
         rate=rate.n if rate else 0,
         rate_ms=milliseconds(rate.per, "Rate(per)") if rate else 0,
@@ -231,7 +231,7 @@ def with_tenant(job: NewJob, tenant: str | None) -> NewJob:
     if tenant in ("", bounds.ALL_TENANTS):
         raise InvalidInput(f'tenant={tenant!r}: a name cannot be empty or "*", which stands for the defaults')
     name = checked_option("tenant", tenant, TENANT_NAME)
-    return job._replace(start=(job.start or StartRules())._replace(tenant=name))
+    return job._replace(start=(job.start or StartOptions())._replace(tenant=name))
 
 
 def debounced(job: NewJob, debounce: Debounce) -> NewJob:
@@ -250,7 +250,7 @@ def debounced(job: NewJob, debounce: Debounce) -> NewJob:
     return job._replace(
         delay_ms=milliseconds(debounce.wait, "debounce"),
         unique_ms=bounds.UNTIL_START,
-        start=(job.start or StartRules())._replace(debounce=True, debounce_max_ms=at_most_ms),
+        start=(job.start or StartOptions())._replace(debounce=True, debounce_max_ms=at_most_ms),
     )
 
 

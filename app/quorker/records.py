@@ -15,7 +15,7 @@ from quorker_core.frozen import record
 from quorker_core.jobs.queries.rows import (
     JobDetailRow,
     JobLogRow,
-    JobRow,
+    JobSummaryRow,
     LimitRow,
     LockRow,
     QueueRow,
@@ -110,7 +110,7 @@ class JobSummary:
     tenant: str = ""
 
 
-def job_summary(row: JobRow) -> JobSummary:
+def job_summary(row: JobSummaryRow) -> JobSummary:
     args, kwargs = call_values(row)
     return JobSummary(
         id=row.id,
@@ -257,7 +257,7 @@ class FetchedJob:
     since: datetime | None
 
 
-def fetched_job(row: JobRow) -> FetchedJob:
+def fetched_job(row: JobSummaryRow) -> FetchedJob:
     assert row.lease is not None
     return FetchedJob(job_summary(row), row.lease.worker, row.lease.token, instant(row.lease.since_wt))
 
@@ -272,7 +272,7 @@ class AwaitingJob:
     parent_state: str
 
 
-def awaiting_job(row: JobRow) -> AwaitingJob:
+def awaiting_job(row: JobSummaryRow) -> AwaitingJob:
     parent_id, state = (row.parent.id, row.parent.state) if row.parent else ("", None)
     return AwaitingJob(job_summary(row), parent_id, state or "")
 
@@ -361,7 +361,7 @@ def queue_info(row: QueueRow) -> QueueInfo:
         paused_since=instant(row.paused_wt),
         reason=row.reason,
         author=row.author,
-        first=tuple([job_summary(JobRow.of(job)) for _, job in row.first if job is not None]),
+        first=tuple([job_summary(JobSummaryRow.of(job)) for _, job in row.first if job is not None]),
         waiting_since=instant(row.waiting_since_wt),
     )
 

@@ -41,7 +41,7 @@ def record(cls: type[T]) -> type[T]:
     compared = tuple([each.name for each in fields(made) if each.compare])
     contents = attrgetter(*compared) if len(compared) > 1 else partial(_few, compared)
 
-    def is_equal(self: T, other: object) -> Any:
+    def is_equal(self: T, other: object) -> object:
         return contents(self) == contents(other) if other.__class__ is made else NotImplemented
 
     def hashed(self: T) -> int:

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from itertools import accumulate
 from math import ceil
-from typing import Any, Final
+from typing import Final
 
 from quorker_core import packing
 from quorker_core.errors import Busy, InvalidInput, NotApplied, OutOfSpace, QuorkerError, Rejected, Unknown
@@ -26,6 +26,7 @@ from quorker_core.jobs.commands.catalogue import (
     encode,
 )
 from quorker_core.jobs.commands.urgency import may_overtake, needs_no_space
+from quorker_core.packing import Decoded
 from quorker_core.raft.effects import DropReason
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_core.session_terms import GROUP_BYTES_MAX, LEASE_SHARE, Resolve
@@ -274,7 +275,7 @@ class ClientSession:
             if self.config.replaces:  # if this command fails, older sessions expire by themselves
                 self.submit(ReplaceSessions(), self.now_ms, self.now_ms + self.config.ttl_ms, None)
 
-    def on_reply(self, seq: int, reply: Any) -> None:
+    def on_reply(self, seq: int, reply: Decoded) -> None:
         """Handle the reply to a command: (0, value), or (1, reason, detail). Repeated and late
         replies are ignored."""
         pending = self._outstanding.get(seq)
@@ -351,7 +352,7 @@ class ClientSession:
     def _renew(self) -> None:
         self.submit(KeepAlive(), self.now_ms, self.now_ms + self.config.ttl_ms, self._on_renewed)
 
-    def _on_renewed(self, is_used: Any, _: QuorkerError | None) -> None:
+    def _on_renewed(self, is_used: object, _: QuorkerError | None) -> None:
         """Close the session if it is idle. `is_used` says whether anything would end with the
         session, and is None if unknown."""
         idle_since_ms = self.now_ms - self.config.idle_ms

@@ -4,14 +4,15 @@ Raft."""
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from quorker_core.errors import QuorkerError
+from quorker_core.packing import Decoded
 
 LEASE_SHARE: Final = 0.8
 """A client gives up its jobs and locks after this share of the session's ttl, counted from when it
 sent its last answered command (guarantee T3)."""
 GROUP_BYTES_MAX: Final = 768 * 1024  # a command that is larger than this is sent in a group of its own
 
-Resolve: TypeAlias = Callable[[Any, QuorkerError | None], None]
+Resolve: TypeAlias = Callable[[Decoded, QuorkerError | None], None]
 """This callback gets the outcome of a command once, as (value, None) or (None, error)."""

@@ -13,13 +13,13 @@ import trio
 from quorker import App, BadPayload, Limit, Rate
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import InvalidInput
-from quorker_core.jobs.commands.catalogue import StartRules
+from quorker_core.jobs.commands.catalogue import StartOptions
 
 Members = Callable[..., AbstractAsyncContextManager[None]]
 
 
-def rules_of(task: Any, *args: Any, **kwargs: Any) -> StartRules | None:
-    rules: StartRules | None = task.new_job(*args, **kwargs).start
+def rules_of(task: Any, *args: Any, **kwargs: Any) -> StartOptions | None:
+    rules: StartOptions | None = task.new_job(*args, **kwargs).start
     return rules
 
 
@@ -38,19 +38,19 @@ def test_mutex_is_a_concurrency_of_one(app: App) -> None:
     @app.task(mutex=True)
     def sweep() -> None: ...
 
-    assert rules_of(sweep) == StartRules("sweep", 1)
+    assert rules_of(sweep) == StartOptions("sweep", 1)
     assert rules_of(sweep.using(mutex=False)) is None
-    assert rules_of(sweep.using(concurrency=3)) == StartRules("sweep", 3)
+    assert rules_of(sweep.using(concurrency=3)) == StartOptions("sweep", 3)
 
 
 def test_key_is_made_of_the_arguments(app: App) -> None:
     @app.task(concurrency=Limit(2, key="{customer}/{kind}"))
     def send(customer: int, *, kind: str = "mail") -> None: ...
 
-    assert rules_of(send, 7) == StartRules("send/7/mail", 2)
-    assert rules_of(send, 7, kind="push") == StartRules("send/7/push", 2)
-    assert send.call(8).job.start == StartRules("send/8/mail", 2)
-    assert rules_of(send.using(priority=3), 7) == StartRules("send/7/mail", 2)
+    assert rules_of(send, 7) == StartOptions("send/7/mail", 2)
+    assert rules_of(send, 7, kind="push") == StartOptions("send/7/push", 2)
+    assert send.call(8).job.start == StartOptions("send/8/mail", 2)
+    assert rules_of(send.using(priority=3), 7) == StartOptions("send/7/mail", 2)
 
 
 def test_key_may_be_a_function_of_the_arguments(app: App) -> None:
@@ -60,14 +60,14 @@ def test_key_may_be_a_function_of_the_arguments(app: App) -> None:
     @app.task(concurrency=Limit(1, key=first_letter))
     def greet(name: str, *, twice: bool = False) -> None: ...
 
-    assert rules_of(greet, "ada", twice=True) == StartRules("greet/a", 1)
+    assert rules_of(greet, "ada", twice=True) == StartOptions("greet/a", 1)
 
 
 def test_key_can_name_extra_keyword_arguments(app: App) -> None:
     @app.task(mutex=True, rate=Rate(1, key="{tenant}"))
     def fetch(**words: str) -> None: ...
 
-    assert rules_of(fetch, tenant="acme") == StartRules("fetch/acme", 1, 1, 1000)
+    assert rules_of(fetch, tenant="acme") == StartOptions("fetch/acme", 1, 1, 1000)
 
 
 def test_tasks_share_a_limit_by_naming_a_group(app: App) -> None:
@@ -77,8 +77,8 @@ def test_tasks_share_a_limit_by_naming_a_group(app: App) -> None:
     @app.task(concurrency=Limit(4, group="stripe"), rate="10/s")
     def refund() -> None: ...
 
-    assert rules_of(charge) == StartRules("stripe", 4)
-    assert rules_of(refund) == StartRules("stripe", 4, 10, 1000)
+    assert rules_of(charge) == StartOptions("stripe", 4)
+    assert rules_of(refund) == StartOptions("stripe", 4, 10, 1000)
 
 
 @pytest.mark.parametrize(
@@ -96,7 +96,7 @@ def test_tasks_share_a_limit_by_naming_a_group(app: App) -> None:
 )
 def test_rates_are_text_or_rate_objects(app: App, rate: Any, rules: tuple[int, int, int]) -> None:
     task: Any = app.task(name="t", rate=rate)(lambda: None)
-    assert rules_of(task) == StartRules("t", 0, *rules)
+    assert rules_of(task) == StartOptions("t", 0, *rules)
 
 
 def test_expires_takes_a_duration_or_an_instant(app: App) -> None:
@@ -104,9 +104,9 @@ def test_expires_takes_a_duration_or_an_instant(app: App) -> None:
     def remind() -> None: ...
 
     at = datetime(2026, 12, 24, tzinfo=UTC)
-    assert rules_of(remind) == StartRules(within_ms=300_000)
-    assert rules_of(remind.using(expires=10)) == StartRules(within_ms=10_000)
-    assert rules_of(remind.using(expires=at)) == StartRules(by_wt=int(at.timestamp() * 1000))
+    assert rules_of(remind) == StartOptions(within_ms=300_000)
+    assert rules_of(remind.using(expires=10)) == StartOptions(within_ms=10_000)
+    assert rules_of(remind.using(expires=at)) == StartOptions(by_wt=int(at.timestamp() * 1000))
 
 
 @pytest.mark.parametrize(
@@ -160,7 +160,7 @@ def test_unusable_key_is_refused_when_enqueueing(app: App) -> None:
     def nothing(who: str) -> None:
         return None
 
-    assert rules_of(greet, {"name": "ada"}) == StartRules("greet/ada", 1)
+    assert rules_of(greet, {"name": "ada"}) == StartOptions("greet/ada", 1)
     with pytest.raises(InvalidInput, match=r"the limit key of this call cannot be made: KeyError: 'name'"):
         greet.call({})
     with pytest.raises(InvalidInput, match=r"its function must return a string or an int"):

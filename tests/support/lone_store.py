@@ -21,10 +21,10 @@ from quorker_core.jobs.commands.catalogue import (
     encode,
 )
 from quorker_core.jobs.commands.new_job import JobGrant
-from quorker_core.jobs.commands.outcome import ApplyResult, Cancelled, LockGrant, Notice, Reply
+from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation, LockGrant, Notice, Reply
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.jobs import Job
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.schedules.commands import SetRecurring
 from quorker_core.jobs.store import JobStore
 from quorker_sim.oracles.store_invariants import check_store, check_successors
@@ -39,15 +39,15 @@ class LoneStore:
 
     def __init__(
         self,
-        limits: Limits | None = None,
+        limits: StoreLimits | None = None,
         *,
         epoch: int = 0,
         careful: bool = True,
         level: int = NEWEST,
     ) -> None:
         self.careful = careful
-        self.store = JobStore(limits or Limits(), epoch, level)
-        self.twin = JobStore(limits or Limits(), epoch, level)
+        self.store = JobStore(limits or StoreLimits(), epoch, level)
+        self.twin = JobStore(limits or StoreLimits(), epoch, level)
         self.lt = 0
         self.wt = FIRST_WT
         self.outcome = ApplyResult()
@@ -162,13 +162,13 @@ class LoneStore:
         (grant,) = self.take_grants()
         return grant
 
-    def take_cancels(self) -> list[Cancelled]:
-        return [each for each in self._take("cancel") if isinstance(each, Cancelled)]
+    def take_cancels(self) -> list[Cancellation]:
+        return [each for each in self._take("cancel") if isinstance(each, Cancellation)]
 
     def take_locks(self) -> list[LockGrant]:
         return [each for each in self._take("lock") if isinstance(each, LockGrant)]
 
-    def _take(self, kind: str) -> list[JobGrant | LockGrant | Cancelled | str]:
+    def _take(self, kind: str) -> list[JobGrant | LockGrant | Cancellation | str]:
         taken = [notice.payload for notice in self.notices if notice.kind == kind]
         self.notices = [notice for notice in self.notices if notice.kind != kind]
         return taken

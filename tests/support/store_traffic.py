@@ -13,20 +13,20 @@ from quorker_core.jobs.commands.catalogue import (
     NewJob,
     RetentionByEnd,
     RetryPolicy,
-    StartRules,
+    StartOptions,
     encode,
 )
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.lifecycle import STATES
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.store import JobStore
 
 QUEUES: Final = ("default", "low", "high")
 TASKS: Final = ("send", "resize", "report")
 KEYS: Final = ("k1", "k2", "k3")
 NAMES: Final = ("alice", "bob", "carol")
-SMALL_LIMITS: Final = Limits(
+SMALL_LIMITS: Final = StoreLimits(
     max_jobs=60,
     max_lost_deliveries=3,
     history_max=6,
@@ -155,11 +155,11 @@ class StoreTraffic:
             self._start_rules() if self._flip() else None,
         )
 
-    def _start_rules(self) -> StartRules:
+    def _start_rules(self) -> StartOptions:
         r, limit, rate = self.random, self._pick((0, 1, 2)), self._pick((0, 0, 1, 3))
         key = self._pick(KEYS) if limit or rate else ""
         within_ms, by_wt = self._pick((0, 0, 300)), self._pick((0, 0, self.wt + 500))
-        return StartRules(key, limit, rate, 400 if rate else 0, r.randint(1, 3), within_ms, by_wt)
+        return StartOptions(key, limit, rate, 400 if rate else 0, r.randint(1, 3), within_ms, by_wt)
 
     def _parentless(self) -> NewJob:
         return self._new_job()._replace(parent_id="")
@@ -197,7 +197,7 @@ class StoreTraffic:
         misfire, grace_ms = self._pick(("once", "all", "skip")), self._ms()
         entry = self.store.recurring.get(recurring_id)
         revision, planned = (entry.revision, entry.next_wt) if entry else (1, self.wt)
-        step = c.Step(
+        step = c.ScheduleStep(
             recurring_id,
             self._pick((revision, revision, revision + 1)),
             self._pick((planned, planned, 0, self.wt)),

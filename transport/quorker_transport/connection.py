@@ -13,6 +13,7 @@ from typing import Any, Final, Literal, Protocol, TypeAlias
 
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.catalogue import STRICT_ORDER, Command, JobGrant, PrefetchJobs, SlotAllocation
+from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
 
 Consistency: TypeAlias = Literal["local", "linearizable"]
@@ -23,7 +24,7 @@ class QueryResult:
     """Holds the `value` of a query as of log index `applied_index`. The value reflects all writes
     older than `age_ms`, which is -1 if unknown."""
 
-    value: Any
+    value: Decoded
     applied_index: int
     age_ms: int
 
@@ -120,7 +121,7 @@ class Connection(Protocol):
     @property
     def session_id(self) -> int: ...
 
-    def submit(self, command: Command, *, timeout: float | None = None) -> Coroutine[Any, Any, Any]:
+    def submit(self, command: Command, *, timeout: float | None = None) -> Coroutine[Any, Any, Decoded]:
         """Apply one command exactly once; returns its value.
 
         `timeout` in seconds (None: the connection's default). Raises `Rejected` if the store
@@ -140,7 +141,7 @@ class Connection(Protocol):
         ...
 
     async def query(
-        self, name: str, args: dict[str, Any], *, consistency: Consistency = "local"
+        self, name: str, args: dict[str, Decoded], *, consistency: Consistency = "local"
     ) -> QueryResult:
         """Run a query. A `local` read is monotonic and sees this session's own acknowledged
         writes."""

@@ -7,7 +7,7 @@ import logging
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 import trio
 
@@ -57,14 +57,17 @@ class SpareDescriptors:
             os.close(self._spares.pop())
 
 
-class PatientListener(trio.abc.Listener[Any]):
+StreamT = TypeVar("StreamT", bound=trio.abc.AsyncResource)
+
+
+class PatientListener(trio.abc.Listener[StreamT]):
     """Wraps a listener, and retries `accept` while file descriptors or memory are exhausted. New
     clients wait meanwhile."""
 
-    def __init__(self, inner: trio.abc.Listener[Any]) -> None:
+    def __init__(self, inner: trio.abc.Listener[StreamT]) -> None:
         self._inner = inner
 
-    async def accept(self) -> Any:
+    async def accept(self) -> StreamT:
         is_waiting = False
         while True:
             try:

@@ -35,7 +35,7 @@ class _OwnThreads(trio.abc.HostnameResolver):
         requested = host, port, family, type, proto, flags
         return await in_thread(socket.getaddrinfo, *requested, may_abandon=True)
 
-    async def getnameinfo(self, sockaddr: Any, flags: int) -> Any:
+    async def getnameinfo(self, sockaddr: Any, flags: int) -> tuple[str, str]:
         return await in_thread(socket.getnameinfo, sockaddr, flags, may_abandon=True)
 
 

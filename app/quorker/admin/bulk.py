@@ -40,7 +40,7 @@ from quorker.jobs import restore_jobs
 from quorker.values.checks import Duration, checked_states, milliseconds
 from quorker_core.errors import InvalidInput, OperationError, QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import NOT_RECALLED, DeleteJob, DeleteJobs
-from quorker_core.jobs.queries.rows import JobRow
+from quorker_core.jobs.queries.rows import JobSummaryRow
 from quorker_core.jobs.records.lifecycle import ENQUEUED, WAITING
 from quorker_transport.connection import Connection
 
@@ -78,7 +78,7 @@ async def change_all(
         on_result(ChangeResult(each, "failed", "not tried: the cluster stopped answering"))
 
 
-def found_states(rows: Sequence[JobRow]) -> dict[str, States]:
+def found_states(rows: Sequence[JobSummaryRow]) -> dict[str, States]:
     """Return the state of each job of a search by id, in the order in which to change them."""
     return {row.id: (row.state or "",) for row in reversed(rows)}
 
@@ -223,7 +223,7 @@ async def _record_results(
 # Ordered jobs -----------------------------------------------------------------------------------
 
 
-def keys_of(rows: Iterable[JobRow]) -> dict[str, str]:
+def keys_of(rows: Iterable[JobSummaryRow]) -> dict[str, str]:
     """Return the key of each ordered job among these rows."""
     return {row.id: row.limit_key for row in rows if row.ordered}
 

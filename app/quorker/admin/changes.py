@@ -33,11 +33,11 @@ from quorker_core.jobs.commands.catalogue import (
     SetRangeInHash,
     SetServerPaused,
 )
-from quorker_core.jobs.commands.outcome import Value
 from quorker_core.jobs.queries.rows import BatchRow
 from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, QUARANTINED, SCHEDULED, UNFINISHED
-from quorker_core.jobs.records.limits import Limits, range_of
+from quorker_core.jobs.records.limits import StoreLimits, range_of
 from quorker_core.jobs.schedules.commands import PauseRecurring, RemoveRecurring, TriggerRecurring
+from quorker_core.packing import Decoded
 
 States: TypeAlias = tuple[str, ...]
 Ending: TypeAlias = Literal["changed", "unchanged", "skipped", "failed"]
@@ -200,7 +200,7 @@ def page_of(kind: Kind, name: str) -> str:
     return f"{kind.path}?{urlencode({'name': name})}"
 
 
-def _submit(kind: Kind, name: str, command: Command) -> Operation[Value]:
+def _submit(kind: Kind, name: str, command: Command) -> Operation[Decoded]:
     try:
         return (yield SubmitOne(command))
     except Rejected as refused:
@@ -227,7 +227,7 @@ def set_store_limits(actor: str, limits: Mapping[str, int]) -> Operation[None]:
     Raises `InvalidInput` and changes nothing if any value is out of range.
     """
     check_limits(limits, lambda name: (0, bounds.DURATION_MAX) if name == LEAST_RETENTION else range_of(name))
-    names = [each.name for each in fields(Limits)]
+    names = [each.name for each in fields(StoreLimits)]
     if given := ", ".join(f"{name}={limits[name]}" for name in names if name in limits):
         values = [limits.get(name) for name in names]
         while len(values) > names.index("untaken_ms") and values[-1] is None:

@@ -39,8 +39,8 @@ from quorker.schedules import list_recurring, store_recurring
 from quorker.tasks import AppHost
 from quorker_core.errors import QuorkerError, Rejected
 from quorker_core.jobs.commands.catalogue import AcquireLock, AddToSet, RemoveFromSet, encode
-from quorker_core.jobs.commands.outcome import Value
 from quorker_core.jobs.queries.rows import LockRow, RecurringRow, TicketRow
+from quorker_core.packing import Decoded
 from quorker_transport.connection import Connection
 
 logger = logging.getLogger("quorker.recurring")
@@ -171,7 +171,7 @@ class Version:
     def _lock(self, entry: str) -> str:
         return f"{self._key}:{entry.partition(' ')[0]}"
 
-    async def _query(self, name: str, **args: object) -> Value:
+    async def _query(self, name: str, **args: object) -> Decoded:
         """Read the newest state, because an outdated answer could undo a deploy."""
         return (await self._connection.query(name, args, consistency="linearizable")).value
 

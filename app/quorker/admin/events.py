@@ -12,7 +12,7 @@ from typing import Final
 
 from quorker.client.operations import PAGE_ROWS
 from quorker_core.errors import InvalidInput
-from quorker_core.jobs.queries.rows import JobPage, JobRow
+from quorker_core.jobs.queries.rows import JobPage, JobSummaryRow
 from quorker_core.jobs.records.lifecycle import STATES
 from quorker_transport.connection import Connection
 
@@ -50,13 +50,13 @@ class JobChanges:
         reader that follows all states has a cursor."""
         return "-".join(str(self._seen[state]) for state in STATES)
 
-    async def read(self) -> list[JobRow] | None:
+    async def read(self) -> list[JobSummaryRow] | None:
         """Return the jobs that changed since the last read, the oldest change first. Return None if
         the member has applied no new log entry."""
         index = (await self._connection.query("clock", {})).applied_index
         if index == self._index:
             return None
-        rows: list[JobRow] = []
+        rows: list[JobSummaryRow] = []
         # The position advances only at the end, so that a failed read skips no change.
         seen: dict[str, int] = {}
         is_whole = True
@@ -82,10 +82,10 @@ async def _newest(connection: Connection, state: str) -> int:
     return page.next or 0
 
 
-async def _since(connection: Connection, state: str, after: int) -> tuple[list[JobRow], int, bool]:
+async def _since(connection: Connection, state: str, after: int) -> tuple[list[JobSummaryRow], int, bool]:
     """Return the jobs that entered a state after the sequence number `after`, the sequence number
     of the last returned job, and whether all new jobs were read."""
-    found: list[JobRow] = []
+    found: list[JobSummaryRow] = []
     for _ in range(PAGES_MAX):
         page = await _page(connection, state, after=after)
         found += page.rows

@@ -25,7 +25,6 @@ from quorker.schedules import find_recurring, list_recurring
 from quorker.values.checks import checked_option
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.outcome import Value
 from quorker_core.jobs.queries.rows import (
     AnnouncementRow,
     BatchJobRow,
@@ -37,7 +36,7 @@ from quorker_core.jobs.queries.rows import (
     JobEntry,
     JobLogRow,
     JobPage,
-    JobRow,
+    JobSummaryRow,
     LimitJobsRow,
     LimitRow,
     LimitRuleRow,
@@ -54,6 +53,7 @@ from quorker_core.jobs.queries.rows import (
 )
 from quorker_core.jobs.queries.search import SAMPLE_MAX
 from quorker_core.jobs.records.lifecycle import AWAITING, QUARANTINED, UNFINISHED
+from quorker_core.packing import Decoded
 from quorker_transport.connection import Connection, Consistency, Status
 
 T = TypeVar("T")
@@ -102,7 +102,7 @@ def page_from(start: int, items: Sequence[T], limit: int | None) -> Page[T]:
 
 def by_rank(
     query: str,
-    convert: Callable[[Value], T],
+    convert: Callable[[Decoded], T],
     limit: int | None,
     after: str,
     at_a_time: int = PAGE_ROWS,
@@ -124,19 +124,19 @@ def by_rank(
     return page_from(start, found, limit)
 
 
-def _job_entries(query: str, limit: int | None, after: str, **args: object) -> Operation[Page[JobRow]]:
+def _job_entries(query: str, limit: int | None, after: str, **args: object) -> Operation[Page[JobSummaryRow]]:
     """Return a page of jobs from a query whose rows are pairs of id and job. Expired jobs are left
     out."""
 
-    def job_of(entry: JobEntry) -> JobRow | None:
+    def job_of(entry: JobEntry) -> JobSummaryRow | None:
         _, job = entry
-        return None if job is None else JobRow.of(job)
+        return None if job is None else JobSummaryRow.of(job)
 
     page = yield from by_rank(query, job_of, limit, after, **args)
     return Page(tuple([job for job in page if job is not None]), page.after)
 
 
-def if_supported(query: str, **args: object) -> Operation[Value]:
+def if_supported(query: str, **args: object) -> Operation[Decoded]:
     """Return the reply to a query, or None from an older member, which refuses it."""
     try:
         return (yield QueryRequest(query, args))
@@ -175,10 +175,10 @@ def job_state(job_id: str) -> Operation[str]:
     return StateRow.of(found).name if found else ""
 
 
-def with_all_arguments(row: JobRow) -> Operation[JobRow]:
+def with_all_arguments(row: JobSummaryRow) -> Operation[JobSummaryRow]:
     """Return the row with its complete arguments, unless the job has expired meanwhile."""
     found = None if row.has_all_arguments else (yield QueryRequest("job", {"job_id": row.id}))
-    return JobRow.of(row, args=StoredJobRow.of(found).args) if found else row
+    return JobSummaryRow.of(row, args=StoredJobRow.of(found).args) if found else row
 
 
 def results(job_ids: Sequence[str]) -> Operation[list[bytes | None]]:
@@ -190,37 +190,37 @@ def results(job_ids: Sequence[str]) -> Operation[list[bytes | None]]:
     return [ResultRow.of(row).result if row else None for row in rows]
 
 
-def enqueued_jobs(queue: str, limit: int | None = None, after: str = "") -> Operation[Page[JobRow]]:
+def enqueued_jobs(queue: str, limit: int | None = None, after: str = "") -> Operation[Page[JobSummaryRow]]:
     """Return the jobs that wait in a queue, the next one first."""
     kinds.QUEUE.checked([queue])
     return _job_entries("enqueued_jobs", limit, after, queue=queue)
 
 
-def running_jobs(queue: str, limit: int | None = None, after: str = "") -> Operation[Page[JobRow]]:
+def running_jobs(queue: str, limit: int | None = None, after: str = "") -> Operation[Page[JobSummaryRow]]:
     """Return the jobs of a queue that workers are running, each with its lease."""
     kinds.QUEUE.checked([queue])
     return _job_entries("fetched_jobs", limit, after, queue=queue)
 
 
-def scheduled_jobs(limit: int | None = None, after: str = "") -> Operation[Page[JobRow]]:
+def scheduled_jobs(limit: int | None = None, after: str = "") -> Operation[Page[JobSummaryRow]]:
     """Return the delayed jobs and the retries, the next one first."""
     return _job_entries("scheduled_jobs", limit, after)
 
 
-def retry_jobs(limit: int | None = None, after: str = "") -> Operation[Page[JobRow]]:
+def retry_jobs(limit: int | None = None, after: str = "") -> Operation[Page[JobSummaryRow]]:
     """Return the jobs that wait for another attempt after a failure, the next one first."""
     position(after)
     try:
-        return (yield from by_rank("retry_jobs", JobRow.of, limit, after))
+        return (yield from by_rank("retry_jobs", JobSummaryRow.of, limit, after))
     except (InvalidInput, Rejected):
         raise Rejected(
             "too_old", "members before 0.3.0 cannot list retries: search for state:scheduled"
         ) from None
 
 
-def awaiting_jobs(limit: int | None = None, after: str = "") -> Operation[Page[JobRow]]:
+def awaiting_jobs(limit: int | None = None, after: str = "") -> Operation[Page[JobSummaryRow]]:
     """Return the jobs that wait for a parent, the oldest first."""
-    return by_rank("jobs_by_state", JobRow.of, limit, after, state=AWAITING, newest_first=False)
+    return by_rank("jobs_by_state", JobSummaryRow.of, limit, after, state=AWAITING, newest_first=False)
 
 
 # Queues and workers -----------------------------------------------------------------------------
@@ -298,9 +298,9 @@ def _worker_of_storage_api(row: AnnouncementRow, now_lt: int) -> WorkerRow:
     )
 
 
-def jobs_of_worker(worker: WorkerRow) -> Operation[list[JobRow]]:
+def jobs_of_worker(worker: WorkerRow) -> Operation[list[JobSummaryRow]]:
     """Return the jobs that a worker is running, the oldest first."""
-    found: list[JobRow] = []
+    found: list[JobSummaryRow] = []
     for queue in worker.queues:
         running = yield from running_jobs(queue)
         found += [row for row in running if row.lease and row.lease.session == worker.session]
@@ -334,9 +334,9 @@ def _batch_id(text: str) -> str:
 
 def jobs_of_batch(
     batch_id: str, states: Collection[str], limit: int | None = None, after: str = ""
-) -> Operation[Page[JobRow]]:
+) -> Operation[Page[JobSummaryRow]]:
     """Return the jobs of a batch in these states, or in any, in the order of their creation."""
-    start, found = position(after), list[JobRow]()
+    start, found = position(after), list[JobSummaryRow]()
     args = {"batch_id": _batch_id(batch_id), "count": PAGE_ROWS, "newest_first": False}
     cursor: int | None = 0
     while cursor is not None and (limit is None or len(found) <= start + limit):

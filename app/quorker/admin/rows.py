@@ -86,7 +86,7 @@ def worker_info(row: WorkerRow) -> WorkerInfo:
 
 
 class StoreLimitsRow(ReplyRow):
-    """Holds the `Limits` of the store that operators may change."""
+    """Holds the `StoreLimits` of the store that operators may change."""
 
     succeeded_ttl_ms: int
     deleted_ttl_ms: int

@@ -24,7 +24,7 @@ from quorker.values.hidden import shown_values
 from quorker.values.payload import DEPTH_MAX, encode_result
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.queries.rows import JobRow, SearchPage
+from quorker_core.jobs.queries.rows import JobSummaryRow, SearchPage
 from quorker_core.jobs.queries.search import (
     CHANGED,
     CREATED,
@@ -115,7 +115,7 @@ def condition(path: str, value: object) -> Condition:
     return Condition(found[1], tuple(steps), value)
 
 
-_HAS_VALUE: Final[Mapping[str, Callable[[JobRow, str], bool]]] = {
+_HAS_VALUE: Final[Mapping[str, Callable[[JobSummaryRow, str], bool]]] = {
     "task": lambda row, pattern: is_like(row.task, pattern),
     "queue": lambda row, queue: row.queue == queue,
     "tag": lambda row, tag: tag in row.tags,
@@ -132,7 +132,7 @@ class PropertyFilter:
     values: tuple[str, ...]
     is_negated: bool = False
 
-    def is_met(self, row: JobRow) -> bool:
+    def is_met(self, row: JobSummaryRow) -> bool:
         return any(_HAS_VALUE[self.name](row, value) for value in self.values) != self.is_negated
 
 
@@ -158,7 +158,7 @@ class JobSearch:
         """Whether the store returns jobs that this process must still filter."""
         return bool(self.where or self.filters)
 
-    def matches_names(self, row: JobRow) -> bool:
+    def matches_names(self, row: JobSummaryRow) -> bool:
         """Return whether a job matches the task, queue and `filters` of this search. Callers use
         this for jobs from a stream of changes, which the store has not filtered."""
         is_match = self.queue in ("", row.queue) and is_like(row.task, self.task or "*")
@@ -199,11 +199,11 @@ def search_page(
     after: str = "",
     names: ParameterNames = lambda task: (),
     is_over: Callable[[], bool] = lambda: False,
-) -> Operation[tuple[list[JobRow], str]]:
+) -> Operation[tuple[list[JobSummaryRow], str]]:
     """Return up to `count` matching jobs, the newest first, and the cursor of the next page, which
     is "" on the last page. Once `is_over()` is true, the page ends early."""
     scanner, cursor = _Scanner(search, names), _read_cursor(after)
-    rows: list[JobRow] = []
+    rows: list[JobSummaryRow] = []
     while len(rows) < count:
         found, cursor = yield from scanner.read(count - len(rows), cursor)
         rows += found
@@ -236,7 +236,9 @@ class _Scanner:
         self._names: dict[str, Sequence[str]] = {}
         self._rejected = 0
 
-    def read(self, wanted: int, cursor: Cursor | None) -> Operation[tuple[list[JobRow], Cursor | None]]:
+    def read(
+        self, wanted: int, cursor: Cursor | None
+    ) -> Operation[tuple[list[JobSummaryRow], Cursor | None]]:
         """Return at most `wanted` matches and the cursor behind them.
 
         The more rows have been rejected, the more are requested. A reply has a cursor only for its
@@ -246,7 +248,7 @@ class _Scanner:
         while True:
             args = {**self._args, "count": count, "after": cursor}
             page = SearchPage.of((yield QueryRequest("search_jobs", args)))
-            matches: dict[int, JobRow] = {}
+            matches: dict[int, JobSummaryRow] = {}
             for number, row in enumerate(page.rows, 1):
                 if not self._search.is_filtered_here or (yield from self._is_match(row)):
                     matches[number] = row  # noqa: PERF403  # a loop, because a comprehension cannot yield
@@ -255,7 +257,7 @@ class _Scanner:
                 return [*matches.values()], page.next and (page.next[0], page.next[1])
             count = [*matches][wanted - 1]
 
-    def _is_match(self, row: JobRow) -> Operation[bool]:
+    def _is_match(self, row: JobSummaryRow) -> Operation[bool]:
         if not all(each.is_met(row) for each in self._search.filters):
             return False
         if not self._search.where:
@@ -285,7 +287,7 @@ def _read_cursor(text: str) -> Cursor | None:
 # Counting ---------------------------------------------------------------------------------------
 
 
-VALUES_OF_ROW: Final[Mapping[str, Callable[[JobRow], Sequence[str]]]] = {
+VALUES_OF_ROW: Final[Mapping[str, Callable[[JobSummaryRow], Sequence[str]]]] = {
     "state": lambda row: (row.state or "",),
     "task": lambda row: (row.task,),
     "queue": lambda row: (row.queue,),

@@ -32,7 +32,7 @@ from quorker.cli.values import DurationOption, StateOption, check_range, option
 from quorker.values.checks import milliseconds
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.capacity import LEAST_RETENTION
-from quorker_core.jobs.queries.rows import JobRow, LockRow, TaskRow, TaskStatsRow
+from quorker_core.jobs.queries.rows import JobSummaryRow, LockRow, TaskRow, TaskStatsRow
 from quorker_core.jobs.queries.search import SAMPLE_MAX
 
 QUEUES: Final = Resource[QueueView](
@@ -85,7 +85,7 @@ async def purge(
             "--task is empty: name a task, or leave out --task to delete the jobs of all tasks"
         )
     search = waiting_search(queue, state, task or "", "--state")
-    rows, count = list[JobRow](), 0
+    rows, count = list[JobSummaryRow](), 0
     if client.dry_run or not client.yes:
         async with client.connect() as connection:
             stored_wt = (await run(connection, reads.clock("linearizable"))).wt

@@ -146,7 +146,14 @@ async def _probe(client: ClientOptions, node: int, address: str) -> Probe:
     _, ahead_ms, status = min(samples, key=itemgetter(0))
     usual_ms = median(sample[0] for sample in samples)
     return Probe(
-        node, address, status, "", hosts, usual_ms, ahead_ms if status.wall_ms else None, tuple(findings)
+        node=node,
+        address=address,
+        status=status,
+        why="",
+        hosts=hosts,
+        round_trip_ms=usual_ms,
+        ahead_ms=ahead_ms if status.wall_ms else None,
+        findings=tuple(findings),
     )
 
 

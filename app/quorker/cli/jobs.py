@@ -27,7 +27,7 @@ from quorker.cli.resources import Resource, change_and_report, is_confirmed, not
 from quorker.cli.steps import list_steps, requeue_from, signal
 from quorker.cli.values import DurationOption, StateOption, check_range, option
 from quorker_core.errors import InvalidInput, QuorkerError
-from quorker_core.jobs.queries.rows import JobRow, LogLineRow
+from quorker_core.jobs.queries.rows import JobSummaryRow, LogLineRow
 from quorker_core.jobs.records.lifecycle import ENDED, STATES
 from quorker_transport.clock import wall_ms
 
@@ -36,7 +36,7 @@ FOLLOW_SECONDS: Final = 1.0
 EVERYTHING: Final = 1 << 31
 
 
-JOBS: Final = Resource[JobRow](
+JOBS: Final = Resource[JobSummaryRow](
     kinds.JOB,
     {
         "JOB": lambda row: row.id,

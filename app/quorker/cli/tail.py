@@ -17,7 +17,7 @@ from quorker.cli.output import Format, print_note, print_result
 from quorker.cli.resources import note_staleness
 from quorker.cli.values import AS_DURATION, check_range, option
 from quorker_core.errors import InvalidInput
-from quorker_core.jobs.queries.rows import JobRow
+from quorker_core.jobs.queries.rows import JobSummaryRow
 from quorker_core.jobs.records.lifecycle import STATES
 from quorker_transport.connection import Connection
 
@@ -48,7 +48,7 @@ async def tail(
     left = math.inf if limit is None else limit
     output: Format = "table" if client.output == "table" else "jsonl"
 
-    def show(rows: Sequence[JobRow]) -> bool:
+    def show(rows: Sequence[JobSummaryRow]) -> bool:
         nonlocal left
         for row in rows[: int(min(left, len(rows)))]:
             print_result(output, row, _line(row))
@@ -61,14 +61,14 @@ async def tail(
         await follow(connection, which, interval, show)
 
 
-def _line(row: JobRow) -> str:
+def _line(row: JobSummaryRow) -> str:
     reason = row.reason and f"  ({row.reason})"
     when, state = instant_text(row.state_wt), f"{row.state:{STATE_CHARS}}"
     return f"{when}  {row.id}  {state}  {row.queue}  {row_call(row)}{reason}"
 
 
 async def follow(
-    connection: Connection, which: Filters, interval: float, show: Callable[[Sequence[JobRow]], bool]
+    connection: Connection, which: Filters, interval: float, show: Callable[[Sequence[JobSummaryRow]], bool]
 ) -> None:
     """Call `show` with all changes after this call, in order, until it returns False."""
     search = which.search(now_wt=0)

@@ -17,7 +17,7 @@ from quorker.client.lock_requests import GrantedLock, why_lost
 from quorker.filters import NO_FILTERS, CallHooks, FilterChain, call_hooks, call_hooks_blocking
 from quorker.values.aliases import CoroutineOf
 from quorker_core.frozen import record
-from quorker_core.jobs.queries.rows import Fields, JobPage, JobRow
+from quorker_core.jobs.queries.rows import Fields, JobPage, JobSummaryRow
 from quorker_core.packing import Decoded, UserValue
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Consistency
@@ -142,9 +142,11 @@ def converted(convert: Callable[[R], T], read: Operation[Iterable[R]]) -> Operat
     return [*map(convert, (yield from read))]
 
 
-def paged_jobs(query: str, consistency: Consistency = "local", **args: object) -> Operation[list[JobRow]]:
+def paged_jobs(
+    query: str, consistency: Consistency = "local", **args: object
+) -> Operation[list[JobSummaryRow]]:
     """Return all jobs of a query that has a cursor, the oldest first."""
-    jobs: list[JobRow] = []
+    jobs: list[JobSummaryRow] = []
     after: int | None = 0
     while after is not None:
         page_args = {"count": PAGE_ROWS, **args, "newest_first": False, "after": after}

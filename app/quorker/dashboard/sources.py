@@ -26,9 +26,9 @@ from quorker.dashboard.pages.quorum import quorum_of
 from quorker.records import Page
 from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, EnqueueUnique
-from quorker_core.jobs.commands.outcome import Value
 from quorker_core.jobs.queries.rows import TaskStatsRow
 from quorker_core.member.findings import NO_LEADER, Finding
+from quorker_core.packing import Decoded
 from quorker_transport.connection import Connection, Status
 from quorker_transport.member.health import status_findings
 
@@ -93,12 +93,12 @@ def _gives_up_early(request: Request) -> bool:
 class _DashboardGateway(ConnectionHost):
     """Performs the requests of an operation, which may run in a thread."""
 
-    async def request(self, request: Request) -> Value:
+    async def request(self, request: Request) -> Decoded:
         if _gives_up_early(request):
             await _require_majority(self.connection)
         return await super().request(request)
 
-    def request_blocking(self, request: Request) -> Value:
+    def request_blocking(self, request: Request) -> Decoded:
         return trio.from_thread.run(self.request, request)
 
 

@@ -96,6 +96,8 @@ def read_ledger(directory: Path) -> list[Execution]:
 def _add(found: dict[tuple[str, int], Execution], line: str) -> None:
     job_id, fence, attempt, node, what, at = json.loads(line)
     if what == _STARTED:
-        found[job_id, fence] = Execution(job_id, fence, attempt, node, at, 0.0, "")
+        found[job_id, fence] = Execution(
+            job_id=job_id, fence=fence, attempt=attempt, node=node, started=at, ended=0.0, ending=""
+        )
     else:
         found[job_id, fence] = found[job_id, fence]._replace(ended=at, ending=what)

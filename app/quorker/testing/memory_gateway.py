@@ -28,8 +28,8 @@ from quorker.testing.stepped_loop import SteppedLoop, stepped_loop
 from quorker.worker.child_protocol import request_from_wire, request_to_wire
 from quorker_core.errors import NotApplied, Rejected
 from quorker_core.jobs.commands.catalogue import AcquireLock, Command
-from quorker_core.jobs.commands.outcome import Value
 from quorker_core.jobs.queries.rows import LockRow, TicketRow
+from quorker_core.packing import Decoded
 from quorker_transport.member.memory import MemoryConnection, MemoryStore
 
 _is_in_process: ContextVar[bool] = ContextVar("quorker_test_of_worker_process", default=False)
@@ -73,7 +73,7 @@ class MemoryGateway:
         self.connection = connection
         self._drains = drains
 
-    async def request(self, request: Request) -> Value:
+    async def request(self, request: Request) -> Decoded:
         request = as_received(request)
         if async_library() == "trio":
             await trio.lowlevel.checkpoint()
@@ -87,17 +87,17 @@ class MemoryGateway:
             return self._require_finished(request)
         return self._answer(request)
 
-    async def request_among_jobs(self, request: Request) -> Value:
+    async def request_among_jobs(self, request: Request) -> Decoded:
         """Make a request from a job that runs as a trio task beside other jobs, which may wait for
         each other."""
         return await self._answer_among_jobs(as_received(request))
 
-    async def _answer_among_jobs(self, request: Request) -> Value:
+    async def _answer_among_jobs(self, request: Request) -> Decoded:
         if isinstance(request, TakeLock):
             return await self._wait_for_lock(request.lock)
         return await perform(self.connection, request)
 
-    def request_blocking(self, request: Request) -> Value:
+    def request_blocking(self, request: Request) -> Decoded:
         request = as_received(request)
         if not isinstance(request, WaitFinished):
             if self._drains.is_draining and _is_thread_of_trio():  # Only the event loop may use the store.
@@ -121,7 +121,7 @@ class MemoryGateway:
 
     def _answer(
         self, request: SubmitOne | SubmitEach | QueryRequest | ReadStatus | TakeLock | HoldLock
-    ) -> Value:
+    ) -> Decoded:
         match request:
             case SubmitOne(command):
                 return self.connection.submit_now(command)
@@ -136,7 +136,7 @@ class MemoryGateway:
             case HoldLock(hold):
                 raise AssertionError(f"nothing here holds {hold.request.resource}: `Lock` takes it instead")
 
-    def _submit_or_none(self, command: Command) -> Value:
+    def _submit_or_none(self, command: Command) -> Decoded:
         try:
             return self.connection.submit_now(command)
         except Rejected:

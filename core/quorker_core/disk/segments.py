@@ -109,7 +109,13 @@ class SegmentWriter:
         size = self._segment_bytes if needed <= self._segment_bytes else needed + -needed % _PAGE_BYTES
         fresh = self._take(size)
         header = SegmentHeader(
-            self.segment + 1, next_index, size, self.last_batch, self.offset, self._chain, cut
+            segment=self.segment + 1,
+            next_index=next_index,
+            size=size,
+            previous_batch=self.last_batch,
+            previous_end=self.offset,
+            previous_chain=self._chain,
+            cut=cut,
         )
         head = wal.encode_segment_header(header, self._owner)
         seed = wal.segment_seed(header.segment, self._owner.dir_uuid)

@@ -43,13 +43,13 @@ def start_empty_log(fs: GuardedFileSystem, owner: Identity, segment_bytes: int) 
         _write_twice(
             slots,
             Slot(
-                newest.seq,
-                newest.incarnation,
-                promised,
-                segments.last_batch,
-                0,
-                segments.segment,
-                segments.offset,
+                seq=newest.seq,
+                incarnation=newest.incarnation,
+                hard_state=promised,
+                sealed_batch=segments.last_batch,
+                sealed_index=0,
+                sealed_segment=segments.segment,
+                sealed_end=segments.offset,
             ),
         )
     finally:

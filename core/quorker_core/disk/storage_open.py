@@ -165,7 +165,15 @@ def make_directory(
     segments = SegmentWriter(fs, identity, segment_bytes, lambda: False)
     segments.start_segment((), 1, 0, HardState())
     for seq, name in enumerate(SLOT_NAMES):
-        slot = Slot(seq, 0, promised, segments.last_batch, 0, segments.segment, segments.offset)
+        slot = Slot(
+            seq=seq,
+            incarnation=0,
+            hard_state=promised,
+            sealed_batch=segments.last_batch,
+            sealed_index=0,
+            sealed_segment=segments.segment,
+            sealed_end=segments.offset,
+        )
         replace_file(fs, name, encode_slot(slot, identity.dir_uuid))
     segments.close()
     fs.fsync_dir("")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from quorker_core.history.database import (
     Database,
@@ -19,6 +19,7 @@ from quorker_core.history.ranges import Ranges, contains, union, without
 from quorker_core.jobs.commands.bounds import INT64_MAX
 from quorker_core.jobs.history.table import RetentionRule
 from quorker_core.jobs.records.finished import Record
+from quorker_core.packing import Decoded
 
 T = TypeVar("T")
 
@@ -37,7 +38,7 @@ class Copy(NamedTuple):
     covered: Ranges
 
     @classmethod
-    def from_wire(cls, value: Any) -> Copy:
+    def from_wire(cls, value: Decoded) -> Copy:
         rows, covered = value
         return cls(_records_of(rows), union((start, stop) for start, stop in covered))
 
@@ -59,12 +60,12 @@ class Found(NamedTuple):
     is_complete: bool
 
     @classmethod
-    def from_wire(cls, value: Any) -> Found:
+    def from_wire(cls, value: Decoded) -> Found:
         rows, is_complete = value
         return cls(_records_of(rows), is_complete)
 
 
-def _records_of(rows: Any) -> list[Record]:
+def _records_of(rows: Decoded) -> list[Record]:
     return [each._replace(labels=tuple(each.labels)) for each in map(Record._make, rows)]
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from quorker_core.history.archive import Archive, up_to_bytes
 from quorker_core.history.database import Group, Hit, RecordScan
@@ -24,10 +24,10 @@ from quorker_core.jobs.queries.rows import Fields, JobPage, TaskRow
 from quorker_core.jobs.queries.search import CHANGED, CREATED
 from quorker_core.jobs.records.finished import Record, batch_label, tag_label
 from quorker_core.jobs.records.jobs import Job
-from quorker_core.jobs.records.ordered import Timeline
+from quorker_core.jobs.records.ordered import OrderedIds
 from quorker_core.jobs.tables import Tables
 
-Read: TypeAlias = Callable[[Archive], Any]
+Read: TypeAlias = Callable[[Archive], object]
 
 EXAMINED_MAX: Final = 1000
 COUNTS: Final = ("state_count", "state_counts")
@@ -75,7 +75,7 @@ def _one_job(tables: Tables, name: str, args: Fields) -> Read | None:
         return None
     loaded = _empty_like(tables)
 
-    def read(archive: Archive) -> Any:
+    def read(archive: Archive) -> object:
         job = _load(archive, loaded, args["job_id"])
         if job and job.spec.parent_id:
             _load(archive, loaded, job.spec.parent_id)
@@ -89,7 +89,7 @@ def _results(tables: Tables, name: str, args: Fields) -> Read | None:
         return None
     known, loaded = catalogue.run(tables, name, args), _empty_like(tables)
 
-    def read(archive: Archive) -> Any:
+    def read(archive: Archive) -> object:
         rows: list[Fields | None] = []
         for job_id, row in zip(args["job_ids"], known, strict=False):
             is_on_disk = row is None and _load(archive, loaded, job_id)
@@ -107,7 +107,7 @@ def _batch(tables: Tables, name: str, args: Fields) -> Read | None:
         return None
     loaded = _empty_like(tables)
 
-    def read(archive: Archive) -> Any:
+    def read(archive: Archive) -> object:
         for callback in batch["callbacks"]:
             if not callback["state"] and (job := _load(archive, loaded, callback["id"])):
                 callback.update(task=job.spec.task, on=job.spec.on, state=job.state)
@@ -119,7 +119,7 @@ def _batch(tables: Tables, name: str, args: Fields) -> Read | None:
 def _counts(tables: Tables, name: str, args: Fields) -> Read:
     counts = Counter[str](catalogue.run(tables, "state_counts", {}))
 
-    def read(archive: Archive) -> Any:
+    def read(archive: Archive) -> object:
         for group in _groups(archive):
             counts[group.state] += group.jobs
         return counts[args["state"]] if args else dict(sorted(counts.items()))
@@ -133,7 +133,7 @@ def _tasks(tables: Tables, name: str, args: Fields) -> Read:
         {task: tables.index.tasks[task].size for (task,) in tables.index.task_names.page(0, stop)}
     )
 
-    def read(archive: Archive) -> Any:
+    def read(archive: Archive) -> object:
         for group in _groups(archive):
             counts[group.task] += group.jobs
         return [TaskRow(task=task, jobs=jobs) for task, jobs in sorted(counts.items())[args["start"] : stop]]
@@ -162,18 +162,18 @@ def _page(tables: Tables, name: str, args: Fields) -> Read | None:
     (field, value), index = next(iter(args.items())), tables.index
     if field == "state" and value not in tables.history.states:
         return None
-    timelines = {"state": index.states, "task": index.tasks, "tag": index.tags, "batch_id": index.batches}
-    timeline = timelines[field].get(value) or Timeline()
+    listings = {"state": index.states, "task": index.tasks, "tag": index.tags, "batch_id": index.batches}
+    listing = listings[field].get(value) or OrderedIds()
     label = {"tag": tag_label(value), "batch_id": batch_label(value)}.get(field, "")
     after, by = args["after"], CHANGED if field == "state" else CREATED
     start = args["start"] if after is None else 0
     scan = RecordScan(by, page_end(start, args["count"]), args["newest_first"], label=label)
     if after is not None:
         scan = scan._replace(below=after) if scan.descending else scan._replace(above=after)
-    timeline, jobs = timeline.copy(), tables.jobs.frozen_map()
+    listing, jobs = listing.copy(), tables.jobs.frozen_map()
 
-    def read(archive: Archive) -> Any:
-        rows = timeline.before(scan.below) if scan.descending else timeline.after(scan.above)
+    def read(archive: Archive) -> object:
+        rows = listing.before(scan.below) if scan.descending else listing.after(scan.above)
         ids = dict(islice(rows, scan.limit))
         groups = [] if label else [group for group in _groups(archive) if getattr(group, field) == value]
         hits = archive.database.scan(scan if label else scan._replace(groups=[group.id for group in groups]))
@@ -184,7 +184,7 @@ def _page(tables: Tables, name: str, args: Fields) -> Read | None:
         on_disk = archive.database.count(label) if label else sum(group.jobs for group in groups)
         return JobPage(
             rows=[*map(summary, _jobs_at(archive, positions, known, hits, by))],
-            total=len(timeline) + on_disk,
+            total=len(listing) + on_disk,
             next=positions[-1] if positions and len(positions) == scan.limit - start else None,
         )
 
@@ -207,7 +207,7 @@ def _search(tables: Tables, name: str, args: Fields) -> Read | None:
     )
     loaded = _empty_like(tables)
 
-    def read(archive: Archive) -> Any:
+    def read(archive: Archive) -> object:
         groups = [group.id for group in _groups(archive) if _may_match(wanted, group)]
         found = archive.database.scan(scan._replace(groups=groups))
         hits = up_to_bytes(found, EXAMINED_BYTES_MAX)
@@ -243,11 +243,11 @@ def _may_match(wanted: search.Wanted, group: Group) -> bool:
 
 
 def _task_figures(tables: Tables, name: str, args: Fields) -> Read:
-    timeline = tables.index.tasks.get(args["task"]) or Timeline()
-    known, _ = _candidates(tables, islice(timeline.before(INT64_MAX), args["sample"]))
-    loaded, in_memory = _empty_like(tables), len(timeline)
+    listing = tables.index.tasks.get(args["task"]) or OrderedIds()
+    known, _ = _candidates(tables, islice(listing.before(INT64_MAX), args["sample"]))
+    loaded, in_memory = _empty_like(tables), len(listing)
 
-    def read(archive: Archive) -> Any:
+    def read(archive: Archive) -> object:
         groups = [group for group in _groups(archive) if group.task == args["task"]]
         scan = RecordScan(CREATED, args["sample"] - len(known), True, groups=[group.id for group in groups])
         hits = up_to_bytes(archive.database.scan(scan), EXAMINED_BYTES_MAX)

@@ -15,7 +15,7 @@ from quorker_core.jobs.kernel.job_table import JobIndex
 from quorker_core.jobs.records.job_map import JobMap
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import FAILED, STATES
-from quorker_core.jobs.records.ordered import OrderedRows, Timeline
+from quorker_core.jobs.records.ordered import OrderedIds, OrderedRows
 from quorker_core.jobs.records.retention import Expiry, Retention
 
 Listed: TypeAlias = dict[int, str]
@@ -37,11 +37,11 @@ class Listings(JobIndex):
 
     def __init__(self, jobs: JobMap) -> None:
         super().__init__(jobs)
-        self._states: dict[str, Timeline] = {name: Timeline() for name in STATES}
-        self._tasks: dict[str, Timeline] = {}
+        self._states: dict[str, OrderedIds] = {name: OrderedIds() for name in STATES}
+        self._tasks: dict[str, OrderedIds] = {}
         self._task_names: OrderedRows[tuple[str]] = OrderedRows()
-        self._tags: dict[str, Timeline] = {}
-        self._batches: dict[str, Timeline] = {}
+        self._tags: dict[str, OrderedIds] = {}
+        self._batches: dict[str, OrderedIds] = {}
         self.fetched: dict[str, int] = {}
         self.read_later: dict[str, int] = {}
         self.pinned_members: dict[str, dict[str, Retention]] = {}
@@ -49,12 +49,12 @@ class Listings(JobIndex):
     # --- lists ---
 
     @property
-    def states(self) -> dict[str, Timeline]:
+    def states(self) -> dict[str, OrderedIds]:
         self.update()
         return self._states
 
     @property
-    def tasks(self) -> dict[str, Timeline]:
+    def tasks(self) -> dict[str, OrderedIds]:
         self.update()
         return self._tasks
 
@@ -64,18 +64,18 @@ class Listings(JobIndex):
         return self._task_names
 
     @property
-    def tags(self) -> dict[str, Timeline]:
+    def tags(self) -> dict[str, OrderedIds]:
         self.update()
         return self._tags
 
     @property
-    def batches(self) -> dict[str, Timeline]:
+    def batches(self) -> dict[str, OrderedIds]:
         self.update()
         return self._batches
 
     def count(self, state: str) -> int:
-        timeline = self.states.get(state)
-        return len(timeline) if timeline else 0
+        listing = self.states.get(state)
+        return len(listing) if listing else 0
 
     def update(self) -> None:
         """Bring the lists up to date with the jobs that have changed."""
@@ -189,17 +189,17 @@ def _by_list(jobs: Iterable[Job]) -> tuple[dict[str, Listed], dict[str, Listed],
     return tasks, tags, batches
 
 
-def _extend(timelines: dict[str, Timeline], added: dict[str, Listed]) -> None:
+def _extend(listings: dict[str, OrderedIds], added: dict[str, Listed]) -> None:
     for key, rows in added.items():
-        if key not in timelines:
-            timelines[key] = Timeline()
+        if key not in listings:
+            listings[key] = OrderedIds()
         numbers = sorted(rows)
-        timelines[key].extend(numbers, [*map(rows.__getitem__, numbers)])
+        listings[key].extend(numbers, [*map(rows.__getitem__, numbers)])
 
 
-def _remove(timelines: dict[str, Timeline], removed: dict[str, Listed], kept: Container[str] = ()) -> None:
-    """Remove rows, and the timelines that become empty unless their key is in `kept`."""
+def _remove(listings: dict[str, OrderedIds], removed: dict[str, Listed], kept: Container[str] = ()) -> None:
+    """Remove rows, and the listings that become empty unless their key is in `kept`."""
     for key, rows in removed.items():
-        timelines[key].remove_all(sorted(rows))
-        if not timelines[key].size and key not in kept:
-            del timelines[key]
+        listings[key].remove_all(sorted(rows))
+        if not listings[key].size and key not in kept:
+            del listings[key]

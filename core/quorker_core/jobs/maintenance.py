@@ -30,7 +30,7 @@ from quorker_core.jobs.kernel.handlers import handles
 from quorker_core.jobs.locks.handlers import expire_locks
 from quorker_core.jobs.options.continuations import delete_waiting, resolve
 from quorker_core.jobs.options.deadlines import expire_late
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.schedules.plan import due_steps, next_slot_due
 from quorker_core.jobs.steps.waits import end_due_waits
 from quorker_core.jobs.storage_api.fetching import reclaim_fetched
@@ -66,7 +66,7 @@ def maintain(tables: Tables, command: Maintain) -> tuple[int, int, int, int, int
 
 
 def due_commands(
-    tables: Tables, wanted: Limits | None, lt: int, wt: int, *, has_space: bool = True
+    tables: Tables, wanted: StoreLimits | None, lt: int, wt: int, *, has_space: bool = True
 ) -> list[Wire]:
     """Return the commands that the leader should propose now. Each does a bounded amount of
     work."""
@@ -101,7 +101,7 @@ def due_commands(
     return found
 
 
-def _limits_to_set(tables: Tables, wanted: Limits | None) -> Limits | None:
+def _limits_to_set(tables: Tables, wanted: StoreLimits | None) -> StoreLimits | None:
     """Return the limits that this leader wants, as far as the level knows them, or None if they
     already apply."""
     if wanted is None:
@@ -112,7 +112,7 @@ def _limits_to_set(tables: Tables, wanted: Limits | None) -> Limits | None:
 
 
 def next_due(
-    tables: Tables, wanted: Limits | None, *, has_space: bool = True
+    tables: Tables, wanted: StoreLimits | None, *, has_space: bool = True
 ) -> tuple[int | None, int | None]:
     """Return the earliest (log time, wall time) at which maintenance is due. A time is None if
     nothing waits for that clock."""

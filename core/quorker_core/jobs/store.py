@@ -7,14 +7,13 @@ order, which is part of the replicated behaviour: changing the order needs a new
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any
 
 from quorker_core.jobs import capacity, maintenance
 from quorker_core.jobs.batches.members import recount
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL, UNTIL_START, Headers
 from quorker_core.jobs.commands.declaration import Command
 from quorker_core.jobs.commands.new_job import TENANT_HEADER, NewJob
-from quorker_core.jobs.commands.outcome import ApplyResult, Reply, Value
+from quorker_core.jobs.commands.outcome import ApplyResult, Reply
 from quorker_core.jobs.commands.wire_form import Wire
 from quorker_core.jobs.history import recall
 from quorker_core.jobs.history.commands import RecallJobs
@@ -30,7 +29,7 @@ from quorker_core.jobs.options import continuations, deadlines, enqueue, unique_
 from quorker_core.jobs.queries import catalogue as queries
 from quorker_core.jobs.records.jobs import Job, StateData
 from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED, FAILED, SCHEDULED
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.records.sessions import Lease, LeaseKind, Session
 from quorker_core.jobs.schedules.clocks import replan
 from quorker_core.jobs.steps import lifecycle as steps
@@ -39,6 +38,7 @@ from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.tenants.handlers import check_limits, count_start
 from quorker_core.jobs.workers import routing
 from quorker_core.jobs.workers.prefetch import serve_prefetches
+from quorker_core.packing import Decoded
 
 
 class JobStore(Tables):
@@ -48,7 +48,7 @@ class JobStore(Tables):
     the log stay in effect. `level` defaults to the first level, at which every cluster begins.
     """
 
-    def __init__(self, limits: Limits | None = None, epoch: int = 0, level: int = FIRST_LEVEL) -> None:
+    def __init__(self, limits: StoreLimits | None = None, epoch: int = 0, level: int = FIRST_LEVEL) -> None:
         assert 0 <= epoch <= EPOCH_MAX
         super().__init__(LEVELS[level], epoch)
         self.wanted = limits
@@ -65,7 +65,7 @@ class JobStore(Tables):
         if self.queues.limiters.due.head:
             self.queues.open_due(self.lt, self.limits.piece)
 
-    def handle(self, command: Command, wire: Value) -> Reply:
+    def handle(self, command: Command, wire: Decoded) -> Reply:
         if self.history.last or type(command) is RecallJobs:
             return recall.apply_or_defer(self, command, wire)
         return self.at_level.handlers[command.OP](self, command)
@@ -213,7 +213,7 @@ class JobStore(Tables):
 
     # --- reading ---
 
-    def query(self, name: str, args: dict[str, Any]) -> object:
+    def query(self, name: str, args: dict[str, Decoded]) -> object:
         """Answer a query by name, with values that msgpack can pack."""
         return queries.run(self, name, args)
 
@@ -236,7 +236,7 @@ class JobStore(Tables):
     def restore(
         cls,
         chunks: Iterable[bytes],
-        limits: Limits | None = None,
+        limits: StoreLimits | None = None,
         epoch: int | None = None,
     ) -> JobStore:
         """Build a store from the chunks of a snapshot, or raise `BadSnapshot` without a partial

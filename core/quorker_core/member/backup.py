@@ -22,7 +22,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import astuple, dataclass, field
 from itertools import takewhile
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 from zlib import crc32
 
 from quorker_core import packing
@@ -36,6 +36,7 @@ from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, level_in
 from quorker_core.member.restore import Position, begin_anew
+from quorker_core.packing import Decoded
 from quorker_core.raft.messages import Entry
 from quorker_core.wire.records import checked_bytes, checked_int, checked_text, list_of, pack, unpack
 
@@ -203,12 +204,12 @@ def _check_magic(magic: bytes, path: str) -> None:
         raise ConfigurationError(f"{path} has another format: restore it with a newer version of quorker")
 
 
-def _log_tail_row(row: Any) -> tuple[int, int, bytes]:
+def _log_tail_row(row: Decoded) -> tuple[int, int, bytes]:
     index, level, batch = list_of(row, 3)
     return checked_int(index), checked_int(level), checked_bytes(batch)
 
 
-def _rows(chunks: Iterable[bytes], what: str, read_row: Callable[[Any], T]) -> Iterator[T]:
+def _rows(chunks: Iterable[bytes], what: str, read_row: Callable[[Decoded], T]) -> Iterator[T]:
     unpacker, size = packing.new_unpacker(max_buffer_size=0), 0
     try:
         for chunk in chunks:

@@ -44,7 +44,7 @@ class Refused:
 
 
 @record
-class Applied:
+class EntryApplied:
     """One batch was applied. `outcome` holds the replies and notices for clients of this node."""
 
     index: int
@@ -83,7 +83,7 @@ ReplicaEffect: TypeAlias = (
     | Persist
     | Forward
     | Refused
-    | Applied
+    | EntryApplied
     | SaveSnapshot
     | LoadSnapshot
     | LevelNeeded

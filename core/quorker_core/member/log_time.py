@@ -6,10 +6,10 @@ Each entry with commands for the job store begins with the log time and wall tim
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any
 
 from quorker_core import packing
 from quorker_core.jobs.records.level import Level
+from quorker_core.packing import Decoded
 from quorker_core.raft import membership
 from quorker_core.raft.messages import LEVEL, NORMAL, Entry
 
@@ -29,9 +29,9 @@ class LogClock:
     def lt(self, now_ms: int) -> int:
         return self.base_lt + max(0, now_ms - self.since_ms)
 
-    def stamp(self, now_ms: int, wall_ms: int, rules: Level) -> tuple[int, int]:
+    def stamp(self, now_ms: int, wall_ms: int, level: Level) -> tuple[int, int]:
         """Return the (log time, wall time) for a new log entry."""
-        self.wt = rules.wall_time(self.wt, wall_ms)
+        self.wt = level.wall_time(self.wt, wall_ms)
         return self.lt(now_ms), self.wt
 
 
@@ -53,5 +53,5 @@ def stamp_of(entry: Entry) -> tuple[int, int] | None:
     data = batch_in(entry)
     if not data:
         return None
-    batch: Any = packing.unpackb(data)
+    batch: Decoded = packing.unpackb(data)
     return int(batch[0]), int(batch[1])

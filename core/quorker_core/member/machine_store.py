@@ -13,13 +13,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from inspect import isabstract, isclass, iscoroutinefunction
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.errors import ConfigurationError, InvalidInput, Rejected
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.commands.catalogue import CloseSession, KeepAlive, ReplaceSessions, SetRangeInHash
 from quorker_core.jobs.commands.outcome import Reply, done, rejected
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.state_machine import (
@@ -34,6 +34,7 @@ from quorker_core.member.state_machine import (
     pack_value,
     unpack_value,
 )
+from quorker_core.packing import Decoded
 
 MACHINE_ROW: Final = 250
 ROW_BYTES: Final = 64 << 10
@@ -132,11 +133,11 @@ class MachineStore(JobStore):
     def host() -> HostedMachine:
         raise NotImplementedError
 
-    def __init__(self, limits: Limits | None = None, epoch: int = 0, level: int = FIRST_LEVEL) -> None:
+    def __init__(self, limits: StoreLimits | None = None, epoch: int = 0, level: int = FIRST_LEVEL) -> None:
         super().__init__(limits, epoch, level)
         self.hosted = self.add_table(self.host())
 
-    def perform(self, seq: int, wire: Any) -> Reply:
+    def perform(self, seq: int, wire: Decoded) -> Reply:
         match wire:
             case [MachineCommand.OP, bytes(command)]:
                 return self.hosted.apply(command, self.lt)
@@ -149,7 +150,7 @@ class MachineStore(JobStore):
             case _:
                 return super().perform(seq, wire)
 
-    def query(self, name: str, args: dict[str, Any]) -> object:
+    def query(self, name: str, args: dict[str, Decoded]) -> object:
         """Answer `READ_QUERY` with a reply. The queries of the job store remain, because `quorker
         status` and `quorker member` use them."""
         if name != READ_QUERY:
@@ -162,7 +163,7 @@ class MachineStore(JobStore):
 
     @classmethod
     def restore(
-        cls, chunks: Iterable[bytes], limits: Limits | None = None, epoch: int | None = None
+        cls, chunks: Iterable[bytes], limits: StoreLimits | None = None, epoch: int | None = None
     ) -> JobStore:
         store = super().restore(chunks, limits, epoch)
         assert isinstance(store, MachineStore)
@@ -181,7 +182,7 @@ def store_type(make_host: Callable[[], HostedMachine]) -> type[MachineStore]:
     return Store
 
 
-def check_machine(machine: Any) -> None:
+def check_machine(machine: object) -> None:
     """Raise `ConfigurationError` for the mistakes that show before the first command."""
     if not isclass(machine) or not issubclass(machine, StateMachine):
         raise ConfigurationError(f"{machine!r} is no subclass of StateMachine: pass the class itself")

@@ -19,10 +19,11 @@ from quorker_core.member.absences import Absences
 from quorker_core.member.changes import ClusterView, due_promotion, refuses_rows, table_in
 from quorker_core.member.clocks import ClockWatch
 from quorker_core.member.disk_trouble import DiskSpeed
-from quorker_core.member.effects import Applied, Refused, ReplicaEffect
+from quorker_core.member.effects import EntryApplied, Refused, ReplicaEffect
 from quorker_core.member.reads import Wait, Waits
 from quorker_core.member.replica import Replica
 from quorker_core.member.upgrade import Upgrade
+from quorker_core.packing import Decoded
 from quorker_core.raft.effects import DropReason, LeaderChanged, ReadFailed, ReadReady
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_core.raft.quorum import VoteResult, joint_vote_result
@@ -84,7 +85,7 @@ class WaitOver:
 
 
 MemberEffect: TypeAlias = ReplicaEffect | SendToClient[ClientT] | RefuseForwarded | WaitOver
-HANDLED: Final = (Applied, Refused, ReadReady, ReadFailed)
+HANDLED: Final = (EntryApplied, Refused, ReadReady, ReadFailed)
 """The member handles these effects itself. Drivers receive them only for observation."""
 
 
@@ -115,8 +116,8 @@ class Member(Generic[ClientT]):
         self._outbox: list[MemberEffect[ClientT]] = []
         # The replies of the current drain, to which more may be added.
         self._replies: dict[ClientT, list[tuple[int, int, Reply]]] = {}
-        self._handlers: dict[type[Any], Callable[[Any], None]] = {
-            Applied: self._on_applied,
+        self._handlers: dict[type, Callable[[Any], None]] = {
+            EntryApplied: self._on_applied,
             Refused: self._on_refused,
             ReadReady: self.waits.on_confirmed,
             ReadFailed: self.waits.on_failed,
@@ -151,7 +152,7 @@ class Member(Generic[ClientT]):
     def clients(self) -> list[ClientT]:
         return list(dict.fromkeys((*self._by_session.values(), *self._by_nonce.values())))
 
-    def query(self, name: str, args: dict[str, Any], now_ms: int) -> tuple[Any, int, int]:
+    def query(self, name: str, args: dict[str, Decoded], now_ms: int) -> tuple[Decoded, int, int]:
         """Return an answer from memory: (value, log index of the state, age in ms)."""
         return self.replica.store.query(name, args), self.replica.store_index, self.waits.age_ms(now_ms)
 
@@ -297,7 +298,7 @@ class Member(Generic[ClientT]):
             self._replies.clear()
         return effects
 
-    def _on_applied(self, effect: Applied) -> None:
+    def _on_applied(self, effect: EntryApplied) -> None:
         if effect.outcome.records and self.on_records:
             self.on_records(effect.outcome.records)
         for deferred in effect.outcome.deferred:

@@ -20,7 +20,7 @@ from quorker_core.member.config import ReplicaConfig
 from quorker_core.member.disk_trouble import SpaceReclaimer
 from quorker_core.member.divergence import DivergenceDetector
 from quorker_core.member.effects import (
-    Applied,
+    EntryApplied,
     Forward,
     LevelNeeded,
     LoadSnapshot,
@@ -534,7 +534,7 @@ class Replica:
         self._agreement.remember(index, self.store.chain)
         if index <= self.replay_check.last_index:
             self.replay_check.on_applied(self.store, outcome)
-        self._effects.append(Applied(index, outcome))
+        self._effects.append(EntryApplied(index, outcome))
         for claim in outcome.claims:
             self._on_claim(claim)
 

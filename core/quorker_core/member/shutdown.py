@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
-from quorker_core.member.member import Member
+from quorker_core.member.member import ClientT, Member
 from quorker_core.raft.messages import NodeId
 from quorker_core.session import ClientSession, SessionState
 
@@ -30,7 +30,7 @@ class Shutdown:
     nothing can be committed, so it may end at once.
     """
 
-    def __init__(self, member: Member[Any], owners: Iterable[SessionOwner], now_ms: int) -> None:
+    def __init__(self, member: Member[ClientT], owners: Iterable[SessionOwner], now_ms: int) -> None:
         self._member = member
         self._owners = list(owners)
         self._closing: list[int] = []

@@ -8,13 +8,14 @@ shape. `machine_store` runs a machine inside a member.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 from quorker_core import packing
 from quorker_core.errors import InvalidInput, OperationError, Rejected
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import Command, Urgency
+from quorker_core.packing import UserValue
 
 VALUE_BYTES_MAX: Final = 256 << 10  # size limit of a command, a query, or the result of a command
 READ_QUERY: Final = "machine_read"
@@ -39,11 +40,11 @@ class StateMachine(ABC):
     goes back, so use it instead of a clock."""
 
     @abstractmethod
-    def apply(self, command: Any) -> object:
+    def apply(self, command: UserValue) -> object:
         """Change the state and return the result for the caller. Both must depend only on the state
         and the command. To refuse a command, raise `Rejected` before changing anything."""
 
-    def read(self, query: Any) -> object:
+    def read(self, query: UserValue) -> object:
         """Answer a query without changing the state."""
         raise Rejected("no_read", f"{type(self).__name__} defines no method `read`")
 
@@ -52,7 +53,7 @@ class StateMachine(ABC):
         """Return the whole state. The value is encoded at once, so it need not be a copy."""
 
     @abstractmethod
-    def restore(self, state: Any) -> None:
+    def restore(self, state: UserValue) -> None:
         """Give a new instance the state that `snapshot` returned."""
 
 
@@ -98,7 +99,7 @@ def pack_value(value: object, what: str, bytes_max: int | None = VALUE_BYTES_MAX
     return packed
 
 
-def unpack_value(packed: bytes) -> Any:
+def unpack_value(packed: bytes) -> UserValue:
     return packing.unpackb(packed, strict_map_key=False)
 
 

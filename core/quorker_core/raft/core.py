@@ -272,7 +272,7 @@ def _on_timeout_now(raft: RaftState, _message: m.TimeoutNow) -> None:
     election.on_timeout_now(raft)
 
 
-HANDLERS: Final[dict[type[Any], Callable[[RaftState, Any], None]]] = {
+HANDLERS: Final[dict[type, Callable[[RaftState, Any], None]]] = {
     m.AppendEntries: replication.on_append_entries,
     m.AppendResponse: replication.on_response,
     m.Heartbeat: replication.on_heartbeat,

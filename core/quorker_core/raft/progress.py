@@ -1,6 +1,6 @@
 """Tracks what a leader knows about one follower's log, and how fast it may send to it.
 
-A `Progress` is a small state machine (probe, replicate, snapshot) with an in-flight window.
+A `FollowerProgress` is a small state machine (probe, replicate, snapshot) with an in-flight window.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class InflightWindow:
         self.bytes = 0
 
 
-class Progress:
+class FollowerProgress:
     """Holds what the leader knows about one follower. 0 <= match_index < next_index always holds.
 
     The logs agree up to `match_index`. `next_index` is the next entry to send. In SNAPSHOT, it
@@ -133,9 +133,9 @@ class Progress:
         """Return whether no append may be sent now."""
         return self.paused or self.state is SNAPSHOT
 
-    def with_learner(self, is_learner: bool) -> Progress:
+    def with_learner(self, is_learner: bool) -> FollowerProgress:
         """Return a copy for the same follower after a promotion or demotion."""
-        twin = Progress(
+        twin = FollowerProgress(
             self.next_index,
             self.inflight,
             match_index=self.match_index,
@@ -222,22 +222,23 @@ class Progress:
         return True
 
 
-ProgressMap: TypeAlias = dict[NodeId, Progress]
+ProgressMap: TypeAlias = dict[NodeId, FollowerProgress]
 
 
 @dataclass(frozen=True, slots=True)
 class ProgressTemplate:
-    """Holds the initial values for the `Progress` of followers that join the configuration now."""
+    """Holds the initial values for the `FollowerProgress` of followers that join the configuration
+    now."""
 
     last_index: int
     max_inflight_messages: int
     max_inflight_bytes: int = 0
     session: int = 0
 
-    def new(self, *, is_learner: bool = False) -> Progress:
+    def new(self, *, is_learner: bool = False) -> FollowerProgress:
         """Return the progress of a new follower. It counts as active, because otherwise the next
         quorum check could fail."""
-        return Progress(
+        return FollowerProgress(
             max(self.last_index, 1),
             InflightWindow(self.max_inflight_messages, self.max_inflight_bytes),
             is_learner=is_learner,
@@ -246,13 +247,13 @@ class ProgressTemplate:
         )
 
 
-def committed(voters: JointVoters, progress: Mapping[NodeId, Progress]) -> int:
+def committed(voters: JointVoters, progress: Mapping[NodeId, FollowerProgress]) -> int:
     """Return the highest index that the voters' acknowledgements commit."""
     counted = {node_id: 0 if known.rejoin else known.match_index for node_id, known in progress.items()}
     return joint_committed_index(voters, counted)
 
 
-def quorum_active(voters: JointVoters, progress: Mapping[NodeId, Progress]) -> bool:
+def quorum_active(voters: JointVoters, progress: Mapping[NodeId, FollowerProgress]) -> bool:
     """Return whether a quorum of voters was heard from since `recent_active` was last cleared."""
     active = {
         node_id: known.recent_active and not known.rejoin

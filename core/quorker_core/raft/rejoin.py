@@ -16,7 +16,7 @@ from __future__ import annotations
 from quorker_core.raft import reads
 from quorker_core.raft.effects import DiskWentBack, RejoinChanged
 from quorker_core.raft.messages import NOBODY, DataLoss, NodeId, RejoinRequest, RejoinResponse
-from quorker_core.raft.progress import Progress
+from quorker_core.raft.progress import FollowerProgress
 from quorker_core.raft.quorum import VoteResult, joint_vote_result
 from quorker_core.raft.roles import Leader, ReadRequest, Rejoining, rejoin_id
 from quorker_core.raft.state import RaftState
@@ -121,7 +121,7 @@ def on_request(raft: RaftState, message: RejoinRequest) -> None:
         reads.enqueue_once(raft, leader, ReadRequest(message.sender, message.rejoin, rejoins=True))
 
 
-def start_anew(raft: RaftState, known: Progress, peer: NodeId, name: int) -> Progress:
+def start_anew(raft: RaftState, known: FollowerProgress, peer: NodeId, name: int) -> FollowerProgress:
     """Reset the progress of a peer that rejoins. Its earlier responses no longer count, and its log
     may end anywhere."""
     raft.progress[peer] = fresh = raft.fresh_progress(known.is_learner, raft.new_session())

@@ -18,7 +18,7 @@ from quorker_core.raft.messages import (
     NodeId,
     TimeoutNow,
 )
-from quorker_core.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
+from quorker_core.raft.progress import PROBE, REPLICATE, SNAPSHOT, FollowerProgress
 from quorker_core.raft.roles import Leader
 from quorker_core.raft.state import RaftState
 
@@ -186,7 +186,7 @@ def on_response(raft: RaftState, message: AppendResponse | HeartbeatResponse) ->
         _on_accepted(raft, leader, known, message)
 
 
-def _on_alive(raft: RaftState, leader: Leader, known: Progress, message: HeartbeatResponse) -> None:
+def _on_alive(raft: RaftState, leader: Leader, known: FollowerProgress, message: HeartbeatResponse) -> None:
     known.paused = False
     if known.match_index < raft.log.last_index or known.state is PROBE:
         request_append(raft, leader, message.sender, send_if_empty=True)
@@ -194,7 +194,7 @@ def _on_alive(raft: RaftState, leader: Leader, known: Progress, message: Heartbe
         reads.on_acknowledged(raft, leader, message.sender, message.read_round)
 
 
-def _on_rejected(raft: RaftState, leader: Leader, known: Progress, message: AppendResponse) -> None:
+def _on_rejected(raft: RaftState, leader: Leader, known: FollowerProgress, message: AppendResponse) -> None:
     """Handle an append that was rejected because the logs differ. Skip the entries that cannot
     match, a term at a time (§5.3).
 
@@ -212,7 +212,7 @@ def _on_rejected(raft: RaftState, leader: Leader, known: Progress, message: Appe
         request_append(raft, leader, message.sender, send_if_empty=True)
 
 
-def _on_accepted(raft: RaftState, leader: Leader, known: Progress, message: AppendResponse) -> None:
+def _on_accepted(raft: RaftState, leader: Leader, known: FollowerProgress, message: AppendResponse) -> None:
     moved = known.maybe_update(message.index)
     probe_met = known.state is PROBE and known.flight == message.flight and known.match_index == message.index
     if not moved and not probe_met:
@@ -227,7 +227,7 @@ def _on_accepted(raft: RaftState, leader: Leader, known: Progress, message: Appe
         raft.send(TimeoutNow(raft.node_id, message.sender, raft.term))
 
 
-def _advance_state(raft: RaftState, known: Progress, index: int) -> None:
+def _advance_state(raft: RaftState, known: FollowerProgress, index: int) -> None:
     if known.state is PROBE:
         known.become_replicate()
     elif known.state is REPLICATE:

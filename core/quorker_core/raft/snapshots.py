@@ -9,14 +9,14 @@ from quorker_core.raft import confchange, rejoin
 from quorker_core.raft.confchange import ConfigRefusedError
 from quorker_core.raft.effects import InstallState, Truncated
 from quorker_core.raft.messages import AppendResponse, InstallSnapshot, NodeId, SnapshotMeta
-from quorker_core.raft.progress import Progress, ProgressState
+from quorker_core.raft.progress import FollowerProgress, ProgressState
 from quorker_core.raft.roles import Leader
 from quorker_core.raft.state import RaftState
 
 # The leader
 
 
-def send(raft: RaftState, peer: NodeId, known: Progress) -> bool:
+def send(raft: RaftState, peer: NodeId, known: FollowerProgress) -> bool:
     """Offer our newest snapshot to a peer that needs compacted entries. Return False if the peer
     seems to be down, or if a newer snapshot must be saved first."""
     if not known.recent_active:

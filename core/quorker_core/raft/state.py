@@ -36,7 +36,7 @@ from quorker_core.raft.messages import (
     SnapshotMeta,
 )
 from quorker_core.raft.persistence import PersistenceLane
-from quorker_core.raft.progress import InflightWindow, Progress, ProgressMap, ProgressTemplate
+from quorker_core.raft.progress import FollowerProgress, InflightWindow, ProgressMap, ProgressTemplate
 from quorker_core.raft.roles import (
     TRANSITIONS,
     Candidate,
@@ -188,8 +188,8 @@ class RaftState:
             self.effects.append(Fatal(invariant, detail))
 
     def new_session(self) -> int:
-        """Return a new `Progress.session`. The number is unique within a term, so that the leader
-        can ignore responses from a follower's earlier membership."""
+        """Return a new `FollowerProgress.session`. The number is unique within a term, so that the
+        leader can ignore responses from a follower's earlier membership."""
         self.sessions += 1
         return self.sessions
 
@@ -265,11 +265,11 @@ class RaftState:
             follower.leader = leader
             self.effects.append(LeaderChanged(leader, self.term))
 
-    def fresh_progress(self, is_learner: bool, session: int) -> Progress:
-        """Return the `Progress` of a member whose log is unknown. Probing starts at the end of our
-        log."""
+    def fresh_progress(self, is_learner: bool, session: int) -> FollowerProgress:
+        """Return the `FollowerProgress` of a member whose log is unknown. Probing starts at the end
+        of our log."""
         window = InflightWindow(self.config.max_inflight_messages, self.config.max_inflight_bytes)
-        return Progress(self.log.last_index + 1, window, is_learner=is_learner, session=session)
+        return FollowerProgress(self.log.last_index + 1, window, is_learner=is_learner, session=session)
 
     def randomize_election_timeout(self) -> None:
         """Choose a random election timeout in [election_timeout, 2 * election_timeout), because

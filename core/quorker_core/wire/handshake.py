@@ -21,7 +21,7 @@ import hmac
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from quorker_core.errors import (
     Busy,
@@ -31,6 +31,7 @@ from quorker_core.errors import (
     ProtocolError,
     QuorkerError,
 )
+from quorker_core.packing import Decoded
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_core.wire.frames import Outgoing
 from quorker_core.wire.instance import INSTANCE_BYTES
@@ -519,7 +520,7 @@ def _unpack_hello(payload: bytes) -> Hello:
     return Hello(hello_role, party, nonce, to, name, proto_min, proto_max, *known)
 
 
-def _party(values: list[Any], *, whole: bool) -> PeerIdentity:
+def _party(values: list[Decoded], *, whole: bool) -> PeerIdentity:
     """Decode an identity. With `whole` it is that of a member, which must send all fields."""
     cluster_id, node_id, dir_uuid, incarnation, instance, *rest = values
     needs = checked_int(rest[1]) if len(rest) > 1 else 0
@@ -582,7 +583,7 @@ def _printable(text: str) -> str:
     return "".join(character if character.isprintable() else "?" for character in text)
 
 
-def _exactly(value: Any, size: int) -> bytes:
+def _exactly(value: object, size: int) -> bytes:
     if len(checked_bytes(value)) != size:
         raise ProtocolError(f"a field does not have {size} bytes")
     return checked_bytes(value)

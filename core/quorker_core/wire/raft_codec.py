@@ -10,10 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import fields
 from operator import attrgetter, is_
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from quorker_core import packing
 from quorker_core.errors import ProtocolError
+from quorker_core.packing import Decoded
 from quorker_core.raft.messages import (
     AppendEntries,
     AppendResponse,
@@ -53,7 +54,7 @@ _NO_ENTRIES: Final = pack(())
 _APPEND: Final = 1
 _PROPOSAL: Final = 2
 _SNAPSHOT: Final = 3
-_PLAIN: Final[dict[int, type[Any]]] = {
+_PLAIN: Final[dict[int, type[Message]]] = {
     4: AppendResponse,
     5: Heartbeat,
     6: HeartbeatResponse,
@@ -66,14 +67,14 @@ _PLAIN: Final[dict[int, type[Any]]] = {
     13: RejoinRequest,
     14: RejoinResponse,
 }
-_PLAIN_KINDS: Final[dict[type[Any], int]] = {cls: kind for kind, cls in _PLAIN.items()}
+_PLAIN_KINDS: Final[dict[type[Message], int]] = {cls: kind for kind, cls in _PLAIN.items()}
 
 
-def _getter(cls: type[Any]) -> Callable[[Any], tuple[Any, ...]]:
+def _getter(cls: type[Message]) -> Callable[[Message], tuple[int, ...]]:
     return attrgetter(*(field.name for field in fields(cls)))
 
 
-_PLAIN_FIELDS: Final[dict[type[Any], Callable[[Any], tuple[Any, ...]]]] = {
+_PLAIN_FIELDS: Final[dict[type[Message], Callable[[Message], tuple[int, ...]]]] = {
     cls: _getter(cls) for cls in _PLAIN.values()
 }
 _APPEND_FIELDS: Final[Callable[[AppendEntries], tuple[int, ...]]] = attrgetter(
@@ -144,11 +145,11 @@ def decode(payload: Data) -> Message:
     return _plain(kind, head, rest)
 
 
-def _unpack_short(data: Data) -> list[Any]:
+def _unpack_short(data: Data) -> list[Decoded]:
     """Decode an array that is so short that msgpack needs no limits. The caller checks the type of
     each element."""
     try:
-        found: list[Any] = packing.unpackb(data)
+        found: list[Decoded] = packing.unpackb(data)
     except packing.ERRORS as error:
         raise ProtocolError(f"not a valid flat record: {str(error) or type(error).__name__}") from None
     if found.__class__ is not list:
@@ -156,7 +157,7 @@ def _unpack_short(data: Data) -> list[Any]:
     return found
 
 
-def _append(head: list[Any], rest: Data) -> AppendEntries:
+def _append(head: list[Decoded], rest: Data) -> AppendEntries:
     sender, to, term, previous_index, previous_term, commit_index, session, flight = _ints(head, 8)
     entries = _unpack_entries(rest)
     if entries and (
@@ -168,7 +169,7 @@ def _append(head: list[Any], rest: Data) -> AppendEntries:
     )
 
 
-def _plain(kind: int, head: list[Any], rest: Data) -> Message:
+def _plain(kind: int, head: list[Decoded], rest: Data) -> Message:
     types = _PLAIN_TYPES.get(kind)
     if types is None:
         raise ProtocolError(f"raft message kind {kind} is unknown")
@@ -176,11 +177,10 @@ def _plain(kind: int, head: list[Any], rest: Data) -> Message:
         raise ProtocolError(f"raft message of kind {kind} has the wrong shape")
     if tuple(map(type, head)) != types or min(head) < 0 or max(head) > INT_MAX:
         raise ProtocolError(f"raft message of kind {kind} has a field of the wrong type or range")
-    message: Message = _PLAIN[kind](*head)
-    return message
+    return _PLAIN[kind](*head)
 
 
-def _ints(values: list[Any], count: int) -> list[int]:
+def _ints(values: list[Decoded], count: int) -> list[int]:
     if len(values) != count:
         raise ProtocolError(f"raft message has {len(values)} fields, expected {count}")
     if {*map(type, values)} != _INT or min(values) < 0 or max(values) > INT_MAX:
@@ -199,7 +199,7 @@ def _unpack_entries(data: Data) -> tuple[Entry, ...]:
     return tuple(map(_entry, flat[::4], flat[1::4], flat[2::4], flat[3::4]))
 
 
-def _entry(term: Any, index: Any, kind: Any, data: Any) -> Entry:
+def _entry(term: object, index: object, kind: object, data: object) -> Entry:
     if type(term) is not int or type(index) is not int or type(kind) is not int or type(data) is not bytes:
         raise ProtocolError("an entry has a field of the wrong type")
     if not (0 <= term <= INT_MAX and 0 <= index <= INT_MAX and 0 <= kind < len(_ENTRY_KINDS)):
@@ -213,15 +213,15 @@ def pack_conf_state(conf: ConfState) -> bytes:
 
 def unpack_conf_state(data: Data) -> ConfState:
     """Decode four sorted lists of distinct positive ids, and a flag. Raises `ProtocolError`."""
-    values: list[Any] = list_of(unpack(data, depth_max=2, elements_max=MEMBERS_MAX), 5)
+    values = list_of(unpack(data, depth_max=2, elements_max=MEMBERS_MAX), 5)
     if type(values[4]) is not bool:
         raise ProtocolError("a configuration's flag is not a flag")
     voters, learners, outgoing, next_learners = (_members(ids) for ids in values[:4])
     return ConfState(voters, learners, outgoing, next_learners, values[4])
 
 
-def _members(ids: Any) -> tuple[int, ...]:
-    members: list[Any] = list_of(ids)
+def _members(ids: object) -> tuple[int, ...]:
+    members = list_of(ids)
     for before, member in zip([0, *members], members, strict=False):
         if type(member) is not int or not before < member <= INT_MAX:
             raise ProtocolError("the members of a configuration are not sorted positive ids")

@@ -20,7 +20,9 @@ from zlib import crc32
 from quorker_core import packing
 from quorker_core.errors import CorruptionError, ProtocolError
 from quorker_core.jobs.commands.new_job import JobGrant
+from quorker_core.jobs.commands.wire_form import stored_name
 from quorker_core.jobs.kernel.snapshot import SnapshotView
+from quorker_core.packing import Decoded
 from quorker_core.raft.config import DurableState
 from quorker_core.raft.core import Raft
 from quorker_core.raft.effects import Role
@@ -31,7 +33,7 @@ _UNIONS = (Union, get_origin(int | None))
 ENTIRE_STORE = "state"  # written instead of a whole state machine, which is compared separately
 
 
-def to_primitive(value: Any) -> Any:
+def to_primitive(value: Any) -> Decoded:
     """Return a value that msgpack can pack. A dataclass becomes a list: its name, then its
     fields."""
     if value is None or (isinstance(value, (bool, int, str, bytes, float)) and not isinstance(value, Enum)):
@@ -46,11 +48,13 @@ def to_primitive(value: Any) -> Any:
         return [[to_primitive(key), to_primitive(each)] for key, each in value.items()]  # pyright: ignore[reportUnknownVariableType]  # the element type is unknown
     if isinstance(value, (list, tuple)):
         return [to_primitive(each) for each in value]  # pyright: ignore[reportUnknownVariableType]  # the element type is unknown
-    name = getattr(value, "NAME", type(value).__name__)  # a renamed class keeps the former one
-    return [name, *(to_primitive(getattr(value, field.name)) for field in fields(value))]
+    return [
+        stored_name(value.__class__),
+        *(to_primitive(getattr(value, field.name)) for field in fields(value)),
+    ]
 
 
-def from_primitive(wanted: type[T], plain: Any) -> T:
+def from_primitive(wanted: type[T], plain: Decoded) -> T:
     """Rebuild an instance of `wanted` from the result of `to_primitive`. Raises `ProtocolError`."""
     try:
         record: T = _value(wanted, plain)
@@ -59,7 +63,7 @@ def from_primitive(wanted: type[T], plain: Any) -> T:
     return record
 
 
-def _value(wanted: Any, plain: Any) -> Any:
+def _value(wanted: Any, plain: Decoded) -> Any:
     origin = get_origin(wanted)
     if origin in _UNIONS:
         return None if plain is None else _value(_other_than_none(wanted), plain)
@@ -74,7 +78,7 @@ def _value(wanted: Any, plain: Any) -> Any:
     return plain
 
 
-def _other_than_none(wanted: Any) -> Any:
+def _other_than_none(wanted: object) -> object:
     (only,) = (each for each in get_args(wanted) if each is not type(None))
     return only
 
@@ -83,10 +87,10 @@ def _other_than_none(wanted: Any) -> Any:
 _LATER_FIELDS: Final = frozenset({"keep_bytes", "lazy_commit"})
 
 
-def _record(wanted: Any, plain: Any) -> Any:
+def _record(wanted: Any, plain: Decoded) -> Any:
     name, *values = plain
     lacking = {field.name for field in fields(wanted)[len(values) :]}
-    if name != wanted.__name__ or len(values) > len(fields(wanted)) or lacking - _LATER_FIELDS:
+    if name != stored_name(wanted) or len(values) > len(fields(wanted)) or lacking - _LATER_FIELDS:
         raise TypeError(f"{name} with {len(values)} fields is no {wanted.__name__}")
     hints = get_type_hints(wanted)
     named = zip(fields(wanted), values, strict=False)
@@ -135,11 +139,11 @@ class Beginning:
     canonical bytes, and `limits` has the store's settings."""
 
     node_id: int
-    config: Any
+    config: Decoded
     durable: DurableState
     store: bytes
     epoch: int
-    limits: Any
+    limits: Decoded
     now_ms: int
     wall_ms: int
     monotonic_ns: int
@@ -155,7 +159,7 @@ class Input:
     kind: InputKind
     monotonic_ns: int
     wall_ns: int
-    arguments: list[Any]
+    arguments: list[Decoded]
     fingerprint: int
     offset: int
 
@@ -166,7 +170,7 @@ def encode_beginning(beginning: Beginning) -> bytes:
 
 
 def encode_input(
-    kind: InputKind, monotonic_ns: int, wall_ns: int, arguments: Sequence[Any], fingerprint: int
+    kind: InputKind, monotonic_ns: int, wall_ns: int, arguments: Sequence[object], fingerprint: int
 ) -> bytes:
     return packing.packb((kind, monotonic_ns, wall_ns, arguments, fingerprint))
 

@@ -7,10 +7,11 @@ nesting, and a small malicious message can keep it busy for seconds.
 from __future__ import annotations
 
 import math
-from typing import Any, Final
+from typing import Final
 
 from quorker_core import packing
 from quorker_core.errors import InvalidInput, ProtocolError
+from quorker_core.packing import Decoded
 
 DEPTH_MAX: Final = 32
 ELEMENTS_MAX: Final = 10_000
@@ -31,7 +32,7 @@ def unpack(
     depth_max: int = DEPTH_MAX,
     elements_max: int = ELEMENTS_MAX,
     finite: bool = True,
-) -> Any:
+) -> Decoded:
     """Decode exactly one value. Arrays become lists.
 
     Raises `ProtocolError` for malformed or trailing bytes, extension types, duplicate or non-text
@@ -58,7 +59,7 @@ def unpack(
     return value
 
 
-def unpack_flat(data: bytes | memoryview, elements_max: int = ELEMENTS_MAX) -> list[Any]:
+def unpack_flat(data: bytes | memoryview, elements_max: int = ELEMENTS_MAX) -> list[Decoded]:
     """Decode one array of scalars, faster than `unpack`. The caller checks each element's type."""
     only = _OneArray()
     try:
@@ -76,21 +77,21 @@ def unpack_flat(data: bytes | memoryview, elements_max: int = ELEMENTS_MAX) -> l
         raise ProtocolError(f"not a valid flat record: {str(error) or type(error).__name__}") from None
     if not only.seen:
         raise ProtocolError("not a valid flat record: not an array")
-    flat: list[Any] = value
+    flat: list[Decoded] = value
     return flat
 
 
-def list_of(value: Any, length: int | None = None) -> list[Any]:
+def list_of(value: object, length: int | None = None) -> list[Decoded]:
     """Return `value`, checked to be a list of this length. Raises `ProtocolError`."""
     if not isinstance(value, list):
         raise ProtocolError(f"expected a list, got {type(value).__name__}")
-    items: list[Any] = value  # pyright: ignore[reportUnknownVariableType]  # the caller checks the elements
+    items: list[Decoded] = value  # pyright: ignore[reportUnknownVariableType]  # the caller checks the elements
     if length is not None and len(items) != length:
         raise ProtocolError(f"expected {length} fields, got {len(items)}")
     return items
 
 
-def checked_int(value: Any) -> int:
+def checked_int(value: object) -> int:
     """Return `value` if it is an integer from 0 to `INT_MAX`, and raise `ProtocolError`
     otherwise."""
     if type(value) is not int or not 0 <= value <= INT_MAX:
@@ -98,13 +99,13 @@ def checked_int(value: Any) -> int:
     return value
 
 
-def checked_text(value: Any, length_max: int) -> str:
+def checked_text(value: object, length_max: int) -> str:
     if not isinstance(value, str) or len(value) > length_max:
         raise ProtocolError(f"a field is not text of at most {length_max} characters")
     return value
 
 
-def checked_bytes(value: Any) -> bytes:
+def checked_bytes(value: object) -> bytes:
     if not isinstance(value, bytes):
         raise ProtocolError("a field is not bytes")
     return value
@@ -120,11 +121,11 @@ class _Counter:
         self.containers = 0
         self.has_maps = False
 
-    def on_array(self, items: list[Any]) -> list[Any]:
+    def on_array(self, items: list[object]) -> list[object]:
         self._count(len(items))
         return items
 
-    def on_map(self, pairs: list[tuple[Any, Any]]) -> dict[Any, Any]:
+    def on_map(self, pairs: list[tuple[object, object]]) -> dict[object, object]:
         self._count(len(pairs))
         self.has_maps = True
         value = dict(pairs)
@@ -145,7 +146,7 @@ class _OneArray:
     def __init__(self) -> None:
         self.seen = False
 
-    def __call__(self, items: list[Any]) -> list[Any]:
+    def __call__(self, items: list[object]) -> list[object]:
         if self.seen:
             raise ValueError("nested")
         self.seen = True
@@ -156,15 +157,15 @@ def _refuse_extension(code: int, data: bytes) -> object:
     raise ValueError(f"extension type {code}")
 
 
-def _refuse_map(pairs: list[tuple[Any, Any]]) -> object:
+def _refuse_map(pairs: list[tuple[object, object]]) -> object:
     raise ValueError("a map in a flat record")
 
 
-def _check(value: Any, depth_max: int, finite: bool) -> None:
+def _check(value: object, depth_max: int, finite: bool) -> None:
     """Check depth, keys and numbers level by level: a peer must not control the recursion depth."""
-    level: list[Any] = [value]
+    level: list[object] = [value]
     for _ in range(depth_max + 1):
-        inner: list[list[Any]] = []
+        inner: list[list[object]] = []
         for item in level:
             if isinstance(item, list):
                 inner.append(item)  # pyright: ignore[reportUnknownArgumentType]  # any value is fine here
@@ -178,7 +179,7 @@ def _check(value: Any, depth_max: int, finite: bool) -> None:
     raise ProtocolError(f"not a valid record: more than {depth_max} levels")
 
 
-def _values(value: dict[Any, Any]) -> list[Any]:
+def _values(value: dict[object, object]) -> list[object]:
     if not all(isinstance(key, str) for key in value):
         raise ProtocolError("not a valid record: a key is not text")
     return list(value.values())
@@ -222,7 +223,7 @@ def session_of(group: bytes) -> int:
     return session
 
 
-def _names(reader: Any, group: bytes) -> tuple[int, tuple[int, ...]]:
+def _names(reader: packing.Unpacker, group: bytes) -> tuple[int, tuple[int, ...]]:
     _enter(reader, 3)
     session = _number(reader, group)
     _number(reader, group)
@@ -235,16 +236,16 @@ def _names(reader: Any, group: bytes) -> tuple[int, tuple[int, ...]]:
     return session, tuple(seqs)
 
 
-def _enter(reader: Any, length: int) -> None:
+def _enter(reader: packing.Unpacker, length: int) -> None:
     if reader.read_array_header() != length:
         raise ValueError("wrong number of fields")
 
 
-def _number(reader: Any, group: bytes) -> int:
+def _number(reader: packing.Unpacker, group: bytes) -> int:
     """Read a session id or sequence number, or raise ValueError. A value that does not begin like a
     number is not decoded."""
     at: int = reader.tell()
-    value: Any = reader.unpack() if at < len(group) and group[at] in _OF_NUMBERS else None
+    value: object = reader.unpack() if at < len(group) and group[at] in _OF_NUMBERS else None
     if type(value) is not int or not 0 <= value <= INT_MAX:
         raise ValueError("a session or sequence is not a number in range")
     return value

@@ -6,7 +6,7 @@ arguments, results, notices) is an opaque `bytes` field, decoded where it is use
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import fields
 from enum import IntEnum
 from operator import attrgetter, call
@@ -14,6 +14,7 @@ from typing import Any, Final, TypeAlias
 
 from quorker_core.errors import Busy, NotApplied, OperationError, ProtocolError, Rejected, Unknown
 from quorker_core.frozen import record
+from quorker_core.packing import Decoded
 from quorker_core.raft.messages import InstallSnapshot, Message, NodeId
 from quorker_core.wire import raft_codec
 from quorker_core.wire.frames import Outgoing
@@ -363,7 +364,7 @@ WireRecord: TypeAlias = PeerMessage | ClientRequest | ClientAnswer | Ping | Pong
 # Kind bytes are part of the protocol: append, never renumber. Every connection uses 1 to 15.
 PING: Final = 6
 RAFT: Final = 16
-_PEER_KINDS: Final[dict[int, type[Any]]] = {
+_PEER_KINDS: Final[dict[int, type[WireRecord]]] = {
     17: Propose,
     18: ProposeRefused,
     19: SnapshotBegin,
@@ -372,7 +373,7 @@ _PEER_KINDS: Final[dict[int, type[Any]]] = {
     22: SnapshotResult,
     23: RelayedBroadcast,
 }
-_READ_KINDS: Final[dict[int, type[Any]]] = {
+_READ_KINDS: Final[dict[int, type[WireRecord]]] = {
     34: Query,
     35: StatusRequest,
     36: WaitRequest,
@@ -382,23 +383,23 @@ _READ_KINDS: Final[dict[int, type[Any]]] = {
     43: CopyLogTail,
     44: CopyHistory,
 }
-_WRITE_KINDS: Final[dict[int, type[Any]]] = {
+_WRITE_KINDS: Final[dict[int, type[WireRecord]]] = {
     32: Attach,
     33: Submit,
     38: ChangeMember,
     41: Broadcast,
     42: SubmitLater,
 }
-_ANSWER_KINDS: Final[dict[int, type[Any]]] = {48: Reply, 49: Answer, 50: Failed, 51: NoticeMessage}
-_COMMON_KINDS: Final[dict[int, type[Any]]] = {PING: Ping, 7: Pong, 8: Unsupported}
-_CLASSES: Final[dict[int, type[Any]]] = {
+_ANSWER_KINDS: Final[dict[int, type[WireRecord]]] = {48: Reply, 49: Answer, 50: Failed, 51: NoticeMessage}
+_COMMON_KINDS: Final[dict[int, type[WireRecord]]] = {PING: Ping, 7: Pong, 8: Unsupported}
+_CLASSES: Final[dict[int, type[WireRecord]]] = {
     **_COMMON_KINDS,
     **_PEER_KINDS,
     **_READ_KINDS,
     **_WRITE_KINDS,
     **_ANSWER_KINDS,
 }
-_KINDS: Final[dict[type[Any], int]] = {cls: kind for kind, cls in _CLASSES.items()}
+_KINDS: Final[dict[type[WireRecord], int]] = {cls: kind for kind, cls in _CLASSES.items()}
 
 ACCEPTED_FROM: Final[dict[DiallerRole, frozenset[int]]] = {
     DiallerRole.PEER: frozenset({RAFT, *_COMMON_KINDS, *_PEER_KINDS}),
@@ -412,47 +413,49 @@ KNOWN: Final = frozenset({RAFT, *_CLASSES})
 AGE_UNKNOWN: Final = INT_MAX
 
 
-def _check_text(value: Any) -> str:
+def _check_text(value: object) -> str:
     return checked_text(value, TEXT_MAX)
 
 
-def _check_bool(value: Any) -> bool:
+def _check_bool(value: object) -> bool:
     if not isinstance(value, bool):
         raise ProtocolError("a field is not a flag")
     return value
 
 
-def _check_ints(value: Any) -> tuple[int, ...]:
+def _check_ints(value: object) -> tuple[int, ...]:
     return tuple(map(checked_int, list_of(value)))
 
 
-def _check_texts(value: Any) -> tuple[str, ...]:
+def _check_texts(value: object) -> tuple[str, ...]:
     return tuple(map(_check_text, list_of(value)))
 
 
-def _check_groups(value: Any) -> tuple[bytes, ...]:
+def _check_groups(value: object) -> tuple[bytes, ...]:
     return tuple(map(_check_group, list_of(value)))
 
 
-def _check_group(value: Any) -> bytes:
-    group_names(checked_bytes(value))
-    return bytes(value)
+def _check_group(value: object) -> bytes:
+    group = checked_bytes(value)
+    group_names(group)
+    return group
 
 
-def _check_map(value: Any) -> bytes:
-    if not isinstance(unpack(checked_bytes(value)), dict):
+def _check_map(value: object) -> bytes:
+    packed = checked_bytes(value)
+    if not isinstance(unpack(packed), dict):
         raise ProtocolError("arguments are not a map")
-    return bytes(value)
+    return packed
 
 
-def _check_install(value: Any) -> InstallSnapshot:
+def _check_install(value: object) -> InstallSnapshot:
     message = raft_codec.decode(checked_bytes(value))
     if not isinstance(message, InstallSnapshot):
         raise ProtocolError("a snapshot is announced by something else")
     return message
 
 
-_CHECKS: Final[dict[str, Callable[[Any], Any]]] = {
+_CHECKS: Final[dict[str, Callable[[object], object]]] = {
     "int": checked_int,
     "NodeId": checked_int,
     "str": _check_text,
@@ -465,11 +468,11 @@ _CHECKS: Final[dict[str, Callable[[Any], Any]]] = {
     "Group": _check_group,
     "PackedMap": _check_map,
 }
-_FIELDS: Final[dict[type[Any], Callable[[Any], object]]] = {
+_FIELDS: Final[dict[type[WireRecord], Callable[[WireRecord], object]]] = {
     cls: attrgetter(*(field.name for field in fields(cls))) for cls in _KINDS
 }
 _SINGLE_FIELD: Final = frozenset(cls for cls in _KINDS if len(fields(cls)) == 1)
-_SHAPES: Final[dict[int, tuple[Callable[[Any], Any], ...]]] = {
+_SHAPES: Final[dict[int, tuple[Callable[[object], object], ...]]] = {
     kind: tuple(_CHECKS[str(field.type)] for field in fields(cls)) for kind, cls in _CLASSES.items()
 }
 # The most frequent messages have only scalar fields, which `unpack_flat` decodes faster.
@@ -509,25 +512,24 @@ def decode(kind: int, payload: bytes | memoryview) -> WireRecord:
     if checks is None:
         raise ProtocolError(f"frame kind {kind} is unknown")
     values = unpack_flat(payload) if kind in _FLAT else unpack(payload, depth_max=2)
-    message: WireRecord = _CLASSES[kind](*map(_call, checks, list_of(values, len(checks))))
-    return message
+    return _CLASSES[kind](*map(_call, checks, list_of(values, len(checks))))
 
 
-def pack_replies(replies: list[tuple[int, int, Any]]) -> bytes:
+def pack_replies(replies: Sequence[tuple[int, int, object]]) -> bytes:
     """Pack (session, seq, reply) tuples."""
     return pack(replies)
 
 
-def unpack_replies(data: bytes) -> list[tuple[int, int, list[Any]]]:
+def unpack_replies(data: bytes) -> list[tuple[int, int, list[Decoded]]]:
     """Return the (session, seq, reply) tuples; a reply is `[0, value]` or `[1, reason, detail]`."""
-    found: list[tuple[int, int, list[Any]]] = []
+    found: list[tuple[int, int, list[Decoded]]] = []
     for item in list_of(unpack(data, elements_max=REPLY_ELEMENTS_MAX, finite=False)):
         session, seq, reply = list_of(item, 3)
         found.append((checked_int(session), checked_int(seq), _check_reply(reply)))
     return found
 
 
-def _check_reply(reply: Any) -> list[Any]:
+def _check_reply(reply: object) -> list[Decoded]:
     values = list_of(reply)
     if len(values) == 2 and values[0] == 0:
         return values

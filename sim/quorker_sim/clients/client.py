@@ -15,7 +15,7 @@ from quorker_core.jobs.capacity import LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_group
 from quorker_core.jobs.commands.new_job import JobGrant
-from quorker_core.jobs.commands.outcome import Cancelled, LockGrant, Notice
+from quorker_core.jobs.commands.outcome import Cancellation, LockGrant, Notice
 from quorker_core.packing import Decoded
 from quorker_core.running_jobs import RunningJobs
 from quorker_core.session import SessionState
@@ -144,7 +144,7 @@ class SimClient(SessionClient, OrderingClient):
         match notice.payload:
             case JobGrant() as grant:
                 self.on_grant(grant)
-            case Cancelled(token, _, _):
+            case Cancellation(token, _, _):
                 self._stop(token)
             case LockGrant(resource, token, ticket):
                 self.store_requests.on_locked(ticket)

@@ -176,8 +176,8 @@ class DrawnRequests(Requests):
             c.LendPlace(lease.job_id, lease.token, job.id)
             for lease in store.leases.values()
             for job in queued
-            if job and (rules := job.spec.start)
-            if lease.tenant == rules.tenant != "" or lease.limit_key == rules.key != ""
+            if job and (options := job.spec.start)
+            if lease.tenant == options.tenant != "" or lease.limit_key == options.key != ""
         ]
         if commands:
             self.submit(draw.choice(commands))
@@ -204,15 +204,15 @@ class DrawnRequests(Requests):
 
     def _press_against(self, rule: c.SetRule, draw: Stream) -> None:
         if rule.kind == "tenant":
-            rules = c.StartRules(tenant=draw.choice(TENANTS) if rule.name == ALL_TENANTS else rule.name)
+            options = c.StartOptions(tenant=draw.choice(TENANTS) if rule.name == ALL_TENANTS else rule.name)
         else:
-            rules = c.StartRules(f"{rule.name.partition('/')[0]}/pressed", limit=2)
+            options = c.StartOptions(f"{rule.name.partition('/')[0]}/pressed", limit=2)
         made = [self.drawn_job(draw, 0) for _ in range(draw.between(1, 4))]
-        self.enqueue(*((job._replace(start=rules), order) for job, order in made))
+        self.enqueue(*((job._replace(start=options), order) for job, order in made))
         # A weight matters only if another tenant competes.
-        for tenant in (rules.tenant, "rival") if rule.weight else ():
+        for tenant in (options.tenant, "rival") if rule.weight else ():
             made = [self.drawn_job(draw, 0) for _ in range(5)]
-            self.enqueue(*((job._replace(start=c.StartRules(tenant=tenant)), order) for job, order in made))
+            self.enqueue(*((job._replace(start=c.StartOptions(tenant=tenant)), order) for job, order in made))
 
     def command(self, op: Op) -> None:
         """Send up to three commands about one job, with short pauses. A command with more fields
@@ -337,15 +337,17 @@ class DrawnRequests(Requests):
         return jobs[-draw.log_uniform(1, len(jobs))] if jobs else None
 
 
-def _with_own_key(rules: c.StartRules) -> c.StartRules:
+def _with_own_key(options: c.StartOptions) -> c.StartOptions:
     """Return the rules with a key that only jobs with the same limits have.
 
     If the jobs of a key differ in their limits and their tenants, the turns decide which job holds
     up the others. The reference model does not predict turns.
     """
-    if not rules.limit and not rules.rate:
-        return rules
-    return rules._replace(key=f"{rules.key}/{rules.limit} {rules.rate > 0:d} {rules.tenant != '':d}")
+    if not options.limit and not options.rate:
+        return options
+    return options._replace(
+        key=f"{options.key}/{options.limit} {options.rate > 0:d} {options.tenant != '':d}"
+    )
 
 
 def _fitted(kind: type[c.Command], job: c.NewJob) -> c.NewJob:

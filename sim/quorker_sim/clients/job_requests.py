@@ -27,7 +27,7 @@ SMALL: Final = 1 << 12  # Jobs with drawn numbers below this have short request 
 ONCE: Final = c.RetryPolicy(attempts=0)
 LIMITS: Final = ("mutex", "pool", "rate", "both", "mixed", "")
 """All clients share these limit keys."""
-ONE_AT_A_TIME: Final = c.StartRules("mutex", 1)
+ONE_AT_A_TIME: Final = c.StartOptions("mutex", 1)
 RETRIES: Final = c.RetryPolicy(attempts=2, delays_ms=(20, 40))
 CAUGHT_UP_MAX: Final = 100  # missed slots that `misfire="all"` may have to fire
 JUMPS: Final = (
@@ -214,12 +214,12 @@ class JobRequests(Requests):
 
     def _limited(self, draw: Stream) -> Made:
         job, order = self.job(draw.below(1 << 16) | 1)
-        rules = self._rules(draw, LIMITS)
+        options = self._rules(draw, LIMITS)
         if self.client.known_jobs and draw.chance(150_000):
             job = job._replace(parent_id=draw.choice(self.client.known_jobs[-4:]), on="any")
-        return job._replace(start=rules), order
+        return job._replace(start=options), order
 
-    def _rules(self, draw: Stream, among: Sequence[str]) -> c.StartRules:
+    def _rules(self, draw: Stream, among: Sequence[str]) -> c.StartOptions:
         """Return limits under one of these keys, perhaps with an expiry."""
         key = draw.choice(among)
         within_ms, by_wt = 0, 0
@@ -228,21 +228,21 @@ class JobRequests(Requests):
             by_wt = max(0, self.client.wall_ms() + draw.between(-50, 800)) if draw.chance(300_000) else 0
         return self._rules_of(draw, key)._replace(within_ms=within_ms, by_wt=by_wt)
 
-    def _rules_of(self, draw: Stream, key: str) -> c.StartRules:
+    def _rules_of(self, draw: Stream, key: str) -> c.StartOptions:
         """Return the limits that the run's seed gives to this key. Jobs of "mixed" all differ."""
         if key != "mixed":
             draw = Stream(self.case.seed, "rules of a key", key)
         limit, rate, rate_ms = draw.between(2, 3), draw.between(1, 5), draw.between(20, 150)
         burst = draw.between(1, 3)
-        rated = c.StartRules(key, 0, rate, rate_ms, burst)
-        rules = {
-            "mutex": c.StartRules(key, 1),
-            "pool": c.StartRules(key, limit),
+        rated = c.StartOptions(key, 0, rate, rate_ms, burst)
+        options = {
+            "mutex": c.StartOptions(key, 1),
+            "pool": c.StartOptions(key, limit),
             "rate": rated,
             "both": rated._replace(limit=limit),
-            "": c.StartRules(),
+            "": c.StartOptions(),
         }
-        return rules[key] if key in rules else draw.choice((c.StartRules(key, limit - 1), rated))
+        return options[key] if key in options else draw.choice((c.StartOptions(key, limit - 1), rated))
 
     # ------------------------------------------------------------------ recurring jobs
 

@@ -57,7 +57,15 @@ class Linearizable(Oracle):
         so that a call which begins at the instant of another's return comes after that return."""
         returned = 2 * call.returned_ns if call.ok and call.returned_ns is not None else None
         key = None if self._key is None else self._key(call.request)
-        return Operation(call.client, call.verb, number, None, 2 * call.called_ns + 1, returned, key)
+        return Operation(
+            process=call.client,
+            function=call.verb,
+            argument=number,
+            result=None,
+            called=2 * call.called_ns + 1,
+            returned=returned,
+            key=key,
+        )
 
 
 class _MachineModel:

@@ -1,6 +1,6 @@
 """Checks every state that a small cluster of real Raft cores can reach: `quorker sim check`.
 
-Seeded runs sample long histories. This search covers all short ones: within a fixed number of
+Seeded runs sample long executions. This search covers all short ones: within a fixed number of
 elections, proposals and crashes, it tries every order of messages, disk writes and crashes. A
 message may also never arrive. There is no separate specification, because each step calls
 `quorker_core.raft`.

@@ -16,7 +16,7 @@ STATES_MAX: Final = 2_000_000
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """Describes the size of the cluster, and how many elections, proposals and crashes a history
+    """Describes the size of the cluster, and how many elections, proposals and crashes a run
     may have.
 
     With `instant_writes`, each write is durable before the member's next input, which leaves far

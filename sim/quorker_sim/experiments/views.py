@@ -75,9 +75,19 @@ def view_of_disk(node_id: int, disk: DurableLog) -> NodeView:
     """Return the state of a member that is down."""
     state, members = disk.hard_state, disk.snapshot.conf_state
     return NodeView(
-        node_id, DOWN, state.term, state.voted_for, min(state.commit_index, disk.last), disk.snapshot.index,
-        tuple(disk.entries), members.voters, members.learners, False, None, disk,
-    )  # fmt: skip
+        id=node_id,
+        role=DOWN,
+        term=state.term,
+        voted_for=state.voted_for,
+        commit_index=min(state.commit_index, disk.last),
+        applied_index=disk.snapshot.index,
+        log=tuple(disk.entries),
+        voters=members.voters,
+        learners=members.learners,
+        is_paused=False,
+        store=None,
+        disk=disk,
+    )
 
 
 def view_of_core(
@@ -86,6 +96,16 @@ def view_of_core(
     """Return the state of a running member."""
     entries = raft.log.entries(raft.log.first_index, raft.last_index + 1)
     return NodeView(
-        raft.node_id, raft.role.value, raft.term, raft.voted_for, raft.commit_index, applied_index, tuple(entries),
-        raft.conf_state.voters, raft.conf_state.learners, is_paused, store, disk,
-    )  # fmt: skip
+        id=raft.node_id,
+        role=raft.role.value,
+        term=raft.term,
+        voted_for=raft.voted_for,
+        commit_index=raft.commit_index,
+        applied_index=applied_index,
+        log=tuple(entries),
+        voters=raft.conf_state.voters,
+        learners=raft.conf_state.learners,
+        is_paused=is_paused,
+        store=store,
+        disk=disk,
+    )

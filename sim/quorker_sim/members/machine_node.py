@@ -9,7 +9,7 @@ from functools import partial
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
-from quorker_core.member.effects import Applied
+from quorker_core.member.effects import EntryApplied
 from quorker_core.member.machine_store import MachineStore, store_type
 from quorker_core.member.state_machine import READ_QUERY, StateMachine, unpack_value
 from quorker_core.raft.messages import NodeId
@@ -66,7 +66,7 @@ class MachineNode(MemberNode):
         ):
             story.decide(f"applies {value_words(unpack_value(command))} -> {machine_reply_words(reply)}")
 
-    def check_applied(self, effect: Applied) -> None:
+    def check_applied(self, effect: EntryApplied) -> None:
         # Otherwise the machine has already applied later entries.
         if effect.index == self.store.applied_index:
             self._on_applied(self.id, effect.index, self.machine)

@@ -14,12 +14,12 @@ from typing import Final, Protocol
 
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.jobs.records.lifecycle import ENDED
-from quorker_core.jobs.records.limits import DEFAULT_LIMITS, Limits
+from quorker_core.jobs.records.limits import DEFAULT_LIMITS, StoreLimits
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.changes import ClusterView, awaiting_vote, table_in
 from quorker_core.member.disk_trouble import SLOW_WRITE_MS
 from quorker_core.member.divergence import Contradicted, Diverged
-from quorker_core.member.effects import Applied, Forward, LoadSnapshot, Refused, SaveSnapshot
+from quorker_core.member.effects import EntryApplied, Forward, LoadSnapshot, Refused, SaveSnapshot
 from quorker_core.member.member import Member, Notices, RefuseForwarded, Replies, SendToClient, WaitOver
 from quorker_core.member.reads import Wait
 from quorker_core.member.replica import Replica, ReplicaConfig
@@ -103,7 +103,7 @@ class MemberNode(MemberHost):
         """Answer a query from the present state, which must have reached the index `floor`."""
 
     @abstractmethod
-    def check_applied(self, effect: Applied) -> None: ...
+    def check_applied(self, effect: EntryApplied) -> None: ...
 
     def check_snapshot(self, index: int, content: bytes) -> None:
         """Check a snapshot before it is saved."""
@@ -123,7 +123,7 @@ class MemberNode(MemberHost):
             RefuseForwarded: lambda effect: self._send_to_member(effect.to, effect.refused),
             SendToClient: self._send_to_client,
             WaitOver: lambda effect: effect.wait.done(),
-            Applied: self._applied,
+            EntryApplied: self._applied,
             Refused: ignore,
             SaveSnapshot: self._save,
             LoadSnapshot: self._load,
@@ -173,11 +173,11 @@ class MemberNode(MemberHost):
         self.replica.store.wanted = self.limits()
         self.replica.config = self._config()
 
-    def limits(self) -> Limits:
+    def limits(self) -> StoreLimits:
         """Return the store's limits. They are raised after the chaos phase, because a full store
         need not make progress."""
         capacity = JobsKnobs() if self.world.calm else self.knobs
-        return Limits(
+        return StoreLimits(
             max_jobs=capacity.max_jobs,
             max_state_bytes=capacity.max_bytes or DEFAULT_LIMITS.max_state_bytes,
             max_locks=capacity.max_locks,
@@ -453,7 +453,7 @@ class MemberNode(MemberHost):
         if not network.send(self.id, to, name, (message, None), once=True) and network.link(self.id, to).cuts:
             self.on_cut(to)
 
-    def _applied(self, effect: Applied) -> None:
+    def _applied(self, effect: EntryApplied) -> None:
         if self.reaches(BEFORE_APPLY):
             return
         self._judge_to(effect.index)

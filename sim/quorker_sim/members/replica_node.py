@@ -7,7 +7,7 @@ from typing import Final
 
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.jobs.store import JobStore
-from quorker_core.member.effects import Applied
+from quorker_core.member.effects import EntryApplied
 from quorker_core.member.reads import UNKNOWN, Wait
 from quorker_core.raft.core import Raft
 from quorker_core.raft.effects import Persist, Role, RoleChanged
@@ -59,7 +59,7 @@ class ReplicaNode(MemberNode):
     def check_snapshot(self, index: int, content: bytes) -> None:
         self.jobs.on_snapshot(self.id, index, content)
 
-    def check_applied(self, effect: Applied) -> None:
+    def check_applied(self, effect: EntryApplied) -> None:
         self.jobs.on_applied(self.id, effect.index, effect.outcome)
         self.jobs.ages.on_applied(effect.index, self.world.kernel.now)
         if self._reign is not None and self.jobs.late_ends is not None:

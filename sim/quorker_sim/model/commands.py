@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import Reply
-from quorker_core.jobs.records.limits import DEFAULT_LIMITS, Limits
+from quorker_core.jobs.records.limits import DEFAULT_LIMITS, StoreLimits
 from quorker_core.packing import Decoded
 from quorker_sim.model import job_logs, tenants
 from quorker_sim.model.batches import (
@@ -426,8 +426,8 @@ class ModelCommands:
         parent = made[int(spec.parent_id[1:])] if spec.parent_id[:1] == "#" else spec.parent_id
         job = state.jobs[job_id] = ModelJob(job_id, spec, parent, state.change(), state.term, by_slot)
         tenants.note_new_job(state, job)
-        job.start_by = state.rules_of(job_id).by_wt
-        job.waited = is_at_limit(state, state.rules_of(job_id))
+        job.start_by = state.start_options_of(job_id).by_wt
+        job.waited = is_at_limit(state, state.start_options_of(job_id))
         if spec.unique_key and not tenants.firm_holder(state, spec.unique_key):
             state.unique[spec.unique_key] = (job_id, state.lt + spec.unique_ms if spec.unique_ms > 0 else 0)
         join_batch(state, job)
@@ -626,9 +626,9 @@ class ModelCommands:
         return (0, (evicted, orphans, reclaimed, locks, collections, self.actual[1][5]))
 
     def _limit(self, command: c.SetLimits) -> Reply:
-        limits = self.limits = Limits.from_values(command.values, self.limits)
+        limits = self.limits = StoreLimits.from_values(command.values, self.limits)
         state = self.state
-        state.chunk_size, state.history_max = limits.piece, limits.history_max
+        state.chunk_size, state.transitions_max = limits.piece, limits.history_max
         state.reserve_percent = limits.reserve_percent
         state.grace_ms, state.jobs_max = limits.timeout_grace_ms, limits.max_jobs
         state.locks_max, state.lost_max = limits.max_locks, limits.max_lost_deliveries

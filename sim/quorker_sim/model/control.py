@@ -69,8 +69,8 @@ def _restore(state: ModelState, command: c.RestoreJob) -> Reply:
     job = state.jobs.get(command.job_id)
     if job is None or job.state != "Deleted":
         return (1, "wrong_state" if job else "not_found", "")
-    *_, former, last = ["", *(name for name, _ in job.history)]
-    start_by = job.former_start_by or (state.rules_of(job.id).by_wt if former == "Awaiting" else 0)
+    *_, former, last = ["", *(name for name, _ in job.transitions)]
+    start_by = job.former_start_by or (state.start_options_of(job.id).by_wt if former == "Awaiting" else 0)
     if last != "Deleted" or 0 < start_by <= state.wt:
         return (1, "not_restorable", "")
     if refusal := _restore_refusal(state, job, former):

@@ -120,8 +120,8 @@ def defer(state: ModelState, job: ModelJob) -> None:
     """Schedule a job whose task no worker has. Repeated offers leave no trace in its
     transitions."""
     index, since = job.deferred
-    if index and job.history[-2:-1] == [("Scheduled", index)]:
-        job.history = job.history[:-2]
+    if index and job.transitions[-2:-1] == [("Scheduled", index)]:
+        job.transitions = job.transitions[:-2]
     else:
         since = state.lt
     remove_from_queues(state, job.id)
@@ -151,9 +151,9 @@ def _without_suspect(
 
 def _isolate(state: ModelState, job: ModelJob) -> None:
     """Delay a job that is suspected of killing workers by one second. Repeated delays add nothing
-    to the job's history."""
-    if job.history[-2:-1] == [("Scheduled", job.isolated_at)]:
-        job.history = job.history[:-2]
+    to the job's transitions."""
+    if job.transitions[-2:-1] == [("Scheduled", job.isolated_at)]:
+        job.transitions = job.transitions[:-2]
     remove_from_queues(state, job.id)
     schedule_in(state, job, 1000)
     job.isolated_at = state.index
@@ -227,7 +227,7 @@ def grant_job(state: ModelState, session: ModelSession, job: ModelJob) -> None:
         if job.spec.on == "success" and batch is not None and batch.has_failed:
             state.note("batch succeeded after it had failed")
     count_start(state, job)
-    if is_at_limit(state, state.rules_of(job.id)):
+    if is_at_limit(state, state.start_options_of(job.id)):
         state.note("limit of a key reached")
 
 
@@ -250,14 +250,14 @@ def what_forbids(state: ModelState, job_id: str) -> str:
 
 
 def _what_limits(state: ModelState, job: ModelJob) -> str:
-    rules = state.rules_of(job.id)
+    options = state.start_options_of(job.id)
     if is_behind(state, job.id):
         return "in the order of its key [F3]"
-    if is_stopped(state, rules) or (rules != job.spec.start and not has_capacity(state, rules)):
+    if is_stopped(state, options) or (options != job.spec.start and not has_capacity(state, options)):
         return "rules hold at once [F5]"
-    if is_at_limit(state, rules):
+    if is_at_limit(state, options):
         return "within its limit [J21]"
-    return "" if has_capacity(state, rules) else "within its rate [J22]"
+    return "" if has_capacity(state, options) else "within its rate [J22]"
 
 
 # -------------------------------------------------------------------- lending a place under a limit
@@ -284,7 +284,7 @@ def lend(state: ModelState, lender: ModelJob, borrower_id: str) -> ModelSession 
 
 
 def _may_borrow(state: ModelState, lender: ModelJob, job: ModelJob) -> bool:
-    rules, lent = state.rules_of(job.id), state.rules_of(lender.id)
+    options, lent = state.start_options_of(job.id), state.start_options_of(lender.id)
     if any(each.token and each.token == state.lent.get(lender.token) for each in state.jobs.values()):
         return False
     if job.state != "Enqueued" or not state.is_queued(job.id) or job.spec.queue in state.paused:
@@ -293,9 +293,11 @@ def _may_borrow(state: ModelState, lender: ModelJob, job: ModelJob) -> bool:
         return False
     if 0 < job.start_by <= state.wt or is_behind(state, job.id):
         return False
-    if state.setting("limit", rules.key, "paused") or (rules.rate and rules.key in state.shut):
+    if state.setting("limit", options.key, "paused") or (options.rate and options.key in state.shut):
         return False
-    by_tenant = 0 < state.setting("tenant", rules.tenant, "concurrency") <= running_of(state, rules.tenant)
-    by_key = is_at_limit(state, rules)
-    is_foreign = (by_tenant and lent.tenant != rules.tenant) or (by_key and lent.key != rules.key)
+    by_tenant = (
+        0 < state.setting("tenant", options.tenant, "concurrency") <= running_of(state, options.tenant)
+    )
+    by_key = is_at_limit(state, options)
+    is_foreign = (by_tenant and lent.tenant != options.tenant) or (by_key and lent.key != options.key)
     return (by_tenant or by_key) and not is_foreign

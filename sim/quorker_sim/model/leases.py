@@ -10,8 +10,8 @@ from quorker_core.jobs.commands.bounds import DURATION_MAX
 from quorker_core.jobs.commands.catalogue import FailJob, RetryPolicy
 from quorker_sim.model.dispatch import offer_slot
 from quorker_sim.model.lifecycle import (
-    add_history,
     add_to_queue,
+    add_transition,
     enqueue,
     enter,
     remove_from_queues,
@@ -123,7 +123,7 @@ def spend_attempt(
         enter(state, job, "Failed")
         job.reported = token
         return job.state
-    add_history(state, job, "Failed")
+    add_transition(state, job, "Failed")
     if is_over:
         enter(state, job, "Deleted")
     elif delay := retry_delay(policy, job) if requested_ms is None else requested_ms:

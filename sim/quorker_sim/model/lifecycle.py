@@ -28,8 +28,8 @@ def enter(state: ModelState, job: ModelJob, state_name: str, *, due: int = 0) ->
 def set_state(state: ModelState, job: ModelJob, state_name: str, *, due: int = 0) -> None:
     """Change a job's state, and update its unique key, its batch and its continuations."""
     was = job.state
-    job.former_due = (0, 0) if job.has_extra_history else (job.due_wt, job.due_lt)
-    job.former_start_by, job.deleted_with_parent, job.has_extra_history = 0, False, False
+    job.former_due = (0, 0) if job.has_extra_transition else (job.due_wt, job.due_lt)
+    job.former_start_by, job.deleted_with_parent, job.has_extra_transition = 0, False, False
     if was in ENDED and job.id in state.unresolved:
         state.unresolved.remove(job.id)
     job.state, job.entered, job.due_wt, job.due_lt, job.reported = state_name, state.change(), due, 0, 0
@@ -38,7 +38,7 @@ def set_state(state: ModelState, job: ModelJob, state_name: str, *, due: int = 0
         job.in_line_since = 0
     elif job.spec.start and job.spec.start.ordered and state_name not in (*ENDED, "Awaiting"):
         job.in_line_since = job.in_line_since or job.entered
-    add_history(state, job, state_name)
+    add_transition(state, job, state_name)
     state.touched[job.id] = None
     if was in ENDED and job.spec.unique_key and not job.spec.unique_ms:
         state.unique.setdefault(job.spec.unique_key, (job.id, 0))
@@ -58,8 +58,8 @@ def _holds_its_key(job: ModelJob) -> bool:
     )
 
 
-def add_history(state: ModelState, job: ModelJob, state_name: str) -> None:
-    job.history = [*job.history, (state_name, state.index)][-state.history_max :]
+def add_transition(state: ModelState, job: ModelJob, state_name: str) -> None:
+    job.transitions = [*job.transitions, (state_name, state.index)][-state.transitions_max :]
 
 
 def retention(state: ModelState, job: ModelJob) -> int:
@@ -73,10 +73,10 @@ def retention(state: ModelState, job: ModelJob) -> int:
 
 def make_available(state: ModelState, job: ModelJob) -> None:
     """Enqueue or schedule a new or released job, and set its latest start."""
-    rules = state.rules_of(job.id)
+    options = state.start_options_of(job.id)
     due = state.wt + job.spec.delay_ms if job.spec.at_wt is None else job.spec.at_wt
-    if rules.within_ms and not job.deliveries:
-        limit = max(due, state.wt) + rules.within_ms
+    if options.within_ms and not job.deliveries:
+        limit = max(due, state.wt) + options.within_ms
         job.start_by = min(job.start_by or limit, limit)
     if job.spec.at_wt is None and job.spec.delay_ms:
         schedule_in(state, job, job.spec.delay_ms)

@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
-from quorker_core.jobs.commands.catalogue import StartRules
+from quorker_core.jobs.commands.catalogue import StartOptions
 from quorker_sim.model.state import ModelJob, ModelState, QueueEntry
 from quorker_sim.world.violation import Violation
 
@@ -26,27 +26,30 @@ def first_startable(state: ModelState, queue: str) -> QueueEntry | None:
 def startable(state: ModelState, queue: str) -> Iterator[QueueEntry]:
     held_up: set[str] = set()
     for entry in state.queues[queue]:
-        rules = state.rules_of(entry[2])
-        if (rules.ordered and is_behind(state, entry[2])) or (state.rules and is_stopped(state, rules)):
+        options = state.start_options_of(entry[2])
+        if (options.ordered and is_behind(state, entry[2])) or (state.rules and is_stopped(state, options)):
             continue
-        if not rules.key or (rules.key not in held_up and has_capacity(state, rules)):
+        if not options.key or (options.key not in held_up and has_capacity(state, options)):
             yield entry
         else:
-            held_up.add(rules.key)
+            held_up.add(options.key)
 
 
 def is_behind(state: ModelState, job_id: str) -> bool:
     """Return whether an earlier job is in the line of this job's ordered key."""
-    since, key = state.jobs[job_id].in_line_since, state.rules_of(job_id).key
+    since, key = state.jobs[job_id].in_line_since, state.start_options_of(job_id).key
     return any(
-        0 < job.in_line_since < since and state.rules_of(job.id).key == key for job in state.jobs.values()
+        0 < job.in_line_since < since and state.start_options_of(job.id).key == key
+        for job in state.jobs.values()
     )
 
 
-def is_stopped(state: ModelState, rules: StartRules) -> bool:
+def is_stopped(state: ModelState, options: StartOptions) -> bool:
     """Return whether a job's key is paused, or its tenant is at its concurrency limit."""
-    most = state.setting("tenant", rules.tenant, "concurrency")
-    return bool(state.setting("limit", rules.key, "paused") or 0 < most <= running_of(state, rules.tenant))
+    most = state.setting("tenant", options.tenant, "concurrency")
+    return bool(
+        state.setting("limit", options.key, "paused") or 0 < most <= running_of(state, options.tenant)
+    )
 
 
 def _granted(state: ModelState) -> list[str]:
@@ -55,37 +58,37 @@ def _granted(state: ModelState) -> list[str]:
 
 def running_of(state: ModelState, tenant: str) -> int:
     held = [*_granted(state), *(lent.job_id for lent in state.fetched.values())]
-    return sum(state.rules_of(job_id).tenant == tenant for job_id in held)
+    return sum(state.start_options_of(job_id).tenant == tenant for job_id in held)
 
 
-def has_capacity(state: ModelState, rules: StartRules) -> bool:
-    return not is_at_limit(state, rules) and not (rules.rate and rules.key in state.shut)
+def has_capacity(state: ModelState, options: StartOptions) -> bool:
+    return not is_at_limit(state, options) and not (options.rate and options.key in state.shut)
 
 
-def is_at_limit(state: ModelState, rules: StartRules) -> bool:
-    return 0 < rules.limit <= holders_of(state, rules.key)
+def is_at_limit(state: ModelState, options: StartOptions) -> bool:
+    return 0 < options.limit <= holders_of(state, options.key)
 
 
 def holders_of(state: ModelState, key: str) -> int:
     """Return how many jobs of the key run."""
     fetched = sum(lent.limit_key == key for lent in state.fetched.values())
-    return fetched + sum(state.rules_of(job_id).key == key for job_id in _granted(state))
+    return fetched + sum(state.start_options_of(job_id).key == key for job_id in _granted(state))
 
 
 def count_start(state: ModelState, job: ModelJob) -> None:
     """Count a start against the job's rate limit, and clear its latest start."""
     job.start_by = 0
-    rules = state.rules_of(job.id)
+    options = state.start_options_of(job.id)
     if job.waited:
         job.waited = False
         state.note("started after waiting for its key")
-    if not rules.rate:
+    if not options.rate:
         return
-    key, now = rules.key, state.lt * 1000
-    each = (rules.rate_ms * 1000 + rules.rate - 1) // rules.rate
+    key, now = options.key, state.lt * 1000
+    each = (options.rate_ms * 1000 + options.rate - 1) // options.rate
     is_first = key not in state.used_until
     state.used_until[key] = max(state.used_until.get(key, 0), now) + each
-    free = state.used_until[key] - each * (rules.burst - 1)
+    free = state.used_until[key] - each * (options.burst - 1)
     if free > now:
         state.shut.add(key)
         state.wakes[key] = (free + 999) // 1000
@@ -142,8 +145,8 @@ def next_in_turn(state: ModelState, queue: str) -> QueueEntry | None:
 
 def _party(state: ModelState, entry: QueueEntry) -> tuple[str, str]:
     """Return the tenant of an entry, and its limit key if several tenants have used that key."""
-    rules = state.rules_of(entry[2])
-    return rules.tenant, rules.key if len(state.tenants_by_key.get(rules.key, ())) > 1 else ""
+    options = state.start_options_of(entry[2])
+    return options.tenant, options.key if len(state.tenants_by_key.get(options.key, ())) > 1 else ""
 
 
 def _check_shares(
@@ -155,7 +158,7 @@ def _check_shares(
     if shared_key or state.fetched:
         return
     running = Counter(
-        state.rules_of(job.id).tenant
+        state.start_options_of(job.id).tenant
         for job in state.jobs.values()
         if job.taken_from == queue and state.holder(job.id) is not None
     )

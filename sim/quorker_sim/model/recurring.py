@@ -84,7 +84,7 @@ class ModelRecurring:
     def trigger(self, name: str, job_id: str) -> str:
         return self._fire(self.entries[name], job_id)[0]
 
-    def advance(self, step: c.Step, wt: int, job_ids: list[str]) -> list[tuple[str, int, str]]:
+    def advance(self, step: c.ScheduleStep, wt: int, job_ids: list[str]) -> list[tuple[str, int, str]]:
         """Return the slots that a step fires, taking job ids from the front of `job_ids`."""
         entry = self.entries.get(step.recurring_id)
         if entry is None or not self.counts(entry, step, wt):
@@ -101,7 +101,7 @@ class ModelRecurring:
         entry.next_wt, entry.error = (None, step.error) if step.error else (step.next_wt, "")
         return fired
 
-    def counts(self, entry: ModelEntry, step: c.Step, wt: int) -> bool:
+    def counts(self, entry: ModelEntry, step: c.ScheduleStep, wt: int) -> bool:
         """Return whether the leader's step is valid for the current state of this recurring job."""
         if entry.paused or entry.error or step.revision != entry.revision:
             return False

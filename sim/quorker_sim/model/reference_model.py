@@ -168,7 +168,7 @@ class ReferenceModel(ModelCommands):
         promise = what_forbids(state, grant.job_id) if grant is not None else ""
         if grant is None and expected and state.is_callback(state.jobs[expected[1]]):
             promise = "callbacks come [J20]"
-        elif grant is None and expected and state.rules_of(expected[1]).tenant:
+        elif grant is None and expected and state.start_options_of(expected[1]).tenant:
             promise = "no slot idles for fairness [F2]"
         actual = None if grant is None else (to, grant.job_id)
         return self.differ("grants", actual, expected, promise or ANY_ANSWER)
@@ -270,8 +270,8 @@ class ReferenceModel(ModelCommands):
             self._agree(f"{name} of {job_id}", getattr(kept, name), getattr(job, name))
         self._agree(f"arguments of {job_id}", kept.spec.args, job.spec.args)
         self._agree(f"parameters of {job_id}", dict(kept.parameters), job.parameters)
-        history = [(record.name, record.log_index) for record in kept.states]
-        self._agree(f"history of {job_id}", history, job.history)
+        transitions = [(record.name, record.log_index) for record in kept.states]
+        self._agree(f"history of {job_id}", transitions, job.transitions)
         self._agree(f"end of {job_id}", kept.expires_lt, job.expires)
         actual: Decoded = store.query("job_journal", {"job_id": job_id})
         lines = [(line["number"], line["attempt"], line["text"]) for line in actual["lines"]]
@@ -310,8 +310,8 @@ class ReferenceModel(ModelCommands):
     def _compare_limits(self, store: JobStore) -> None:
         state = self.state
         queued = [position[2] for positions in state.queues.values() for position in positions]
-        waiting = Counter(state.rules_of(job_id).key for job_id in queued)
-        keys = {state.rules_of(job_id).key for job_id in state.jobs} | set(state.wakes)
+        waiting = Counter(state.start_options_of(job_id).key for job_id in queued)
+        keys = {state.start_options_of(job_id).key for job_id in state.jobs} | set(state.wakes)
         expected = [
             (key, holders_of(state, key), waiting[key], state.wakes[key] if key in state.shut else 0)
             for key in sorted(keys - {""})
@@ -326,7 +326,7 @@ class ReferenceModel(ModelCommands):
         for _, job_id in sorted(
             (job.in_line_since, job.id) for job in state.jobs.values() if job.in_line_since
         ):
-            lines.setdefault(state.rules_of(job_id).key, []).append(job_id)
+            lines.setdefault(state.start_options_of(job_id).key, []).append(job_id)
         self._agree("ordered keys", {key: list(line) for key, line in store.ordered_keys.items()}, lines)
 
 

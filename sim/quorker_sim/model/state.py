@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
-from quorker_core.jobs.commands.catalogue import NewJob, PrefetchJobs, StartRules
+from quorker_core.jobs.commands.catalogue import NewJob, PrefetchJobs, StartOptions
 from quorker_core.jobs.records.limits import DEFAULT_LIMITS
 from quorker_core.packing import Decoded
 
@@ -54,14 +54,14 @@ class ModelJob:
     taken_from: str = ""  # the queue that it was last granted from
     deferred: tuple[int, int] = (0, 0)  # (log index, time) since which no worker has the job's task
     isolated_at: int = 0  # the log index at which it last had to wait because it often lost its worker
-    has_extra_history: bool = False  # true if its last transition is not its current state
+    has_extra_transition: bool = False  # true if its last transition is not its current state
     former_due: tuple[int, int] = (0, 0)  # `due_wt` and `due_lt` of its previous state
     former_start_by: int = 0  # `start_by` when it was deleted
     deleted_with_parent: bool = False
     created_wt: int = 0
     in_line_since: int = 0  # when the job joined the line of its ordered key, or 0
     debounce_record: tuple[str, int] | None = None  # the transition of its last debounce
-    history: list[tuple[str, int]] = field(default_factory=list[tuple[str, int]])  # (state, log index)
+    transitions: list[tuple[str, int]] = field(default_factory=list[tuple[str, int]])  # (state, log index)
     parameters: dict[str, str | None] = field(default_factory=dict[str, str | None])
     progress: tuple[int | float | str | None, ...] | None = None
     log_lines: list[tuple[int, str | None]] = field(default_factory=list[tuple[int, str | None]])
@@ -157,7 +157,7 @@ class ModelState:
         self.level = 3
         self.follows_clock = False  # true if wall time may go back with the leader's clock
         self.lost_max = LOST_MAX
-        self.history_max = 50
+        self.transitions_max = 50
         self.takes_left = 0  # how many more queue entries may be removed
         self.chunk_size = 500  # records that one maintenance command handles
         self.grace_ms = 30_000  # how long after its timeout a job may still be reported
@@ -250,18 +250,18 @@ class ModelState:
         holder, until = self.unique.get(key, ("", 0))
         return "" if 0 < until <= self.lt else holder
 
-    def rules_of(self, job_id: str) -> StartRules:
+    def start_options_of(self, job_id: str) -> StartOptions:
         job = self.jobs.get(job_id)
-        rules = StartRules() if job is None or job.spec.start is None else job.spec.start
-        if not self.rules or not rules.key:
-            return rules
-        rate, rate_ms, burst = self.setting("limit", rules.key, "rate") or (
-            rules.rate,
-            rules.rate_ms,
-            rules.burst,
+        options = StartOptions() if job is None or job.spec.start is None else job.spec.start
+        if not self.rules or not options.key:
+            return options
+        rate, rate_ms, burst = self.setting("limit", options.key, "rate") or (
+            options.rate,
+            options.rate_ms,
+            options.burst,
         )
-        limit = self.setting("limit", rules.key, "concurrency") or rules.limit
-        return rules._replace(limit=limit, rate=rate, rate_ms=rate_ms, burst=burst)
+        limit = self.setting("limit", options.key, "concurrency") or options.limit
+        return options._replace(limit=limit, rate=rate, rate_ms=rate_ms, burst=burst)
 
     def setting(self, kind: str, name: str, what: str) -> Any:
         """Return a setting of a tenant or limit key, or else of its default or group, or else 0."""

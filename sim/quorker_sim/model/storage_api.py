@@ -14,7 +14,7 @@ from quorker_core.packing import Decoded
 from quorker_sim.model.dispatch import allow_takes, take_entry
 from quorker_sim.model.eviction import drop
 from quorker_sim.model.leases import expire_lock, pass_on, pop_fetched, requeue_fetched, revoke
-from quorker_sim.model.lifecycle import add_history, add_queue_entry, expire_if_late, retention, set_state
+from quorker_sim.model.lifecycle import add_queue_entry, add_transition, expire_if_late, retention, set_state
 from quorker_sim.model.limits import count_start
 from quorker_sim.model.state import ENDED, Fetched, ModelJob, ModelLock, ModelState
 
@@ -67,8 +67,8 @@ def _set_state(state: ModelState, op: c.SetJobState) -> bool:
 def _add_state(state: ModelState, op: c.AddJobState) -> bool:
     job = state.jobs.get(op.job_id)
     if job is not None:
-        add_history(state, job, op.state)
-        job.has_extra_history, job.former_due = True, (0, 0)
+        add_transition(state, job, op.state)
+        job.has_extra_transition, job.former_due = True, (0, 0)
     return job is not None
 
 
@@ -109,7 +109,7 @@ def _lend(state: ModelState, job: ModelJob, queue: str) -> int:
     if token in state.fetched:
         return 0
     state.foreign[job.id] = None
-    state.fetched[token] = Fetched(job.id, queue, state.caller, state.lt, state.rules_of(job.id).key)
+    state.fetched[token] = Fetched(job.id, queue, state.caller, state.lt, state.start_options_of(job.id).key)
     count_start(state, job)
     if state.caller:
         state.sessions[state.caller].held.append(token)

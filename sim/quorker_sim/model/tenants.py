@@ -33,10 +33,10 @@ def needs_level_5(command: object) -> bool:
 
 
 def note_new_job(state: ModelState, job: ModelJob) -> None:
-    job.created_wt, rules = state.wt, state.rules_of(job.id)
-    state.has_tenants |= bool(rules.tenant)
-    if rules.key:
-        state.tenants_by_key[rules.key].add(rules.tenant)
+    job.created_wt, options = state.wt, state.start_options_of(job.id)
+    state.has_tenants |= bool(options.tenant)
+    if options.key:
+        state.tenants_by_key[options.key].add(options.tenant)
 
 
 def quota_refusal(state: ModelState, jobs: Sequence[c.NewJob]) -> str | None:
@@ -44,7 +44,7 @@ def quota_refusal(state: ModelState, jobs: Sequence[c.NewJob]) -> str | None:
     new = Counter(job.start.tenant for job in _to_create(state, jobs) if job.start and job.start.tenant)
     for tenant, count in new.items():
         unfinished = [job for job in state.jobs.values() if job.state not in ENDED]
-        own = [job for job in unfinished if state.rules_of(job.id).tenant == tenant]
+        own = [job for job in unfinished if state.start_options_of(job.id).tenant == tenant]
         total, quota = len(unfinished) + new.total(), state.setting("tenant", tenant, "waiting_max")
         is_crowding = total * 10 > state.jobs_max * 9 and (len(own) + count) * 2 > total
         if sum(not job.deliveries for job in own) + count > quota if quota else is_crowding:
@@ -124,23 +124,23 @@ def _last_of_its_kind(state: ModelState, spec: c.NewJob) -> str:
 
 
 def _kind(spec: c.NewJob) -> tuple[object, ...]:
-    rules = spec.start or c.StartRules()
-    return spec.task, spec.queue, spec.batch_id, rules.tenant, rules.key, rules.debounce
+    options = spec.start or c.StartOptions()
+    return spec.task, spec.queue, spec.batch_id, options.tenant, options.key, options.debounce
 
 
 def debounce(state: ModelState, job: ModelJob, spec: c.NewJob) -> None:
     """Give a waiting job newer arguments, and delay it again within its longest wait."""
-    rules = spec.start or c.StartRules()
+    options = spec.start or c.StartOptions()
     delay = spec.delay_ms if spec.at_wt is None else spec.at_wt - state.wt
     job.spec = job.spec._replace(args=spec.args)
-    if rules.debounce_max_ms:
-        delay = min(delay, job.created_wt + rules.debounce_max_ms - state.wt)
+    if options.debounce_max_ms:
+        delay = min(delay, job.created_wt + options.debounce_max_ms - state.wt)
     if delay > 0:
-        if job.history[-1] is job.debounce_record:
-            job.history = job.history[:-1]
+        if job.transitions[-1] is job.debounce_record:
+            job.transitions = job.transitions[:-1]
         remove_from_queues(state, job.id)
         schedule_in(state, job, delay)
-        job.debounce_record = job.history[-1]
+        job.debounce_record = job.transitions[-1]
     if delay > 0 or state.level >= 6:
-        deadlines = rules.by_wt, rules.within_ms and max(job.due_wt, state.wt) + rules.within_ms
+        deadlines = options.by_wt, options.within_ms and max(job.due_wt, state.wt) + options.within_ms
         job.start_by = min(filter(None, deadlines), default=0)

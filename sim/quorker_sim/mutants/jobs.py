@@ -15,7 +15,7 @@ from quorker_core.jobs.batches import handlers as batches
 from quorker_core.jobs.batches import members
 from quorker_core.jobs.batches.table import MEMBER_COUNTS, JobBatch
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.commands.new_job import StartRules
+from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.commands.outcome import ApplyResult, Reply, done
 from quorker_core.jobs.kernel import dispatch, enqueue, leases, sessions, transitions
 from quorker_core.jobs.kernel import store as job_store
@@ -538,7 +538,7 @@ STARTS: Final = (
         before(Limiters, "spend", lambda limiters, rules, lt: setattr(limiters.of(rules.key), "tat_us", 0)),
         oracles=(*RATE, *MODEL), case=cases.limited),
     bug("intervals-are-rounded-down", "The time between two starts is a millisecond too short.",
-        instead(StartRules, "interval_us", property(lambda rules: max(1, rules.rate_ms * 1000 // rules.rate - 1000))),
+        instead(StartOptions, "interval_us", property(lambda rules: max(1, rules.rate_ms * 1000 // rules.rate - 1000))),
         oracles=(*RATE, *MODEL), case=cases.limited),
     bug("rates-are-not-in-snapshots", "A snapshot does not hold how much of a rate is used up.",
         when_restored(_forget_rates),

@@ -50,18 +50,18 @@ def measure(name: str, runs_max: int = 0, shrinks: bool = False) -> Row:
     spent = time.process_time() - begun
     violation, report = finding.violation, finding.report
     return Row(
-        mutant.name,
-        mutant.area,
-        mutant.oracles,
-        finding.verdict,
-        violation.oracle if violation else "",
-        report.case.seed if report else None,
-        mutant.case.__name__,
-        finding.runs,
-        round(spent, 2),
-        _shrunk_faults(mutant, report.case.seed) if report and shrinks else None,
-        violation.detail[:200] if violation else mutant.equivalent,
-        left_behind(report) if report else "",
+        name=mutant.name,
+        area=mutant.area,
+        expected=mutant.oracles,
+        verdict=finding.verdict,
+        found_by=violation.oracle if violation else "",
+        seed=report.case.seed if report else None,
+        case=mutant.case.__name__,
+        runs=finding.runs,
+        cpu_s=round(spent, 2),
+        faults=_shrunk_faults(mutant, report.case.seed) if report and shrinks else None,
+        detail=violation.detail[:200] if violation else mutant.equivalent,
+        digest=left_behind(report) if report else "",
     )
 
 

@@ -35,7 +35,7 @@ Act: TypeAlias = (
 """Matches any function of one to seven arguments. With `...`, the arguments of a lambda would have
 no type."""
 
-COMMAND_HANDLERS: Final = tuple(rules.handlers for rules in LEVELS.values())
+COMMAND_HANDLERS: Final = tuple(level.handlers for level in LEVELS.values())
 """Each level has its own table of handlers. A bug in a command is planted in all of them."""
 
 

@@ -22,7 +22,7 @@ from quorker_core.jobs.operators import control
 from quorker_core.jobs.options import enqueue as enqueue_options
 from quorker_core.jobs.options.tables import StartDeadlines, UniqueKeys
 from quorker_core.jobs.records.jobs import Job
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.records.ordered import Numbered
 from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.steps import lifecycle as step_lifecycle
@@ -134,7 +134,7 @@ SETTINGS: Final = (
         instead(capacity, "has_capacity", lambda tables, jobs: len(tables.jobs) + jobs <= tables.limits.max_jobs),
         oracles=(MEMORY,), budget=10, case=small_store),
     bug("dispatch-has-no-bound", "One entry grants as many jobs as there are free slots.",
-        instead(Limits, "dispatch_max", 10**9), oracles=(BOUNDED,), budget=20, case=small_pieces, known="quorker 0.3.0"),
+        instead(StoreLimits, "dispatch_max", 10**9), oracles=(BOUNDED,), budget=20, case=small_pieces, known="quorker 0.3.0"),
     bug("snapshots-are-not-spaced", "A large store saves snapshots as often as a small one.",
         instead(Replica, "space_snapshots", always(None)), oracles=(WORK,), case=ordinary_jobs),
     bug("failed-snapshot-never-ends", "After a failed snapshot, a member believes that it is still saving.",

@@ -34,7 +34,7 @@ from quorker_core.raft.messages import (
     SnapshotMeta,
     VoteResponse,
 )
-from quorker_core.raft.progress import Progress
+from quorker_core.raft.progress import FollowerProgress
 from quorker_core.raft.quorum import UNBOUNDED, VoteResult
 from quorker_core.raft.roles import Candidate, Follower, Leader, PreCandidate
 from quorker_core.raft.state import RaftState
@@ -193,7 +193,7 @@ def _count_former_sessions(ignore: Original, raft: RaftState, message: Message) 
         ignore(raft, message)
 
 
-def _believe_rejection(known: Progress, rejected: int, hint: int) -> bool:
+def _believe_rejection(known: FollowerProgress, rejected: int, hint: int) -> bool:
     known.next_index = max(min(rejected, hint + 1), 1)
     known.paused = False
     return True
@@ -284,10 +284,10 @@ REPLICATION: Final = (
         oracles=("commit on durable majority",), budget=30, case=staged.reborn,
         known="PySyncObj; seventeen implementations in a survey of rejoining members"),
     bug("match-index-falls", "The match index of a follower falls when answers overtake each other.",
-        after(Progress, "maybe_update", lambda known, index: setattr(known, "match_index", index)),
+        after(FollowerProgress, "maybe_update", lambda known, index: setattr(known, "match_index", index)),
         oracles=("invariant",), budget=30, known="PySyncObj 166, raftos 25, raft-java 53"),
     bug("late-rejections-are-believed", "A late rejection moves the next entry below the matched ones.",
-        instead(Progress, "maybe_decrease", _believe_rejection),
+        instead(FollowerProgress, "maybe_decrease", _believe_rejection),
         FLIGHTS_ARE_FORGOTTEN,  # Otherwise most late responses would be ignored.
         oracles=("invariant", "exception"), budget=150, known="etcd-io/raft 149, raft-rs 557"),
     bug("lost-appends-stop-the-flow", "A lost append is waited for without end: the window stays closed.",

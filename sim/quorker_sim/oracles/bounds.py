@@ -20,7 +20,7 @@ from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.catalogue import EnqueueFollowUps
-from quorker_core.jobs.commands.outcome import ApplyResult, Reply, Value
+from quorker_core.jobs.commands.outcome import ApplyResult, Reply
 from quorker_core.jobs.store import JobStore
 from quorker_core.member import snapshot_plan
 from quorker_core.member.config import ReplicaConfig
@@ -51,7 +51,7 @@ class MeteredStore(JobStore):
             raise Violation(BOUNDED, f"entry {index}: {self._excess}")
         return outcome
 
-    def handle(self, command: c.Command, wire: Value) -> Reply:
+    def handle(self, command: c.Command, wire: Decoded) -> Reply:
         self._begin_count()
         reply = super().handle(command, wire)
         if isinstance(command, IN_PIECES):

@@ -17,8 +17,8 @@ from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import CommandBatch, decode_entry, decode_group
-from quorker_core.jobs.commands.new_job import StartRules
-from quorker_core.jobs.commands.outcome import ApplyResult, Cancelled, LockGrant, Notice, Reply
+from quorker_core.jobs.commands.new_job import StartOptions
+from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation, LockGrant, Notice, Reply
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, level_in
 from quorker_core.packing import Decoded
@@ -332,7 +332,7 @@ class JobOracles:
         match notice.payload:
             case c.JobGrant():
                 self._on_granted(notice.session, notice.payload, term)
-            case Cancelled(token, job_id, reason):
+            case Cancellation(token, job_id, reason):
                 self.on_event(f"{job_id} is taken from {token}: {reason}")
                 if reason != TIMED_OUT:
                     self.on_revoked(job_id, token)
@@ -417,7 +417,7 @@ class JobOracles:
 def meetings_of(job: ModelJob, term: int) -> list[str]:
     """Return the coverage names of the feature combinations that `job` has when it starts in
     `term`."""
-    spec, rules = job.spec, job.spec.start or StartRules()
+    spec, rules = job.spec, job.spec.start or StartOptions()
     known = {
         "lost": job.lost > 0,
         "failed": job.failures > 0,

@@ -16,7 +16,7 @@ from typing import Final, TypeVar
 from zlib import crc32
 
 from quorker_core.jobs.batches.table import JobBatch
-from quorker_core.jobs.commands.new_job import StartRules
+from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.commands.wire_form import to_wire
 from quorker_core.jobs.records.jobs import Job, could_start_wt
 from quorker_core.jobs.store import JobStore
@@ -56,8 +56,8 @@ def difference(actual: Decoded, expected: Decoded) -> str:
     return next((f"[{name!r}]{found}" for name, *pair in parts if (found := difference(*pair))), "")
 
 
-def _rules(job: Job) -> StartRules:
-    return job.spec.start or StartRules()
+def _rules(job: Job) -> StartOptions:
+    return job.spec.start or StartOptions()
 
 
 def _changed_wt(job: Job) -> int:
@@ -426,7 +426,7 @@ class Survey:
             [self._entry(each.job_id, lease=self._lease(each.token)) for each in leases],
             queue=queue,
         )
-        unlimited = any(not (rules.key or rules.tenant) for rules in map(state.rules_of, waiting))
+        unlimited = any(not (rules.key or rules.tenant) for rules in map(state.start_options_of, waiting))
         if unlimited or not waiting:
             self._expect("has_waiting", unlimited and queue not in state.paused, queues=[MISSING, queue])
         rows = [
@@ -441,7 +441,7 @@ class Survey:
         self._expect_page("limit_rules", [Having(key=key) for key in keys])
         self._expect("limit", None, key=MISSING)
         for key in self._some(keys, 2):
-            waiting = sorted(job_id for job_id in queued if state.rules_of(job_id).key == key)
+            waiting = sorted(job_id for job_id in queued if state.start_options_of(job_id).key == key)
             holders = [each.job_id for each in self._store.leases.values() if each.limit_key == key]
             self._expect("limit", Having(holders=len(holders), waiting=len(waiting)), key=key)
             self._expect("rule", Having(is_used=True), kind="limit", name=key.partition("/")[0])

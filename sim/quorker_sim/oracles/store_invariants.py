@@ -16,7 +16,7 @@ from quorker_core.jobs.listings import Listings
 from quorker_core.jobs.locks.table import LockState
 from quorker_core.jobs.records.jobs import Job, QueueEntry
 from quorker_core.jobs.records.lifecycle import ENDED, is_hopeless, is_met
-from quorker_core.jobs.records.ordered import OrderedRows, Timeline, Timers
+from quorker_core.jobs.records.ordered import OrderedIds, OrderedRows, Timers
 from quorker_core.jobs.records.retention import Retention
 from quorker_core.jobs.records.sessions import Session, Shares
 from quorker_core.jobs.records.table import Table
@@ -168,7 +168,7 @@ FORMS: Final[dict[type, Callable[[Any], Any]]] = {
     dict: _of_dict,
     OrderedRows: _with_head,
     Timers: list,
-    Timeline: list,
+    OrderedIds: list,
     Retention: _with_head,
     PriorityLevel: lambda level: [*level.front.items(), *level.back],
     Listings: lambda index: {name: _contents(getattr(index, name)) for name in INDEXES},

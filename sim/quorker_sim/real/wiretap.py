@@ -7,7 +7,7 @@ from typing import Any, Final, TypeAlias
 
 from quorker_core import packing
 from quorker_core.errors import ProtocolError
-from quorker_core.jobs.commands.outcome import Cancelled, LockGrant, Notice
+from quorker_core.jobs.commands.outcome import Cancellation, LockGrant, Notice
 from quorker_core.wire import handshake, requests
 from quorker_core.wire.frames import TAG_BYTES, FrameReader, WireLimits
 from quorker_core.wire.records import unpack
@@ -102,6 +102,6 @@ def _notice_in(record: requests.NoticeMessage) -> Notice:
         case "lock":
             return Notice(record.session, "lock", LockGrant(*payload))
         case "cancel":
-            return Notice(record.session, "cancel", Cancelled(*payload))
+            return Notice(record.session, "cancel", Cancellation(*payload))
         case _:
             return Notice(record.session, "session_closed", str(payload))

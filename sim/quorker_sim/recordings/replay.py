@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from quorker_core.errors import CorruptionError, ProtocolError
 from quorker_core.jobs.kernel.snapshot import BadSnapshot
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.effects import ReplicaEffect
 from quorker_core.member.replica import Replica, ReplicaConfig
@@ -66,14 +66,14 @@ def start(recording: Recording) -> Replica:
     beginning = recording.beginning
     try:
         config = from_primitive(ReplicaConfig, beginning.config)
-        limits = None if beginning.limits is None else from_primitive(Limits, beginning.limits)
+        limits = None if beginning.limits is None else from_primitive(StoreLimits, beginning.limits)
         store = restored(beginning.store, beginning.epoch, limits)
     except (ProtocolError, BadSnapshot) as error:
         raise CorruptionError(recording.name, 0, f"its beginning makes no sense here: {error}") from None
     return Replica.start(config, beginning.durable, store, beginning.now_ms, beginning.wall_ms)
 
 
-def restored(content: bytes, epoch: int, limits: Limits | None) -> JobStore:
+def restored(content: bytes, epoch: int, limits: StoreLimits | None) -> JobStore:
     store = JobStore.restore([content], limits)
     store.epoch = epoch
     return store

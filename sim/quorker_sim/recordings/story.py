@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, TypeAlias
 
-from quorker_core.member.effects import Applied, Forward, LoadSnapshot, ReplicaEffect, SaveSnapshot
+from quorker_core.member.effects import EntryApplied, Forward, LoadSnapshot, ReplicaEffect, SaveSnapshot
 from quorker_core.member.replica import Replica
 from quorker_core.raft.effects import ConfigChanged, Persist, ReadReady, RoleChanged, Send
 from quorker_core.wire import raft_codec
@@ -144,7 +144,7 @@ class _EventRecorder:
             case RoleChanged(role, term):
                 text = f"becomes {role.value} in term {term}"
                 self._story.add(self._lane, EventKind.ROLE, text, role=role.value, term=term)
-            case Applied(index, _):
+            case EntryApplied(index, _):
                 self._story.add(self._lane, EventKind.APPLY, f"has applied {index}", index=index)
             case ConfigChanged(conf_state, index):
                 self._story.add(self._lane, EventKind.CONFIG, f"has {conf_words(conf_state)} since {index}")

@@ -145,13 +145,13 @@ def report_of(cluster: AnyPhases) -> RunReport:
         story.violation(violation.oracle, violation.detail, lanes_named(violation.detail))
     trace.record(world.kernel.now, What.PHASE, 0, world.oracles.commit_index, world.oracles.states[-1])
     return RunReport(
-        case,
-        trace.digest(),
-        violation,
-        trace.events,
-        world.kernel.now,
-        world.oracles.commit_index - FIRST,
-        dict(sorted(world.sometimes.items())),
+        case=case,
+        digest=trace.digest(),
+        violation=violation,
+        events=trace.events,
+        true_ns=world.kernel.now,
+        committed=world.oracles.commit_index - FIRST,
+        sometimes=dict(sorted(world.sometimes.items())),
     )
 
 
@@ -164,7 +164,15 @@ def report_of_real(cluster: RealCluster) -> RunReport:
     violation, sometimes = site.violation, dict(sorted(site.sometimes.items()))
     if violation is not None and trace.story is not None:
         trace.story.violation(violation.oracle, violation.detail, lanes_named(violation.detail))
-    return RunReport(case, trace.digest(), violation, trace.events, site.run_ns(), committed, sometimes)
+    return RunReport(
+        case=case,
+        digest=trace.digest(),
+        violation=violation,
+        events=trace.events,
+        true_ns=site.run_ns(),
+        committed=committed,
+        sometimes=sometimes,
+    )
 
 
 @contextmanager

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeAlias
 from quorker_core import packing
 from quorker_core.jobs.commands.catalogue import COMMANDS
 from quorker_core.jobs.commands.new_job import JobGrant
-from quorker_core.jobs.commands.outcome import Cancelled, LockGrant, Notice
+from quorker_core.jobs.commands.outcome import Cancellation, LockGrant, Notice
 from quorker_core.member.state_machine import MachineCommand, unpack_value
 from quorker_core.packing import Decoded, unpackb
 from quorker_core.raft import messages as m
@@ -254,7 +254,7 @@ def notice_words(notice: Notice) -> str:
             return f"job {grant.job_id} is yours by {grant.token}"
         case LockGrant(resource, token, _):
             return f"lock {resource} is yours by {token}"
-        case Cancelled(token, job_id, reason):
+        case Cancellation(token, job_id, reason):
             return f"job {job_id} by {token} is cancelled: {reason}"
         case str() as reason:
             return f"the session ends: {reason}"

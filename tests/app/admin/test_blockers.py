@@ -52,7 +52,7 @@ def test_remedy_for_a_failed_job_is_not_to_wait():
 async def test_remedy_names_the_paused_group_instead_of_the_key(memory):
     connection = memory.connect()
     await connection.submit(c.SetRule("limit", "export", paused=True))
-    (job_id,) = await connection.submit(c.EnqueueJobs((c.NewJob("t", start=c.StartRules("export/7", 1)),)))
+    (job_id,) = await connection.submit(c.EnqueueJobs((c.NewJob("t", start=c.StartOptions("export/7", 1)),)))
     paused, no_worker = await blockers_of(connection, job_id)
     assert (paused.remedy, paused.link) == ("Run `quorker limit resume export`.", "/limits?name=export%2F7")
     assert no_worker.code == "no_worker"
@@ -61,7 +61,7 @@ async def test_remedy_names_the_paused_group_instead_of_the_key(memory):
 @pytest.mark.trio
 async def test_blockers_come_from_the_job_details_on_an_older_member(memory, monkeypatch):
     monkeypatch.delitem(QUERIES, "job_blockers")
-    connection, ordered = memory.connect(), c.NewJob("t", start=c.StartRules("key", ordered="hold"))
+    connection, ordered = memory.connect(), c.NewJob("t", start=c.StartOptions("key", ordered="hold"))
     jobs = (ordered, ordered, c.NewJob("t", delay_ms=5000), c.NewJob("t", parent_id="#0"))
     ids = await connection.submit(c.EnqueueJobs(jobs))
     found = [[each.code for each in await blockers_of(connection, job_id)] for job_id in ids]

@@ -20,7 +20,7 @@ def small_pages(monkeypatch, autojump_clock):
 
 
 async def enqueue(connection, keys):
-    jobs = [c.NewJob("book", start=c.StartRules(key, ordered="hold")) for key in keys]
+    jobs = [c.NewJob("book", start=c.StartOptions(key, ordered="hold")) for key in keys]
     return await connection.submit(c.EnqueueJobs(tuple(jobs)))
 
 

@@ -32,7 +32,7 @@ from quorker_core.jobs.commands.catalogue import (
     NewJob,
     RequeueJob,
 )
-from quorker_core.jobs.queries.rows import JobRow, RetryRow
+from quorker_core.jobs.queries.rows import JobSummaryRow, RetryRow
 from quorker_transport.member.memory import MemoryConnection, MemoryStore
 
 pytestmark = pytest.mark.trio
@@ -58,7 +58,7 @@ async def found(connection: MemoryConnection, **given: Any) -> list[str]:
     return [row.id for row in await everything(connection, wanted(**given))]
 
 
-async def everything(connection: MemoryConnection, search: JobSearch) -> list[JobRow]:
+async def everything(connection: MemoryConnection, search: JobSearch) -> list[JobSummaryRow]:
     return (await run(connection, search_page(search, EVERYTHING)))[0]
 
 
@@ -126,7 +126,7 @@ async def test_every_page_matches_all_filters(memory: MemoryStore, given: dict[s
     assert set(ids) == {row.id for row in await everything(connection, JobSearch()) if fits(row, given)}
 
 
-def fits(row: JobRow, given: dict[str, Any]) -> bool:
+def fits(row: JobSummaryRow, given: dict[str, Any]) -> bool:
     """A simple reference for the filters."""
     states = [state.capitalize() for state in given.get("state", [row.state])]
     number = decode_call(row.args)[1]["number"]
@@ -306,7 +306,7 @@ class Watcher:
     async def run(self) -> None:
         await follow(self._connection, self._wanted, 1.0, self._show)
 
-    def _show(self, rows: list[JobRow]) -> bool:
+    def _show(self, rows: list[JobSummaryRow]) -> bool:
         self.looks += 1
         for row in rows:
             self._send.send_nowait((row.id, row.state))
@@ -370,7 +370,7 @@ async def test_tail_reads_only_the_clock_while_nothing_happens(
     assert connection.asked == ["clock"] * 10
 
 
-def go_on(_: list[JobRow]) -> bool:
+def go_on(_: list[JobSummaryRow]) -> bool:
     return True
 
 

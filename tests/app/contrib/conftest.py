@@ -4,7 +4,7 @@ import pytest
 
 from quorker.contrib.broker.client import client_of, read_urls
 from quorker_core.jobs.commands.catalogue import SetLimits
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_transport.client.client import Client
 
 
@@ -13,7 +13,7 @@ def store_limits(url):
     """Return a function that changes limits of the module's member until the test ends."""
 
     def change(**limits):
-        client_of(read_urls([url])).submit(SetLimits(Limits(**limits).values()))
+        client_of(read_urls([url])).submit(SetLimits(StoreLimits(**limits).values()))
 
     yield change
     change()

@@ -15,7 +15,7 @@ from trio.testing import wait_all_tasks_blocked
 from quorker import App, JobFailed, JobHandle, OpenConnection, current_job
 from quorker.connection_context import attach
 from quorker.options import WorkerSettings
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.member.memory import MemoryStore
 
@@ -95,7 +95,7 @@ async def test_job_that_loses_its_workers_is_quarantined(app: App) -> None:
     async def deadly() -> int:
         return 1
 
-    memory = MemoryStore(Limits(max_lost_deliveries=2))
+    memory = MemoryStore(StoreLimits(max_lost_deliveries=2))
     async with attach(app, memory.connect("observer"), WorkerSettings(0, None, 0.0)):
         job = await deadly.aenqueue()
         for number in range(2):

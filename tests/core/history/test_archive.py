@@ -9,7 +9,7 @@ from quorker_core.history import reads
 from quorker_core.history.archive import Archive
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.history.table import RetentionRule
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_transport.history.sqlite import SqliteDatabase
 from tests.support.archived_store import ArchivedStore
 from tests.support.lone_store import LoneStore
@@ -109,7 +109,7 @@ def test_limits_remove_the_oldest_jobs_and_leave_no_gap(database):
     assert lone.query("job", job_id=lone.ids[7])
     lone.archive.trim(0, 3000, {})
     assert 2000 < sum(each.size for each in database.groups()) <= 3000
-    lone.archive.trim(Limits().succeeded_ttl_ms, 10**9, {})
+    lone.archive.trim(StoreLimits().succeeded_ttl_ms, 10**9, {})
     assert (database.groups(), database.count("tag:tag1"), lone.gaps) == ([], 0, ())
 
 
@@ -123,7 +123,7 @@ def test_retention_of_the_job_precedes_that_of_the_task_and_the_queue():
 
 
 def test_full_store_evicts_to_the_history(database):
-    lone = Stored(database, 1000, limits=Limits(max_jobs=150))
+    lone = Stored(database, 1000, limits=StoreLimits(max_jobs=150))
     lone.enqueue(*JOBS[:50])
     assert len(lone.store.jobs) == 150
     assert all(lone.query("job_results", job_ids=lone.ids))

@@ -11,7 +11,7 @@ from quorker_core.history.archive import Archive
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.history.recall import CHECKED_FIRST, CHECKED_IF_REFUSED, RECALLED_MS
 from quorker_core.jobs.records.jobs import job_id_of
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from tests.support.archived_store import ArchivedStore
 
 JOB = c.NewJob("task", b"arguments", "unserved")
@@ -158,7 +158,7 @@ def test_failed_recall_refuses_the_command(change):
 
 
 def test_full_store_and_oversized_job_refuse_the_command(monkeypatch):
-    member = Member(limits=Limits(max_state_bytes=100_000))
+    member = Member(limits=StoreLimits(max_state_bytes=100_000))
     member.enqueue(JOB._replace(args=bytes(200_000)))
     assert "of 100000 bytes" in member.call(c.RequeueJob(member.ids[0]))[2]
     monkeypatch.setattr(recalls, "RECORD_BYTES_MAX", 10)
@@ -222,7 +222,7 @@ def test_requeued_continuation_recalls_its_parent_from_disk(kind, level):
     member.call(kind(child))
     member.move_all()
     assert (parent in member.store.jobs) == (level == 6)
-    member.advance(Limits().succeeded_ttl_ms)
+    member.advance(StoreLimits().succeeded_ttl_ms)
     member.do(c.ExpireRecords())
     assert (member.query("job", job_id=parent) is not None) == (level == 6)
 

@@ -19,12 +19,12 @@ from quorker_core.jobs.commands.catalogue import (
     RetryPolicy,
     SetLimits,
     SetRangeInHash,
-    StartRules,
+    StartOptions,
     Subscribe,
     Transaction,
 )
 from quorker_core.jobs.levels import LEVELS, NEWEST
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from tests.support.lone_store import LoneStore, declare, every, slots
 
 HOUR = 3600_000
@@ -34,7 +34,7 @@ FULL = (1, "store_full")
 
 
 def store_for(jobs: int, *, careful: bool = True, **limits: int) -> LoneStore:
-    return LoneStore(Limits(max_jobs=jobs, **limits), careful=careful)
+    return LoneStore(StoreLimits(max_jobs=jobs, **limits), careful=careful)
 
 
 def run(lone: LoneStore, job: NewJob = TASK) -> str:
@@ -63,7 +63,7 @@ def test_store_for_50_jobs_runs_10000_jobs_one_after_the_other() -> None:
 
 
 def test_ended_jobs_free_no_capacity_at_level_3() -> None:
-    lone = LoneStore(Limits(max_jobs=1), level=3)
+    lone = LoneStore(StoreLimits(max_jobs=1), level=3)
     lone.worker()
     run(lone)
     assert lone.reply(ONE_MORE) == (*FULL, "the store holds 1 jobs of 1")
@@ -138,7 +138,7 @@ def test_ended_jobs_stay_for_the_minimum_retention() -> None:
 
 def test_minimum_retention_set_before_the_level_was_raised_still_holds() -> None:
     """The old level does not note when jobs end, so they count as ended at the raise."""
-    lone = LoneStore(Limits(max_jobs=1), level=3)
+    lone = LoneStore(StoreLimits(max_jobs=1), level=3)
     lone.worker(ttl_ms=24 * HOUR)
     keep_at_least(lone, HOUR)
     lone.pass_time(1)
@@ -338,7 +338,7 @@ def test_no_name_of_a_queue_is_kept_forever() -> None:
     lone = store_for(100)
     lone.pass_time(40 * 24 * HOUR)
     empty = lone.store.state_bytes
-    job = NewJob("task", unique_key="key", tags=("tag",), start=StartRules("limit", 1, 1, HOUR))
+    job = NewJob("task", unique_key="key", tags=("tag",), start=StartOptions("limit", 1, 1, HOUR))
     for number in range(9):
         lone.worker(f"queue-{number}", name=f"worker {number}", ttl_ms=1000)
         run(lone, replace_names(job, number))
@@ -365,7 +365,7 @@ def replace_names(job: NewJob, number: int) -> NewJob:
 def test_frequent_commands_free_capacity_as_single_ones_do(level: int) -> None:
     stores = []
     for size in (4, 1):
-        lone = LoneStore(Limits(max_jobs=6), careful=False, level=level)
+        lone = LoneStore(StoreLimits(max_jobs=6), careful=False, level=level)
         worker = lone.worker()
         for _ in range(3):
             run(lone)

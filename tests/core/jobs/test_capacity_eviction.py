@@ -4,7 +4,7 @@ import pytest
 
 from quorker_core.jobs.capacity import LEAST_RETENTION, PASSED_OVER_MAX, SETTINGS_KEY
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from tests.support.lone_store import LoneStore
 from tests.support.store_and_model import RestartingPair
 
@@ -76,7 +76,7 @@ def fail(job_id, token):
 
 
 def test_failed_jobs_that_fill_the_memory_do_not_block_new_jobs():
-    lone = LoneStore(Limits(max_state_bytes=80_000))
+    lone = LoneStore(StoreLimits(max_state_bytes=80_000))
     end_jobs(lone, 8, fail)
     lone.do(ONE_MORE)
     assert 4 <= lone.store.query("statistics", {})["failed"] < 8
@@ -85,7 +85,7 @@ def test_failed_jobs_that_fill_the_memory_do_not_block_new_jobs():
 @pytest.mark.parametrize("report", [c.CompleteJob, fail])
 def test_deleting_frees_a_store_that_is_full_of_protected_jobs(report):
     protected = PASSED_OVER_MAX + 1100
-    lone = LoneStore(Limits(max_jobs=protected + 1, failed_ttl_ms=HOUR_MS), careful=False)
+    lone = LoneStore(StoreLimits(max_jobs=protected + 1, failed_ttl_ms=HOUR_MS), careful=False)
     lone.do(c.SetRangeInHash(SETTINGS_KEY, ((LEAST_RETENTION, str(HOUR_MS)),)))
     for _ in range(2):
         end_jobs(lone, protected // 2, report)

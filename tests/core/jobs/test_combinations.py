@@ -10,7 +10,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import UNTIL_START
 from quorker_core.jobs.debounce.table import kind_of
 from quorker_core.jobs.kernel.job_table import Jobs
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.store import JobStore
 from tests.support.lone_store import LoneStore
 from tests.support.store_and_model import Pair
@@ -25,10 +25,10 @@ def any_call(draw, number):
     """Return a job whose arguments are the number of its call."""
     rules = draw.choice(
         (
-            c.StartRules(),
-            c.StartRules("line", ordered="continue"),
-            c.StartRules("line", ordered="continue"),
-            c.StartRules("pool", 1),
+            c.StartOptions(),
+            c.StartOptions("line", ordered="continue"),
+            c.StartOptions("line", ordered="continue"),
+            c.StartOptions("pool", 1),
         )
     )._replace(tenant=draw.choice(("", "a", "b")), within_ms=draw.choice((0, 0, 0, 60)))
     job = c.NewJob("task", b"%d" % number, unique_key=draw.choice("uuv"), start=rules)
@@ -177,7 +177,7 @@ def watch_changes_and_refusals(monkeypatch, watched):
 @pytest.mark.parametrize("seed", range(SEEDS or 3))
 def test_restarted_store_behaves_like_the_original_and_refusals_change_nothing(monkeypatch, seed):
     draw = Random(seed)
-    lone = LoneStore(draw.choice((Limits(max_jobs=14), Limits(max_state_bytes=20_000))))
+    lone = LoneStore(draw.choice((StoreLimits(max_jobs=14), StoreLimits(max_state_bytes=20_000))))
     wrong = watch_changes_and_refusals(monkeypatch, lone.store)
     apply_any_commands(draw, lone, 60)
     assert wrong == []

@@ -36,7 +36,7 @@ from quorker_core.jobs.options.tables import UniqueKey
 from quorker_core.jobs.records import job_formats, table
 from quorker_core.jobs.records import jobs as records
 from quorker_core.jobs.records.level import Level
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.records.sessions import Lease, ServerPause
 from quorker_core.jobs.schedules import commands as recurring
 from quorker_core.jobs.schedules.table import Recurring
@@ -46,23 +46,39 @@ from quorker_core.jobs.store import JobStore
 HERE = Path(__file__).parent
 LOG = HERE / "recorded_log.bin"
 ENTRIES = 150
+RENAMED = {
+    "DurableProgress": "Progress",
+    "ScheduleStep": "Step",
+    "StartOptions": "StartRules",
+    "StoreLimits": "Limits",
+}
 codec: Any = msgpack
 
 
-def described(rules: Level) -> str:
-    lines = [*command_lines(rules), *bound_lines(rules), *row_lines(rules), *log_lines(rules.level)]
-    return "\n".join([f"level {rules.level}", *lines, ""])
+def described(at_level: Level) -> str:
+    lines = [
+        *command_lines(at_level),
+        *bound_lines(at_level),
+        *row_lines(at_level),
+        *log_lines(at_level.level),
+    ]
+    return as_released("\n".join([f"level {at_level.level}", *lines, ""]))
 
 
-def command_lines(rules: Level) -> Iterator[str]:
-    for number, command in sorted(rules.commands.items()):
-        yield f"command {number} {shape_of(command, commands.field_count(command, rules.level))}"
+def as_released(text: str) -> str:
+    """Return the text with the class names that the descriptions of released levels have."""
+    return re.sub(r"\w+", lambda word: RENAMED.get(word[0], word[0]), text)
+
+
+def command_lines(at_level: Level) -> Iterator[str]:
+    for number, command in sorted(at_level.commands.items()):
+        yield f"command {number} {shape_of(command, commands.field_count(command, at_level.level))}"
     for condition in get_args(commands.Precondition):
         yield f"precondition {condition.KIND} {shape_of(condition)}"
 
 
-def bound_lines(rules: Level) -> Iterator[str]:
-    is_narrow = rules.level == bounds.FIRST_LEVEL
+def bound_lines(at_level: Level) -> Iterator[str]:
+    is_narrow = at_level.level == bounds.FIRST_LEVEL
     for module in (bounds, basic, recurring, job_log):
         for name, value in sorted(vars(module).items()):
             if type(value) is int and name != "FIRST_LEVEL" and not (is_narrow and name.startswith("WIDE_")):
@@ -79,31 +95,31 @@ def row_constants() -> dict[str, int]:
     return kinds | {
         "EPOCH_MAX": snapshot.EPOCH_MAX,
         "INDEX_MAX": snapshot.INDEX_MAX,
-        "LAST_OF_HISTORY": job_formats.LAST_OF_HISTORY,
+        "LAST_OF_HISTORY": job_formats.LAST_TRANSITION,
         "SEGMENT_ITEMS": table.SEGMENT_ITEMS,
         "_NEWEST": len(job_formats.spec_row(new_job.NewJob("task"), "batch_id")),
     }
 
 
-def row_lines(rules: Level) -> Iterator[str]:
+def row_lines(at_level: Level) -> Iterator[str]:
     """Describe the contents of a snapshot: the kinds of rows, and the fields of their records."""
-    yield f"snapshot mark {rules.mark}"
-    later = LEVELS[NEWEST].rows - rules.rows
+    yield f"snapshot mark {at_level.mark}"
+    later = LEVELS[NEWEST].rows - at_level.rows
     for name, value in sorted(row_constants().items()):
         if name not in later:
             yield f"row {name} {value}"
-    named = {**vars(job_log), **vars(new_job), **vars(records), "Limits": Limits}
+    named = {**vars(job_log), **vars(new_job), **vars(records), "Limits": StoreLimits}
     named |= {each.__name__: each for each in (JobBatch, Lease, Recurring, ServerPause, UniqueKey, Waiter)}
     del named["StepsGrant"], named["QueueEntry"]  # No row has these records.
-    if commands.WriteStep.OP in rules.commands:
+    if commands.WriteStep.OP in at_level.commands:
         stored = commands.StepRecord, commands.JobEnd, steps.DurableProgress, steps.Signal
         named |= {each.__name__: each for each in stored}
-    for _, value in sorted(named.items()):
-        if value is Recurring and commands.SetDatedRecurring.OP not in rules.commands:
+    for _, value in sorted(named.items(), key=lambda item: as_released(item[0])):
+        if value is Recurring and commands.SetDatedRecurring.OP not in at_level.commands:
             yield f"record {shape_of(value, len(value('r', new_job.NewJob('t')).stored_fields()))}"
-        elif value is Lease and commands.SetRule.OP not in rules.commands:
+        elif value is Lease and commands.SetRule.OP not in at_level.commands:
             yield f"record {shape_of(value, value._fields.index('tenant'))}"
-        elif value is Lease and commands.LendPlace.OP not in rules.commands:
+        elif value is Lease and commands.LendPlace.OP not in at_level.commands:
             yield f"record {shape_of(value, value._fields.index('lent_to'))}"
         elif value is commands.FromLevel:
             continue
@@ -111,13 +127,13 @@ def row_lines(rules: Level) -> Iterator[str]:
             new_job.NewJob,
             new_job.JobGrant,
             new_job.RetryPolicy,
-            new_job.StartRules,
+            new_job.StartOptions,
         ):
-            yield f"record {shape_of(value, commands.field_count(value, rules.level))}"
+            yield f"record {shape_of(value, commands.field_count(value, at_level.level))}"
         elif is_record(value):
             yield f"record {shape_of(value)}"
-        elif value is Limits:
-            known = len(JobStore(level=rules.level).limits.values())
+        elif value is StoreLimits:
+            known = len(JobStore(level=at_level.level).limits.values())
             yield f"record {shape_of(value, known)}"
 
 

@@ -31,7 +31,7 @@ from quorker_core.jobs.commands.catalogue import (
     encode,
 )
 from quorker_core.jobs.commands.new_job import NewJob
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from tests.support.lone_store import FIRST_WT, LoneStore
 
 HOUR = 3600 * 1000
@@ -214,7 +214,7 @@ def test_empty_store_is_never_due(lone: LoneStore) -> None:
 
 
 def test_jobs_are_evicted_in_chunks() -> None:
-    lone = LoneStore(Limits(piece=10))
+    lone = LoneStore(StoreLimits(piece=10))
     for job_id in lone.enqueue(*[NewJob("t")] * 35):
         lone.do(DeleteJob(job_id))
     lone.advance(DAY)
@@ -229,7 +229,7 @@ def test_jobs_are_evicted_in_chunks() -> None:
 
 
 def test_scheduled_jobs_are_released_in_order_and_in_chunks() -> None:
-    lone = LoneStore(Limits(piece=10), careful=False)
+    lone = LoneStore(StoreLimits(piece=10), careful=False)
     ids = lone.enqueue(*[NewJob("t", delay_ms=1000 - number) for number in range(35)])
     lone.advance(1000)
     (due,) = lone.store.due(lone.lt, lone.wt)
@@ -242,7 +242,7 @@ def test_scheduled_jobs_are_released_in_order_and_in_chunks() -> None:
 
 
 def test_sessions_expire_in_chunks() -> None:
-    lone = LoneStore(Limits(piece=4), careful=False)
+    lone = LoneStore(StoreLimits(piece=4), careful=False)
     for number in range(10):
         lone.worker(slots=2, name=f"w{number}", ttl_ms=1000)
     lone.enqueue(*[NewJob("t")] * 20)
@@ -257,7 +257,7 @@ def test_sessions_expire_in_chunks() -> None:
 
 def test_jobs_of_a_crashed_worker_return_when_its_session_expires() -> None:
     """The jobs do not wait for the invisibility timeout."""
-    lone = LoneStore(Limits(invisibility_ms=HOUR))
+    lone = LoneStore(StoreLimits(invisibility_ms=HOUR))
     session = lone.open(ttl_ms=5000)
     lone.enqueue(NewJob("t"))
     lone.do(FetchNext(("default",)), session)
@@ -267,7 +267,7 @@ def test_jobs_of_a_crashed_worker_return_when_its_session_expires() -> None:
 
 def test_job_that_kills_its_workers_does_not_block_others() -> None:
     """A job that is lost again goes to the tail, and finally to quarantine."""
-    lone = LoneStore(Limits(max_lost_deliveries=4))
+    lone = LoneStore(StoreLimits(max_lost_deliveries=4))
     killer, harmless = lone.enqueue(NewJob("killer"), NewJob("harmless"))
     runs: list[str] = []
     for number in range(10):

@@ -11,7 +11,7 @@ import pytest
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.catalogue import Command
 from quorker_core.jobs.store import JobStore
-from quorker_core.member.effects import Applied, Forward, LoadSnapshot, Refused, SaveSnapshot
+from quorker_core.member.effects import EntryApplied, Forward, LoadSnapshot, Refused, SaveSnapshot
 from quorker_core.member.member import (
     ClientMessage,
     Member,
@@ -57,7 +57,7 @@ class Cluster:
     refused: list[Refused] = field(default_factory=list[Refused])
     reads: list[ReadReady | ReadFailed] = field(default_factory=list[ReadReady | ReadFailed])
     save_snapshots: bool = True
-    on_applied: Callable[[int, Applied], None] = lambda node, effect: None
+    on_applied: Callable[[int, EntryApplied], None] = lambda node, effect: None
 
     def add(
         self, node: int, durable: DurableState, config: ReplicaConfig, store: JobStore | None = None
@@ -96,7 +96,7 @@ class Cluster:
             case Forward(to, group):
                 if not self.cut & {node, to}:
                     self.replicas[to].submit(group, node)
-            case Applied():
+            case EntryApplied():
                 self.on_applied(node, effect)
             case SendToClient(_, said):
                 self._hear(self.sessions[node], said)

@@ -25,7 +25,7 @@ from quorker_core.member.divergence import (
     Diverged,
     DivergenceDetector,
 )
-from quorker_core.member.effects import Applied
+from quorker_core.member.effects import EntryApplied
 from quorker_core.raft.quorum import JointVoters
 
 RIGHT, WRONG, OTHER = b"r" * 16, b"w" * 16, b"o" * 16
@@ -196,7 +196,7 @@ def test_diverging_member_stops_and_the_others_continue(
 
 
 def collect_claims(members: Any, claims: list[DigestClaim]) -> None:
-    def collect(_: int, effect: Applied) -> None:
+    def collect(_: int, effect: EntryApplied) -> None:
         claims.extend(effect.outcome.claims)
 
     members.on_applied = collect

@@ -25,7 +25,7 @@ from quorker_core.jobs.commands.catalogue import (
     encode,
 )
 from quorker_core.jobs.levels import LEVELS
-from quorker_core.member.effects import Applied, Forward, Refused
+from quorker_core.member.effects import EntryApplied, Forward, Refused
 from quorker_core.member.log_time import LogClock
 from quorker_core.member.replica import Replica
 from quorker_core.raft.effects import DropReason, Persist, ReadReady, Role, Send
@@ -89,7 +89,7 @@ def test_messages_and_writes_do_not_wait_for_applied_entries(
         effects = plain(replica)
         kinds = [type(effect) for effect in effects]
         urgent = [at for at, kind in enumerate(kinds) if kind in (Send, Persist)]
-        applied = [at for at, kind in enumerate(kinds) if kind is Applied]
+        applied = [at for at, kind in enumerate(kinds) if kind is EntryApplied]
         assert not urgent or not applied or applied[-1] < urgent[0]
         postponed += bool(urgent and replica.waits_to_apply)
         return effects

@@ -12,9 +12,9 @@ from quorker_core.jobs.commands.catalogue import (
     SetQueuePaused,
     SetRangeInHash,
 )
-from quorker_core.jobs.commands.new_job import StartRules
+from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.levels import LEVELS
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.store import JobStore
 from quorker_core.member import store_health
 from quorker_core.member.restore import PAUSED_BY
@@ -24,7 +24,7 @@ from tests.support.store_traffic import StoreTraffic
 
 
 def limited(**limits):
-    lone = LoneStore(Limits(**limits))
+    lone = LoneStore(StoreLimits(**limits))
     lone.maintain()
     return lone
 
@@ -119,6 +119,6 @@ def test_queues_with_many_tenants_are_checked_in_shorter_turns(monkeypatch):
     monkeypatch.setattr(store_health, "LINES_CHECKED_MAX", 30)
     lone, rotation = LoneStore(), QueueRotation()
     for queue in "abcdef":
-        lone.enqueue(*(NewJob("t", queue=queue, start=StartRules(tenant=f"t{n}")) for n in range(10)))
+        lone.enqueue(*(NewJob("t", queue=queue, start=StartOptions(tenant=f"t{n}")) for n in range(10)))
     turns = ["".join(queue.name for queue in rotation.take(lone.store)) for _ in range(3)]
     assert turns == ["abc", "cde", "aef"]

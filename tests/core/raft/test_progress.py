@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from quorker_core.raft.progress import (
+    FollowerProgress,
     InflightWindow,
-    Progress,
     ProgressState,
     ProgressTemplate,
     committed,
@@ -15,11 +15,13 @@ from quorker_core.raft.progress import (
 from quorker_core.raft.quorum import JointVoters
 
 
-def progress(match: int = 0, next_index: int = 1, *, max_messages: int = 256, max_bytes: int = 0) -> Progress:
-    return Progress(next_index, InflightWindow(max_messages, max_bytes), match_index=match)
+def progress(
+    match: int = 0, next_index: int = 1, *, max_messages: int = 256, max_bytes: int = 0
+) -> FollowerProgress:
+    return FollowerProgress(next_index, InflightWindow(max_messages, max_bytes), match_index=match)
 
 
-def replicating(match: int, *, max_messages: int = 256, max_bytes: int = 0) -> Progress:
+def replicating(match: int, *, max_messages: int = 256, max_bytes: int = 0) -> FollowerProgress:
     known = progress(match, match + 1, max_messages=max_messages, max_bytes=max_bytes)
     known.become_replicate()
     return known

@@ -7,7 +7,7 @@ import trio
 
 from quorker.cli.jobs import Filters
 from quorker.cli.tail import follow
-from quorker_core.jobs.queries.rows import JobRow
+from quorker_core.jobs.queries.rows import JobSummaryRow
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection
@@ -35,7 +35,7 @@ async def test_followed_jobs_are_complete_although_members_stop(
     shown: list[str] = []
     looks = 0
 
-    def show(rows: list[JobRow]) -> bool:
+    def show(rows: list[JobSummaryRow]) -> bool:
         nonlocal looks
         looks += 1
         shown.extend(row.id for row in rows)

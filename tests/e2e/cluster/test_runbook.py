@@ -361,7 +361,7 @@ async def test_queue_is_reported_as_paused_then_without_a_worker_then_with_too_f
 async def test_tenant_reaches_its_quota_behind_a_paused_limit_and_a_held_key(operator, node):
     await operator.run("tenant set acme --waiting-max 2")
     await operator.run("limit pause book")
-    start = c.StartRules("book/ada", tenant="acme", ordered="hold")
+    start = c.StartOptions("book/ada", tenant="acme", ordered="hold")
     await node.submit(c.EnqueueJobs((c.NewJob("book", retry=c.RetryPolicy(0), start=start),) * 2))
     await operator.follows(await operator.sees("tenant_over_quota"), "3")
     await operator.sees_end("tenant_over_quota")

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from quorker_core.errors import Rejected
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_jepsen_like.waiting import poll, wait_until
 from quorker_transport.client.client import open_client
 from tests.support.calls import count_up, enqueue, ignore_cancel, receive
@@ -15,7 +15,7 @@ from tests.support.local_cluster import LocalCluster, local_cluster
 
 pytestmark = pytest.mark.trio
 
-SMALL = Limits(max_jobs=1, max_lost_deliveries=1)
+SMALL = StoreLimits(max_jobs=1, max_lost_deliveries=1)
 
 
 async def lose_a_worker(cluster: LocalCluster, job_id: str) -> None:

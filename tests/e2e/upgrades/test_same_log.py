@@ -38,7 +38,7 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.kernel.state import ORDINALS_FOR_COMMANDS
 from quorker_core.jobs.kernel.store import WINDOW
-from quorker_core.jobs.records.limits import DEFAULT_LIMITS, Limits
+from quorker_core.jobs.records.limits import DEFAULT_LIMITS, StoreLimits
 from quorker_core.jobs.schedules import commands as recurring
 from quorker_core.jobs.store import JobStore
 from tests.core.jobs.test_combinations import apply_any_commands
@@ -69,7 +69,7 @@ def answer(wire):
     try:
         command = decode(wire)
         if type(command) is SetLimits:
-            Limits.from_values(command.values)
+            StoreLimits.from_values(command.values)
     except (BadCommand, ValueError) as error:
         return str(error)
     return ""
@@ -171,7 +171,7 @@ def record_cases(record, command):
 
 
 def limit_cases():
-    for at in range(len(fields(Limits)) + 1):
+    for at in range(len(fields(StoreLimits)) + 1):
         yield from around(NUMBERS, lambda value, at=at: [SetLimits.OP, [*[None] * at, value]])
 
 

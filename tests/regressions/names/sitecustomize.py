@@ -22,7 +22,18 @@ PACKAGES = {
 }
 OWN_NAME = re.compile(r"quorker\.(app|core|jepsen_like|sim|transport)\b")
 DEFINITION = re.compile(r"^(?:class |def |async def )?(\w+)(?:[(:]| =)", re.MULTILINE)
-RENAMED = {"OpenConnection": "Attached", "ConnectionContext": "FrontDoor"}
+RENAMED = {
+    "OpenConnection": "Attached",
+    "ConnectionContext": "FrontDoor",
+    "Cancellation": "Cancelled",
+    "EntryApplied": "Applied",
+    "FollowerProgress": "Progress",
+    "LeasedJob": "FetchedJob",
+    "OrderedIds": "Timeline",
+    "ScheduleStep": "Step",
+    "StartOptions": "StartRules",
+    "StoreLimits": "Limits",
+}
 
 
 @cache

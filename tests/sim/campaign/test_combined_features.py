@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from quorker_core.jobs.commands.new_job import NewJob, StartRules
+from quorker_core.jobs.commands.new_job import NewJob, StartOptions
 from quorker_sim.cases.coverage import SITUATIONS
 from quorker_sim.model.state import ModelJob
 from quorker_sim.oracles.job_checks import MEETINGS, meetings_of
 
-LIMITED = StartRules("k", 1)
-RATED = StartRules("k", 0, 1, 100)
+LIMITED = StartOptions("k", 1)
+RATED = StartOptions("k", 0, 1, 100)
 LOST_MEMBER = "limited member of a batch ran again after its worker died"
 
 

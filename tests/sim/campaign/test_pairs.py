@@ -4,7 +4,7 @@ import pytest
 
 from quorker.cli import main
 from quorker_core.errors import EXIT_REFUSED, EXIT_USAGE
-from quorker_core.jobs.commands.new_job import NewJob, StartRules
+from quorker_core.jobs.commands.new_job import NewJob, StartOptions
 from quorker_sim.campaign.pairs import (
     IN_ONE_JOB,
     OCCASIONS,
@@ -42,7 +42,7 @@ def test_coverage_counts_only_events_during_the_life_of_a_job():
 
 
 def test_features_of_a_job_are_its_options_and_being_durable():
-    job = NewJob("durable", b"arguments", priority=1, start=StartRules(tenant="a"))
+    job = NewJob("durable", b"arguments", priority=1, start=StartOptions(tenant="a"))
     assert features_of(job) == ["durable", "priority", "start.tenant"]
     assert ("durable", "start.tenant") in possible_pairs()
     assert ("retention_ms", "retention_ms.failed_ms") not in possible_pairs()

@@ -255,10 +255,10 @@ def limited(pair, *rules, **fields):
     return pair.do(c.EnqueueJobs(tuple([c.NewJob("t", start=each, retry=RETRY, **fields) for each in rules])))
 
 
-MUTEX = c.StartRules("k", 1)
+MUTEX = c.StartOptions("k", 1)
 
 
-@pytest.mark.parametrize("rules", [(MUTEX, MUTEX), (c.StartRules("k", 2), MUTEX)])
+@pytest.mark.parametrize("rules", [(MUTEX, MUTEX), (c.StartOptions("k", 2), MUTEX)])
 def test_job_does_not_start_while_its_concurrency_limit_is_reached(pair, rules):
     session = pair.worker(3)
     _, job = limited(pair, *rules)
@@ -290,7 +290,7 @@ def test_job_that_waited_for_its_key_starts_when_the_holder_ends(pair):
 def test_no_more_jobs_start_than_rate_and_burst_allow(pair, burst):
     """In any period, the limit is the burst plus what the rate allows in that period."""
     session = pair.worker(9)
-    jobs = limited(pair, *[c.StartRules("k", 0, 1, 100, burst=burst)] * (burst + 2))
+    jobs = limited(pair, *[c.StartOptions("k", 0, 1, 100, burst=burst)] * (burst + 2))
     assert [bool(pair.token(job)) for job in jobs] == [True] * burst + [False, False]
     pair.lt = 99
     rejects(lambda: pair.do(tamper=grants(jobs[-1], session)), promise="within its rate [J22]")
@@ -298,7 +298,7 @@ def test_no_more_jobs_start_than_rate_and_burst_allow(pair, burst):
 
 def test_jobs_start_as_often_as_their_rate_says(pair):
     pair.worker(9)
-    jobs = limited(pair, *[c.StartRules("k", 0, 2, 100)] * 3)
+    jobs = limited(pair, *[c.StartOptions("k", 0, 2, 100)] * 3)
     for started in (1, 2, 3):
         assert sum(pair.token(job) > 0 for job in jobs) == started
         pair.lt += 50
@@ -307,7 +307,7 @@ def test_jobs_start_as_often_as_their_rate_says(pair):
 
 
 @pytest.mark.parametrize("fields", [{}, {"delay_ms": 1_000}])
-@pytest.mark.parametrize("rules", [c.StartRules(within_ms=100), c.StartRules(by_wt=100)])
+@pytest.mark.parametrize("rules", [c.StartOptions(within_ms=100), c.StartOptions(by_wt=100)])
 def test_job_does_not_start_too_late(pair, rules, fields):
     (job,) = limited(pair, rules, **fields)
     pair.lt = 1_100 if fields and rules.within_ms else 100
@@ -319,7 +319,7 @@ def test_job_does_not_start_too_late(pair, rules, fields):
 
 def test_retried_and_manually_requeued_jobs_have_no_start_deadline(pair):
     session = pair.worker(1)
-    one, two = limited(pair, *[c.StartRules(within_ms=100)] * 2)
+    one, two = limited(pair, *[c.StartOptions(within_ms=100)] * 2)
     pair.do(c.FailJob(one, pair.token(one), "E", "m", ""), session=session)
     pair.do(c.RequeueJob(two), session=session)
     pair.lt = 500
@@ -330,7 +330,7 @@ def test_retried_and_manually_requeued_jobs_have_no_start_deadline(pair):
 
 def test_time_of_a_callback_begins_with_the_end_of_its_batch(pair):
     pair.worker(1)
-    callback = c.NewJob("c", on="any", start=c.StartRules(within_ms=100))
+    callback = c.NewJob("c", on="any", start=c.StartOptions(within_ms=100))
     _, (member,), (waiting,) = pair.do(c.EnqueueBatch("b", (c.NewJob("m"),), (callback,)))
     pair.lt = 5_000
     pair.complete(member)

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.commands.outcome import Cancelled, Notice
+from quorker_core.jobs.commands.outcome import Cancellation, Notice
 from quorker_sim.cases.expansion import LONG_JOBS, expand_plain
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
@@ -97,7 +97,7 @@ def test_grant_of_an_unknown_job_is_rejected(pair):
 def test_unexpected_notices_are_rejected(pair):
     session = pair.worker(0)
     rejects(lambda: pair.do(c.CloseSession(), session=session, tamper=says_nothing), "ends of sessions")
-    cancel = Notice(session, "cancel", Cancelled(9, "J1", "timeout"))
+    cancel = Notice(session, "cancel", Cancellation(9, "J1", "timeout"))
     rejects(lambda: pair.do(tamper=lambda outcome: outcome.notices.append(cancel)), "cancels")
 
 

@@ -12,8 +12,8 @@ from tests.support.store_and_model import Pair, rejects
 
 def test_oracle_rejects_a_tenant_that_keeps_its_turn():
     pair = Pair()
-    first, second, _ = pair.jobs(3, start=c.StartRules(tenant="a"))
-    pair.jobs(1, start=c.StartRules(tenant="b"))
+    first, second, _ = pair.jobs(3, start=c.StartOptions(tenant="a"))
+    pair.jobs(1, start=c.StartOptions(tenant="b"))
     with planted(MUTANTS["turns-are-not-counted"]):
         pair.worker(1)
         pair.complete(first)
@@ -22,14 +22,14 @@ def test_oracle_rejects_a_tenant_that_keeps_its_turn():
 
 def test_oracle_rejects_an_idle_slot():
     pair = Pair()
-    pair.jobs(2, start=c.StartRules(tenant="a"))
+    pair.jobs(2, start=c.StartOptions(tenant="a"))
     with planted(MUTANTS["weights-are-limits"]):
         rejects(lambda: pair.worker(2), promise="no slot idles for fairness [F2]")
 
 
 def test_start_out_of_order_is_rejected():
     pair = Pair()
-    first, _ = pair.jobs(2, start=c.StartRules("k", ordered="hold"))
+    first, _ = pair.jobs(2, start=c.StartOptions("k", ordered="hold"))
     pair.worker(2)
     failure = c.FailJob(first, pair.token(first), "Error", "why", "")
     with planted(MUTANTS["retries-lose-their-place"]):
@@ -40,13 +40,13 @@ def test_outdated_arguments_are_rejected():
     pair = Pair()
     with planted(MUTANTS["debounce-keeps-the-first-arguments"]):
         for args in (b"old", b"new"):
-            pair.jobs(1, args=args, unique_key="u", start=c.StartRules(debounce=True))
+            pair.jobs(1, args=args, unique_key="u", start=c.StartOptions(debounce=True))
     rejects(lambda: pair.worker(1), promise="newest arguments run [F4]")
 
 
 def test_start_against_a_rule_is_rejected():
     pair = Pair()
-    pair.jobs(2, start=c.StartRules("k", 2))
+    pair.jobs(2, start=c.StartOptions("k", 2))
     with planted(MUTANTS["rules-miss-the-backlog"]):
         pair.do(c.SetRule("limit", "k", concurrency=1))
     rejects(lambda: pair.worker(2), promise="rules hold at once [F5]")
@@ -61,5 +61,5 @@ def test_runs_with_tenants_break_no_guarantee(seed):
 def test_jobs_with_one_unique_key_count_once_against_a_quota():
     pair = Pair()
     pair.do(c.SetRule("tenant", "a", waiting_max=1))
-    first, second = pair.jobs(2, unique_key="key", start=c.StartRules(tenant="a"))
+    first, second = pair.jobs(2, unique_key="key", start=c.StartOptions(tenant="a"))
     assert first == second

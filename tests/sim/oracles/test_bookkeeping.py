@@ -7,7 +7,7 @@ from quorker_core.jobs.kernel import transitions
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.reads import Waits
 from quorker_core.raft import membership, replication
-from quorker_core.raft.progress import Progress
+from quorker_core.raft.progress import FollowerProgress
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
 from quorker_sim.cases.expansion import AIMED, CHURN, FILES, SHORT, expand
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
@@ -18,7 +18,7 @@ from quorker_sim.world.kernel import MS, SECOND
 BUGS = {
     "but its parts are": (AIMED, instead(transitions, "spec_size", always(0))),
     "but the deadlines are": (AIMED, instead(JobStore, "next_due", always((0, None)))),
-    "has acknowledged everything": (SHORT, instead(Progress, "become_replicate", always(None))),
+    "has acknowledged everything": (SHORT, instead(FollowerProgress, "become_replicate", always(None))),
     "the counted and the sent bytes": (SHORT, instead(replication, "payload_bytes", always(0))),
     "still leads": (CHURN, instead(membership, "_may_lead", always(True))),
     "] open": (FILES, instead(ForgetfulFileSystem, "close", always(None))),

@@ -50,7 +50,7 @@ def check(story, bug, oracle):
 
 
 def wake_up_under_a_quota(log):
-    tenant = c.StartRules(tenant="a")
+    tenant = c.StartOptions(tenant="a")
     log.do(c.SetRule("tenant", "a", waiting_max=1))
     log.do(TAKE_ONE)
     job_id = log.enqueue("durable", start=tenant)
@@ -86,7 +86,7 @@ def test_run_with_outdated_arguments_is_rejected():
 
 def test_debounced_call_that_overtakes_is_rejected():
     def revise_three_times(log):
-        ordered = c.StartRules("document", ordered="continue")
+        ordered = c.StartOptions("document", ordered="continue")
         log.enqueue(args=b"1", unique_key="save", start=ordered._replace(debounce=True))
         log.enqueue(args=b"2", start=ordered)
         log.enqueue(args=b"3", unique_key="save", start=ordered._replace(debounce=True))
@@ -124,19 +124,19 @@ def test_checks_begin_at_any_store_and_wait_for_deferred_commands():
 
 def enqueue_for_two_tenants(log):
     for tenant in "aaaab":
-        log.enqueue(start=c.StartRules(tenant=tenant))
+        log.enqueue(start=c.StartOptions(tenant=tenant))
     log.complete_all()
 
 
 def start_two_jobs_of_a_tenant(log):
     log.do(c.Subscribe(("default",), 2))
     for _ in range(2):
-        log.enqueue(start=c.StartRules(tenant="a"))
+        log.enqueue(start=c.StartOptions(tenant="a"))
 
 
 def enqueue_under_a_rate(log):
     for _ in range(3):
-        log.enqueue(start=c.StartRules("key", rate=1, rate_ms=1000))
+        log.enqueue(start=c.StartOptions("key", rate=1, rate_ms=1000))
     log.complete_all()
 
 
@@ -157,7 +157,7 @@ def test_start_beyond_a_rate_is_rejected(monkeypatch):
 
 def exceed_a_quota_in_one_command(log):
     log.do(c.SetRule("tenant", "a", waiting_max=2))
-    log.do(c.EnqueueJobs(3 * (c.NewJob("task", start=c.StartRules(tenant="a")),)))
+    log.do(c.EnqueueJobs(3 * (c.NewJob("task", start=c.StartOptions(tenant="a")),)))
 
 
 def test_jobs_beyond_a_quota_are_rejected():

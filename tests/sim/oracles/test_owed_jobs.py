@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueJobs, FetchNext, SetJobState
-from quorker_core.jobs.commands.new_job import NewJob, StartRules
+from quorker_core.jobs.commands.new_job import NewJob, StartOptions
 from quorker_sim.oracles.owed_jobs import OwedJobs
 from tests.support.lone_store import LoneStore
 
-ONE = StartRules("k", 1)
+ONE = StartOptions("k", 1)
 
 
 def test_jobs_behind_an_abandoned_fetched_job_need_not_finish() -> None:

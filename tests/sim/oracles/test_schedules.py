@@ -45,7 +45,7 @@ class Log:
         for slot in slots:
             self._jobs += 1
             fired.append(("r", slot, f"J{self._jobs}"))
-        step = c.Step("r", 1, 1, (*slots, *[at] * found), at + 100)
+        step = c.ScheduleStep("r", 1, 1, (*slots, *[at] * found), at + 100)
         self.schedules.on_command(c.AdvanceRecurring((step,)), (0, tuple(fired)), at, self.term)
 
     def grant(self, job_id: str, **headers: str) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from quorker_core.jobs.commands.catalogue import CompleteJob, KeepAlive, encode
 from quorker_core.jobs.commands.new_job import JobGrant
-from quorker_core.jobs.commands.outcome import Cancelled, LockGrant, Notice
+from quorker_core.jobs.commands.outcome import Cancellation, LockGrant, Notice
 from quorker_core.raft.effects import Persist, Send
 from quorker_core.raft.messages import (
     AppendEntries,
@@ -98,7 +98,7 @@ def test_notices_to_clients_have_descriptions() -> None:
     assert notice_words(Notice(1, "job", grant)) == "job j1 is yours by 5"
     assert notice_words(Notice(1, "lock", LockGrant("a", 6, 1))) == "lock a is yours by 6"
     assert (
-        notice_words(Notice(1, "cancel", Cancelled(5, "j1", "deleted")))
+        notice_words(Notice(1, "cancel", Cancellation(5, "j1", "deleted")))
         == "job j1 by 5 is cancelled: deleted"
     )
     assert notice_words(Notice(1, "session_closed", "expired")) == "the session ends: expired"

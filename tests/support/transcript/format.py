@@ -10,7 +10,7 @@ from quorker_core.raft import messages as m
 from quorker_core.raft.confchange import ChangeKind, ChangeStep, Configuration, decode_change
 from quorker_core.raft.effects import Role
 from quorker_core.raft.messages import ConfState, Entry, EntryKind, HardState, NodeId, SnapshotMeta
-from quorker_core.raft.progress import Progress, ProgressState
+from quorker_core.raft.progress import FollowerProgress, ProgressState
 from tests.support.transcript.parser import TranscriptError
 
 STEP_LETTERS: Final = {
@@ -64,7 +64,7 @@ def _format_ids(ids: Iterable[NodeId]) -> str:
     return "(" + " ".join(f"{node_id:x}" for node_id in ids) + ")"
 
 
-def format_progress(known: Progress) -> str:
+def format_progress(known: FollowerProgress) -> str:
     """`StateProbe match=0 next=1`, then what is unusual about this follower."""
     parts = [format_state(known.state), f"match={known.match_index}", f"next={known.next_index}"]
     if known.is_learner:
@@ -80,7 +80,7 @@ def format_progress(known: Progress) -> str:
     return " ".join(parts)
 
 
-def format_progress_map(progress: Mapping[NodeId, Progress]) -> str:
+def format_progress_map(progress: Mapping[NodeId, FollowerProgress]) -> str:
     """One line per follower, by id."""
     return "".join(f"{node_id}: {format_progress(progress[node_id])}\n" for node_id in sorted(progress))
 

@@ -22,7 +22,7 @@ from quorker_core.jobs.commands.catalogue import (
     decode,
 )
 from quorker_core.jobs.levels import NEWEST
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.session import SessionConfig
 from quorker_transport.client import coalescing
 from quorker_transport.client.session_driver import SessionDriver
@@ -134,7 +134,7 @@ async def test_each_caller_learns_whether_its_unique_job_existed():
 
 
 async def test_nearly_full_store_accepts_as_many_coalesced_jobs_as_fit():
-    line = Line(Limits(max_jobs=3))
+    line = Line(StoreLimits(max_jobs=3))
     answers = await line.enqueue(some_jobs(5))
     assert sorted(getattr(each, "reason", "") for each in answers) == ["", "", "", "store_full", "store_full"]
     assert len(line.lone.store.jobs) == 3

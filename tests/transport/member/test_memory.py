@@ -18,7 +18,7 @@ from quorker_core.jobs.commands.catalogue import (
     RetryPolicy,
     SlotAllocation,
 )
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.store import JobStore
 from quorker_transport.member.memory import FIRST_WT, MemoryConnection, MemoryStore
 
@@ -228,7 +228,7 @@ async def test_restart_keeps_jobs_and_running_workers(memory: MemoryStore) -> No
 
 
 async def test_refusals_and_limits_reach_the_caller() -> None:
-    memory = MemoryStore(Limits(max_jobs=1))
+    memory = MemoryStore(StoreLimits(max_jobs=1))
     connection = memory.connect()
     await enqueue(connection)
     with pytest.raises(Rejected, match="store_full"):

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from dataclasses import fields
-from typing import Any
 
 from quorker_core.errors import NotApplied, OperationError, ProtocolError, Rejected
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.new_job import JobGrant, grant_from_wire
+from quorker_core.packing import Decoded
 from quorker_core.wire.records import list_of, unpack
 from quorker_core.wire.requests import Answer, Failed
 from quorker_transport.connection import Status
 
 
-def grant_in(payload: Any) -> JobGrant:
+def grant_in(payload: object) -> JobGrant:
     try:
         return grant_from_wire(payload)
     except BadCommand as error:
@@ -31,11 +31,11 @@ def error_of_read(failed: Failed | None, seconds: float) -> OperationError:
 
 def status_in(answer: Answer) -> Status:
     """Decode a status, and ignore fields that a newer member adds."""
-    values: Any = unpack(answer.value)
+    values: Decoded = unpack(answer.value)
     names = [each.name for each in fields(Status)]
     if not isinstance(values, dict):
         raise ProtocolError("a status is not a map")
-    known: dict[str, Any] = {name: values[name] for name in names if name in values}
+    known: dict[str, Decoded] = {name: values[name] for name in names if name in values}
     try:
         known["members"] = tuple(list_of(known["members"]))
         for name in ("learners", "connected", "awaiting_vote"):

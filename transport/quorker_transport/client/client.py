@@ -14,7 +14,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, asyn
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 import trio
 
@@ -30,6 +30,7 @@ from quorker_core.jobs.commands.catalogue import STRICT_ORDER, CloseSession, Com
 from quorker_core.jobs.records.jobs import index_of
 from quorker_core.member.changes import MemberChange
 from quorker_core.member.reads import UNKNOWN
+from quorker_core.packing import Decoded
 from quorker_core.session import SessionConfig, SessionState
 from quorker_core.session_terms import Resolve
 from quorker_core.wire import requests
@@ -133,7 +134,7 @@ class Client:
         observers."""
         return self.driver.session.session_id
 
-    async def submit(self, command: Command, *, timeout: float | None = None) -> Any:
+    async def submit(self, command: Command, *, timeout: float | None = None) -> Decoded:
         if self._observes:
             raise InvalidInput(
                 "this connection only observes: open one without observer=True to submit commands"
@@ -167,7 +168,7 @@ class Client:
         return self.driver.lease_seconds
 
     async def query(
-        self, name: str, args: dict[str, Any], *, consistency: Consistency = "local"
+        self, name: str, args: dict[str, Decoded], *, consistency: Consistency = "local"
     ) -> QueryResult:
         packed, linearizable = pack(args), consistency == "linearizable"
         seconds = self.default_timeout
@@ -531,7 +532,7 @@ class Client:
         if self.driver.session.has_unsent:
             self._wake()
 
-    def _on_opening_reply(self, reply: list[Any]) -> None:
+    def _on_opening_reply(self, reply: list[Decoded]) -> None:
         if reply[0] != 0:
             log.warning("no session could be opened: %s: %s", reply[1], reply[2])  # asked again after a while
         elif type(reply[1]) is not int or reply[1] <= 0:
@@ -573,7 +574,7 @@ class Client:
         pass all grants that arrived together to the worker at once."""
         if notice.session != self.session_id:
             return []
-        payload: Any = unpack(notice.payload, finite=False)
+        payload: Decoded = unpack(notice.payload, finite=False)
         match notice.kind:
             case "job":
                 grant = grant_in(payload)

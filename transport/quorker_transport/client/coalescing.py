@@ -11,7 +11,7 @@ from copy import copy
 from dataclasses import dataclass, replace
 from functools import partial
 from operator import attrgetter
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Final, Protocol, TypeAlias
 
 from quorker_core.counts import FAST, Histograms, Labels
 from quorker_core.errors import QuorkerError, Rejected
@@ -26,6 +26,7 @@ from quorker_core.jobs.commands.catalogue import (
     JobGrant,
     NewJob,
 )
+from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
 from quorker_transport.connection import OnRefused
 from quorker_transport.machine import this_machine
@@ -33,7 +34,7 @@ from quorker_transport.machine import this_machine
 PARTS_MAX: Final = 256
 BYTES_MAX: Final = RESULT_BYTES_MAX  # limit of the arguments or results in one command
 APART_SECONDS: Final = 0.005  # calls within this time share a command, and the deadline of the first call
-OnAnswer: TypeAlias = Callable[[Any, Exception | None], object]
+OnAnswer: TypeAlias = Callable[[Decoded, Exception | None], object]
 """Receives the value of a command and None, or None and its error."""
 Completed: TypeAlias = tuple[JobGrant, bytes, OnRefused | None]
 _TOKEN: Final = attrgetter("token")
@@ -158,7 +159,7 @@ class Enqueues:
         for job, caller in zip(calls.jobs, calls.callers, strict=True):
             self._submit(replace(calls, jobs=[job], callers=[caller]))
 
-    def _on_answer(self, calls: _Calls, command: Command, value: Any, error: QuorkerError | None) -> None:
+    def _on_answer(self, calls: _Calls, command: Command, value: Decoded, error: QuorkerError | None) -> None:
         if len(calls.jobs) > 1 and isinstance(error, Rejected):
             self._submit_each(calls)
             return
@@ -200,7 +201,7 @@ class Completions:
             command = CompleteJobs(tuple(map(_TOKEN, grants)), results)
             self._sender.submit_nowait(command, partial(self._on_answer, completed))
 
-    def _on_answer(self, completed: list[Completed], refused: Any, error: QuorkerError | None) -> None:
+    def _on_answer(self, completed: list[Completed], refused: Decoded, error: QuorkerError | None) -> None:
         if error is None:
             self._on_answered(len(completed) - len(refused))
             again = [each for each in completed if each[0].token in refused] if refused else []
@@ -218,7 +219,7 @@ class Completions:
         command = CompleteJob(grant.job_id, grant.token, result)
         self._sender.submit_nowait(command, partial(self._on_own_answer, completed))
 
-    def _on_own_answer(self, completed: Completed, _: Any, error: QuorkerError | None) -> None:
+    def _on_own_answer(self, completed: Completed, _: object, error: QuorkerError | None) -> None:
         grant, result, on_refused = completed
         if error is not None and on_refused is not None:
             on_refused(grant, result, error)

@@ -9,15 +9,16 @@ import threading
 from collections.abc import Generator
 from contextlib import contextmanager
 from queue import SimpleQueue
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 import trio
 
 from quorker_core.errors import QuorkerError, Unknown
 from quorker_core.jobs.commands.catalogue import Command
+from quorker_core.packing import Decoded
 from quorker_transport.client.client import Client
 
-Answer: TypeAlias = tuple[Any, QuorkerError | None]
+Answer: TypeAlias = tuple[Decoded, QuorkerError | None]
 """An answer is (value, None) or (None, error)."""
 
 

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterable, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 import trio
 from outcome import Error, Outcome, Value
@@ -31,6 +31,7 @@ from quorker_core.jobs.commands.catalogue import (
     decode,
     encode,
 )
+from quorker_core.packing import Decoded
 from quorker_core.running_jobs import RunningJobs
 from quorker_core.session import ClientSession, SessionConfig, SessionState
 from quorker_core.session_terms import Resolve
@@ -65,7 +66,7 @@ def needs_higher_level(command: Command, error: QuorkerError | None) -> bool:
 
 
 def _wake_task(
-    task: trio.lowlevel.Task, early: list[Outcome[Any]], value: Any, error: Exception | None
+    task: trio.lowlevel.Task, early: list[Outcome[Decoded]], value: Decoded, error: Exception | None
 ) -> None:
     """Wake a trio task with the answer to its command. If the task is not waiting yet or was
     cancelled, append the answer to `early` instead. A waiting task has `early` as its sleep data.
@@ -136,10 +137,10 @@ class SessionDriver:
         self.flush_coalesced()
         self.session.give_up_all(reason)
 
-    async def submit(self, command: Command, timeout: float | None = None) -> Any:
+    async def submit(self, command: Command, timeout: float | None = None) -> Decoded:
         """Apply one command exactly once and return its value; see `Connection.submit`."""
         task = trio.lowlevel.current_task()
-        early: list[Outcome[Any]] = []
+        early: list[Outcome[Decoded]] = []
         try:
             self.start(command, timeout, partial(_wake_task, task, early), may_pump=not self._was_alone)
             if early:
@@ -175,17 +176,19 @@ class SessionDriver:
             session.submit(command, now, now + int(seconds * 1000), resolve)
             self.on_alone()
 
-    def counted(self, command: Command, on_answer: Callable[[Any, QuorkerError | None], object]) -> Resolve:
+    def counted(
+        self, command: Command, on_answer: Callable[[Decoded, QuorkerError | None], object]
+    ) -> Resolve:
         """Return a callback that records the answer in `sent`, and passes it on."""
         since = this_machine().perf_counter()
 
-        def resolve(value: Any, error: QuorkerError | None) -> None:
+        def resolve(value: Decoded, error: QuorkerError | None) -> None:
             self.sent.on_answer(command, since, error)
             on_answer(value, error)
 
         return resolve
 
-    async def _let_others_run(self, answered: list[Outcome[Any]]) -> Any:
+    async def _let_others_run(self, answered: list[Outcome[Decoded]]) -> Decoded:
         """Yield to other tasks, then return an answer that was known at once. The next callers of
         this turn must share a log entry."""
         self._was_alone = True
@@ -242,7 +245,7 @@ class SessionDriver:
         event, self._opened = self._opened, trio.Event()
         event.set()
 
-    def on_reply(self, seq: int, reply: Any) -> None:
+    def on_reply(self, seq: int, reply: Decoded) -> None:
         self.session.on_reply(seq, reply)
         if self.session.state is SessionState.LOST:
             self.on_lost(self.session.lost_reason)
@@ -330,7 +333,7 @@ def lend_slot(worker: JobReceiver | None, queue: str) -> Generator[None]:
 class WorkerSession(Sender, Protocol):
     """Sends a worker's commands. It is a `SessionDriver`, or a connection to an in-memory store."""
 
-    async def submit(self, command: Command) -> Any: ...
+    async def submit(self, command: Command) -> Decoded: ...
 
 
 class JobReceiver:
@@ -413,7 +416,7 @@ class JobReceiver:
         if not self._worker.stopped:
             self._request_slots()
 
-    def _on_subscribed(self, command: Subscribe, _: Any, error: QuorkerError | None) -> None:
+    def _on_subscribed(self, command: Subscribe, _: object, error: QuorkerError | None) -> None:
         """Handle the reply to a subscription. After an error the worker stays idle, unless its
         session has expired: the next session subscribes again."""
         if command.durable and needs_higher_level(command, error):
@@ -524,7 +527,7 @@ class JobReceiver:
 
     # inside
 
-    def _on_answer(self, resolve: Resolve | None, value: Any, error: QuorkerError | None) -> None:
+    def _on_answer(self, resolve: Resolve | None, value: Decoded, error: QuorkerError | None) -> None:
         if resolve is not None:
             resolve(value, error)
         self._on_answered(1)

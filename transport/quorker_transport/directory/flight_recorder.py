@@ -10,7 +10,7 @@ import logging
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, BinaryIO, Final
+from typing import BinaryIO, Final
 
 from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.store import JobStore
@@ -60,7 +60,7 @@ class Recorder:
     def begin(self, beginning: Beginning) -> None:
         self._append(encode_beginning(beginning))
 
-    def add(self, kind: InputKind, arguments: Sequence[Any], looks: int) -> None:
+    def add(self, kind: InputKind, arguments: Sequence[object], looks: int) -> None:
         if self._file is None:
             return
         self._append(encode_input(kind, time.monotonic_ns(), time.time_ns(), arguments, looks))
@@ -127,7 +127,7 @@ class RecordedReplica(Replica):
     encoder: RaftEncoder
     draining = False
 
-    def remember(self, kind: InputKind, *arguments: Any) -> None:
+    def remember(self, kind: InputKind, *arguments: object) -> None:
         self.recorder.add(kind, arguments, state_fingerprint(self.raft, self.store_index))
 
     def receive(self, message: Message) -> None:
@@ -166,10 +166,10 @@ _INPUTS: Final = (
 """Methods of the replica, each named like its `InputKind`."""
 
 
-def _recorded(name: str) -> Callable[..., Any]:
+def _recorded(name: str) -> Callable[..., object]:
     method, kind = getattr(Replica, name), InputKind[name.upper()]
 
-    def call(self: RecordedReplica, *arguments: Any, **options: Any) -> Any:
+    def call(self: RecordedReplica, *arguments: object, **options: object) -> object:
         result = method(self, *arguments, **options)
         self.remember(kind, *map(_plain, arguments), *options.values())
         return result
@@ -177,7 +177,7 @@ def _recorded(name: str) -> Callable[..., Any]:
     return call
 
 
-def _plain(argument: Any) -> Any:
+def _plain(argument: object) -> object:
     if isinstance(argument, ConfigChange):
         return encode_change(argument)
     return to_primitive(argument) if isinstance(argument, SnapshotMeta) else argument
@@ -198,16 +198,16 @@ def start_recorded(
     """Start a replica like `Replica.start`, and record the arguments."""
     recorder.begin(
         Beginning(
-            config.raft.node_id,
-            to_primitive(config),
-            durable,
-            store_bytes(store),
-            store.epoch,
-            to_primitive(store.wanted),
-            now_ms,
-            wall_ms,
-            time.monotonic_ns(),
-            time.time_ns(),
+            node_id=config.raft.node_id,
+            config=to_primitive(config),
+            durable=durable,
+            store=store_bytes(store),
+            epoch=store.epoch,
+            limits=to_primitive(store.wanted),
+            now_ms=now_ms,
+            wall_ms=wall_ms,
+            monotonic_ns=time.monotonic_ns(),
+            wall_ns=time.time_ns(),
         )
     )
     replica = RecordedReplica.start(config, durable, store, now_ms, wall_ms)

@@ -7,12 +7,13 @@ removed is (id, None).
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, FAILED, PROCESSING, SUCCEEDED
+from quorker_core.packing import Decoded
 
-Read: TypeAlias = Callable[..., Awaitable[Any]]
-Row: TypeAlias = dict[str, Any]
+Read: TypeAlias = Callable[..., Awaitable[Decoded]]
+Row: TypeAlias = dict[str, Decoded]
 Entry: TypeAlias = tuple[str, Row | None]
 
 DAYS: int = 7
@@ -37,7 +38,7 @@ class MonitoringApi:
         return list(await self._read("servers"))
 
     async def job_details(self, job_id: str) -> Row | None:
-        """Return all data of a job, its history newest first; None if it is missing."""
+        """Return all data of a job, its states newest first; None if it is missing."""
         row: Row | None = await self._read("job_details", job_id=job_id)
         return row
 
@@ -123,5 +124,5 @@ class MonitoringApi:
         return int(await self._read("state_count", state=state))
 
 
-def _entries(rows: Any) -> list[Entry]:
+def _entries(rows: Decoded) -> list[Entry]:
     return [(job_id, row) for job_id, row in rows]

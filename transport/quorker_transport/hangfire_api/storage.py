@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Any, Final, Protocol, runtime_checkable
+from typing import Final, Protocol, runtime_checkable
 
 import trio
 
@@ -30,6 +30,7 @@ from quorker_core.jobs.commands.catalogue import (
     Unlock,
 )
 from quorker_core.jobs.queries import catalogue as queries
+from quorker_core.packing import Decoded
 from quorker_transport.connection import Connection, Consistency
 from quorker_transport.hangfire_api.monitoring import MonitoringApi
 from quorker_transport.hangfire_api.records import (
@@ -46,7 +47,7 @@ from quorker_transport.hangfire_api.records import (
 )
 from quorker_transport.hangfire_api.transaction import (
     DistributedLock,
-    FetchedJob,
+    LeasedJob,
     WriteTransaction,
     release_lock,
 )
@@ -117,7 +118,7 @@ class StorageConnection:
 
     # ------------------------------------------------------------------ fetching
 
-    async def fetch_next_job(self, queues: Sequence[str]) -> FetchedJob:
+    async def fetch_next_job(self, queues: Sequence[str]) -> LeasedJob:
         """Wait for a job, in the order of the queues, and lease it."""
         command = checked(FetchNext(tuple(queues)))
         while True:
@@ -128,13 +129,13 @@ class StorageConnection:
                 return fetched
             await self._wait_change(answer.applied_index)
 
-    async def try_fetch_next_job(self, queues: Sequence[str]) -> FetchedJob | None:
+    async def try_fetch_next_job(self, queues: Sequence[str]) -> LeasedJob | None:
         """Lease a job if there is one now."""
         return await self._fetch(checked(FetchNext(tuple(queues))))
 
-    async def _fetch(self, command: FetchNext) -> FetchedJob | None:
+    async def _fetch(self, command: FetchNext) -> LeasedJob | None:
         taken = await self._submit_shielded(command)
-        fetched = None if taken is None else FetchedJob(self.connection, *taken)
+        fetched = None if taken is None else LeasedJob(self.connection, *taken)
         try:
             await trio.lowlevel.checkpoint_if_cancelled()
         except trio.Cancelled:
@@ -307,15 +308,15 @@ class StorageConnection:
 
     # ------------------------------------------------------------------ inside
 
-    async def _submit(self, command: Command) -> Any:
+    async def _submit(self, command: Command) -> Decoded:
         return await self.connection.submit(checked(command))
 
-    async def _submit_shielded(self, command: Command) -> Any:
+    async def _submit_shielded(self, command: Command) -> Decoded:
         """Submit a command despite cancellation, so that an acquired job or lock is not lost."""
         with trio.CancelScope(shield=True):
             return await self.connection.submit(command)
 
-    async def _read(self, query: str, /, **args: Any) -> Any:
+    async def _read(self, query: str, /, **args: Decoded) -> Decoded:
         queries.check(query, args)
         return (await self.connection.query(query, args, consistency=self._consistency)).value
 

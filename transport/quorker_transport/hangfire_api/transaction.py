@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from secrets import token_hex
 from types import TracebackType
-from typing import Any, Self, TypeAlias
+from typing import Self, TypeAlias
 
 import trio
 
@@ -45,11 +45,12 @@ from quorker_core.jobs.commands.catalogue import (
     Transaction,
     TrimList,
 )
+from quorker_core.packing import Decoded
 from quorker_transport.connection import Connection
 from quorker_transport.hangfire_api.records import Invocation, State, TransactionClosed, checked, pairs
 
 
-class FetchedJob:
+class LeasedJob:
     """Holds a leased job. Leaving its `async with` block requeues it, unless it was
     acknowledged."""
 
@@ -101,6 +102,9 @@ class FetchedJob:
         held = bool(await self._connection.submit(command))
         self._settled = True
         return held
+
+
+FetchedJob = LeasedJob  # the name of this class up to version 0.3.0
 
 
 class DistributedLock:
@@ -159,7 +163,7 @@ class WriteTransaction:
         self._ops: list[StorageCall] = []
         self._preconditions: list[Precondition] = []
         self._locks: list[DistributedLock] = []
-        self._fetched: list[FetchedJob] = []
+        self._fetched: list[LeasedJob] = []
         self._closed = False
 
     # ------------------------------------------------------------------ jobs
@@ -191,17 +195,17 @@ class WriteTransaction:
         self._add(PersistJob(job_id))
 
     def set_job_state(self, job_id: str, state: State) -> None:
-        """Set the current state, and append it to the history."""
+        """Set the current state, and append it to the job's timeline."""
         self._add(SetJobState(job_id, state.name, state.reason, pairs("state data", state.data)))
 
     def add_job_state(self, job_id: str, state: State) -> None:
-        """Add a state to a job's history without making it current."""
+        """Add a state to a job's timeline without making it current."""
         self._add(AddJobState(job_id, state.name, state.reason, pairs("state data", state.data)))
 
     def add_to_queue(self, queue: str, job_id: str) -> None:
         self._add(AddToQueue(queue, job_id))
 
-    def remove_from_queue(self, fetched: FetchedJob) -> None:
+    def remove_from_queue(self, fetched: LeasedJob) -> None:
         """Acknowledge the job. If its lease is lost, the commit applies nothing."""
         self._add(AckFetched(fetched.token))
         self._preconditions.append(LeaseHeld(fetched.token))
@@ -281,7 +285,7 @@ class WriteTransaction:
         self._locks.append(lock)
         self._preconditions.append(LockHeld(resource, lock.token))
 
-    async def commit(self) -> list[Any]:
+    async def commit(self) -> list[Decoded]:
         """Apply all operations; returns the value of each.
 
         Can be repeated after `NotApplied`, else a second call raises `TransactionClosed`.
@@ -305,7 +309,7 @@ class WriteTransaction:
         self._closed = True
         await self._release_locks()
 
-    async def _apply(self) -> list[Any]:
+    async def _apply(self) -> list[Decoded]:
         batch = checked(Transaction(tuple(self._preconditions), tuple(self._ops)))
         values = list(await self._connection.submit(batch))
         for fetched in self._fetched:

@@ -218,11 +218,13 @@ def _open_unchanged(path: Path) -> sqlite3.Connection:
     return connection
 
 
-def _group_id(connection: sqlite3.Connection, key: tuple[str, str, str]) -> Any:
+def _group_id(connection: sqlite3.Connection, key: tuple[str, str, str]) -> int:
     row = connection.execute("SELECT id FROM job_groups WHERE (state, task, queue) = (?,?,?)", key).fetchone()
     if row:
-        return row[0]
-    return connection.execute("INSERT INTO job_groups (state, task, queue) VALUES (?,?,?)", key).lastrowid
+        return int(row[0])
+    return (
+        connection.execute("INSERT INTO job_groups (state, task, queue) VALUES (?,?,?)", key).lastrowid or 0
+    )
 
 
 def _row(record: Record, group_id: int) -> tuple[object, ...]:

@@ -34,7 +34,7 @@ import trio
 from quorker_core.errors import EXIT_CORRUPT, QuorkerError
 from quorker_core.jobs.commands.urgency import is_renewal
 from quorker_core.member.divergence import Contradicted, Diverged
-from quorker_core.member.effects import Applied, Forward, LevelNeeded, LoadSnapshot, SaveSnapshot
+from quorker_core.member.effects import EntryApplied, Forward, LevelNeeded, LoadSnapshot, SaveSnapshot
 from quorker_core.member.member import (
     HANDLED,
     Member,
@@ -189,7 +189,7 @@ class Driver:
         self._failure: Exception | None = None  # the error of a pump that ran in another task
         self._perform = self._performers()
 
-    def _performers(self) -> dict[type[Any], Callable[[Any], object]]:
+    def _performers(self) -> dict[type, Callable[[Any], object]]:
         links, snapshots, owner = self.links, self._snapshots, self.owner
         return {
             Send: self._send,
@@ -210,7 +210,7 @@ class Driver:
             Diverged: _raise_diverged,
             Fatal: _raise_fatal,
             **dict.fromkeys(HANDLED, _ignore),
-            Applied: self._on_applied,
+            EntryApplied: self._on_applied,
         }
 
     # ------------------------------------------------------------------ for other tasks
@@ -479,7 +479,7 @@ class Driver:
         self.writer.need_level(effect.level)
         self.owner.on_level_needed(effect.level)
 
-    def _on_applied(self, effect: Applied) -> None:
+    def _on_applied(self, effect: EntryApplied) -> None:
         if effect.outcome.finished:
             self.owner.on_finished(effect.outcome.finished)
         if effect.outcome.notices:

@@ -16,6 +16,7 @@ from quorker_core.member.member import Member
 from quorker_core.raft.effects import ConfigChanged, LeaderChanged, Role, RoleChanged
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_transport.clock import monotonic_ms, wall_ms
+from quorker_transport.member.pacing import Recipient
 
 QUERY: Final = "member_history"  # Released clients ask for the events by this name.
 EVENTS_MAX: Final = 500
@@ -49,7 +50,7 @@ class MemberEvent:
 class RecentEvents:
     """Records a member's recent events. `trouble_with` returns why a peer is unreachable, or ""."""
 
-    def __init__(self, member: Member[Any], trouble_with: Callable[[NodeId], str]) -> None:
+    def __init__(self, member: Member[Recipient], trouble_with: Callable[[NodeId], str]) -> None:
         self.events = deque([MemberEvent(wall_ms(), "start")], EVENTS_MAX)
         self.handed_over = ""  # why this member gives up the lead
         self._replica = member.replica

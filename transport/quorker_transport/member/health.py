@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.member import findings as kinds
 from quorker_core.member.findings import Finding
@@ -16,6 +16,7 @@ from quorker_core.member.member import Member
 from quorker_core.raft.messages import NOBODY
 from quorker_transport.connection import Status
 from quorker_transport.member.config import LOW_BYTES
+from quorker_transport.member.pacing import Recipient
 from quorker_transport.network.reachability import out_of_reach
 
 BEHIND_ENTRIES: Final = 10_000
@@ -75,7 +76,7 @@ def _disk_space(status: Status, low_bytes: int) -> Iterator[Finding]:
         yield kinds.DISK_FULL.found(summary, node, remedy=kinds.DISK_LOW.remedy)
 
 
-def member_findings(member: Member[Any], status: Status, low_bytes: int) -> Iterator[Finding]:
+def member_findings(member: Member[Recipient], status: Status, low_bytes: int) -> Iterator[Finding]:
     """Yield the findings about this member and its view of the other members."""
     replica, node = member.replica, status.node_id
     yield from status_findings(status, low_bytes)

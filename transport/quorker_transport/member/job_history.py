@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 import trio
 
@@ -44,6 +44,7 @@ from quorker_core.jobs.queries.rows import HistoryStatusRow, RetentionRow
 from quorker_core.jobs.records.finished import Record
 from quorker_core.member.findings import HISTORY_GAP, Finding
 from quorker_core.member.replica import Replica
+from quorker_core.packing import Decoded
 from quorker_core.wire.records import pack
 from quorker_transport.client.client import Client, open_client
 from quorker_transport.clock import monotonic_ms
@@ -173,7 +174,7 @@ class HistoryService:
 
     # ------------------------------------------------------------------ queries
 
-    async def query(self, name: str, args: Any, from_memory: Callable[[], Any]) -> Any:
+    async def query(self, name: str, args: dict[str, Decoded], from_memory: Callable[[], object]) -> object:
         """Answer a query from memory and disk, or with `from_memory` if it needs no history."""
         if name == STATUS_QUERY:
             return await self._status()
@@ -197,14 +198,16 @@ class HistoryService:
                     return await self._answer_at(address, name, args)
             raise
 
-    async def _answer_here(self, name: str, args: Any, from_memory: Callable[[], Any]) -> Any:
+    async def _answer_here(
+        self, name: str, args: dict[str, Decoded], from_memory: Callable[[], object]
+    ) -> object:
         read = reads.plan(self._replica.store, name, args)
         if read and self.gaps and (job_ids := [args["job_id"]] if "job_id" in args else args.get("job_ids")):
             await self._copy_early(job_ids)
             read = reads.plan(self._replica.store, name, args)
         return from_memory() if read is None else await self._perform(read)
 
-    async def _answer_at(self, address: str, name: str, args: Any) -> Any:
+    async def _answer_at(self, address: str, name: str, args: dict[str, Decoded]) -> object:
         async with self._connect(address) as client:
             ask = partial(client.query, consistency="linearizable")
             try:
@@ -233,7 +236,7 @@ class HistoryService:
             ],
         )
 
-    async def _ask_member(self, given: Any) -> Any:
+    async def _ask_member(self, given: dict[str, Decoded]) -> object:
         """Pass a query on to another member, whose disk may have room for older jobs."""
         member, (name, args) = _argument(given, "member", bounds.TOKEN), _inner_query(given)
         if (address := self._peers().get(member)) is None:
@@ -441,7 +444,7 @@ async def _collect(job_ids: list[str], find: Callable[[list[str]], Awaitable[Fou
     return job_ids
 
 
-def _inner_query(given: Any) -> tuple[str, Any]:
+def _inner_query(given: dict[str, Decoded]) -> tuple[str, Decoded]:
     """Return the name and the arguments of the store's query that another query carries."""
     name, args = _argument(given, "name", bounds.NAME), given.get("args", {})
     catalogue.check(name, args)
@@ -454,7 +457,7 @@ async def _find_at(source: Client, job_ids: Sequence[str], consistency: Consiste
     )
 
 
-def _argument(args: Any, name: str, check: bounds.Check[T]) -> T:
+def _argument(args: dict[str, Decoded], name: str, check: bounds.Check[T]) -> T:
     try:
         return check(args[name])
     except bounds.BadCommand as error:

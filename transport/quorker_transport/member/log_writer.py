@@ -12,7 +12,7 @@ two more fsyncs, so all writes of one second share it.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 import trio
 
@@ -26,6 +26,7 @@ from quorker_transport.clock import monotonic_ms
 from quorker_transport.directory.disk_thread import DiskCall, DiskThread
 from quorker_transport.machine import this_machine
 from quorker_transport.member.events import RecentEvents
+from quorker_transport.member.pacing import Recipient
 from quorker_transport.member.replay_watch import DigestDisk
 from quorker_transport.threads import in_thread
 
@@ -69,7 +70,7 @@ class LogWriter:
 
     def __init__(
         self,
-        member: Member[Any],
+        member: Member[Recipient],
         disk: LogDisk,
         disk_thread: DiskThread,
         recent: RecentEvents,
@@ -199,7 +200,7 @@ class LogWriter:
 class CommitTimer:
     """Measures the time from a leader's write to its commit, for one write at a time."""
 
-    def __init__(self, member: Member[Any]) -> None:
+    def __init__(self, member: Member[Recipient]) -> None:
         self.seconds = Histogram(FAST)
         self.index = 0  # the last entry of the timed write, 0 for none
         self._replica = member.replica

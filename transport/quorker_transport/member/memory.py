@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager
 from dataclasses import asdict
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -27,13 +27,14 @@ from quorker_core.jobs.commands.catalogue import (
     Subscribe,
     encode,
 )
-from quorker_core.jobs.commands.outcome import ApplyResult, Cancelled, Notice, Reply
+from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation, Notice, Reply
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.lifecycle import ENDED
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.findings import FINDINGS_QUERY
 from quorker_core.member.store_health import store_findings
+from quorker_core.packing import Decoded
 from quorker_core.session import check_size
 from quorker_core.session_terms import LEASE_SHARE, Resolve
 from quorker_transport.client.session_driver import JobReceiver, OnCancel, lend_slot
@@ -48,7 +49,7 @@ NO_SESSION: Final = 0
 class MemoryStore:
     """Holds a job store and its manual clock for any number of connections. Times are in ms."""
 
-    def __init__(self, limits: Limits | None = None, wt: int = FIRST_WT) -> None:
+    def __init__(self, limits: StoreLimits | None = None, wt: int = FIRST_WT) -> None:
         self.store = JobStore(limits, level=NEWEST)
         self.store.history.max_bytes = 0  # there is no disk
         self.lt = 0
@@ -83,7 +84,7 @@ class MemoryStore:
         self.maintain()
         return reply
 
-    def _apply_entry(self, session: int, acked_below: int, commands: list[tuple[int, Any]]) -> ApplyResult:
+    def _apply_entry(self, session: int, acked_below: int, commands: list[tuple[int, object]]) -> ApplyResult:
         entry = encode_entry(self.lt, self.wt, [encode_group(session, acked_below, commands)])
         outcome = self.store.apply(self.store.applied_index + 1, entry)
         changed, self._changed = self._changed, trio.Event()
@@ -180,13 +181,13 @@ class MemoryConnection:
     def session_id(self) -> int:
         return self._session_id
 
-    async def submit(self, command: Command, *, timeout: float | None = None) -> Any:
+    async def submit(self, command: Command, *, timeout: float | None = None) -> Decoded:
         """Apply a command and return its value. `timeout` is ignored, because replies come at
         once."""
         await self.wait_healed()
         return self.submit_now(command)
 
-    def submit_now(self, command: Command) -> Any:
+    def submit_now(self, command: Command) -> Decoded:
         """Apply a command and return its value, without needing a trio loop."""
         return _value(self._apply(command))
 
@@ -215,13 +216,13 @@ class MemoryConnection:
         return (self._renewed_lt + self._ttl_ms * LEASE_SHARE - self._memory.lt) / 1000
 
     async def query(
-        self, name: str, args: dict[str, Any], *, consistency: Consistency = "local"
+        self, name: str, args: dict[str, Decoded], *, consistency: Consistency = "local"
     ) -> QueryResult:
         """Run a query. Its value passes through msgpack, as it does on a cluster."""
         await self.wait_healed()
         return QueryResult(self.query_now(name, args), self._memory.store.applied_index, 0)
 
-    def query_now(self, name: str, args: dict[str, Any]) -> Any:
+    def query_now(self, name: str, args: dict[str, Decoded]) -> Decoded:
         """Return the value of `query`, for code without a trio loop."""
         if name == FINDINGS_QUERY:
             return [*map(asdict, store_findings(self._memory.store, self._memory.wt))]
@@ -234,7 +235,21 @@ class MemoryConnection:
     def status_now(self) -> Status:
         index = self._memory.store.applied_index
         level = self._memory.store.level
-        return Status(1, "memory", "leader", 1, 1, (1,), index, index, index, 0, 0, "", level=level)
+        return Status(
+            node_id=1,
+            cluster_id="memory",
+            role="leader",
+            term=1,
+            leader=1,
+            members=(1,),
+            commit_index=index,
+            applied_index=index,
+            last_index=index,
+            lag=0,
+            leader_contact_age_ms=0,
+            faulted="",
+            level=level,
+        )
 
     async def wait_applied(self, index: int) -> None:
         """Wait until everything up to `index` is applied."""
@@ -346,7 +361,7 @@ class MemoryConnection:
             return
         if isinstance(notice.payload, JobGrant):
             self._receiver.on_grants([notice.payload])
-        elif isinstance(notice.payload, Cancelled):
+        elif isinstance(notice.payload, Cancellation):
             self._receiver.on_cancel_notice(notice.payload.token, notice.payload.reason)
         elif notice.kind == "session_closed":
             self._receiver.on_lost(str(notice.payload))
@@ -363,7 +378,7 @@ class MemoryConnection:
         return self._seq
 
 
-def _value(reply: Reply) -> Any:
+def _value(reply: Reply) -> Decoded:
     """Return the value of a reply. Raises `Rejected`."""
     if reply[0] == 0:
         return reply[1]

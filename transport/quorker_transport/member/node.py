@@ -32,6 +32,7 @@ from quorker_core.member.replica import Replica
 from quorker_core.member.silence import Silence
 from quorker_core.member.store_health import QueueRotation, store_findings
 from quorker_core.member.upgrade import Upgrade
+from quorker_core.packing import Decoded
 from quorker_core.raft.effects import DiskWentBack, RejoinChanged
 from quorker_core.raft.messages import NOBODY, DataLoss, NodeId, SnapshotMeta
 from quorker_core.session import SessionConfig
@@ -118,7 +119,7 @@ class Node:
     def is_leader(self) -> bool:
         return self.replica.is_leader
 
-    def submit(self, command: Command, *, timeout: float | None = None) -> Coroutine[Any, Any, Any]:
+    def submit(self, command: Command, *, timeout: float | None = None) -> Coroutine[Any, Any, Decoded]:
         return self.own.submit(command, timeout)
 
     def submit_nowait(self, command: Command, resolve: Resolve) -> None:
@@ -129,7 +130,7 @@ class Node:
         return self.own.lease_seconds
 
     async def query(
-        self, name: str, args: dict[str, Any], *, consistency: Consistency = "local"
+        self, name: str, args: dict[str, Decoded], *, consistency: Consistency = "local"
     ) -> QueryResult:
         await trio.lowlevel.cancel_shielded_checkpoint()  # a series of queries must not stall the member
         if consistency == "linearizable":
@@ -138,7 +139,7 @@ class Node:
             await self.driver.catch_up()
         return await self.query_with_history(name, args)
 
-    async def query_with_history(self, name: str, args: dict[str, Any]) -> QueryResult:
+    async def query_with_history(self, name: str, args: dict[str, Decoded]) -> QueryResult:
         """Answer a query from this member's memory and, if necessary, from its history on disk."""
         value = await self.job_history.query(name, args, lambda: self.query_now(name, args))
         if isinstance(value, QueryResult):
@@ -150,7 +151,7 @@ class Node:
             peer: self.membership.address_of(peer) for peer in self.driver.connected if peer != self.node_id
         }
 
-    def query_now(self, name: str, args: dict[str, Any]) -> QueryResult:
+    def query_now(self, name: str, args: dict[str, Decoded]) -> QueryResult:
         if name == events.QUERY:
             return QueryResult(self._report(), self.replica.store_index, 0)
         if name == FINDINGS_QUERY:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -397,5 +397,5 @@ class ConnectedClient:
 
     def _send_notice(self, notice: Notice) -> None:
         session, kind, payload = notice
-        value: Any = grant_to_wire(payload) if isinstance(payload, JobGrant) else payload
+        value = grant_to_wire(payload) if isinstance(payload, JobGrant) else payload
         self._link.send(requests.NoticeMessage(session, kind, pack(value)))

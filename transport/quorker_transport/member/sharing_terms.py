@@ -11,7 +11,7 @@ import json
 from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Final, cast
 
 from quorker_core.errors import IdentityMismatch
 from quorker_core.wire.handshake import Secret, check_secrets, cluster_id_of
@@ -22,7 +22,7 @@ SHARED: Final = "shared"
 UNKNOWN: Final = "unknown"
 
 
-def terms_of(config: NodeConfig) -> dict[str, Any]:
+def terms_of(config: NodeConfig) -> dict[str, object]:
     """Return the settings as JSON values."""
     tls = config.tls
     return {
@@ -99,9 +99,9 @@ def last_cluster(directory: Path) -> str:
         return ""
 
 
-def _read(line: str) -> dict[str, Any]:
+def _read(line: str) -> dict[str, object]:
     try:
         found = json.loads(line)
     except ValueError:
         return {}
-    return cast("dict[str, Any]", found) if isinstance(found, dict) else {}
+    return cast("dict[str, object]", found) if isinstance(found, dict) else {}

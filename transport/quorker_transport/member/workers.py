@@ -7,7 +7,7 @@ which members of 0.1.0 refuse without harm.
 from __future__ import annotations
 
 from collections.abc import Container, Mapping
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.errors import InvalidInput
 
@@ -21,7 +21,7 @@ class WorkerReports:
     def __init__(self) -> None:
         self._known: dict[int, tuple[str, float]] = {}
 
-    def report(self, given: Mapping[str, Any], sessions: Container[int]) -> None:
+    def report(self, given: Mapping[str, object], sessions: Container[int]) -> None:
         """Store a worker's report. Raises `InvalidInput` if it is malformed."""
         match given:
             case {"session": int(session), "version": str(version), "memory_mib": int() | float() as memory}:

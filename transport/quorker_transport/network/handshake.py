@@ -5,10 +5,10 @@ Also checks that a member's certificate names the member.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 import trio
 
@@ -36,6 +36,7 @@ from quorker_transport.network.stream import (
     pipe_over,
 )
 from quorker_transport.network.tls import (
+    Certificate,
     Tls,
     TlsPipe,
     certificate_names,
@@ -223,9 +224,7 @@ async def _next_frame(pipe: Pipe, reader: FrameReader) -> Frame:
     return frame
 
 
-def _certified(
-    admit: Admit, certificate: Mapping[str, Any], host_of: Callable[[NodeId], str | None]
-) -> Admit:
+def _certified(admit: Admit, certificate: Certificate, host_of: Callable[[NodeId], str | None]) -> Admit:
     """Return `admit`, preceded by a check that a member's certificate names that member."""
 
     def judge(hello: Hello) -> Refusal | None:

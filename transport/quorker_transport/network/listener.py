@@ -289,7 +289,7 @@ class Listener:
 
     async def serve(
         self,
-        listeners: Sequence[trio.abc.Listener[Any]],
+        listeners: Sequence[trio.abc.Listener[trio.abc.Stream]],
         *,
         private: bool = False,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,

@@ -14,12 +14,15 @@ from dataclasses import dataclass
 from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, TypeAlias
 
 from quorker_core.errors import ConfigurationError
 from quorker_core.raft.messages import NodeId
 from quorker_transport.network.credential_files import FromFiles
 from quorker_transport.network.stream import WRITE_BYTES, ConnectionLost, Pipe
+
+Certificate: TypeAlias = Mapping[str, Any]
+"""The fields of a certificate, as `ssl.SSLObject.getpeercert` returns them."""
 
 RECORD_BYTES: Final = 16 << 10  # the most data in one TLS record
 NODE_NAME: Final = "quorker-node-"
@@ -132,7 +135,7 @@ class TlsPipe:
         """Return the alert of a failed handshake. It is empty if the other side uses no TLS."""
         return self._outgoing.read()
 
-    def peer_certificate(self) -> Mapping[str, Any]:
+    def peer_certificate(self) -> Certificate:
         return self._ssl.getpeercert() or {}
 
     async def receive(self) -> bytes:
@@ -190,7 +193,7 @@ def distrust_in(error: BaseException) -> str:
     return ""
 
 
-def certificate_names(certificate: Mapping[str, Any]) -> tuple[str, ...]:
+def certificate_names(certificate: Certificate) -> tuple[str, ...]:
     """Return the DNS names (lower case) and IP addresses in a verified certificate."""
     names: list[str] = []
     for kind, value in certificate.get("subjectAltName", ()):
@@ -201,7 +204,7 @@ def certificate_names(certificate: Mapping[str, Any]) -> tuple[str, ...]:
     return tuple(names)
 
 
-def names_node(certificate: Mapping[str, Any], node: NodeId, host: str | None) -> bool:
+def names_node(certificate: Certificate, node: NodeId, host: str | None) -> bool:
     """Return whether this certificate is valid for `node` at `host`.
 
     A certificate with names `quorker-node-N` is valid for exactly these nodes, any other for its

@@ -74,7 +74,15 @@ class FuzzOptions:
         seeds = SEEDS if self.seeds is None and self.time is None else self.seeds
         jobs = self.jobs or min(JOBS_MAX, os.cpu_count() or 1)
         start = checked_seed(self.start, "--start")
-        return FuzzPlan(profiles, seeds, start, self.time, jobs, self.keep_going, self.require_functions)
+        return FuzzPlan(
+            profiles=profiles,
+            seeds=seeds,
+            start=start,
+            seconds=self.time,
+            jobs=jobs,
+            keep_going=self.keep_going,
+            watches_functions=self.require_functions,
+        )
 
     def begin(self) -> Totals:
         """Return the totals of earlier runs. Raises `InvalidInput` if results cannot be written."""

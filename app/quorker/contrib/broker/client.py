@@ -26,8 +26,8 @@ from quorker.runtime.unsupported import refuse_green_threads
 from quorker.values.checks import author_or_default
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import Command, EnqueueFollowUps, EnqueueJobs, NewJob
-from quorker_core.jobs.commands.outcome import Value
 from quorker_core.jobs.queries.rows import JobDetailRow, StateRow
+from quorker_core.packing import Decoded
 from quorker_transport.client.client import Client, open_client
 from quorker_transport.client.direct_sender import DirectSender
 from quorker_transport.connection import Consistency
@@ -103,10 +103,10 @@ class ClusterClient:
         result: T = self.gateway.request_blocking(RunThere(function))
         return result
 
-    def submit(self, command: Command, timeout: float | None = None) -> Value:
+    def submit(self, command: Command, timeout: float | None = None) -> Decoded:
         return self.gateway.request_blocking(SubmitOne(command, timeout))
 
-    def submit_patiently(self, command: Command) -> Value:
+    def submit_patiently(self, command: Command) -> Decoded:
         """Submit a command that stores the output of a running task. Failing would waste the task's
         work, so this method waits up to a minute for a majority, and for capacity in a full store.
         """
@@ -161,7 +161,7 @@ class ClusterClient:
         job = self.query("job_details", "linearizable", job_id=job_id)
         return [] if job is None else JobDetailRow.of(job).history
 
-    def query(self, name: str, consistency: Consistency = "local", **args: object) -> Value:
+    def query(self, name: str, consistency: Consistency = "local", **args: object) -> Decoded:
         return self.gateway.request_blocking(QueryRequest(name, args, consistency))
 
     def broadcast(self, topic: str, data: bytes) -> None:

@@ -24,11 +24,10 @@ from quorker_core.jobs.commands.catalogue import (
     Transaction,
 )
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER, RetryPolicy
-from quorker_core.jobs.commands.outcome import Value
 from quorker_core.jobs.operators.statistics import COUNTED, DAY_TTL_MS, HOUR_MS, HOUR_TTL_MS, bucket_names
 from quorker_core.jobs.records.lifecycle import DELETED, ENQUEUED, FAILED, QUARANTINED
 from quorker_core.jobs.storage_api.commands import StorageCall
-from quorker_core.packing import UserValue
+from quorker_core.packing import Decoded, UserValue
 from quorker_core.wire.records import pack
 from quorker_transport.clock import wall_ms
 
@@ -86,7 +85,7 @@ def message_args(owner: str, labels: Mapping[str, str], message: object) -> byte
 
 
 def message_job(
-    task: str, args: bytes, queue: str, message_id: str, priority: UserValue, **timing: Value
+    task: str, args: bytes, queue: str, message_id: str, priority: UserValue, **timing: Decoded
 ) -> NewJob:
     """Return the job of a message, tagged with the message's id. `timing` has `NewJob` fields."""
     return NewJob(
@@ -117,7 +116,13 @@ def _priority(value: UserValue) -> int:
 def failed(grant: JobGrant, failure: Failure, retry_ms: int | None = None) -> FailJob:
     """Return the command that fails a job for good, or runs it again after `retry_ms`."""
     return FailJob(
-        grant.job_id, grant.token, failure.kind, failure.message, failure.trace, retry_ms is None, retry_ms
+        job_id=grant.job_id,
+        token=grant.token,
+        error_type=failure.kind,
+        message=failure.message,
+        trace=failure.trace,
+        final=retry_ms is None,
+        delay_ms=retry_ms,
     )
 
 

@@ -39,8 +39,8 @@ from quorker_core.jobs.commands.catalogue import (
     ReleaseJob,
 )
 from quorker_core.jobs.commands.new_job import grant_from_wire
-from quorker_core.jobs.commands.outcome import Value
 from quorker_core.jobs.records.lifecycle import ENQUEUED
+from quorker_core.packing import Decoded
 
 if TYPE_CHECKING:
     from quorker.contrib.broker.client import ClusterClient
@@ -77,7 +77,7 @@ class QueueLengths:
         )
 
 
-def _as_kombu(request: Callable[..., Value], *args: object) -> Value:
+def _as_kombu(request: Callable[..., Decoded], *args: object) -> Decoded:
     """Call a function, and convert errors of the cluster to kombu's `OperationalError`."""
     try:
         return request(*args)
@@ -163,7 +163,7 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
         make_space = partial(messages.evict_replies, self.cluster)
         self.cluster.enqueue(jobs, is_follow_up=is_follow_up, make_space=make_space)
 
-    def _submit(self, command: Command) -> Value:
+    def _submit(self, command: Command) -> Decoded:
         return _as_kombu(self.cluster.submit, command)
 
     def _type_of(self, exchange: str) -> str:

@@ -23,7 +23,7 @@ from quorker.errors import BadPayload
 from quorker.values.payload import decode_call, decode_result
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import DeleteJob, EditJob, JobGrant, NewJob, RequeueJob
-from quorker_core.jobs.commands.new_job import StartRules
+from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.queries.rows import JobDetailRow, JobPage
 from quorker_core.jobs.records.lifecycle import ENQUEUED, SCHEDULED, WAITING
 from quorker_core.wire.records import pack
@@ -51,7 +51,7 @@ def job_of(message: Envelope, queue: str) -> NewJob:
     task, start = str(headers.get("task") or NO_TASK), None
     if task == NO_TASK and (backend := _rpc_backend(properties)) is not None:
         task, within_ms = REPLY_TASK, whole_ms("result_expires", (backend.expires or 0) * 1000)
-        start = StartRules(within_ms=within_ms)
+        start = StartOptions(within_ms=within_ms)
     task_id, priority = str(headers.get("id") or ""), properties.get("priority")
     return message_job(
         task, _args_of(message), queue, task_id, priority, at_wt=_due_wt(headers.get("eta")), start=start

@@ -68,7 +68,15 @@ def message_of(grant: JobGrant, queue_name: str) -> AnyMessage:
     args, kwargs = decode_call(grant.args)
     if MESSAGE_HEADER in grant.headers:
         return Message.decode(kwargs.get("message", b""))
-    return Message(queue_name, grant.task, tuple(args), kwargs, {}, grant.job_id, grant.created_wt)
+    return Message(
+        queue_name=queue_name,
+        actor_name=grant.task,
+        args=tuple(args),
+        kwargs=kwargs,
+        options={},
+        message_id=grant.job_id,
+        message_timestamp=grant.created_wt,
+    )
 
 
 def retry_options(

@@ -133,7 +133,7 @@ MATCHING: Final = _request(
 STORE_LIMITS: Final = dict.fromkeys(get_type_hints(StoreLimitsRow), WHOLE)
 NEW_STORE_LIMITS: Final = _request((), **STORE_LIMITS)
 JOB: Final = _row(
-    rows.JobRow,
+    rows.JobSummaryRow,
     "id task queue state args kwargs priority created_wt created_at state_at due_at failures tags",
     state=_or_null({"enum": list(STATES)}),
     args=_or_null(_list({})),

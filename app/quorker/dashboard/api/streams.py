@@ -27,7 +27,7 @@ from quorker.records import result_value
 from quorker.values.hidden import shown_values
 from quorker.values.printable import printable
 from quorker_core.errors import QuorkerError
-from quorker_core.jobs.queries.rows import JobRow
+from quorker_core.jobs.queries.rows import JobSummaryRow
 
 INTERVAL_SECONDS: Final = 1.0
 SILENT_SECONDS: Final = 15.0  # After this silence, an empty event keeps the connection open.
@@ -101,7 +101,7 @@ async def _events(sources: Sources, changes: JobChanges, wanted: JobSearch) -> A
         await trio.sleep(INTERVAL_SECONDS)
 
 
-def _event_texts(rows: Sequence[JobRow], wanted: JobSearch) -> list[str]:
+def _event_texts(rows: Sequence[JobSummaryRow], wanted: JobSearch) -> list[str]:
     return [f"event: job\ndata: {to_json(document(row))}\n\n" for row in rows if wanted.matches_names(row)]
 
 
@@ -117,16 +117,16 @@ async def export_lines(request: SiteRequest) -> Response:
     return await _export(request, "application/jsonl", "", _json_lines)
 
 
-Encoder: TypeAlias = Callable[[SiteRequest, Sequence[JobRow]], Awaitable[tuple[str, int]]]
+Encoder: TypeAlias = Callable[[SiteRequest, Sequence[JobSummaryRow]], Awaitable[tuple[str, int]]]
 """Returns the text for the first of some rows, and how many rows that text has."""
 
 
-async def _csv_rows(request: SiteRequest, rows: Sequence[JobRow]) -> tuple[str, int]:
+async def _csv_rows(request: SiteRequest, rows: Sequence[JobSummaryRow]) -> tuple[str, int]:
     results = await request.run(reads.results([row.id for row in rows]))
     return await request.sources.compute(lambda: _csv_text(map(_cells, rows, results))), len(results)
 
 
-async def _json_lines(request: SiteRequest, rows: Sequence[JobRow]) -> tuple[str, int]:
+async def _json_lines(request: SiteRequest, rows: Sequence[JobSummaryRow]) -> tuple[str, int]:
     text = await request.sources.compute(lambda: "".join(to_json(document(row)) + "\n" for row in rows))
     return text, len(rows)
 
@@ -151,7 +151,9 @@ async def _export(request: SiteRequest, media: str, head: str, encode: Encoder) 
     return _Stream(EXPORTS, chunks(), media, {"Content-Disposition": "attachment"})
 
 
-async def _encoded(request: SiteRequest, rows: Sequence[JobRow], encode: Encoder) -> AsyncGenerator[str]:
+async def _encoded(
+    request: SiteRequest, rows: Sequence[JobSummaryRow], encode: Encoder
+) -> AsyncGenerator[str]:
     rows = [await request.run(reads.with_all_arguments(row)) for row in rows]
     while rows:
         text, count = await encode(request, rows)
@@ -159,9 +161,9 @@ async def _encoded(request: SiteRequest, rows: Sequence[JobRow], encode: Encoder
         yield text
 
 
-def _groups(rows: Sequence[JobRow]) -> list[list[JobRow]]:
+def _groups(rows: Sequence[JobSummaryRow]) -> list[list[JobSummaryRow]]:
     """Split rows into groups with about `CHUNK_BYTES` of arguments each."""
-    groups: list[list[JobRow]] = []
+    groups: list[list[JobSummaryRow]] = []
     size = CHUNK_BYTES
     for row in rows:
         if size >= CHUNK_BYTES:
@@ -178,7 +180,7 @@ def _csv_text(rows: Iterable[Sequence[object]]) -> str:
     return text.getvalue()
 
 
-def _cells(job: JobRow, result: bytes | None) -> list[object]:
+def _cells(job: JobSummaryRow, result: bytes | None) -> list[object]:
     args, kwargs = shown_values(job)
     cells = (
         *(job.id, printable(job.state or ""), job.task, json_text(args), json_text(kwargs)),

@@ -23,7 +23,7 @@ from quorker.dashboard.routing import SiteRequest, route
 from quorker.values.failure import error_line
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.bounds import ERROR_TYPE_CHARS_MAX
-from quorker_core.jobs.queries.rows import JobRow, StateRow
+from quorker_core.jobs.queries.rows import JobSummaryRow, StateRow
 from quorker_core.jobs.records.lifecycle import (
     AWAITING,
     DELETED,
@@ -165,7 +165,7 @@ def is_searchable(error_type: str) -> bool:
     return 0 < len(error_type) <= ERROR_TYPE_CHARS_MAX
 
 
-async def _same_failures(request: SiteRequest, job: JobRow) -> tuple[str, int | None]:
+async def _same_failures(request: SiteRequest, job: JobSummaryRow) -> tuple[str, int | None]:
     """Return the search for jobs of the same task that failed with the same type of error, and the
     number of other such jobs, which is None if there are too many to count."""
     if not job.error or not is_searchable(job.error[0]):

@@ -21,7 +21,7 @@ from quorker.dashboard.pages.pausing import RECURRING_PAUSING
 from quorker.dashboard.pages.rendering import one_page, page, redirect
 from quorker.dashboard.routing import SiteRequest, route
 from quorker.recurring import coming_slots, managing_app, zone_of
-from quorker_core.jobs.queries.rows import JobRow, RecurringRow
+from quorker_core.jobs.queries.rows import JobSummaryRow, RecurringRow
 from quorker_core.jobs.records.lifecycle import FAILED, SUCCEEDED
 from quorker_core.jobs.schedules.cron import BadSchedule, mistakes, next_clock_change, slots
 from quorker_transport.clock import wall_ms
@@ -39,7 +39,7 @@ YEAR_MS: Final = 366 * DAY_MS
 class RunBar:
     """A finished job as a bar, whose height shows how long the job ran."""
 
-    job: JobRow
+    job: JobSummaryRow
     ran_ms: int
     height: float
 
@@ -116,7 +116,7 @@ async def _details(request: SiteRequest, row: RecurringRow, now_wt: int) -> Deta
     return Details(mistakes(row.cron), next_runs_wt, clock_warning(row, now_wt), _runs(jobs))
 
 
-def _runs(jobs: Sequence[JobRow]) -> list[RunBar]:
+def _runs(jobs: Sequence[JobSummaryRow]) -> list[RunBar]:
     """Return the bars of the finished jobs, the oldest first."""
     ended = [row for row in reversed(jobs) if row.state in (SUCCEEDED, FAILED)]
     durations = [ms if isinstance(ms := row.data.get("duration_ms"), int) else 0 for row in ended]

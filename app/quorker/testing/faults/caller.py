@@ -47,7 +47,7 @@ from quorker.values.payload import decode_call
 from quorker.values.typed_values import packed_result, typed_arguments
 from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done
-from quorker_core.jobs.commands.outcome import Value
+from quorker_core.packing import Decoded
 from quorker_transport.member.memory import MemoryConnection
 
 T = TypeVar("T")
@@ -188,12 +188,12 @@ class Caller:
 
     # ------------------------------------------------------------------ what it waits for
 
-    async def perform(self, request: Request) -> Value:
+    async def perform(self, request: Request) -> Decoded:
         """Carry out a request, once the store can be reached."""
         await self.process.connection.wait_healed()
         return await self.process.gateway.request_among_jobs(request)
 
-    def perform_blocking(self, request: Request) -> Value:
+    def perform_blocking(self, request: Request) -> Decoded:
         return self.wait(partial(self.perform, request))
 
     def wait(self, step: Callable[[], Awaitable[T]]) -> T:

@@ -20,8 +20,7 @@ from quorker.values.folders import load
 from quorker.values.payload import decode_call
 from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.commands.catalogue import EnqueueBatch, EnqueueJobs, NewJob, ReleaseLock, WriteStep
-from quorker_core.jobs.commands.outcome import Value
-from quorker_core.packing import UserValue
+from quorker_core.packing import Decoded, UserValue
 
 CLEAN_UPS: Final = frozenset({"close", "aclose", "rollback", "__exit__", "__aexit__"})
 """No faults are injected into these cleanup methods. Dead simulated processes call them too,
@@ -175,7 +174,7 @@ class WorldGateway:
         self._of_test = of_test
         self._thread = threading.get_ident()
 
-    async def request(self, ask: Request) -> Value:
+    async def request(self, ask: Request) -> Decoded:
         caller = self._caller()
         if caller is None:
             return await self._of_test.request(ask)
@@ -184,7 +183,7 @@ class WorldGateway:
         with _observed(caller, ask):
             return await caller.perform(ask)
 
-    def request_blocking(self, ask: Request) -> Value:
+    def request_blocking(self, ask: Request) -> Decoded:
         caller = self._caller()
         if caller is None:
             return self._of_test.request_blocking(ask)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated
 
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BatchId, Duration, Name, Token
@@ -10,14 +10,14 @@ from quorker_core.jobs.commands.declaration import Command, Urgency, declare
 from quorker_core.jobs.commands.new_job import NewJob, new_job_from_wire
 
 
-def _member(wire: Any) -> NewJob:
+def _member(wire: object) -> NewJob:
     job = new_job_from_wire(wire)
     if job.batch_id:
         bounds.refuse("member of a batch", "must not name a batch: it belongs to the new one")
     return job
 
 
-def _callback(wire: Any) -> NewJob:
+def _callback(wire: object) -> NewJob:
     job = new_job_from_wire(wire)
     if job.parent_id or job.batch_id or job.on == "deleted":
         bounds.refuse(

@@ -18,7 +18,7 @@ from quorker_core.jobs.operators.control import cancel_all
 from quorker_core.jobs.options.continuations import delete_waiting
 from quorker_core.jobs.options.enqueue import check_targets, make_jobs, parent_of
 from quorker_core.jobs.options.unique_keys import is_taken
-from quorker_core.jobs.records.ordered import Timeline
+from quorker_core.jobs.records.ordered import OrderedIds
 from quorker_core.jobs.tables import Tables
 
 KEPT_BATCH_MS: Final = 24 * 3600 * 1000
@@ -85,7 +85,7 @@ def cancel_batch(tables: Tables, command: CancelBatch) -> Reply:
     the next command or None."""
     if command.batch_id not in tables.batches:
         return rejected("not_found", f"there is no batch {command.batch_id}")
-    members = tables.index.batches.get(command.batch_id, Timeline())
+    members = tables.index.batches.get(command.batch_id, OrderedIds())
     limit = tables.limits.piece
     page = list(islice(members.after(command.after), limit))
     cancelled = cancel_all(tables, [tables.jobs[job_id] for _, job_id in page], "deleted with its batch")

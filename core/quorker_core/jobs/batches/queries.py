@@ -11,7 +11,7 @@ from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.queries.form import PageChoice, query
 from quorker_core.jobs.queries.jobs import page_by_creation, summary
 from quorker_core.jobs.queries.rows import BatchJobRow, BatchPage, BatchPart, BatchRow, CallbackRow, JobPage
-from quorker_core.jobs.records.ordered import Timeline
+from quorker_core.jobs.records.ordered import OrderedIds
 from quorker_core.jobs.tables import Tables
 
 AnyBatchId: TypeAlias = Annotated[str, bounds.text("batch id", 1, 64)]
@@ -74,7 +74,7 @@ def batch_graph(
     """Return the first `count` members in order of creation, then at most as many jobs that wait
     for one of them, then the callbacks: each with its `parent_id` and its `part` in the graph."""
     members = PageChoice(count=count, newest_first=False).ids_in(
-        tables.index.batches.get(batch_id) or Timeline()
+        tables.index.batches.get(batch_id) or OrderedIds()
     )
     known = set(members)
     children = (child for member in members for child in tables.continuations.children.get(member, ()))

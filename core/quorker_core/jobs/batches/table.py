@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.kernel.job_table import Jobs
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, QUARANTINED, SUCCEEDED
-from quorker_core.jobs.records.ordered import Timeline, Timers
+from quorker_core.jobs.records.ordered import OrderedIds, Timers
 from quorker_core.jobs.records.table import FrozenRows, RowReaders, Table, require
+from quorker_core.packing import Decoded
 
 PENDING: Final = "Pending"
 
@@ -71,7 +72,7 @@ class Batches(dict[str, JobBatch], Table):
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
-        self.by_creation = Timeline()
+        self.by_creation = OrderedIds()
         self.expiry = Timers()
 
     def add(self, batch: JobBatch) -> None:
@@ -100,7 +101,7 @@ class Batches(dict[str, JobBatch], Table):
     def readers(self) -> RowReaders:
         return {BATCH_ROW: self._read}
 
-    def _read(self, *fields: Any) -> None:
+    def _read(self, *fields: Decoded) -> None:
         batch = JobBatch(*fields)
         require(batch.id not in self, "a batch twice")
         self.add(batch)

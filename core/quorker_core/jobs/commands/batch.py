@@ -10,11 +10,12 @@ wire form, so that a bad one does not affect the others.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from quorker_core import packing
 from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands.bounds import INSTANT_MAX, INT64_MAX, SEQUENCE_MAX
+from quorker_core.packing import Decoded
 
 
 class BadEntry(ValueError):
@@ -34,21 +35,21 @@ class CommandGroup(NamedTuple):
 
     session: int
     acked_below: int
-    commands: list[Any]
+    commands: list[Decoded]
 
 
 def encode_entry(lt: int, wt: int, groups: Sequence[bytes]) -> bytes:
     return packing.packb((lt, wt, groups))
 
 
-def encode_group(session: int, acked_below: int, commands: Sequence[tuple[int, Any]]) -> bytes:
+def encode_group(session: int, acked_below: int, commands: Sequence[tuple[int, object]]) -> bytes:
     return packing.packb((session, acked_below, commands))
 
 
-def _numbers_and_array(data: bytes, what: str) -> tuple[int, int, list[Any]]:
+def _numbers_and_array(data: bytes, what: str) -> tuple[int, int, list[Decoded]]:
     """Unpack two integers and an array. A `match` would take ten times as long as the unpacking."""
     try:
-        found: Any = packing.unpackb(data, strict_map_key=False)
+        found: Decoded = packing.unpackb(data, strict_map_key=False)
     except packing.ERRORS as error:
         raise BadEntry(f"not msgpack: {type(error).__name__}") from None
     if type(found) is not list or len(found) != 3:  # pyright: ignore[reportUnknownArgumentType]  # the element type is unknown
@@ -80,7 +81,7 @@ def decode_group(data: bytes) -> CommandGroup:
     return group
 
 
-def decode_command(data: bytes) -> Any:
+def decode_command(data: bytes) -> Decoded:
     """Return the unchecked wire form of one packed command, or None if it is not msgpack."""
     try:
         return packing.unpackb(data, strict_map_key=False)
@@ -88,9 +89,9 @@ def decode_command(data: bytes) -> Any:
         return None
 
 
-def decode_numbered(commands: list[Any]) -> list[Any]:
+def decode_numbered(commands: list[Decoded]) -> list[Decoded]:
     """Return the checked [sequence, wire form] pairs of a group."""
-    item: Any
+    item: Decoded
     for item in commands:
         if type(item) is not list or len(item) != 2:  # pyright: ignore[reportUnknownArgumentType]  # the element type is unknown
             raise BadEntry("not [sequence, command]")

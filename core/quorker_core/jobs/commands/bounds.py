@@ -7,14 +7,16 @@ the first level: see `widened`.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from functools import cache, lru_cache
 from math import isnan
 from typing import Annotated, Any, Final, Literal, NoReturn, TypeAlias, TypeVar, get_args
 
+from quorker_core.packing import Decoded
+
 T = TypeVar("T")
-Check: TypeAlias = Callable[[Any], T]
+Check: TypeAlias = Callable[[object], T]
 Pairs: TypeAlias = tuple[tuple[str, str | None], ...]
 
 INT64_MAX: Final = 2**63 - 1
@@ -55,7 +57,7 @@ WIDE_QUEUE_CHARS_MAX: Final = 200
 
 FIRST_LEVEL: Final = 3
 decoding_level: Final = ContextVar("decoding_level", default=INT64_MAX)
-"""Holds the level of the store that is decoding a command. By default, the newest rules apply."""
+"""Holds the level of the store that is decoding a command. By default, the newest level applies."""
 
 
 class BadCommand(ValueError):
@@ -73,7 +75,7 @@ def refuse(what: str, why: str) -> NoReturn:
 def whole(what: str, low: int, high: int) -> Check[int]:
     """Return a check for an integer from `low` to `high`. It refuses booleans."""
 
-    def check(value: Any) -> int:
+    def check(value: object) -> int:
         if type(value) is not int or not low <= value <= high:
             refuse(what, f"must be a whole number from {low} to {high}")
         return value
@@ -82,7 +84,7 @@ def whole(what: str, low: int, high: int) -> Check[int]:
 
 
 def flag(what: str) -> Check[bool]:
-    def check(value: Any) -> bool:
+    def check(value: object) -> bool:
         if type(value) is not bool:
             refuse(what, "must be true or false")
         return value
@@ -94,7 +96,7 @@ def real(what: str) -> Check[float]:
     """Return a check for a float. It refuses NaN, which cannot be sorted, and turns -0.0 into
     0.0."""
 
-    def check(value: Any) -> float:
+    def check(value: object) -> float:
         if type(value) is int and -(2**53) <= value <= 2**53:
             return float(value)
         if type(value) is not float or isnan(value):
@@ -108,7 +110,7 @@ def text(what: str, low: int, high: int) -> Check[str]:
     """Return a check for a string of low..high characters that can be encoded (no lone
     surrogates)."""
 
-    def check(value: Any) -> str:
+    def check(value: object) -> str:
         if type(value) is not str or not low <= len(value) <= high:
             refuse(what, f"must be text of {low} to {high} characters")
         if not value.isascii():
@@ -130,7 +132,7 @@ def matching(what: str, pattern: str, high: int, low: int = 1) -> Check[str]:
     Results are cached, as names repeat."""
     matches = _remembering(pattern, low, high)
 
-    def check(value: Any) -> str:
+    def check(value: object) -> str:
         if type(value) is not str or not matches(value):
             refuse(what, f"must be {low} to {high} characters of {pattern}")
         return value
@@ -150,7 +152,7 @@ def _remembering(pattern: str, low: int, high: int) -> Callable[[str], bool]:
 
 
 def binary(what: str, high: int) -> Check[bytes]:
-    def check(value: Any) -> bytes:
+    def check(value: object) -> bytes:
         if type(value) is not bytes or len(value) > high:
             refuse(what, f"must be at most {high} bytes")
         return value
@@ -166,13 +168,13 @@ def widened(narrow: Check[T], wide: Check[T]) -> Check[T]:
 def maybe(check_value: Check[T]) -> Check[T | None]:
     """Return a check that also accepts None."""
 
-    def check(value: Any) -> T | None:
+    def check(value: object) -> T | None:
         return None if value is None else check_value(value)
 
     return check
 
 
-def array(what: str, value: Any) -> Any:
+def array(what: str, value: object) -> Sequence[Decoded]:
     """Return the value if it is a list or a tuple, and refuse it otherwise."""
     if type(value) is not list and type(value) is not tuple:
         refuse(what, "must be an array")
@@ -182,7 +184,7 @@ def array(what: str, value: Any) -> Any:
 def many(what: str, check_item: Check[T], low: int, high: int) -> Check[tuple[T, ...]]:
     """Return a check for an array of low..high items, each of which passes `check_item`."""
 
-    def check(value: Any) -> tuple[T, ...]:
+    def check(value: object) -> tuple[T, ...]:
         items = array(what, value)
         if not low <= len(items) <= high:
             refuse(what, f"must have {low} to {high} items")
@@ -192,7 +194,7 @@ def many(what: str, check_item: Check[T], low: int, high: int) -> Check[tuple[T,
 
 
 def pair(what: str, check_name: Check[str], check_value: Check[T]) -> Check[tuple[str, T]]:
-    def check(value: Any) -> tuple[str, T]:
+    def check(value: object) -> tuple[str, T]:
         items = array(what, value)
         if len(items) != 2:
             refuse(what, "must be pairs of name and value")
@@ -201,12 +203,12 @@ def pair(what: str, check_name: Check[str], check_value: Check[T]) -> Check[tupl
     return check
 
 
-def word(what: str, kind: Any) -> Check[Any]:
+def word(what: str, kind: object) -> Check[Any]:
     """Return a check for one of the words of a `Literal`."""
     known: tuple[str, ...] = get_args(kind)
     why = f"must be {', '.join(known[:-1])} or {known[-1]}"
 
-    def check(value: Any) -> str:
+    def check(value: object) -> str:
         if type(value) is not str or value not in known:
             refuse(what, why)
         return value
@@ -239,7 +241,7 @@ _ANY_ID: Final = matching("job id", "[A-Za-z0-9_-]", 64)
 MAYBE_JOB_ID: Final = matching("job id", "[A-Za-z0-9_-]", 64, low=0)
 
 
-def job_id(value: Any) -> str:
+def job_id(value: object) -> str:
     """Check a job id that the store generated or a caller chose."""
     if type(value) is str and len(value) == 13 and value.isalnum() and value.isascii():
         return value
@@ -285,7 +287,7 @@ ALL_TENANTS: Final = "*"
 _TENANT_NAME: Final = text("tenant", 0, NAME_CHARS_MAX)
 
 
-def tenant(value: Any) -> str:
+def tenant(value: object) -> str:
     """Check the tenant of a job, which is empty if the job has none."""
     if value == ALL_TENANTS:
         refuse("tenant", f"must not be {ALL_TENANTS}, which names the defaults of all tenants")
@@ -295,7 +297,7 @@ def tenant(value: Any) -> str:
 TENANT: Final[Check[str]] = tenant
 
 
-def task_names(value: Any) -> tuple[str, ...]:
+def task_names(value: object) -> tuple[str, ...]:
     """Check the task names that a worker declares, including their total length."""
     names = _TASKS(value)
     if sum(map(len, names)) > TASK_NAMES_CHARS_MAX:
@@ -303,7 +305,7 @@ def task_names(value: Any) -> tuple[str, ...]:
     return names
 
 
-def tokens(value: Any) -> tuple[int, ...]:
+def tokens(value: object) -> tuple[int, ...]:
     """Check an array of tokens, without a function call for each item."""
     items = array("tokens", value)
     if len(items) > JOBS_PER_COMMAND_MAX or {*map(type, items)} != {int}:
@@ -311,7 +313,7 @@ def tokens(value: Any) -> tuple[int, ...]:
     return tuple(items)
 
 
-def small_results(value: Any) -> tuple[bytes, ...]:
+def small_results(value: object) -> tuple[bytes, ...]:
     items = array("results", value)
     if {*map(type, items)} != {bytes} or sum(map(len, items)) > RESULT_BYTES_MAX:
         refuse("results", f"must be at most {RESULT_BYTES_MAX} bytes together")

@@ -8,7 +8,6 @@ pass: the handlers rely on it.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
 
 from quorker_core.jobs.batches.commands import *
 from quorker_core.jobs.commands import bounds
@@ -35,13 +34,13 @@ def encode(command: Command) -> Wire:
     return to_wire(command)
 
 
-def decode(wire: Any, known: Mapping[int, type[Command]] = COMMANDS) -> Command:
+def decode(wire: object, known: Mapping[int, type[Command]] = COMMANDS) -> Command:
     """Return the command of a wire form. Raises only `BadCommand`, with the reason."""
     command: Command = from_numbered("command", wire, known)
     return command
 
 
-def decode_at(level: int, wire: Any, known: Mapping[int, type[Command]]) -> Command:
+def decode_at(level: int, wire: object, known: Mapping[int, type[Command]]) -> Command:
     """Decode a command with the bounds and the fields of a level."""
     before = bounds.decoding_level.set(level)
     try:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from math import isfinite
-from typing import Annotated, Any, Final, NamedTuple, TypeAlias
+from typing import Annotated, Final, NamedTuple, TypeAlias
 
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import JobId, Token, refuse
@@ -87,19 +87,17 @@ LINE: Final = bounds.text("line", 0, LINE_CHARS_MAX)
 _MESSAGE: Final = bounds.text("message", 0, PROGRESS_CHARS_MAX)
 
 
-def amount(value: Any) -> Amount:
+def amount(value: object) -> Amount:
     """Check that an amount of progress is a 64-bit integer or a finite float."""
-    is_whole = type(value) is int and abs(value) <= bounds.INT64_MAX
-    if not is_whole and not (type(value) is float and isfinite(value)):
-        refuse("progress", "must be a finite number")
-    found: Amount = value
-    return found
+    if (type(value) is int and abs(value) <= bounds.INT64_MAX) or (type(value) is float and isfinite(value)):
+        return value
+    refuse("progress", "must be a finite number")
 
 
 _MAYBE_AMOUNT: Final = bounds.maybe(amount)
 
 
-def progress_from_wire(value: Any) -> ProgressReport | None:
+def progress_from_wire(value: object) -> ProgressReport | None:
     """Return the checked (done, total, message), or None if no progress is reported."""
     if value is None:
         return None

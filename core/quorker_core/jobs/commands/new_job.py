@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from operator import attrgetter, is_, itemgetter
-from typing import Annotated, Any, Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import (
@@ -75,7 +75,7 @@ class RetentionByEnd(NamedTuple):
     failed_ms: Duration = 0
 
 
-class StartRules(NamedTuple):
+class StartOptions(NamedTuple):
     """Holds the concurrency limit, rate limit and start deadline of a job. 0 means no limit.
 
     At most `limit` jobs with the same `key` run at a time. At most `rate` such jobs start in
@@ -109,12 +109,12 @@ class StartRules(NamedTuple):
         return -(-self.rate_ms * 1000 // self.rate)
 
 
-def retry_policy_from_wire(value: Any) -> RetryPolicy:
+def retry_policy_from_wire(value: object) -> RetryPolicy:
     """Decode a `RetryPolicy`, or raise `BadCommand`."""
     return from_wire(RetryPolicy, bounds.array("retry policy", value))
 
 
-def retention_from_wire(value: Any) -> int | RetentionByEnd:
+def retention_from_wire(value: object) -> int | RetentionByEnd:
     """Decode a retention, which is either one duration for succeeded and deleted jobs, or an array
     with a duration for each final state."""
     if type(value) is int:
@@ -122,14 +122,14 @@ def retention_from_wire(value: Any) -> int | RetentionByEnd:
     return from_wire(RetentionByEnd, bounds.array("retention", value))
 
 
-def start_rules_from_wire(value: Any) -> StartRules:
-    """Decode `StartRules`. Raises `BadCommand` unless a key goes with a limit, rate or order."""
-    rules = from_wire(StartRules, bounds.array("start rules", value))
-    if bool(rules.key) != bool(rules.limit or rules.rate or rules.ordered):
+def start_options_from_wire(value: object) -> StartOptions:
+    """Decode `StartOptions`. Raises `BadCommand` unless a key goes with a limit, rate or order."""
+    options = from_wire(StartOptions, bounds.array("start rules", value))
+    if bool(options.key) != bool(options.limit or options.rate or options.ordered):
         bounds.refuse("limit key", "goes with a limit or a rate, and they with it")
-    if bool(rules.rate) != bool(rules.rate_ms) or rules.rate > rules.rate_ms:
+    if bool(options.rate) != bool(options.rate_ms) or options.rate > options.rate_ms:
         bounds.refuse("rate", "must be from 1 to as many starts as its time has milliseconds")
-    return rules
+    return options
 
 
 class NewJob(NamedTuple):
@@ -165,7 +165,7 @@ class NewJob(NamedTuple):
     tags: Tags = ()
     retention_ms: Annotated[int | RetentionByEnd, retention_from_wire] = 0
     batch_id: MaybeBatchId = ""
-    start: Annotated[StartRules | None, bounds.maybe(start_rules_from_wire)] = None
+    start: Annotated[StartOptions | None, bounds.maybe(start_options_from_wire)] = None
 
 
 options_of: Final = itemgetter(slice(NewJob._fields.index("args") + 1, None))
@@ -206,12 +206,12 @@ class JobGrant(NamedTuple):
         return steps_in(self.headers)
 
 
-def new_job_from_wire(value: Any) -> NewJob:
+def new_job_from_wire(value: object) -> NewJob:
     """Decode a `NewJob`, or raise `BadCommand`."""
     return from_wire(NewJob, bounds.array("job", value))
 
 
-def new_jobs_from_wire(value: Any) -> tuple[NewJob, ...]:
+def new_jobs_from_wire(value: object) -> tuple[NewJob, ...]:
     """Return the checked jobs of a command. Raises `BadCommand` for the first bad one."""
     jobs = bounds.array("jobs", value)
     is_many = 2 < len(jobs) <= bounds.JOBS_PER_COMMAND_MAX
@@ -234,14 +234,14 @@ def new_jobs_to_wire(jobs: Iterable[NewJob]) -> list[Wire]:
     return rows
 
 
-def grant_to_wire(grant: JobGrant) -> tuple[Any, ...]:
+def grant_to_wire(grant: JobGrant) -> tuple[object, ...]:
     """Return the fields of a grant in order. `batch_id`, `parent_id` and `is_prefetched` are left
     off the end if they have their defaults."""
     left_out = 0 if grant.is_prefetched else 1 if grant.parent_id else 2 if grant.batch_id else 3
     return tuple(grant[: len(grant) - left_out])
 
 
-def grant_from_wire(value: Any) -> JobGrant:
+def grant_from_wire(value: object) -> JobGrant:
     """Decode a `JobGrant`, or raise `BadCommand`."""
     return from_wire(JobGrant, bounds.array("grant", value))
 

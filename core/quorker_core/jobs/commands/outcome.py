@@ -6,15 +6,13 @@ Every member computes the same outcome, and delivers the parts for the sessions 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, ClassVar, Final, Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.records.finished import Record
+from quorker_core.packing import Decoded
 
-Value: TypeAlias = Any
-"""A value is anything that msgpack can pack, with tuples for arrays."""
-
-Reply: TypeAlias = tuple[Literal[0], Value] | tuple[Literal[1], str, str]
+Reply: TypeAlias = tuple[Literal[0], Decoded] | tuple[Literal[1], str, str]
 """A reply is (0, value), or (1, reason, detail) for a refusal, which has no effect."""
 
 OK: Final[Reply] = (0, None)
@@ -32,7 +30,7 @@ class LockGrant(NamedTuple):
     ticket: int
 
 
-class Cancelled(NamedTuple):
+class Cancellation(NamedTuple):
     """A job of this session must stop: what it reports under this token will be refused."""
 
     token: int
@@ -46,7 +44,7 @@ class Notice(NamedTuple):
 
     session: int
     kind: NoticeKind
-    payload: JobGrant | LockGrant | Cancelled | str
+    payload: JobGrant | LockGrant | Cancellation | str
 
 
 class DigestClaim(NamedTuple):
@@ -63,7 +61,7 @@ class Deferred(NamedTuple):
 
     session: int
     sequence: int
-    command: Value
+    command: Decoded
     job_ids: tuple[str, ...]
 
 
@@ -90,7 +88,6 @@ class ApplyResult(_Unrecorded):
     `faults` describes input that could not be applied. `claims` has the digests to compare.
     """
 
-    NAME: ClassVar[str] = "Outcome"  # in recordings
     replies: list[tuple[int, int, Reply]]
     notices: list[Notice]
     finished: list[str]
@@ -120,5 +117,5 @@ def rejected(reason: str, detail: str = "") -> Reply:
     return (1, reason, detail)
 
 
-def done(value: Value) -> Reply:
+def done(value: object) -> Reply:
     return (0, value)

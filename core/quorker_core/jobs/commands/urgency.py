@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import BadEntry, decode_group
+from quorker_core.packing import Decoded
 
 
 def _at_least(urgency: c.Urgency) -> frozenset[int]:
@@ -53,7 +54,7 @@ def _has_only(ops: frozenset[int], group: bytes) -> bool:
     return all(_is_one_of(ops, numbered) for numbered in decoded.commands)
 
 
-def _is_one_of(ops: frozenset[int], numbered: Any) -> bool:
+def _is_one_of(ops: frozenset[int], numbered: Decoded) -> bool:
     match numbered:
         case [_, [int(op), *_]]:
             return op in ops

@@ -15,11 +15,26 @@ from typing import Any, Final, NamedTuple, TypeAlias, TypeVar, get_type_hints
 from quorker_core import packing
 from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL, Check, array, decoding_level, refuse
+from quorker_core.packing import Decoded
 
-Wire: TypeAlias = list[Any]
+Wire: TypeAlias = list[Decoded]
 RecordT = TypeVar("RecordT")
 _call: Any = call
 _SCALARS: Final = frozenset({str, int, bytes, float, bool, type(None)})
+_FORMER_NAMES: Final = {
+    "ApplyResult": "Outcome",
+    "EntryApplied": "Applied",
+    "ScheduleStep": "Step",
+    "StartOptions": "StartRules",
+    "StoreLimits": "Limits",
+    "Transaction": "Batch",
+}
+
+
+def stored_name(record_type: type) -> str:
+    """Return the name of a class in refusals and flight recordings. Refusals are part of the
+    digest, so a renamed class must keep its former name there."""
+    return _FORMER_NAMES.get(record_type.__name__, record_type.__name__)
 
 
 class FromLevel(NamedTuple):
@@ -32,25 +47,21 @@ class FromLevel(NamedTuple):
 
 
 class Shape(NamedTuple):
-    """Describes how a record type is encoded. `numbers` has its wire number, if it has one.
-
-    `name` appears in refusals, which are part of the digest. A renamed class therefore keeps its
-    former name in `NAME`.
-    """
+    """Describes how a record type is encoded. `numbers` has its wire number, if it has one."""
 
     name: str
-    checks: tuple[Check[Any], ...]
-    defaults: tuple[Any, ...]
+    checks: tuple[Check[object], ...]
+    defaults: tuple[object, ...]
     required: int
-    values: Callable[[Any], tuple[Any, ...]]
+    values: Callable[[Any], tuple[object, ...]]
     numbers: tuple[int, ...]
     levels: tuple[int, ...]  # for each field added after the first level, the level that added it
 
 
-_shapes: Final[dict[type[Any], Shape]] = {}
+_shapes: Final[dict[type, Shape]] = {}
 
 
-def _shape_of(record_type: type[Any]) -> Shape:
+def _shape_of(record_type: type) -> Shape:
     shape = _shapes.get(record_type)
     if shape is None:
         shape = _shapes[record_type] = _read_shape(record_type)
@@ -59,10 +70,10 @@ def _shape_of(record_type: type[Any]) -> Shape:
 
 def _read_shape(record_type: Any) -> Shape:
     if hasattr(record_type, "_fields"):  # a named tuple
-        known: dict[str, Any] = {
+        known: dict[str, object] = {
             name: record_type._field_defaults.get(name, MISSING) for name in record_type._fields
         }
-        values: Callable[[Any], tuple[Any, ...]] = tuple
+        values: Callable[[Any], tuple[object, ...]] = tuple
     else:
         known = {each.name: each.default for each in fields(record_type)}
         values = _getter(list(known))
@@ -72,13 +83,13 @@ def _read_shape(record_type: Any) -> Shape:
     if levels != sorted(levels) or MISSING in [*known.values()][levels.count(FIRST_LEVEL) :]:
         raise TypeError(f"{record_type.__name__}: fields of later levels must come last and have defaults")
     return Shape(
-        getattr(record_type, "NAME", record_type.__name__),
-        tuple(hints[name].__metadata__[0] for name in known),
-        tuple(known.values()),
-        sum(default is MISSING for default in known.values()),
-        values,
-        () if number is None else (number,),
-        tuple(level for level in levels if level > FIRST_LEVEL),
+        name=stored_name(record_type),
+        checks=tuple(hints[name].__metadata__[0] for name in known),
+        defaults=tuple(known.values()),
+        required=sum(default is MISSING for default in known.values()),
+        values=values,
+        numbers=() if number is None else (number,),
+        levels=tuple(level for level in levels if level > FIRST_LEVEL),
     )
 
 
@@ -86,19 +97,19 @@ def _level_of(hint: Any) -> int:
     return next((each.level for each in hint.__metadata__ if isinstance(each, FromLevel)), FIRST_LEVEL)
 
 
-def field_count(record_type: type[Any], level: int) -> int:
+def field_count(record_type: type, level: int) -> int:
     """Return how many fields of a record a level knows."""
     shape = _shape_of(record_type)
     return len(shape.checks) - len(shape.levels) + bisect_right(shape.levels, level)
 
 
-def _getter(names: list[str]) -> Callable[[Any], tuple[Any, ...]]:
+def _getter(names: list[str]) -> Callable[[Any], tuple[object, ...]]:
     if len(names) > 1:
         return attrgetter(*names)
     return lambda record: tuple([getattr(record, name) for name in names])
 
 
-def from_wire(record_type: type[RecordT], values: Sequence[Any]) -> RecordT:
+def from_wire(record_type: type[RecordT], values: Sequence[object]) -> RecordT:
     """Return a record with these field values, or raise `BadCommand`."""
     shape = _shapes.get(record_type) or _shape_of(record_type)
     checks = shape.checks
@@ -109,7 +120,7 @@ def from_wire(record_type: type[RecordT], values: Sequence[Any]) -> RecordT:
     return record_type(*map(_call, checks, values))
 
 
-def all_from_wire(record_type: type[RecordT], rows: Sequence[Any]) -> tuple[RecordT, ...] | None:
+def all_from_wire(record_type: type[RecordT], rows: Sequence[Decoded]) -> tuple[RecordT, ...] | None:
     """Decode many named tuples field by field, so that a value which all share is checked once.
 
     Returns None if a row is bad. `from_wire` then finds the first one and says why.
@@ -131,7 +142,7 @@ def all_from_wire(record_type: type[RecordT], rows: Sequence[Any]) -> tuple[Reco
     return tuple(records)
 
 
-def _checked_column(check: Check[Any], values: tuple[Any, ...]) -> Sequence[Any]:
+def _checked_column(check: Check[object], values: tuple[object, ...]) -> Sequence[object]:
     # Equal values are not enough: True and 1.0 equal 1, but a check may accept only one of them.
     pack = packing.new_packer().pack
     same = values[:1] * len(values)
@@ -140,7 +151,7 @@ def _checked_column(check: Check[Any], values: tuple[Any, ...]) -> Sequence[Any]
     return [*map(check, values)]
 
 
-def from_numbered(what: str, wire: Any, known: Mapping[int, type[Any]]) -> Any:
+def from_numbered(what: str, wire: object, known: Mapping[int, type[RecordT]]) -> RecordT:
     """Return the record for `[number, *fields]`, or raise `BadCommand`."""
     items = array(what, wire)
     number = items[0] if items else None
@@ -156,7 +167,7 @@ def to_wire(record: object) -> Wire:
     return [*shape.numbers, *fields_to_wire(shape.values(record), shape.defaults)]
 
 
-def fields_to_wire(values: Sequence[Any], defaults: Sequence[Any]) -> Wire:
+def fields_to_wire(values: Sequence[object], defaults: Sequence[object]) -> Wire:
     """Return the wire forms of field values, without those at the end that equal their default."""
     size = len(values)
     while size and values[size - 1] == defaults[size - 1]:
@@ -164,8 +175,8 @@ def fields_to_wire(values: Sequence[Any], defaults: Sequence[Any]) -> Wire:
     return [value if type(value) in _SCALARS else _nested_to_wire(value) for value in values[:size]]
 
 
-def _nested_to_wire(value: Any) -> Any:
+def _nested_to_wire(value: object) -> object:
     if type(value) is not tuple:
         return value if isinstance(value, bytes) else to_wire(value)  # It may be a subclass of bytes.
-    items: tuple[Any, ...] = value  # pyright: ignore[reportUnknownVariableType]  # the element type is unknown
+    items: tuple[object, ...] = value  # pyright: ignore[reportUnknownVariableType]  # the element type is unknown
     return [item if type(item) in _SCALARS else _nested_to_wire(item) for item in items]

@@ -68,18 +68,18 @@ def can_merge(tables: Tables, holder_id: str, spec: NewJob) -> bool:
 def merge(tables: Tables, holder: Job, spec: NewJob, due_wt: int) -> None:
     """Give the holder the arguments, headers and expiry of `spec`, and delay it until `due_wt` at
     most."""
-    rules = spec.start
-    assert rules is not None
+    options = spec.start
+    assert options is not None
     job = replace_call(tables, holder, spec)
-    if rules.debounce_max_ms:
-        due_wt = min(due_wt, job.created_wt + rules.debounce_max_ms)
+    if options.debounce_max_ms:
+        due_wt = min(due_wt, job.created_wt + options.debounce_max_ms)
     if due_wt > tables.wt:
         job = _postpone(tables, job, due_wt)
     if tables.at_level.separates_debounces:
-        within_wt = rules.within_ms and max(tables.wt, job.due_wt) + rules.within_ms
-        tables.start_by.put(job.id, min(filter(None, (rules.by_wt, within_wt)), default=0))
+        within_wt = options.within_ms and max(tables.wt, job.due_wt) + options.within_ms
+        tables.start_by.put(job.id, min(filter(None, (options.by_wt, within_wt)), default=0))
     elif due_wt > tables.wt:
-        tables.start_by.put(job.id, rules.by_wt)
+        tables.start_by.put(job.id, options.by_wt)
         set_latest_start(tables, job, due_wt)
 
 

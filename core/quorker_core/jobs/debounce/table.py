@@ -21,10 +21,10 @@ Kind: TypeAlias = tuple[str, ...]
 
 def kind_of(spec: NewJob) -> Kind | None:
     """Return the kind of a debounced call, or None for a call that is never merged."""
-    rules = spec.start
-    if rules is None or not rules.debounce or not spec.unique_key or spec.parent_id:
+    options = spec.start
+    if options is None or not options.debounce or not spec.unique_key or spec.parent_id:
         return None
-    return spec.unique_key, spec.task, spec.queue, spec.batch_id, rules.tenant, rules.key, rules.ordered
+    return spec.unique_key, spec.task, spec.queue, spec.batch_id, options.tenant, options.key, options.ordered
 
 
 def _waits(job: Job | None) -> bool:

@@ -16,7 +16,7 @@ from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_command
-from quorker_core.jobs.commands.outcome import OK, Deferred, Reply, Value, rejected
+from quorker_core.jobs.commands.outcome import OK, Deferred, Reply, rejected
 from quorker_core.jobs.history.moving import load_record
 from quorker_core.jobs.kernel.handlers import handles
 from quorker_core.jobs.kernel.store import DEFERRED, awaits_reply
@@ -25,6 +25,7 @@ from quorker_core.jobs.records.jobs import Job, number_of
 from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.records.table import require
 from quorker_core.jobs.tables import Tables
+from quorker_core.packing import Decoded
 
 RECALLS_KEPT: Final = 1000
 RECALLED_MS: Final = 10_000
@@ -39,7 +40,7 @@ CHECKED_IF_REFUSED: Final = frozenset({c.EnqueueJobs, c.EnqueueUnique, c.Enqueue
 """These commands are frequent, so the store looks for their parents only after a refusal."""
 
 
-def apply_or_defer(tables: Tables, command: c.Command, wire: Value) -> Reply:
+def apply_or_defer(tables: Tables, command: c.Command, wire: Decoded) -> Reply:
     """Apply a command, unless it must wait for jobs from the history."""
     if type(command) in CHECKED_FIRST and _defer(tables, command, wire):
         return DEFERRED
@@ -51,7 +52,7 @@ def apply_or_defer(tables: Tables, command: c.Command, wire: Value) -> Reply:
     return reply
 
 
-def _defer(tables: Tables, command: c.Command, wire: Value) -> bool:
+def _defer(tables: Tables, command: c.Command, wire: Decoded) -> bool:
     """Defer a session's command if it needs jobs from the history, and return whether it does."""
     if tables.session is None or not tables.history.may_have_jobs:
         return False

@@ -51,8 +51,8 @@ class Hooks:
     # --- dispatch ---
 
     def may_start(self, job: Job, queue: Queue) -> bool:
-        """Return whether a job with start rules may run. It has just left its queue, so a job that
-        may not run must be ended or queued again."""
+        """Return whether a job with start options may run. It has just left its queue, so a job
+        that may not run must be ended or queued again."""
         return True
 
     def route(self, job: Job, queue: Queue, first_in_line: Session) -> Session | None:
@@ -61,11 +61,11 @@ class Hooks:
 
     def on_start(self, job: Job, lease: Lease) -> tuple[Job, Lease]:
         """Return the job and the lease as they are to be granted. This is called if the job has
-        start rules or a unique window, or if the worker has declared versions."""
+        start options or a unique window, or if the worker has declared versions."""
         return job, lease
 
     def grant_headers(self, job: Job) -> Headers:
-        """Return more headers for the grant of a job that has start rules or is watched."""
+        """Return more headers for the grant of a job that has start options or is watched."""
         return ()
 
     # --- the end of a lease ---
@@ -92,4 +92,4 @@ class Hooks:
         return own_ms or default_ms
 
     def on_state_change(self, job: Job, before: str, after: str) -> None:
-        """Follow a job that has ended, has been restarted, or has start rules."""
+        """Follow a job that has ended, has been restarted, or has start options."""

@@ -79,8 +79,8 @@ class Jobs(JobMap, Table):
             self.follow(job.spec, job, None)
 
     def follow(self, spec: NewJob, old: Job | None, new: Job | None) -> None:
-        """Let a subclass index a job that has start rules or a parent. `old` is None for a new job,
-        and `new` for a removed one."""
+        """Let a subclass index a job that has start options or a parent. `old` is None for a new
+        job, and `new` for a removed one."""
 
     def pack_if_due(self) -> None:
         if len(self.recent) > self._pack_above or len(self.index.changed) > 2 * RECENT_MAX:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 from typing import Final, Protocol, TypeVar
 
 from quorker_core.jobs.commands.basic import CompleteJob, CompleteJobs, FailJob, ReleaseJob
-from quorker_core.jobs.commands.outcome import OK, Cancelled, Notice, Reply, done, rejected
+from quorker_core.jobs.commands.outcome import OK, Cancellation, Notice, Reply, done, rejected
 from quorker_core.jobs.kernel.dispatch import offer_slots
 from quorker_core.jobs.kernel.handlers import handles
 from quorker_core.jobs.kernel.state import Kernel
@@ -56,7 +56,7 @@ def revoke(kernel: Kernel, job: Job, reason: str) -> None:
     lease = kernel.leases.get(job.token)
     if lease is None:
         return
-    kernel.outcome.notices.append(Notice(lease.session, "cancel", Cancelled(lease.token, job.id, reason)))
+    kernel.outcome.notices.append(Notice(lease.session, "cancel", Cancellation(lease.token, job.id, reason)))
     free(kernel, lease)
 
 

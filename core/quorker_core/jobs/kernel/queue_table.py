@@ -16,9 +16,9 @@ from collections.abc import Collection, Iterator, Sequence
 from itertools import chain, islice
 from typing import Final, TypeVar
 
-from quorker_core.jobs.commands.new_job import StartRules
+from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.records.jobs import Job, QueueEntry
-from quorker_core.jobs.records.ordered import OrderedRows, Timeline
+from quorker_core.jobs.records.ordered import OrderedIds, OrderedRows
 from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table, segments
 
 QUEUE_ROW: Final = 1
@@ -37,7 +37,7 @@ class PriorityLevel:
 
     def __init__(self) -> None:
         self.front: dict[int, str] = {}  # negative positions, the newest is the head
-        self.back = Timeline()
+        self.back = OrderedIds()
 
     def __len__(self) -> int:
         return len(self.front) + len(self.back)
@@ -167,7 +167,8 @@ class QueueTable(dict[str, QueueT], Table):
     # --- adding entries ---
 
     def add_new(self, jobs: Sequence[Job]) -> None:
-        """Add the first entries of new jobs that have the same queue, priority and start rules."""
+        """Add the first entries of new jobs that have the same queue, priority and start
+        options."""
         spec = jobs[0].spec
         if spec.start is not None:
             for job in jobs:
@@ -193,7 +194,7 @@ class QueueTable(dict[str, QueueT], Table):
         self._count(queue, 1)
         self.to_dispatch[queue.name] = None
 
-    def divert_entry(self, entry: QueueEntry, job: Job, rules: StartRules) -> bool:
+    def divert_entry(self, entry: QueueEntry, job: Job, options: StartOptions) -> bool:
         """Let a subclass keep an entry outside the priority levels, and return whether it does."""
         return False
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from heapq import heappop, heappush, heapreplace
 from operator import attrgetter
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.jobs.kernel.job_table import Jobs
 from quorker_core.jobs.kernel.queue_table import Queue, QueueTable
@@ -21,6 +21,7 @@ from quorker_core.jobs.records.sessions import (
     lease_row,
 )
 from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table, Weights, fill
+from quorker_core.packing import Decoded
 
 SESSION_ROW: Final = 4
 SERVER_PAUSE_ROW: Final = 24
@@ -40,7 +41,7 @@ class PausedWorkers(dict[str, ServerPause], Table):
     def readers(self) -> RowReaders:
         return {SERVER_PAUSE_ROW: self._read}
 
-    def _read(self, name: str, *fields: Any) -> None:
+    def _read(self, name: str, *fields: Decoded) -> None:
         self[name] = ServerPause(*fields)
 
 
@@ -104,7 +105,7 @@ class Sessions(dict[int, Session], Table):
     def readers(self) -> RowReaders:
         return {SESSION_ROW: self._read, SESSION_TASKS_ROW: self._read_tasks}
 
-    def _read(self, *fields: Any) -> None:
+    def _read(self, *fields: Decoded) -> None:
         session = Session(0, "", 0, 0, 0, 0)
         replies, *shares = fill(session, _SESSION_FIELDS, fields)
         session.replies = dict(replies)
@@ -209,7 +210,7 @@ class Leases(dict[int, Lease], Table):
     def readers(self) -> RowReaders:
         return {LEASE_ROW: self._read}
 
-    def _read(self, *fields: Any) -> None:
+    def _read(self, *fields: Decoded) -> None:
         lease = Lease(*fields)
         self.add([lease._replace(kind=LeaseKind(lease.kind))])
         if lease.kind in BUSY_KINDS:

@@ -11,14 +11,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from hashlib import sha256
 from itertools import chain, islice
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from quorker_core import packing
 from quorker_core.errors import CorruptionError
 from quorker_core.jobs.kernel.state import EPOCH_MAX, INDEX_MAX, Kernel
 from quorker_core.jobs.records.level import Level
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.records.table import FrozenRows, Row, require
+from quorker_core.packing import Decoded
 
 FORMAT: Final = "quorker jobs"
 END_ROW: Final = 10
@@ -117,11 +118,11 @@ def _restore_head(kernel: Kernel, level: int, fields: Row) -> None:
     require(kernel.applied_index <= INDEX_MAX and kernel.epoch <= EPOCH_MAX, "head")
     require(type(digest) is bytes, "chain")
     kernel.chain = digest
-    kernel.limits = Limits.from_values(limits)
+    kernel.limits = StoreLimits.from_values(limits)
     kernel.jobs.numbers_end = kernel.first_future_token
 
 
-def read_head(found: Any, levels: Mapping[int, Level]) -> tuple[int, Row]:
+def read_head(found: Decoded, levels: Mapping[int, Level]) -> tuple[int, Row]:
     """Return the level of a snapshot and the remaining fields of its first row."""
     row: Row = found if type(found) is tuple else ()  # pyright: ignore[reportUnknownVariableType]  # the element type is unknown
     if row[:1] != (FORMAT,):
@@ -133,7 +134,7 @@ def read_head(found: Any, levels: Mapping[int, Level]) -> tuple[int, Row]:
     raise BadSnapshot(f"it begins with {row[1:3]!r:.40}, which this version of quorker does not know")
 
 
-def _verified(chunks: Iterable[bytes]) -> Iterator[Any]:
+def _verified(chunks: Iterable[bytes]) -> Iterator[Decoded]:
     """Yield the rows, and raise `BadSnapshot` at the end if the footer does not match them."""
     unpacker = packing.new_unpacker(
         use_list=False,

@@ -22,12 +22,13 @@ from quorker_core.jobs.commands.batch import (
 )
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.declaration import Command
-from quorker_core.jobs.commands.outcome import ApplyResult, Reply, Value, rejected
+from quorker_core.jobs.commands.outcome import ApplyResult, Reply, rejected
 from quorker_core.jobs.kernel.clocks import set_back_ms
 from quorker_core.jobs.kernel.dispatch import settle
 from quorker_core.jobs.kernel.sessions import end_session, resume
 from quorker_core.jobs.kernel.state import INDEX_MAX, ORDINALS_FOR_COMMANDS, Kernel
 from quorker_core.jobs.records.sessions import Session
+from quorker_core.packing import Decoded
 
 _packer: packing.Packer = packing.new_packer(unicode_errors="surrogatepass")
 _reply_of: Callable[[tuple[int, int, Reply]], Reply] = itemgetter(2)
@@ -90,7 +91,7 @@ class KernelStore(Kernel):
         for seq, wire in numbered:
             replies.append((0, seq, self.perform(seq, wire)))
 
-    def _apply_session_commands(self, session_id: int, acked_below: int, numbered: list[Value]) -> None:
+    def _apply_session_commands(self, session_id: int, acked_below: int, numbered: list[Decoded]) -> None:
         """Renew a session and apply its commands. A repeated sequence number only gets its stored
         reply."""
         session = self.sessions.get(session_id)
@@ -105,7 +106,7 @@ class KernelStore(Kernel):
             if (reply := self._answer(session_id, seq, wire)) is not DEFERRED:
                 replies.append((session_id, seq, reply))
 
-    def _answer(self, session_id: int, seq: int, wire: Value) -> Reply:
+    def _answer(self, session_id: int, seq: int, wire: Decoded) -> Reply:
         session = self.sessions.get(session_id)
         if session is None:
             return rejected("session_expired", "")
@@ -122,7 +123,7 @@ class KernelStore(Kernel):
             session.replies[seq] = reply
         return reply
 
-    def perform(self, seq: int, wire: Value) -> Reply:
+    def perform(self, seq: int, wire: Decoded) -> Reply:
         """Decode one command and apply it."""
         try:
             command = self.at_level.decode(wire, self.at_level.commands)
@@ -137,7 +138,7 @@ class KernelStore(Kernel):
             self._report_bug(type(command).__name__, error)
             return rejected("internal_error", type(error).__name__)
 
-    def handle(self, command: Command, wire: Value) -> Reply:
+    def handle(self, command: Command, wire: Decoded) -> Reply:
         """Call the handler of a command. An override may return `DEFERRED` instead."""
         return self.at_level.handlers[command.OP](self, command)
 

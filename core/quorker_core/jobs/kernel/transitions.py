@@ -50,8 +50,8 @@ def create(
     """Create jobs in the state `name`, or without a state, and return them. Enqueued jobs also get
     their queue entries.
 
-    The jobs must have the same queue, priority and start rules. `is_named` says that a caller chose
-    their ids.
+    The jobs must have the same queue, priority and start options. `is_named` says that a caller
+    chose their ids.
     """
     wt, weights = kernel.wt, kernel.jobs.weights
     record = StateRecord(name, "", wt, data, kernel.applied_index) if name else None

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from operator import attrgetter
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from quorker_core.jobs.kernel.session_table import Sessions
 from quorker_core.jobs.records.ordered import Timers
 from quorker_core.jobs.records.table import FrozenRows, RowReaders, Table, fill
+from quorker_core.packing import Decoded
 
 LOCK_ROW: Final = 6
 LOCK_BYTES: Final = 500
@@ -69,7 +70,7 @@ class Locks(dict[str, LockState], Table):
     def readers(self) -> RowReaders:
         return {LOCK_ROW: self._read}
 
-    def _read(self, *fields: Any) -> None:
+    def _read(self, *fields: Decoded) -> None:
         lock = LockState("")
         (waiters,) = fill(lock, _LOCK_FIELDS, fields)
         self.add(lock)

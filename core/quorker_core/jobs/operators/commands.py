@@ -104,7 +104,7 @@ class SetServerPaused(Command):
 
 @declare(83, urgency=Urgency.CLEANUP)
 class SetLimits(Command):
-    """Replace the limits of the store. `values` is in the order of the fields of `limits.Limits`.
+    """Replace the limits of the store. `values` is in the order of the fields of `StoreLimits`.
 
     None leaves a limit unchanged, so that concurrent changes of different limits do not undo each
     other.

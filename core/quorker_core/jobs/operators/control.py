@@ -38,7 +38,7 @@ from quorker_core.jobs.records.lifecycle import (
     SCHEDULED,
     WAITING,
 )
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.records.sessions import ServerPause
 from quorker_core.jobs.steps.children import (
     cancellable_children,
@@ -225,7 +225,7 @@ def set_queue_paused(tables: Tables, command: SetQueuePaused) -> Reply:
 @handles(SetLimits)
 def set_limits(tables: Tables, command: SetLimits) -> Reply:
     try:
-        tables.limits = Limits.from_values(command.values, tables.limits)
+        tables.limits = StoreLimits.from_values(command.values, tables.limits)
     except ValueError as error:
         return rejected("bad_limits", str(error))
     return OK

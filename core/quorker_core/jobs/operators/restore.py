@@ -1,6 +1,6 @@
 """Restores deleted jobs.
 
-A job's history has the state before its deletion, with its due time or its error. The job returns
+A job's timeline has the state before its deletion, with its due time or its error. The job returns
 to that state and keeps its attempts. A job that was running is enqueued again.
 """
 

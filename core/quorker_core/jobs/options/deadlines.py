@@ -11,20 +11,20 @@ from quorker_core.jobs.tables import Tables
 
 
 def set_deadlines(tables: Tables, jobs: Sequence[Job]) -> None:
-    """Set the start deadlines of new jobs with the same start rules."""
-    if (rules := jobs[0].spec.start) is not None and (rules.by_wt or rules.within_ms):
+    """Set the start deadlines of new jobs with the same start options."""
+    if (options := jobs[0].spec.start) is not None and (options.by_wt or options.within_ms):
         for job in jobs:
-            tables.start_by.put(job.id, rules.by_wt)
+            tables.start_by.put(job.id, options.by_wt)
             set_latest_start(tables, job, job.due_wt or tables.wt)
 
 
 def set_latest_start(tables: Tables, job: Job, from_wt: int) -> None:
     """Set the start deadline of a job that may start from `from_wt` on, unless it has started
     before."""
-    rules = job.spec.start
-    if rules is None or not rules.within_ms or job.deliveries:
+    options = job.spec.start
+    if options is None or not options.within_ms or job.deliveries:
         return
-    start_by_wt = from_wt + rules.within_ms
+    start_by_wt = from_wt + options.within_ms
     tables.start_by.put(job.id, min(tables.start_by.get(job.id, start_by_wt), start_by_wt))
 
 

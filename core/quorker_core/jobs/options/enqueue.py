@@ -1,4 +1,4 @@
-"""Admits new jobs, and creates those that have a unique key, a parent, a batch or start rules."""
+"""Admits new jobs, and creates those that have a unique key, a parent, a batch or start options."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from quorker_core.jobs.batches.members import check_members, join_batch
 from quorker_core.jobs.capacity import check_capacity, evict_for
 from quorker_core.jobs.commands.basic import EnqueueFollowUps, EnqueueUnique
 from quorker_core.jobs.commands.new_job import NewJob
-from quorker_core.jobs.commands.outcome import Reply, Value, done
+from quorker_core.jobs.commands.outcome import Reply, done
 from quorker_core.jobs.debounce import merging as debounce
 from quorker_core.jobs.kernel.enqueue import check_queue_capacity, create_all, enqueue_jobs, place, start_of
 from quorker_core.jobs.kernel.handlers import handles
@@ -21,6 +21,7 @@ from quorker_core.jobs.options.deadlines import set_deadlines
 from quorker_core.jobs.options.unique_keys import firm_holder, holder_for
 from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.tenants.quotas import check_quotas
+from quorker_core.packing import Decoded
 
 parent_of: Final[Callable[[NewJob], str]] = attrgetter("parent_id")
 
@@ -108,7 +109,7 @@ def enqueue_unique(tables: Tables, command: EnqueueUnique) -> Reply:
     reply = enqueue_jobs(tables, command)
     if reply[0]:
         return reply
-    ids: Value = reply[1]
+    ids: Decoded = reply[1]
     existed: list[bool] = []
     for job_id in ids:
         existed.append(job_id in known)

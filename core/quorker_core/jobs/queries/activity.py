@@ -10,7 +10,7 @@ from quorker_core.jobs.commands.bounds import StateName, Token
 from quorker_core.jobs.commands.new_job import PLACEHOLDER_TASK
 from quorker_core.jobs.queries.form import EXAMINED_BYTES_MAX, Count, Start, page_end, query
 from quorker_core.jobs.queries.jobs import summary
-from quorker_core.jobs.queries.rows import ActivityPage, JobRow
+from quorker_core.jobs.queries.rows import ActivityPage, JobSummaryRow
 from quorker_core.jobs.tables import Tables
 
 EXAMINED_MAX: Final = 2_000
@@ -29,11 +29,11 @@ def activity(
     The store numbers every change of state. Only changes between `above` and `below` (both
     exclusive) are counted, up to `EXAMINED_MAX` jobs or `EXAMINED_BYTES_MAX` bytes.
     """
-    timeline = tables.index.states.get(state)
+    listing = tables.index.states.get(state)
     counts = Counter[tuple[int, str, str]]()
     newest, following, reached_wt = 0, None, 0
     bytes_left = EXAMINED_BYTES_MAX
-    for examined, (number, job_id) in enumerate(timeline.before(below) if timeline else ()):
+    for examined, (number, job_id) in enumerate(listing.before(below) if listing else ()):
         newest = max(newest, number)
         job = tables.jobs[job_id]
         at_wt = job.current.at_wt if job.current else 0
@@ -49,7 +49,7 @@ def activity(
     return ActivityPage(counts=rows, newest=newest, next=following, reached_wt=reached_wt)
 
 
-def retry_jobs(tables: Tables, start: Start = 0, count: Count = 20) -> list[JobRow]:
+def retry_jobs(tables: Tables, start: Start = 0, count: Count = 20) -> list[JobSummaryRow]:
     """Return the scheduled jobs that have failed before, the soonest first."""
     rows = tables.index.retries.page(start, page_end(start, count))
     return [summary(tables.jobs[job_id]) for _, _, job_id in rows]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.jobs.batches import queries as batches
 from quorker_core.jobs.queries import activity, blockers, form, jobs, monitoring, search
@@ -12,6 +12,7 @@ from quorker_core.jobs.steps import queries as steps
 from quorker_core.jobs.storage_api import queries as collections
 from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.tenants import queries as tenants
+from quorker_core.packing import Decoded
 
 __all__ = ["QUERIES", "QueryError", "check", "run"]
 
@@ -29,7 +30,7 @@ QUERIES: Final[dict[str, DeclaredQuery]] = {
 }
 
 
-def run(tables: Tables, name: object, arguments: object) -> Any:
+def run(tables: Tables, name: object, arguments: object) -> Decoded:
     """Return the value of a query. Raises only `QueryError`, for an unknown name or bad
     arguments."""
     return form.run(tables, _query(name), arguments)

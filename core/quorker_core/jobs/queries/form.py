@@ -11,13 +11,14 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, fields
 from inspect import Parameter, signature
 from itertools import islice
-from typing import Annotated, Any, Final, NamedTuple, TypeAlias, get_type_hints
+from typing import Annotated, Final, NamedTuple, TypeAlias, get_type_hints
 
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand, Check
-from quorker_core.jobs.records.ordered import Timeline
+from quorker_core.jobs.records.ordered import OrderedIds
 from quorker_core.jobs.tables import Tables
+from quorker_core.packing import Decoded
 
 PAGE_ROWS_MAX: Final = 10_000
 EXAMINED_BYTES_MAX: Final = 16 << 20  # bytes of jobs that one call of a scanning query may decode
@@ -52,10 +53,10 @@ class PageChoice:
         """Return the number of rows of a full page."""
         return page_end(0, self.count)
 
-    def ids_in(self, timeline: Timeline) -> list[str]:
+    def ids_in(self, listing: OrderedIds) -> list[str]:
         if self.after is None:
-            return timeline.page(self.start, page_end(self.start, self.count), self.newest_first)
-        rows = timeline.before(self.after) if self.newest_first else timeline.after(self.after)
+            return listing.page(self.start, page_end(self.start, self.count), self.newest_first)
+        rows = listing.before(self.after) if self.newest_first else listing.after(self.after)
         return [found for _, found in islice(rows, self.rows)]
 
 
@@ -66,20 +67,20 @@ class Argument(NamedTuple):
     """Describes one argument of a query. `default` is REQUIRED if callers must give the
     argument."""
 
-    check: Check[Any]
-    default: Any
+    check: Check[object]
+    default: object
 
 
 class DeclaredQuery(NamedTuple):
     """Holds the function that answers a query, and the query's arguments. If `has_page` is true,
     the last four arguments are passed to the function as one `PageChoice`."""
 
-    answer: Callable[..., Any]
+    answer: Callable[..., object]
     arguments: Mapping[str, Argument]
     has_page: bool
 
 
-def query(answer: Callable[..., Any]) -> DeclaredQuery:
+def query(answer: Callable[..., object]) -> DeclaredQuery:
     """Declare a query, whose arguments, checks and defaults come from the signature of `answer`."""
     hints = get_type_hints(answer, include_extras=True)
     _, *parameters = signature(answer).parameters.values()
@@ -96,7 +97,7 @@ def query(answer: Callable[..., Any]) -> DeclaredQuery:
     return DeclaredQuery(answer, arguments, has_page)
 
 
-def run(tables: Tables, declared: DeclaredQuery, given: object) -> Any:
+def run(tables: Tables, declared: DeclaredQuery, given: object) -> Decoded:
     """Return the value of a query. Raises `QueryError` for wrong arguments, and nothing else."""
     values = checked_arguments(declared, given)
     return (
@@ -106,7 +107,7 @@ def run(tables: Tables, declared: DeclaredQuery, given: object) -> Any:
     )
 
 
-def checked_arguments(declared: DeclaredQuery, given: Any) -> list[Any]:
+def checked_arguments(declared: DeclaredQuery, given: Decoded) -> list[Decoded]:
     """Check the untrusted arguments in `given`, and return their values in the declared order.
     Raises `QueryError`."""
     if not _is_dict(given):
@@ -121,7 +122,7 @@ def _is_dict(value: object) -> bool:
     return isinstance(value, dict)
 
 
-def _checked(name: str, argument: Argument, given: Mapping[Any, Any]) -> Any:
+def _checked(name: str, argument: Argument, given: Mapping[str, object]) -> object:
     if name not in given:
         if argument.default is REQUIRED:
             raise QueryError(f"{name}: is missing")

@@ -21,7 +21,7 @@ from quorker_core.jobs.queries.rows import (
     JobEntry,
     JobLogRow,
     JobPage,
-    JobRow,
+    JobSummaryRow,
     LeaseRow,
     LogLineRow,
     ParentRow,
@@ -33,7 +33,7 @@ from quorker_core.jobs.queries.rows import (
 )
 from quorker_core.jobs.records.jobs import Job, QueueEntry, StateRecord
 from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, FAILED, SUCCEEDED
-from quorker_core.jobs.records.ordered import Timeline, merged_page
+from quorker_core.jobs.records.ordered import OrderedIds, merged_page
 from quorker_core.jobs.records.sessions import Lease
 from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.tenants.limiters import FairQueue
@@ -115,7 +115,7 @@ def job_details(tables: Tables, job_id: AnyJobId) -> JobDetailRow | None:
         return None
     lease = tables.leases.get(found.token)
     return JobDetailRow(
-        **JobRow.of(summary(found), args=found.spec.args),
+        **JobSummaryRow.of(summary(found), args=found.spec.args),
         timeout_ms=found.spec.timeout_ms,
         headers=dict(found.spec.headers),
         unique_key=found.spec.unique_key,
@@ -198,7 +198,7 @@ def _lease_fields(tables: Tables, lease: Lease) -> LeaseRow:
 
 
 def last_error(job: Job) -> tuple[str, str] | None:
-    """Return (type, message) of the last failure in the history. Storage API calls name them as
+    """Return (type, message) of the job's last failure. Storage API calls name them as
     Hangfire does."""
     data = next((record.data for record in reversed(job.states) if record.name == FAILED), None)
     if data is None:
@@ -209,10 +209,10 @@ def last_error(job: Job) -> tuple[str, str] | None:
     return str(kind), str(message)
 
 
-def summary(of: Job) -> JobRow:
+def summary(of: Job) -> JobSummaryRow:
     """Return the fields of a job that lists show."""
     current = of.current
-    return JobRow(
+    return JobSummaryRow(
         id=of.id,
         task=of.spec.task,
         args=of.spec.args[:ARGS_SHOWN_BYTES],
@@ -267,18 +267,18 @@ def jobs_by_tag(tables: Tables, tag: Annotated[str, bounds.text("tag", 1, 64)], 
     return page_by_creation(tables, tables.index.tags.get(tag), page)
 
 
-def page_by_creation(tables: Tables, timeline: Timeline | None, page: PageChoice) -> JobPage:
-    return _page(tables, timeline, page, by_state=False)
+def page_by_creation(tables: Tables, listing: OrderedIds | None, page: PageChoice) -> JobPage:
+    return _page(tables, listing, page, by_state=False)
 
 
-def _page(tables: Tables, timeline: Timeline | None, page: PageChoice, by_state: bool) -> JobPage:
-    if timeline is None:
+def _page(tables: Tables, listing: OrderedIds | None, page: PageChoice, by_state: bool) -> JobPage:
+    if listing is None:
         return JobPage(rows=[], total=0, next=None)
-    jobs = [tables.jobs[job_id] for job_id in page.ids_in(timeline)]
+    jobs = [tables.jobs[job_id] for job_id in page.ids_in(listing)]
     cursor = None
     if jobs and len(jobs) == page.rows:
         cursor = jobs[-1].order if by_state else jobs[-1].created
-    return JobPage(rows=[summary(job) for job in jobs], total=len(timeline), next=cursor)
+    return JobPage(rows=[summary(job) for job in jobs], total=len(listing), next=cursor)
 
 
 def state_count(tables: Tables, state: StateName) -> int:
@@ -312,7 +312,7 @@ def _scheduled_in_set(tables: Tables, start: int, stop: int) -> list[tuple[int, 
 
 def _due_entry(tables: Tables, due_wt: int, job_id: str) -> JobEntry:
     found = tables.jobs.get(job_id)
-    return job_id, None if found is None else JobRow.of(summary(found), due_wt=due_wt)
+    return job_id, None if found is None else JobSummaryRow.of(summary(found), due_wt=due_wt)
 
 
 def enqueued_jobs(tables: Tables, queue: AnyQueue, start: Start = 0, count: Count = 20) -> list[JobEntry]:
@@ -327,7 +327,9 @@ def enqueued_jobs(tables: Tables, queue: AnyQueue, start: Start = 0, count: Coun
 
 def _queue_entry(tables: Tables, job_id: str) -> JobEntry:
     found = tables.jobs.get(job_id)
-    return job_id, None if found is None else JobRow(**summary(found), in_state=found.state == ENQUEUED)
+    return job_id, None if found is None else JobSummaryRow(
+        **summary(found), in_state=found.state == ENQUEUED
+    )
 
 
 def _limited(queue: FairQueue, start: int, stop: int) -> list[tuple[tuple[int, int], str]]:
@@ -363,7 +365,7 @@ def fetched_entry(tables: Tables, lease: Lease) -> JobEntry:
     found = tables.jobs.get(lease.job_id)
     if found is None:
         return lease.job_id, None
-    return lease.job_id, JobRow(**summary(found), lease=_lease_fields(tables, lease))
+    return lease.job_id, JobSummaryRow(**summary(found), lease=_lease_fields(tables, lease))
 
 
 def queue_counts(tables: Tables, queue: AnyQueue) -> tuple[int, int]:

@@ -287,8 +287,8 @@ def clock(tables: Tables) -> ClockRow:
 
 
 def store_limits(tables: Tables) -> dict[str, int]:
-    """Return the current limits by their names in `Limits`, and the minimum retention if one is
-    set. Limits that only a later level has are left out."""
+    """Return the current limits by their names in `StoreLimits`, and the minimum retention if one
+    is set. Limits that only a later level has are left out."""
     least_ms = least_retention_ms(tables)
     known = dict(zip(asdict(tables.limits), tables.limits.values(), strict=False))
     return known | ({LEAST_RETENTION: least_ms} if least_ms else {})

@@ -18,9 +18,11 @@ from collections.abc import Mapping, Sequence
 from functools import cache, partial
 from inspect import get_annotations
 from operator import itemgetter
-from typing import Any, Literal, Self, TypeAlias, cast, dataclass_transform, get_args, get_type_hints
+from typing import Literal, Self, TypeAlias, cast, dataclass_transform, get_args, get_type_hints
 
-Fields: TypeAlias = Mapping[str, Any]
+from quorker_core.packing import Decoded
+
+Fields: TypeAlias = Mapping[str, Decoded]
 """A msgpack map as it has arrived, before it is turned into a row."""
 
 Packed: TypeAlias = bytes
@@ -31,7 +33,7 @@ StateFields: TypeAlias = Mapping[str, str | int | None]
 
 
 @dataclass_transform(kw_only_default=True)
-class ReplyRow(dict[str, Any]):
+class ReplyRow(dict[str, Decoded]):
     """A dict whose keys are declared like the fields of a dataclass, and can be read as such."""
 
     def __init_subclass__(cls) -> None:
@@ -112,7 +114,7 @@ class ParentRow(ReplyRow):
     state: str | None
 
 
-class JobRow(CallRow):
+class JobSummaryRow(CallRow):
     """A job in a list. `state` is None for a job that the storage API has created without one.
 
     `error` is the type and the message of the last failure, and `hidden` names the arguments that
@@ -136,14 +138,14 @@ class JobRow(CallRow):
     in_state: bool = True
 
 
-JobEntry: TypeAlias = tuple[str, JobRow | None]
+JobEntry: TypeAlias = tuple[str, JobSummaryRow | None]
 """An entry of a queue or of the schedule: a job id with its job, or with None if that is gone."""
 
 
 class JobPage(ReplyRow):
     """A page of `total` jobs. `next` is the cursor of the next page, or None at the end."""
 
-    rows: Sequence[JobRow]
+    rows: Sequence[JobSummaryRow]
     total: int
     next: int | None
 
@@ -156,7 +158,7 @@ class SearchPage(ReplyRow):
     property and value.
     """
 
-    rows: Sequence[JobRow]
+    rows: Sequence[JobSummaryRow]
     next: tuple[str, int] | None
     examined: int
     by: str
@@ -185,7 +187,7 @@ class RetryRow(ReplyRow):
     jitter: bool
 
 
-class JobDetailRow(JobRow):
+class JobDetailRow(JobSummaryRow):
     """Everything that is stored about a job. `history` has the newest state first.
 
     `expires_in_ms` is None if the job is never removed, and `start_by_wt` is when it is deleted
@@ -359,7 +361,7 @@ class BatchPage(ReplyRow):
 BatchPart: TypeAlias = Literal["member", "continuation", "callback"]
 
 
-class BatchJobRow(JobRow):
+class BatchJobRow(JobSummaryRow):
     """A job in the graph of a batch."""
 
     parent_id: str
@@ -509,8 +511,8 @@ class LimitRuleRow(ReplyRow):
 class LimitJobsRow(ReplyRow):
     """The first jobs that run and wait under a limit key. Each running job has its `lease`."""
 
-    running: Sequence[JobRow]
-    waiting: Sequence[JobRow]
+    running: Sequence[JobSummaryRow]
+    waiting: Sequence[JobSummaryRow]
 
 
 class RuleRow(ReplyRow):

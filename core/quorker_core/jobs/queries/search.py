@@ -12,16 +12,16 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from fnmatch import fnmatchcase
 from heapq import merge
 from itertools import chain, islice
-from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias
+from typing import Annotated, Final, Literal, NamedTuple, TypeAlias
 
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import MaybeInstant, StateNames, refuse
 from quorker_core.jobs.queries.form import EXAMINED_BYTES_MAX, Count, Start, page_end, query
 from quorker_core.jobs.queries.jobs import last_error, summary
-from quorker_core.jobs.queries.rows import JobRow, SearchPage, TaskRow, TaskStatsRow
+from quorker_core.jobs.queries.rows import JobSummaryRow, SearchPage, TaskRow, TaskStatsRow
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import STATES, SUCCEEDED
-from quorker_core.jobs.records.ordered import Timeline
+from quorker_core.jobs.records.ordered import OrderedIds
 from quorker_core.jobs.tables import Tables
 
 EXAMINED_MAX: Final = 5_000
@@ -38,7 +38,7 @@ SHARES: Final = (("p50", 50), ("p90", 90), ("p95", 95), ("p99", 99), ("max", 100
 Cursor: TypeAlias = tuple[str, int]
 
 
-def _cursor(value: Any) -> Cursor:
+def _cursor(value: object) -> Cursor:
     items = bounds.array("after", value)
     if len(items) != 2 or items[0] not in (CREATED, CHANGED) or type(items[0]) is not str:
         refuse("after", "must be the `next` of the page before")
@@ -139,13 +139,13 @@ def search_jobs(
     wanted = Wanted(
         states, task, queue, tag, created_from, created_until, changed_from, changed_until, error, args_hold
     )
-    by, timelines = _leading(tables, wanted, after[0] if after else None)
+    by, listings = _leading(tables, wanted, after[0] if after else None)
     number = after[1] if after else bounds.INT64_MAX
-    rows: list[JobRow] = []
+    rows: list[JobSummaryRow] = []
     counted: list[Job] = []
     examined, is_past, job = 0, False, None
     bytes_left = EXAMINED_BYTES_MAX
-    for position, job_id in islice(_newest_first(timelines, number), examine):
+    for position, job_id in islice(_newest_first(listings, number), examine):
         if bytes_left <= 0:
             break
         examined, number = examined + 1, position
@@ -204,42 +204,42 @@ def has_index(tables: Tables, wanted: Wanted) -> bool:
     return len(tables.index.tasks) <= MATCHED_TASKS_MAX
 
 
-def _leading(tables: Tables, wanted: Wanted, by: str | None) -> tuple[str, list[Timeline]]:
+def _leading(tables: Tables, wanted: Wanted, by: str | None) -> tuple[str, list[OrderedIds]]:
     """Return the sort order and the lists of jobs that a search must scan. A new search uses the
     index with fewer jobs, and a continued search keeps its order `by`."""
     if by is None and not has_index(tables, wanted):
         by = CHANGED
     created = None if by == CHANGED else _by_creation(tables, wanted)
     changed = [tables.index.states.get(name) for name in wanted.states or tuple(tables.index.states)]
-    by_change = [timeline for timeline in changed if timeline is not None]
+    by_change = [listing for listing in changed if listing is not None]
     if by is None:
         is_narrower = created is not None and _size(created) <= _size(by_change)
         by = CREATED if is_narrower else CHANGED
     return (CREATED, created or []) if by == CREATED else (CHANGED, by_change)
 
 
-def _by_creation(tables: Tables, wanted: Wanted) -> list[Timeline] | None:
+def _by_creation(tables: Tables, wanted: Wanted) -> list[OrderedIds] | None:
     """Return the lists of the tag or task index that hold all possible matches, or None if the
     search names neither a tag nor a task."""
     if wanted.tag:
-        timeline = tables.index.tags.get(wanted.tag)
-        return [] if timeline is None else [timeline]
+        listing = tables.index.tags.get(wanted.tag)
+        return [] if listing is None else [listing]
     if _is_pattern(wanted.task):
-        return [timeline for name, timeline in tables.index.tasks.items() if is_like(name, wanted.task)]
+        return [listing for name, listing in tables.index.tasks.items() if is_like(name, wanted.task)]
     if wanted.task:
-        timeline = tables.index.tasks.get(wanted.task)
-        return [] if timeline is None else [timeline]
+        listing = tables.index.tasks.get(wanted.task)
+        return [] if listing is None else [listing]
     return None
 
 
-def _size(timelines: Iterable[Timeline]) -> int:
-    return sum(timeline.size for timeline in timelines)
+def _size(listings: Iterable[OrderedIds]) -> int:
+    return sum(listing.size for listing in listings)
 
 
-def _newest_first(timelines: list[Timeline], below: int) -> Iterator[tuple[int, str]]:
-    if len(timelines) == 1:
-        return timelines[0].before(below)
-    return merge(*(timeline.before(below) for timeline in timelines), reverse=True)
+def _newest_first(listings: list[OrderedIds], below: int) -> Iterator[tuple[int, str]]:
+    if len(listings) == 1:
+        return listings[0].before(below)
+    return merge(*(listing.before(below) for listing in listings), reverse=True)
 
 
 # Tasks
@@ -258,8 +258,8 @@ def task_figures(
 ) -> TaskStatsRow:
     """Return statistics of the newest `sample` jobs of a task, or of fewer if they are large. The
     percentiles are computed with the nearest-rank method."""
-    timeline = tables.index.tasks.get(task)
-    ids = timeline.page(0, sample, newest_first=True) if timeline else []
+    listing = tables.index.tasks.get(task)
+    ids = listing.page(0, sample, newest_first=True) if listing else []
     jobs, bytes_left = list[Job](), EXAMINED_BYTES_MAX
     for job_id in ids:
         jobs.append(tables.jobs[job_id])
@@ -272,7 +272,7 @@ def task_figures(
     done = [dict(job.current.data) for job in jobs if job.current and job.current.name == SUCCEEDED]
     return TaskStatsRow(
         task=task,
-        total=timeline.size if timeline else 0,
+        total=listing.size if listing else 0,
         sampled=len(jobs),
         states={name: number for name, number in states.items() if name and number},
         latency_ms=_percentiles(data.get("latency_ms") for data in done),

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from quorker_core import packing
 from quorker_core.frozen import new_tuple
-from quorker_core.jobs.commands.new_job import NewJob, RetentionByEnd, RetryPolicy, StartRules
+from quorker_core.jobs.commands.new_job import NewJob, RetentionByEnd, RetryPolicy, StartOptions
 from quorker_core.jobs.records.jobs import Job, StateRecord, index_of, job_id_of, number_of
 from quorker_core.jobs.records.lifecycle import (
     AWAITING,
@@ -27,9 +27,10 @@ from quorker_core.jobs.records.lifecycle import (
     SUCCEEDED,
 )
 from quorker_core.jobs.records.table import FIRST_WEIGHTS, Row, without_defaults
+from quorker_core.packing import Decoded
 
 _NO_DATA: Final[tuple[Row, Row]] = (), ()
-LAST_OF_HISTORY: Final = -1
+LAST_TRANSITION: Final = -1
 
 
 def spec_row(spec: NewJob, last_required: str) -> Row:
@@ -44,7 +45,7 @@ def with_records(spec: NewJob) -> NewJob:
     """Turn the nested tuples of a stored `NewJob` back into records. Bounds are not checked again,
     because they may have changed since the job was accepted."""
     if spec.start is not None:
-        spec = spec._replace(start=StartRules(*spec.start))
+        spec = spec._replace(start=StartOptions(*spec.start))
     if not isinstance(spec.retention_ms, int):
         spec = spec._replace(retention_ms=RetentionByEnd(*spec.retention_ms))
     return spec if spec.retry is None else spec._replace(retry=RetryPolicy(*spec.retry))
@@ -54,14 +55,14 @@ def _encode_current(job: Job) -> int | StateRecord | None:
     """Return the index of the current state in `states`, or the state if it is not there."""
     current, states = job.current, job.states
     if states and states[-1] is current:
-        return LAST_OF_HISTORY
+        return LAST_TRANSITION
     for at, record in enumerate(states):
         if record is current:
             return at
     return current
 
 
-def _decode_current(stored: Any, states: tuple[StateRecord, ...]) -> StateRecord | None:
+def _decode_current(stored: Decoded, states: tuple[StateRecord, ...]) -> StateRecord | None:
     if stored is None:
         return None
     return states[stored] if type(stored) is int else StateRecord(*stored)
@@ -149,7 +150,7 @@ def unpack_job(job_id: str, options: Row, created: int, body: bytes) -> Job:
     """Return the job whose body `pack_bodies` encoded."""
     own, others, current, rows = packing.unpackb(body, use_list=False)
     if own[_START] is not None:
-        own = (*own[:_START], StartRules(*own[_START]), *own[_START + 1 :])
+        own = (*own[:_START], StartOptions(*own[_START]), *own[_START + 1 :])
     spec: NewJob = new_tuple(NewJob, _in_spec_order(options + own))
     states: tuple[StateRecord, ...] = ()
     for layout, reason, after_ms, log_index, values in rows:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 from quorker_core.jobs.commands.declaration import Command
 from quorker_core.jobs.commands.outcome import Reply
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.records.table import FIRST_WEIGHTS, Weights
 
-Decode: TypeAlias = Callable[[Any, Mapping[int, type[Command]]], Command]
+Decode: TypeAlias = Callable[[object, Mapping[int, type[Command]]], Command]
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +44,7 @@ class Level:
     bounds_dispatch: bool = False  # one entry takes a bounded number of jobs from the queues
     deletes_children: bool = False  # deleting a durable job cancels its children
 
-    def add_limits(self, limits: Limits) -> Limits:
+    def add_limits(self, limits: StoreLimits) -> StoreLimits:
         """Return the limits with defaults for those that this level adds."""
         return limits if limits.untaken_ms else replace(limits, untaken_ms=self.untaken_ms)
 

@@ -19,7 +19,7 @@ _DAY: Final = 24 * 3600 * _SECOND
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class StoreLimits:
     """Holds the limits and default durations of a store.
 
     Work that finishes jobs may use `reserve_percent` of `max_state_bytes`. A worker may report a
@@ -66,7 +66,7 @@ class Limits:
         return values if self.untaken_ms else values[:-1]
 
     @classmethod
-    def from_values(cls, values: Sequence[int | None], now: Limits | None = None) -> Limits:
+    def from_values(cls, values: Sequence[int | None], now: StoreLimits | None = None) -> StoreLimits:
         """Build limits from values. A missing value is the default, and None keeps that of `now`.
         Raises ValueError for a bad value."""
         known = fields(cls)
@@ -87,7 +87,7 @@ def range_of(name: str) -> tuple[int, int]:
     return _BOUNDS.get(name, (1, INT64_MAX))
 
 
-_values: Callable[[Limits], tuple[int, ...]] = attrgetter(*[each.name for each in fields(Limits)])
+_values: Callable[[StoreLimits], tuple[int, ...]] = attrgetter(*[each.name for each in fields(StoreLimits)])
 """Returns all fields, in a hundredth of the time of `dataclasses.astuple`."""
 _BOUNDS: Final[dict[str, tuple[int, int]]] = {
     "reserve_percent": (100, 1000),
@@ -104,4 +104,4 @@ _BOUNDS: Final[dict[str, tuple[int, int]]] = {
     "untaken_ms": (1, DURATION_MAX),
 }
 
-DEFAULT_LIMITS: Final = Limits()
+DEFAULT_LIMITS: Final = StoreLimits()

@@ -357,7 +357,7 @@ class Numbered(Generic[ItemT]):
             yield from zip(self._numbers[at][:offset][::-1], self._items[at][:offset][::-1], strict=True)
 
 
-class Timeline(Numbered[str]):
+class OrderedIds(Numbered[str]):
     """Keeps job ids in the order of a running number, such as the number of each job's creation."""
 
     __slots__ = ()

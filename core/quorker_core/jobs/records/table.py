@@ -10,9 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
-Row: TypeAlias = tuple[Any, ...]
+from quorker_core.packing import Decoded
+
+Row: TypeAlias = tuple[Decoded, ...]
 """A row of a snapshot. It begins with the number of its kind, a constant named `*_ROW`."""
 FrozenRows: TypeAlias = Callable[[], Iterable[Row]]
 RowReaders: TypeAlias = Mapping[int, Callable[..., None]]
@@ -33,7 +35,7 @@ class Weights:
     header: int
     tag: int
     parameter: int
-    link: int  # the parent, the batch or the start rules of a job
+    link: int  # the parent, the batch or the start options of a job
     schedule_row: int
     awaited_parent: int
     queue_entry: int
@@ -103,14 +105,14 @@ class Table:
         return ()
 
 
-def segments(items: Iterable[Any]) -> Iterator[Row]:
+def segments(items: Iterable[object]) -> Iterator[Row]:
     """Split items into tuples that are small enough for one row."""
     rest = iter(items)
     while segment := tuple(islice(rest, SEGMENT_ITEMS)):
         yield segment
 
 
-def without_defaults(record: Any, *first_optional: str) -> Row:
+def without_defaults(record: NamedTuple, *first_optional: str) -> Row:
     """Return the fields of a named tuple without trailing defaults. The row is only cut before a
     field in `first_optional`, and as early as possible. A new field therefore leaves the rows of
     older levels unchanged."""

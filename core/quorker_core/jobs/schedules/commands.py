@@ -7,7 +7,7 @@ members. `AdvanceRecurring` carries what it found as numbers, which all members 
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Final, NamedTuple, TypeAlias
+from typing import Annotated, Final, NamedTuple, TypeAlias
 
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import Author, Duration, Instant, Reason, Token, refuse
@@ -32,14 +32,14 @@ ZONE: Final = bounds.matching("zone", "[A-Za-z0-9_+/-]", 64)
 RecurringId: TypeAlias = Annotated[str, RECURRING_ID]
 
 
-def _every(value: Any) -> int:
+def _every(value: object) -> int:
     """Check an interval, which is 0 if the schedule is a cron expression."""
     if type(value) is int and value == 0:
         return value
     return bounds.whole("every", EVERY_MIN_MS, bounds.DURATION_MAX)(value)
 
 
-def _template(value: Any) -> NewJob:
+def _template(value: object) -> NewJob:
     """Check the template of a recurring job, which may have no delay, parent or batch."""
     job = new_job_from_wire(value)
     if job.start is not None and job.start.by_wt:
@@ -56,7 +56,7 @@ def _template(value: Any) -> NewJob:
     return job
 
 
-class Step(NamedTuple):
+class ScheduleStep(NamedTuple):
     """Advances one schedule: `slots` are due and become jobs, and `next_wt` is the next slot.
 
     The step applies only if the schedule still has this `revision` and its planned slot is still
@@ -72,9 +72,9 @@ class Step(NamedTuple):
     error: Annotated[str, bounds.text("error", 0, bounds.REASON_CHARS_MAX)] = ""
 
 
-def _step_from_wire(value: Any) -> Step:
-    """Decode a `Step`, or raise `BadCommand`."""
-    return from_wire(Step, bounds.array("step", value))
+def _step_from_wire(value: object) -> ScheduleStep:
+    """Decode a `ScheduleStep`, or raise `BadCommand`."""
+    return from_wire(ScheduleStep, bounds.array("step", value))
 
 
 class RecurringCommand(Command):
@@ -147,4 +147,4 @@ class AdvanceRecurring(RecurringCommand):
     A step that was already applied has no effect.
     """
 
-    steps: Annotated[tuple[Step, ...], bounds.many("steps", _step_from_wire, 1, STEPS_MAX)]
+    steps: Annotated[tuple[ScheduleStep, ...], bounds.many("steps", _step_from_wire, 1, STEPS_MAX)]

@@ -24,9 +24,9 @@ from quorker_core.jobs.schedules.commands import (
     AdvanceRecurring,
     PauseRecurring,
     RemoveRecurring,
+    ScheduleStep,
     SetDatedRecurring,
     SetRecurring,
-    Step,
     TriggerRecurring,
     dates_of,
 )
@@ -161,7 +161,7 @@ def has_capacity(tables: Tables, entry: Recurring, jobs: int) -> bool:
     return check_capacity(tables, jobs) is None and check_queue_capacity(tables, [entry.job.queue]) is None
 
 
-def _fits(tables: Tables, entry: Recurring, step: Step) -> bool:
+def _fits(tables: Tables, entry: Recurring, step: ScheduleStep) -> bool:
     """Return whether a step matches the current plan and is due at the time of this log entry."""
     same = (
         entry.is_live()
@@ -174,7 +174,7 @@ def _fits(tables: Tables, entry: Recurring, step: Step) -> bool:
     return same and _goes_forward(entry, step) and all(slot <= tables.wt for slot in step.slots[-1:])
 
 
-def _goes_forward(entry: Recurring, step: Step) -> bool:
+def _goes_forward(entry: Recurring, step: ScheduleStep) -> bool:
     """Return whether a step's slots ascend from the planned one. Without a plan, no slot is due."""
     if step.error:
         return not step.slots and not step.next_wt
@@ -187,7 +187,7 @@ def _goes_forward(entry: Recurring, step: Step) -> bool:
     )
 
 
-def _advance(tables: Tables, entry: Recurring, step: Step) -> list[Fired]:
+def _advance(tables: Tables, entry: Recurring, step: ScheduleStep) -> list[Fired]:
     """Fire the slots of a step. A slot whose unique key is held fires without a new job."""
     fired: list[Fired] = []
     for slot in step.slots:

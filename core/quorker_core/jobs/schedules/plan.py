@@ -14,7 +14,7 @@ from quorker_core.jobs.capacity import check_capacity
 from quorker_core.jobs.commands.bounds import INSTANT_MAX, REASON_CHARS_MAX
 from quorker_core.jobs.schedules import cron
 from quorker_core.jobs.schedules.clocks import NOT_PLANNED, has_fired
-from quorker_core.jobs.schedules.commands import SLOTS_MAX, STEPS_MAX, Step
+from quorker_core.jobs.schedules.commands import SLOTS_MAX, STEPS_MAX, ScheduleStep
 from quorker_core.jobs.schedules.cron import BadSchedule
 from quorker_core.jobs.schedules.handlers import has_capacity
 from quorker_core.jobs.schedules.table import Recurring, Stretches
@@ -66,12 +66,12 @@ def next_slot_due(tables: Tables) -> int | None:
     return None
 
 
-def due_steps(tables: Tables, wt: int) -> tuple[Step, ...]:
+def due_steps(tables: Tables, wt: int) -> tuple[ScheduleStep, ...]:
     """Return the steps that the leader should propose at this wall time, the most overdue first."""
     first = tables.recurring.plan.head
     if first is None or first[0] > wt:
         return ()
-    clock, steps = _Clock(), list[Step]()
+    clock, steps = _Clock(), list[ScheduleStep]()
     budget = _job_budget(tables)
     for next_wt, recurring_id in tables.recurring.plan:
         if next_wt > wt or len(steps) >= STEPS_MAX or clock.spent >= EVALUATIONS_MAX:
@@ -98,12 +98,14 @@ def _job_budget(tables: Tables) -> int:
     )
 
 
-def _step(entry: Recurring, wt: int, limit: int, after: After, fired: Stretches) -> Step:
+def _step(entry: Recurring, wt: int, limit: int, after: After, fired: Stretches) -> ScheduleStep:
     try:
         slots, next_wt = _due(entry, wt, limit, after, fired)
     except BadSchedule as error:
-        return Step(entry.id, entry.revision, entry.next_wt, (), NOT_PLANNED, str(error)[:REASON_CHARS_MAX])
-    return Step(entry.id, entry.revision, entry.next_wt, slots, next_wt)
+        return ScheduleStep(
+            entry.id, entry.revision, entry.next_wt, (), NOT_PLANNED, str(error)[:REASON_CHARS_MAX]
+        )
+    return ScheduleStep(entry.id, entry.revision, entry.next_wt, slots, next_wt)
 
 
 def _due(

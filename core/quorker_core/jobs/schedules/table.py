@@ -10,6 +10,7 @@ from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.records.job_formats import spec_row, with_records
 from quorker_core.jobs.records.ordered import OrderedRows
 from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table, require
+from quorker_core.packing import Decoded
 
 RECURRING_BYTES: Final = 2000
 Stretches: TypeAlias = tuple[tuple[int, int], ...]
@@ -133,7 +134,7 @@ class RecurringJobs(dict[str, Recurring], Table):
     def readers(self) -> RowReaders:
         return {RECURRING_ROW: self._read, FIRED_SLOTS_ROW: self._read_fired_slots}
 
-    def _read(self, recurring_id: str, job: Row, *fields: Any) -> None:
+    def _read(self, recurring_id: str, job: Row, *fields: Decoded) -> None:
         require(recurring_id not in self, "a recurring job twice")
         self.put(Recurring(recurring_id, with_records(NewJob(*job)), *fields))
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from itertools import takewhile
-from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias
+from typing import Annotated, Final, Literal, NamedTuple, TypeAlias
 
 from quorker_core.jobs.batches.commands import CancelBatch, EnqueueBatch
 from quorker_core.jobs.commands import bounds
@@ -101,7 +101,7 @@ def uncommitted(records: Mapping[str, StepRecord]) -> list[StepRecord]:
     return [*takewhile(lambda each: each.kind != "commit", own)]
 
 
-def step_from_wire(value: Any) -> StepRecord:
+def step_from_wire(value: object) -> StepRecord:
     """Decode a `StepRecord`, or raise `BadCommand`."""
     return from_wire(StepRecord, bounds.array("step record", value))
 
@@ -137,7 +137,7 @@ ENCLOSABLE: Final[dict[int, type[Command]]] = {
 }  # fmt: skip
 
 
-def _enclosed(wire: Any) -> Command:
+def _enclosed(wire: object) -> Command:
     command: Command = from_numbered("command of a step record", wire, ENCLOSABLE)
     return command
 

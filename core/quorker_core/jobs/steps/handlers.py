@@ -7,7 +7,7 @@ that it records. So whichever run writes a place first decides what every later 
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from quorker_core.jobs.batches.handlers import cancel_batch, enqueue_batch
 from quorker_core.jobs.capacity import check_capacity, evict_for, has_capacity
@@ -33,6 +33,7 @@ from quorker_core.jobs.steps.lifecycle import (
 from quorker_core.jobs.steps.table import Signal
 from quorker_core.jobs.steps.waits import examine, packed, wake
 from quorker_core.jobs.tables import Tables
+from quorker_core.packing import Decoded
 from quorker_core.replay import UNDO
 
 NOT_DURABLE: Final = rejected("not_durable", "the job's worker has not declared its task as durable")
@@ -172,7 +173,7 @@ def apply_enclosed(tables: Tables, record: StepRecord, command: c.Command) -> tu
     )
 
 
-def _references(command: c.Command, value: Any) -> tuple[str, ...]:
+def _references(command: c.Command, value: Decoded) -> tuple[str, ...]:
     """Return the jobs and the batch that the reply to a command names."""
     if isinstance(command, c.EnqueueBatch):
         batch_id, members, callbacks = value

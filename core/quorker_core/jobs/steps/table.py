@@ -13,6 +13,7 @@ from quorker_core.jobs.records.lifecycle import FINISHED
 from quorker_core.jobs.records.ordered import OrderedRows
 from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table, require
 from quorker_core.jobs.steps.commands import StepRecord
+from quorker_core.packing import Decoded
 from quorker_core.replay import UNDO
 
 PROGRESS_ROW: Final = 140
@@ -223,14 +224,14 @@ class Steps(dict[str, DurableJob], Table):
     def readers(self) -> RowReaders:
         return {PROGRESS_ROW: self._read_progress, STEP_ROW: self._read_step, SIGNAL_ROW: self._read_signal}
 
-    def _read_progress(self, job_id: str, *fields: Any) -> None:
+    def _read_progress(self, job_id: str, *fields: Decoded) -> None:
         require(job_id in self._jobs, "steps of no job")
         self[job_id] = NOT_STARTED._replace(progress=DurableProgress(*fields))
 
-    def _read_step(self, job_id: str, *fields: Any) -> None:
+    def _read_step(self, job_id: str, *fields: Decoded) -> None:
         self.put(job_id, StepRecord(*fields))
 
-    def _read_signal(self, job_id: str, *fields: Any) -> None:
+    def _read_signal(self, job_id: str, *fields: Decoded) -> None:
         self.add_signal(job_id, Signal(*fields))
 
     def problems(self) -> Iterator[str]:

@@ -6,7 +6,7 @@ Units: `*_ms` is a duration in milliseconds of log time, counted from the moment
 
 from __future__ import annotations
 
-from typing import Annotated, Any, ClassVar, Final, TypeAlias, cast, get_args
+from typing import Annotated, ClassVar, Final, TypeAlias, cast, get_args
 
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
@@ -67,7 +67,7 @@ class SetJobParameter(StorageCall):
 
 @declare(3)
 class SetJobState(StorageCall):
-    """Set a job's state and add it to its history. The keys of `data` ignore case."""
+    """Set a job's state and add it to its timeline. The keys of `data` ignore case."""
 
     job_id: JobId
     state: StateName
@@ -77,7 +77,7 @@ class SetJobState(StorageCall):
 
 @declare(4)
 class AddJobState(StorageCall):
-    """Add a state to a job's history without making it current."""
+    """Add a state to a job's timeline without making it current."""
 
     job_id: JobId
     state: StateName
@@ -353,11 +353,11 @@ _PRECONDITIONS: Final = {each.KIND: each for each in get_args(Precondition)}
 _STORAGE_CALLS: Final = {op: each for op, each in COMMANDS.items() if issubclass(each, StorageCall)}
 
 
-def _precondition(wire: Any) -> Precondition:
+def _precondition(wire: object) -> Precondition:
     return cast("Precondition", from_numbered("precondition", wire, _PRECONDITIONS))
 
 
-def _storage_call(wire: Any) -> StorageCall:
+def _storage_call(wire: object) -> StorageCall:
     call: StorageCall = from_numbered("operation of a batch", wire, _STORAGE_CALLS)
     return call
 
@@ -370,6 +370,5 @@ class Transaction(Command):
     0).
     """
 
-    NAME: ClassVar[str] = "Batch"
     preconditions: Annotated[tuple[Precondition, ...], bounds.many("preconditions", _precondition, 0, 256)]
     ops: Annotated[tuple[StorageCall, ...], bounds.many("operations", _storage_call, 0, 1000)]

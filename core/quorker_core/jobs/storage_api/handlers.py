@@ -24,7 +24,7 @@ from quorker_core.jobs.capacity import (
 from quorker_core.jobs.commands.bounds import Pairs
 from quorker_core.jobs.commands.catalogue import COMMANDS
 from quorker_core.jobs.commands.new_job import NewJob
-from quorker_core.jobs.commands.outcome import Reply, Value, done, rejected
+from quorker_core.jobs.commands.outcome import Reply, done, rejected
 from quorker_core.jobs.kernel.enqueue import check_queue_capacity
 from quorker_core.jobs.kernel.handlers import handles
 from quorker_core.jobs.kernel.leases import revoke
@@ -39,7 +39,7 @@ from quorker_core.jobs.storage_api.fetching import ack_fetched, fetch_next, rene
 from quorker_core.jobs.storage_api.table import ServerRow
 from quorker_core.jobs.tables import Tables
 
-CallHandler: TypeAlias = Callable[[Tables, Any], Value]
+CallHandler: TypeAlias = Callable[[Tables, Any], object]
 """Applies a call and returns its value."""
 
 PARAMETERS_MAX: Final = 256
@@ -73,7 +73,7 @@ def transaction(tables: Tables, command: Transaction) -> Reply:
     return done(tuple([HANDLERS[call.OP](tables, call) for call in command.ops]))
 
 
-def _reserve_capacity(tables: Tables, ops: Sequence[Any], named: set[str]) -> Reply | None:
+def _reserve_capacity(tables: Tables, ops: Sequence[calls.StorageCall], named: set[str]) -> Reply | None:
     """Evict records until the calls fit into the store, or return a refusal if they cannot fit."""
     created = sum(type(op) is calls.CreateJob for op in ops)
     if created and (refusal := check_capacity(tables, created, named)):
@@ -88,7 +88,7 @@ def _reserve_capacity(tables: Tables, ops: Sequence[Any], named: set[str]) -> Re
     return refusal
 
 
-def _named(tables: Tables, *parts: Any) -> set[str]:
+def _named(tables: Tables, *parts: calls.StorageCall | calls.Precondition) -> set[str]:
     """Return the jobs and results that calls and preconditions name, which must not be evicted."""
     fields = ("job_id", "key") if tables.at_level.evicts_results else ("job_id",)
     return {getattr(part, field, "") for part in parts for field in fields}
@@ -191,7 +191,7 @@ def _set_state(tables: Tables, job: Job, record: StateRecord) -> None:
 
 
 def add_job_state(tables: Tables, call: calls.AddJobState) -> bool:
-    """Add a state to the history, and return whether the job exists."""
+    """Add a state to a job's timeline, and return whether the job exists."""
     job = tables.jobs.get(call.job_id)
     if job is None:
         return False
@@ -286,7 +286,7 @@ HANDLERS: Final[dict[int, CallHandler]] = {
 
 
 @handles(*(COMMANDS[op] for op in HANDLERS))
-def call_alone(tables: Tables, call: Any) -> Reply:
+def call_alone(tables: Tables, call: calls.StorageCall) -> Reply:
     refusal = _reserve_capacity(tables, (call,), _named(tables, call))
     return refusal or done(HANDLERS[call.OP](tables, call))
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import pairwise
 from math import isnan
-from typing import Any, Final, NamedTuple, TypeAlias, cast
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar, cast
 
 from quorker_core.jobs.kernel.job_table import Jobs
 from quorker_core.jobs.kernel.queue_table import Queue, QueueTable
@@ -36,6 +36,7 @@ from quorker_core.jobs.storage_api.keyed import (
     Sets,
     UsedBytes,
 )
+from quorker_core.packing import Decoded
 
 COLLECTION_ROW: Final = 8
 EXPIRY_BYTES: Final = 300
@@ -193,8 +194,9 @@ def _weight(row: ServerRow) -> int:
 
 
 SEGMENT_CHARS: Final = 32 * 1024
+ItemT = TypeVar("ItemT")
 
-Row: TypeAlias = tuple[int, str, int | None, Any]
+Row: TypeAlias = tuple[int, str, int | None, Decoded]
 """A snapshot row is (kind, key, expiry, content). The expiry is in ms of log time, or None. The
 content is a segment of the key's items, a counter's value, or a worker's fields."""
 
@@ -225,10 +227,10 @@ class CollectionsView(NamedTuple):
             yield KIND_SERVER, key, None, self.servers[key][1:]
 
     def _segments(
-        self, kind: int, key: str, items: Iterable[Any], chars: Callable[[Any], int]
+        self, kind: int, key: str, items: Iterable[ItemT], chars: Callable[[ItemT], int]
     ) -> Iterator[Row]:
         expires = self.expiries.get((kind, key))
-        segment: list[Any] = []
+        segment: list[ItemT] = []
         size = 0
         for item in items:
             segment.append(item)
@@ -257,7 +259,7 @@ class LoadedKey(NamedTuple):
 def read_rows(rows: Iterable[object]) -> Iterator[LoadedKey]:
     """Yield the keys that canonical rows describe, in order. Raises ValueError for damaged rows."""
     kind, key, expires_lt = -1, "", None
-    items: list[Any] = []
+    items: list[Decoded] = []
     for raw in rows:
         row_kind, row_key, row_expires, body = _checked(raw)
         if (row_kind, row_key) == (kind, key) and kind <= KIND_HASH:
@@ -285,7 +287,7 @@ def _checked(raw: object) -> Row:
     return kind, key, expires_lt, body
 
 
-def _content(kind: int, items: list[Any]) -> SetRow | ListRow | HashRow:
+def _content(kind: int, items: list[Decoded]) -> SetRow | ListRow | HashRow:
     if kind == KIND_LIST:
         _require(all(type(item) is str for item in items), "list item")
         return ListRow.of(items)
@@ -294,13 +296,13 @@ def _content(kind: int, items: list[Any]) -> SetRow | ListRow | HashRow:
     return _hash(pairs) if kind == KIND_HASH else _set(pairs)
 
 
-def _hash(pairs: list[Any]) -> HashRow:
+def _hash(pairs: list[Decoded]) -> HashRow:
     _require(all(value is None or type(value) is str for _, value in pairs), "hash value")
     _require(all(low[0] < high[0] for low, high in pairwise(pairs)), "hash out of order")
     return HashRow.of(dict(pairs))
 
 
-def _set(pairs: list[Sequence[Any]]) -> SetRow:
+def _set(pairs: list[Sequence[Decoded]]) -> SetRow:
     _require(all(type(score) is float and not isnan(score) for _, score in pairs), "score")
     order: list[tuple[float, str]] = [(score, value) for value, score in pairs]
     _require(all(low < high for low, high in pairwise(order)), "set out of order")
@@ -321,9 +323,9 @@ def _scalar(kind: int, key: str, body: object) -> int | ServerRow:
     return ServerRow(key, workers, tuple(names), *times)
 
 
-def _sequence(raw: object, size: int | None, why: str) -> Sequence[Any]:
+def _sequence(raw: object, size: int | None, why: str) -> Sequence[Decoded]:
     _require(isinstance(raw, (list, tuple)), why)
-    found = cast("Sequence[Any]", raw)
+    found = cast("Sequence[Decoded]", raw)
     _require(size is None or len(found) == size, why)
     return found
 

@@ -12,7 +12,7 @@ from typing import Final
 
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED
-from quorker_core.jobs.records.ordered import OrderedRows, Timeline
+from quorker_core.jobs.records.ordered import OrderedIds, OrderedRows
 from quorker_core.jobs.tenants.rule_table import Rule, RunRules
 from quorker_core.jobs.tenants.turns import OfferT, PartyShare, Place, Turns
 
@@ -38,7 +38,7 @@ class Tenant:
         self.rule = rule
         self.waiting = self.unfinished = self.running = 0
         self.is_at_quota = False
-        self.enqueued = Timeline()
+        self.enqueued = OrderedIds()
         self.places: set[Place] = set()
 
     @property

@@ -94,10 +94,10 @@ def check_limits(tables: Tables, job: Job, queue_name: str) -> bool:
 
 def count_start(tables: Tables, job: Job, lease: Lease) -> Lease:
     """Count a start against the job's rate. Return its lease with the limit key and the tenant."""
-    rules = job.spec.start
-    assert rules is not None
-    if rules.key and tables.run_rules:
-        rules = tables.run_rules.effective("limit", rules.key).applied_to(rules)
-    if rules.rate and not job.is_woken:
-        tables.queues.limiters.spend(rules, tables.lt)
-    return lease._replace(limit_key=rules.key, tenant=rules.tenant)
+    options = job.spec.start
+    assert options is not None
+    if options.key and tables.run_rules:
+        options = tables.run_rules.effective("limit", options.key).applied_to(options)
+    if options.rate and not job.is_woken:
+        tables.queues.limiters.spend(options, tables.lt)
+    return lease._replace(limit_key=options.key, tenant=options.tenant)

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import Final
 
-from quorker_core.jobs.commands.catalogue import BATCH_REFERENCE, LendPlace, StartRules
+from quorker_core.jobs.commands.catalogue import BATCH_REFERENCE, LendPlace, StartOptions
 from quorker_core.jobs.commands.outcome import Reply, done
 from quorker_core.jobs.kernel.dispatch import hand_over
 from quorker_core.jobs.kernel.handlers import handles
@@ -88,32 +88,32 @@ def session_for(tables: Tables, lease: Lease, job: Job) -> Session | None:
     return next((each for each in able if has_version(tables, each, job)), None)
 
 
-def _is_ready(tables: Tables, job: Job, rules: StartRules) -> bool:
+def _is_ready(tables: Tables, job: Job, options: StartOptions) -> bool:
     """Return whether only a concurrency limit or the lack of a slot keeps a job from starting. A
     suspect must not endanger the worker of its parent."""
     if job.state != ENQUEUED or not tables.queues.entries_of(job) or job.id in tables.index.fetched:
         return False
     if 0 < tables.start_by.get(job.id, 0) <= tables.wt or is_suspect(tables, job):
         return False
-    limiter = tables.queues.limiters.by_key.get(rules.key)
-    rule = tables.run_rules.effective("limit", rules.key)
-    is_paced = limiter is not None and limiter.closed and rule.applied_to(rules).rate > 0
+    limiter = tables.queues.limiters.by_key.get(options.key)
+    rule = tables.run_rules.effective("limit", options.key)
+    is_paced = limiter is not None and limiter.closed and rule.applied_to(options).rate > 0
     return not (rule.paused or is_paced or tables.ordered_keys.first_ahead_of(job))
 
 
-def _is_blocked_by(tables: Tables, lease: Lease, rules: StartRules) -> bool:
+def _is_blocked_by(tables: Tables, lease: Lease, options: StartOptions) -> bool:
     """Return whether a job has reached a concurrency limit, and the lease counts for each limit
     that it has reached."""
     tenant, limiter = (
-        tables.queues.tenants.by_name.get(rules.tenant),
-        tables.queues.limiters.by_key.get(rules.key),
+        tables.queues.tenants.by_name.get(options.tenant),
+        tables.queues.limiters.by_key.get(options.key),
     )
     is_shared: list[bool] = []
     if tenant and 0 < tables.run_rules.effective("tenant", tenant.name).concurrency <= tenant.running:
         is_shared.append(lease.tenant == tenant.name)
     if (
         limiter
-        and 0 < tables.run_rules.effective("limit", rules.key).applied_to(rules).limit <= limiter.holders
+        and 0 < tables.run_rules.effective("limit", options.key).applied_to(options).limit <= limiter.holders
     ):
-        is_shared.append(lease.limit_key == rules.key)
+        is_shared.append(lease.limit_key == options.key)
     return bool(is_shared) and all(is_shared)

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from heapq import merge
 from typing import Final, Literal, NamedTuple, TypeAlias
 
-from quorker_core.jobs.commands.new_job import StartRules
+from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.kernel.queue_table import Queue
 from quorker_core.jobs.records.copy_on_write import Views
 from quorker_core.jobs.records.ordered import OrderedRows, Timers
@@ -166,11 +166,11 @@ class Limiters:
         """Return a slice of the limiters, in the order of their keys."""
         return [self.by_key[key] for (key,) in self.sorted_keys.page(start, stop)]
 
-    def admits(self, rules: StartRules, has_rate: bool) -> bool:
-        limiter = self.by_key.get(rules.key)
+    def admits(self, options: StartOptions, has_rate: bool) -> bool:
+        limiter = self.by_key.get(options.key)
         if limiter is None:
-            return not self._rules.effective("limit", rules.key).paused
-        return not limiter.refusal(rules.limit, has_rate)
+            return not self._rules.effective("limit", options.key).paused
+        return not limiter.refusal(options.limit, has_rate)
 
     def set_rule(self, limiter: Limiter, rule: Rule) -> None:
         """Give a key another rule. A changed rate does not count the starts under the old one."""
@@ -322,15 +322,15 @@ class Limiters:
                 self._offer(limiter, limit_queue)
         self._drop_idle(limiter)
 
-    def spend(self, rules: StartRules, lt: int) -> None:
+    def spend(self, options: StartOptions, lt: int) -> None:
         """Count a start against a rate, and close the key until rate and burst allow the next
         start."""
-        limiter = self.of(rules.key)
+        limiter = self.of(options.key)
         if self.views.in_use:
-            self.views.before_change(rules.key, limiter)
-        now_us, interval_us = lt * _US, rules.interval_us
+            self.views.before_change(options.key, limiter)
+        now_us, interval_us = lt * _US, options.interval_us
         limiter.tat_us = max(limiter.tat_us, now_us) + interval_us
-        opens_us = limiter.tat_us - (rules.burst - 1) * interval_us
+        opens_us = limiter.tat_us - (options.burst - 1) * interval_us
         was_closed, limiter.closed = limiter.closed, opens_us > now_us
         self.check_again_at(limiter, _whole_ms(opens_us if limiter.closed else limiter.tat_us))
         if limiter.closed != was_closed:

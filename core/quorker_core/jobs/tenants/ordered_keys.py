@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Final
 
-from quorker_core.jobs.commands.new_job import StartRules
+from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.records.copy_on_write import Views
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import AWAITING, ENDED, FAILURES
@@ -22,9 +22,9 @@ LINE_BYTES: Final = 350
 LINED_JOB_BYTES: Final = 100
 
 
-def keeps_place(rules: StartRules, state: str) -> bool:
+def keeps_place(options: StartOptions, state: str) -> bool:
     """Return whether a job that is in its line stays there in this state."""
-    return state not in ENDED or (state in FAILURES and rules.ordered == "hold")
+    return state not in ENDED or (state in FAILURES and options.ordered == "hold")
 
 
 class OrderedKeys(dict[str, OrderedDict[str, None]], Table):
@@ -42,13 +42,13 @@ class OrderedKeys(dict[str, OrderedDict[str, None]], Table):
         key = job.spec.start.key if job.spec.start else ""
         return self.first(key) if job.id in self.get(key, ()) and self.first(key) != job.id else ""
 
-    def follow(self, rules: StartRules, job_id: str, before: str | None, after: str | None) -> bool:
+    def follow(self, options: StartOptions, job_id: str, before: str | None, after: str | None) -> bool:
         """Follow a change of a job's state, where None means that the job is not in the store.
         Return whether the job has joined or left its line."""
-        key = rules.key
+        key = options.key
         was_in = job_id in self.get(key, ())
         is_in = after is not None and (
-            keeps_place(rules, after) if was_in else after not in (*ENDED, AWAITING)
+            keeps_place(options, after) if was_in else after not in (*ENDED, AWAITING)
         )
         self.held.toggle((key, job_id), was=was_in and before in FAILURES, now=is_in and after in FAILURES)
         if is_in and not was_in:

@@ -9,7 +9,7 @@ from typing import Annotated, Final
 
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import Flag, Key, Name, Token
-from quorker_core.jobs.commands.new_job import StartRules
+from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.queries.form import AnyJobId, Count, Start, page_end, query
 from quorker_core.jobs.queries.jobs import fetched_entry, summary
 from quorker_core.jobs.queries.rows import (
@@ -112,9 +112,9 @@ def limit_rules(tables: Tables, start: Start = 0, count: Count = 20) -> list[Lim
 
 def _limit_rule(tables: Tables, of: Limiter, running: str | None) -> LimitRuleRow:
     job = tables.jobs.get(next(_waiting(of), running) or "")
-    rules = of.rule.applied_to((job and job.spec.start) or StartRules())
+    options = of.rule.applied_to((job and job.spec.start) or StartOptions())
     return LimitRuleRow(
-        key=of.key, paused=of.rule.paused, limit=rules.limit, rate=rules.rate, rate_ms=rules.rate_ms
+        key=of.key, paused=of.rule.paused, limit=options.limit, rate=options.rate, rate_ms=options.rate_ms
     )
 
 

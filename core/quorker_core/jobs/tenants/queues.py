@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final
 
-from quorker_core.jobs.commands.new_job import StartRules
+from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.kernel.queue_table import NO_ENTRY, QueueTable
 from quorker_core.jobs.records.jobs import Job, QueueEntry
 from quorker_core.jobs.records.sessions import Lease
@@ -53,14 +53,14 @@ class FairQueues(QueueTable[FairQueue]):
 
     # --- adding entries ---
 
-    def divert_entry(self, entry: QueueEntry, job: Job, rules: StartRules) -> bool:
-        if not (rules.key or rules.tenant):
+    def divert_entry(self, entry: QueueEntry, job: Job, options: StartOptions) -> bool:
+        if not (options.key or options.tenant):
             return False
-        is_behind = bool(rules.ordered and self._ordered_keys.first_ahead_of(job))
+        is_behind = bool(options.ordered and self._ordered_keys.first_ahead_of(job))
         limited = LimitedJob(
-            job.id, rules.limit, rules.rate > 0 and not job.is_woken, rules.tenant, is_behind
+            job.id, options.limit, options.rate > 0 and not job.is_woken, options.tenant, is_behind
         )
-        self._add_limited(self.ensure(entry.queue), rules.key, (-entry.priority, entry.position), limited)
+        self._add_limited(self.ensure(entry.queue), options.key, (-entry.priority, entry.position), limited)
         self.dispatch_opened()
         return True
 
@@ -152,23 +152,23 @@ class FairQueues(QueueTable[FairQueue]):
 
     # --- following jobs, leases and rules ---
 
-    def admits(self, job: Job, rules: StartRules) -> bool:
+    def admits(self, job: Job, options: StartOptions) -> bool:
         """Return whether a job's tenant, order and limit key allow it to start now."""
-        tenant = self.tenants.by_name.get(rules.tenant) if rules.tenant else None
-        if (tenant and tenant.is_blocked) or (rules.ordered and self._ordered_keys.first_ahead_of(job)):
+        tenant = self.tenants.by_name.get(options.tenant) if options.tenant else None
+        if (tenant and tenant.is_blocked) or (options.ordered and self._ordered_keys.first_ahead_of(job)):
             return False
-        return not rules.key or self.limiters.admits(rules, rules.rate > 0 and not job.is_woken)
+        return not options.key or self.limiters.admits(options, options.rate > 0 and not job.is_woken)
 
-    def follow_job(self, rules: StartRules, old: Job | None, new: Job | None) -> None:
+    def follow_job(self, options: StartOptions, old: Job | None, new: Job | None) -> None:
         """Update the tenant and the ordered key of a job that was created, changed or removed."""
-        if rules.tenant:
-            self.tenants.count_job(rules.tenant, old, new)
-        if not rules.ordered or (job := new or old) is None:
+        if options.tenant:
+            self.tenants.count_job(options.tenant, old, new)
+        if not options.ordered or (job := new or old) is None:
             return
         lines, job_id = self._ordered_keys, job.id
-        if lines.follow(rules, job_id, old.state if old else None, new.state if new else None):
+        if lines.follow(options, job_id, old.state if old else None, new.state if new else None):
             self._set_behind(job_id, bool(new and lines.first_ahead_of(new)))
-            self._set_behind(lines.first(rules.key), False)
+            self._set_behind(lines.first(options.key), False)
             self.dispatch_opened()
 
     def _set_behind(self, job_id: str, is_behind: bool) -> None:

@@ -8,13 +8,14 @@ sweep updates them in pieces. Meanwhile, dispatch updates an outdated copy befor
 from __future__ import annotations
 
 from itertools import chain
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from quorker_core.jobs.commands.bounds import ALL_TENANTS
-from quorker_core.jobs.commands.new_job import StartRules
+from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.records.ordered import OrderedRows
 from quorker_core.jobs.records.table import FrozenRows, RowReaders, Table
 from quorker_core.jobs.tenants.commands import RULE_KIND
+from quorker_core.packing import Decoded
 
 RULE_ROW: Final = 130
 SWEEP_ROW: Final = 131
@@ -37,8 +38,8 @@ class Rule(NamedTuple):
     def pace(self) -> tuple[int, int, int]:
         return self.rate, self.rate_ms, self.burst
 
-    def applied_to(self, start: StartRules) -> StartRules:
-        """Return the start rules of a job with the limit and rate that this rule overrides."""
+    def applied_to(self, start: StartOptions) -> StartOptions:
+        """Return the start options of a job with the limit and rate that this rule overrides."""
         if self.rate:
             start = start._replace(rate=self.rate, rate_ms=self.rate_ms, burst=self.burst)
         return start._replace(limit=self.concurrency) if self.concurrency else start
@@ -85,5 +86,5 @@ class RunRules(dict[tuple[RULE_KIND, str], Rule], Table):
     def readers(self) -> RowReaders:
         return {RULE_ROW: self._read, SWEEP_ROW: self.sweeps.__setitem__}
 
-    def _read(self, kind: RULE_KIND, name: str, *settings: Any) -> None:
+    def _read(self, kind: RULE_KIND, name: str, *settings: Decoded) -> None:
         self.put(kind, name, Rule(*settings))

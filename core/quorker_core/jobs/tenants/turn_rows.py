@@ -16,6 +16,7 @@ from quorker_core.jobs.tenants.commands import RULE_KIND
 from quorker_core.jobs.tenants.queues import FairQueues
 from quorker_core.jobs.tenants.rule_table import Rule, RunRules
 from quorker_core.jobs.tenants.turns import Party, Turns
+from quorker_core.packing import Decoded
 
 OUTDATED_RULE_ROW: Final = 134
 TURNS_ROW: Final = 135
@@ -55,7 +56,7 @@ class TurnRows(Table):
     def readers(self) -> RowReaders:
         return {OUTDATED_RULE_ROW: self._read_outdated, TURNS_ROW: self._read_turns}
 
-    def _read_outdated(self, kind: RULE_KIND, name: str, *settings: Any) -> None:
+    def _read_outdated(self, kind: RULE_KIND, name: str, *settings: Decoded) -> None:
         limiters = self._queues.limiters
         if kind == "tenant":
             self._queues.set_tenant_rule(self._queues.tenants.of(name), Rule(*settings))

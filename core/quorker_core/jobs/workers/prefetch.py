@@ -23,7 +23,7 @@ from quorker_core.jobs.commands.basic import FetchJobs
 from quorker_core.jobs.commands.bounds import UNTIL_START
 from quorker_core.jobs.commands.catalogue import PrefetchJobs
 from quorker_core.jobs.commands.new_job import grant_to_wire
-from quorker_core.jobs.commands.outcome import OK, Notice, Reply, Value, done
+from quorker_core.jobs.commands.outcome import OK, Notice, Reply, done
 from quorker_core.jobs.kernel.dispatch import grant, is_takeable, take_next
 from quorker_core.jobs.kernel.handlers import handles
 from quorker_core.jobs.kernel.sessions import NEEDS_SESSION
@@ -33,6 +33,7 @@ from quorker_core.jobs.steps.lifecycle import has_version
 from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.tenants.limiters import FairQueue
 from quorker_core.jobs.workers.routing import defer
+from quorker_core.packing import Decoded
 
 ARGS_BYTES_MAX: Final = 32 * 1024
 
@@ -112,7 +113,7 @@ def fetch_jobs(tables: Tables, command: FetchJobs) -> Reply:
         return NEEDS_SESSION
     is_paused = session.name in tables.paused_workers
     most = 0 if is_paused else min(command.limit, tables.limits.max_session_leases - len(session.leases))
-    granted: list[Value] = []
+    granted: list[Decoded] = []
     tables.allow_takes(command.limit)
     for name in command.queues:
         queue = tables.queues.get(name)

@@ -14,7 +14,7 @@ from string import ascii_uppercase
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import BadEntry, decode_entry, decode_group
 from quorker_core.jobs.commands.bounds import BadCommand
-from quorker_core.jobs.commands.outcome import ApplyResult, Cancelled, Notice
+from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation, Notice
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, level_in
 from quorker_core.raft.messages import Entry
@@ -112,7 +112,7 @@ class JobBoard:
                 row.session, row.token = notice.session, self.token(grant.token)
                 row.worker = int(session.name[1:]) if session else 0
                 self._tell(f"Job {row.name} is leased to worker {row.worker} with token {row.token}.", "")
-            case Cancelled(_, job_id, reason) if job_id in self.by_id:
+            case Cancellation(_, job_id, reason) if job_id in self.by_id:
                 row = self.by_id[job_id]
                 self._tell(f"Job {row.name} is taken from worker {row.worker}: {reason}.", "warn")
             case str() as reason:

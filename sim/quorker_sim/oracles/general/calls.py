@@ -31,7 +31,7 @@ IN_ORDER: Final = "calls keep their order [F3]"
 DEBOUNCE_KEEPS_ORDER: Final = 6  # At earlier levels, a debounced call may overtake.
 Accepted: TypeAlias = Sequence[tuple[c.Command, Decoded]]
 """Lists the commands of clients that take effect in an entry, each with the value of its reply."""
-_NO_RULES: Final = c.StartRules()
+_NO_RULES: Final = c.StartOptions()
 _MOVE_JOBS: Final = (c.CreateJob, c.SetJobState, c.AddToQueue, c.ExpireJob, c.PersistJob)
 
 

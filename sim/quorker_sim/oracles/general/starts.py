@@ -30,7 +30,7 @@ BUSY: Final = "no slot idles for fairness [F2]"
 AT_ONCE: Final = "rules hold at once [F5]"
 EXACT_QUOTAS: Final = 6  # Earlier levels miscount woken jobs.
 _ADD_NO_OTHER_JOBS: Final = (c.EnqueueJobs, c.EnqueueBatch, c.KeepAlive, c.CompleteJob, c.CompleteJobs)
-_NO_RULES: Final = c.StartRules()
+_NO_RULES: Final = c.StartOptions()
 
 
 class Starts:
@@ -88,11 +88,11 @@ class Starts:
                     AT_ONCE, f"tenant {tenant} has the waiting jobs {waiting}, and a quota of {quota}"
                 )
 
-    def _rules(self, job: Job) -> c.StartRules:
+    def _rules(self, job: Job) -> c.StartOptions:
         rules = job.spec.start or _NO_RULES
         return self._store.run_rules.effective("limit", rules.key).applied_to(rules) if rules.key else rules
 
-    def _running(self, rules: c.StartRules, before_token: int = 1 << 63) -> tuple[int, int]:
+    def _running(self, rules: c.StartOptions, before_token: int = 1 << 63) -> tuple[int, int]:
         """Return how many jobs run with this key, and how many with this tenant."""
         leases = [each for each in self._store.leases.values() if each.token < before_token]
         return sum(each.limit_key == rules.key for each in leases), sum(

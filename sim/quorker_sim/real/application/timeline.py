@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from quorker import Debounce
 from quorker_core.jobs.commands.bounds import UNTIL_START
-from quorker_core.jobs.commands.new_job import BATCH_REFERENCE, NewJob, RetryPolicy, StartRules
+from quorker_core.jobs.commands.new_job import BATCH_REFERENCE, NewJob, RetryPolicy, StartOptions
 from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, PROCESSING, QUARANTINED, SUCCEEDED
@@ -391,7 +391,7 @@ def _ms(seconds: float) -> int:
 
 def _pairs(call: TaskCall, spec: NewJob) -> Iterator[tuple[str, object, object]]:
     """Yield the name of each option, what the job has, and what the call has asked for."""
-    options, start, retry = call.options, spec.start or StartRules(), spec.retry or RetryPolicy()
+    options, start, retry = call.options, spec.start or StartOptions(), spec.retry or RetryPolicy()
     debounce: Any = options.get("debounce", 0)
     wait, at_most = (0.1, 0.25) if isinstance(debounce, Debounce) else (debounce, 0)
     ordered, rate = options.get("ordered"), options.get("rate")

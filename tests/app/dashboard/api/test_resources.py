@@ -7,7 +7,7 @@ import trio
 
 from quorker.client.operations import PAGE_ROWS
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.commands.new_job import StartRules
+from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.store import JobStore
 
 
@@ -71,7 +71,7 @@ async def test_lists_without_a_limit_are_whole_but_the_member_is_read_in_pages(o
 
     async def create(name):
         await connection.submit(
-            c.EnqueueJobs((c.NewJob("t", queue=name, start=StartRules(key=name, limit=1)),))
+            c.EnqueueJobs((c.NewJob("t", queue=name, start=StartOptions(key=name, limit=1)),))
         )
         await connection.submit(c.SetRecurring(name, c.NewJob("t"), every_ms=10**9))
         await connection.submit(c.AnnounceServer(name, 1, (name,)))

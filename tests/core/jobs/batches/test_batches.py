@@ -24,7 +24,7 @@ from quorker_core.jobs.commands.catalogue import (
     decode,
 )
 from quorker_core.jobs.commands.new_job import NewJob, RetryPolicy, grant_from_wire, grant_to_wire
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from tests.support.lone_store import FIRST_WT, LoneStore
 
 DAY = 24 * 3600 * 1000
@@ -35,7 +35,7 @@ MEMBER = NewJob("member", queue="members", retry=ONCE)
 
 @pytest.fixture
 def lone() -> LoneStore:
-    return LoneStore(Limits(max_lost_deliveries=1))
+    return LoneStore(StoreLimits(max_lost_deliveries=1))
 
 
 class Made:
@@ -126,7 +126,7 @@ REFUSED: list[tuple[EnqueueBatch, str]] = [
 
 @pytest.mark.parametrize(("command", "reason"), REFUSED)
 def test_refused_batch_changes_nothing(command: EnqueueBatch, reason: str) -> None:
-    lone = LoneStore(Limits(max_jobs=4, max_queues=2))
+    lone = LoneStore(StoreLimits(max_jobs=4, max_queues=2))
     lone.enqueue(NewJob("holder", queue="members", unique_key="k"))
     before = lone.store.query("statistics", {})
     reply = lone.reply(command)
@@ -142,7 +142,7 @@ def test_expired_unique_key_does_not_block_a_batch(lone: LoneStore) -> None:
 
 
 def test_number_of_batches_is_limited() -> None:
-    lone = LoneStore(Limits(max_batches=1))
+    lone = LoneStore(StoreLimits(max_batches=1))
     Made(lone, MEMBER)
     with pytest.raises(Rejected, match="1 batches of 1"):
         Made(lone, MEMBER)
@@ -301,7 +301,7 @@ def test_batch_may_wait_for_a_batch(lone: LoneStore) -> None:
 
 
 def test_callbacks_are_resolved_in_chunks() -> None:
-    lone = LoneStore(Limits(piece=2))
+    lone = LoneStore(StoreLimits(piece=2))
     made = Made(lone, MEMBER, conditions=("success",) * 5)
     session = lone.worker("members")
     lone.do(CompleteJob(made.members[0], lone.take_grant().token), session)
@@ -384,7 +384,7 @@ def test_grant_of_a_callback_names_the_batch_it_follows(lone: LoneStore) -> None
 
 
 def test_batch_is_cancelled_in_chunks() -> None:
-    lone = LoneStore(Limits(piece=2))
+    lone = LoneStore(StoreLimits(piece=2))
     made = Made(lone, MEMBER, MEMBER, MEMBER, MEMBER, MEMBER)
     run(lone)
     lone.worker("members")
@@ -407,7 +407,7 @@ def test_cancelling_an_unknown_batch_is_refused(lone: LoneStore) -> None:
 
 
 def test_expired_members_stay_in_the_counts_at_level_3() -> None:
-    lone = LoneStore(Limits(succeeded_ttl_ms=1000, failed_ttl_ms=10 * DAY), level=3)
+    lone = LoneStore(StoreLimits(succeeded_ttl_ms=1000, failed_ttl_ms=10 * DAY), level=3)
     made = Made(lone, MEMBER, MEMBER)
     run(lone)
     lone.pass_time(1000)
@@ -417,7 +417,7 @@ def test_expired_members_stay_in_the_counts_at_level_3() -> None:
 
 
 def test_expired_batch_deletes_jobs_that_wait_for_it() -> None:
-    lone = LoneStore(Limits(succeeded_ttl_ms=DAY, failed_ttl_ms=2 * DAY, piece=2))
+    lone = LoneStore(StoreLimits(succeeded_ttl_ms=DAY, failed_ttl_ms=2 * DAY, piece=2))
     made = Made(lone, MEMBER, conditions=("success",) * 3)
     run(lone, well=False)
     lone.pass_time(2 * DAY - 1)
@@ -429,7 +429,7 @@ def test_expired_batch_deletes_jobs_that_wait_for_it() -> None:
 
 
 def test_succeeded_batch_expires_sooner_and_pending_ones_never() -> None:
-    lone = LoneStore(Limits(succeeded_ttl_ms=DAY, failed_ttl_ms=2 * DAY))
+    lone = LoneStore(StoreLimits(succeeded_ttl_ms=DAY, failed_ttl_ms=2 * DAY))
     pending, made = Made(lone, MEMBER._replace(queue="never")), Made(lone, MEMBER)
     run(lone)
     lone.pass_time(DAY)
@@ -442,7 +442,7 @@ def test_succeeded_batch_expires_sooner_and_pending_ones_never() -> None:
 
 
 def test_requeueing_a_member_of_an_expired_batch_changes_no_batch() -> None:
-    lone = LoneStore(Limits(succeeded_ttl_ms=DAY))
+    lone = LoneStore(StoreLimits(succeeded_ttl_ms=DAY))
     made = Made(lone, MEMBER._replace(retention_ms=3 * DAY))
     run(lone)
     lone.pass_time(2 * DAY)

@@ -5,10 +5,10 @@ import sys
 import pytest
 
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from tests.support.lone_store import LoneStore
 
-FOUR_AT_A_TIME = Limits(piece=2)
+FOUR_AT_A_TIME = StoreLimits(piece=2)
 JOB = c.NewJob("task")
 
 

@@ -25,7 +25,7 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.jobs.commands.new_job import NewJob, RetryPolicy
 from quorker_core.jobs.kernel.clocks import CLOCK_ERROR_MS
 from quorker_core.jobs.levels import NEWEST
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.schedules.clocks import STRETCHES_MAX
 from tests.support.lone_store import FIRST_WT, SECOND, TICK, LoneStore, every, slots
 
@@ -163,7 +163,7 @@ def test_delay_follows_the_wall_clock_as_long_as_that_clock_is_right(lone: LoneS
 
 
 def test_delayed_jobs_become_due_in_chunks() -> None:
-    lone = LoneStore(Limits(piece=10), level=NEWEST, careful=False)
+    lone = LoneStore(StoreLimits(piece=10), level=NEWEST, careful=False)
     ids = lone.do(EnqueueJobs((NewJob("t", delay_ms=MINUTE),) * 35))
     lone.wt -= HOUR
     run(lone, MINUTE + LAG)

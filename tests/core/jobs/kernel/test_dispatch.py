@@ -23,7 +23,7 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import JobGrant, NewJob, RetryPolicy
 from quorker_core.jobs.levels import NEWEST
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.records.sessions import LeaseKind
 from tests.support.lone_store import FIRST_WT, LoneStore
 
@@ -205,7 +205,7 @@ def test_pulled_jobs_take_no_slot(lone: LoneStore) -> None:
 
 
 def test_jobs_held_by_a_session_are_limited() -> None:
-    lone = LoneStore(Limits(max_session_leases=2))
+    lone = LoneStore(StoreLimits(max_session_leases=2))
     lone.enqueue(*[NewJob("t")] * 5)
     session = lone.open()
     assert len(lone.do(FetchJobs(("default",), 10), session)) == 2
@@ -390,8 +390,8 @@ def test_time_to_wait_for_a_worker_with_the_task_is_a_store_limit(patient: LoneS
 
 def test_leader_proposes_its_configured_limits_only_once(patient: LoneStore) -> None:
     for store in (
-        LoneStore(Limits(max_jobs=3), level=3),
-        LoneStore(Limits(max_jobs=3, untaken_ms=5), level=3),
+        LoneStore(StoreLimits(max_jobs=3), level=3),
+        LoneStore(StoreLimits(max_jobs=3, untaken_ms=5), level=3),
     ):
         store.raise_level(NEWEST)
         store.maintain()

@@ -19,7 +19,7 @@ from quorker_core.jobs.commands.catalogue import (
     SetJobState,
 )
 from quorker_core.jobs.commands.new_job import NewJob, RetryPolicy
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from tests.support.lone_store import FIRST_WT, LoneStore
 
 DAY = 24 * 3600 * 1000
@@ -206,7 +206,7 @@ def test_parent_in_the_same_command_must_come_first(lone: LoneStore, parent: str
 
 
 def test_full_store_refuses_new_jobs_but_completes_running_ones() -> None:
-    lone = LoneStore(Limits(max_jobs=2))
+    lone = LoneStore(StoreLimits(max_jobs=2))
     worker = lone.worker()
     first, _ = lone.enqueue(NewJob("a"), NewJob("b"))
     assert lone.reply(EnqueueJobs((NewJob("c"),)))[1] == "store_full"
@@ -217,13 +217,13 @@ def test_full_store_refuses_new_jobs_but_completes_running_ones() -> None:
 
 
 def test_command_beyond_the_job_limit_creates_no_job() -> None:
-    lone = LoneStore(Limits(max_jobs=2))
+    lone = LoneStore(StoreLimits(max_jobs=2))
     assert lone.reply(EnqueueJobs((NewJob("a"), NewJob("b"), NewJob("c"))))[1] == "store_full"
     assert lone.store.jobs == {}
 
 
 def test_full_store_accepts_jobs_after_others_expired_at_level_3() -> None:
-    lone = LoneStore(Limits(max_jobs=1), level=3)
+    lone = LoneStore(StoreLimits(max_jobs=1), level=3)
     (job_id,) = lone.enqueue(NewJob("a"))
     lone.do(DeleteJob(job_id))
     assert lone.reply(EnqueueJobs((NewJob("b"),)))[1] == "store_full"
@@ -232,7 +232,7 @@ def test_full_store_accepts_jobs_after_others_expired_at_level_3() -> None:
 
 
 def test_bytes_are_counted_and_limited() -> None:
-    lone = LoneStore(Limits(max_state_bytes=20_000))
+    lone = LoneStore(StoreLimits(max_state_bytes=20_000))
     before = lone.store.state_bytes
     (job_id,) = lone.enqueue(NewJob("a", b"x" * 10_000))
     assert lone.store.state_bytes - before > 10_000
@@ -242,7 +242,7 @@ def test_bytes_are_counted_and_limited() -> None:
 
 
 def test_collections_may_use_the_reserve_but_no_more() -> None:
-    lone = LoneStore(Limits(max_state_bytes=1000, reserve_percent=200))
+    lone = LoneStore(StoreLimits(max_state_bytes=1000, reserve_percent=200))
     assert lone.do(AddToSet("k", "x" * 1000)) is True
     assert lone.reply(CreateJob("", "t", b"", "default", (), 5))[1] == "store_full"
     lone.do(AddToSet("k", "y" * 1000))
@@ -252,7 +252,7 @@ def test_collections_may_use_the_reserve_but_no_more() -> None:
 
 
 def test_number_of_queues_is_limited() -> None:
-    lone = LoneStore(Limits(max_queues=2))
+    lone = LoneStore(StoreLimits(max_queues=2))
     lone.enqueue(NewJob("a", queue="one"), NewJob("a", queue="two"))
     assert lone.reply(EnqueueJobs((NewJob("a", queue="three"),)))[1] == "store_full"
     assert len(lone.enqueue(NewJob("a", queue="one"))) == 1

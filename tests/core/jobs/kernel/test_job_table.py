@@ -21,7 +21,7 @@ from quorker_core.jobs.kernel import dispatch, enqueue
 from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_core.jobs.records import job_map, retention
 from quorker_core.jobs.records.jobs import job_id_of, job_ids_of, number_of
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.store import JobStore
 from quorker_sim.oracles.store_invariants import check_store
 from tests.support.lone_store import LoneStore
@@ -71,7 +71,7 @@ def test_bulk_operations_and_packing_of_jobs_do_not_change_the_stores_state(
 @pytest.mark.parametrize("is_packed", [False, True])
 def test_jobs_are_evicted_whether_packed_or_not(is_packed: bool) -> None:
     """A cluster that has run for a while evicts one job for each new job."""
-    lone = LoneStore(Limits(max_jobs=3, succeeded_ttl_ms=1000), careful=False, level=NEWEST)
+    lone = LoneStore(StoreLimits(max_jobs=3, succeeded_ttl_ms=1000), careful=False, level=NEWEST)
     worker = lone.worker(slots=3)
     first, *_ = lone.enqueue(*[NewJob("send", b"x")] * 3)
     lone.entry(*[(worker, CompleteJob(each.job_id, each.token)) for each in lone.take_grants()])
@@ -160,11 +160,11 @@ OPTIONS = {
     },
     "delayed": lambda n: {"delay_ms": 60_000 + n},
     "unique": lambda n: {"unique_key": f"order:{n}"},
-    "limited": lambda n: {"start": c.StartRules("shop", 500)},
-    "of a tenant": lambda n: {"start": c.StartRules(tenant="acme")},
-    "own tenant": lambda n: {"start": c.StartRules(tenant=f"shop {n}")},
-    "ordered": lambda n: {"start": c.StartRules("bank", ordered="hold")},
-    "own ordered key": lambda n: {"start": c.StartRules(f"bank/{n}", ordered="hold")},
+    "limited": lambda n: {"start": c.StartOptions("shop", 500)},
+    "of a tenant": lambda n: {"start": c.StartOptions(tenant="acme")},
+    "own tenant": lambda n: {"start": c.StartOptions(tenant=f"shop {n}")},
+    "ordered": lambda n: {"start": c.StartOptions("bank", ordered="hold")},
+    "own ordered key": lambda n: {"start": c.StartOptions(f"bank/{n}", ordered="hold")},
     "tagged": lambda n: {"tags": ("mail", "shop")},
     "chained": lambda n: {"parent_id": f"#{n % 256 - 1}" if n % 256 else ""},
     "large": lambda n: {"args": b"x" * 5000},
@@ -201,7 +201,7 @@ def test_timeout_retry_and_header_need_little_memory(isolated, slots: int) -> No
 
 
 def test_jobs_from_an_earlier_level_free_as_many_bytes_as_they_took() -> None:
-    lone = LoneStore(Limits(succeeded_ttl_ms=1, history_max=2), level=4)
+    lone = LoneStore(StoreLimits(succeeded_ttl_ms=1, history_max=2), level=4)
     lone.enqueue(NewJob("send"), NewJob("send", **OPTIONS["usual"](1)))
     lone.raise_level(NEWEST)
     worker = lone.worker(slots=2)

@@ -17,7 +17,7 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import NewJob, RetentionByEnd, RetryPolicy
 from quorker_core.jobs.levels import NEWEST
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from tests.support.lone_store import FIRST_WT, LoneStore
 
 DAY = 24 * 3600 * 1000
@@ -219,7 +219,7 @@ def test_failed_job_frees_its_slot(lone: LoneStore) -> None:
 
 
 def test_retention_can_be_set_for_a_job() -> None:
-    lone = LoneStore(Limits(succeeded_ttl_ms=500))
+    lone = LoneStore(StoreLimits(succeeded_ttl_ms=500))
     worker = lone.worker(slots=2)
     plain, own = lone.enqueue(NewJob("a"), NewJob("b", retention_ms=50))
     for grant in lone.take_grants():
@@ -233,7 +233,7 @@ def test_retention_can_be_set_for_a_job() -> None:
 
 def test_retention_can_be_set_for_each_final_state() -> None:
     """An omitted end uses the default. A single number does not apply to failures."""
-    lone = LoneStore(Limits(succeeded_ttl_ms=500, deleted_ttl_ms=600, failed_ttl_ms=700))
+    lone = LoneStore(StoreLimits(succeeded_ttl_ms=500, deleted_ttl_ms=600, failed_ttl_ms=700))
     worker, once = lone.worker(slots=9), RetryPolicy(0)
     ends = [NewJob("succeeds"), NewJob("deleted"), NewJob("fails", retry=once)]
     own = [job._replace(retention_ms=RetentionByEnd(10, 20, 30)) for job in ends]
@@ -252,7 +252,7 @@ def test_retention_can_be_set_for_each_final_state() -> None:
 
 
 def test_number_of_transitions_of_a_job_is_bounded() -> None:
-    lone = LoneStore(Limits(history_max=5))
+    lone = LoneStore(StoreLimits(history_max=5))
     lone.worker()
     (job_id,) = lone.enqueue(NewJob("t", retry=RetryPolicy(100, (0,))))
     for number in range(10):
@@ -264,7 +264,7 @@ def test_number_of_transitions_of_a_job_is_bounded() -> None:
 
 
 def test_job_without_a_report_in_time_fails_and_is_cancelled() -> None:
-    lone = LoneStore(Limits(timeout_grace_ms=10))
+    lone = LoneStore(StoreLimits(timeout_grace_ms=10))
     worker = lone.worker()
     (job_id,) = lone.enqueue(NewJob("t", timeout_ms=100, retry=RetryPolicy(0)))
     grant = lone.take_grant()
@@ -282,7 +282,7 @@ def test_job_without_a_report_in_time_fails_and_is_cancelled() -> None:
 
 
 def test_timeout_is_retried_like_a_failure() -> None:
-    lone = LoneStore(Limits(timeout_grace_ms=0))
+    lone = LoneStore(StoreLimits(timeout_grace_ms=0))
     lone.worker()
     (job_id,) = lone.enqueue(NewJob("t", timeout_ms=100, retry=RetryPolicy(1, (5,))))
     lone.take_grant()

@@ -25,7 +25,7 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import NO, YES
 from quorker_core.jobs.kernel.store import WINDOW
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from tests.support.lone_store import LoneStore
 
 
@@ -99,7 +99,7 @@ def test_sessions_of_one_name_coexist_without_replace_sessions(lone: LoneStore) 
 
 
 def test_number_of_sessions_is_limited() -> None:
-    lone = LoneStore(Limits(max_sessions=1))
+    lone = LoneStore(StoreLimits(max_sessions=1))
     lone.open()
     assert lone.group(0, 0, [(99, OpenSession("b", 1000))])[0][1] == "too_many_sessions"
 
@@ -265,7 +265,7 @@ def test_job_that_lost_its_worker_twice_goes_to_the_end_of_the_queue(lone: LoneS
 
 
 def test_job_that_lost_its_worker_too_often_is_quarantined() -> None:
-    lone = LoneStore(Limits(max_lost_deliveries=3))
+    lone = LoneStore(StoreLimits(max_lost_deliveries=3))
     (job_id,) = lone.enqueue()
     for round_number in range(3):
         lone.worker(ttl_ms=1000, name=f"w{round_number}")

@@ -27,7 +27,7 @@ from quorker_core.jobs.kernel.snapshot import FOOTER_BYTES, BadSnapshot
 from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_core.jobs.locks.table import LOCK_ROW
 from quorker_core.jobs.options.tables import UNIQUE_KEY_ROW
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.schedules import table as recurring
 from quorker_core.jobs.storage_api import table as collections
 from quorker_core.jobs.store import JobStore
@@ -272,9 +272,9 @@ def test_restored_store_continues_like_the_live_one() -> None:
 
 
 def test_limits_and_epoch_come_from_the_snapshot() -> None:
-    lone = LoneStore(Limits(max_jobs=5), epoch=2)
-    restored = JobStore.restore(lone.store.snapshot().chunks(), Limits(max_jobs=9))
-    assert (restored.limits.max_jobs, restored.wanted, restored.epoch) == (5, Limits(max_jobs=9), 2)
+    lone = LoneStore(StoreLimits(max_jobs=5), epoch=2)
+    restored = JobStore.restore(lone.store.snapshot().chunks(), StoreLimits(max_jobs=9))
+    assert (restored.limits.max_jobs, restored.wanted, restored.epoch) == (5, StoreLimits(max_jobs=9), 2)
 
 
 def test_restored_transitions_share_one_object_with_the_current_state() -> None:
@@ -304,7 +304,7 @@ def test_long_queue_keeps_its_order_after_a_restore() -> None:
 
 
 def test_unresolved_continuations_keep_their_order_after_a_restore() -> None:
-    lone = LoneStore(Limits(piece=1), careful=False)
+    lone = LoneStore(StoreLimits(piece=1), careful=False)
     for _ in range(3):
         parent, *_ = lone.enqueue(NewJob("p"), *[NewJob("c", parent_id="#0")] * 9)
         lone.do(DeleteJob(parent))

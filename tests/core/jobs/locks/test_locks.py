@@ -7,7 +7,7 @@ import pytest
 from quorker_core.jobs.commands.catalogue import AcquireLock, CloseSession, KeepAlive, ReleaseLock
 from quorker_core.jobs.commands.outcome import LockGrant
 from quorker_core.jobs.locks import handlers as locks
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from tests.support.lone_store import LoneStore
 
 
@@ -160,7 +160,7 @@ def test_lock_without_a_session_needs_a_ttl_and_cannot_wait(lone: LoneStore) -> 
 
 
 def test_locks_and_waits_of_a_session_are_limited() -> None:
-    lone = LoneStore(Limits(max_session_locks=2))
+    lone = LoneStore(StoreLimits(max_session_locks=2))
     session = lone.open()
     take(lone, session, "a")
     wait(lone, session, "a")

@@ -19,7 +19,7 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.jobs.commands.new_job import NewJob, RetryPolicy
 from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_core.jobs.records.lifecycle import STATES
-from quorker_core.jobs.records.limits import DEFAULT_LIMITS, Limits
+from quorker_core.jobs.records.limits import DEFAULT_LIMITS, StoreLimits
 from tests.support.lone_store import FIRST_WT, LoneStore
 
 with_defaults = LEVELS[NEWEST].add_limits  # adds the limits that level 3 lacks
@@ -62,7 +62,7 @@ def state(request: pytest.FixtureRequest) -> str:
 @pytest.fixture
 def strict() -> LoneStore:
     """Return a store in which one lost delivery is enough for quarantine."""
-    return LoneStore(Limits(max_lost_deliveries=1))
+    return LoneStore(StoreLimits(max_lost_deliveries=1))
 
 
 def test_job_can_reach_every_state(strict: LoneStore, state: str) -> None:
@@ -187,7 +187,7 @@ def test_job_without_a_state_can_be_controlled(lone: LoneStore) -> None:
 
 def test_limits_take_effect_through_the_log() -> None:
     lone = LoneStore()
-    wanted = Limits(max_jobs=7)
+    wanted = StoreLimits(max_jobs=7)
     lone.store.wanted = lone.twin.wanted = wanted
     assert lone.store.limits == with_defaults(DEFAULT_LIMITS)
     assert lone.store.next_due()[0] is not None
@@ -198,9 +198,9 @@ def test_limits_take_effect_through_the_log() -> None:
 
 def test_limits_come_from_the_log_and_not_from_settings() -> None:
     """A member with other settings applies the limits of the log until it leads."""
-    lone = LoneStore(Limits(max_jobs=1))
+    lone = LoneStore(StoreLimits(max_jobs=1))
     lone.enqueue()
-    lone.store.wanted = Limits(max_jobs=100)
+    lone.store.wanted = StoreLimits(max_jobs=100)
     assert lone.store.limits.max_jobs == 1
     lone.maintain()
     assert lone.store.limits.max_jobs == 100
@@ -213,11 +213,11 @@ def test_limits_out_of_bounds_are_refused(lone: LoneStore, values: tuple[int, ..
 
 
 def test_limits_set_one_by_one_are_kept() -> None:
-    lone = LoneStore(Limits(max_jobs=5))
+    lone = LoneStore(StoreLimits(max_jobs=5))
     lone.store.wanted = lone.twin.wanted = None
     lone.do(SetLimits((None, None, 150)))
     lone.do(SetLimits((8, *[None] * 17)))
-    assert lone.store.limits == with_defaults(Limits(max_jobs=8, reserve_percent=150))
+    assert lone.store.limits == with_defaults(StoreLimits(max_jobs=8, reserve_percent=150))
     assert lone.store.next_due() == (None, None)
     assert lone.maintain() == 0
     assert lone.reply(SetLimits((None, None, 99)))[1] == "bad_limits"
@@ -225,4 +225,4 @@ def test_limits_set_one_by_one_are_kept() -> None:
 
 def test_omitted_limits_are_defaults(lone: LoneStore) -> None:
     lone.do(SetLimits((7,)))
-    assert lone.store.limits == with_defaults(Limits(max_jobs=7))
+    assert lone.store.limits == with_defaults(StoreLimits(max_jobs=7))

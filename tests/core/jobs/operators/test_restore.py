@@ -110,7 +110,7 @@ def test_restore_does_not_duplicate_a_unique_job(pair, unique_ms):
 
 
 def test_restored_job_still_expires_on_time(pair):
-    (job_id,) = pair.jobs(1, start=c.StartRules(within_ms=100))
+    (job_id,) = pair.jobs(1, start=c.StartOptions(within_ms=100))
     pair.lt = 50
     undo(pair, job_id)
     assert state_at(pair, 99, job_id) == "Enqueued"

@@ -17,7 +17,7 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import NewJob, RetryPolicy, grant_from_wire, grant_to_wire
 from quorker_core.jobs.kernel.dispatch import held_grants
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from tests.support.lone_store import FIRST_WT, LoneStore
 
 DAY = 24 * 3600 * 1000
@@ -26,7 +26,7 @@ CONDITIONS = ("success", "failure", "any", "deleted")
 
 @pytest.fixture
 def lone() -> LoneStore:
-    return LoneStore(Limits(max_lost_deliveries=1))
+    return LoneStore(StoreLimits(max_lost_deliveries=1))
 
 
 def family(lone: LoneStore) -> tuple[str, dict[str, str]]:
@@ -178,7 +178,7 @@ def test_waiting_child_can_be_requeued_or_deleted(lone: LoneStore) -> None:
 
 
 def test_many_continuations_are_released_in_chunks() -> None:
-    lone = LoneStore(Limits(piece=10))
+    lone = LoneStore(StoreLimits(piece=10))
     parent, *children = lone.enqueue(NewJob("p", queue="parents"), *[NewJob("c", parent_id="#0")] * 35)
     succeed(lone, parent)
     assert [lone.state(child) for child in children].count("Enqueued") == 10
@@ -189,7 +189,7 @@ def test_many_continuations_are_released_in_chunks() -> None:
 
 
 def test_long_chain_is_deleted_in_chunks_without_recursion() -> None:
-    lone = LoneStore(Limits(piece=7), careful=False)
+    lone = LoneStore(StoreLimits(piece=7), careful=False)
     ids = lone.enqueue(NewJob("a"), *[NewJob("b", parent_id=f"#{number}") for number in range(900)])
     lone.do(DeleteJob(ids[0]))
     assert lone.state(ids[20]) == "Awaiting"
@@ -198,7 +198,7 @@ def test_long_chain_is_deleted_in_chunks_without_recursion() -> None:
 
 
 def test_parent_is_evicted_only_after_all_its_children_are_resolved_at_level_3() -> None:
-    lone = LoneStore(Limits(piece=5, succeeded_ttl_ms=0), level=3)
+    lone = LoneStore(StoreLimits(piece=5, succeeded_ttl_ms=0), level=3)
     parent, *children = lone.enqueue(NewJob("p", queue="parents"), *[NewJob("c", parent_id="#0")] * 30)
     succeed(lone, parent)
     lone.pass_time(10)
@@ -207,7 +207,7 @@ def test_parent_is_evicted_only_after_all_its_children_are_resolved_at_level_3()
 
 
 def test_requeued_parent_keeps_its_unresolved_children_waiting() -> None:
-    lone = LoneStore(Limits(piece=5))
+    lone = LoneStore(StoreLimits(piece=5))
     parent, *children = lone.enqueue(NewJob("p", queue="parents"), *[NewJob("c", parent_id="#0")] * 20)
     succeed(lone, parent)
     lone.do(RequeueJob(parent))

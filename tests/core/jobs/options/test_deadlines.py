@@ -22,12 +22,12 @@ from quorker_core.jobs.commands.catalogue import (
     decode,
     encode,
 )
-from quorker_core.jobs.commands.new_job import NewJob, RetryPolicy, StartRules
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.commands.new_job import NewJob, RetryPolicy, StartOptions
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.store import JobStore
 from tests.support.lone_store import FIRST_WT, LoneStore
 
-SOON = StartRules(within_ms=1000)
+SOON = StartOptions(within_ms=1000)
 AT_ONCE = RetryPolicy(attempts=3, delays_ms=(0,))
 
 
@@ -116,7 +116,7 @@ def test_start_deadline_of_a_continuation_counts_from_its_release(lone: LoneStor
 
 
 def test_absolute_start_deadline_applies_in_every_waiting_state(lone: LoneStore) -> None:
-    rules = StartRules(by_wt=FIRST_WT + 1000)
+    rules = StartOptions(by_wt=FIRST_WT + 1000)
     awaited, waiting, delayed, queued = lone.enqueue(
         NewJob("a"),
         NewJob("b", parent_id="#0", start=rules),
@@ -131,8 +131,8 @@ def test_absolute_start_deadline_applies_in_every_waiting_state(lone: LoneStore)
 
 def test_earlier_of_the_relative_and_absolute_deadlines_applies(lone: LoneStore) -> None:
     first, second = lone.enqueue(
-        NewJob("a", start=StartRules(within_ms=500, by_wt=FIRST_WT + 1000)),
-        NewJob("b", start=StartRules(within_ms=1500, by_wt=FIRST_WT + 1000)),
+        NewJob("a", start=StartOptions(within_ms=500, by_wt=FIRST_WT + 1000)),
+        NewJob("b", start=StartOptions(within_ms=1500, by_wt=FIRST_WT + 1000)),
     )
     lone.pass_time(500)
     assert (lone.state(first), lone.state(second)) == ("Deleted", "Enqueued")
@@ -142,15 +142,15 @@ def test_earlier_of_the_relative_and_absolute_deadlines_applies(lone: LoneStore)
 
 def test_deadline_in_the_past_deletes_the_job_at_once(lone: LoneStore) -> None:
     lone.worker()
-    (job_id,) = lone.enqueue(NewJob("t", start=StartRules(by_wt=1)))
+    (job_id,) = lone.enqueue(NewJob("t", start=StartOptions(by_wt=1)))
     assert reason(lone, job_id) == EXPIRED
 
 
 def test_job_waiting_for_a_limit_may_expire(lone: LoneStore) -> None:
     worker = lone.worker(slots=5)
-    rules = StartRules("k", 1, within_ms=1000)
+    rules = StartOptions("k", 1, within_ms=1000)
     _, second, third = lone.enqueue(
-        NewJob("a", start=rules), NewJob("b", start=rules), NewJob("c", start=StartRules("k", 1))
+        NewJob("a", start=rules), NewJob("b", start=rules), NewJob("c", start=StartOptions("k", 1))
     )
     grant = lone.take_grant()
     lone.pass_time(1000)
@@ -213,8 +213,8 @@ def test_retry_released_without_running_never_expires(lone: LoneStore) -> None:
 
 
 def test_overdue_jobs_are_deleted_in_chunks_earliest_first() -> None:
-    lone = LoneStore(Limits(piece=2))
-    ids = lone.enqueue(*[NewJob("t", start=StartRules(within_ms=100 - at)) for at in range(5)])
+    lone = LoneStore(StoreLimits(piece=2))
+    ids = lone.enqueue(*[NewJob("t", start=StartOptions(within_ms=100 - at)) for at in range(5)])
     lone.advance(100)
     lone.entry()
     assert lone.maintain() == 3
@@ -235,4 +235,4 @@ def test_recurring_job_accepts_a_relative_start_deadline_but_no_absolute_one() -
     kept = SetRecurring("nightly", NewJob("t", start=SOON), "0 0 * * *")
     assert decode(encode(kept)) == kept
     with pytest.raises(BadCommand, match="no instant at which it is too late"):
-        decode(encode(SetRecurring("nightly", NewJob("t", start=StartRules(by_wt=1)), "0 0 * * *")))
+        decode(encode(SetRecurring("nightly", NewJob("t", start=StartOptions(by_wt=1)), "0 0 * * *")))

@@ -10,7 +10,7 @@ from quorker_core.errors import Rejected
 from quorker_core.jobs.commands.catalogue import CompleteJob, DeleteJob, FailJob, RequeueJob, WriteJournal
 from quorker_core.jobs.commands.job_log import CHARS_MAX, LINE_CHARS_MAX, LINES_MAX
 from quorker_core.jobs.commands.new_job import NewJob, RetryPolicy
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from tests.support.lone_store import LoneStore
 
 DAY_MS = 24 * 3600 * 1000
@@ -118,7 +118,7 @@ def test_lines_dropped_by_the_worker_are_counted(lone: LoneStore) -> None:
 
 
 def test_full_store_refuses_lines(lone: LoneStore) -> None:
-    full = LoneStore(Limits(max_state_bytes=4000))
+    full = LoneStore(StoreLimits(max_state_bytes=4000))
     worker, job_id, token = running(full)
     full.do(WriteJournal(job_id, token, None, ("x" * 1000,) * 3), worker)
     with pytest.raises(Rejected, match="store_full"):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorker_core.jobs.commands.catalogue import DeleteJob, EnqueueUnique, NewJob
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from tests.support.lone_store import LoneStore
 
 DAY = 86_400_000
@@ -34,7 +34,7 @@ def test_enqueue_creates_a_new_job_once_the_unique_key_has_expired():
 
 
 def test_unique_enqueue_is_refused_by_a_full_store_like_any_enqueue():
-    assert LoneStore(Limits(max_jobs=1)).reply(EnqueueUnique((A, B)))[1] == "store_full"
+    assert LoneStore(StoreLimits(max_jobs=1)).reply(EnqueueUnique((A, B)))[1] == "store_full"
 
 
 @pytest.mark.parametrize("level", [3, 4])

@@ -21,7 +21,7 @@ def codes(lone, job_id):
 
 
 def limited(**rules):
-    return c.NewJob("task", start=c.StartRules(**rules))
+    return c.NewJob("task", start=c.StartOptions(**rules))
 
 
 @pytest.fixture
@@ -124,10 +124,10 @@ class Scene:
         pick = self.draw.choice
         rules = pick(
             (
-                c.StartRules(),
-                c.StartRules("line", ordered=pick(("hold", "continue"))),
-                c.StartRules(pick(("pool/a", "pool/b")), pick((1, 2))),
-                c.StartRules("paced", rate=1, rate_ms=500),
+                c.StartOptions(),
+                c.StartOptions("line", ordered=pick(("hold", "continue"))),
+                c.StartOptions(pick(("pool/a", "pool/b")), pick((1, 2))),
+                c.StartOptions("paced", rate=1, rate_ms=500),
             )
         )
         return c.NewJob(

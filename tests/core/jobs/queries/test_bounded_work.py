@@ -3,7 +3,7 @@
 import pytest
 
 from quorker_core.jobs.commands.catalogue import DeleteJob, NewJob
-from quorker_core.jobs.commands.new_job import StartRules
+from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.queries import activity, search
 from quorker_core.jobs.records.ordered import merged_page
@@ -59,7 +59,7 @@ def test_first_jobs_of_a_queue_are_listed_without_visiting_all_limit_keys(monkey
         return [job_id for job_id, _ in page]
 
     lone = LoneStore()
-    rules = [(StartRules(f"k{n % 20}", 1), None, StartRules(tenant="a"))[n % 3] for n in range(40)]
+    rules = [(StartOptions(f"k{n % 20}", 1), None, StartOptions(tenant="a"))[n % 3] for n in range(40)]
     ids = lone.enqueue(*(NewJob("t", priority=n // 30, start=each) for n, each in enumerate(rules)))
     lone.worker("default")  # takes the first job, whose key is then blocked
     lone.do(DeleteJob(ids[31]))

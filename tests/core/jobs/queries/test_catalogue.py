@@ -33,7 +33,7 @@ from quorker_core.jobs.commands.catalogue import (
     SetQueuePaused,
     SetRangeInHash,
     SetRecurring,
-    StartRules,
+    StartOptions,
     Subscribe,
     encode,
 )
@@ -86,7 +86,7 @@ def filled() -> Store:
         NewJob("b", parent_id="#0"),
         NewJob("c", delay_ms=5000, queue="mail", headers=(("trace", "1"),)),
     )
-    store.enqueue(NewJob("d", queue="limited", start=StartRules("k", 1)))
+    store.enqueue(NewJob("d", queue="limited", start=StartOptions("k", 1)))
     store.apply(CreateJob("mine", "d", b"", "mail", (("p", None),), 10_000))
     store.apply(SetJobState("mine", "Odd", "because", (("k", "v"),)))
     for queue, job_id in [("mail", "mine"), ("mail", "ghost"), ("mail", "mine")]:

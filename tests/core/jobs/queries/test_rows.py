@@ -11,7 +11,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.queries import rows
 from quorker_core.jobs.queries.catalogue import QUERIES
 from quorker_core.jobs.queries.form import REQUIRED
-from quorker_core.jobs.queries.rows import JobPage, JobRow, LeaseRow, ReplyRow
+from quorker_core.jobs.queries.rows import JobPage, JobSummaryRow, LeaseRow, ReplyRow
 from tests.support.lone_store import LoneStore
 from tests.support.store_traffic import StoreTraffic
 
@@ -19,7 +19,7 @@ from tests.support.store_traffic import StoreTraffic
 def questions(store):
     """Yield each query that needs only names which this store has, with its arguments."""
     for job in store.jobs.values():
-        rules = job.spec.start or c.StartRules()
+        rules = job.spec.start or c.StartOptions()
         known = {
             **dict.fromkeys(("job_id", "awaited_id"), job.id),
             **dict.fromkeys(("key", "resource", "id"), rules.key or "k1"),
@@ -46,7 +46,7 @@ def stores():
     lone = LoneStore(careful=False)
     lone.do(c.SetRule("tenant", "acme", weight=2))
     lone.worker()
-    rules = c.StartRules("line", tenant="acme", ordered="hold")
+    rules = c.StartOptions("line", tenant="acme", ordered="hold")
     first, second = lone.enqueue(*[c.NewJob("task", start=rules)] * 2)
     lone.do(c.SignalJob(second, "paid"))
     lone.do(c.WriteJournal(first, lone.job(first).token, (1, 2, "half"), ("line",)))
@@ -94,7 +94,9 @@ def test_replies_match_their_declarations():
 
 
 def test_row_is_sent_as_a_map_and_keeps_unknown_fields_of_other_versions():
-    sent = JobPage(rows=[JobRow(id="a", lease=LeaseRow(token=7), from_newer_member=1)], total=1, next=None)
+    sent = JobPage(
+        rows=[JobSummaryRow(id="a", lease=LeaseRow(token=7), from_newer_member=1)], total=1, next=None
+    )
     arrived = msgpack.unpackb(msgpack.packb(sent))
     assert arrived["rows"] == [{"id": "a", "lease": {"token": 7}, "from_newer_member": 1}]
     (job,) = JobPage.of(arrived).rows

@@ -16,7 +16,7 @@ from quorker_core.jobs.commands.catalogue import (
     TriggerRecurring,
     decode,
 )
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.schedules.commands import STEPS_MAX
 from quorker_core.jobs.schedules.plan import EVALUATIONS_MAX, SLOTS_PER_STEP_MAX
 from tests.support.lone_store import FIRST_WT, SECOND, TICK, LoneStore, declare, every, row, slots
@@ -139,7 +139,7 @@ def test_schedule_stops_at_the_end_of_the_calendar(lone: LoneStore) -> None:
 
 
 def test_number_of_recurring_jobs_is_limited() -> None:
-    lone = LoneStore(Limits(max_recurring=2))
+    lone = LoneStore(StoreLimits(max_recurring=2))
     for name in ("a", "b"):
         lone.do(SetRecurring(name, TICK, every_ms=1000))
     with pytest.raises(Rejected, match="2 recurring jobs of 2"):
@@ -150,7 +150,7 @@ def test_number_of_recurring_jobs_is_limited() -> None:
 
 
 def test_full_store_refuses_new_schedules() -> None:
-    lone = LoneStore(Limits(max_state_bytes=10_000))
+    lone = LoneStore(StoreLimits(max_state_bytes=10_000))
     lone.enqueue(NewJob("t", b"x" * 10_000))
     with pytest.raises(Rejected, match="store_full"):
         lone.do(every())
@@ -187,7 +187,7 @@ def test_trigger_works_while_paused_and_needs_capacity(lone: LoneStore) -> None:
     declare(lone, every())
     lone.do(PauseRecurring("r", True))
     assert lone.do(TriggerRecurring("r")) in lone.store.jobs
-    full = LoneStore(Limits(max_jobs=1, max_queues=1))
+    full = LoneStore(StoreLimits(max_jobs=1, max_queues=1))
     full.do(every(job=NewJob("t", queue="other")))
     full.enqueue()
     with pytest.raises(Rejected, match="store_full"):
@@ -326,7 +326,7 @@ def test_one_command_evaluates_a_limited_number_of_schedules() -> None:
 
 
 def test_full_store_delays_slots_and_loses_none() -> None:
-    lone = LoneStore(Limits(max_jobs=2, deleted_ttl_ms=0, succeeded_ttl_ms=0))
+    lone = LoneStore(StoreLimits(max_jobs=2, deleted_ttl_ms=0, succeeded_ttl_ms=0))
     declare(lone, every(misfire="all"))
     lone.pass_time(5000)
     assert slots(lone) == [1000, 2000]
@@ -347,7 +347,7 @@ def finish_all(lone: LoneStore) -> None:
 
 
 def test_full_store_plans_new_schedules_and_fires_only_those_that_fit() -> None:
-    lone = LoneStore(Limits(max_queues=1))
+    lone = LoneStore(StoreLimits(max_queues=1))
     lone.enqueue()
     declare(lone, every(job=NewJob("t", queue="other")))
     lone.do(SetRecurring("s", TICK, every_ms=2000))

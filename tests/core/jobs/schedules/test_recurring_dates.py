@@ -8,9 +8,9 @@ from quorker_core.jobs.commands.catalogue import (
     AdvanceRecurring,
     NewJob,
     PauseRecurring,
+    ScheduleStep,
     SetDatedRecurring,
     SetRecurring,
-    Step,
 )
 from tests.support.lone_store import FIRST_WT, LoneStore
 
@@ -122,7 +122,7 @@ def test_step_with_a_slot_after_the_end_date_has_no_effect():
     lone = declared(dated(0, 1000, misfire="all", **BY_INTERVAL))
     lone.advance(2 * SECOND)
     first = FIRST_WT + SECOND
-    step = Step("r", row(lone)["revision"], first, (first, first + SECOND), first + 2 * SECOND)
+    step = ScheduleStep("r", row(lone)["revision"], first, (first, first + SECOND), first + 2 * SECOND)
     assert lone.do(AdvanceRecurring((step,))) == ()
 
 

@@ -18,12 +18,12 @@ from quorker_core.jobs.commands.catalogue import (
     EnqueueJobs,
     PauseRecurring,
     RemoveRecurring,
+    ScheduleStep,
     SetRecurring,
-    Step,
     TriggerRecurring,
     decode,
 )
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.schedules.commands import SLOTS_MAX
 from tests.support.lone_store import FIRST_WT, SECOND, TICK, LoneStore, declare, every, row, slots
 
@@ -33,10 +33,12 @@ def lone() -> LoneStore:
     return LoneStore()
 
 
-def step(lone: LoneStore, *at: int, next_at: int, **fields: Any) -> Step:
+def step(lone: LoneStore, *at: int, next_at: int, **fields: Any) -> ScheduleStep:
     """A valid step, except for the given fields; instants in ms after the start."""
     entry = lone.store.recurring["r"]
-    made = Step("r", entry.revision, entry.next_wt, tuple(FIRST_WT + each for each in at), FIRST_WT + next_at)
+    made = ScheduleStep(
+        "r", entry.revision, entry.next_wt, tuple(FIRST_WT + each for each in at), FIRST_WT + next_at
+    )
     return made._replace(**fields)
 
 
@@ -161,7 +163,7 @@ def test_one_command_enqueues_a_limited_number_of_jobs() -> None:
     lone.maintain()
     lone.advance(10 * SLOTS_MAX)
     steps = [
-        Step(
+        ScheduleStep(
             each.id,
             each.revision,
             each.next_wt,
@@ -176,14 +178,14 @@ def test_one_command_enqueues_a_limited_number_of_jobs() -> None:
 
 
 def test_advance_without_capacity_is_skipped_and_the_next_one_is_applied() -> None:
-    lone = LoneStore(Limits(max_jobs=1))
+    lone = LoneStore(StoreLimits(max_jobs=1))
     declare(lone, every(misfire="all"))
     lone.do(SetRecurring("s", TICK, every_ms=1000))
     lone.maintain()
     lone.advance(2000)
     other = lone.store.recurring["s"]
     two = step(lone, 1000, 2000, next_at=3000)
-    one = Step("s", other.revision, other.next_wt, (other.next_wt,), other.next_wt + 1000)
+    one = ScheduleStep("s", other.revision, other.next_wt, (other.next_wt,), other.next_wt + 1000)
     assert len(lone.do(AdvanceRecurring((two, one)))) == 1
     assert (slots(lone), slots(lone, "s")) == ([], [1000])
 
@@ -262,7 +264,7 @@ WILD_WT = st.sampled_from(
 @given(
     st.lists(
         st.builds(
-            Step,
+            ScheduleStep,
             st.sampled_from(["r", "s", "ghost"]),
             st.integers(0, 6),
             WILD_WT,
@@ -275,14 +277,14 @@ WILD_WT = st.sampled_from(
     ),
     MISFIRES,
 )
-def test_arbitrary_advances_keep_the_invariants(steps: list[Step], misfire: Any) -> None:
+def test_arbitrary_advances_keep_the_invariants(steps: list[ScheduleStep], misfire: Any) -> None:
     """The store checks its invariants after every entry. Declaring a schedule again repairs its
     plan."""
     lone = LoneStore()
     lone.do(SetRecurring("r", TICK, every_ms=700, misfire=misfire))
     lone.do(SetRecurring("s", TICK, every_ms=700, misfire=misfire))
     lone.do(EnqueueJobs((TICK,)))
-    lone.do(AdvanceRecurring((Step("r", 1, 0, (), FIRST_WT + 700),)))
+    lone.do(AdvanceRecurring((ScheduleStep("r", 1, 0, (), FIRST_WT + 700),)))
     lone.advance(1500)
     made = lone.do(AdvanceRecurring(tuple(steps)))
     assert len(made) == len(slots(lone)) + len(slots(lone, "s")) <= SLOTS_MAX

@@ -5,7 +5,7 @@ import pytest
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.history import moving as history
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.steps import commands as steps
 from quorker_core.jobs.store import JobStore
 from tests.support.lone_store import LoneStore
@@ -82,7 +82,7 @@ def test_first_record_of_a_step_is_kept_and_a_stale_token_writes_nothing():
 
 
 def test_sleeping_job_holds_no_slot_and_waking_uses_no_rate_or_delivery():
-    flow = Flow(start=c.StartRules("key", limit=1, rate=1, rate_ms=DAY))
+    flow = Flow(start=c.StartOptions("key", limit=1, rate=1, rate_ms=DAY))
     flow.enqueue(flow.job(flow.id).spec)
     flow.wait("sleep#1", "sleep", delay_ms=5000)
     assert not flow.store.leases
@@ -269,7 +269,7 @@ def test_requeue_from_a_step_puts_signals_back_and_gives_later_steps_new_ids():
 
 @pytest.mark.parametrize(("level", "state"), [(5, "Enqueued"), (6, "Deleted")])
 def test_delete_cancels_the_children_in_chunks_and_a_restore_brings_them_back(level, state):
-    flow = Flow(Limits(piece=2), {"level": level})
+    flow = Flow(StoreLimits(piece=2), {"level": level})
     children = flow.spawn(*[c.NewJob("child", queue="children")] * 5)
     flow.do(c.DeleteJob(flow.id))
     assert [*map(flow.state, children)] == [state] * 2 + ["Enqueued"] * 3
@@ -311,7 +311,7 @@ def test_writing_a_step_record_resets_the_attempts():
 
 
 def test_children_may_use_the_store_reserve_and_only_permanent_refusals_are_recorded():
-    flow = Flow(Limits(max_jobs=1))
+    flow = Flow(StoreLimits(max_jobs=1))
     assert flow.spawn(CHILD)
     assert flow.write("enqueue#2", "command", c.EnqueueJobs((CHILD,) * 5)) == "store_full"
     assert flow.write("signal#1", "command", c.SignalJob("gone", "go")).state == "failed"
@@ -328,7 +328,7 @@ def test_a_job_with_too_many_records_can_still_undo(monkeypatch):
 
 
 def test_wait_records_that_could_never_end_are_refused():
-    flow = Flow(start=c.StartRules("key", ordered="hold"))
+    flow = Flow(start=c.StartOptions("key", ordered="hold"))
     for kind in ("step", "sleep", "receive", "job", "any", "command"):
         assert flow.write("a#1", kind, state="waiting") == "bad_command"
     for awaited in (flow.id, *flow.spawn(flow.job(flow.id).spec)):
@@ -336,7 +336,7 @@ def test_wait_records_that_could_never_end_are_refused():
 
 
 def test_an_ordered_job_keeps_its_place_while_it_waits():
-    flow = Flow(start=c.StartRules("key", ordered="hold"))
+    flow = Flow(start=c.StartOptions("key", ordered="hold"))
     (behind,) = flow.enqueue(flow.job(flow.id).spec)
     flow.wait("sleep#1", "sleep", delay_ms=1000)
     assert flow.state(behind) == "Enqueued"
@@ -355,7 +355,7 @@ def test_a_snapshot_does_not_see_later_records():
 
 
 def test_waits_that_would_deadlock_on_an_ordered_key_or_an_own_continuation_are_refused():
-    flow = Flow(start=c.StartRules("key", ordered="hold"))
+    flow = Flow(start=c.StartOptions("key", ordered="hold"))
     batch, behind, free = flow.write(
         "b#1", "command", c.EnqueueBatch("b", (flow.job(flow.id).spec, CHILD))
     ).jobs
@@ -373,7 +373,7 @@ def finish_with_records(flow, count):
 
 
 def test_a_full_store_counts_the_records_that_an_eviction_frees():
-    flow = Flow(Limits(max_state_bytes=1_100_000))
+    flow = Flow(StoreLimits(max_state_bytes=1_100_000))
     finish_with_records(flow, 6)
     assert [*flow.enqueue()] == [*flow.store.jobs]
 
@@ -420,16 +420,16 @@ def accepted_after_sleeps(flow, count):
         flow.wait(f"sleep#{number}", "sleep", delay_ms=10)
         flow.pass_time(10)
     assert flow.store.query("tenant", {"name": "acme"})["waiting"] == 0
-    later = c.EnqueueJobs((c.NewJob("later", delay_ms=DAY, start=c.StartRules(tenant="acme")),))
+    later = c.EnqueueJobs((c.NewJob("later", delay_ms=DAY, start=c.StartOptions(tenant="acme")),))
     return sum(flow.reply(later)[0] == 0 for _ in range(10))
 
 
 def test_wake_ups_do_not_change_the_quota_of_a_tenant():
-    assert accepted_after_sleeps(Flow(start=c.StartRules(tenant="acme")), 3) == 2
+    assert accepted_after_sleeps(Flow(start=c.StartOptions(tenant="acme")), 3) == 2
 
 
 def test_level_5_keeps_its_wrong_quota_count_until_the_level_rises():
-    flow = Flow(store_options={"level": 5, "careful": False}, start=c.StartRules(tenant="acme"))
+    flow = Flow(store_options={"level": 5, "careful": False}, start=c.StartOptions(tenant="acme"))
     assert accepted_after_sleeps(flow, 3) == 5
     flow.raise_level(6)
     assert not flow.store.queues.tenants.miscounts

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorker_core.jobs.commands.catalogue import AcquireLock, Maintain, TryLock, Unlock
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from tests.support.lone_store import LoneStore
 
 
@@ -89,7 +89,7 @@ def test_released_lock_goes_to_the_next_waiting_session(lone: LoneStore) -> None
 
 
 def test_number_of_locks_is_limited() -> None:
-    lone = LoneStore(Limits(max_locks=1))
+    lone = LoneStore(StoreLimits(max_locks=1))
     assert lone.do(TryLock("r", "alice", 100)) > 0
     assert lone.do(TryLock("s", "alice", 100)) == 0
     assert lone.reply(AcquireLock("s", 5))[1] == "store_full"

@@ -21,7 +21,7 @@ from quorker_core.jobs.commands.catalogue import (
     SetQueuePaused,
 )
 from quorker_core.jobs.commands.new_job import NewJob
-from quorker_core.jobs.records.limits import DEFAULT_LIMITS, Limits
+from quorker_core.jobs.records.limits import DEFAULT_LIMITS, StoreLimits
 from quorker_core.jobs.storage_api.handlers import HANDLERS
 from tests.support.lone_store import FIRST_WT, LoneStore
 
@@ -230,7 +230,7 @@ def test_current_state_in_the_middle_of_the_transitions_survives_a_restore(lone:
 
 
 def test_trimming_the_transitions_keeps_the_current_state() -> None:
-    lone = LoneStore(Limits(history_max=3))
+    lone = LoneStore(StoreLimits(history_max=3))
     create(lone, "a")
     lone.do(SetJobState("a", "Enqueued", "the first", ()))
     for number in range(5):
@@ -356,7 +356,7 @@ def test_reclaimed_jobs_keep_their_order_also_after_a_restore(lone: LoneStore) -
 
 
 def test_leader_proposes_maintenance_at_the_invisibility_timeout() -> None:
-    lone = LoneStore(Limits(invisibility_ms=1000))
+    lone = LoneStore(StoreLimits(invisibility_ms=1000))
     queued(lone, "a")
     _, _, token = fetch(lone)
     assert lone.store.next_due()[0] == 1000

@@ -29,7 +29,7 @@ from quorker_core.jobs.commands.catalogue import (
     TryLock,
 )
 from quorker_core.jobs.levels import LEVELS, NEWEST
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.storage_api.handlers import call_alone, set_range_in_hash
 from tests.support.lone_store import LoneStore
 
@@ -152,14 +152,14 @@ def test_invalid_call_refuses_the_whole_transaction(lone: LoneStore) -> None:
 
 
 def test_transaction_without_capacity_for_all_jobs_creates_none() -> None:
-    lone = LoneStore(Limits(max_jobs=1))
+    lone = LoneStore(StoreLimits(max_jobs=1))
     assert batch(lone, AddToSet("s", "v"), create("a"), create("b"))[1] == "store_full"
     assert lone.store.jobs == {}
     assert lone.store.collections.sets.size("s") == 0
 
 
 def test_transaction_without_capacity_for_its_queues_does_nothing() -> None:
-    lone = LoneStore(Limits(max_queues=1))
+    lone = LoneStore(StoreLimits(max_queues=1))
     assert batch(lone, create("a"), AddToQueue("one", "a"), AddToQueue("two", "a"))[1] == "store_full"
     assert lone.store.jobs == {}
 
@@ -167,7 +167,7 @@ def test_transaction_without_capacity_for_its_queues_does_nothing() -> None:
 @pytest.mark.parametrize(("level", "answer"), [(3, "store_full"), (NEWEST, "b")])
 def test_finishing_jobs_works_in_a_full_store(level: int, answer: str) -> None:
     """At the newest level, the finished job is then evicted for a new one."""
-    lone = LoneStore(Limits(max_state_bytes=500), level=level)
+    lone = LoneStore(StoreLimits(max_state_bytes=500), level=level)
     lone.do(replace(create("a"), args=b"x" * 500))
     done = (SetJobState("a", "Succeeded", "", ()), IncrementCounter("stats:succeeded", 1), ExpireJob("a", 5))
     assert lone.reply(create("b"))[1] == "store_full"

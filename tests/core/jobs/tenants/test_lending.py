@@ -5,7 +5,7 @@ import pytest
 from quorker_core.jobs.commands import catalogue as c
 from tests.support.store_and_model import RestartingPair
 
-OF_TENANT, OF_KEY = c.StartRules(tenant="a"), c.StartRules("k", 1)
+OF_TENANT, OF_KEY = c.StartOptions(tenant="a"), c.StartOptions("k", 1)
 
 
 class Parent(RestartingPair):
@@ -41,7 +41,7 @@ def test_children_run_one_at_a_time_in_the_concurrency_slot_of_their_waiting_par
 
 def test_concurrency_slot_is_lent_to_the_job_that_the_awaited_job_depends_on():
     parent = Parent()
-    line = parent.jobs(2, start=c.StartRules("line", tenant="a", ordered="hold"))
+    line = parent.jobs(2, start=c.StartOptions("line", tenant="a", ordered="hold"))
     assert not parent.lend(line[1])
     member = c.NewJob("t", parent_id=line[1])
     _, _, (callback,) = parent.do(c.EnqueueBatch("batch", (member,), (c.NewJob("t"),)))

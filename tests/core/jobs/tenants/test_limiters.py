@@ -31,15 +31,15 @@ from quorker_core.jobs.commands.catalogue import (
     encode,
     grant_from_wire,
 )
-from quorker_core.jobs.commands.new_job import JobGrant, NewJob, RetryPolicy, StartRules
+from quorker_core.jobs.commands.new_job import JobGrant, NewJob, RetryPolicy, StartOptions
 from quorker_core.jobs.records.job_formats import full_row
 from quorker_core.jobs.records.jobs import Job
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.records.sessions import Lease, lease_row
 from tests.support.lone_store import FIRST_WT, LoneStore
 
-MUTEX = StartRules("k", 1)
-PAIR = StartRules("k", 2)
+MUTEX = StartOptions("k", 1)
+PAIR = StartOptions("k", 2)
 AT_ONCE = RetryPolicy(attempts=3, delays_ms=(0,))
 
 
@@ -48,7 +48,7 @@ def lone() -> LoneStore:
     return LoneStore()
 
 
-def limited(task: str = "t", rules: StartRules = MUTEX, **fields: Any) -> NewJob:
+def limited(task: str = "t", rules: StartOptions = MUTEX, **fields: Any) -> NewJob:
     return NewJob(task, start=rules, **fields)
 
 
@@ -84,7 +84,7 @@ def test_limit_of_two_runs_two_jobs_at_a_time(lone: LoneStore) -> None:
 
 def test_jobs_waiting_for_a_limit_take_no_slot_and_block_no_others(lone: LoneStore) -> None:
     lone.worker(slots=3)
-    lone.enqueue(limited("a"), limited("b"), NewJob("plain"), limited("other", StartRules("other", 1)))
+    lone.enqueue(limited("a"), limited("b"), NewJob("plain"), limited("other", StartOptions("other", 1)))
     assert tasks(lone) == ["a", "plain", "other"]
 
 
@@ -167,7 +167,7 @@ def test_timed_out_job_frees_the_limit(lone: LoneStore) -> None:
     lone.worker(slots=2)
     lone.enqueue(limited("a", timeout_ms=100, retry=RetryPolicy(0)), limited("b"))
     assert tasks(lone) == ["a"]
-    lone.pass_time(100 + Limits().timeout_grace_ms)
+    lone.pass_time(100 + StoreLimits().timeout_grace_ms)
     assert tasks(lone) == ["b"]
 
 
@@ -259,7 +259,7 @@ def test_queue_without_workers_does_not_block_another(lone: LoneStore) -> None:
 
 
 def test_quarantined_job_frees_the_limit() -> None:
-    lone = LoneStore(Limits(max_lost_deliveries=1))
+    lone = LoneStore(StoreLimits(max_lost_deliveries=1))
     lone.worker(name="w1", ttl_ms=1000)
     job_id, _ = lone.enqueue(limited("a"), limited("b"))
     lone.take_grant()
@@ -312,13 +312,13 @@ def starts(lone: LoneStore, worker: int, ms: int, step_ms: int = 1) -> list[int]
 @pytest.mark.slow
 def test_rate_spaces_starts_evenly(lone: LoneStore) -> None:
     worker = lone.worker(slots=10)
-    lone.enqueue(*[limited(rules=StartRules("k", 0, 4, 100))] * 5)
+    lone.enqueue(*[limited(rules=StartOptions("k", 0, 4, 100))] * 5)
     assert starts(lone, worker, 120) == [0, 25, 50, 75, 100]
 
 
 def test_interval_of_a_rate_is_rounded_up(lone: LoneStore) -> None:
     worker = lone.worker(slots=10)
-    lone.enqueue(*[limited(rules=StartRules("k", 0, 3, 10))] * 7)
+    lone.enqueue(*[limited(rules=StartOptions("k", 0, 3, 10))] * 7)
     found = starts(lone, worker, 40)
     assert found == [0, 4, 8, 12, 16, 20, 24]
     assert all(sum(since <= at < since + 10 for at in found) <= 3 for since in range(40))
@@ -326,7 +326,7 @@ def test_interval_of_a_rate_is_rounded_up(lone: LoneStore) -> None:
 
 def test_burst_starts_at_once_and_refills(lone: LoneStore) -> None:
     worker = lone.worker(slots=10)
-    rules = StartRules("k", 0, 1, 10, burst=3)
+    rules = StartOptions("k", 0, 1, 10, burst=3)
     lone.enqueue(*[limited(rules=rules)] * 5)
     assert starts(lone, worker, 30) == [0, 0, 0, 10, 20]
     lone.enqueue(*[limited(rules=rules)] * 2)
@@ -338,7 +338,7 @@ def test_burst_starts_at_once_and_refills(lone: LoneStore) -> None:
 
 def test_state_of_a_rate_is_dropped_when_it_no_longer_matters(lone: LoneStore) -> None:
     worker = lone.worker()
-    lone.enqueue(limited(rules=StartRules("k", 0, 1, 1000)))
+    lone.enqueue(limited(rules=StartOptions("k", 0, 1, 1000)))
     finish(lone, lone.take_grant(), worker)
     assert lone.store.query("limits", {}) == [
         {
@@ -359,7 +359,7 @@ def test_state_of_a_rate_is_dropped_when_it_no_longer_matters(lone: LoneStore) -
 
 def test_start_counts_against_the_rate_even_if_the_job_is_released(lone: LoneStore) -> None:
     worker = lone.worker()
-    lone.enqueue(limited(rules=StartRules("k", 0, 1, 100)))
+    lone.enqueue(limited(rules=StartOptions("k", 0, 1, 100)))
     grant = lone.take_grant()
     lone.do(ReleaseJob(grant.job_id, grant.token), worker)
     assert tasks(lone) == []
@@ -369,14 +369,14 @@ def test_start_counts_against_the_rate_even_if_the_job_is_released(lone: LoneSto
 
 def test_job_without_a_rate_ignores_the_rate_of_other_jobs_with_its_key(lone: LoneStore) -> None:
     lone.worker(slots=5)
-    lone.enqueue(limited("a", StartRules("k", 0, 1, 100)))
-    lone.enqueue(limited("b", StartRules("k", 5)))
+    lone.enqueue(limited("a", StartOptions("k", 0, 1, 100)))
+    lone.enqueue(limited("b", StartOptions("k", 5)))
     assert tasks(lone) == ["a", "b"]
 
 
 def test_limit_and_rate_apply_together(lone: LoneStore) -> None:
     worker = lone.worker(slots=5)
-    lone.enqueue(*[limited(rules=StartRules("k", 1, 1, 10))] * 3)
+    lone.enqueue(*[limited(rules=StartOptions("k", 1, 1, 10))] * 3)
     grant = lone.take_grant()
     lone.pass_time(50)
     assert tasks(lone) == []
@@ -389,10 +389,10 @@ def test_limit_and_rate_apply_together(lone: LoneStore) -> None:
 
 
 def test_keys_are_freed_in_batches_and_none_is_forgotten() -> None:
-    lone = LoneStore(Limits(piece=2))
+    lone = LoneStore(StoreLimits(piece=2))
     lone.worker(slots=20)
     for number in range(5):
-        rules = StartRules(f"k{number}", 0, 1, 100)
+        rules = StartOptions(f"k{number}", 0, 1, 100)
         lone.enqueue(limited(rules=rules), limited(rules=rules))
     assert len(lone.take_grants()) == 5
     lone.advance(100)
@@ -404,7 +404,7 @@ def test_keys_are_freed_in_batches_and_none_is_forgotten() -> None:
 
 def test_job_waiting_for_a_rate_is_due_when_it_may_start(lone: LoneStore) -> None:
     lone.worker(slots=5)
-    lone.enqueue(*[limited(rules=StartRules("k", 0, 1, 100))] * 2)
+    lone.enqueue(*[limited(rules=StartOptions("k", 0, 1, 100))] * 2)
     assert lone.store.next_due()[0] == lone.lt + 100
     assert lone.store.due(lone.lt + 99, lone.wt) == []
     assert lone.pass_time(100) == 1
@@ -428,7 +428,9 @@ def test_job_details_show_the_limit_it_waits_for(lone: LoneStore) -> None:
 
 
 def test_queue_lists_jobs_as_if_there_were_no_limits(lone: LoneStore) -> None:
-    ids = lone.enqueue(limited("a"), NewJob("b"), limited("c", StartRules("l", 1)), limited("d"), NewJob("e"))
+    ids = lone.enqueue(
+        limited("a"), NewJob("b"), limited("c", StartOptions("l", 1)), limited("d"), NewJob("e")
+    )
     (urgent,) = lone.enqueue(limited("f", priority=1))
     listed: Any = lone.store.query("enqueued_jobs", {"queue": "default"})
     assert [job_id for job_id, _ in listed] == [urgent, *ids]
@@ -471,7 +473,7 @@ def test_limits_out_of_bounds_are_refused(rules: Any, why: str) -> None:
 
 
 def test_limits_survive_encoding_and_decoding() -> None:
-    rules = StartRules("k", 2, 3, 1000, 4, 500, FIRST_WT)
+    rules = StartOptions("k", 2, 3, 1000, 4, 500, FIRST_WT)
     command = EnqueueJobs((limited(rules=rules),))
     assert decode(encode(command)) == command
 
@@ -488,7 +490,7 @@ def test_jobs_without_limits_add_nothing_to_the_wire_form(lone: LoneStore) -> No
 
 
 def test_rules_and_jobs_of_a_key_are_listed(lone: LoneStore) -> None:
-    rated = StartRules("r", 0, 5, 1000)
+    rated = StartOptions("r", 0, 5, 1000)
     first, second, third, _ = lone.enqueue(
         limited("a", PAIR), limited("b", PAIR), limited("c", PAIR), limited("d", rated)
     )

@@ -7,7 +7,7 @@ from tests.support.lone_store import FIRST_WT, LoneStore
 
 
 def limited(key, **options):
-    return c.NewJob("t", start=c.StartRules(key, 10), **options)
+    return c.NewJob("t", start=c.StartOptions(key, 10), **options)
 
 
 def waiting_since(lone):

@@ -14,7 +14,7 @@ from quorker_core.errors import Rejected
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import UNTIL_START
 from quorker_core.jobs.kernel import dispatch
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.tenants import handlers as run_rules
 from quorker_core.jobs.tenants.limiters import Limiter
 from tests.support.lone_store import LoneStore
@@ -26,7 +26,7 @@ def lone():
 
 
 def job(tenant="", key="", **rules):
-    return c.NewJob("task", start=c.StartRules(key, tenant=tenant, **rules) if tenant or key else None)
+    return c.NewJob("task", start=c.StartOptions(key, tenant=tenant, **rules) if tenant or key else None)
 
 
 def ordered(key="k", how="hold", **fields):
@@ -34,7 +34,7 @@ def ordered(key="k", how="hold", **fields):
 
 
 def debounced(number, wait_ms=5_000, tenant=""):
-    rules = c.StartRules(tenant=tenant, debounce=True, debounce_max_ms=60_000)
+    rules = c.StartOptions(tenant=tenant, debounce=True, debounce_max_ms=60_000)
     return c.NewJob(
         "task", b"%d" % number, delay_ms=wait_ms, unique_key="u", unique_ms=UNTIL_START, start=rules
     )
@@ -148,7 +148,7 @@ def test_quota_refuses_whole_commands_but_no_retry_or_debounced_call(lone):
     assert lone.store.query("tenants", {"at_quota": True})["total"] == 1
 
 
-@pytest.mark.parametrize("limits", [Limits(max_jobs=20), Limits(max_state_bytes=50_000)])
+@pytest.mark.parametrize("limits", [StoreLimits(max_jobs=20), StoreLimits(max_state_bytes=50_000)])
 def test_store_that_one_tenant_has_filled_takes_jobs_of_others(limits):
     lone = LoneStore(limits, careful=False)
     replies = [lone.reply(c.EnqueueJobs((job("a"),))) for _ in range(100)]
@@ -211,7 +211,7 @@ def test_debounced_enqueues_every_second_give_one_run_a_minute():
 
 
 def test_full_store_refuses_a_debounced_call_with_newer_arguments():
-    lone = LoneStore(Limits(max_state_bytes=100))
+    lone = LoneStore(StoreLimits(max_state_bytes=100))
     (first,) = lone.enqueue(debounced(1))
     assert lone.reply(c.EnqueueJobs((debounced(22),)))[1] == "store_full"
     assert lone.job(first).spec.args == b"1"

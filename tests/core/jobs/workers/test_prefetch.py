@@ -7,7 +7,7 @@ import pytest
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import UNTIL_START
 from quorker_core.jobs.kernel.sessions import missed_by
-from quorker_core.jobs.records.limits import Limits
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.records.ordered import CHUNK_ITEMS_MAX
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.workers.prefetch import ARGS_BYTES_MAX
@@ -50,9 +50,9 @@ def test_free_slots_of_other_workers_come_first(lone):
 @pytest.mark.parametrize(
     "options",
     [
-        {"start": c.StartRules("key", limit=5)},
-        {"start": c.StartRules("key", rate=5, rate_ms=1000)},
-        {"start": c.StartRules(within_ms=1000)},
+        {"start": c.StartOptions("key", limit=5)},
+        {"start": c.StartOptions("key", rate=5, rate_ms=1000)},
+        {"start": c.StartOptions(within_ms=1000)},
         {"unique_key": "key", "unique_ms": UNTIL_START},
         {"task": "long"},
         {"args": bytes(ARGS_BYTES_MAX + 1)},
@@ -93,7 +93,7 @@ def test_nothing_is_prefetched_after(lone, change):
 
 
 def test_nothing_is_prefetched_if_one_loss_means_quarantine():
-    lone = LoneStore(Limits(max_lost_deliveries=1))
+    lone = LoneStore(StoreLimits(max_lost_deliveries=1))
     lone.enqueue(JOB, JOB)
     lone.do(THREE, lone.worker())
     assert marks(lone.take_grants()) == [False]

@@ -7,19 +7,19 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from quorker_core.jobs.records import ordered
-from quorker_core.jobs.records.ordered import PackedRows, Timeline
+from quorker_core.jobs.records.ordered import OrderedIds, PackedRows
 
 
-class TimelineMachine(RuleBasedStateMachine):
+class OrderedIdsMachine(RuleBasedStateMachine):
     """Compares with a plain dict; small chunks exercise their borders."""
 
     def __init__(self) -> None:
         super().__init__()
         ordered.CHUNK_ITEMS_MAX = 3  # type: ignore[misc]  # make the constant small for this test
-        self.real = Timeline()
+        self.real = OrderedIds()
         self.model: dict[int, str] = {}
         self.number = 0
-        self.copied = Timeline(), []
+        self.copied = OrderedIds(), []
 
     def teardown(self) -> None:
         ordered.CHUNK_ITEMS_MAX = 512  # type: ignore[misc]  # restore the constant
@@ -88,12 +88,12 @@ class TimelineMachine(RuleBasedStateMachine):
         assert self.real.first() == (rows[0] if rows else None)
 
 
-TestTimeline = TimelineMachine.TestCase
+TestOrderedIds = OrderedIdsMachine.TestCase
 
 
 @given(st.integers(0, 2000))
 def test_long_id_list_can_be_paged_from_both_ends(start: int) -> None:
-    line = Timeline((number, str(number)) for number in range(1500))
+    line = OrderedIds((number, str(number)) for number in range(1500))
     assert line.page(start, start + 3) == [str(number) for number in range(start, min(start + 3, 1500))]
     assert line.page(start, start + 1, newest_first=True) == ([str(1499 - start)] if start < 1500 else [])
 

@@ -137,8 +137,8 @@ def test_every_module_is_used() -> None:
 CORE_ALLOWED = {
     "__future__", "abc", "array", "base64", "bisect", "collections", "contextlib", "contextvars", "copy",
     "dataclasses", "datetime", "enum", "fnmatch",
-    "functools", "hashlib", "heapq", "hmac", "inspect", "itertools", "math", "operator", "re", "shlex", "string", "struct", "typing",
-    "weakref", "zlib", "zoneinfo", "msgpack", "cronsim", "quorker_core",
+    "functools", "hashlib", "heapq", "hmac", "inspect", "itertools", "math", "operator", "re", "shlex", "string", "struct", "types",
+    "typing", "weakref", "zlib", "zoneinfo", "msgpack", "cronsim", "quorker_core",
 }  # fmt: skip
 
 

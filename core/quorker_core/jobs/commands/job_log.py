@@ -89,9 +89,11 @@ _MESSAGE: Final = bounds.text("message", 0, PROGRESS_CHARS_MAX)
 
 def amount(value: object) -> Amount:
     """Check that an amount of progress is a 64-bit integer or a finite float."""
-    if (type(value) is int and abs(value) <= bounds.INT64_MAX) or (type(value) is float and isfinite(value)):
+    if type(value) is int and abs(value) <= bounds.INT64_MAX:
         return value
-    refuse("progress", "must be a finite number")
+    if type(value) is not float or not isfinite(value):
+        refuse("progress", "must be a finite number")
+    return value
 
 
 _MAYBE_AMOUNT: Final = bounds.maybe(amount)

@@ -9,7 +9,7 @@ from typing import Final
 from quorker_core.jobs.levels import NEWEST
 from quorker_sim.cases.case import ACTIONS, DRAW_MAX, Case, Fault, FaultKind, JobsKnobs, Op, OpKind, by_time
 from quorker_sim.cases.fault_rules import without_idle_faults
-from quorker_sim.cases.real_stack import FAULTS, LIKELY_FAULTS, draw_fault
+from quorker_sim.cases.real_stack import FAULTS, LIKELY_FAULTS, draw_fault, moment, with_changes_of_members
 from quorker_sim.cases.real_stack import drawn as drawn_for_commands
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
@@ -44,7 +44,6 @@ HISTORY: Final = (
     "enqueue", "chain", "workflow", "change", "bulk", "retain", "restore",
 )  # fmt: skip
 KINDS: Final = (*FAULTS, *3 * (*LIKELY_FAULTS, F.DISK_STALL, F.CLIENT_CRASH, F.CLIENT_PAUSE, F.STOP))
-READY_NS: Final = 700 * MS  # by then, most clusters have a leader
 EVENTS_MAX: Final = 60_000
 
 
@@ -64,34 +63,27 @@ def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> 
     case = replace(case, jobs=jobs, machine=machine, events_max=EVENTS_MAX, application=True)
     ops = [*_uses(draw, case, actions, ops_max)]
     if is_quiet:
-        return _without_faults(draw, case, ops, changes_members=changes_members)
+        case = _without_faults(case, ops)
+        return with_changes_of_members(draw, case) if changes_members else case
     plan = [draw_fault(draw, case, KINDS) for _ in range(draw.between(1, faults_max))]
     if draw.below(2):  # By then, members have snapshots and histories.
         late = draw_fault(draw, case, (F.CRASH, F.POWER_CUT))
         plan.append(replace(late, at_ns=draw.between(2 * case.chaos_ns // 3, case.chaos_ns - 1)))
     if jobs.supports < NEWEST:
         plan += [
-            Fault(_moment(draw, case) // 2, F.UPGRADE, MS, node=node, amount=draw.below(2))
+            Fault(moment(draw, case) // 2, F.UPGRADE, MS, node=node, amount=draw.below(2))
             for node in case.nodes
         ]
     if case.voters >= 3 and not changes_members and draw.below(2):
         plan.append(draw_fault(draw, case, (F.WIPE,)))
-    if changes_members:
-        case = _with_spares(case)
-        ops += _changes_of_members(draw, case)
-    return without_idle_faults(replace(case, plan=by_time(plan), ops=by_time(ops)))
+    case = replace(case, plan=by_time(plan), ops=by_time(ops))
+    return without_idle_faults(with_changes_of_members(draw, case) if changes_members else case)
 
 
-def _with_spares(case: Case) -> Case:
-    return replace(case, spares=2, clocks=(*case.clocks, *case.clocks[:2]))
-
-
-def _without_faults(draw: Stream, case: Case, ops: list[Op], *, changes_members: bool) -> Case:
-    """Return the case with fast networks and disks, on which delays have tight bounds."""
-    ops = [op for op in ops if op.action not in ("restore", "hand-over")]
-    if changes_members:
-        case = _with_spares(case)
-        ops += _changes_of_members(draw, case)
+def _without_faults(case: Case, ops: list[Op]) -> Case:
+    """Return the case with fast networks and disks, on which delays have tight bounds. A burst
+    takes the place of each restore and hand-over, because only these runs judge prefetching."""
+    ops = [replace(op, action="burst") if op.action in ("restore", "hand-over") else op for op in ops]
     return replace(
         case,
         plan=(),
@@ -102,30 +94,17 @@ def _without_faults(draw: Stream, case: Case, ops: list[Op], *, changes_members:
     )
 
 
-def _moment(draw: Stream, case: Case) -> int:
-    return draw.between(READY_NS, case.chaos_ns)
-
-
 def _uses(draw: Stream, case: Case, actions: Sequence[str], count: int) -> Iterator[Op]:
     left_out = draw.sample(ACTIONS[2:], draw.below(8))
     left_out += draw.below(2) * ["damage-history"]  # Damage excuses gaps, and so hides other causes.
     kinds = [action for action in actions if action not in left_out]
     for _ in range(count):
         yield Op(
-            _moment(draw, case),
+            moment(draw, case),
             K.USE,
             draw.between(1, 2),
             action=draw.choice(kinds),
             draw=draw.below(DRAW_MAX),
         )
     for _ in range(draw.below(3)):
-        yield Op(_moment(draw, case), K.CLOSE, 2)
-
-
-def _changes_of_members(draw: Stream, case: Case) -> Iterator[Op]:
-    for spare in case.nodes[case.voters :][: draw.between(1, 2)]:
-        at_ns, old = _moment(draw, case), draw.between(1, case.voters)
-        kind = draw.choice((K.SWAP, K.SWAP, K.ADD_MEMBER, K.ADD_LEARNER, K.REMOVE))
-        yield Op(at_ns, kind, old if kind is K.REMOVE else spare, replaces=old if kind is K.SWAP else 1)
-        if kind is K.ADD_LEARNER and draw.below(2):
-            yield Op(draw.between(at_ns, case.chaos_ns), K.ADD_VOTER, spare)
+        yield Op(moment(draw, case), K.CLOSE, 2)

@@ -163,13 +163,14 @@ UPGRADES: Final = Profile(
     upgrades=True,
     drawn_ops_max=9,
 )
-REAL: Final = Profile("real", (*10 * (3,), 1, 1, 5), (1_800, 3_000), 7, 20, 0, jobs=True, real=True)
+REAL: Final = Profile("real", (*10 * (3,), 1, 1, 5), (1_800, 3_000), 7, 20, 400_000, jobs=True, real=True)
 PRODUCT: Final = replace(
     REAL,
     name="product",
     sizes=(3, 3, 3, 1),
     chaos_ms=(2_400, 3_600),
     ops_max=36,
+    churn_ppm=0,  # `application.drawn` decides this itself
     actions=application.EVERYTHING,
 )
 WORKFLOWS: Final = replace(
@@ -255,7 +256,8 @@ def expand_plain(seed: int, profile: Profile = SHORT) -> Case:
     if profile.actions:
         return application.drawn(case, profile.actions, profile.faults_max, profile.ops_max)
     if profile.real:
-        return real_stack.drawn(case, profile.faults_max, profile.ops_max)
+        case = real_stack.drawn(case, profile.faults_max, profile.ops_max)
+        return real_stack.with_changes_of_members(draw, case) if churns else case
     case = _with_faults(case, profile)
     case = _with_ops(case, profile)
     if profile.bursts:

@@ -77,6 +77,7 @@ SETTINGS: Final[dict[str, tuple[str, ...]]] = {
 """Lists by section the settings for which real processes do not use their own values."""
 ELECTION_MS: Final = 400  # the election timeout of real members with the profile "fast"
 CALM_NS: Final = 30 * SECOND
+READY_NS: Final = 700 * MS  # by then, most clusters have a leader
 
 
 def problems(case: Case) -> Iterator[str]:
@@ -190,6 +191,25 @@ def drawn(case: Case, faults_max: int, ops_max: int) -> Case:
         restores=not draw.below(3),
     )
     return without_idle_faults(real)
+
+
+def moment(draw: Stream, case: Case) -> int:
+    return draw.between(READY_NS, case.chaos_ns)
+
+
+def with_changes_of_members(draw: Stream, case: Case) -> Case:
+    """Return the case with two spare computers, and with an operator who changes the members. No
+    client shares a member's process, because it would end when that member is removed."""
+    assert case.jobs is not None
+    jobs, ops = replace(case.jobs, colocated=0), [*case.ops]
+    case = replace(case, spares=2, clocks=(*case.clocks, *case.clocks[:2]), jobs=jobs)
+    for spare in case.nodes[case.voters :][: draw.between(1, 2)]:
+        at_ns, old = moment(draw, case), draw.between(1, case.voters)
+        kind = draw.choice((K.SWAP, K.SWAP, K.ADD_MEMBER, K.ADD_LEARNER, K.REMOVE))
+        ops.append(Op(at_ns, kind, old if kind is K.REMOVE else spare, replaces=old if kind is K.SWAP else 1))
+        if kind is K.ADD_LEARNER and draw.below(2):
+            ops.append(Op(draw.between(at_ns, case.chaos_ns), K.ADD_VOTER, spare))
+    return replace(case, ops=by_time(ops))
 
 
 def draw_fault(draw: Stream, case: Case, kinds: Sequence[FaultKind] = FAULTS + 4 * LIKELY_FAULTS) -> Fault:

@@ -22,6 +22,7 @@ from quorker_sim.clients.drawn_values import DURABLE, SIGNALS
 from quorker_sim.clients.requests import OUTCOME_MS, PATIENCE_MS
 from quorker_sim.oracles.job_checks import EDITED, name_in
 from quorker_sim.world.kernel import MS
+from quorker_sim.world.randomness import Stream
 
 OUTDATED: Final = 2  # the client that runs an older version of the task
 NAMES: Final = (*SIGNALS, *2 * SIGNALS[:1])  # Signals of one name should often meet.
@@ -141,7 +142,8 @@ class DurableClient(SimClient):
                 new("job", jobs=children[-1:]),
                 new(draw.choice(("all", "cancel")), jobs=children),
             ] * 2
-        return write(draw.choice(choices))
+        repeats = Stream(self._world.case.seed, "loop", grant.job_id)  # It makes the same choice each time.
+        return write(draw.choice((draw, repeats)).choice(choices))
 
     def _end_run(self, grant: c.JobGrant, how: Any, waits: tuple[str, ...] = ()) -> c.EndRun:
         return c.EndRun(grant.job_id, grant.token, how, waits, args=name_in(grant.args) + EDITED + b"again")

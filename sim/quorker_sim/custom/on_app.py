@@ -47,7 +47,7 @@ FAULTS_MAX: Final = 7
 
 def app_case(seed: int, members: int) -> Case:
     """Return the settings and built-in faults that a seed draws for an App."""
-    draw, case = Stream(seed, "own app"), expand(seed, replace(REAL, sizes=(members,)))
+    draw, case = Stream(seed, "own app"), expand(seed, replace(REAL, sizes=(members,), churn_ppm=0))
     jobs = JobsKnobs(clients=2, colocated=draw.below(2), slots=draw.choice((2, 4)))
     plan = by_time(draw_fault(draw, case, KINDS) for _ in range(draw.between(2, FAULTS_MAX)))
     return without_idle_faults(replace(case, jobs=jobs, plan=plan, ops=(), restores=False))

@@ -200,6 +200,10 @@ def _take_the_newest(take: Original, table: Steps, job_id: str, name: str) -> ob
     return signal
 
 
+def _add_as_newest(add: Original, table: Steps, job_id: str, signal: object, **_: object) -> object:
+    return add(table, job_id, signal)
+
+
 def _divert_only(*, failures: bool) -> Original:
     def divert(original: Original, tables: Tables, job: object, failure: object = ()) -> object:
         return original(tables, job, failure) if bool(failure) == failures else ""
@@ -223,6 +227,11 @@ DURABLE_JOBS: Final = (
     bug("newest-signal-comes-first", "A receive takes the newest signal of its name.",
         around(Steps, "take_signal", _take_the_newest),
         oracles=(RECEIVED, "store invariant"), case=durable),
+    bug("returned-signals-come-last", "A requeue returns the received signals behind the unread ones.",
+        around(Steps, "add_signal", _add_as_newest), oracles=(RECEIVED,), budget=30, case=durable),
+    bug("sweep-ignores-step-records", "A sweep removes the large results of steps.",
+        instead("quorker.worker.large_values", "stored_record", always(StepRecord("empty"))),
+        oracles=(RECORDED,), case=with_bodies),
     bug("completion-ignores-the-cancel", "A job that was cancelled during its last run succeeds.",
         around(lifecycle, "divert_end", _divert_only(failures=True)), oracles=(CANCELLED,), budget=30, case=durable),
     bug("failure-skips-the-undos", "A job that fails for good ends without a closing run.",

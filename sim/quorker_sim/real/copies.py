@@ -4,9 +4,11 @@ the cluster has discarded."""
 
 from __future__ import annotations
 
+import math
 import shutil
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Final
 
 from quorker.admin.backups import back_up
 from quorker_core.disk.storage_open import describe_storage
@@ -21,16 +23,19 @@ from quorker_sim.real.backups import LOST, open_bytes, restore_history
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Directory
 from quorker_sim.real.workload import BackupContents
+from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import Client
 from quorker_transport.history.sqlite import FILE
 from quorker_transport.machine import REAL, running_on
 from quorker_transport.member.backup import new_file, open_stopped_member, write_directory
 
+LOST_FILES: Final = ((), ("*-wal", "*-shm"), ("*",))
+"""Lists what a copy may lack of the history: nothing, the unsynced writes, or everything."""
 
-def _check_contents(deployment: Deployment, source: Backup, name: str) -> BackupContents:
+
+def _check_contents(deployment: Deployment, source: Backup, own_after: float) -> BackupContents:
     """Judge a copy like any backup, unless it has entries that are not committed."""
-    contents = restore_history(source, deployment.site.scratch / "backup")
-    contents = contents._replace(own_after=deployment.processes[name].history.made_after)
+    contents = restore_history(source, deployment.site.scratch / "backup")._replace(own_after=own_after)
     if deployment.log.has_state(source.store):
         deployment.workload.on_backup(workload.TakenBackup(b"", source.store.applied_index, []), contents)
     return contents
@@ -56,7 +61,8 @@ async def check_stale_backup(deployment: Deployment, name: str, client: Client) 
         content.extend(data)
 
     await back_up(client, receive, lambda _: None, stale=True)
-    index = _check_contents(deployment, open_bytes(bytes(content)), f"n{before.node_id}").store.applied_index
+    own_after = deployment.processes[f"n{before.node_id}"].history.made_after
+    index = _check_contents(deployment, open_bytes(bytes(content)), own_after).store.applied_index
     if index < least and not process.is_dead:
         raise Violation(LOST, f"a stale backup ends at {index}, but its member had the entry {least}")
 
@@ -67,6 +73,7 @@ def check_copied_files(deployment: Deployment, name: str) -> None:
     node, process = deployment.nodes.get(name), deployment.processes[name]
     if node is None or node.replica.loading is not None:
         return
+    lost = Stream(deployment.site.now_ns(), "lost files").choice(LOST_FILES)
     with TemporaryDirectory(prefix="quorker-sim-") as root, running_on(REAL):
         stopped, restored = Path(root, "stopped"), Path(root, "restored")
         stopped.mkdir(0o700)
@@ -75,8 +82,7 @@ def check_copied_files(deployment: Deployment, name: str) -> None:
                 content
             )
         if (history := (deployment.site.scratch / name / FILE).parent).exists():
-            unsynced = shutil.ignore_patterns("*-wal", "*-shm") if deployment.site.now_ns() % 2 else None
-            shutil.copytree(history, (stopped / FILE).parent, ignore=unsynced)
+            shutil.copytree(history, (stopped / FILE).parent, ignore=shutil.ignore_patterns(*lost))
         if not [*describe_storage(Directory(process.files.image()), entries=True)]:
             raise Violation(LOST, f"`quorker wal` shows nothing of the files of {name}")
         try:
@@ -86,7 +92,7 @@ def check_copied_files(deployment: Deployment, name: str) -> None:
                 raise
             return
         with open_stopped_member(stopped, "default") as source:
-            _check_contents(deployment, source, name)
+            _check_contents(deployment, source, math.inf if "*" in lost else process.history.made_after)
         with open_stopped_member(restored, "default") as source:
             if missing := jobs.difference(source.store.jobs, _jobs_on_disk(source)):
                 raise Violation(LOST, f"the restored files of {name} lack {sorted(missing)}")

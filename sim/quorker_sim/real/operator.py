@@ -128,6 +128,7 @@ class Operator:
 
     async def _change_members(self, op: Op) -> None:
         draw = Stream(self._site.case.seed, "member change", op.at_ns)
+        await self._ask_the_impossible(draw)
         if op.kind is OpKind.REMOVE:
             await self._remove(op.node)
         elif op.kind is OpKind.ADD_VOTER and f"n{op.node}" in self._deployment.members:
@@ -211,13 +212,15 @@ class Operator:
             await trio.sleep(POLL_SECONDS)
 
     async def hand_over(self, choice: int) -> None:
-        """Make one of the members the leader."""
+        """Make one of the members the leader, and perhaps give it another address."""
         members = self._deployment.members
         change = MemberChange(Action.LEAD, int(members[choice % len(members)][1:]))
         with suppress(OperationError):
             async with self.connect(writes=True) as client:
                 await client.change_member(change)
             self._check_made(change)
+        if choice % 3:
+            await self._move(change.node_id)
         await self._ask_the_impossible(Stream(choice, "impossible"))
 
     async def _change(self, change: MemberChange) -> None:

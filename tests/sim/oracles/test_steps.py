@@ -32,6 +32,7 @@ def test_drawn_records_keep_the_guarantees_under_faults():
         ("parking-ignores-ended-waits", "no wake-up is lost [W3]"),
         ("waits-end-when-examined", "no wake-up is lost [W3]"),
         ("newest-signal-comes-first", "signals are received once [W4]"),
+        ("returned-signals-come-last", "signals are received once [W4]"),
         ("completion-ignores-the-cancel", "cancelled jobs stop [W5]"),
         ("delete-leaves-the-children", "undone before the end [W6]"),
         ("failure-skips-the-undos", "undone before the end [W6]"),

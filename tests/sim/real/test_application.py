@@ -125,6 +125,7 @@ def first_violation(bug, case, seeds=30):
         ("backup-loses-a-recalled-job", ["burst", *5 * ["read"], "back-up"], "acknowledged is not lost [J1]"),
         ("enqueue-and-record-are-separate", 8 * ["workflow"], "commands of a body apply once [W2]"),
         ("step-arguments-are-not-compared", 8 * ["workflow"], "no step after a mismatch [W7]"),
+        ("sweep-ignores-step-records", 8 * ["workflow"], "recorded steps stay [W1]"),
         ("body-skips-its-undos", 8 * ["workflow"], "undone before the end [W6]"),
         ("body-undoes-before-its-children-end", 8 * ["workflow"], "undone before the end [W6]"),
         ("body-always-cancels-its-children", 8 * ["workflow"], "undone before the end [W6]"),

@@ -88,13 +88,11 @@ class Actions:
     async def _pause(self, ms_max: int) -> None:
         await trio.sleep(self._draw.log_uniform(1, ms_max) / 1000)
 
-    def _job(self) -> AnyHandle | None:
-        """Return a job of any process: one on disk, a recent one, or any."""
-        timeline = self._program.timeline
-        ids = self._draw.choice((timeline.calls_on_disk(), [*timeline.jobs][-6:], [*timeline.jobs])) or [
-            *timeline.jobs
-        ]
-        return self._app.job(self._draw.choice(ids)) if ids else None
+    def _jobs(self, count: int) -> list[AnyHandle]:
+        """Return jobs of any process. Each is one on disk, a recent one, or any."""
+        known = [*self._program.timeline.jobs]
+        groups = self._program.timeline.calls_on_disk() or known, known[-6:], known
+        return [self._app.job(self._draw.choice(self._draw.choice(groups))) for _ in range(count) if known]
 
     # ------------------------------------------------------------------ enqueueing
 
@@ -110,7 +108,7 @@ class Actions:
         slots, and some jobs are deleted while a worker may hold them."""
         draw = self._draw
         calls = [self._call(("plain",), without=OPTIONS) for _ in range(draw.between(24, 48))]
-        slow = calls[draw.between(20, len(calls)) :][: draw.choice((0, 1, 4, 4))]
+        slow = calls[draw.between(12, len(calls) - 8) :][: draw.choice((0, 1, 4, 8, 8))]
         short = partial(replace, failures=0, is_large=False, waits_for_child=False)
         jobs = await self._enqueue(
             *(short(call, work_ms=500 if call in slow else draw.below(3)) for call in calls)
@@ -132,11 +130,10 @@ class Actions:
     async def chain(self) -> None:
         on: Any = self._draw.choice(("success", "success", "failure", "any", "deleted"))
         tasks = (*PLAIN_TASKS, "workflow")
-        if self._draw.below(2) and (parent := self._job()):
+        for parent in self._jobs(3 * self._draw.below(2)):
             unique = {"unique": OPTIONS["unique"](self._draw)} if self._draw.below(2) else {}
-            with audit.finding(self._program, parent.id):
+            with suppress(QuorkerError), audit.finding(self._program, parent.id):
                 await self._enqueue(self._call(tasks, after=parent.id, on=on, **unique))
-            return
         first, second = self._call(tasks, SHARED), self._follower(on, tasks)
         chain = self._program.prepare(first).then(self._program.prepare(second), on)
         await self._program.enqueue([first, second], partial(self._app.aenqueue_many, [chain]))
@@ -162,9 +159,9 @@ class Actions:
         await batch.aresults(0.3, return_exceptions=True)
 
     async def workflow(self) -> None:
-        """Enqueue a durable job. Then send it signals, and perhaps cancel it."""
+        """Enqueue a durable job. Then send it signals, and perhaps cancel it or run it again."""
         (job,) = await self._enqueue(self._call(DURABLE_TASKS))
-        for number in range(self._draw.below(5)):
+        for number in range(self._draw.below(7)):
             await self._pause(200)
             await self._signal(
                 job, self._draw.choice((*SIGNALS, *SIGNALS, APPROVAL)), f"{self._name} {number}"
@@ -174,6 +171,9 @@ class Actions:
         if not self._draw.below(3):
             await self._pause(500)
             await self._cancel(job)
+        elif self._draw.below(2):
+            await self._app.aresults([job.id], 1, return_exceptions=True)
+            await self._change(job, self._draw.choice(("requeue", "rewind")))
 
     async def _signal(self, job: AnyHandle, name: str, value: str) -> None:
         era, asked = self._ledger.era, self._program.timeline.index
@@ -214,7 +214,7 @@ class Actions:
     # ------------------------------------------------------------------ changing
 
     async def change(self) -> None:
-        for job in filter(None, [self._job() for _ in range(3)]):
+        for job in self._jobs(3):
             with suppress(QuorkerError), audit.finding(self._program, job.id):
                 await self._change(
                     job,
@@ -320,7 +320,7 @@ class Actions:
     # ------------------------------------------------------------------ reading
 
     async def read(self) -> None:
-        for job in filter(None, [self._job() for _ in range(4)]):
+        for job in self._jobs(4):
             await audit.read_job(self._program, job)
 
     async def search(self) -> None:

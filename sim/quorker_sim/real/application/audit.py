@@ -14,14 +14,18 @@ from typing import Any, Final
 from zoneinfo import ZoneInfo
 
 from quorker import JobCancelled, JobFailed, JobNotFound, JobPending, Rejected
+from quorker.client.step_records import stored_record
 from quorker.jobs import AnyHandle
+from quorker.values import folders
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, SUCCEEDED
 from quorker_sim.cases.case import QUEUES
+from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.application.bodies import STAGE
 from quorker_sim.real.application.calls import DURABLE_TASKS, PLAIN_TASKS, TAGS, TaskCall
 from quorker_sim.real.application.program import Program
 from quorker_sim.real.application.timeline import HEADER, KEPT, RIGHT, require
+from quorker_sim.real.application.workflows import RECORDED
 from quorker_sim.world.randomness import Stream
 
 TRIM_MS: Final = 1_500  # until members have removed an expired job
@@ -149,8 +153,20 @@ async def check_results(program: Program, draw: Stream) -> None:
             is_right = isinstance(result, JobCancelled if job.state == DELETED else JobFailed)
         require(is_right, RIGHT, f"{job.id} is {job.state} with the result {result!r}")
     durable = [job for job in jobs if job.id in timeline.workflows]
+    for job in durable:
+        await _check_large_steps(program, job.id)
     for job in (*draw.sample(jobs, 3), *draw.sample(durable, 3)):
         await _check_details(program, job)
+
+
+async def _check_large_steps(program: Program, job_id: str) -> None:
+    """Check that a replay could still read each result of a step, also after a sweep."""
+    page = (await program.connection.query("job_steps", {"job_id": job_id})).value
+    for record in map(stored_record, page["rows"]):
+        try:
+            folders.load(record.value)
+        except FileNotFoundError as error:
+            raise Violation(RECORDED, f"{job_id} has lost the result of {record.place}") from error
 
 
 async def _check_details(program: Program, job: Job) -> None:

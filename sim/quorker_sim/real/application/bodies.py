@@ -56,9 +56,9 @@ FATAL_EVERY: Final = 16  # steps
 STAGE: Final = "stage"
 STEP_RETRY: Final = Retry(max=1, delays=[0.02])
 _SIMPLE: Final = ("step", "step", "step", "sleep", "receive", "receive", "wait_any")
-_IN_BRANCH: Final = (*_SIMPLE, "child")
+_IN_BRANCH: Final = (*_SIMPLE, "child", "give_up", "give_up")
 _AT_TOP: Final = (
-    *_IN_BRANCH, "step", "child", "batch", "gather", "gather", "keyed_steps", "approval", "commit", "restart", "give_up",
+    *_SIMPLE, "step", "child", "child", "batch", "gather", "gather", "keyed_steps", "approval", "commit", "restart", "give_up",
     "publish", "publish", "time_and_id", "long_step", "late_child", "late_child",
 )  # fmt: skip
 _attempt: Final = ContextVar[Attempt]("attempt of a body")
@@ -405,15 +405,17 @@ class DrawnBody:
         async def branch(at: int) -> str:
             try:
                 returned[at] = await self.branch(f"{path}.{at}", _IN_BRANCH, 3)
-            except StepFailed:
+            except Exception:
                 returned[at] = STEP_FAILED
                 raise
             return returned[at]
 
         try:
             results = await current_job.agather(branch(0), branch(1))
-        except StepFailed:
+        except (StepFailed, Planned) as error:
             self._require(len(returned) == 2, RECORDED, f"leaves {path} before both branches have ended")
+            if isinstance(error, Planned):
+                return "a branch gave up"
             raise
         is_right = len(returned) == 2 and [*results] == [returned[0], returned[1]]
         self._require(is_right, RECORDED, f"gathers {results} at {path}, but its branches return {returned}")

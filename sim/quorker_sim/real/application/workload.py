@@ -37,6 +37,7 @@ from quorker_sim.real.application.program import Program, Work
 from quorker_sim.real.application.recipes import BODIES, RecipeJobs, add_recipes
 from quorker_sim.real.application.tasks import FOLDER, open_program, working
 from quorker_sim.real.application.timeline import ENDED, KEPT, LOST, JobTimeline, name_of, require
+from quorker_sim.real.copies import check_copied_files
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Process
 from quorker_sim.real.operator import Operator
@@ -48,6 +49,7 @@ from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
 
 MOVE_EVERY: Final = 16  # The real value is 256, but a run has few jobs.
+STREAK_MIN: Final = 4  # Real workers prefetch only after 16 short jobs in a row.
 
 
 def replacements() -> dict[str, object]:
@@ -80,6 +82,7 @@ def open_workload(deployment: Deployment, operator: Operator) -> Generator[AppWo
     with ExitStack() as undo:
         for target, replacement in replacements().items():
             undo.enter_context(patch(target, replacement))
+        undo.enter_context(patch("quorker.worker.backlog.STREAK_MIN", STREAK_MIN))
         undo.callback(lambda: files.exists(root) and files.rm(root, recursive=True))
         yield AppWorkload(deployment, operator)
 
@@ -411,6 +414,7 @@ class AppWorkload(RealWorkload):
                     await audit.check_results(program, self._draw)
                     await self._recipes.check_ends(program)
                     await audit.check_drained(program)
+        check_copied_files(self._deployment, reader)
         await self._audit_histories(reader)
 
     async def _audit_histories(self, reader: str) -> None:

@@ -161,7 +161,11 @@ document.addEventListener("keydown", (event) => {
 });
 
 localise(document);
-document.querySelector("nav [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" }); // on phones
+// On phones, the menu and the filters scroll sideways. Show the current item of each.
+for (const row of document.querySelectorAll("nav, .sides aside")) {
+  const current = row.querySelector("[aria-current]");
+  if (current) row.scrollLeft = current.offsetLeft + (current.offsetWidth - row.clientWidth) / 2;
+}
 document.getElementById("zone").textContent = `Times in ${zone}`;
 if (document.querySelector(".done")) { // another load does not say it again
   const shown = new URL(location.href);

@@ -30,6 +30,7 @@ Key: TypeAlias = tuple[int, int, bytes]
 """Identifies a message by its sender, its receiver and its bytes."""
 
 LOST_NS: Final = 2_000_000_000  # a message counts as lost if it is this old and an equal one was sent since
+NO_END: Final = "the member still ran when the file was copied, or the process was killed"
 QUIET: Final = frozenset({InputKind.OBSERVE_TIME, InputKind.TICK})
 
 
@@ -180,8 +181,8 @@ def tell(recording: Recording) -> MemberStory:
 
 def ending_of(recording: Recording) -> str:
     if recording.cut_at is not None:
-        return f"it is cut off at byte {recording.cut_at}; the process was killed"
-    return recording.ended or "nothing says why; the process was killed"
+        return f"it is cut off at byte {recording.cut_at}; {NO_END}"
+    return recording.ended or f"nothing says why; {NO_END}"
 
 
 # ---------------------------------------------------------------------- matching

@@ -8,5 +8,5 @@ no code of quorker is patched. A case with `real = true` runs here instead of on
 and `faults` breaks them. `commands` performs the operations of the case, and `worker` runs jobs.
 `checks` feeds the oracles that the simpy runs have too. `cluster` leads through the phases: chaos,
 recovery and, if the case asks for it, the restore of one of the `backups` and a second recovery.
-`wiretap` decodes the connections of runs that record a story, and `watchdog` ends a run that hangs.
+`wiretap` decodes the connections of runs that record a story, and `hangs` ends a run that hangs.
 """

@@ -1,8 +1,8 @@
 """Ends a run of trio that would never end by itself, and reports where its tasks wait.
 
 A task that is shielded from cancellation can wait for ever, and a task that never sleeps stops the
-simulated time. So the watchdog is no task, but is called in each turn of trio's loop. It cancels a
-run that hangs, and takes away all shields. If a task ignores even that, the watchdog raises an
+simulated time. So the detector is no task, but is called in each turn of trio's loop. It cancels a
+run that hangs, and takes away all shields. If a task ignores even that, the detector raises an
 error in the loop, so that `trio.run` abandons its tasks.
 """
 
@@ -25,11 +25,11 @@ TURNS_TO_UNWIND: Final = 1_000
 PLACES_NAMED: Final = 4
 
 
-class Abandoned(Exception):
+class RunAbandoned(Exception):
     """Ends trio's loop, because a task ignores its cancellation."""
 
 
-class Watchdog:
+class HangDetector:
     """Limits the simulated time of a run, and the turns of the loop in each second of it. The run
     must be inside `scope`, to whose deadline the clock jumps if all tasks wait for ever."""
 
@@ -39,28 +39,28 @@ class Watchdog:
         self.scope = trio.CancelScope(deadline=self._deadline)
         self._site = site
         self._counts_until, self._turns_left = 0.0, TURNS_MAX
-        self._has_struck = False
+        self._has_cancelled = False
 
     def on_turn(self, now: float) -> None:
         """Count a turn of the loop, and end the run if it has exceeded a limit."""
         self._turns_left -= 1
-        if self._has_struck:
+        if self._has_cancelled:
             if self._turns_left < 0:
-                raise Abandoned
+                raise RunAbandoned
         elif now >= self._deadline:
-            self._strike(f"the run has not ended after {self._deadline:.0f} s")
+            self._cancel_run(f"the run has not ended after {self._deadline:.0f} s")
         elif now >= self._counts_until:
             self._counts_until, self._turns_left = now + 1, TURNS_MAX
         elif self._turns_left < 0:
-            self._strike(f"time does not pass at {now:.3f} s")
+            self._cancel_run(f"time does not pass at {now:.3f} s")
 
-    def _strike(self, problem: str) -> None:
+    def _cancel_run(self, problem: str) -> None:
         site, root = self._site, trio.lowlevel.current_root_task()
         places = [*dict.fromkeys(filter(None, map(_place_of, _tasks_under(root))))]
         hang = Violation("liveness", f"{problem}; tasks wait in {', '.join(places[:PLACES_NAMED])}")
         site.violation = site.violation or hang
         site.end()
-        self._has_struck, self._turns_left = True, TURNS_TO_UNWIND
+        self._has_cancelled, self._turns_left = True, TURNS_TO_UNWIND
         self.scope.cancel()
         trio.lowlevel.spawn_system_task(_remove_shields)
 

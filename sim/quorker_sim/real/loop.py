@@ -14,7 +14,7 @@ import trio
 from trio.lowlevel import Task
 
 from quorker_sim.real.devices import Process, Site
-from quorker_sim.real.watchdog import Abandoned, Watchdog
+from quorker_sim.real.hangs import HangDetector, RunAbandoned
 from quorker_sim.stories.story import EventKind
 from quorker_transport.machine import this_machine
 
@@ -46,10 +46,10 @@ class Scheduler:
     working, and must not draw the numbers of the run.
     """
 
-    def __init__(self, site: Site, watchdog: Watchdog) -> None:
+    def __init__(self, site: Site, detector: HangDetector) -> None:
         others = Random(0)
         self.random, self.uniform = others.random, others.uniform
-        self._clock, self._watchdog = site.clock, watchdog
+        self._clock, self._detector = site.clock, detector
         self._frozen = site.frozen
         self._draw = Random(site.case.seed)
         self._held: list[Task] = []
@@ -57,7 +57,7 @@ class Scheduler:
     def shuffle(self, batch: list[Task]) -> None:
         if trio.lowlevel.current_clock() is not self._clock:
             return
-        self._watchdog.on_turn(self._clock.current_time())
+        self._detector.on_turn(self._clock.current_time())
         if self._frozen or self._held:
             ready, self._held = self._held + batch, []
             batch.clear()
@@ -79,14 +79,14 @@ class _StoryHandler(logging.Handler):
 
 def run_loop(site: Site, main: Callable[[], Awaitable[None]]) -> None:
     """Run `main` and capture the log. The scheduler uses trio's switch for Hypothesis."""
-    logger, watchdog = logging.getLogger("quorker"), Watchdog(site)
+    logger, detector = logging.getLogger("quorker"), HangDetector(site)
 
     async def watched() -> None:
-        with watchdog.scope:
+        with detector.scope:
             await main()
 
     with (
-        patch.multiple("trio._core._run", _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=Scheduler(site, watchdog)),
+        patch.multiple("trio._core._run", _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=Scheduler(site, detector)),
         patch.multiple(logger, handlers=[_StoryHandler()], propagate=False),
         ExitStack() as undo,
     ):
@@ -98,7 +98,7 @@ def run_loop(site: Site, main: Callable[[], Awaitable[None]]) -> None:
         except (BaseExceptionGroup, trio.TrioInternalError) as error:
             if _is_interrupt(error):
                 raise KeyboardInterrupt from None
-            if not isinstance(error.__cause__, Abandoned):
+            if not isinstance(error.__cause__, RunAbandoned):
                 raise
 
 

@@ -12,7 +12,7 @@ from quorker_core.errors import NotApplied, OperationError, Unknown
 from quorker_core.jobs.commands.catalogue import KeepAlive
 from quorker_sim.campaign import fuzz
 from quorker_sim.cases.case import Case, JobsKnobs
-from quorker_sim.real import watchdog
+from quorker_sim.real import hangs
 from quorker_sim.real.cluster import RealCluster
 from quorker_sim.real.commands import CommandWorkload
 from quorker_sim.real.devices import Site
@@ -63,7 +63,7 @@ def run_beside(monkeypatch, task):
     ],
 )
 def test_task_that_never_ends_is_a_violation_and_leaves_later_runs_alone(monkeypatch, task, problem):
-    monkeypatch.setattr(watchdog, "TURNS_MAX", 5_000)
+    monkeypatch.setattr(hangs, "TURNS_MAX", 5_000)
     clean, hung = run_case(CASE), run_beside(monkeypatch, task)
     assert clean.violation is None
     assert hung.violation.oracle == "liveness"

@@ -333,7 +333,7 @@ def test_transport_options_work_as_on_redis(compare, options):
 # --- differences that the docs list ---
 
 
-def test_priorities_are_reversed(compare):
+def test_higher_priority_number_comes_first_unlike_on_redis(compare):
     @compare.differs("celery.md", "Priorities", redis=[0, 9], quorker=[9, 0])
     def program(app):
         with app.connection() as connection:
@@ -348,7 +348,7 @@ def test_keys_in_custom_headers_keep_their_type(compare):
         return app.send_task("describe", headers={"custom": {1: 2}}).get(SECONDS)[2]
 
 
-def test_retry_through_a_topic_exchange(compare):
+def test_retry_through_a_topic_exchange_runs_unlike_on_redis(compare):
     route = {"queue": "feeds", "routing_key": "feed.a.b"}
     compare.same(lambda app: run(app, "describe", **route))
 
@@ -360,7 +360,7 @@ def test_retry_through_a_topic_exchange(compare):
         return result.state
 
 
-def test_purge_keeps_countdowns(compare):
+def test_purge_keeps_tasks_with_a_countdown_unlike_on_redis(compare):
     @compare.differs("celery.md", "`celery purge`", redis=2, quorker=1)
     def program(app):
         for countdown in (None, 3600):
@@ -369,7 +369,7 @@ def test_purge_keeps_countdowns(compare):
             return connection.default_channel.queue_purge("purged")
 
 
-def test_countdowns_are_not_in_a_worker(compare):
+def test_inspect_scheduled_omits_tasks_with_a_countdown_unlike_on_redis(compare):
     @compare.differs("celery.md", "`celery inspect scheduled`", redis=True, quorker=False)
     def program(app):
         delayed = app.send_task("echo", countdown=3600)
@@ -388,7 +388,7 @@ def test_countdowns_are_not_in_a_worker(compare):
         ),
     ],
 )
-def test_refusals(compare, row, send):
+def test_bad_priority_oversized_and_unroutable_tasks_are_refused_unlike_on_redis(compare, row, send):
     @compare.differs("celery.md", row, redis="accepted", quorker="refused")
     def program(app):
         try:

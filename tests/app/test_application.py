@@ -45,7 +45,7 @@ def test_calling_a_task_runs_it_here(app: App) -> None:
     assert app.task(plain_sample)(1, y=2) == 3
 
 
-def test_queues_are_those_of_the_tasks_with_default_last(app: App) -> None:
+def test_app_lists_the_queues_of_its_tasks_with_the_default_queue_last(app: App) -> None:
     app.task(sample)
     app.task(name="b", queue="urgent")(sample)
     app.task(name="c", queue="mail")(sample)
@@ -59,7 +59,7 @@ def test_queues_of_recurring_jobs_are_served_too(app: App) -> None:
     assert app.task_queues == ("mail", "reports", "default")
 
 
-def test_using_makes_a_copy(app: App) -> None:
+def test_using_returns_a_copy_and_leaves_the_task_unchanged(app: App) -> None:
     task = app.task(queue="mail")(sample)
     slow = task.using(queue="slow", timeout=3)
     assert (task.options.queue, slow.options.queue) == ("mail", "slow")

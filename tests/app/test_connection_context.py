@@ -320,7 +320,7 @@ def test_calls_after_the_loop_ended_raise_not_connected(app: App) -> None:
         job.result()
 
 
-def test_latest_connection_is_used(app: App) -> None:
+def test_innermost_of_two_open_connections_is_used(app: App) -> None:
     double = make_tasks(app)
     with connection(app), connection(app, workers=0):
         assert double.enqueue(1).state() == "Enqueued"

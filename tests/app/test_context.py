@@ -221,7 +221,9 @@ async def test_job_without_log_lines_sends_no_log_command(
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_threads_and_worker_processes_report_too(app: App, serve: Serve, sync_functions: Any) -> None:
+async def test_tasks_in_threads_and_worker_processes_can_log_and_report_progress(
+    app: App, serve: Serve, sync_functions: Any
+) -> None:
     reported, go_on = threading.Event(), threading.Event()
 
     @app.task(runs_in="thread")
@@ -248,7 +250,9 @@ async def test_threads_and_worker_processes_report_too(app: App, serve: Serve, s
 
 
 @pytest.mark.trio
-async def test_last_notes_of_a_crashed_process_are_kept(app: App, serve: Serve, sync_functions: Any) -> None:
+async def test_last_job_log_lines_of_a_crashed_worker_process_are_kept(
+    app: App, serve: Serve, sync_functions: Any
+) -> None:
     register: Any = app.task
     crash = register(sync_functions.report_and_crash)
     async with serve(app):

@@ -102,7 +102,7 @@ class AsyncRecorder(Filter):
 # ---------------------------------------------------------------------- order of hooks
 
 
-def test_every_hook_is_called_at_its_step(app: App, quorker: AppUnderTest) -> None:
+def test_filter_hooks_are_called_in_the_order_of_the_jobs_life_cycle(app: App, quorker: AppUnderTest) -> None:
     seen: list[str] = []
     app.add_filter(Recorder(seen))
 

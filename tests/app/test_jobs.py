@@ -136,7 +136,7 @@ def test_enqueue_many_takes_a_tree_of_calls(working: None) -> None:
     assert on_success.state() in ("Awaiting", "Deleted")
 
 
-def test_then_enqueues_a_continuation(idle: None) -> None:
+def test_then_method_enqueues_a_continuation(idle: None) -> None:
     first = double.enqueue(1)
     second = first.then(double.call(2))
     third = second.then(double.call(3), on="deleted")

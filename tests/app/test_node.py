@@ -43,7 +43,7 @@ async def test_node_runs_in_trio_code(tmp_path: Path) -> None:
     assert (status.role, status.cluster_id, status.members) == ("leader", "test", (1,))
 
 
-def test_node_in_sync_code_keeps_its_jobs(tmp_path: Path) -> None:
+def test_node_opened_in_sync_code_keeps_its_jobs_across_a_restart(tmp_path: Path) -> None:
     app = make_app()
     with app.node(tmp_path, profile="fast", workers=0) as node:
         assert node.address.startswith("127.0.0.1:")

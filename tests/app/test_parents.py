@@ -135,7 +135,7 @@ def test_failed_parent_raises_its_failure(tasks: App, quorker: AppUnderTest, tas
     )
 
 
-def test_parent_stays_for_its_continuation_and_a_requeued_one_is_reported(
+def test_continuation_reads_a_parent_past_its_retention_but_fails_if_the_parent_is_pending_again(
     tasks: App, quorker: AppUnderTest
 ) -> None:
     give, follow = tasks.tasks["give"], tasks.tasks["on_trio"].using(retry=NO_RETRY)

@@ -53,7 +53,7 @@ def at(hour: int, minute: int = 0, *, day: int = 1) -> datetime:
 # ------------------------------------------------------------------ declarations
 
 
-def test_store_begins_at_midnight() -> None:
+def test_clock_of_the_test_store_starts_at_midnight() -> None:
     assert datetime.fromtimestamp(FIRST_WT / 1000, UTC) == at(0)
 
 
@@ -166,7 +166,7 @@ def test_reserved_headers_are_refused(app: App) -> None:
         app.recurring("@daily", headers={"quorker-slot": "1"})
 
 
-def test_recurring_call_allows_fewer_headers(app: App) -> None:
+def test_recurring_job_has_a_lower_limit_on_the_number_of_headers(app: App) -> None:
     def nightly() -> None: ...
 
     with pytest.raises(InvalidInput, match="headers"):

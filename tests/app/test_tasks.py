@@ -36,7 +36,7 @@ def accepts(function, error, count, names):
 
 
 @pytest.mark.parametrize("function", [nothing, two, some, positional, many, keyword])
-def test_task_accepts_the_calls_that_python_accepts_also_when_repeated(function):
+def test_task_accepts_exactly_the_arguments_that_its_function_accepts(function):
     task = App("calls").task(function)
     for variant, count, names in product(
         (task, task.using(delay=1)), range(4), ("", "x", "y", "z", "xy", "zy")
@@ -46,7 +46,7 @@ def test_task_accepts_the_calls_that_python_accepts_also_when_repeated(function)
         )
 
 
-def test_copy_keeps_only_the_keys_that_its_options_leave_unchanged():
+def test_using_keeps_the_unique_and_limit_keys_unless_it_overrides_them():
     task = App("copies").task(unique="{x}-{y}-{z}", concurrency=Limit(2, key="{x}"))(some)
 
     def keys(**options):

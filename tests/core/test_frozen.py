@@ -42,7 +42,7 @@ def test_record_behaves_like_a_frozen_dataclass(place: int, values: tuple[Any, .
     assert not hasattr(one, "__dict__")
 
 
-def test_different_records_differ() -> None:
+def test_records_with_different_values_or_types_are_unequal() -> None:
     _, kind, other = RECORDS
     assert kind("a") != kind("b")
     assert kind("a") != other("a")

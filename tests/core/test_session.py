@@ -166,7 +166,9 @@ def test_refused_commands_wait_and_are_sent_again(session: ClientSession) -> Non
     assert group_of(session)[2] == [2]
 
 
-def test_new_leader_ends_only_the_wait_for_a_leader(session: ClientSession) -> None:
+def test_leader_change_resends_at_once_only_commands_refused_for_lack_of_a_leader(
+    session: ClientSession,
+) -> None:
     submit(session, 2)
     session.take_group()
     session.on_refused([1, 2], 50, "NO_LEADER")
@@ -347,7 +349,7 @@ def test_completions_do_not_wait_behind_refused_new_jobs(session: ClientSession)
     assert group_of(session)[2] == [1, 2]
 
 
-def test_refused_completions_wait_too(session: ClientSession) -> None:
+def test_refused_completion_is_sent_again_only_after_a_pause(session: ClientSession) -> None:
     done = submit_one(session, CompleteJob("0000000000001", 7))
     session.take_group()
     session.on_refused([done], 500, "TOO_MUCH_UNCOMMITTED")

@@ -137,7 +137,7 @@ def cluster(namespace):
     namespace.kubelet.close()
 
 
-def test_policy_is_enforced(namespace):
+def test_namespace_enforces_the_restricted_pod_security_policy(namespace):
     until(lambda: namespace.get("serviceaccounts")["items"], "the default service account")
     with pytest.raises(Refused, match=r'forbidden: violates PodSecurity "restricted'):
         namespace.kubectl("run", "unrestricted", "--image=shop")
@@ -150,7 +150,7 @@ def test_all_pods_are_admitted(namespace, overlay):
     until(lambda: len(namespace.get("pods")["items"]) == wanted, f"{wanted} pods")
 
 
-def test_documented_step_keeps_the_workers_of_manifests_that_set_replicas(namespace):
+def test_upgrade_step_of_the_changelog_keeps_the_number_of_worker_replicas(namespace):
     """The changelog has this step. Without it, removing `replicas` resets the number once."""
     old, new = namespace.folder / "old.yaml", KUBERNETES / "base/workers.yaml"
     old.write_text(new.read_text().replace("\nspec:\n", "\nspec:\n  replicas: 1\n"))
@@ -174,7 +174,7 @@ def test_upgrade_loses_no_job_and_keeps_the_number_of_workers(cluster):
     cluster.check_no_crashes()
 
 
-def test_first_start_waits_for_all_and_a_lost_volume_is_refilled(cluster):
+def test_first_start_waits_for_all_members_and_a_member_with_a_lost_volume_rejoins(cluster):
     cluster.kubelet.held.add("quorker-3")
     cluster.apply("three")
     for name in ("quorker-1", "quorker-2"):
@@ -260,7 +260,7 @@ def test_members_of_a_grown_cluster_rejoin(cluster):
     cluster.check_no_crashes()
 
 
-def test_wrong_overlay_founds_no_second_cluster(cluster):
+def test_growing_with_the_wrong_overlay_does_not_create_a_second_cluster(cluster):
     """An operator grows the cluster with `three` instead of `growing`."""
     cluster.apply("one")
     cluster.wait_rolled_out()

@@ -77,7 +77,7 @@ def test_manifests_are_valid(overlay, tmp_path):
 
 
 @pytest.mark.parametrize("overlay", OVERLAYS, ids=name)
-def test_pods_are_restricted_and_recover(overlay):
+def test_pods_have_restricted_security_settings_and_empty_members_rejoin(overlay):
     """`make deploy-test` shows with a real API server that these settings are enough."""
     objects = yaml.safe_load_all(rendered(overlay))
     workloads = {each["metadata"]["name"]: each["spec"] for each in objects if "template" in each["spec"]}
@@ -149,7 +149,7 @@ def test_members_and_workers_have_time_to_stop():
         assert f"TimeoutStopSec={grace:g}\n" in unit.read_text()
 
 
-def test_memory_limit_of_members_follows_the_rule_that_covers_the_measurements():
+def test_documented_memory_rule_covers_the_benchmarks_and_the_manifest_follows_it():
     def needed_mib(store_mib):
         return 2 * store_mib + 512
 

@@ -300,7 +300,7 @@ def test_history_may_write_the_same_value_twice(order: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", THINGS)
-def test_shortcuts_change_no_verdict(name: str, monkeypatch) -> None:
+def test_search_optimizations_change_no_verdict(name: str, monkeypatch) -> None:
     monkeypatch.setattr(linearizability, "STEPS_A_TURN", 5)
     thing, model = THINGS[name]
     found: Counter[Verdict] = Counter()
@@ -395,7 +395,7 @@ def exams() -> Iterator[object]:
 
 
 @pytest.mark.parametrize("exam", list(exams()))
-def test_recorded_history(exam: Exam) -> None:
+def test_recorded_history_gets_its_known_verdict(exam: Exam) -> None:
     lines = exam.path.read_text().splitlines()
     is_map = exam.path.parent.name == "kv"
     history = text_map_history(lines) if is_map else register_history(lines)

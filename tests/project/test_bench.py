@@ -70,7 +70,9 @@ def test_backup_that_holds_the_whole_store_in_memory_fails_the_benchmark(load: L
 
 
 @pytest.mark.slow
-def test_growing_cost_fails_the_benchmark(load: Load, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cost_that_grows_with_the_store_fails_the_benchmark(
+    load: Load, capsys: pytest.CaptureFixture[str]
+) -> None:
     growth = load("growth")
     small = growth.with_jobs(2_000).measure_all()
     assert growth.with_queues(10).measure_jobs().keys() < small.keys()
@@ -141,7 +143,7 @@ def test_system_is_measured_again_if_the_run_was_slow_or_disturbed(load, monkeyp
 
 
 @pytest.mark.slow
-def test_checks_of_fairness_pass_in_a_small_store(load: Load) -> None:
+def test_fairness_benchmark_passes_on_a_small_store(load: Load) -> None:
     fairness = load("fairness")
     assert fairness.small_tenant_is_next("a shared rate", 100)
     assert fairness.group_opens_in_pieces(600)

@@ -69,13 +69,13 @@ def test_connection_to_a_crashed_member_does_not_outlive_its_restart() -> None:
 
 
 @pytest.mark.slow
-def test_client_whose_commands_are_refused_is_not_gone() -> None:
+def test_client_whose_commands_are_refused_does_not_count_as_disconnected() -> None:
     """The client came back through another member, so it rightly got a job."""
     assert run_case(at_level(expand_plain(600002718, JOBS), NEWEST)).violation is None
 
 
 @pytest.mark.slow
-def test_job_scheduled_by_a_fast_clock_is_not_awaited() -> None:
+def test_run_does_not_wait_for_a_job_that_a_fast_clock_scheduled() -> None:
     """Jobs requested before the recovery may arrive during it.
 
     A client with a fast clock scheduled a job that arrived after all clocks were corrected. The run
@@ -120,7 +120,7 @@ def test_two_snapshots_may_wait_for_a_slow_state_machine() -> None:
         assert run_case(case).violation is None
 
 
-def test_frozen_leader_learns_the_fate_of_its_snapshot() -> None:
+def test_frozen_leader_learns_whether_its_snapshot_was_delivered() -> None:
     """A simulated driver reports all that a real one does.
 
     It dropped its report while the process was frozen, so the leader waited for it forever.
@@ -142,8 +142,8 @@ def test_frozen_leader_learns_the_fate_of_its_snapshot() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_saved_case_stays_the_same_case(path: Path) -> None:
-    """The seed may expand_plain differently later, so the file holds the whole case."""
+def test_saved_regression_case_is_described_and_breaks_no_guarantee(path: Path) -> None:
+    """The seed may expand differently later, so the file holds the whole case."""
     scenario = load(path)
     assert scenario.name == path.stem
     assert len(scenario.description.split()) >= 5

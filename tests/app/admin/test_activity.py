@@ -70,7 +70,7 @@ async def test_activity_counts_are_exact_for_every_complete_interval():
 
 
 @pytest.mark.trio
-async def test_later_updates_count_the_rest_and_then_read_only_new_jobs():
+async def test_activity_catches_up_over_several_updates_and_then_reads_only_new_jobs():
     shop = Shop()
     counted, seen = Activity(shop, WINDOW), []
     for _ in range(13):

@@ -114,7 +114,7 @@ async def test_long_audit_entries_and_those_of_other_programs_can_be_read(connec
     ]
 
 
-async def test_handles_and_schedules_record_routine_changes(app, serve):
+async def test_changes_through_handles_and_schedules_are_audited_as_routine_entries(app, serve):
     @app.task
     async def send(): ...
 

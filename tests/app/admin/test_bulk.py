@@ -72,7 +72,9 @@ async def at_once(connection, search):
 @pytest.mark.parametrize("page_rows", [2, 50])
 @pytest.mark.parametrize("order", [iter, reversed])
 @pytest.mark.parametrize("restore", [by_id, in_steps, at_once])
-async def test_chain_is_restored_whole(memory, monkeypatch, autojump_clock, restore, order, page_rows):
+async def test_deleted_chain_is_restored_with_all_its_jobs(
+    memory, monkeypatch, autojump_clock, restore, order, page_rows
+):
     monkeypatch.setattr(bulk, "PAGE_ROWS", page_rows)
     monkeypatch.setattr(bulk, "ROWS_AT_A_TIME", page_rows)
     connection, ids = memory.connect(), []

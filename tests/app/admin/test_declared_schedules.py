@@ -110,7 +110,9 @@ async def test_process_that_lost_its_lock_takes_it_again(memory, autojump_clock)
     assert not memory.store.locks
 
 
-async def test_declaration_of_a_process_that_knows_no_versions_is_corrected(memory, autojump_clock, caplog):
+async def test_schedule_overwritten_by_a_process_without_version_tracking_is_set_back(
+    memory, autojump_clock, caplog
+):
     async with process(memory, code(report=NEW)) as connection:
         await next_checks()
         await connection.submit(code(report=OLD).declared["report"].command)
@@ -135,7 +137,7 @@ async def test_two_services_with_one_app_name_keep_their_own_schedules(memory, a
         assert stored(memory) == {"billing": OLD, "mail": NEW}
 
 
-async def test_checks_write_nothing_while_nothing_changes(memory, autojump_clock):
+async def test_periodic_schedule_checks_write_nothing_while_nothing_changes(memory, autojump_clock):
     async with process(memory, code(report=OLD)), process(memory, code(report=NEW)):
         await next_checks()
         index = memory.store.applied_index

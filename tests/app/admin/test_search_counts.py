@@ -38,7 +38,7 @@ def counted(store, plan, is_old=False):
 
 
 @pytest.mark.parametrize("is_old", [False, True])
-def test_matches_are_counted_by_state_and_more(store, is_old):
+def test_matches_are_counted_by_state_task_tag_and_error(store, is_old):
     found = counted(store, count_jobs(JobSearch(), lambda: False, "task", "tag", "error"), is_old)
     assert (found.total, found.is_complete) == (700, True)
     assert found.by == {
@@ -54,7 +54,7 @@ def test_arguments_are_compared_as_values(store):
     assert counted(store, count_jobs(search, lambda: False)).total == 50
 
 
-def test_count_says_when_its_time_was_over(store):
+def test_count_that_runs_out_of_time_is_marked_as_incomplete(store):
     found = counted(store, count_jobs(JobSearch(where=(condition("args[0]", 9),)), lambda: True))
     assert (found.total, found.is_complete) == (0, True)
     found = counted(store, count_jobs(JobSearch(), lambda: True), is_old=True)

@@ -91,7 +91,7 @@ def test_low_limit_of_open_files_is_found(tmp_path, files, result):
     ]
 
 
-def test_small_disk_in_memory_is_found(doctor, tmp_path):
+def test_doctor_reports_a_data_directory_on_a_small_tmpfs(doctor, tmp_path):
     mount = ["mount", "-t", "tmpfs", "-o", "size=32m", "tmpfs", str(tmp_path)]
     if shutil.which("mount") is None or subprocess.run(mount, capture_output=True, check=False).returncode:
         pytest.skip("no file system can be mounted here")

@@ -227,7 +227,7 @@ def test_dry_run_by_id_changes_nothing(quorker: Quorker) -> None:
 
 
 @pytest.mark.slow
-def test_changing_all_matches_needs_yes(quorker: Quorker) -> None:
+def test_changing_all_matching_jobs_needs_the_yes_option(quorker: Quorker) -> None:
     ids = failed(quorker, "bulk", 3)
     which = ("job", "requeue", "--state", "failed", "--tag", "bulk")
     shown = ok(quorker(*which, "--dry-run"))

@@ -44,7 +44,7 @@ def test_command_line_overrides_the_environment_which_overrides_the_file(
     assert waited(quorker("status", "--timeout", "0.13")) == "0.13"
 
 
-def test_configuration_file_is_found_above_or_named(
+def test_configuration_file_is_found_in_a_parent_directory_or_given_explicitly(
     quorker: Quorker, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     (tmp_path / "quorker.toml").write_text("[client]\ntimeout = 0.11\n")
@@ -95,7 +95,7 @@ def test_unix_sockets_in_the_file_are_relative_to_it(
 
 
 @pytest.mark.parametrize("word", ["YES", "DRY_RUN", "STATE", "LIMIT", "TAG"])
-def test_environment_cannot_widen_a_delete(
+def test_job_delete_takes_no_filters_from_the_environment(
     quorker: Quorker, monkeypatch: pytest.MonkeyPatch, word: str
 ) -> None:
     monkeypatch.setenv(f"QUORKER_{word}", "failed")
@@ -156,7 +156,9 @@ def test_address_variable_can_name_several_members(quorker: Quorker, monkeypatch
         assert "127.0.0.1:2: connection refused" in ran.err
 
 
-def test_node_reads_its_own_table(quorker: Quorker, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_node_command_reads_the_node_table_of_the_configuration_file(
+    quorker: Quorker, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     file = tmp_path / "quorker.toml"
     file.write_text('[client]\ntimeout = 1\n[node]\napp = "shop"\n')
     ran = quorker("node")

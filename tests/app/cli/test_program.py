@@ -115,7 +115,7 @@ def as_json(ran: Ran) -> Any:
 
 
 @pytest.mark.slow
-def test_status_of_a_node(quorker: Quorker) -> None:
+def test_status_shows_the_member_its_leader_and_its_log(quorker: Quorker) -> None:
     shown = ok(quorker("status"))
     assert re.search(r"^member   1 \(leader, term \d+\)$", shown, re.MULTILINE)
     assert re.search(r"^members  1: 1 vote, 0 may fail$", shown, re.MULTILINE)
@@ -210,7 +210,7 @@ def test_failed_job_shows_its_error(quorker: Quorker) -> None:
     assert found[0] in ok(quorker("job", "ls", "--state", "failed", "--task", "sen*"))
 
 
-def test_taken_unique_key_returns_the_delayed_job(quorker: Quorker) -> None:
+def test_enqueue_with_a_unique_key_in_use_prints_the_existing_job(quorker: Quorker) -> None:
     options = ("--delay", "10m", "--unique", "k7", "--tag", "a", "--tag", "b", "--unchecked")
     shown = ok(
         quorker("job", "enqueue", "send", "7", *options), unchecked("send").removeprefix(by_name("send"))
@@ -471,7 +471,7 @@ def test_unreachable_cluster_is_exit_code_4(quorker: Quorker) -> None:
     assert ran.err.startswith("quorker: no member answered within 0.2 s")
 
 
-def test_nothing_listening_is_reported_after_a_second(
+def test_command_fails_early_if_nothing_listens_at_the_address(
     quorker: Quorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(options, "DESERTED_SECONDS", 0.1)

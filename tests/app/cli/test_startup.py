@@ -42,7 +42,7 @@ def test_help_and_version_load_no_command(arguments, text):
 
 
 @pytest.mark.parametrize("name", PARTS)
-def test_list_of_commands_has_the_first_sentence_of_each(name):
+def test_command_list_shows_the_summary_from_the_help_of_each_command(name):
     module, summary = PARTS[name]
     text = getattr(import_module(module), f"{name}_program").help
     assert summary == " ".join(text.strip().partition("\n\n")[0].split())
@@ -54,7 +54,7 @@ def test_package_runs_as_the_command():
     assert (done.returncode, "write `quorker dashboard`" in done.stderr) == (2, True)
 
 
-def test_lazy_package_has_its_names_and_modules():
+def test_lazily_imported_package_exposes_its_public_names_and_submodules():
     done = python("-c", "import quorker; print(quorker.errors.JobFailed is quorker.JobFailed)")
     assert done.stdout == "True\n"
     assert set(public_names.__all__) == set(quorker.__all__) <= set(dir(quorker))

@@ -163,7 +163,7 @@ def test_async_code_enqueues_a_chain_and_reads_results(quorker):
     assert asyncio.run(use()) == ([11], [4])
 
 
-def test_enqueue_many_takes_chains_and_enqueues_a_shared_link_once(quorker):
+def test_enqueue_many_enqueues_a_call_that_several_chains_share_only_once(quorker):
     shared = double.call(1)
     jobs = app.enqueue_many(
         [shared.then(add_one), double.call(2).then(add_one), shared.then(add_one), shared]
@@ -182,7 +182,7 @@ def test_chain_that_exceeds_one_command_is_refused(quorker, small_commands):
     assert quorker.jobs() == []
 
 
-def test_all_jobs_of_an_added_chain_are_members(quorker):
+def test_all_jobs_of_a_chain_added_to_a_batch_belong_to_the_batch(quorker):
     with app.batch("chains") as batch:
         last = batch.add(double.call(1).then(add_one))
     assert (batch.results(), last.result()) == ([2, 3], 3)
@@ -229,7 +229,7 @@ def test_failure_midway_says_which_calls_are_enqueued(
     assert len(quorker.jobs()) == stored + uncertain
 
 
-def test_refused_first_part_raises_its_own_error(requests, small_commands):
+def test_enqueue_many_raises_the_original_error_if_its_first_command_is_refused(requests, small_commands):
     requests.fail(EnqueueJobs, 1, NotApplied("no leader"))
     with pytest.raises(NotApplied):
         app.enqueue_many(double.call(x) for x in range(25))
@@ -391,7 +391,7 @@ def test_results_of_a_batch_are_never_silently_incomplete(quorker):
         app.results(kept)
 
 
-def test_drain_allows_an_attempt_for_each_job_of_a_fan_out(quorker, monkeypatch):
+def test_drain_raises_its_attempt_limit_for_jobs_that_are_enqueued_together(quorker, monkeypatch):
     monkeypatch.setattr("quorker.testing.app_under_test.ATTEMPTS_MAX", 5)
     assert len(app.results(app.enqueue_many(double.call(x) for x in range(20)))) == 20
 

@@ -55,7 +55,7 @@ def lose_commands(monkeypatch, client):
     monkeypatch.setattr(client.route, "send_from_thread", lambda *_: None)
 
 
-def test_calls_in_one_asyncio_iteration_are_handed_over_together(client, monkeypatch):
+def test_calls_in_one_asyncio_iteration_reach_the_connection_thread_together(client, monkeypatch):
     crossings = recorded(monkeypatch, app.gateway(), "_start_calls")
     jobs = together([send.aenqueue(number) for number in range(64)])
     assert [len(calls) for (calls,) in crossings] == [64]

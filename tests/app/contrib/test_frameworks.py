@@ -411,7 +411,9 @@ def test_wrong_django_options_are_named(project: Path, options: str, said: str) 
 # ---------------------------------------------------------------------- all frameworks
 
 
-def test_inner_lifespan_runs_and_keeps_its_state(app: App, tmp_path: Path) -> None:
+def test_wrapped_lifespan_runs_while_the_app_is_connected_and_keeps_its_state(
+    app: App, tmp_path: Path
+) -> None:
     order: list[str] = []
 
     @app.task
@@ -507,7 +509,7 @@ with App("forked").node({str(tmp_path)!r}, workers=0, profile="fast") as member:
 
 @pytest.mark.trio
 @pytest.mark.parametrize("name", ["connection", "door"])
-async def test_connection_is_also_taken_by_its_former_name(app, tmp_path, name):
+async def test_lifespan_accepts_the_former_name_of_its_connection_parameter(app, tmp_path, name):
     async with app.lifespan(**{name: app.node(tmp_path, workers=0)})(None):
         assert app.is_connected
     assert not app.is_connected

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.trio
-async def test_new_jobs_wait_behind_a_button(shop, open_dashboard, open_chromium):
+async def test_job_list_shows_new_jobs_only_after_a_click_on_its_button(shop, open_dashboard, open_chromium):
     async with open_dashboard(workers=0) as browser, open_chromium() as page:
         first = await shop.tasks["welcome"].aenqueue(1)
         await page.visit(f"{browser.base_url}/jobs")
@@ -35,7 +35,7 @@ async def test_new_jobs_wait_behind_a_button(shop, open_dashboard, open_chromium
 
 
 @pytest.mark.trio
-async def test_state_changes_in_place_unless_paused(shop, open_dashboard, open_chromium):
+async def test_job_page_updates_the_state_unless_live_updates_are_paused(shop, open_dashboard, open_chromium):
     async with open_dashboard(workers=0) as browser, open_chromium() as page:
         job = await shop.tasks["welcome"].aenqueue(1)
         await page.visit(f"{browser.base_url}/jobs/{job.id}")
@@ -170,7 +170,7 @@ async def test_long_search_continues_by_itself(shop, open_dashboard, open_chromi
 
 
 @pytest.mark.trio
-async def test_chart_follows_a_retry_that_is_run_now(shop, open_dashboard, open_chromium):
+async def test_live_chart_updates_when_a_retry_is_run_from_its_page(shop, open_dashboard, open_chromium):
     errors = [TimeoutError("no answer")]
 
     @shop.task(retry=Retry(max=1, delays=[3600]))
@@ -223,7 +223,9 @@ async def test_pages_and_searches_use_the_zone_of_the_browser(shop, open_dashboa
 
 
 @pytest.mark.trio
-async def test_full_store_can_be_freed_from_its_finding(shop, open_dashboard, open_chromium):
+async def test_full_store_warning_links_to_the_form_that_raises_the_limit(
+    shop, open_dashboard, open_chromium
+):
     async def set_max_jobs(number):
         await page.run("document.getElementById('max_jobs').focus()")
         await page.call("Input.insertText", text=str(number))

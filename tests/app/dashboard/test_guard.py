@@ -33,7 +33,7 @@ async def test_pages_load_nothing_from_elsewhere(open_dashboard, see):
 
 
 @pytest.mark.trio
-async def test_foreign_names_and_sites_are_refused(open_dashboard):
+async def test_unknown_host_headers_and_cross_site_posts_are_refused(open_dashboard):
     async with open_dashboard() as browser:
         rebound = await browser.get("/", headers={"Host": "shop.example:7790"})
         assert rebound.status_code == 403

@@ -23,7 +23,9 @@ def send_by_dramatiq(url):
 
 
 @pytest.mark.parametrize("send", [send_by_celery, send_by_dramatiq])
-async def test_page_shows_name_arguments_and_error(shop, open_dashboard_of, see, tmp_path, send):
+async def test_pages_show_name_arguments_and_error_of_a_celery_or_dramatiq_job(
+    shop, open_dashboard_of, see, tmp_path, send
+):
     node = shop.node(tmp_path, listen="127.0.0.1:0", profile="fast", workers=0)
     async with node as opened, open_dashboard_of(opened.address) as browser:
         await trio.to_thread.run_sync(send, f"quorker://{opened.address}")

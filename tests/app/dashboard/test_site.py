@@ -68,7 +68,7 @@ async def test_every_value_that_the_store_accepts_is_displayed(open_embedded):
 
 
 @pytest.mark.trio
-async def test_record_of_a_broker_does_not_hide_how_an_attempt_ended(open_embedded):
+async def test_acknowledged_transition_from_a_broker_does_not_hide_the_traceback(open_embedded):
     async with open_embedded() as (browser, connection):
         job_id = await connection.submit(CreateJob("", "add", b"", "default", (), 600_000))
         await connection.submit(SetJobState(job_id, "Processing", "", ()))
@@ -117,7 +117,9 @@ async def test_lists_are_paged(shop, open_embedded, see, monkeypatch):
 @pytest.mark.slow
 @pytest.mark.parametrize("finding", ["store_full", "disk_full"])
 @pytest.mark.trio
-async def test_remedies_work_while_new_jobs_are_refused(shop, open_embedded, monkeypatch, finding):
+async def test_operators_can_pause_cancel_and_delete_while_the_store_or_disk_is_full(
+    shop, open_embedded, monkeypatch, finding
+):
     async with open_embedded() as (browser, connection):
         jobs = await shop.aenqueue_many([shop.tasks["welcome"].call(1, "x" * 60_000) for _ in range(30)])
         if finding == "store_full":

@@ -103,7 +103,7 @@ async def test_long_requests_beyond_their_quota_are_refused_and_pages_still_work
 
 
 @pytest.mark.trio
-async def test_long_list_is_converted_between_its_queries(open_embedded, monkeypatch):
+async def test_each_page_of_a_long_list_is_converted_before_the_next_is_read(open_embedded, monkeypatch):
     steps, convert = [], QueueView.of
     monkeypatch.setattr(reads, "PAGE_ROWS", 2)
     monkeypatch.setattr(reads, "QueryRequest", lambda *args: steps.append(args[0]) or QueryRequest(*args))

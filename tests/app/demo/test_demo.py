@@ -59,7 +59,7 @@ def test_failed_job_does_not_pass() -> None:
     assert verdict_of(record("Failed"), []) == (0, 0, 0, 0, False)
 
 
-def test_two_completions_are_counted() -> None:
+def test_job_that_was_completed_twice_fails_the_demo() -> None:
     assert verdict_of(record("Succeeded", 5, 9), [run(5), run(9)]) == (1, 0, 0, 1, False)
 
 

@@ -182,7 +182,7 @@ def test_children_are_enqueued_and_filtered_once(app, store, calls):
     assert (len(store.jobs(task="divide")), len(calls)) == (4, 5)
 
 
-def test_body_signals_and_cancels_and_reads_its_parent(app, store):
+def test_durable_job_can_signal_and_cancel_children_and_read_its_parents_result(app, store):
     @app.task(durable=True)
     def echo():
         return current_job.receive("say")
@@ -412,7 +412,7 @@ def test_hooks_see_a_wait_as_neither_success_nor_failure(app, store, calls):
         lambda app: app.tasks["flow"].using(after="gone").enqueue(),
     ],
 )
-def test_recorded_refusal_fails_the_job_without_retries(app, store, refused):
+def test_refused_call_in_a_durable_job_fails_the_job_without_retries(app, store, refused):
     @app.task(durable=True)
     def flow():
         refused(app)

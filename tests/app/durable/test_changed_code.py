@@ -83,7 +83,7 @@ def test_check_predicts_what_a_deploy_does(app, store, calls, tmp_path, monkeypa
         ),
     ],
 )
-def test_check_warns_of_what_depends_on_later_calls(
+def test_job_check_warns_of_code_changes_whose_effect_depends_on_later_calls(
     app, store, calls, tmp_path, monkeypatch, capsys, old, new, warning
 ):
     def qualified(code):

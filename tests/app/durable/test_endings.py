@@ -84,7 +84,7 @@ def test_children_end_before_the_undos(app, store, note, ship, calls, ending, po
         ({"children": "leave"}, "children_left", ["ship"]),
     ],
 )
-def test_delete_follows_the_policy_and_counts_what_it_skips(
+def test_deleting_a_durable_job_follows_its_child_policy_and_counts_steps_not_undone(
     app, store, note, ship, calls, policy, fate, expected
 ):
     @app.task(durable=True)

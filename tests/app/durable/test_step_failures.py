@@ -82,7 +82,7 @@ def test_timeout_of_the_task_is_no_failure_of_its_step(app, store, loop):
     assert job.steps() == []
 
 
-def test_timeout_holds_if_a_driver_waits_again_to_close(app, store):
+def test_step_timeout_holds_even_if_the_steps_cleanup_hangs(app, store):
     @app.step(timeout=1, retry=Retry(max=0))
     async def query():
         try:

@@ -168,7 +168,9 @@ def test_published_state_can_be_read(app, store, loop):
 
 @LOOPS
 @pytest.mark.parametrize(("deadline", "state"), [("1h", "Deleted"), (2, "Failed")])
-def test_long_step_learns_that_its_job_ends(app, store, calls, loop, deadline, state):
+def test_running_step_sees_that_its_job_is_cancelled_or_past_its_deadline(
+    app, store, calls, loop, deadline, state
+):
     async def discard():
         calls.append(current_job.is_cancelled)
 
@@ -207,7 +209,7 @@ def test_no_step_begins_after_the_deadline(app, store, calls):
     assert calls == [0, 1, 2]
 
 
-def test_replaced_step_is_called_once(app, store, note, calls):
+def test_step_can_be_replaced_by_a_mock_whose_result_is_recorded_for_replays(app, store, note, calls):
     @app.step
     async def rate(currency: str) -> Stage: ...
 

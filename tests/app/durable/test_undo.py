@@ -39,7 +39,7 @@ def test_job_that_is_cancelled_in_a_step_starts_no_other(app, store, note, calls
     assert (job.state(), calls) == ("Deleted", ["undo a"])
 
 
-def test_failure_undoes_the_steps_after_the_commit(app, store, note, calls):
+def test_failure_undoes_only_the_steps_that_ran_after_the_last_commit(app, store, note, calls):
     @app.task(durable=True, retry=NO_RETRY)
     def flow():
         note("a")
@@ -80,7 +80,7 @@ def test_failed_undo_quarantines_until_a_requeue(app, store, calls):
     assert (job.state(), calls) == ("Failed", calls[:1] * 3)
 
 
-def test_replay_that_ends_early_quarantines(app, store, note, calls):
+def test_job_is_quarantined_if_its_replay_fails_before_reaching_the_steps_to_undo(app, store, note, calls):
     @app.task(durable=True)
     def flow():
         assert not calls
@@ -117,7 +117,7 @@ def test_requeue_keeps_step_ids_unless_it_drops_records(app, store, calls):
     assert [calls.index(each) for each in calls] == [0, 1, 1, 3]
 
 
-def test_kept_step_is_undone_with_its_id_after_a_requeue(app, store, calls):
+def test_step_recorded_before_a_requeue_is_undone_with_its_original_step_id(app, store, calls):
     def note_id():
         calls.append(current_job.step_id)
 

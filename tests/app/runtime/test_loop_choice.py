@@ -127,7 +127,7 @@ def test_choice_does_not_depend_on_what_else_a_process_imports(project):
         "app.add_filter(type('Waits', (quorker.Filter,), {'performing': wait})())",
     ],
 )
-def test_task_that_imports_neither_library_follows_the_program(project, use):
+def test_task_that_imports_neither_trio_nor_asyncio_uses_the_loop_of_the_program(project, use):
     tasks = project(
         {
             "shop/tasks.py": TASK,

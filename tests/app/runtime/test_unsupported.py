@@ -104,7 +104,7 @@ app.node("data", workers=1).__enter__()
 
 
 @pytest.mark.slow
-def test_script_that_is_also_imported_is_named(tmp_path) -> None:
+def test_error_explains_that_the_module_was_both_run_as_a_script_and_imported(tmp_path) -> None:
     (tmp_path / "site_app.py").write_text("""
 from quorker import App, NotConnected
 

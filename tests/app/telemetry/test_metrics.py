@@ -94,7 +94,7 @@ async def test_late_and_paused_queues_are_visible(tmp_path: Path, scrape: Scrapi
 
 
 @pytest.mark.trio
-async def test_restarted_member_counts_nothing_again(tmp_path: Path, scrape: Scraping) -> None:
+async def test_restarted_member_does_not_count_earlier_jobs_again(tmp_path: Path, scrape: Scraping) -> None:
     (address,) = free_addresses(1)
     app = shop()
     async with app.node(tmp_path, profile="fast", workers=2):

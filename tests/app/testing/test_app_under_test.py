@@ -200,7 +200,7 @@ def test_continuations_and_unique_keys_work_in_tests(app: App, quorker: AppUnder
     assert len(quorker.jobs(state=["scheduled"])) == 1
 
 
-def test_task_without_arguments_can_stand_for_its_call(app: App, quorker: AppUnderTest) -> None:
+def test_task_without_arguments_is_accepted_in_place_of_a_call(app: App, quorker: AppUnderTest) -> None:
     @app.task
     async def one() -> int:
         return 1

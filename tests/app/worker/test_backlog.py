@@ -66,7 +66,9 @@ async def stuck_worker(app, folder):
         yield connection._worker, jobs, started, proceed
 
 
-async def test_held_jobs_return_to_their_queue_in_order_without_an_attempt(app, tmp_path, monkeypatch):
+async def test_prefetched_jobs_return_to_their_queue_in_order_without_spending_an_attempt(
+    app, tmp_path, monkeypatch
+):
     monkeypatch.setattr(backlog, "HOLD_SECONDS", 0.05)
     async with stuck_worker(app, tmp_path) as (worker, jobs, started, proceed):
         await wait_until(lambda: worker._handle.held == 1, "the held jobs are returned")
@@ -76,7 +78,7 @@ async def test_held_jobs_return_to_their_queue_in_order_without_an_attempt(app, 
     assert started == list(range(30))
 
 
-async def test_held_job_takes_no_slot_and_never_starts_once_it_is_cancelled(app, tmp_path):
+async def test_prefetched_job_takes_no_slot_and_never_starts_once_it_is_cancelled(app, tmp_path):
     async with stuck_worker(app, tmp_path) as (worker, jobs, started, proceed):
         assert await jobs[25].astate() == "Processing"
         assert [grant.job_id for grant in worker.running] == [jobs[20].id]
@@ -86,7 +88,9 @@ async def test_held_job_takes_no_slot_and_never_starts_once_it_is_cancelled(app,
     assert started == [number for number in range(30) if number != 25]
 
 
-async def test_free_slot_does_not_wait_for_the_timer_of_overdue_jobs(app, tmp_path, monkeypatch):
+async def test_jobs_run_in_order_if_a_slot_frees_while_prefetched_jobs_are_overdue(
+    app, tmp_path, monkeypatch
+):
     async with stuck_worker(app, tmp_path) as (worker, jobs, started, proceed):
         await wait_until(lambda: worker._backlog.held, "jobs are prefetched")
         monkeypatch.setattr(backlog, "HOLD_SECONDS", 0)

@@ -188,7 +188,9 @@ def test_another_cluster_leaves_the_files_alone(task, jobs, folder):
     assert len(files(folder)) == 1
 
 
-def test_a_restored_cluster_reads_but_never_removes_former_files(app, task, jobs, folder, monkeypatch):
+def test_restored_cluster_reads_but_never_removes_files_from_before_the_restore(
+    app, task, jobs, folder, monkeypatch
+):
     job = task.enqueue(LARGE)
     former = files(folder)
     monkeypatch.setattr(JobStore, "epoch", property(lambda _: 1), raising=False)

@@ -168,7 +168,7 @@ def run_job(tmp_path, tasks, options=""):
 
 
 @pytest.mark.slow
-def test_reset_ends_only_the_transactions_of_the_job(tmp_path):
+def test_cleanup_after_a_job_ends_only_the_transactions_of_that_job(tmp_path):
     tasks = """
         import threading
         from concurrent.futures import ThreadPoolExecutor

@@ -58,7 +58,7 @@ def run_seconds(monkeypatch):
     return lambda seconds: monkeypatch.setattr("quorker.worker.pool.RUN_SECONDS", seconds)
 
 
-async def test_each_job_has_its_own_outcome_and_only_the_running_one_dies(tmp_path, run_seconds):
+async def test_death_of_a_worker_process_fails_only_the_job_that_it_was_running(tmp_path, run_seconds):
     run_seconds(600)
     slot = Slot(tmp_path, ["", "fail", "", "die", "", ""])
     async with open_child_pool(1) as pool:
@@ -101,7 +101,7 @@ async def test_every_job_runs_once_wherever_the_deadline_falls(tmp_path, run_sec
     assert slot.outcomes == slot.started == list(range(400))
 
 
-async def test_run_of_jobs_obeys_the_limit_of_jobs_per_process(tmp_path, run_seconds, monkeypatch):
+async def test_consecutive_jobs_obey_the_limit_of_jobs_per_process(tmp_path, run_seconds, monkeypatch):
     run_seconds(600)
     monkeypatch.setattr("quorker.worker.pool.SPREAD", 0)
     slot = Slot(tmp_path, [""] * 5)

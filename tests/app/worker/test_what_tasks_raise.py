@@ -59,7 +59,7 @@ async def test_no_exception_of_a_task_ends_its_worker(
         assert await (await fine.aenqueue()).aresult() == 1
 
 
-async def test_old_cancellation_is_an_ordinary_exception(app: App, serve: Serve) -> None:
+async def test_reraised_stale_cancellation_fails_the_job_and_not_the_worker(app: App, serve: Serve) -> None:
     @app.task(retry=NO_RETRY)
     async def raise_it_again() -> None:
         kept: list[trio.Cancelled] = []

@@ -514,7 +514,7 @@ async def test_shutdown_releases_unfinished_jobs(
     assert attempts == [1, 1]
 
 
-async def test_failing_body_releases_jobs_at_once(
+async def test_error_in_the_workers_with_block_releases_running_jobs_at_once(
     app: App, serve: Serve, autojump_clock: trio.abc.Clock
 ) -> None:
     started, jobs = trio.Event(), list[JobHandle[None]]()

@@ -38,7 +38,7 @@ warnings.filterwarnings("ignore", "noise")
 
 
 @pytest.mark.parametrize("how", ["statement", "import_module"])
-async def test_reset_keeps_what_an_import_inside_a_job_has_set(tmp_path, monkeypatch, how):
+async def test_cleanup_after_a_job_keeps_what_an_import_inside_the_job_has_set(tmp_path, monkeypatch, how):
     (tmp_path / "late_settings.py").write_text(LATE_SETTINGS)
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setenv("UNWANTED", "yes")

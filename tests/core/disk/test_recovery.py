@@ -229,13 +229,13 @@ def test_damage_in_the_first_batch_of_a_segment_is_corruption() -> None:
     assert caught.value.offset == start
 
 
-def test_log_with_an_older_vote_is_corruption(segment: Segment) -> None:
+def test_log_with_an_older_vote_than_the_state_slot_is_corruption(segment: Segment) -> None:
     for promised in (HardState(2, 0), HardState(1, 3)):
         with pytest.raises(CorruptionError, match="this node had promised"):
             recovered(segment.named(), slot=replace(NOTHING_KNOWN, hard_state=promised))
 
 
-def test_commit_index_comes_from_the_slot_if_it_is_higher(segment: Segment) -> None:
+def test_commit_index_comes_from_the_state_slot_if_it_is_higher(segment: Segment) -> None:
     log = recovered(segment.named(), slot=replace(NOTHING_KNOWN, hard_state=HardState(1, 1, 2)))
     assert log.hard_state == HardState(1, 1, 2)
 

@@ -105,7 +105,7 @@ def test_damage_after_a_clean_stop_keeps_term_and_vote() -> None:
     assert_begun_anew(flipped(image, segments(image)[-1], 200), DataLoss.ENTRIES, (5, 3))
 
 
-def test_damage_that_may_hide_a_vote_makes_it_uncertain() -> None:
+def test_damage_that_may_hide_a_vote_marks_the_vote_as_lost() -> None:
     """The member was killed before a seal, so no state slot has the vote that follows the
     damage."""
 
@@ -223,7 +223,7 @@ def test_unreadable_identity_prevents_a_rejoin() -> None:
 # The mark
 
 
-def test_data_loss_mark_survives_restarts_and_a_lost_slot() -> None:
+def test_data_loss_mark_survives_restarts_and_a_damaged_state_slot() -> None:
     image = written()
     fs = assert_begun_anew(flipped(image, segments(image)[0], 300), DataLoss.ENTRIES, (5, 3))
     for slot in ("STATE.0", "STATE.1"):

@@ -224,7 +224,7 @@ def test_prepared_segment_needs_no_allocation_in_write(witness: Witness, calls: 
     assert "allocate" not in calls.taken()
 
 
-def test_seal_is_written_once(witness: Witness, calls: Calls) -> None:
+def test_sealing_an_already_sealed_log_writes_nothing(witness: Witness, calls: Calls) -> None:
     witness.append(1, b"x")
     assert witness.storage.needs_seal
     witness.storage.seal()

@@ -113,7 +113,7 @@ def test_limits_remove_the_oldest_jobs_and_leave_no_gap(database):
     assert (database.groups(), database.count("tag:tag1"), lone.gaps) == ([], 0, ())
 
 
-def test_retention_of_the_job_precedes_that_of_the_task_and_the_queue():
+def test_retention_of_the_job_overrides_that_of_the_task_and_the_queue():
     lone = LoneStore()
     lone.do(c.SetRetention("queue", "default", 3000))
     lone.do(c.SetRetention("task", "a", 2000))

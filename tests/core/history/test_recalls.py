@@ -131,14 +131,14 @@ def test_read_finds_a_job_that_returns_to_memory_meanwhile():
     assert member.archive.perform(read, as_of)["state"] == "Deleted"
 
 
-def test_jobs_that_do_not_fit_into_one_recall_take_several(monkeypatch):
+def test_command_recalls_jobs_from_disk_in_several_parts_if_they_are_too_large_for_one(monkeypatch):
     monkeypatch.setattr(archives, "COPY_BYTES", 1)
     member = Member()
     calls = tuple(c.SetJobParameter(each, "name", "value") for each in (*member.ids, job_id_of(1)))
     assert member.call(c.Transaction((), calls)) == (0, (True, True, True, False))
 
 
-def test_command_too_large_to_travel_with_its_recall_is_sent_again(monkeypatch):
+def test_command_too_large_to_share_an_entry_with_its_recalled_jobs_is_sent_again(monkeypatch):
     monkeypatch.setattr(recalls, "RECALL_BYTES_MAX", 1)
     member = Member()
     recall = member.defer(command := c.RequeueJob(member.ids[0]))

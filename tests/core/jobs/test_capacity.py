@@ -362,7 +362,7 @@ def replace_names(job: NewJob, number: int) -> NewJob:
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_frequent_commands_free_capacity_as_single_ones_do(level: int) -> None:
+def test_grouped_commands_evict_the_same_number_of_jobs_as_single_commands(level: int) -> None:
     stores = []
     for size in (4, 1):
         lone = LoneStore(StoreLimits(max_jobs=6), careful=False, level=level)

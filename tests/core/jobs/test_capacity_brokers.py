@@ -95,7 +95,7 @@ def test_follow_up_messages_may_use_the_store_reserve_but_no_more():
     assert Pair(level=4).do(c.EnqueueFollowUps(JOBS)) == "bad_command"
 
 
-def test_waiting_for_a_result_counts_as_no_success():
+def test_placeholder_job_for_an_awaited_result_is_not_counted_as_a_success():
     pair, counts = Pair(), JobCounts()
     pair.do(
         c.CreateJob("waits", PLACEHOLDER_TASK, b"", "default", (), 1000),

@@ -290,7 +290,7 @@ def big_entry(jobs: int) -> bytes:
 
 
 @pytest.mark.usefixtures("_small_entries")
-def test_entry_out_of_tokens_refuses_new_jobs_and_dispatches_later() -> None:
+def test_entry_that_runs_out_of_tokens_refuses_new_jobs_and_dispatches_later() -> None:
     lone = LoneStore(careful=False)
     sessions = [lone.worker(slots=100, name=f"w{number}") for number in range(8)]
     outcome = lone.apply(big_entry(1200))
@@ -312,7 +312,7 @@ def test_entry_out_of_tokens_refuses_new_jobs_and_dispatches_later() -> None:
 
 
 @pytest.mark.usefixtures("_small_entries")
-def test_entry_out_of_tokens_still_completes_and_releases() -> None:
+def test_entry_that_runs_out_of_tokens_still_completes_jobs_and_releases_locks() -> None:
     lone = LoneStore(careful=False)
     worker = lone.worker()
     (job_id,) = lone.enqueue()

@@ -97,7 +97,7 @@ def test_digest_claims_about_forgotten_entries_are_ignored() -> None:
     assert (hearing.alarm, hearing.verdict, hearing.report) == (None, None, None)
 
 
-def test_old_digest_disputes_are_dropped() -> None:
+def test_oldest_digest_disagreements_are_dropped_beyond_a_limit() -> None:
     agreement = member(3, WRONG)
     agreement.hear(DigestClaim(5, 1, RIGHT), THREE)
     for index in range(6, 6 + DISPUTES_MAX):

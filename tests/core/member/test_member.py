@@ -167,7 +167,7 @@ def test_stopping_leader_does_not_wait_for_long_for_a_successor(cluster: Any) ->
     assert 2 <= _asked_until_over(cluster, 1, [2, 3]) <= STOP_MS // 10 + 1
 
 
-def test_replies_of_one_drain_share_one_message(lone: Any) -> None:
+def test_replies_that_are_ready_together_share_one_message(lone: Any) -> None:
     """A client's connection sends one frame for them."""
     member, session = lone.members[1], lone.sessions[1]
     for _ in range(2):

@@ -47,7 +47,7 @@ def test_later_restore_begins_after_every_index_of_an_earlier_restore(
     assert first_position(JobStore(epoch=second_epoch), 0, now + later_ms) > reached
 
 
-def test_epoch_from_an_old_script_is_not_lower_than_the_clocks_epoch():
+def test_explicit_epoch_is_raised_to_the_epoch_derived_from_the_clock():
     assert first_position(JobStore(), 0, NOW, epoch=2) == clock_position(NOW)
 
 

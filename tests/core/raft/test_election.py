@@ -201,7 +201,7 @@ def test_leader_with_a_quorum_ignores_vote_requests() -> None:
     assert (said(raft), raft.role) == ([], Role.LEADER)
 
 
-def test_leadership_transfer_breaks_the_lease() -> None:
+def test_vote_request_of_a_leadership_transfer_is_granted_despite_an_active_leader() -> None:
     raft = settled_leader()
     raft.step(RequestVote(2, 1, 3, raft.last_index, 2, transfer=True))
     assert [answer.granted for answer in heard(raft, VoteResponse)] == [True]
@@ -232,7 +232,7 @@ def test_non_voter_always_answers_a_leader_of_an_old_term(conf_state: ConfState)
     assert [(answer.term, answer.index) for answer in heard(raft, AppendResponse)] == [(5, 0)]
 
 
-def test_restarted_member_waits_out_old_leases_before_it_votes() -> None:
+def test_restarted_member_waits_for_old_leader_leases_to_expire_before_it_votes() -> None:
     """Known bug E14: under lease reads it may have promised a leader not to vote for another."""
     raft = member(term=4, lease_reads=True)
     raft.step(RequestVote(2, 1, 5, 9, 9))
@@ -344,7 +344,7 @@ def test_timeout_can_be_set_for_a_test() -> None:
 # What others are told
 
 
-def test_changes_of_role_and_leader_are_effects() -> None:
+def test_changes_of_role_and_leader_are_reported_as_effects() -> None:
     raft = member()
     raft.campaign()
     flush_effects = flush(raft)
@@ -357,7 +357,7 @@ def test_changes_of_role_and_leader_are_effects() -> None:
     assert of_kind(flush_effects, LeaderChanged) == [LeaderChanged(1, 2)]
 
 
-def test_same_leader_in_a_new_term_is_a_change() -> None:
+def test_same_leader_in_a_new_term_is_reported_as_a_leader_change() -> None:
     raft = member(term=2)
     beat(raft)
     beat(raft, term=3)

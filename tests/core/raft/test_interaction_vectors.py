@@ -63,7 +63,7 @@ def test_interaction_matches_our_own_transcript(path: Path) -> None:
     assert not found, f"{path.name}, {found[0]}"
 
 
-def test_deviations_are_few_and_have_equivalents() -> None:
+def test_deviations_from_etcd_are_few_and_each_has_its_own_transcript() -> None:
     assert 0 < len(DEVIATIONS) <= 4
     for deviation in DEVIATIONS.values():
         assert deviation.reason
@@ -102,7 +102,7 @@ def test_transcript_error_names_line_and_directive(text: str, why: str) -> None:
         list(run_transcript(parse_transcript(text)))
 
 
-def test_refusals_are_printed_even_when_quiet() -> None:
+def test_invalid_directives_are_reported_even_at_log_level_none() -> None:
     text = "add-nodes 1 voters=(1) index=1\n----\n\nlog-level none\n----\n\nlog-level loud\n----\n"
     outputs = [output for _, output in run_transcript(parse_transcript(text))]
     assert outputs[0].startswith("index must be")

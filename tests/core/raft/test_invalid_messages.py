@@ -138,7 +138,7 @@ def test_commit_of_an_acknowledged_entry_that_is_gone_is_fatal() -> None:
     assert invariants_broken(raft) == ["acknowledged entries stay"]
 
 
-def test_member_is_silent_after_a_broken_invariant() -> None:
+def test_member_sends_nothing_after_a_broken_invariant() -> None:
     raft = member([2, 2], term=2, conf_state=ConfState((1, 2)))
     beat(raft, commit=4)
     flush(raft)

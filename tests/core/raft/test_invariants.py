@@ -194,7 +194,7 @@ def test_candidate_that_did_not_vote_for_itself_is_reported() -> None:
     assert check_state(raft) == ["a candidate voted for 2"]
 
 
-def test_silent_member_is_not_checked() -> None:
+def test_invariants_are_not_checked_on_a_member_whose_disk_failed() -> None:
     raft = leader()
     raft.persist_failed(1, "gone")
     applied_too_much(raft)

@@ -118,7 +118,7 @@ def test_snapshot_starts_the_log_anew() -> None:
     assert (subject.first_index, subject.last_index, subject.last_term) == (41, 40, 8)
 
 
-def test_payload_counts_data_only() -> None:
+def test_payload_size_counts_only_the_data_of_entries() -> None:
     assert payload_bytes(log().entries(11, 14)) == 30
     assert payload_bytes([Entry(1, 1, b"abc")]) == 3
     assert payload_bytes([]) == payload_bytes([Entry(1, 1)]) == 0

@@ -230,7 +230,7 @@ def test_uncommitted_change_does_not_prevent_a_campaign() -> None:
     assert raft.role is Role.CANDIDATE
 
 
-def test_second_change_in_a_log_proves_the_first_committed() -> None:
+def test_second_membership_change_in_a_log_proves_that_the_first_is_committed() -> None:
     """This holds even if a restart lost the commit index, because the second change was proposed
     after the first was applied."""
     entries = [config_entry(1, 2, add(4)), Entry(1, 3), config_entry(1, 4, add(5)), Entry(1, 5)]

@@ -71,7 +71,7 @@ def test_appends_between_two_drains_are_joined() -> None:
     assert [entry.data for entry in sent.entries] == [b"0", b"1", b"2"]
 
 
-def test_appends_are_separate_when_asked_for() -> None:
+def test_appends_are_sent_separately_if_joining_is_switched_off() -> None:
     raft = settled_leader(join_appends=False)
     for number in range(3):
         raft.propose([b"%d" % number], number)

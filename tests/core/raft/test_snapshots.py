@@ -106,7 +106,7 @@ def test_acknowledgement_that_reaches_the_leaders_log_ends_the_snapshot_state() 
     assert raft.progress[3].state is ProgressState.REPLICATE
 
 
-def test_acknowledgement_before_the_leaders_log_keeps_the_snapshot_state() -> None:
+def test_acknowledgement_of_a_compacted_index_keeps_the_follower_in_snapshot_state() -> None:
     raft = behind()
     beat_back(raft, 3)
     flush(raft)
@@ -319,7 +319,7 @@ def test_newest_snapshot_is_the_one_that_is_offered() -> None:
     assert [message.snapshot for message in heard(raft, InstallSnapshot)] == [newest]
 
 
-def test_restart_from_a_snapshot_with_entries_after_it() -> None:
+def test_restarted_member_applies_only_the_entries_after_its_snapshot() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     for number in range(6):

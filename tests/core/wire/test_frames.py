@@ -58,7 +58,7 @@ def test_payload_over_the_limit_is_refused_at_its_header(key: bytes | None) -> N
 
 
 @BOTH
-def test_one_large_payload_refuses_all_frames(key: bytes | None) -> None:
+def test_one_oversized_payload_refuses_all_frames_written_with_it(key: bytes | None) -> None:
     writer = FrameWriter(LIMIT, key)
     with pytest.raises(InvalidInput, match="1001 bytes, at most 1000"):
         writer.join([(1, b"fine"), (2, b"x" * (LIMIT + 1))])
@@ -112,7 +112,9 @@ def test_reflected_frame_is_refused() -> None:
 
 
 @pytest.mark.parametrize("keys", [(None, KEY), (KEY, None)], ids=["tag missing", "tag not expected"])
-def test_both_sides_agree_on_tags(keys: tuple[bytes | None, bytes | None]) -> None:
+def test_frame_is_unreadable_if_only_one_side_uses_authentication_tags(
+    keys: tuple[bytes | None, bytes | None],
+) -> None:
     data = FrameWriter(LIMIT, keys[0]).frame(1, b"x" * 32)
     reader = FrameReader(LIMIT, keys[1])
     if keys[1] is None:

@@ -258,7 +258,7 @@ def test_dialler_of_another_cluster_is_told_the_name_of_this_cluster() -> None:
     )
 
 
-def test_admit_can_refuse_a_connection() -> None:
+def test_admit_callback_can_refuse_a_connection() -> None:
     refusal = Refusal(Reason.DUPLICATE_NODE, "two of them")
     acceptor = accepting(SECRET, admit=lambda hello: refusal)
     assert refused(Dialler(HELLO_OF_ONE, (SECRET,)), acceptor) == refusal
@@ -360,7 +360,7 @@ def test_replayed_messages_are_refused_when_dialling(pair: tuple[str, str]) -> N
     assert dialler.established is None
 
 
-def test_replay_succeeds_only_with_equal_nonces() -> None:
+def test_replayed_handshake_succeeds_only_with_equal_nonces() -> None:
     """This shows that the two tests above can fail."""
     acceptor = accepting(SECRET)
     acceptor.receive(*RECORDED["hello"])

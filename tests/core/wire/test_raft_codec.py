@@ -156,7 +156,7 @@ def test_malformed_entries_are_refused(flat: list[Any]) -> None:
 
 
 @pytest.mark.parametrize("kind", [1, 2, 3])
-def test_malformed_heads_are_refused(kind: int) -> None:
+def test_malformed_message_headers_are_refused(kind: int) -> None:
     for head in (pack((1,)), pack((1,) * 20), pack((1, 2, "3", 4, 5, 6, 7))):
         with pytest.raises(ProtocolError):
             decode(bytes((kind, len(head))) + head + b"\x90")
@@ -185,7 +185,7 @@ def test_unknown_kind_is_refused(kind: int) -> None:
 
 
 @given(MESSAGES, st.data())
-def test_any_change_gives_a_message_or_a_protocol_error(message: Message, data: st.DataObject) -> None:
+def test_corrupted_message_decodes_or_raises_a_protocol_error(message: Message, data: st.DataObject) -> None:
     encoded = bytearray(RaftEncoder().encode(message))
     for _ in range(data.draw(st.integers(1, 3))):
         encoded[data.draw(st.integers(0, len(encoded) - 1))] = data.draw(st.integers(0, 255))

@@ -148,7 +148,7 @@ def test_text_over_the_limit_is_refused() -> None:
         decode(*encode(NoticeMessage(1, "x" * (requests.TEXT_MAX + 1), b"")))
 
 
-def test_snapshot_begin_needs_an_install_snapshot() -> None:
+def test_snapshot_begin_record_must_contain_an_install_snapshot_message() -> None:
     heartbeat = Encoder().encode(Heartbeat(1, 2, 3, 4))[1]
     kind = encode(SAMPLES[6])[0]
     with pytest.raises(ProtocolError, match="announced by something else"):
@@ -182,7 +182,7 @@ def test_malformed_groups_are_refused_in_requests(group: bytes) -> None:
 
 
 @given(st.sampled_from(SAMPLES), st.data())
-def test_any_change_gives_a_record_or_a_protocol_error(record: WireRecord, data: st.DataObject) -> None:
+def test_corrupted_record_decodes_or_raises_a_protocol_error(record: WireRecord, data: st.DataObject) -> None:
     kind, payload = encode(record)
     changed = bytearray(payload)
     changed[data.draw(st.integers(0, len(changed) - 1))] = data.draw(st.integers(0, 255))

@@ -89,7 +89,7 @@ def test_identity_of_a_former_member_is_forgotten(roster: Roster) -> None:
     assert roster.admit_member(replace(TWO, dir_uuid=b"x" * 16)) is None
 
 
-def test_later_incarnation_replaces_the_replicated_one() -> None:
+def test_incarnation_of_a_connected_member_overrides_an_older_one_from_the_log() -> None:
     roster = Roster(LOCAL, [1, 2])
     roster.remember(replace(TWO, instance=b""))
     assert roster.admit_member(replace(TWO, dir_uuid=b"x" * 16)) is not None

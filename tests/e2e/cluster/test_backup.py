@@ -127,7 +127,7 @@ async def test_restored_cluster_continues_and_refuses_former_members(tmp_path):
             assert await read_counter(new[3], consistency="linearizable") == 3
 
 
-async def test_stale_backup_needs_no_majority(tmp_path):
+async def test_backup_with_the_stale_option_needs_no_majority(tmp_path):
     file = tmp_path / "backup"
     async with local_cluster(tmp_path) as cluster:
         await cluster.wait_leader()

@@ -31,7 +31,7 @@ async def test_concurrent_callers_share_log_entries(node):
     assert node.replica.raft.last_index - before < 10
 
 
-async def test_a_caller_in_a_loop_lets_others_run_and_can_be_cancelled(node):
+async def test_submitting_in_a_tight_loop_lets_other_tasks_run_and_can_be_cancelled(node):
     async def cancel():
         nursery.cancel_scope.cancel()
 

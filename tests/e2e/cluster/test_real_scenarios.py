@@ -231,7 +231,7 @@ def test_command_refuses_an_impossible_scenario_in_one_line(capsys: pytest.Captu
 
 
 @pytest.mark.slow
-def test_many_shipped_scenarios_are_possible() -> None:
+def test_many_shipped_scenarios_can_run_on_real_processes() -> None:
     left_out: list[str] = []
     found = real_run.possible(left_out.append)
     assert len(found) + len(left_out) == len(shipped())

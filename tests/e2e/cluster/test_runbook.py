@@ -358,7 +358,7 @@ async def test_queue_is_reported_as_paused_then_without_a_worker_then_with_too_f
 
 
 @pytest.mark.slow
-async def test_tenant_reaches_its_quota_behind_a_paused_limit_and_a_held_key(operator, node):
+async def test_tenant_over_quota_paused_limit_and_blocked_ordered_key_are_reported_and_fixed(operator, node):
     await operator.run("tenant set acme --waiting-max 2")
     await operator.run("limit pause book")
     start = c.StartOptions("book/ada", tenant="acme", ordered="hold")

@@ -66,7 +66,7 @@ async def test_only_an_older_member_may_omit_its_log_tail(tmp_path, monkeypatch,
     assert read_input(file)[1].sessions
 
 
-def test_log_tail_raises_the_level_and_cannot_be_cut_off():
+def test_backup_applies_the_level_in_its_log_tail_and_detects_any_truncation():
     encoder = BackupEncoder(Origin("shop", 0), has_log_tail=True)
     tail = log_tail_chunks([Entry(index=2, term=1, kind=LEVEL, data=bytes([NEWEST]))])
     parts = [encoder.header, *map(encoder.chunk, JobStore().snapshot().chunks()), encoder.end_of_store()]

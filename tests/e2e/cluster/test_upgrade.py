@@ -96,7 +96,7 @@ async def upgrade_again(cluster: LocalCluster, number: int) -> None:
 
 
 @pytest.mark.slow
-async def test_member_that_was_down_delays_the_raise(tmp_path: Path) -> None:
+async def test_member_that_is_down_delays_raising_the_level(tmp_path: Path) -> None:
     async with old_cluster(tmp_path, raise_after_ms=0) as cluster:
         await cluster.wait_leader()
         await cluster.stop(3)

@@ -133,7 +133,7 @@ def test_exception_of_the_core_leaves_its_traceback(monkeypatch: pytest.MonkeyPa
     assert "Traceback" in failure.raised
 
 
-def test_stopped_chunk_ends() -> None:
+def test_stopped_chunk_of_seeds_counts_only_its_finished_runs() -> None:
     asked: list[None] = []
 
     def after_three() -> bool:
@@ -213,7 +213,7 @@ def interrupts(monkeypatch: pytest.MonkeyPatch, seed: int, times: int = 1) -> li
 
 
 @pytest.mark.slow
-def test_interruption_counts_finished_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_campaign_counts_its_finished_runs(monkeypatch: pytest.MonkeyPatch) -> None:
     plan, totals = FuzzPlan(("short",), 10), Totals()
     with monkeypatch.context() as patch:
         ended = interrupts(patch, seed=3)

@@ -224,7 +224,7 @@ def test_shrinking_keeps_the_recovery_time() -> None:
 
 
 @pytest.mark.slow
-def test_shrinking_reserves_some_runs_for_refining() -> None:
+def test_shrinking_reserves_some_runs_for_shortening_the_remaining_faults() -> None:
     """Shortening the list could use up all runs."""
     case = replace(big_case(), plan=tuple(fault(kind, at, for_ms=512) for at, kind in enumerate(FaultKind)))
 

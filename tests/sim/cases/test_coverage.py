@@ -165,7 +165,7 @@ def test_removed_leader_applies_its_removal_before_it_steps_down() -> None:
 # ---------------------------------------------------------------------- leases and snapshots
 
 
-def test_renewal_is_lost_when_it_is_sent_again_after_it_applied() -> None:
+def test_coverage_notes_a_renewal_that_is_sent_again_after_it_was_applied() -> None:
     notes: list[str] = []
     gaps = LeaseGaps(0, notes.append)
     gaps.on_reconnected(7, [3])
@@ -192,7 +192,7 @@ def test_lease_expires_while_its_holder_is_alive_or_dead() -> None:
     assert name not in noted_when(FaultKind.CRASH)
 
 
-def test_process_dies_between_a_new_name_and_its_sync() -> None:
+def test_simulated_process_can_die_between_a_snapshot_rename_and_the_directory_sync() -> None:
     happened: list[str] = []
     trouble = Trouble(ForgetfulFileSystem(), happened)
     trouble.dies_renaming = True

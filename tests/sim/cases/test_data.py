@@ -78,7 +78,7 @@ def test_seed_survives_conversion_to_a_token_and_stays_within_the_limits(profile
         assert case_of(token_of(case)) == (case, "")
 
 
-def test_keys_are_distinct_without_their_units() -> None:
+def test_scenario_keys_stay_distinct_when_their_unit_suffixes_are_removed() -> None:
     """`late_ppm` and a `late_ns` would both be `late`."""
     waiting: list[type[Any]] = [Case]
     while waiting:
@@ -88,7 +88,7 @@ def test_keys_are_distinct_without_their_units() -> None:
         waiting.extend(kind for kind in kinds if isinstance(kind, type) and is_dataclass(kind))
 
 
-def test_new_kind_of_fault_needs_no_entry_elsewhere() -> None:
+def test_every_kind_of_fault_can_be_read_from_a_scenario_table() -> None:
     for kind in FaultKind:
         table = {"at": "1ms", "kind": kind.value, "for": "1ms"}
         case = from_table(Case, {"seed": 1, "plan": [table]}, "case")
@@ -143,5 +143,5 @@ def test_token_of_an_invalid_case_is_refused() -> None:
         case_of(token_of(replace(expand(1), voters=99)))
 
 
-def test_whole_numbers_need_no_unit() -> None:
+def test_count_of_voters_is_a_plain_number_without_a_unit() -> None:
     assert {slot.key: slot.unit for slot in slots_of(Case)}["voters"] is WHOLE

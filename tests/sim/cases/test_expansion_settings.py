@@ -45,7 +45,7 @@ def test_constants_return_to_their_values_after_an_error():
 
 
 @pytest.mark.parametrize(("unpacked_jobs", "packs"), [(0, False), (1, True)])
-def test_stopped_run_has_used_the_sizes_of_its_case(unpacked_jobs, packs):
+def test_inspected_run_uses_the_internal_sizes_of_its_case(unpacked_jobs, packs):
     ops = tuple(Op((200 + 10 * number) * MS, OpKind.ENQUEUE, 1) for number in range(8))
     case = Case(voters=1, jobs=JobsKnobs(), ops=ops, sizes=SizeKnobs(unpacked_jobs=unpacked_jobs))
     jobs = run(case).check().at("900ms").node(1).store.jobs

@@ -84,7 +84,7 @@ def asked_in(text: str) -> Op:
         ("kind='chain'\namount=7", "kind='chain'\ndraw=7"),
     ],
 )
-def test_amounts_of_0_1_0_keep_their_meaning(former, named):
+def test_numeric_operation_codes_of_0_1_0_keep_their_meaning(former, named):
     assert asked_in(former) == asked_in(named)
 
 

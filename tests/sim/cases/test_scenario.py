@@ -275,7 +275,7 @@ def test_unreached_situation_is_reported() -> None:
     assert unreached(scenario, [run_case(case) for case in scenario.cases()[:2]]) == ["fault crash"]
 
 
-def test_every_key_is_listed_and_every_word_has_a_meaning() -> None:
+def test_scenario_reference_lists_every_key_and_describes_every_allowed_value() -> None:
     listed = {section.title.strip("[]"): section.rows for section in sections()}
     keys = {name for name, *_ in listed["at the top"]} | {*listed}
     assert {slot.key for cls in (Heading, Case) for slot in slots_of(cls)} <= keys

@@ -12,7 +12,7 @@ from quorker_sim.runs.cluster import run_case
 
 
 @pytest.mark.slow
-def test_few_runs_send_every_targeted_request_and_query(monkeypatch):
+def test_thirty_runs_are_enough_to_send_every_targeted_request_and_query(monkeypatch):
     missing, query, submit = {"bulk", *QUERIES, *AIMED_AT}, JobStore.query, SimClient.submit
 
     def note_query(store, name, arguments):

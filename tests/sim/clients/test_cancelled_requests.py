@@ -81,7 +81,9 @@ def test_fetch_is_cancelled_and_repeated() -> None:
 
 
 @pytest.mark.parametrize(("state", "notes"), [("waiting", 0), ("granted", 1)])
-def test_answer_after_the_cancellation_is_released(state: str, notes: int) -> None:
+def test_client_releases_a_lock_whose_reply_arrives_after_it_cancelled_the_request(
+    state: str, notes: int
+) -> None:
     client, _ = asked(OpKind.CANCEL_LOCK)
     client.thoughts.pop()()
     assert len(client.sent) == 1, "it knows nothing yet by which it could leave"
@@ -89,7 +91,7 @@ def test_answer_after_the_cancellation_is_released(state: str, notes: int) -> No
     assert (client.sent[1].resource, client.sent[1].token, len(client.notes)) == ("resource 0", 7, notes)
 
 
-def test_waiter_leaves_even_after_a_late_grant() -> None:
+def test_client_gives_up_a_lock_even_if_it_is_granted_after_the_cancellation() -> None:
     client, asks = asked(OpKind.CANCEL_LOCK)
     client.answers[0](("waiting", 7), None)
     asks.on_locked(7)

@@ -55,7 +55,7 @@ def test_records_flush_alone_without_group_commit() -> None:
     assert machine.flushed == [2, 3, 4]
 
 
-def test_crash_keeps_a_prefix_and_reports_nothing() -> None:
+def test_crash_keeps_a_prefix_of_the_pending_writes_and_acknowledges_none() -> None:
     kept: set[int] = set()
     for seed in range(40):
         machine = Machine(seed=seed)
@@ -107,7 +107,7 @@ def test_slow_disk_fault_delays_writes() -> None:
         assert (machine.safe == [2]) is done
 
 
-def test_slow_disk_is_never_stuck() -> None:
+def test_write_on_a_slow_disk_finishes_within_the_maximum_write_time() -> None:
     """In one run a single write took longer than the time to recover."""
     machine = Machine(DiskKnobs(latency="constant", median_ns=SECOND))
     machine.disk.slowness = 99

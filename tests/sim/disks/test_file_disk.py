@@ -132,7 +132,7 @@ def test_snapshot_and_later_entries_survive() -> None:
         assert machine.durable.last == 40
 
 
-def test_received_snapshot_becomes_the_base() -> None:
+def test_received_snapshot_is_the_start_of_the_log_after_a_restart() -> None:
     machine, meta = Machine(), SnapshotMeta(50, 3, BASE.conf_state)
     machine.append(3)
     record = Persist(5, HardState(3, 0, 50), snapshot=meta)
@@ -143,7 +143,7 @@ def test_received_snapshot_becomes_the_base() -> None:
     assert machine.disk.load_snapshot() == 1234
 
 
-def test_two_received_snapshots_in_one_write() -> None:
+def test_later_of_two_snapshots_received_in_one_write_survives_a_restart() -> None:
     machine = Machine()
     machine.append(1)
     for index in (50, 60):
@@ -186,7 +186,7 @@ def test_write_error_ends_the_process() -> None:
     assert machine.durable.last == 1
 
 
-def test_full_disk_refuses_and_heals() -> None:
+def test_full_disk_delays_writes_until_it_has_space_again() -> None:
     machine = Machine()
     machine.disk.fs.capacity = machine.disk.fs.used_bytes
     machine.append(1)
@@ -276,7 +276,7 @@ def test_faults_damage_no_more_disks_than_the_cluster_tolerates() -> None:
         assert report.sometimes.get("disk damaged", 0) == hurt
 
 
-def test_file_faults_need_files() -> None:
+def test_file_faults_have_no_effect_on_a_disk_without_simulated_files() -> None:
     case = expand(1, SHORT)
     assert not case.disk.files
     plan = tuple(Fault(MS, kind, MS) for kind in FaultKind if kind.startswith("file-"))
@@ -424,7 +424,7 @@ def test_everything_is_durable_after_a_power_cut() -> None:
     assert list(fs.crash_images(10)) == [fs.image()]
 
 
-def test_disk_can_change_durable_data() -> None:
+def test_simulated_file_system_can_corrupt_durable_data() -> None:
     fs = ForgetfulFileSystem({"file": b"abc"})
     fs.overwrite("file", b"X", 1)
     assert fs.pread(fs.open("file"), 3, 0) == b"aXc"

@@ -174,7 +174,7 @@ def test_violation_is_raised_with_its_replay_command(
     run(expected).check()
 
 
-def test_missing_violation_is_raised() -> None:
+def test_check_raises_if_an_expected_violation_does_not_happen() -> None:
     scenario = Scenario("s", replace(CASE, plan=()), expect=Expect(ExpectedOutcome.VIOLATION, "liveness"))
     with pytest.raises(
         AssertionError, match=r"s, seed 5, breaks nothing, but was expected to break liveness"
@@ -217,7 +217,7 @@ def test_package_loads_nothing_before_it_is_used() -> None:
 
 
 @pytest.mark.slow
-def test_instants_of_the_real_stack_agree_with_its_events() -> None:
+def test_inspected_state_of_a_real_stack_run_agrees_with_its_events() -> None:
     crash = Fault(1_500 * MS, FaultKind.CRASH, 300 * MS, Target.LEADER)
     ops = (Op(1_200 * MS, OpKind.ENQUEUE, 2),)
     finished = run(Case(1, chaos_ns=2_000 * MS, jobs=JobsKnobs(2), plan=(crash,), ops=ops, real=True)).check()

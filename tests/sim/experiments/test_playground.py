@@ -254,7 +254,7 @@ def play_to_the_end(page):
 
 
 @pytest.mark.parametrize("name", LESSONS)
-def test_lesson_holds_with_its_safeguard(name):
+def test_lesson_keeps_the_guarantees_with_its_safeguard_on(name):
     page = PlaygroundPage()
     ask(page, "start_lesson", name)
     view = play_to_the_end(page)
@@ -266,7 +266,7 @@ def test_lesson_holds_with_its_safeguard(name):
 
 
 @pytest.mark.parametrize("name", LESSONS)
-def test_lesson_breaks_without_its_safeguard_also_as_a_scenario(name):
+def test_lesson_without_its_safeguard_breaks_a_guarantee_and_so_does_its_exported_scenario(name):
     page = PlaygroundPage()
     view = ask(page, "start_lesson", name, False)
     assert (view["lesson"]["position"], view["violation"]) == (LESSONS[name].decisive, None)

@@ -31,7 +31,7 @@ def crash():
     return run(parse(CRASH))
 
 
-def test_controls_repeat_the_run(widgets, crash, monkeypatch):
+def test_changing_a_control_runs_the_case_again_with_the_new_value(widgets, crash, monkeypatch):
     plotted = []
     monkeypatch.setattr(widgets, "_as_png", lambda shown: plotted.append(shown.case) or b"picture")
     panel, verdict, picture = widgets.explore(crash).children

@@ -36,7 +36,7 @@ def filled() -> DurableLog:
     return durable
 
 
-def test_disk_remembers_that_it_once_held_a_lost_suffix() -> None:
+def test_simulated_disk_remembers_which_lost_entries_it_once_held() -> None:
     durable = filled()
     durable.lose_from(5)
     assert (durable.last, durable.holds(5, 3), durable.held(5, 3), durable.held(5, 2)) == (
@@ -47,7 +47,7 @@ def test_disk_remembers_that_it_once_held_a_lost_suffix() -> None:
     )
 
 
-def test_old_image_replaces_the_disk() -> None:
+def test_disk_can_be_rolled_back_to_an_earlier_image() -> None:
     durable = filled()
     image = durable.image()
     durable.entries += [Entry(4, 8)]
@@ -105,7 +105,7 @@ def test_disk_damage_breaks_no_guarantee(profile: Profile, seeds: int) -> None:
     )
 
 
-def test_leader_and_member_notice_a_roll_back() -> None:
+def test_leader_and_member_notice_that_the_members_disk_was_rolled_back() -> None:
     """No operator reports the old disk, but the leader remembers more than it holds."""
     ops = tuple(Op(at_ms * MS, OpKind.PROPOSE, 0) for at_ms in range(200, 800, 5))
     fault = Fault(400 * MS, FaultKind.ROLL_BACK, 200 * MS, Target.FOLLOWER, 2, UNNOTICED)
@@ -118,7 +118,7 @@ def test_leader_and_member_notice_a_roll_back() -> None:
     assert len(named) == 2, "its own words, and the leader's"
 
 
-def test_runs_without_damage_stay_the_same() -> None:
+def test_profile_without_damage_draws_no_damage_faults() -> None:
     """Profiles without damage draw no damage faults."""
     kinds = {fault.kind for seed in range(50) for fault in expand(seed, SHORT).plan}
     assert not kinds & {*DAMAGE_OF_LOGS}

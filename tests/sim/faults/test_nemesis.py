@@ -40,7 +40,7 @@ def wall_at(cluster: Cluster, at_ms: int) -> int:
     return cluster.nodes[2].clock.wall_ms(at_ms * MS) - EPOCH_MS - at_ms
 
 
-def test_strobing_wall_clock_ends_where_it_was() -> None:
+def test_wall_clock_that_jumps_back_and_forth_ends_at_the_right_time() -> None:
     cluster = struck(FaultKind.WALL_STROBE, 5_000)
     seen = [wall_at(cluster, at_ms) for at_ms in range(490, 760)]
     assert set(seen) == {0, 5_000}
@@ -61,7 +61,7 @@ def test_wall_clocks_step_slew_and_freeze(kind: FaultKind, amount: int, during: 
     assert [wall_at(cluster, at_ms) for at_ms in (490, 600, 750, 800)] == [0, during, after, after]
 
 
-def test_slow_node_handles_one_event_per_slot() -> None:
+def test_slow_node_handles_one_event_per_interval() -> None:
     cluster = struck(FaultKind.SLOW_NODE, 10_000)
     node, kernel = cluster.nodes[2], cluster.world.kernel
     kernel.run(until=505 * MS)

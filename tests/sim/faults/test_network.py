@@ -89,7 +89,7 @@ def test_flapping_follows_the_leader() -> None:
     assert {one for one, other in struck.cut() if other != leader.id} == {leader.id}
 
 
-def test_swizzle_clogs_half_of_the_members() -> None:
+def test_swizzle_fault_clogs_half_of_the_members_one_by_one_and_then_unclogs_them() -> None:
     struck = Struck(FaultKind.SWIZZLE, amount=11)
     stages: list[frozenset[int]] = []
     for at_ms in range(500, 720):
@@ -103,7 +103,7 @@ def test_swizzle_clogs_half_of_the_members() -> None:
 
 
 @pytest.mark.parametrize("place", range(len(FILTERED)))
-def test_filter_covers_the_links_of_its_target(place: int) -> None:
+def test_filter_fault_drops_one_kind_of_message_on_all_links_of_its_target(place: int) -> None:
     struck = Struck(FaultKind.FILTER, amount=place)
     struck.at(600)
     for (one, other), link in struck.links().items():
@@ -115,7 +115,7 @@ def test_filter_covers_the_links_of_its_target(place: int) -> None:
     )
 
 
-def test_throttle_and_slow_pair_hit_their_links_and_end() -> None:
+def test_throttle_and_slow_pair_faults_affect_only_their_links_and_then_end() -> None:
     throttled, slow = Struck(FaultKind.THROTTLE, amount=5_000), Struck(FaultKind.SLOW_PAIR, amount=3)
     for struck in (throttled, slow):
         struck.at(600)
@@ -141,7 +141,7 @@ def test_reset_is_reported_to_the_senders(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 @pytest.mark.slow
-def test_seeds_draw_every_kind_and_every_knob() -> None:
+def test_seeds_draw_every_network_fault_and_setting() -> None:
     cases = [expand(seed, SHORT) for seed in range(300)]
     assert set(OF_NETWORKS) <= {fault.kind for case in cases for fault in case.plan}
     assert any(case.network.bytes_per_s for case in cases)

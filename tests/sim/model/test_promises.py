@@ -328,7 +328,7 @@ def test_retried_and_manually_requeued_jobs_have_no_start_deadline(pair):
     assert pair.token(one)
 
 
-def test_time_of_a_callback_begins_with_the_end_of_its_batch(pair):
+def test_start_deadline_of_a_callback_counts_from_the_end_of_its_batch(pair):
     pair.worker(1)
     callback = c.NewJob("c", on="any", start=c.StartOptions(within_ms=100))
     _, (member,), (waiting,) = pair.do(c.EnqueueBatch("b", (c.NewJob("m"),), (callback,)))

@@ -219,11 +219,11 @@ def test_model_follows_refusals_about_recurring_jobs(ticking):
         (1, "internal_error", ""),
     ],
 )
-def test_other_slots_than_those_of_the_step_are_rejected(ticking, wrong):
+def test_reply_with_other_slots_than_the_schedule_advance_is_rejected(ticking, wrong):
     rejects(lambda: maintain(ticking, says(wrong)), "reply")
 
 
-def test_step_that_no_longer_counts_is_rejected(ticking):
+def test_outdated_schedule_advance_that_fires_jobs_is_rejected(ticking):
     """The step was valid until the schedule was declared again."""
     stale = [c.decode(wire) for wire in ticking.store.due(ticking.lt, ticking.lt)]
     ticking.do(replace(TICK, every_ms=70))
@@ -231,7 +231,7 @@ def test_step_that_no_longer_counts_is_rejected(ticking):
     rejects(lambda: ticking.do(*stale, tamper=says(answer)), "reply")
 
 
-def test_entry_that_is_not_what_was_declared_is_rejected(ticking):
+def test_recurring_job_that_differs_from_the_model_is_rejected(ticking):
     maintain(ticking)
     entry = ticking.store.recurring["r"]
     for wrong in (entry._replace(fired=3), entry._replace(next_wt=1000), entry._replace(revision=1000)):

@@ -33,7 +33,7 @@ class Post:
         return [item for _, item in self.arrived]
 
 
-def test_latency_tables_rise_around_their_median() -> None:
+def test_latency_distributions_are_monotonic_and_have_the_given_median() -> None:
     for name, table in LATENCIES.items():
         delays = [latency_ns(table, 1_000_000, draw) for draw in range(0, 1 << 16, 97)]
         assert delays == sorted(delays), name
@@ -56,7 +56,7 @@ def test_connection_never_duplicates_a_message() -> None:
     assert sorted(map(str, post.items_until(SECOND))) == ["Raft's own", "Raft's own", "a refusal"]
 
 
-def test_cuts_are_counted() -> None:
+def test_link_that_is_cut_twice_stays_cut_after_one_repair() -> None:
     post = Post(NetworkKnobs())
     post.network.cut([(1, 2)])
     post.network.cut([(1, 2)])
@@ -71,7 +71,7 @@ def test_messages_in_flight_outlive_a_cut() -> None:
     assert post.items_until(SECOND) == ["under way"]
 
 
-def test_clog_holds_and_releases_everything() -> None:
+def test_clogged_link_holds_messages_until_it_is_unclogged() -> None:
     post = Post(NetworkKnobs())
     post.network.clog([(1, 2)])
     post.network.send(1, 2, 7, "held")
@@ -80,7 +80,7 @@ def test_clog_holds_and_releases_everything() -> None:
     assert post.items_until(2 * SECOND) == ["held"]
 
 
-def test_healing_releases_and_reconnects() -> None:
+def test_healing_the_network_restores_cut_and_lossy_links() -> None:
     post = Post(NetworkKnobs(loss_ppm=MILLION))
     post.network.clog([(1, 2)])
     post.network.cut([(2, 1)])
@@ -152,7 +152,7 @@ def test_filter_drops_one_kind_only() -> None:
     assert sorted(map(str, post.items_until(SECOND))) == ["after it", "another kind", "another way"]
 
 
-def test_narrow_link_takes_a_burst_then_delays() -> None:
+def test_link_with_limited_bandwidth_passes_a_burst_and_then_delays_messages() -> None:
     knobs = NetworkKnobs(latency="constant", median_ns=0, bytes_per_s=100_000)
     post = Post(knobs, size_of=size_is_value)
     post.items_until(SECOND)

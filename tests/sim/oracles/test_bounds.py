@@ -24,7 +24,7 @@ def test_overdue_snapshot_is_rejected(limit):
         member.on_applied(11, 2, can_save=True)
 
 
-def test_snapshot_within_the_spacing_is_rejected_unless_it_is_needed():
+def test_snapshot_too_soon_after_the_last_is_rejected_unless_it_is_needed():
     member = bounds(snapshot_after_entries=1)
     member.spacing = 1_640
     member.on_snapshot(11, is_needed=False)
@@ -33,7 +33,7 @@ def test_snapshot_within_the_spacing_is_rejected_unless_it_is_needed():
         member.on_snapshot(21, is_needed=False)
 
 
-def test_only_a_leader_may_keep_much_more_than_its_limit():
+def test_only_a_member_that_has_led_may_keep_much_more_log_than_its_limit():
     member = bounds(keep_bytes=400)
     for index in range(2, 20):
         member.on_applied(index, max(2, index - 4), can_save=True)

@@ -133,7 +133,7 @@ def test_change_over_an_uncommitted_change_is_rejected(trial: Trial) -> None:
     rejects("one change at a time [R10]", lambda: trial.write(1, change(4)))
 
 
-def test_change_over_a_committed_change_is_accepted(trial: Trial) -> None:
+def test_membership_change_after_a_committed_one_is_accepted(trial: Trial) -> None:
     trial.committed(change(2))
     trial.write(1, entry(3), change(4))
     trial.write(2, entry(3), change(4))
@@ -156,7 +156,7 @@ def test_leader_without_committed_entries_is_rejected(trial: Trial) -> None:
     rejects("leader completeness", lambda: trial.lead(3, 3))
 
 
-def test_late_leader_need_not_hold_commits_of_newer_terms(trial: Trial) -> None:
+def test_leader_elected_late_in_an_old_term_need_not_hold_commits_of_newer_terms(trial: Trial) -> None:
     """The leader's votes arrived late. What counts is the term of the commit, not that of the
     entry."""
     trial.lead(1, 4)
@@ -257,7 +257,7 @@ def test_oracle_rejects_a_response_sent_before_its_write_is_durable(trial: Trial
 
 
 @pytest.mark.parametrize(("message", "voted_for"), [(VOTE, 2), (CANDIDACY, 1)], ids=["vote", "candidacy"])
-def test_one_write_may_bring_a_vote_and_the_end_of_its_term(
+def test_vote_counts_as_durable_if_the_same_write_already_has_a_later_term(
     trial: Trial, message: Message, voted_for: int
 ) -> None:
     trial.disks[1].write(Persist(1, HardState(6, 0, 1)), None)

@@ -110,7 +110,7 @@ def test_job_that_vanishes_is_rejected():
         log.checks.finish()
 
 
-def test_checks_begin_at_any_store_and_wait_for_deferred_commands():
+def test_checks_can_start_from_a_restored_store_and_allow_for_deferred_commands():
     before = Log()
     finished = before.enqueue()
     before.complete_all()

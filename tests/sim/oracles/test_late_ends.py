@@ -73,7 +73,7 @@ def test_log_time_slower_than_the_slowest_clock_is_rejected(term: int) -> None:
         slower.late.on_batch(term, 100 + least_ms - 1, 1_100 * MS)
 
 
-def test_slowest_clock_is_that_of_any_member_at_any_time() -> None:
+def test_slowest_clock_rate_considers_all_members_and_faults_but_no_clients() -> None:
     clocks = (ClockKnobs(5_000), ClockKnobs(-3_000), ClockKnobs(0), ClockKnobs(-80_000))
     case = Case(seed=1, chaos_ns=MS, clocks=clocks)  # the last clock is a client's
     assert slowest_ppm(case) == 3_000
@@ -82,7 +82,7 @@ def test_slowest_clock_is_that_of_any_member_at_any_time() -> None:
     assert slowest_ppm(replace(case, clocks=clocks[:1])) == 0
 
 
-def test_one_entry_may_block_the_next_when_there_is_little_capacity() -> None:
+def test_oracle_assumes_one_entry_in_flight_if_few_uncommitted_bytes_are_allowed() -> None:
     case = Case(seed=1, jobs=JobsKnobs(rounds=8))
     assert pace_of(case, 10).rounds == 8
     assert pace_of(replace(case, raft=RaftKnobs(max_uncommitted_bytes=1024)), 10).rounds == 1
@@ -103,7 +103,7 @@ def test_renewed_or_ended_session_is_not_late(throne: Throne) -> None:
     throne.check(LATE_MS + 1_000)
 
 
-def test_leader_that_proposes_the_end_is_accepted(throne: Throne) -> None:
+def test_leader_that_proposes_a_session_expiry_in_time_is_accepted(throne: Throne) -> None:
     throne.make(END_MS + 12, ExpireSessions((7,)))
     throne.check(LATE_MS + 10_000)  # without a majority, committing may take any time
 

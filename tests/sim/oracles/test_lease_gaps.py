@@ -58,13 +58,13 @@ def test_unacknowledged_command_guarantees_no_renewal(gaps: LeaseGaps, reply: Re
     gaps.on_expired(9, TTL_MS, (100 + SHORTEST_MS) * MS)
 
 
-def test_acknowledgement_after_the_end_counts(gaps: LeaseGaps) -> None:
+def test_acknowledgement_that_arrives_after_the_expiry_still_counts_as_a_renewal(gaps: LeaseGaps) -> None:
     gaps.on_expired(9, TTL_MS, (100 + SHORTEST_MS) * MS)
     with pytest.raises(Violation, match=r"^leases last \[T2\]: session 9"):
         gaps.on_reply(9, 1, DONE)
 
 
-def test_fastest_clock_is_that_of_any_member_at_any_time() -> None:
+def test_fastest_clock_rate_considers_all_members_and_faults_but_no_clients() -> None:
     clocks = (
         ClockKnobs(-5_000),
         ClockKnobs(3_000),

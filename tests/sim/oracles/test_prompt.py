@@ -36,7 +36,7 @@ def test_bug_that_a_timeout_repairs_is_found_only_by_its_oracle(name, oracle):
 
 
 @pytest.mark.parametrize(("seed", "profile"), [(572, DAMAGE), (18588, SHORT), (1, JOBS)])
-def test_watching_does_not_change_a_run(seed, profile):
+def test_promptness_checks_do_not_change_a_run(seed, profile):
     plain, watched = (run_case(replace(expand(seed, profile), prompt=each)) for each in (False, True))
     assert (watched.violation, watched.digest) == (None, plain.digest)
 
@@ -60,7 +60,7 @@ def test_missing_retry_is_reported_when_it_is_due(monkeypatch):
         client.tick(100)
 
 
-def test_answered_report_does_not_hold_back_the_next_during_a_pause(monkeypatch):
+def test_answered_completion_does_not_delay_the_next_while_refused_commands_wait(monkeypatch):
     monkeypatch.setattr(session, "OVERTAKING_MAX", 1)
     client = session_that_sent(DeleteJob("1"), CompleteJob("2", 2, b""), CompleteJob("3", 3, b""))
     client.on_refused((1, 2, 3), 50, session.OVER_LIMITS)

@@ -17,7 +17,7 @@ def test_reported_end_of_a_living_session_is_rejected() -> None:
         ends.on_reported("n2", 9, "expired")
 
 
-def test_end_that_comes_after_it_was_reported_is_rejected() -> None:
+def test_session_end_that_is_reported_before_it_happens_is_rejected() -> None:
     ends = ReportedEnds()
     with pytest.raises(Violation, match=LIVES):
         ends.on_reported("n2", 9, "expired")
@@ -25,7 +25,7 @@ def test_end_that_comes_after_it_was_reported_is_rejected() -> None:
     ends.on_reported("n2", 9, "expired")
 
 
-def test_end_may_be_reported_late_and_repeatedly() -> None:
+def test_session_end_may_be_reported_late_and_repeatedly() -> None:
     ends = ReportedEnds()
     ends.on_ended(9, 20)
     for who in ("n1", "n2", "c1"):

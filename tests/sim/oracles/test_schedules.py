@@ -86,7 +86,7 @@ def test_slot_that_fires_after_a_later_one_is_rejected(log: Log) -> None:
     rejects("a slot fires once [J13]", lambda: log.fire(150, at=251))
 
 
-def test_slot_that_fires_again_under_a_new_entry_is_rejected(log: Log) -> None:
+def test_slot_that_fires_again_after_its_schedule_is_recreated_is_rejected(log: Log) -> None:
     log.declare()
     log.fire(150, at=150)
     log.schedules.on_command(c.RemoveRecurring("r"), (0, True), 150, 1)
@@ -117,14 +117,14 @@ def test_slot_of_a_former_declaration_is_rejected(log: Log) -> None:
     rejects("only slots of its schedule [J13]", lambda: log.fire(150, at=150))
 
 
-def test_slot_of_an_unknown_entry_is_rejected(log: Log) -> None:
+def test_slot_of_an_unknown_schedule_is_rejected(log: Log) -> None:
     rejects("only slots of its schedule [J13]", lambda: log.fire(150, at=150))
     log.declare()
     log.schedules.on_command(c.RemoveRecurring("r"), (0, True), 140, 1)
     rejects("only slots of its schedule [J13]", lambda: log.fire(150, at=150))
 
 
-def test_slot_of_a_paused_entry_is_rejected(log: Log) -> None:
+def test_slot_of_a_paused_schedule_is_rejected(log: Log) -> None:
     log.declare()
     log.pause(140, paused=True)
     rejects("only slots of its schedule [J13]", lambda: log.fire(150, at=150))
@@ -173,7 +173,7 @@ def test_misfire_skip_that_omits_a_recent_slot_is_rejected(log: Log) -> None:
     log.fire(350, at=420)
 
 
-def test_interval_continues_anywhere_after_the_clock_was_set_back(log: Log) -> None:
+def test_interval_schedule_may_restart_at_any_time_after_the_clock_was_set_back(log: Log) -> None:
     log.schedules.wall_follows = True
     log.declare(5_000, misfire="all")
     log.fire(5_100, at=5_150)

@@ -17,7 +17,7 @@ ONE_MEMBER = Case(voters=1, jobs=JobsKnobs(durable_jobs=8))
 
 
 @pytest.mark.slow
-def test_drawn_records_keep_the_guarantees_under_faults():
+def test_random_durable_jobs_keep_the_guarantees_under_faults():
     busy = replace(ONE_MEMBER, jobs=JobsKnobs(durable_jobs=24, slots=8))
     reports = [run_case(case) for case in (durable(0), durable(1), busy)]
     assert [report.violation for report in reports] == [None] * 3

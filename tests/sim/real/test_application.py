@@ -98,7 +98,7 @@ def test_operator_upgrades_and_replaces_members_while_snapshots_fail_and_a_disk_
 
 
 @pytest.mark.slow
-def test_real_stack_honours_thorough_and_says_that_it_skips_prompt(monkeypatch):
+def test_real_stack_runs_thorough_checks_and_warns_that_it_skips_promptness_checks(monkeypatch):
     checked = []
     monkeypatch.setattr("quorker_sim.real.log.require_invariants", lambda name, _: checked.append(name))
     with pytest.warns(UserWarning, match="prompt: .* are skipped"):
@@ -141,7 +141,7 @@ def test_run_with_a_planted_bug_is_rejected(bug, actions, oracle):
 
 
 @pytest.mark.slow
-def test_history_that_a_snapshot_does_not_sync_is_rejected():
+def test_oracle_notices_a_snapshot_that_does_not_sync_the_history():
     plan = (
         Fault(1_700 * MS, FaultKind.SNAPSHOT, MS, node=1),
         Fault(1_900 * MS, FaultKind.CRASH, 50 * MS, node=1),

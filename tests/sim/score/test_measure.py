@@ -48,7 +48,7 @@ def switches(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("switches")
-def test_each_outcome_has_its_verdict():
+def test_each_kind_of_mutant_gets_its_expected_verdict():
     results = measure([Mutation(name, "", "") for name in VERDICTS], ["jobs"], 2, 100, jobs=2)
     assert {each.mutation.name: each.verdict for each in results} == VERDICTS
 

@@ -69,7 +69,7 @@ def test_sample_depends_only_on_its_seed():
 
 
 @pytest.mark.slow
-def test_switches_do_not_change_a_run_and_are_removed_afterwards():
+def test_inactive_mutations_do_not_change_a_run_and_are_removed_afterwards():
     case, code = expand(1, SHORT), RaftLog.term_at.__code__
     with switchable(generate(("raft/log.py", "raft/replication.py"))) as switches:
         digest = run_case(case).digest

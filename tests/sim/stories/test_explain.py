@@ -77,7 +77,7 @@ def add_noise(story: Story, count: int) -> None:
     story.cause = 0
 
 
-def test_rare_events_and_causes_are_kept() -> None:
+def test_shortened_explanation_keeps_rare_events_and_direct_causes() -> None:
     story = Story()
     story.enter("n1", EventKind.CRASH, "crashes long ago")
     add_noise(story, 500)

@@ -84,7 +84,7 @@ def test_run_has_the_same_story_again() -> None:
 
 
 @pytest.mark.slow
-def test_lines_are_the_events_of_the_story() -> None:
+def test_trace_lines_match_the_events_of_the_story() -> None:
     lines: list[str] = []
     story = Story()
     run_case(expand(3, LONG_JOBS), lines.append, story=story)
@@ -206,7 +206,7 @@ def test_frozen_process_handles_its_inbox_later() -> None:
 
 
 @pytest.mark.slow
-def test_slow_node_keeps_the_causes_of_its_answers() -> None:
+def test_responses_of_a_slow_node_are_caused_by_deliveries_and_writes() -> None:
     """A slow node is paused and resumed without events."""
     plan = (Fault(300 * MS, FaultKind.SLOW_NODE, 300 * MS, Target.FOLLOWER, 1, amount=900),)
     story, _ = told(suffering(*plan))
@@ -237,7 +237,7 @@ def test_every_lease_or_lock_that_a_client_lets_go_was_held_before() -> None:
     assert of_kind(story, EventKind.LET_GO)
 
 
-def test_grant_is_caused_by_its_decision(stories: list[Story]) -> None:
+def test_sent_grant_is_caused_by_the_stores_decision_to_grant_the_job(stories: list[Story]) -> None:
     """The first member that applies an entry records its decisions for all."""
     late = 0
     for story in stories:
@@ -307,7 +307,7 @@ def test_run_without_a_story_uses_non_recording_parts() -> None:
     assert type(node.inbox) is list
 
 
-def test_next_event_follows_from_a_finished_write() -> None:
+def test_finished_write_is_a_cause_of_only_the_first_message_sent_after_it() -> None:
     story = Story()
     story.persist(1, 1, "write 1")
     story.durable(1, 1)

@@ -39,7 +39,7 @@ def test_calls_and_processes_of_one_instant_run_in_the_order_of_scheduling():
     assert (seen, kernel.now) == (["first", "second", "third"], 5)
 
 
-def test_finish_stops_at_the_return_of_its_process_or_at_the_budget():
+def test_finish_stops_when_its_process_returns_or_the_event_budget_is_spent():
     kernel, seen = SimKernel(), []
     process = kernel.process(waiting(kernel, 5))
     kernel.after(5, seen.append, rank=2)
@@ -73,7 +73,7 @@ def test_time_stays_whole_after_a_fractional_timeout():
     assert type(kernel.now) is int
 
 
-def test_added_process_keeps_its_causes_and_does_not_change_the_run():
+def test_added_process_links_its_own_events_and_does_not_change_the_run():
     story = Story()
 
     def with_process(case, trace):

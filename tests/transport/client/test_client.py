@@ -97,7 +97,7 @@ def on_cancel(token: int, reason: str) -> None:
 
 
 @pytest.mark.parametrize("secret", [None, SECRET], ids=["open", "secret"])
-async def test_commands_and_reads(secret: bytes | None) -> None:
+async def test_client_submits_commands_and_reads_state_and_status(secret: bytes | None) -> None:
     async with (
         cluster(1, *([secret] if secret else [])) as members,
         attached(members, secret=secret) as client,
@@ -198,7 +198,7 @@ async def test_session_survives_its_member() -> None:
         assert jobs_in(members) == 2
 
 
-async def test_read_is_repeated_without_an_older_state() -> None:
+async def test_repeated_read_requires_a_state_as_new_as_the_client_has_seen() -> None:
     async with cluster() as members, attached(members) as client, trio.open_nursery() as nursery:
         await client.submit(ENQUEUE)
         seen, member = members.store.applied_index, reached(members, client)

@@ -12,7 +12,7 @@ from quorker_transport.client.client import open_client
 pytestmark = pytest.mark.trio
 
 
-async def test_nothing_listening_ends_the_wait_early() -> None:
+async def test_client_gives_up_early_if_nothing_listens_at_any_address() -> None:
     with pytest.raises(NotApplied, match=r"within 0.1 s \(.*connection refused.*: start one with"):
         async with open_client(free_addresses(2), default_timeout=300, no_listener_seconds=0.1):
             pytest.fail("it got in")

@@ -33,7 +33,9 @@ async def test_session_is_open_only_while_it_is_used(monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.slow
-async def test_quiet_client_does_not_take_its_member_for_silent(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_idle_client_does_not_mistake_its_member_for_unresponsive(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The member's silence counts from the client's first question, not from the last answer."""
     monkeypatch.setattr(client_module, "STUCK_MS", 250)
     async with cluster(2) as members, open_client(members.addresses, session_ttl=1.0) as client:

@@ -56,5 +56,7 @@ async def test_job_that_arrives_after_the_local_deadline_does_not_start(monkeypa
 
 
 @pytest.mark.parametrize("end", [("cancel", (TOKEN, "job", "deleted")), ("session_closed", "replaced")])
-async def test_job_that_arrives_together_with_its_end_does_not_start(monkeypatch, autojump_clock, end):
+async def test_job_that_arrives_together_with_the_notice_to_stop_it_does_not_start(
+    monkeypatch, autojump_clock, end
+):
     assert await receive(monkeypatch, 0.1, notice(*end)) == []

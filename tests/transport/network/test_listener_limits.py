@@ -65,7 +65,7 @@ def test_local_connections_have_no_limit_per_address() -> None:
     assert [counts.try_enter(LOCAL) for _ in range(65)] == [True] * 64 + [False]
 
 
-def test_closed_addresses_are_forgotten() -> None:
+def test_addresses_without_open_connections_are_forgotten() -> None:
     counts = ConnectionCounts(LIMITS)
     for number in range(1000):
         counts.try_enter(f"address {number}")

@@ -95,7 +95,7 @@ async def test_messages_between_two_flushes_arrive_together(secrets: tuple[bytes
         ]
 
 
-async def test_repeated_answer_waits_for_the_tick() -> None:
+async def test_repeated_append_response_is_held_until_the_late_flush() -> None:
     async with connected() as (dialling, server):
         links, answer = dialling.links, AppendResponse(2, 1, 5, 7)
         for message in (answer, replace(answer, commit_index=7), TimeoutNow(2, 1, 5)):
@@ -318,7 +318,7 @@ async def test_unanswered_handshake_times_out(
     assert 60 / 6 - 1 <= len(dialling.network.dialled) <= 60 / 5 + 1
 
 
-async def test_own_bug_ends_only_one_attempt(
+async def test_unexpected_exception_while_dialling_ends_only_that_attempt(
     nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
 ) -> None:
     dialling, server = Dialling(SECRET), ListeningNode(SECRET)
@@ -337,7 +337,7 @@ async def test_own_bug_ends_only_one_attempt(
     await dialling.recorder.wait_named("up")
 
 
-async def test_pauses_grow_to_a_limit_and_are_reset() -> None:
+async def test_pauses_between_dial_attempts_grow_to_a_limit_and_can_be_reset() -> None:
     backoff = Backoff(Random(7))
     full = [PAUSE_MIN, 2 * PAUSE_MIN, 4 * PAUSE_MIN, 8 * PAUSE_MIN, 16 * PAUSE_MIN, PAUSE_MAX, PAUSE_MAX]
     pauses = [backoff.next_pause() for _ in full]
@@ -347,7 +347,7 @@ async def test_pauses_grow_to_a_limit_and_are_reset() -> None:
     assert backoff.next_pause() <= PAUSE_MIN
 
 
-async def test_real_sockets_between_two_loopback_addresses(nursery: trio.Nursery) -> None:
+async def test_messages_arrive_in_order_over_real_loopback_sockets(nursery: trio.Nursery) -> None:
     server = ListeningNode(SECRET)
     bound, listeners = await open_tcp(Endpoint("127.0.0.1", 0))
     await server.open(nursery, *listeners)

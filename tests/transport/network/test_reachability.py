@@ -46,7 +46,9 @@ def tried_all(*errors: OSError) -> OSError:
     ],
     ids=str,
 )
-def test_reason_is_the_message_of_the_system(error: Exception, reason: str) -> None:
+def test_reason_for_an_unreachable_member_is_the_operating_systems_message(
+    error: Exception, reason: str
+) -> None:
     assert reason_of(error) == reason
 
 
@@ -65,7 +67,7 @@ async def test_error_without_a_majority_names_missing_members(tmp_path: Path) ->
 
 
 @pytest.mark.trio
-async def test_commands_that_fail_together_ask_once() -> None:
+async def test_commands_that_fail_together_share_one_status_request() -> None:
     """4,000 commands that ended without a leader each asked their member which others it could not
     reach, while it held an election."""
     async with loopback(1) as members, attached(members) as client:

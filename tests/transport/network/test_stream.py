@@ -137,7 +137,7 @@ async def test_optional_frames_may_fill_only_half_of_the_queue(bound: dict[str, 
     assert sender.send([(20, b"x" * 100)] * 5)
 
 
-async def test_only_a_large_payload_is_dropped() -> None:
+async def test_payload_is_dropped_only_if_it_exceeds_the_limit() -> None:
     near, _ = trio.testing.memory_stream_pair()
     sender = framed(near, limit=100)
     assert sender.send([(20, b"x" * 100)])

@@ -44,13 +44,13 @@ def test_matrix_is_the_same_with_two_processes(capsys: Capture) -> None:
     assert [(row["name"], row["verdict"]) for row in rows] == [(name, "found") for name in names[1::2]]
 
 
-def test_missed_bug_is_exit_code_1(capsys: Capture) -> None:
+def test_planted_bug_that_is_not_found_gives_exit_code_1(capsys: Capture) -> None:
     late = "snapshots-cost-the-entries-behind-them"  # this bug takes about fifty runs to find
     assert mutants("--only", late, "--runs", "2") == EXIT_REFUSED
     assert capsys.readouterr().out.endswith(f"missed: {late}\n")
 
 
-def test_replay_of_a_bug_prints_every_event(capsys: Capture) -> None:
+def test_replay_of_a_planted_bug_prints_every_event(capsys: Capture) -> None:
     assert mutants("--only", "commit-quorum-too-small", "--replay", "0") == EXIT_REFUSED
     told = capsys.readouterr().out
     assert "becomes leader in term" in told

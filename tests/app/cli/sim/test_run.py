@@ -78,7 +78,7 @@ DOCUMENTS = {
 """A command of each verb. `replay-recording`, `score` and `lines` are tried in other files."""
 
 
-def test_every_verb_is_tried_with_json_output() -> None:
+def test_json_output_tests_cover_every_sim_subcommand() -> None:
     assert {*DOCUMENTS, "replay-recording", "score", "lines"} == {
         verb.__name__.replace("_", "-") for verb in VERBS
     }

@@ -18,7 +18,7 @@ BUG = "acknowledge-before-fsync"
 WITH_BUG = ["--seed", "3", "--mutant", BUG]
 
 
-def test_replay_with_a_bug_breaks_a_guarantee(capsys: Capture) -> None:
+def test_replay_with_a_planted_bug_breaks_a_guarantee(capsys: Capture) -> None:
     assert main(["sim", "replay", *WITH_BUG]) == EXIT_REFUSED
     told = capsys.readouterr().out
     found = re.search(rf"^  quorker (sim replay 'rs1:.+' --mutant {BUG})$", told, re.MULTILINE)
@@ -28,7 +28,7 @@ def test_replay_with_a_bug_breaks_a_guarantee(capsys: Capture) -> None:
     assert main(["sim", "replay", "--seed", "3"]) == EXIT_OK
 
 
-def test_run_with_a_bug_is_explained_and_drawn(capsys: Capture, tmp_path: Path) -> None:
+def test_run_with_a_planted_bug_is_explained_and_drawn(capsys: Capture, tmp_path: Path) -> None:
     assert main(["sim", "explain", *WITH_BUG]) == EXIT_REFUSED
     assert " breaks durable before sent: " in capsys.readouterr().out
     page = tmp_path / "run.html"
@@ -36,7 +36,7 @@ def test_run_with_a_bug_is_explained_and_drawn(capsys: Capture, tmp_path: Path) 
     assert f"--mutant {BUG}" in page.read_text()
 
 
-def test_run_with_a_bug_is_shrunk_to_a_scenario(capsys: Capture, tmp_path: Path) -> None:
+def test_run_with_a_planted_bug_is_shrunk_to_a_scenario(capsys: Capture, tmp_path: Path) -> None:
     file = tmp_path / "small.toml"
     assert main(["sim", "shrink", *WITH_BUG, "--runs", "30", "--to", str(file)]) == EXIT_REFUSED
     found = re.search(r"^written: .* \(quorker (sim run .*)\)$", capsys.readouterr().out, re.MULTILINE)

@@ -113,7 +113,7 @@ def test_unwritable_output_is_refused_before_the_first_run(
     assert "x: No such file or directory: choose another with --to" in capsys.readouterr().err
 
 
-def test_full_disk_does_not_hide_the_command_that_repeats_it(
+def test_replay_command_is_printed_even_if_the_disk_is_too_full_to_save_the_scenario(
     capsys: Capture, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hasty: None
 ) -> None:
     del hasty
@@ -139,7 +139,7 @@ def test_only_failing_runs_can_be_shrunk(
     assert "only a run that fails can be shrunk" in capsys.readouterr().err
 
 
-def test_equal_runs_are_exit_code_0(capsys: Capture) -> None:
+def test_determinism_check_exits_with_0_if_the_runs_are_equal(capsys: Capture) -> None:
     assert main(["sim", "check-determinism", "--seed", "3", "-o", "json"]) == EXIT_OK
     found = json.loads(capsys.readouterr().out)
     assert found["differences"] == []

@@ -41,7 +41,7 @@ def test_bad_option_is_refused(capsys, options, text):
 
 
 @pytest.mark.slow
-def test_campaign_fails_for_unlisted_functions_that_never_ran(capsys, tmp_path):
+def test_campaign_fails_if_a_function_never_ran_and_is_not_listed_as_exempt(capsys, tmp_path):
     options = ["--seeds", "1", "--jobs", "1", "--require-functions", "--failures", str(tmp_path)]
     assert main(["sim", "fuzz", *options]) == 1
     lines = capsys.readouterr().out.splitlines()

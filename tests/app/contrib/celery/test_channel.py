@@ -344,7 +344,7 @@ def test_refused_subscription_is_retried_within_the_limit(channel, store_limits)
     assert consume(channel, ["limited"], 1)[0].decode() == "a"
 
 
-def test_refused_report_frees_its_slot_and_fails_the_job(channel):
+def test_job_fails_and_frees_its_slot_if_the_cluster_refuses_its_outcome(channel):
     send(channel, "refused", "a", headers={"task": "shop.refused"})
     (message,) = consume(channel, ["refused"], 1)
     grant = message.delivery.grant

@@ -62,7 +62,7 @@ def test_failed_task_is_a_failed_job_with_its_error(app, task):
         ("ignore", {"serializer": "pickle"}, [("Failed", "kombu.exceptions.ContentDisallowed")]),
     ],
 )
-def test_job_ends_as_its_task_did(app, how, options, expected):
+def test_state_of_a_job_matches_the_outcome_of_its_celery_task(app, how, options, expected):
     assert outcomes(app.send_task("shop_tasks.end_by", (how,), **options)) == expected
 
 

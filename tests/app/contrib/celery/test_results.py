@@ -133,7 +133,7 @@ def test_reads_of_a_chord_part_do_not_grow_with_the_chord(app, monkeypatch):
     assert not query("hash_entries", key=f"{app.backend.get_key_for_chord('wide')}.wide-0")
 
 
-def test_generated_header_is_not_read_ahead(app):
+def test_chord_header_from_a_generator_is_not_consumed_early(app):
     unread = iter([app.AsyncResult("generated")])
     app.backend.apply_chord(("lazy", regen(unread)), app.signature("shop.total"))
     assert len(list(unread)) == 1
@@ -158,7 +158,7 @@ def test_part_that_runs_twice_at_the_same_time_fails_no_chord(app, monkeypatch):
         assert connection.default_channel.queue_declare("racing", passive=True).message_count == 1
 
 
-def test_on_message_gets_each_state(app):
+def test_on_message_callback_receives_each_state_of_the_task(app):
     later, seen = [(2, "PROGRESS"), (3, "SUCCESS")], []
 
     def on_message(meta):
@@ -171,7 +171,7 @@ def test_on_message_gets_each_state(app):
     assert seen == [(1, "PROGRESS"), (2, "PROGRESS"), (3, "SUCCESS")]
 
 
-def test_result_survives_a_failing_on_message(app):
+def test_result_can_still_be_read_after_the_on_message_callback_raised(app):
     app.backend.store_result("kept", 1, "SUCCESS")
     result = app.AsyncResult("kept")
     with pytest.raises(ZeroDivisionError):

@@ -9,7 +9,7 @@ TOKEN = "a token of the shop"
 
 
 @pytest.mark.trio
-async def test_programs_send_the_token(open_dashboard):
+async def test_api_requires_the_token_as_a_bearer_header(open_dashboard):
     async with open_dashboard(TOKEN) as program:
         for headers in ({}, {"Authorization": "Bearer a guess"}, {"Authorization": f"Basic {TOKEN}"}):
             answer = await program.get(JOBS, headers=headers)

@@ -63,7 +63,7 @@ async def test_batch_limits_and_locks_are_read(shop, open_dashboard):
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_lists_without_a_limit_are_whole_but_the_member_is_read_in_pages(open_embedded, monkeypatch):
+async def test_api_returns_complete_lists_but_reads_them_from_the_member_in_pages(open_embedded, monkeypatch):
     def measuring(store, *args):
         reply = query(store, *args)
         sizes.append(len(reply) if isinstance(reply, list) else 0)

@@ -154,7 +154,7 @@ async def test_cluster_page_shows_the_leader(open_dashboard, see):
 
 
 @pytest.mark.trio
-async def test_side_lists_count_the_matches(shop, open_dashboard, see):
+async def test_sidebar_counts_the_matching_jobs_by_error_and_queue(shop, open_dashboard, see):
     async with open_dashboard() as browser:
         for number in range(3):
             await finished(await shop.tasks["receipt"].aenqueue(number))

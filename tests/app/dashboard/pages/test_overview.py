@@ -28,7 +28,7 @@ async def test_queue_is_paused_with_a_reason_and_resumed(shop, open_dashboard, s
 
 
 @pytest.mark.trio
-async def test_late_queue_is_first_and_counted(shop, open_dashboard, see, monkeypatch):
+async def test_late_queue_is_listed_first_and_counted(shop, open_dashboard, see, monkeypatch):
     monkeypatch.setattr(rendering, "LATE_MS", -1)
     async with open_dashboard(workers=0) as browser:
         await shop.tasks["receipt"].aenqueue(1)
@@ -90,7 +90,7 @@ async def test_tasks_and_queues_show_only_their_own_jobs(shop, open_embedded, se
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_lost_members_are_reported_and_old_answers_say_so(tmp_path, open_dashboard_of, see):
+async def test_lost_members_are_reported_and_stale_answers_are_marked(tmp_path, open_dashboard_of, see):
     async with local_cluster(tmp_path) as cluster:
         leader, (first, second) = await cluster.wait_followers()
         async with open_dashboard_of(leader.address) as browser:

@@ -42,7 +42,7 @@ async def test_recurring_job_is_shown_in_words(recurring_shop, open_dashboard, s
 
 
 @pytest.mark.trio
-async def test_dates_and_mistaken_steps_are_shown(shop, open_dashboard, see):
+async def test_page_shows_start_and_end_dates_and_warns_of_an_oversized_cron_step(shop, open_dashboard, see):
     async with open_dashboard(workers=0) as browser:
         call = shop.tasks["welcome"].call(7)
         await shop.schedules.aset(
@@ -61,7 +61,7 @@ async def test_dates_and_mistaken_steps_are_shown(shop, open_dashboard, see):
         assert "the step in */90 is larger than its range" in shown
 
 
-def test_ticks_lie_between_the_dates():
+def test_timeline_marks_only_runs_between_the_start_and_end_dates():
     dates = {"start_wt": NOON + DAY_MS // 24, "end_wt": NOON + DAY_MS // 8}
     assert day_ticks(row("@hourly", **dates), NOON) == [120, 180]
     assert day_ticks(row(every_ms=60_000, ended=True), NOON) == []

@@ -51,7 +51,7 @@ def test_faults_hit_each_line_of_a_loop_whatever_the_budget():
 
 
 @pytest.mark.slow
-def test_faults_hit_other_iterations_before_pairs_of_faults_are_tried():
+def test_single_faults_in_other_loop_iterations_are_tried_before_pairs_of_faults():
     with pytest.raises(AssertionError, match="One fault is enough"):
         try_faults(*payroll(lambda bank, row: bank.pay(row, row != 2)))
 

@@ -135,6 +135,6 @@ def test_missing_package_is_named():
 
 
 @pytest.mark.slow
-def test_module_name_of_0_1_0_needs_no_extra():
+def test_testing_module_imports_under_its_0_1_0_name_without_extras():
     code = "import sys; sys.modules['greenback'] = None; from quorker.app.testing import *; open_memory"
     subprocess.run([sys.executable, "-c", code], check=True, timeout=60)

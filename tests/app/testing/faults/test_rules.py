@@ -46,7 +46,7 @@ def outcome(job):
 
 
 @pytest.mark.slow
-def test_production_refuses_what_depends_on_the_kind_of_task(in_production):
+def test_production_refuses_calls_that_the_kind_of_task_does_not_allow(in_production):
     for name, error in REFUSED.items():
         assert error in in_production[name][1]
 

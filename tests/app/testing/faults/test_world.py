@@ -245,7 +245,7 @@ def test_worker_survives_the_process_of_a_sync_task(app):
     try_faults(app, scenario, replay="write(): after log.note('written') | loses its process")
 
 
-def test_arguments_can_be_watched(app):
+def test_faults_can_strike_after_each_call_to_a_watched_object(app):
     def place_order(bank):
         bank.pay("ann", 20)
         bank.pay("bob", 20)
@@ -341,7 +341,7 @@ def test_shutdown_returns_the_job_and_cancels_async_code(app):
         (lambda: faults.in_order([1, 3, 2]), "2 comes after 3"),
     ],
 )
-def test_checks_of_lists_name_what_is_wrong(check, message):
+def test_list_assertion_helpers_name_the_offending_items(check, message):
     faults.each_once("ba", "ab")
     faults.at_least_once("aab", "ab")
     faults.no_orphans([1], [1, 2])
@@ -406,7 +406,7 @@ def test_stories_do_not_depend_on_the_hash_seed():
 
 
 @pytest.mark.slow
-def test_fakes_of_earlier_runs_are_refused():
+def test_try_faults_refuses_a_fake_service_object_that_an_earlier_run_already_used():
     bank = Bank()
 
     def scenario(world):

@@ -33,14 +33,14 @@ def test_lower_level_does_not_know_the_command(greet):
         decoded_at(3, greet("ann"))
 
 
-def test_lower_level_refuses_a_later_field_as_if_it_did_not_exist(greet):
+def test_level_refuses_a_field_that_was_added_in_a_later_level(greet):
     command = greet("ann", "why")
     with pytest.raises(BadCommand, match="Greet: has 2 fields, not 1 to 1"):
         decoded_at(4, command)
     assert decoded_at(5, command) == c.decode(c.encode(command)) == command
 
 
-def test_later_field_must_come_last_and_have_a_default():
+def test_field_added_in_a_later_level_must_come_last_and_have_a_default():
     class Misplaced(NamedTuple):
         later: Annotated[Name, c.FromLevel(5)] = ""
         name: Name = ""

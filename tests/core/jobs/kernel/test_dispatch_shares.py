@@ -129,7 +129,7 @@ def test_weights_and_slots_must_cover_every_queue(
         lone.do(Subscribe(("a", "b"), 2, *shares), session)
 
 
-def test_credit_stays_within_the_sum_of_the_weights() -> None:
+def test_scheduling_credits_of_weighted_queues_stay_bounded() -> None:
     shares = Shares("abc", (5, 3, 1), ())
     for round_number in range(200):
         shares.choose("abc" if round_number % 3 else "bc")

@@ -142,7 +142,9 @@ def measure(rounds: int, slots: int, is_restored: bool) -> tuple[int, int]:
 @pytest.mark.slow
 @pytest.mark.parametrize("is_restored", [False, True])
 @pytest.mark.parametrize(("slots", "bytes_max"), [(0, 385), (500, 500)], ids=["waiting", "succeeded"])
-def test_memory_of_a_job_with_200_bytes(isolated, slots: int, bytes_max: int, is_restored: bool) -> None:
+def test_job_with_200_bytes_of_arguments_stays_within_its_memory_budget(
+    isolated, slots: int, bytes_max: int, is_restored: bool
+) -> None:
     """Python's garbage collector must not have to visit the job, or its passes would grow with the
     store."""
 

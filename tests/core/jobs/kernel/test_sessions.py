@@ -73,7 +73,7 @@ def test_restarted_process_ends_its_older_sessions_at_once(lone: LoneStore) -> N
     assert (lone.state(job_id), lone.job(job_id).lost) == ("Enqueued", 1)
 
 
-def test_delayed_opening_ends_no_newer_session(lone: LoneStore) -> None:
+def test_delayed_open_session_command_does_not_end_a_newer_session(lone: LoneStore) -> None:
     """A delayed `OpenSession` of a dead process ended the session of the next one, and its jobs
     went to other workers while they ran. Outside a session nothing shows that a command is late,
     so a client replaces its older sessions from within the new one."""

@@ -185,7 +185,7 @@ def test_job_without_a_state_can_be_controlled(lone: LoneStore) -> None:
 # --- limits ---
 
 
-def test_limits_take_effect_through_the_log() -> None:
+def test_configured_store_limits_take_effect_only_through_a_log_entry() -> None:
     lone = LoneStore()
     wanted = StoreLimits(max_jobs=7)
     lone.store.wanted = lone.twin.wanted = wanted
@@ -212,7 +212,7 @@ def test_limits_out_of_bounds_are_refused(lone: LoneStore, values: tuple[int, ..
     assert lone.store.limits == with_defaults(DEFAULT_LIMITS)
 
 
-def test_limits_set_one_by_one_are_kept() -> None:
+def test_setting_one_store_limit_keeps_the_others() -> None:
     lone = LoneStore(StoreLimits(max_jobs=5))
     lone.store.wanted = lone.twin.wanted = None
     lone.do(SetLimits((None, None, 150)))

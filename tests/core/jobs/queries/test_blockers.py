@@ -91,7 +91,7 @@ def test_many_waits_of_a_durable_job_are_one_blocker_that_names_the_earliest(lon
     ]
 
 
-def test_job_of_the_storage_api_waits_for_its_program(lone):
+def test_job_created_by_the_storage_api_has_the_storage_api_blocker(lone):
     lone.do(c.CreateJob("own", "task", b"", "default", (), DAY_MS))
     assert codes(lone, "own") == ["storage_api"]
 

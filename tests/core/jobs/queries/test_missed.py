@@ -42,7 +42,7 @@ def test_closed_session_is_reported_as_closed(lone: LoneStore) -> None:
     assert missed_by(lone.store, session) == ApplyResult(notices=[Notice(session, "session_closed", ENDED)])
 
 
-def test_session_opened_later_in_the_log_gets_no_notice(lone: LoneStore) -> None:
+def test_lagging_member_does_not_report_a_newer_session_as_closed(lone: LoneStore) -> None:
     """A member that has just started or lags may not have applied the opening."""
     opened(lone, 1)
     behind = JobStore.restore(lone.store.snapshot().chunks(1000))

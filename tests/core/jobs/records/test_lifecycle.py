@@ -66,13 +66,13 @@ def test_illegal_transition_raises_an_assertion_error() -> None:
         enter(lone.store, lone.job(job_id), SUCCEEDED)
 
 
-def test_every_final_state_meets_a_continuation_condition_other_than_any() -> None:
+def test_every_final_state_meets_the_any_condition_and_a_more_specific_one() -> None:
     for state in ENDED:
         assert is_met("any", state)
         assert [on for on in CONDITIONS if on != "any" and is_met(on, state)]
 
 
-def test_conditions_stay_possible_until_a_final_state() -> None:
+def test_continuation_condition_becomes_impossible_only_in_a_final_state() -> None:
     for state in STATES:
         hopeless = [on for on in CONDITIONS if is_hopeless(on, state)]
         assert bool(hopeless) == (state in FINAL)

@@ -118,7 +118,7 @@ def test_schedule_that_a_wrong_clock_has_ended_continues_when_the_clock_is_corre
     assert slots(lone)
 
 
-def test_step_with_a_slot_after_the_end_date_has_no_effect():
+def test_schedule_advance_with_a_slot_after_the_end_date_has_no_effect():
     lone = declared(dated(0, 1000, misfire="all", **BY_INTERVAL))
     lone.advance(2 * SECOND)
     first = FIRST_WT + SECOND

@@ -215,7 +215,7 @@ def test_cancelled_run_is_always_followed_by_a_run_that_undoes_its_steps(report,
     assert flow.write("b#1") == "closing"
 
 
-def test_cancelling_a_batch_closes_its_durable_members():
+def test_cancelling_a_batch_wakes_its_durable_jobs_to_undo_their_steps():
     flow = Flow(queue="other")
     batch, (flow.id, plain), _ = flow.do(c.EnqueueBatch("b", (c.NewJob("flow"), CHILD)))
     flow.wait("sleep#1", "sleep", delay_ms=DAY)

@@ -85,7 +85,7 @@ def test_job_that_has_lost_a_worker_is_not_prefetched_again(lone):
         c.CloseSession(),
     ],
 )
-def test_nothing_is_prefetched_after(lone, change):
+def test_nothing_is_prefetched_if_the_same_entry_pauses_or_restricts_the_worker_or_queue(lone, change):
     worker = lone.worker()
     lone.enqueue(*[JOB] * 4)
     lone.entry((worker, THREE), (worker, change))
@@ -106,7 +106,7 @@ def test_prefetching_respects_the_weights_of_queues(lone):
     assert "".join(grant.queue for grant in lone.take_grants()) == "aabaaaba"
 
 
-def test_request_needs_a_session_and_level_5(lone):
+def test_prefetch_request_needs_a_session_and_level_5(lone):
     assert lone.reply(THREE)[1] == "no_session"
     old = LoneStore(level=4)
     assert old.reply(THREE, old.worker())[1] == "bad_command"

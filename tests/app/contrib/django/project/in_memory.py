@@ -98,7 +98,7 @@ def test_copy_of_a_task_keeps_its_options(quorker):
     assert (job.summary.priority, job.summary.queue, job.retry.max, job.timeout) == (3, "mail", 2, 30)
 
 
-def test_registered_task_has_the_options_that_a_view_would_give(quorker):
+def test_task_enqueued_through_the_app_has_the_options_of_the_django_task(quorker):
     """The command line and the dashboard enqueue through the registered task."""
     job = app.monitoring.job(app.tasks["store.tasks.echo"].enqueue(1).id)
     assert (job.summary.priority, job.retry.max, job.timeout) == (7, 0, 120)
@@ -192,7 +192,7 @@ def test_system_check_reports_wrong_options(options, said):
 # ---------------------------------------- the connection
 
 
-def test_missing_and_wrong_open_are_explained():
+def test_missing_or_invalid_open_option_is_explained():
     with backend_with(app="store.jobs:app"), pytest.raises(NotConnected, match='the option "open"'):
         app_echo.enqueue(1)
     with (
@@ -429,7 +429,7 @@ def test_enqueue_in_a_transaction_warns_once_unless_the_option_is_set(quorker, c
     assert caplog.text.count("index was enqueued inside a database transaction") == warnings
 
 
-def test_option_for_commits_is_a_boolean():
+def test_enqueue_on_commit_option_must_be_a_boolean():
     refusal = pytest.raises(
         InvalidTaskBackend, match="'enqueue_on_commit' is 'no', but must be True or False"
     )
@@ -447,7 +447,7 @@ class TestInsideDjangosTestCase(TestCase):
         with connections["default"].cursor() as cursor:
             assert cursor.execute("select 1").fetchone() == (1,)
 
-    def test_callbacks_of_the_default_database_enqueue_the_job(self):
+    def test_on_commit_callbacks_captured_by_a_django_test_enqueue_the_job(self):
         with app.testing() as quorker:
             with self.captureOnCommitCallbacks(execute=True), transaction.atomic():
                 enqueue_on_commit(echo, 1)

@@ -54,7 +54,8 @@ class Copy(NamedTuple):
 
 
 class Found(NamedTuple):
-    """Holds the newest records of some jobs. Unless `is_complete`, older ones did not fit."""
+    """Holds the newest records of some jobs. `is_complete` is false if older records were left out
+    to fit into one message."""
 
     records: Sequence[Record]
     is_complete: bool
@@ -89,12 +90,16 @@ class Archive:
         self._is_open = False
         self._deleted = 0
         self._is_stuck = False  # the queued records could not be written
-        self._stuck: dict[int, Record] = {}  # the unwritten records that the current `perform` may see
+        # The queued records that the latest `perform` failed to write. `find` still returns them.
+        self._stuck: dict[int, Record] = {}
         self._unwritten: deque[tuple[Sequence[Record], int]] = deque()
-        self._added_bytes = self._taken_bytes = 0  # two counters, so that only one thread writes each
+        # The difference is the size of the write queue. Each counter is changed by only one thread,
+        # so no lock is needed.
+        self._added_bytes = self._taken_bytes = 0
 
     def add(self, records: Sequence[Record]) -> None:
-        """Queue the records of one log entry. If the disk is too far behind, they become a gap."""
+        """Queue the records of one log entry. If too many bytes already wait to be written, the
+        records are dropped and become a gap."""
         if self._added_bytes - self._taken_bytes > UNWRITTEN_BYTES_MAX:
             self.trouble = "the disk was too slow"
             return
@@ -114,9 +119,10 @@ class Archive:
         return without(((forgotten + 1, last + 1),), union([*queued, *self.covered]))
 
     def perform(self, work: Callable[[Archive], T], as_of: int = INT64_MAX, deleted: int = 0) -> T:
-        """Write the queued records up to number `as_of`, and then call `work`. So a read still
-        finds a job that has returned to memory since the caller looked there. The records up to
-        number `deleted` are removed first, so that no call sees them.
+        """Write the queued records up to number `as_of`, and then call `work`. Later records stay
+        queued, because one of them may remove the record of a job that returned to memory after the
+        caller looked there, and `work` must still find that job. The records up to number `deleted`
+        are removed first, so that no call sees them.
 
         Raises `HistoryUnavailable`. A damaged database is replaced, which turns all of it into a
         gap.
@@ -134,7 +140,8 @@ class Archive:
             raise
 
     def _prepare(self, deleted: int) -> None:
-        """Open the database, and catch up on a deletion of the history."""
+        """Open the database, and remove the records up to number `deleted` if that is still to
+        do."""
         try:
             if not self._is_open:
                 self.covered, self._is_open = self.database.covered(), True
@@ -185,7 +192,8 @@ class Archive:
         self._taken_bytes += total
 
     def store(self, copy: Copy) -> None:
-        """Store the records that are new here. Replaying the log thus revives no removed record."""
+        """Store the records whose numbers are not yet `covered`. Skipping the others keeps a replay
+        of the log from bringing back records that were removed."""
         records, wanted = copy.without(self.covered)
         if not wanted:
             return
@@ -202,8 +210,8 @@ class Archive:
         self.has_removed |= bool(removed)
 
     def sync(self) -> None:
-        """Make the history durable. Call this before a snapshot replaces the log that made it.
-        It also erases what is left of removed records in the files."""
+        """Make the history durable. Call this before a snapshot replaces the log entries that
+        produced the records. It also erases what is left of removed records in the files."""
         self.database.sync()
         self.has_removed = False
 
@@ -217,7 +225,8 @@ class Archive:
         return records
 
     def uncover(self, numbers: Sequence[int]) -> None:
-        """Turn these records into a gap."""
+        """Remove these records and mark their numbers as missing, so that they are copied again
+        from another member."""
         self._write((), numbers, without(self.covered, ranges_of(numbers)))
 
     def find(self, job_ids: Sequence[str]) -> Found:
@@ -233,7 +242,8 @@ class Archive:
         return Found(sorted(records), len(hits) == len(found) and len(stored) <= COPY_RECORDS)
 
     def copy(self, wanted: Ranges) -> Copy:
-        """Return the first part of what this member has of these ranges."""
+        """Return the first of this member's records in the `wanted` ranges, as many as fit into one
+        message."""
         available = without(wanted, without(wanted, self.covered))
         if not available:
             return Copy((), ())
@@ -263,7 +273,9 @@ class Archive:
                 )
         surplus = sum(group.size for group in groups) - max_bytes
         if surplus > 0 and (hits := up_to_bytes(database.scan(RecordScan("number", REMOVED_MAX)), surplus)):
-            older = 1, hits[-1].number  # older records that are missing would not fit either
+            # Mark all older numbers as covered. Otherwise this member would copy the ones it lacks
+            # from other members, only to remove them again because of the size limit.
+            older = 1, hits[-1].number
             self._write((), [hit.number for hit in hits], union([older, *self.covered]))
             has_more |= len(hits) == REMOVED_MAX
         self.next_expiry_lt = next(

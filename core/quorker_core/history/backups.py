@@ -45,7 +45,8 @@ class HistoryCopy:
                 self._kept_bytes += size_of(found[number])
 
     def next_part(self, archive: Archive) -> Copy:
-        """Return the next part, which covers nothing at the end."""
+        """Return the next part of the copy. Once the copy is complete, the part's `covered` is
+        empty."""
         records, bytes_left = list[Record](), self._kept_bytes - COPY_BYTES
         while self._kept and self._kept_bytes > bytes_left:
             records.append(self._kept.popleft())
@@ -56,7 +57,7 @@ class HistoryCopy:
 
 
 def parts_of(archive: Archive) -> Iterator[Copy]:
-    """Yield all of an archive that does not change."""
+    """Yield a whole archive in parts. The archive must not change meanwhile."""
     copy = HistoryCopy()
     while (part := copy.next_part(archive)).covered:
         yield part
@@ -66,7 +67,8 @@ def store_up_to(archive: Archive, parts: Iterable[Copy], last: int) -> None:
     """Store the records up to number `last`. The jobs of later records are still in the restored
     store, which will use these numbers again.
 
-    Parts from a later moment lack the jobs that have returned to memory since. These become a gap.
+    If the parts were copied later than the store, they lack the jobs that returned to memory in
+    between. The records of those jobs become a gap.
     """
     returned = list[int]()
     for part in parts:
@@ -77,8 +79,9 @@ def store_up_to(archive: Archive, parts: Iterable[Copy], last: int) -> None:
 
 
 def foreign_test(tables: Tables) -> Callable[[Record], bool]:
-    """Return a function that says whether the store, as it is now, cannot have made a record whose
-    number it has used. It finds many records of other clusters, but not all."""
+    """Return a function that says whether a record contradicts the current store, and so comes from
+    another cluster. It checks only record numbers that the store has used, and detects many foreign
+    records, but not all."""
     last, order, future_token = tables.history.last, tables.order, tables.first_future_token
 
     def is_foreign(record: Record) -> bool:

@@ -58,7 +58,7 @@ class Database(Protocol):
     """Stores records. Every method may block, and may raise `HistoryUnavailable`."""
 
     def covered(self) -> Ranges:
-        """Return the ranges of the last `write`."""
+        """Return the ranges of record numbers that were passed to the last `write`."""
         ...
 
     def write(self, records: Sequence[Record], removed: Sequence[int], covered: Ranges) -> None:

@@ -142,7 +142,7 @@ def _tasks(tables: Tables, name: str, args: Fields) -> Read:
 
 
 def _groups(archive: Archive) -> list[Group]:
-    """Return the groups of jobs, without that of the tombstones."""
+    """Return the counts of records by state, task and queue, leaving out tombstones."""
     return [group for group in archive.database.groups() if group.state]
 
 
@@ -227,7 +227,8 @@ def _search(tables: Tables, name: str, args: Fields) -> Read | None:
 
 
 def _candidates(tables: Tables, rows: Iterable[tuple[int, str]]) -> tuple[dict[int, Job], int]:
-    """Return jobs by position, and the position at which they became too large, or 0."""
+    """Load the jobs of `rows` until their total size exceeds `EXAMINED_BYTES_MAX`. Return them by
+    position, and the position at which loading stopped, or 0 if the limit was not exceeded."""
     jobs, size = dict[int, Job](), 0
     for position, job_id in rows:
         jobs[position] = tables.jobs[job_id]

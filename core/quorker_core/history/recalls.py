@@ -23,16 +23,19 @@ class Recall:
         self.job_ids = [job_id for job_id in deferred.job_ids if job_id not in tables.jobs]
         self._deferred = deferred
         self._as_of, self._lt = tables.history.last, tables.lt
-        # A member whose history has a gap may still hold these replaced records.
+        # These records are outdated, but a member that missed their tombstones may still return
+        # them.
         self._replaced = frozenset(tables.history.recalled)
 
     def can_use(self, results: Sequence[Found]) -> bool:
-        """Return whether results that are shared with other recalls bring this one further."""
+        """Return whether a lookup that was shared with other recalls is useful for this recall: it
+        is complete, or it found at least one of this recall's jobs."""
         return all(found.is_complete for found in results) or bool(self._current(results))
 
     def command(self, results: Sequence[Found]) -> RecallJobs:
-        """Return the command to submit. If not all records fit, the store defers again. If even the
-        deferred command does not fit, it is applied when its client repeats it."""
+        """Return the command to submit. If not all records fit, the store defers the client's
+        command again. If the client's command itself does not fit, it is left out, and is applied
+        when the client repeats it."""
         deferred, current = self._deferred, self._current(results)
         is_complete = all(found.is_complete for found in results)
         if not self.can_use(results):

@@ -166,8 +166,8 @@ def _removable(tables: Tables, rows: Iterable[Expiry], needed: Collection[str]) 
 
 
 def _deleted_behind(tables: Tables, examined: int) -> Iterator[Expiry]:
-    """Yield deleted jobs beyond the examined rows. Without this, jobs within the minimum retention
-    would hide them, and deleting would not free a full store."""
+    """Yield deleted jobs that come after the first `examined` rows of the retention index. Those
+    rows may all be too recent to evict, and deleting jobs must still free a full store."""
     index = tables.index
     first_hidden = next(islice(index.retention, examined, None), None)
     if first_hidden is None:
@@ -180,7 +180,8 @@ def _deleted_behind(tables: Tables, examined: int) -> Iterator[Expiry]:
 
 
 def _surplus_of_failed(tables: Tables, examined: int, needed: Collection[str]) -> Iterator[Job]:
-    """Yield the failed jobs beyond half of the store, each from the queue that then has most."""
+    """Yield failed jobs to evict until they fill only half of the store. Each is taken from the
+    queue that has the most failed jobs left."""
     capacity = tables.limits.max_jobs
     if tables.state_bytes >= tables.limits.max_state_bytes:
         capacity = min(capacity, len(tables.jobs))
@@ -208,8 +209,9 @@ def least_retention_ms(tables: Tables) -> int:
 
 
 def note_age(tables: Tables, lt: int, former_lt: int) -> None:
-    """Note the running number at the start of an entry. The first item of `ages` is one
-    minimum retention old, so jobs that ended up to its number may be evicted."""
+    """Add a sample of (log time, running number) to `ages` if one is due, and drop outdated
+    samples. Once the first sample is older than the minimum retention, the jobs that ended up to
+    its running number may be evicted."""
     least_ms, ages = least_retention_ms(tables), tables.ages
     if not least_ms:
         tables.ages = []

@@ -1,7 +1,8 @@
 """Lists jobs by state, task, tag and batch, and protects the jobs that something still reads.
 
 The lists follow from the jobs, so snapshots leave them out. They are updated when somebody reads
-them, or when many jobs have changed, so a job that runs at once is listed only where it ends.
+them, or when many jobs have changed, so a job that finishes quickly is usually listed only once,
+under its final state.
 """
 
 from __future__ import annotations

@@ -102,8 +102,8 @@ def due_commands(
 
 
 def _limits_to_set(tables: Tables, wanted: StoreLimits | None) -> StoreLimits | None:
-    """Return the limits that this leader wants, as far as the level knows them, or None if they
-    already apply."""
+    """Return the limits that this leader should propose, or None if they already apply.
+    `untaken_ms` stays 0 at a level that does not support it."""
     if wanted is None:
         return None
     now = tables.limits

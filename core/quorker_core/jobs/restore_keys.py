@@ -5,4 +5,4 @@ from __future__ import annotations
 from typing import Final
 
 RESTORE_KEY: Final = "quorker:restore"  # has the fields of `RestoreMark`
-LARGE_VALUES_KEY: Final = "quorker:large-values"  # names the directory that this cluster owns
+LARGE_VALUES_KEY: Final = "quorker:large-values"  # names this cluster's directory for large values

@@ -134,7 +134,7 @@ class JobStore(Tables):
 
     def undo_start(self, job: Job, lease: Lease) -> None:
         if self.steps.has_started(job.id):
-            return  # The job may have run steps, so it must not expire.
+            return  # The durable job may have run steps, so it does not get its start deadline back.
         self.start_by.put(job.id, lease.start_by_wt)
         if lease.had_key:
             unique_keys.retake_key(self, job)

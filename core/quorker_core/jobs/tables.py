@@ -115,7 +115,8 @@ class Tables(KernelStore):
         self.queues.taken_in_turn = outcome.taken_in_turn
         self.prefetches: dict[int, PrefetchJobs] = {}  # by session
         self.not_on_disk = _NO_JOBS  # the jobs that a recall did not find
-        # Routing remembers these during dispatch, in which no worker gains a task or a slot.
+        # Caches of `workers/routing.py`. They stay valid during dispatch, because no worker gains a
+        # task or a slot then.
         self.running_a_suspect: set[int] = set()
         self.fitting: dict[object, Line[int]] = {}
         self.served: dict[tuple[str, str], bool] = {}

@@ -1,1 +1,1 @@
-"""Groups jobs into batches, whose callbacks wait until all members have ended."""
+"""Groups jobs into batches, whose callbacks wait until all jobs of the batch have ended."""

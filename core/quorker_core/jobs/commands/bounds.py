@@ -49,7 +49,8 @@ TASK_NAMES_MAX: Final = 500
 TASK_NAMES_CHARS_MAX: Final = 16 * 1024
 WEIGHT_MAX: Final = 1000
 START_LIMIT_MAX: Final = 1_000_000
-RATE_MS_MAX: Final = 31 * 24 * 3600 * 1000  # an idle key is kept at most this long
+# The longest period of a rate limit. This bounds how long an idle limit key stays in the store.
+RATE_MS_MAX: Final = 31 * 24 * 3600 * 1000
 BURST_MAX: Final = 10_000
 WIDE_PAYLOAD_MAX: Final = 1024 * 1024  # the documented limit of arguments and results
 WIDE_VALUE_MAX: Final = WIDE_PAYLOAD_MAX + 64 * 1024  # leaves room for a Celery or Dramatiq envelope

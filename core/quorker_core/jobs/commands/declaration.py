@@ -1,4 +1,4 @@
-"""Declares commands: `@declare` states everything that clients and members need to know of one.
+"""Declares commands: `@declare` states everything that clients and members need to know about them.
 
     @declare(101, level=4)
     class EditJob(Command):

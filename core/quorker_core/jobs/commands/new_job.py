@@ -123,7 +123,8 @@ def retention_from_wire(value: object) -> int | RetentionByEnd:
 
 
 def start_options_from_wire(value: object) -> StartOptions:
-    """Decode `StartOptions`. Raises `BadCommand` unless a key goes with a limit, rate or order."""
+    """Decode `StartOptions`. Raises `BadCommand` if a key has no limit, rate or order, or if one of
+    those has no key."""
     options = from_wire(StartOptions, bounds.array("start rules", value))
     if bool(options.key) != bool(options.limit or options.rate or options.ordered):
         bounds.refuse("limit key", "goes with a limit or a rate, and they with it")

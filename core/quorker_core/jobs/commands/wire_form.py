@@ -177,6 +177,7 @@ def fields_to_wire(values: Sequence[object], defaults: Sequence[object]) -> Wire
 
 def _nested_to_wire(value: object) -> object:
     if type(value) is not tuple:
-        return value if isinstance(value, bytes) else to_wire(value)  # It may be a subclass of bytes.
+        # `isinstance` also accepts subclasses of bytes.
+        return value if isinstance(value, bytes) else to_wire(value)
     items: tuple[object, ...] = value  # pyright: ignore[reportUnknownVariableType]  # the element type is unknown
     return [item if type(item) in _SCALARS else _nested_to_wire(item) for item in items]

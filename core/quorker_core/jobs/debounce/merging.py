@@ -2,7 +2,7 @@
 
 If there is no such job, or merging would overtake other jobs of an ordered key, the enqueue creates
 a job. Either way, a run with the newest arguments is still to come. Debounced jobs and other unique
-jobs never stand for each other, even if they have the same key.
+jobs are never treated as duplicates of each other, even if they have the same key.
 
 Level 5 knows only the holder of the unique key: `can_merge` and `are_mergeable` are its rules.
 """

@@ -38,7 +38,7 @@ class DebouncedJobs(Table):
         self.rows: OrderedRows[tuple[Kind, int, str]] = OrderedRows()
 
     def follow(self, old: Job | None, new: Job | None) -> None:
-        """Follow a debounced job that was created, changed or removed."""
+        """Update the index for a debounced job that was created, changed or removed."""
         job = new or old
         if job is not None and (kind := kind_of(job.spec)):
             self.rows.toggle((kind, -job.created, job.id), was=_waits(old), now=_waits(new))

@@ -27,7 +27,8 @@ from quorker_core.jobs.tables import Tables
 MOVE_EVERY: Final = 256  # move jobs each time the running number has risen this much (about 4 per job)
 MOVED_BYTES_MAX: Final = 16 << 20  # bytes of jobs that one log entry moves to disk
 CROWDED_BYTES: Final = 64 << 20
-CROWDED_JOBS: Final = 100  # finished jobs that stay in memory while jobs take `CROWDED_BYTES`
+# At most this many finished jobs stay in memory while all jobs together exceed `CROWDED_BYTES`.
+CROWDED_JOBS: Final = 100
 DURABLE_BYTES_MAX: Final = 1 << 20  # limit for a job with its steps: half of what `RecallJobs` can carry
 RULES_MAX: Final = 1000
 
@@ -65,7 +66,8 @@ def move_surplus(tables: Tables, most: int) -> None:
 
 
 def _may_move(tables: Tables, job: Job) -> bool:
-    """Return whether no handler will need this job unless a command names it."""
+    """Return whether the job may move to disk. It must stay in memory if anything there still
+    refers to it, because only jobs that a command needs are recalled."""
     index, job_id, unique = tables.index, job.id, tables.unique_keys.get(job.spec.unique_key)
     is_needed = (
         job_id in tables.continuations.children

@@ -35,7 +35,8 @@ class HistoryState(Table):
         self.resting_lt = 0  # the cursor does not restart before this log time, so recalled jobs stay
         self.states: set[str] = set()  # the states of the jobs that have moved to disk
         self.rules: dict[tuple[str, str], RetentionRule] = {}  # by scope and name
-        self.recalled: dict[int, int] = {}  # the latest tombstones, by the record that they replace
+        # For the latest recalls, this maps the number of the job's record to that of its tombstone.
+        self.recalled: dict[int, int] = {}
         self._is_kept = True
 
     @property
@@ -49,7 +50,7 @@ class HistoryState(Table):
 
     def assume_empty(self) -> None:
         """Never defer a command. This is for simulated clusters whose members discard the records.
-        Snapshots do not include it, so call it on every store that applies their log."""
+        Snapshots do not include this setting, so call it on every store that applies their log."""
         self._is_kept = False
 
     def keep_ms(self, task: str, queue: str) -> int:

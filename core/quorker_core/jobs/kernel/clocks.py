@@ -25,8 +25,8 @@ def due_data(kernel: Kernel, due_wt: int, delay_ms: int | None) -> StateData:
 
 
 def set_back_ms(kernel: Kernel, lt: int, wt: int) -> int:
-    """Return by how much the leader's clock was set back since the last entry; 0 for the usual
-    error."""
+    """Return by how much the leader's clock was set back since the last entry, or 0 if that is no
+    more than `CLOCK_ERROR_MS`."""
     if not kernel.at_level.follows_clock:
         return 0
     by_ms = kernel.wt + max(0, lt - kernel.lt) - wt

@@ -149,8 +149,8 @@ def hand_over(kernel: Kernel, session: Session, queue_name: str, jobs: Sequence[
 
 
 def _take_followers(kernel: Kernel, session: Session, queue: Queue, first: Job) -> list[Job]:
-    """Take the jobs that this session would get right after `first`, to grant them together. Start
-    rules end the run, because each start can change which job is next."""
+    """Take the jobs that this session would get right after `first`, to grant them together. Stop
+    at a job with start options, because starting it can change which job is next."""
     most = min(session.slots - session.busy - 1, kernel.tokens_left - 1, kernel.takes_left)
     if most <= 0 or not queue.length or queue.limited or first.spec.start or first.lost:
         return []
@@ -187,7 +187,8 @@ def take_next(kernel: Kernel, queue: Queue) -> Job | None:
 def _pop_job(kernel: Kernel, queue: Queue) -> Job | None:
     """Remove the next entry of a queue, and return its job if there is one."""
     job_id = kernel.queues.pop_next(queue)
-    if job_id == NO_ENTRY:  # Spending tokens bounds how often this happens in one entry.
+    if job_id == NO_ENTRY:
+        # The queue was only rearranged. Using up tokens limits how often one log entry can do that.
         kernel.next_tokens(min(TOKENS_PER_EMPTY_POP, kernel.tokens_left))
         return None
     kernel.takes_left -= 1

@@ -27,8 +27,8 @@ def enqueue_jobs(kernel: Kernel, command: EnqueueJobs) -> Reply:
 
 
 def create_all(kernel: Kernel, specs: tuple[NewJob, ...]) -> tuple[str, ...]:
-    """Create admitted jobs, and return their ids. Consecutive jobs with the same placement are
-    created together."""
+    """Create admitted jobs, and return their ids. Consecutive jobs with the same placement (the
+    fields in `placement_of`) are created together."""
     ids: list[str] = []
     for _, neighbours in groupby(specs, placement_of):
         alike = [*neighbours]

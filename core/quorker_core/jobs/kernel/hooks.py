@@ -29,14 +29,16 @@ class Hooks:
     # --- a log entry ---
 
     def before_commands(self, lt: int, former_lt: int, back_ms: int) -> None:
-        """Let features react to the clocks. The entry has the log time `lt`, and says that the wall
-        clock was set back by `back_ms`."""
+        """Update the state that depends on time, such as rate limits and schedules, before an
+        entry's commands are applied. `lt` is the entry's log time, and `former_lt` is the store's
+        log time before the entry. `back_ms` is how far the wall clock was set back, or 0."""
 
     def before_dispatch(self) -> None:
         """Enqueue the jobs that the entry's commands have released."""
 
     def after_dispatch(self, former_order: int) -> None:
-        """Finish an entry that began at the running number `former_order`."""
+        """Do the last work of a log entry, such as prefetching and moving finished jobs to disk.
+        `former_order` is the value that the running number `order` had before the entry."""
 
     # --- enqueue ---
 
@@ -45,7 +47,8 @@ class Hooks:
         return None
 
     def divert_creation(self, specs: Sequence[NewJob], ids: list[str]) -> bool:
-        """Create jobs with the same options, and append their ids to those of the command."""
+        """Optionally create these jobs in place of the kernel, and append their ids to `ids`.
+        Return whether they were created. The jobs have the same `placement_of`."""
         return False
 
     # --- dispatch ---
@@ -71,12 +74,13 @@ class Hooks:
     # --- the end of a lease ---
 
     def divert_end(self, job: Job, failure: StateData = (), *, will_retry: bool = False) -> str:
-        """Give a watched job another state than its report leads to. Return the state to tell the
-        worker, or "" to leave the job to the kernel."""
+        """Optionally override the success or failure that a worker reported for a job in `watched`.
+        Return the state to tell the worker, or "" to leave the job to the kernel."""
         return ""
 
     def divert_return(self, lease: Lease, reason: str, *, lost: bool) -> bool:
-        """End a lease that was released or lost."""
+        """Optionally end a released or lost lease in place of the kernel. Return whether it was
+        ended."""
         return False
 
     def undo_start(self, job: Job, lease: Lease) -> None:
@@ -88,8 +92,10 @@ class Hooks:
     # --- a change of state ---
 
     def keep_ms(self, spec: NewJob, state: str, own_ms: int, default_ms: int) -> int | None:
-        """Return how long a job that ends is kept, or None for as long as it has this state."""
+        """Return how long to keep a job that ends in `state`, or None to keep it until its state
+        changes."""
         return own_ms or default_ms
 
     def on_state_change(self, job: Job, before: str, after: str) -> None:
-        """Follow a job that has ended, has been restarted, or has start options."""
+        """Update the features' tables after a job has changed its state. This is called only if the
+        job has ended, has been restarted, or has start options."""

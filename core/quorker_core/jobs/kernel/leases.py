@@ -83,7 +83,7 @@ def lose(kernel: Kernel, lease: Lease, reason: str) -> None:
 
 def survives_loss(kernel: Kernel, job: Job, reason: str) -> bool:
     """Note a lost delivery, and return whether the job may run again. A job that has lost too many
-    may be crashing its workers, so it is quarantined."""
+    deliveries may be crashing its workers, so it is quarantined."""
     kernel.failed_attempts.append((job, "lost"))
     lost = job.lost + 1
     if lost < kernel.limits.max_lost_deliveries:

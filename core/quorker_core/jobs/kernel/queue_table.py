@@ -36,7 +36,7 @@ class PriorityLevel:
     __slots__ = ("back", "front")
 
     def __init__(self) -> None:
-        self.front: dict[int, str] = {}  # negative positions, the newest is the head
+        self.front: dict[int, str] = {}  # by negative position; the job added last starts first
         self.back = OrderedIds()
 
     def __len__(self) -> int:

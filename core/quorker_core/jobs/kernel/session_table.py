@@ -82,7 +82,8 @@ class Sessions(dict[int, Session], Table):
         return None
 
     def timed_out(self, lt: int, limit: int) -> list[int]:
-        """Return the ids of sessions that are over at `lt`, with about `limit` leases in all."""
+        """Return the ids of up to `limit` sessions that have expired at log time `lt`. The list
+        ends early once its sessions hold more than `limit` leases."""
         due: list[int] = []
         leases = 0
         while (

@@ -1,7 +1,8 @@
 """Opens, renews and subscribes sessions, and releases what they hold when they end.
 
-A session is the numbered commands of a client and its heartbeat. It ends when it is closed (its
-jobs are released), replaced by a restarted process, or expired (its deliveries were lost).
+A session tracks a client's numbered commands, and whether the client is alive. It ends when it is
+closed (its jobs are released), replaced by a restarted process, or expired (its deliveries were
+lost).
 """
 
 from __future__ import annotations

@@ -28,7 +28,7 @@ FOOTER_BYTES: Final = 4 + 8 + 32
 CHUNK_BYTES: Final = 65536
 ROWS_AT_ONCE: Final = 16  # kept small, because a single row may be large
 ROW_ITEMS_MAX: Final = 2**20
-TEXT_BYTES_MAX: Final = 2**23  # a character can take four bytes
+TEXT_BYTES_MAX: Final = 2**23  # limit for one string in a snapshot, at up to 4 bytes per character
 
 
 class BadSnapshot(CorruptionError):

@@ -37,7 +37,7 @@ class Kernel(Hooks):
         self.chain = b""  # the digest of all applied entries
         self.lt = self.wt = 0
         self.order = 0  # the running number, which sorts changes, queue entries and turns
-        self.ages: list[tuple[int, int]] = []  # the running number at some log times
+        self.ages: list[tuple[int, int]] = []  # samples of (log time, `order`), to tell how old a job is
 
         self.all_tables: list[Table] = []
         self.create_tables()
@@ -128,7 +128,7 @@ class Kernel(Hooks):
         return range(self._token - count + 1, self._token + 1)
 
     def has_come_to(self, token: int) -> bool:
-        """Return whether the log entry that made this token, or would have, has been applied."""
+        """Return whether the log entry whose index is encoded in this token has been applied."""
         return token < self.first_future_token
 
     @property
@@ -140,7 +140,8 @@ class Kernel(Hooks):
         return self.order
 
     def next_orders(self, count: int, stride: int) -> range:
-        """Take `count` running numbers that are `stride` apart, and the numbers between them."""
+        """Return `count` new running numbers that are `stride` apart. The numbers between them are
+        used up, too."""
         orders = range(self.order + 1, self.order + 1 + count * stride, stride)
         self.order = orders[-1]
         return orders

@@ -1,7 +1,7 @@
 """Applies log entries: turns their bytes into replies and notices, in the same way on every member.
 
-`apply` is total: meaningless bytes have no effect, a bad command is refused, and neither affects
-other commands. A command is refused before it changes anything, or carried out as a whole.
+`apply` accepts any input: meaningless bytes have no effect, a bad command is refused, and neither
+affects other commands. A command is refused before it changes anything, or carried out as a whole.
 """
 
 from __future__ import annotations

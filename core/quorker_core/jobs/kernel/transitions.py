@@ -169,7 +169,7 @@ def with_state(kernel: Kernel, job: Job, record: StateRecord) -> tuple[States, i
 
 
 def _newest(kernel: Kernel, states: States, size: int) -> tuple[States, int]:
-    """Drop the states that a job has too many, and subtract them from its size."""
+    """Return the newest `states_max` states, and the job's size without the older ones."""
     surplus = max(0, len(states) - kernel.limits.states_max)
     return states[surplus:], size - sum(state_size(kernel.jobs.weights, old) for old in states[:surplus])
 

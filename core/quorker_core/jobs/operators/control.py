@@ -82,7 +82,9 @@ def _delete(tables: Tables, jobs: Sequence[Job], reason: str) -> None:
         data.append((("start_by_wt", start_by_wt),) if start_by_wt else ())
         if job.id in tables.steps:
             data[-1] += deletion_data(tables, job)
-        withdraw(tables, job, "deleted")  # freeing a slot may take a running number too
+        # Freeing the job's slot may use a running number, so the job takes its own number right
+        # afterwards.
+        withdraw(tables, job, "deleted")
         orders.append(tables.next_order())
     for job in enter_all(tables, jobs, DELETED, reason, data, orders):
         if job.id in tables.steps and has_cancelled_children(job):

@@ -1,8 +1,8 @@
 """Lets a job wait for the end of another job or of a batch.
 
 A continuation is released when that end meets its condition, and deleted when that has become
-impossible. One entry resolves a bounded number of continuations. `unresolved` has the parents of
-the others, so no crash loses one.
+impossible. One entry resolves a bounded number of continuations. The parents of the remaining ones
+stay in the replicated table `unresolved`, so later entries continue the work, even after a crash.
 """
 
 from __future__ import annotations

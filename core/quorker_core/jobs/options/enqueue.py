@@ -61,7 +61,9 @@ def make_jobs(tables: Tables, jobs: tuple[NewJob, ...]) -> tuple[str, ...]:
 
 def create_with_options(tables: Tables, specs: Sequence[NewJob], ids: list[str]) -> None:
     """Create jobs with the same placement, and append their ids to `ids`."""
-    if specs[0].unique_key or specs[0].parent_id:  # Each job depends on those before it.
+    # Jobs with a unique key or a parent are created one by one, because each may share its key with
+    # an earlier one or wait for it.
+    if specs[0].unique_key or specs[0].parent_id:
         for spec in specs:
             ids.append(make(tables, spec, ids))
     else:
@@ -87,7 +89,7 @@ def make(tables: Tables, spec: NewJob, made: Sequence[str] = ()) -> str:
 
 def _create(tables: Tables, specs: Sequence[NewJob], made: Sequence[str]) -> list[str]:
     """Create jobs with the same placement, and return their ids. A job with a unique key or a
-    parent comes alone."""
+    parent must be the only one in `specs`."""
     spec, ids = specs[0], tables.new_job_ids(len(specs))
     if spec.unique_key and spec.unique_key not in tables.unique_keys:
         tables.unique_keys.add(

@@ -168,11 +168,12 @@ class Continuations(Table):
         self._listings = listings
         self.children: dict[str, dict[str, int]] = {}
         self.deleted_children: dict[str, set[str]] = {}
-        # Counts the pins on parents until `keep_parents` is called.
+        # Counts the continuations that may read each parent. `keep_parents` turns these counts into
+        # pins, which protect the parents from eviction, and sets this to None.
         self._readers: Counter[str] | None = Counter()
 
     def follow(self, parent_id: str, old: Job | None, new: Job | None) -> None:
-        """Follow a continuation that was created, changed or removed."""
+        """Update the index for a continuation that was created, changed or removed."""
         if old and new and old.order == new.order:
             return
         if old and _awaits_parent(old):

@@ -46,7 +46,8 @@ def is_taken(tables: Tables, key: str) -> bool:
 
 
 def holder_for(tables: Tables, spec: NewJob) -> str | None:
-    """Return the existing job that stands for a new job with a unique key, or None."""
+    """Return the id of the existing job to use instead of creating this job with a unique key, or
+    None."""
     if not tables.at_level.separates_debounces:
         job_id = tables.unique_keys[spec.unique_key].job_id if is_taken(tables, spec.unique_key) else None
         is_apart = job_id and debounce.is_debounced(spec) and not debounce.can_merge(tables, job_id, spec)

@@ -96,7 +96,9 @@ def _limit_key(tables: Tables, entry: QueueEntry) -> Iterator[BlockerRow]:
     for waiting in (own, limit_queue.entries[first[1]] if first else own):
         code = limiter.refusal(waiting.limit, waiting.has_rate)
         if code == "concurrency" and own.is_behind:
-            return  # The running job is the earlier job of the ordered key.
+            # The limit is taken by the earlier job of the ordered key, which is reported as a
+            # separate blocker.
+            return
         if code:
             limit = limiter.rule.concurrency or waiting.limit
             until_wt = wall_time_at(tables, limiter.due_lt) if code == "rate" else 0
@@ -155,7 +157,8 @@ def _busy_workers(queue: Queue, workers: list[Session]) -> Iterator[BlockerRow]:
 
 
 def _of_scheduled_job(tables: Tables, job: Job) -> list[BlockerRow]:
-    """Return the job's delay, unless the store has only postponed it for want of a worker."""
+    """Return the blockers of a scheduled job. Its delay is not among them if the store postponed
+    the job only because no worker can run it."""
     reason, queue_name = job.current.reason if job.current else "", job.spec.queue
     missing = [*_missing_worker(tables, job, queue_name, _workers_of(tables, queue_name))]
     if missing and reason == NO_WORKER:

@@ -151,7 +151,8 @@ def wall_time_at(tables: Tables, lt: int) -> int:
 def job_journal(
     tables: Tables, job_id: AnyJobId, after: Annotated[int, bounds.whole("after", 0, bounds.INT64_MAX)] = 0
 ) -> JobLogRow | None:
-    """Return the log of a job from the line above `after`, or None if the job is missing."""
+    """Return a job's progress and its log lines with numbers greater than `after`, or None if the
+    job is missing."""
     found = tables.jobs.get(job_id)
     if found is None:
         return None

@@ -561,7 +561,8 @@ class HeldKeyRow(ReplyRow):
 
 
 class BorrowerRow(ReplyRow):
-    """Has the job to name in `LendPlace` now, if any. Unless `can_lend`, there will be none."""
+    """Names the job that could start now through `LendPlace`, if any. If `can_lend` is false, there
+    will never be such a job, so the caller can stop asking."""
 
     can_lend: bool
     job_id: str | None

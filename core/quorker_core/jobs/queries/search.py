@@ -31,7 +31,9 @@ NEEDLE_BYTES_MAX: Final = 1024
 SAMPLE_MAX: Final = 2_000
 CREATED: Final = "created"
 CHANGED: Final = "changed"
-MATCHED_TASKS_MAX: Final = 1_000  # with more tasks, a pattern is compared with the examined jobs only
+# If the store has more tasks than this, a search for a task pattern does not use the task index,
+# and matches the pattern against each job that it examines.
+MATCHED_TASKS_MAX: Final = 1_000
 VALUES_MAX: Final = 500
 SHARES: Final = (("p50", 50), ("p90", 90), ("p95", 95), ("p99", 99), ("max", 100))
 
@@ -100,8 +102,8 @@ class Wanted(NamedTuple):
         return not self.error or self.error.casefold() in ": ".join(last_error(job) or ()).casefold()
 
     def wants_only_newer_than(self, job: Job, by: str) -> bool:
-        """Return whether this job is too old to match, and with it all that follow in the order
-        `by`."""
+        """Return whether this job is too old to match. If so, all later jobs in the sort order `by`
+        are too old as well."""
         if by == CREATED:
             return self.created_from is not None and job.created_wt < self.created_from
         since_wt = max(self.created_from or 0, self.changed_from or 0)

@@ -2,8 +2,8 @@
 
 As Python objects, a job takes 1 to 2 KB, and the garbage collector has to visit them. So only the
 jobs that run or have changed recently are kept as objects. `pack` encodes the others as bytes, with
-a reference to the options that they share, and reading such a job decodes it. When a member packs
-is its own business: callers always get an equal `Job`.
+a reference to the options that they share, and reading such a job decodes it. Members may pack at
+different times, because callers get an equal `Job` either way.
 """
 
 from __future__ import annotations

@@ -187,8 +187,9 @@ STARTED: Final = -2
 
 
 def could_start_wt(job: Job, at: int = STILL_WAITING) -> int:
-    """Return since when a job could start, including the time in which no worker had its task. `at`
-    is the index of the state in which it waits (STILL_WAITING) or has waited (STARTED)."""
+    """Return the wall time at which a job became ready to start. Time spent postponed because no
+    worker had its task counts as ready. `at` is the index of the state in which it waits
+    (STILL_WAITING) or has waited (STARTED)."""
     states = job.states
     behind = len(states) + at
     if behind < 0:

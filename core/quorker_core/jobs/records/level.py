@@ -24,7 +24,7 @@ class Level:
     commands: Mapping[int, type[Command]]  # by wire number
     handlers: Mapping[int, Callable[..., Reply]]  # by wire number
     decode: Decode  # checks a command against the level's bounds
-    untaken_ms: int = 0  # the default of the limit with this name
+    untaken_ms: int = 0  # the default of `StoreLimits.untaken_ms`
     rows: frozenset[str] = frozenset()  # the kinds of snapshot rows that were added after level 3
     weights: Weights = FIRST_WEIGHTS  # the estimated sizes of records
     follows_clock: bool = False  # wall time goes back with the leader's clock
@@ -33,13 +33,15 @@ class Level:
     keeps_unique_jobs: bool = False  # a job is kept for as long as it holds its unique key
     has_history: bool = False  # finished jobs move to disk
     evicts_results: bool = False  # a full store evicts the results of Celery and Dramatiq
-    evicts_failed_last: bool = False  # failed jobs go last, and only down to half of the store
+    # Failed jobs are evicted last, and only while they fill more than half of the store.
+    evicts_failed_last: bool = False
     isolates_suspects: bool = False  # jobs that often lost their worker run on different workers
     records_deleted_deadlines: bool = False  # a deleted job keeps its start deadline for a restore
     has_exact_quotas: bool = False  # wake-ups of durable jobs do not widen a tenant's quota
     accepts_member_rows: bool = False  # a store that has used up its reserve still records changes of members
     separates_debounces: bool = False  # debounce respects order, tenants, expiry and other unique jobs
-    remembers_deleted_history: bool = False  # a member that missed the deletion catches up on it
+    # A member that was offline when the history was deleted deletes its copy later.
+    remembers_deleted_history: bool = False
     recalls_parents: bool = False  # a requeued continuation brings its parent back from the history
     bounds_dispatch: bool = False  # one entry takes a bounded number of jobs from the queues
     deletes_children: bool = False  # deleting a durable job cancels its children

@@ -239,7 +239,8 @@ class Numbered(Generic[ItemT]):
         start = bisect_right(added, last[-1] if last else self._starts[-1])
         for offset in range(start):
             self.put(added[offset], more[offset])
-        for number in added[RESEAL_EVERY:start:RESEAL_EVERY]:  # in chunks that have changed much
+        # Make the chunks that received many of these items compact and immutable again.
+        for number in added[RESEAL_EVERY:start:RESEAL_EVERY]:
             at = bisect_right(self._starts, number) - 1
             if isinstance(self._items[at], list):
                 self._items[at] = self._sealed(self._items[at])
@@ -403,10 +404,10 @@ class PackedRows(Numbered[bytes]):
 
 
 class Line(Generic[KeyT]):
-    """Finds the first of some keys whose turns change without notice.
+    """Finds the key with the lowest turn, without being told when turns change.
 
     `turn_of` returns the current turn of a key, or 0 if the key has left the line. A turn may only
-    grow, so it is enough to correct the key that seems to be first.
+    grow, so only the key at the top of the heap needs to be checked again.
     """
 
     __slots__ = ("_heap", "_keys", "_turn_of")

@@ -68,8 +68,8 @@ class Retention:
             start += len(part)
 
     def _reopen_tail(self, rows: list[Expiry]) -> None:
-        """Merge the buckets from the first of these sorted rows on into the rows, if that is faster
-        than inserting each row."""
+        """Move the bucket in which the sorted `rows` begin, and all later buckets, into `rows`, so
+        that the caller rebuilds them. Do nothing if inserting each row is faster."""
         at = bisect_left(self._last, rows[0])
         if (len(self._buckets) - at) * BUCKET_ROWS_MAX < INSERT_COST * len(rows):
             rows += chain.from_iterable(starmap(zip, self._buckets[at:]))

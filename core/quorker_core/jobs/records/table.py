@@ -39,7 +39,7 @@ class Weights:
     schedule_row: int
     awaited_parent: int
     queue_entry: int
-    tracked_job: int  # see `Queues.tracked`
+    tracked_job: int  # a job in `QueueTable.tracked`
     limited_entry: int
     lease: int
     unique_key: int

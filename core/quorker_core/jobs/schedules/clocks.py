@@ -1,8 +1,8 @@
 """Keeps schedules right when the wall clock is set back, from level 4 on.
 
-An interval continues where it was: its slots move with the clock. A cron expression is planned
-anew, and `fired_slots` keeps a slot from firing twice. Cron slots are instants, so those that fired
-too early do not fire again at their true time.
+An interval schedule keeps its remaining wait: its slots move with the clock. A cron expression is
+planned anew, and `fired_slots` keeps a slot from firing twice. Cron slots are instants, so those
+that fired too early do not fire again at their true time.
 """
 
 from __future__ import annotations
@@ -65,8 +65,9 @@ def advance_plan(tables: Tables, entry: Recurring, slots: tuple[int, ...], next_
 
 
 def _joined(stretches: Iterable[tuple[int, int]], now_wt: int) -> Stretches:
-    """Merge overlapping stretches. If too many remain, close the smallest gaps (the latest of equal
-    ones), but never the gap with the next slots."""
+    """Merge overlapping periods of time. If more than `STRETCHES_MAX` remain, also merge across the
+    smallest gaps, later ones first. The gap that contains `now_wt` stays, so that the next slots
+    can fire."""
     joined: list[tuple[int, int]] = []
     for begin, end in sorted(stretches):
         if joined and begin <= joined[-1][1]:

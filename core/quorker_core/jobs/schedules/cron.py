@@ -290,7 +290,7 @@ def zone_name(zone: str | tzinfo) -> str:
     """
     if isinstance(zone, str):
         return "UTC" if zone.upper() == "UTC" else _spelled_correctly(zone)
-    # Zoneinfo calls it `key`, and pytz `zone`.
+    # The zone's name is the attribute `key` in zoneinfo, and `zone` in pytz.
     name: object = getattr(zone, "key", None) or getattr(zone, "zone", None)
     if isinstance(name, str):
         return name

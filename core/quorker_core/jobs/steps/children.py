@@ -47,7 +47,8 @@ def deleted_with(job: Job) -> str:
 
 
 def is_cancelled_child(job: Job) -> bool:
-    """Return whether the job was deleted with a durable job, whose restore would need it."""
+    """Return whether the job was deleted because its durable parent was. Restoring that parent also
+    restores this job."""
     return job.current is not None and job.current.reason.startswith(DELETED_WITH)
 
 

@@ -30,7 +30,8 @@ _References: TypeAlias = Annotated[tuple[str, ...], bounds.many("jobs", bounds.P
 
 
 class StepRecord(NamedTuple):
-    """Records one call of a body. The store decides `state` and `value` of all kinds but "step".
+    """Records one call, such as a step or a sleep, that a durable job's function made. The store
+    decides `state` and `value` of all kinds but "step".
 
     * "step" is "done" or "failed" with the worker's `value`. Before a retry it is "waiting" with a
       time, and then "due". Only a record that is "due" can be written again, with more `tries`.
@@ -95,8 +96,8 @@ def has_room_for_step(count: int, size: int, place: str) -> bool:
 
 
 def uncommitted(records: Mapping[str, StepRecord]) -> list[StepRecord]:
-    """Return the records of a body since its last commit, newest first. The end of a job undoes
-    only these steps, and cancels only these children."""
+    """Return a job's records since its last commit, without those of undos, newest first. The end
+    of a job undoes only these steps, and cancels only these children."""
     own = (each for each in reversed([*records.values()]) if not each.place.startswith(UNDO))
     return [*takewhile(lambda each: each.kind != "commit", own)]
 

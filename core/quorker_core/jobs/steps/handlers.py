@@ -1,7 +1,8 @@
 """Writes step records, ends the runs of durable jobs, and delivers signals.
 
 A record is fenced by the token of its job's lease, and is stored by the same command as the effect
-that it records. So whichever run writes a place first decides what every later run finds there.
+that it records. So the first run that writes the record for a place (the position of a call in the
+job) decides what every later run finds there.
 """
 
 from __future__ import annotations
@@ -113,7 +114,8 @@ def _check_deadlock(tables: Tables, job: Job, record: StepRecord) -> Reply | Non
 
 
 def _ends_after(tables: Tables, reference: str, job: Job) -> bool:
-    """Return whether a job or batch needs the end of `job`. Longer cycles are not found."""
+    """Return whether the job or batch `reference` cannot end before `job` does, so that waiting for
+    it would be a deadlock. Only direct dependencies are detected."""
     own = job.id, c.BATCH_REFERENCE + job.spec.batch_id
     if reference in own:
         return True

@@ -29,8 +29,8 @@ def has_version(tables: Tables, session: Session, job: Job) -> bool:
 
 
 def begin_run(tables: Tables, session: Session, job: Job) -> Job:
-    """Give a job the version of its first worker, and return the job as it is to be granted. A
-    wake-up continues the delivery before it."""
+    """Give a job the version of its first worker, and return the job as it is to be granted. A run
+    after a wake-up does not count as a new delivery."""
     version = session.versions.get(job.spec.task)
     if version and not tables.steps.has_started(job.id):
         tables.steps.set_progress(job.id, version=version)
@@ -41,14 +41,16 @@ def begin_run(tables: Tables, session: Session, job: Job) -> Job:
 
 
 def steps_grant(tables: Tables, job: Job) -> StepsGrant:
-    """Describe a running job to its worker. A repeated grant does not turn into a closing run."""
+    """Describe a running job to its worker. If the job was cancelled during this run and its grant
+    is sent again, the grant still describes an ordinary run, not a closing run."""
     progress, count = tables.steps[job.id].progress, len(tables.steps[job.id].records)
     closing = "" if is_cancelled_run(tables, job) else progress.closing
     return StepsGrant(progress.version, progress.generation, count, closing)
 
 
 def reset_attempts(tables: Tables, job: Job) -> Job:
-    """Give a job that has made progress all its attempts back. It must not be scheduled."""
+    """Give a job that has made progress all its attempts back. The job must not be in the state
+    Scheduled."""
     if job.failures or job.lost:
         tables.jobs.change(job, job := replace(job, failures=0, lost=0))
     return job

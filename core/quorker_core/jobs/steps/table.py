@@ -27,7 +27,7 @@ WaitTimers: TypeAlias = OrderedRows[tuple[int, str, str]]
 
 
 class DurableProgress(NamedTuple):
-    """Says where a durable job stands.
+    """Holds the overall status of a durable job.
 
     `version` is 0 until a worker gets the job. `closing` is "cancel", or "failure" with the error
     in `failure`. `cancelled_token` is the lease that the job had when it was cancelled.

@@ -60,7 +60,8 @@ def _state_when_due(record: StepRecord) -> StepState:
 
 
 def _with_outcome(tables: Tables, job_id: str, record: StepRecord) -> StepRecord:
-    """Return the record as its signals and jobs decide it. A received signal is consumed."""
+    """Return the record with its outcome filled in, if the signals or jobs that it waits for are
+    ready. A received signal is consumed."""
     if record.kind == "receive" and (signal := tables.steps.take_signal(job_id, record.signals[0])):
         return record._replace(state="done", value=signal.value)
     if record.kind == "job" and has_finished(tables, record.jobs[0]):

@@ -43,7 +43,8 @@ CallHandler: TypeAlias = Callable[[Tables, Any], object]
 """Applies a call and returns its value."""
 
 PARAMETERS_MAX: Final = 256
-# Size up to which clients can write to a cluster hash in a full store.
+# In a full store, clients can still write to one of the cluster's own hashes while it is below this
+# size.
 CLUSTER_HASH_BYTES_MAX: Final = 1 << 20
 
 GROWING: Final = frozenset(
@@ -295,7 +296,7 @@ def call_alone(tables: Tables, call: calls.StorageCall) -> Reply:
 def set_range_in_hash(tables: Tables, call: calls.SetRangeInHash) -> Reply:
     """Write to a hash. Even a store beyond its reserve accepts a new minimum retention, because
     lowering it is a way to free that store. From level 6 on, it also accepts the cluster's own
-    rows, because the Raft half of a membership change cannot be refused."""
+    rows, because Raft applies a membership change in any case, and these rows must match it."""
     refusal = _reserve_capacity(tables, (call,), _named(tables, call))
     if refusal and not (_sets_only_least_retention(call) or _sets_cluster_rows(tables, call)):
         return refusal

@@ -336,7 +336,8 @@ def _require(condition: bool, why: str) -> None:
 
 
 class RenewedLeases(Leases):
-    """Adds `fetched`, the tokens of these leases in the order of their last renewal."""
+    """Extends the lease table with `fetched`: the tokens of the leases that storage API calls took,
+    in the order of their last renewal."""
 
     def __init__(self, queues: QueueTable[Queue], jobs: Jobs, sessions: Sessions) -> None:
         super().__init__(queues, jobs, sessions)
@@ -352,7 +353,8 @@ class RenewedLeases(Leases):
             listings.unpin(lease.job_id, listings.fetched)
 
     def renew(self, lease: Lease, lt: int) -> None:
-        """Move a fetched lease behind all others. Its time never goes back."""
+        """Renew a fetched lease at log time `lt`, and move it to the end of `fetched`. Its
+        `since_lt` never decreases."""
         token, of_queue = lease.token, self._queues[lease.queue].fetched
         del self[token], self.fetched[token], of_queue[token]
         self[token] = lease._replace(since_lt=max(lease.since_lt, lt))

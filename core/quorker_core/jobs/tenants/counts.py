@@ -29,7 +29,7 @@ def counts_of(job: Job | None) -> tuple[int, int]:
 
 class Tenant:
     """Holds the state of one tenant. `waiting` counts its unfinished jobs that have never started,
-    and `places` says where it has offers."""
+    and `places` names the queues and limit keys in which it has a job ready to start."""
 
     __slots__ = ("enqueued", "is_at_quota", "name", "places", "rule", "running", "unfinished", "waiting")
 
@@ -47,8 +47,9 @@ class Tenant:
 
 
 class TenantCounts:
-    """Holds the tenants by name. `running` counts leases by tenant and place. Turns use these local
-    counts, so that a start need not rerank its tenant in every other place."""
+    """Holds the tenants by name. `running` counts each tenant's leases per `Place` (a queue, or a
+    limit key in a queue). Turns are decided by these counts, so starting a job changes its tenant's
+    rank only there."""
 
     def __init__(self, rules: RunRules) -> None:
         self._rules = rules

@@ -23,7 +23,7 @@ SETTINGS: Final = {
 
 @handles(SetRule)
 def set_rule(tables: Tables, command: SetRule) -> Reply:
-    """Change a rule. Their number is bounded, so even a full store accepts one."""
+    """Change a rule. The number of rules is limited, so even a full store accepts a new rule."""
     kind, name, rules = command.kind, command.name, tables.run_rules
     if problem := _problem(command):
         return rejected("bad_command", problem)
@@ -61,7 +61,8 @@ def _problem(command: SetRule) -> str:
 
 
 def _changed(rule: Rule, command: SetRule) -> Rule:
-    """Return a rule with the settings of a command. A rate changes with its time and burst."""
+    """Return a rule with the settings of a command. `rate_ms` and `burst` change only if the
+    command sets `rate`."""
     given = {name: getattr(command, name) for name in Rule._fields if name not in ("rate_ms", "burst")}
     if command.rate is not None:
         given |= {"rate_ms": command.rate_ms or 0, "burst": command.rate and (command.burst or 1)}

@@ -90,7 +90,8 @@ def session_for(tables: Tables, lease: Lease, job: Job) -> Session | None:
 
 def _is_ready(tables: Tables, job: Job, options: StartOptions) -> bool:
     """Return whether only a concurrency limit or the lack of a slot keeps a job from starting. A
-    suspect must not endanger the worker of its parent."""
+    job that is suspected of crashing workers is never ready, because it could crash its parent's
+    worker."""
     if job.state != ENQUEUED or not tables.queues.entries_of(job) or job.id in tables.index.fetched:
         return False
     if 0 < tables.start_by.get(job.id, 0) <= tables.wt or is_suspect(tables, job):

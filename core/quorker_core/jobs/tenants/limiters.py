@@ -173,7 +173,8 @@ class Limiters:
         return not limiter.refusal(options.limit, has_rate)
 
     def set_rule(self, limiter: Limiter, rule: Rule) -> None:
-        """Give a key another rule. A changed rate does not count the starts under the old one."""
+        """Give a key another rule. If the rate changes, earlier starts do not count against the new
+        rate."""
         self.views.before_change(limiter.key, limiter)
         if rule.pace != limiter.rule.pace:
             limiter.tat_us, limiter.closed = 0, False
@@ -194,7 +195,8 @@ class Limiters:
             self.bytes += LIMIT_QUEUE_BYTES
         self._insert(limit_queue, row, entry)
         self.waiting += 1
-        if limit_queue.turns or limit_queue.rows.head == row:  # Otherwise the same job is next.
+        # The offer can change only if tenants take turns here, or if the new job is first.
+        if limit_queue.turns or limit_queue.rows.head == row:
             self._offer(limiter, limit_queue)
 
     def leave(self, queue: FairQueue, key: str, row: tuple[int, int]) -> None:
@@ -245,8 +247,8 @@ class Limiters:
         return limit_queue.entries.pop(row[1])
 
     def turns_within(self, limit_queue: LimitQueue) -> Turns[tuple[int, int]]:
-        """Return the object that lets tenants take turns in a limit queue. A new one begins with
-        the queue's only tenant."""
+        """Return the object that lets tenants take turns in a limit queue. If it does not exist
+        yet, create it with a lane for the one tenant that has jobs there."""
         if limit_queue.turns is None:
             limit_queue.turns = Turns((limit_queue.queue.name, limit_queue.key))
             self.shared.add(limit_queue.turns.place)

@@ -120,8 +120,8 @@ class FairQueues(QueueTable[FairQueue]):
         return next(entry for entry in self.tracked[job_id] if entry.position == position)
 
     def _update_rules_of(self, offer: Offer) -> bool:
-        """Update the rule of an offer that the sweep has not reached yet, and return whether the
-        rule was outdated."""
+        """Apply a pending rule change to the limit key or the tenant of an offered job, and return
+        whether there was one. `rule_table.py` explains why changes can be pending."""
         entry = self._entry_of(offer)
         return self.update_rule("limit", entry.key) or self.update_rule("tenant", entry.tenant)
 

@@ -62,7 +62,7 @@ def _unfinished_if_crowded(tables: Tables, added: int) -> int:
     capacity = min(limits.max_jobs, total * limits.max_state_bytes // max(size, 1))
     allowed = capacity * CROWDED_PERCENT // 100
     if total <= allowed:
-        return 0  # Counting by state would first have to update the index.
+        return 0  # Return early, because counting jobs by state would force an update of the index.
     unfinished = total - sum(map(tables.index.count, ENDED))
     return unfinished if unfinished > allowed else 0
 

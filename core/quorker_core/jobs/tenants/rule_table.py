@@ -70,7 +70,8 @@ class RunRules(dict[tuple[RULE_KIND, str], Rule], Table):
         self._bytes += ((rule != NO_RULE) - (old != NO_RULE)) * (RULE_BYTES + len(name))
 
     def effective(self, kind: RULE_KIND, name: str) -> Rule:
-        """Return the settings of a tenant or key, completed by the defaults or by its group's."""
+        """Return the rule of a tenant or limit key. Unset values come from the default tenant `*`,
+        or from the rule of the key's group."""
         if not self:
             return NO_RULE
         own = self.get((kind, name))

@@ -43,7 +43,8 @@ def prefetch_jobs(tables: Tables, command: PrefetchJobs) -> Reply:
     """Note the request for the end of the entry. It replaces an earlier one of the same session."""
     if tables.session is None:
         return NEEDS_SESSION
-    if tables.limits.max_lost_deliveries > 1:  # Otherwise even the first loss would quarantine a job.
+    # If a single lost delivery quarantines a job, prefetching could quarantine jobs that never ran.
+    if tables.limits.max_lost_deliveries > 1:
         tables.prefetches[tables.session.id] = command
     return OK
 
@@ -54,7 +55,9 @@ def serve_prefetches(tables: Tables) -> None:
     for session_id, request in requests.items():
         session = tables.sessions.get(session_id)
         if session is None or (session.shares and session.shares.slots):
-            continue  # Only the store enforces separate slots for each queue.
+            # A worker does not enforce per-queue slot limits itself, so prefetched jobs could
+            # exceed them.
+            continue
         if 0 < session.slots <= session.busy:
             _top_up(tables, session, request)
 

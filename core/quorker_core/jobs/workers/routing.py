@@ -36,7 +36,7 @@ def choose_session(tables: Tables, job: Job, queue: Queue, first_in_line: Sessio
     if not _can_run(task, version, first_in_line):
         session = _first_ready(tables, queue, _has_version if version else _has_task, task, version)
     if session is None and not version and _has_busy_worker(tables, queue, task):
-        session = first_in_line  # Its worker will postpone the job.
+        session = first_in_line  # This worker lacks the task, so it will postpone the job itself.
     if session is None:
         defer(tables, job)
     elif is_suspect(tables, job) and _runs_suspect(tables, session):
@@ -47,8 +47,8 @@ def choose_session(tables: Tables, job: Job, queue: Queue, first_in_line: Sessio
 
 
 def _first_ready(tables: Tables, queue: Queue, fits: Fits, task: str, version: int) -> Session | None:
-    """Return the first ready session of a queue that fits. Each session that does not fit is
-    examined only once in an entry, however many jobs ask."""
+    """Return the queue's first ready session for which `fits` is true. A rejected session is
+    examined only once per log entry, however many jobs need the same task and version."""
 
     def turn_of(session_id: int) -> int:
         session = tables.sessions[session_id]
@@ -78,7 +78,8 @@ def _has_no_suspect(tables: Tables, session: Session, task: str, version: int) -
 
 
 def _has_busy_worker(tables: Tables, queue: Queue, task: str) -> bool:
-    """Return whether any worker of a queue may have a task. Level 3 assumes so."""
+    """Return whether any worker of the queue, even one without a free slot, may have this task. At
+    level 3 the answer is always True."""
     if (queue.name, task) not in tables.served:
         workers = (each for each in tables.sessions.values() if each.asked and queue.name in each.queues)
         is_served = not tables.limits.untaken_ms or any(each.may_have(task) for each in workers)

@@ -143,7 +143,8 @@ class Activity:
         for state, known in self._counts.items():
             recent = _Count()
             used = await self._extend(recent, state, known.newest, QUERIES_MAX)
-            # If the new count has reached the old one, join them. Otherwise drop the old one.
+            # Add the earlier count only if `recent` reaches back to it, because a count must have
+            # no gap.
             if recent.below is None:
                 recent.below, recent.reached_wt = known.below, known.reached_wt
                 for at in [at for at in known.jobs if at >= self._starts.start]:

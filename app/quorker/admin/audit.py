@@ -21,7 +21,8 @@ from quorker.records import Page, instant, unknown_page
 from quorker.values.checks import shortened
 from quorker_core.jobs.operators.audit import AUDIT_ENTRIES_MAX, AUDIT_KEY, ROUTINE_AUDIT_KEY
 
-# A cursor has the offsets in the operators' list and in the routine list.
+# A page cursor has two offsets: one in the list of operators' changes, one in the list of routine
+# changes.
 _CURSOR: Final = re.compile("([0-9]{1,18})(?::([0-9]{1,18}))?")
 
 

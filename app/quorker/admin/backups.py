@@ -1,7 +1,8 @@
 """Backs up a running cluster, and ends the pause of a restored one.
 
-The restore itself is only a command of `quorker`. It writes a new data directory while the members
-are stopped, so no running member could perform it for another front end.
+Restoring is not in this package, because only the command line offers it. A restore writes a new
+data directory while the members are stopped, so no running member could perform it for another
+front end.
 """
 
 from __future__ import annotations

@@ -9,9 +9,9 @@ stops after a bounded time and returns a cursor, so an HTTP client can continue 
 `change_matches` only counts, which makes it the fastest.
 
 The jobs of an ordered key are changed in `rounds`. A search finds the newest jobs first, and a
-restored or requeued job joins the end of its line, so changing them together would shuffle them.
-And deleting the first job of a line would start the second one before that is deleted too. Job ids
-sort in the order of enqueueing, and `keys` maps the ids of ordered jobs to their keys.
+restored or requeued job goes behind the other jobs of its key, so changing them together would
+shuffle them. Also, deleting the first job of a key would start the second job before it is deleted
+too. Job ids sort in the order of enqueueing, and `keys` maps the ids of ordered jobs to their keys.
 """
 
 from __future__ import annotations
@@ -86,8 +86,9 @@ def found_states(rows: Sequence[JobSummaryRow]) -> dict[str, States]:
 def _next_matches(
     search: JobSearch, count: int, after: str, is_over: Callable[[], bool] = lambda: False
 ) -> Operation[tuple[dict[str, States], dict[str, str], str]]:
-    """Return the states and the ordered keys of a page of jobs, and the next cursor. A page with an
-    ordered job includes all remaining matches, because they may be ahead of that job."""
+    """Return the states and the ordered keys of a page of jobs, and the next cursor. If the page
+    has an ordered job, all remaining matches are added, because older jobs of the same key may be
+    among them."""
     rows, after = yield from search_page(search, count, after, is_over=is_over)
     expected, keys = found_states(rows), keys_of(rows)
     while keys and after:
@@ -390,7 +391,7 @@ def _delete_page(expected: Mapping[str, States]) -> Operation[int]:
         except Rejected as refused:
             if refused.reason == NOT_RECALLED:
                 raise
-            # The cluster is below level 5.
+            # A cluster below level 5 does not know `DeleteJobs`, so delete the jobs one by one.
             deleted += sum(map(bool, (yield SubmitEach(tuple([DeleteJob(each, states) for each in ids])))))
     return deleted
 
@@ -398,7 +399,8 @@ def _delete_page(expected: Mapping[str, States]) -> Operation[int]:
 def _restore_page(expected: Mapping[str, States]) -> Operation[int]:
     if restored := (yield from restore_jobs(expected)):
         return len(restored)
-    # Restore one job alone, which raises the reason if the cluster cannot restore at all.
+    # Nothing was restored. Try a single job, which raises an error if the cluster does not support
+    # restoring.
     with suppress(JobNotFound):
         return len(_changed_ids([(yield from RESTORE.apply(max(expected), RESTORE.states))]))
     return 0

@@ -88,8 +88,8 @@ def _apply(command: type[DeleteJob | RequeueJob], job_id: str, expected: States)
 
 
 def _cancel(job_id: str, expected: States) -> Operation[ChangeResult]:
-    """Cancel a job. A durable job undoes its steps first, and refuses once it has committed. It
-    counts as unfinished in quarantine too, where the store cancels no other job."""
+    """Cancel a job. A durable job undoes its steps first, and cannot be cancelled after its commit.
+    Unlike other jobs, a durable job can also be cancelled while it is quarantined."""
     states = (*expected, QUARANTINED) if set(expected) == set(UNFINISHED) else expected
     if (yield from jobs.cancel_job(job_id, states)):
         return ChangeResult(job_id, "changed")

@@ -75,7 +75,9 @@ async def _declare(app: AppHost, connection: Connection) -> None:
         if app.declared:
             await _until_answered(declarer.start)
         logger.debug("app %s has declared %s recurring jobs", app.name, len(app.declared))
-        if app.tasks:  # Without an app, every schedule would look as if it had been removed.
+        # A process without tasks lacks the app's code, so it would report every recurring job as
+        # removed.
+        if app.tasks:
             await _until_answered(declarer.warn_about_vanished)
         while app.declared:
             await trio.sleep(CHECK_SECONDS)
@@ -108,7 +110,9 @@ class Version:
         self._ids = sorted(app.declared)
         self._name = _fingerprint([encode(app.declared[each].command) for each in self._ids])
         self._entry = " ".join([self._name, *map(_fingerprint, self._ids)])
-        self._ticket = 0  # This is the lock's token, or the ticket of the wait for it.
+        # This is the lock's token, or the ticket that identifies this process's waiting request for
+        # the lock.
+        self._ticket = 0
 
     async def join(self) -> None:
         """Record that this version is running. A store that is too full for these records must not
@@ -200,7 +204,8 @@ class Declarer:
         await self._store_all(self._unstored - superseded, {})
 
     async def check(self) -> None:
-        """Store what could not be stored before, and what other code has replaced since."""
+        """Store the recurring jobs that could not be stored before, or that other code has
+        replaced."""
         if await self.version.is_waiting():
             return
         unknown = await self._unknown_revisions()

@@ -45,7 +45,8 @@ _RECORDS: Final[Mapping[str, Callable[..., object]]] = {
 @dataclass(frozen=True, slots=True)
 class DeclaredTask:
     """A task as its workers describe it. `unknown` names the options that need the app's code.
-    `order` is its option `ordered` without the key, which is known even if the key is not."""
+    `order` has the settings of the option `ordered` except its key, so it is set even if the key
+    needs the app's code."""
 
     name: str
     signature: Signature

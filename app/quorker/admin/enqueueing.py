@@ -66,7 +66,7 @@ def new_job(request: JobRequest, task: RegisteredTask | DeclaredTask | None = No
 
 
 def _read_options(options: Mapping[str, Json], order: Ordered | None) -> dict[str, Json]:
-    """Return the fields of `JobSettings` for a request. `order` is that of the task."""
+    """Return the fields of `JobSettings` for a request. `order` is the task's option `ordered`."""
     given = {name: value for name, value in options.items() if value is not None}
     if "retries" in given:
         given["retry"] = Retry(max=checked_option("--retries", given.pop("retries"), RETRIES))
@@ -103,8 +103,8 @@ def _also_hiding(job: NewJob, hide: Sequence[str], signature: inspect.Signature)
 def prepare_jobs(requests: Sequence[JobRequest], remedy: str | None) -> Operation[list[NewJob]]:
     """Return the jobs for these requests, with the options of their tasks. Raises `InvalidInput`.
 
-    A task that no worker has is refused, with `remedy` as the way to enqueue it anyway. None for
-    `remedy` skips that check.
+    A task that no worker has is refused, and the error includes `remedy`, which says how to enqueue
+    it anyway. If `remedy` is None, such tasks are accepted.
     """
     names = dict.fromkeys(checked_option("task", each.task, bounds.TASK) for each in requests)
     if remedy is not None:

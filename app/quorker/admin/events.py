@@ -1,7 +1,8 @@
 """Follows the changes of jobs as they happen.
 
-The store numbers every change of state. Its index of each state is read from the last number seen,
-so each read costs only new changes; while the log stands still, only the clock is queried.
+The store numbers every change of state. A reader remembers the last number that it saw for each
+state, and requests only later changes. While the log gets no new entries, the reader only polls the
+store's clock.
 """
 
 from __future__ import annotations
@@ -97,8 +98,8 @@ async def _since(connection: Connection, state: str, after: int) -> tuple[list[J
 
 
 async def _last_number(connection: Connection, state: str, after: int, shown: Collection[str]) -> int:
-    """Return the number of the last job of a page that was not full, by requesting a page of
-    exactly that size."""
+    """Return the sequence number of the last job in `shown`. Only a full page includes that number,
+    so the page is requested again with exactly as many rows as it had."""
     count = len(shown)
     while count:
         page = await _page(connection, state, after=after, count=count)

@@ -21,7 +21,8 @@ HIGHEST: Final = {"memory_jobs": 10**9, "max_bytes": 2**60, "keep_ms": bounds.DU
 
 
 def status() -> Operation[HistoryStatusRow]:
-    """Return the history of the connected member. Raises `Rejected` if it cannot have one."""
+    """Return the status of the connected member's history. Raises `Rejected` if the member does not
+    support a history."""
     if found := (yield from reads.if_supported(STATUS_QUERY)):
         return HistoryStatusRow.of(found)
     why = "this store has no history on disk, which needs members of quorker 0.3.0 or later"

@@ -106,7 +106,7 @@ async def change_member(connection: Connection, actor: str, change: MemberChange
         raise Rejected("no_members", "a store in memory has no members to change")
     what = f"{WORDS[change.action]} member {change.node_id}" + (change.address and f" at {change.address}")
     is_own = change.action is Action.REMOVE and (await connection.status()).node_id == change.node_id
-    if is_own:  # Record the change first, because afterwards this connection may have no member.
+    if is_own:  # The connected member is being removed, so write the audit entry while it still answers.
         await run(connection, audit.write(actor, f"{what} (requested)", "/cluster"))
     try:
         await connection.change_member(change)
@@ -195,7 +195,8 @@ def leaders_status(reports: Mapping[int, MemberReport], own: Status) -> Status:
 
 class ReportedWorkerRow(WorkerRow):
     """A worker with what its member knows about it. `member` is set if the worker is itself a
-    member. The other fields are None for 0.1.0, and shortly after a worker changes its member."""
+    member. The other fields are None for version 0.1.0, and shortly after a worker has connected to
+    another member."""
 
     member: int | None
     version: str | None

@@ -182,8 +182,8 @@ def with_all_arguments(row: JobSummaryRow) -> Operation[JobSummaryRow]:
 
 
 def results(job_ids: Sequence[str]) -> Operation[list[bytes | None]]:
-    """Return the packed results of the first of these jobs, and of at least one. A job that has no
-    result, or has expired, gets None."""
+    """Return the packed results of these jobs, in order. The list may end early, but has at least
+    one entry. A job that has no result, or has expired, gets None."""
     rows = yield from if_supported("job_results", job_ids=job_ids)
     if rows is None:
         rows = [(yield QueryRequest("job", {"job_id": job_ids[0]}))]
@@ -400,7 +400,8 @@ def limit(key: str) -> Operation[LimitRow | None]:
 
 
 def allowances(limit: int, after: str = "") -> Operation[dict[str, LimitRuleRow]]:
-    """Return the concurrency and the rate of each key on the same page of `limits`."""
+    """Return the concurrency and the rate of each key that `limits` returns for the same
+    arguments."""
     found = yield from if_supported("limit_rules", start=position(after), count=limit)
     return {rule.key: rule for rule in map(LimitRuleRow.of, found or ())}
 

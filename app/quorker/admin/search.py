@@ -60,7 +60,8 @@ class Condition:
     def needle(self) -> bytes:
         """Return bytes that the arguments surely contain if the condition is met, or b"".
 
-        Only text and whole numbers have a single encoding.
+        The result is b"" unless the value is text or a whole number, because other values can be
+        encoded in several ways.
         """
         value = self.value
         is_sure = isinstance(value, (str, int)) and not isinstance(value, bool)

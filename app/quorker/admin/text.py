@@ -23,7 +23,7 @@ from quorker_transport.clock import wall_ms
 CALL_CHARS: Final = 60
 _UNSEEN: Final = re.compile(r"[\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
 """Control, line-break and bidirectional characters that JSON allows in text."""
-# Only intervals that divide an hour are regular.
+# The cron expression `*/N * * * *` means "every N minutes" only if N divides 60.
 _EACH_MINUTES: Final = re.compile(r"\*/(2|3|4|5|6|10|12|15|20|30)( \*){4}")
 _UNITS: Final = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s"), (1, "ms"))
 

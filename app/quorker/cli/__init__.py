@@ -19,7 +19,7 @@ from typing import Final
 from quorker.runtime.exiting import exit_despite_threads
 from quorker_core.errors import EXIT_REFUSED, EXIT_USAGE
 
-THREADS_SECONDS: Final = 5.0  # Threads get as long to end as a task that ignores its cancellation.
+THREADS_SECONDS: Final = 5.0  # At exit, a member or worker waits this long for the app's threads.
 EXIT_SECONDS_MAX: Final = 15.0
 _RUNNING_TASKS: Final = ("worker", "node")
 

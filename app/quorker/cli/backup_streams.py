@@ -74,7 +74,8 @@ def _stream(descriptor: int, name: str) -> Generator[Write]:
             while rest:
                 rest = rest[os.write(descriptor, rest) :]
         except OSError as error:
-            # A plain OSError, because the program ends silently after a BrokenPipeError.
+            # Raise a plain OSError, because the command line prints no message for a
+            # BrokenPipeError.
             raise OSError(f"the backup is incomplete, because writing to {name} failed: {error}") from error
 
     yield write
@@ -107,8 +108,8 @@ def read_input(file: Path) -> Contents:
 
 @contextmanager
 def open_input(file: Path) -> Generator[tuple[Backup, Callable[[], int]]]:
-    """Open a backup or a data directory. The function returns its size in bytes, once all of it has
-    been read."""
+    """Open a backup or a data directory. Yield the backup and a function that returns its size in
+    bytes. Call that function after the whole backup has been read."""
     if file != DASH and file.is_dir():
         with open_stopped_member(file) as backup:
             yield backup, lambda: sum(each.stat().st_size for each in file.rglob("*") if each.is_file())

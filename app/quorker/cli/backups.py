@@ -65,7 +65,8 @@ async def backup(
     if history and await trio.Path(history).resolve() == await trio.Path(file).resolve():
         raise InvalidInput(f"{history} is given twice: --history needs a file of its own")
     uses_standard_output = is_standard_output(file)
-    # The output comes first, so that the reader of a pipe sees its end if we cannot connect.
+    # Open the output before connecting, so that the reader of a pipe gets end-of-file if connecting
+    # fails.
     with open_output(file) as write, new_database(history) if history else nullcontext() as database:
         where = not no_history if database is None else Archive(database)
         if data is None:
@@ -215,7 +216,7 @@ def restore(
         raise InvalidInput(f"--members does not name member {id}, which will use {data}")
     with open_input(file) as (source, _):
         origin, now_wt, founder = source.origin, wall_ms(), min(addresses, default=id)
-        # Every member must do this, because it also checks --epoch.
+        # Only the member with the lowest id needs the position, but this call also checks --epoch.
         first = first_position(source.store, origin.made_wt, now_wt, epoch)
         if id == founder:
             _choose_history(source, history)

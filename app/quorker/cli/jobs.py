@@ -313,8 +313,8 @@ async def _show_named(verb: JobVerb, names: Sequence[str], states: States, clien
 
 
 def _require_filters(verb: JobVerb, which: SearchFilters, states: States, limit: int | None) -> None:
-    """Raise `InvalidInput` unless the filters name a state, on which the meaning of a change
-    depends."""
+    """Raise `InvalidInput` unless the filters name a state, because the effect of a change depends
+    on the job's state."""
     if which == SearchFilters():
         example = verb.states[0].lower() if verb.states else "failed"
         raise InvalidInput(f"give job ids, or filters as in `quorker job {verb.name} --state {example}`")

@@ -1,6 +1,6 @@
 """Checks the disk, limits and settings of a member on this machine, for `quorker doctor --data`.
 
-It changes nothing but a temporary file, which it syncs as often as a busy member.
+The checks write only a temporary file, with which they measure how long an fsync takes.
 """
 
 from __future__ import annotations

@@ -187,7 +187,8 @@ async def _run_member(app: App, options: NodeOptions, opened: list[OpenConnectio
 
 
 async def _stop_waiting(stop: trio.Event, opened: list[OpenConnection], start: trio.CancelScope) -> None:
-    """Let a signal end a member that still waits for the others."""
+    """Cancel the start of the member if a signal arrives while it still waits for the other
+    members."""
     await stop.wait()
     if not opened:
         start.cancel()

@@ -1,8 +1,8 @@
 """Defines options that commands share, and the connection that they describe.
 
 A value comes from the command line, else the environment, else quorker.toml, else the default. Only
-options that name the cluster or the output format may come from the environment or the file: no
-forgotten variable can widen a `delete`.
+options that name the cluster or the output format may come from the environment or the file, so
+that a forgotten variable cannot make a `delete` affect more jobs.
 """
 
 from __future__ import annotations

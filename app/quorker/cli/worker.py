@@ -115,7 +115,8 @@ def worker(app: str, *, options: WorkerOptions = WorkerOptions()) -> None:
 
 def _collect_less_often(slots: int) -> None:
     """Keep Python's garbage collector from visiting hundreds of running jobs again and again, which
-    takes a third of the worker's time. Older generations follow sooner, to bound the garbage."""
+    takes a third of the worker's time. The thresholds of the older generations are lowered in
+    return, so that garbage does not pile up."""
     if slots >= MANY_SLOTS and 0 < gc.get_threshold()[0] < slots * OBJECTS_PER_JOB:
         gc.set_threshold(slots * OBJECTS_PER_JOB, 2, 2)
 
@@ -189,8 +190,8 @@ async def _is_empty(connection: Connection, queues: Sequence[str]) -> bool:
 
 
 async def _is_idle(connection: Connection) -> bool:
-    """Return whether this worker has no job. The store also knows the jobs that are on their way
-    here."""
+    """Return whether this worker has no job. The store is asked, because it also knows the jobs
+    that it has assigned to this worker but that have not arrived yet."""
     if not connection.session_id:
         return False
     found = await connection.query("session", {"session": connection.session_id}, consistency="linearizable")

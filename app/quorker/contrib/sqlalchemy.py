@@ -177,8 +177,8 @@ _connection_jobs: Final[WeakKeyDictionary[RootTransaction, _ConnectionJobs]] = W
 def _reporting_commits(kind: type[RootTransaction]) -> type[RootTransaction]:
     """Return a subclass whose `commit` calls the callbacks after the database has committed.
 
-    The only event of a connection comes before the commit, which can still fail. So the transaction
-    that has jobs gets this subclass as its class.
+    SQLAlchemy sends a connection's `commit` event before the commit, which can still fail. So the
+    class of a transaction that has jobs is replaced with this subclass.
     """
 
     def commit(transaction: RootTransaction) -> None:

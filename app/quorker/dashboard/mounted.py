@@ -1,7 +1,7 @@
 """Runs the dashboard inside an ASGI web app, which decides who may use it.
 
-Its pages run in the event loop of the app's connection, which is another one where the web server
-runs on asyncio. Requests and answers then cross between the two.
+The pages run in the event loop of the app's connection. A web server on asyncio has a different
+event loop, so requests and responses are then passed between the two loops.
 """
 
 from __future__ import annotations

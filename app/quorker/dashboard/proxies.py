@@ -110,7 +110,8 @@ def why_not_local(request: Request) -> str:
     for name in map(str.lower, request.headers):
         if name in PROXY_HEADERS or name.startswith(PROXY_HEADER_PREFIXES):
             return f"it has the header {name!r}, which proxies add"
-    if request.scope.get("http_version") == "1.0":  # nginx uses it by default, and may add no header.
+    # nginx forwards requests as HTTP/1.0 by default, and may add no header that reveals it.
+    if request.scope.get("http_version") == "1.0":
         return "it uses HTTP/1.0, as proxies do"
     if request.client is None or not Endpoint(request.client.host, 0).is_loopback:
         return "it does not come from a loopback address"

@@ -20,8 +20,12 @@ from quorker_transport.connection import Connection
 from quorker_transport.network.endpoint import Endpoint
 from quorker_transport.network.sockets import open_tcp
 
-GRACE_SECONDS: Final = 0.5  # Short, because an open page repeats an interrupted request.
-IDLE_SECONDS: Final = 5.0  # This also limits the time for the headers of a request.
+# At shutdown, requests get this long to finish. That is enough, because pages repeat interrupted
+# requests.
+GRACE_SECONDS: Final = 0.5
+# A connection is closed if it is idle this long, or takes this long to send the headers of a
+# request.
+IDLE_SECONDS: Final = 5.0
 
 
 def check_listen(

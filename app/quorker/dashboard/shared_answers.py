@@ -19,7 +19,7 @@ did."""
 PAUSE_SECONDS: Final = 2.0  # A page waits this long between updates, if few pages are open.
 # This limit is for all open pages together, so that they cannot slow down the jobs.
 UPDATES_PER_SECOND: Final = 20
-FRESH_SHARE: Final = 0.5  # An answer is shared for this part of the pause.
+FRESH_SHARE: Final = 0.5  # A response is reused for this fraction of the pause between updates.
 Key: TypeAlias = tuple[object, ...]
 
 

@@ -125,7 +125,8 @@ class Sources:
         self.long_requests = Counter[str]()
         self._activities: dict[Window, Activity] = {}
         self._computing = trio.CapacityLimiter(THREADS_MAX)
-        # A separate limiter, because these threads wait for the cluster.
+        # Operations have their own limiter, because their threads wait for the cluster and would
+        # block computations.
         self._operating = trio.CapacityLimiter(THREADS_MAX)
 
     def clear(self) -> None:
@@ -177,7 +178,8 @@ class Sources:
         return await self.run(count_jobs(search, lambda: True, "error", "queue", "task"))
 
     async def _count_internal_locks(self, _: None) -> int:
-        """Count the internal locks among the oldest ones. Apps take them when they start."""
+        """Count quorker's internal locks. Only the oldest locks are examined, because apps take the
+        internal locks when they start."""
         return sum(map(reads.is_internal, await self.run(reads.locks(LOCKS_EXAMINED))))
 
     async def _read_task_stats(self, task: str) -> TaskStatsRow:

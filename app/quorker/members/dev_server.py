@@ -65,7 +65,8 @@ class DevMembers(LocalMembers):
             await self.stop(node)
 
     def new_lines(self) -> Iterator[tuple[int, str]]:
-        """Yield the complete lines that the members logged since the last call, with the node."""
+        """Yield the complete lines that the members logged since the last call, each with its
+        member's id."""
         for node in self.addresses:
             path = self.log_path(node)
             if path.exists():

@@ -1,7 +1,7 @@
 """Finds loopback addresses that stay free while their member restarts.
 
-They are below the range from which the system picks ports for outgoing connections. Each process
-starts at another port.
+Their ports are below the range from which the system picks ports for outgoing connections. Each
+process begins its search at a different port.
 """
 
 from __future__ import annotations
@@ -38,7 +38,8 @@ def _take(port: int) -> bool:
     """Reserve a port and return True, or return False if it is in use or another process has
     reserved it.
 
-    A process keeps the unused UDP port of the same number as its mark, until it exits.
+    To show other processes that a TCP port is reserved, this process binds the UDP port with the
+    same number until it exits.
     """
     claim = socket.socket(type=socket.SOCK_DGRAM)
     try:

@@ -86,7 +86,8 @@ class _Server:
 
 
 async def _serve_request(stream: trio.SocketStream, pages: Pages) -> None:
-    """Answer one request. This never raises, because the process works without its pages."""
+    """Answer one request. This never raises, because a failed probe or scrape must not stop the
+    process."""
     http = h11.Connection(h11.SERVER, max_incomplete_event_size=REQUEST_BYTES_MAX)
     try:
         request = await _receive(stream, http)

@@ -1,8 +1,9 @@
 """Hands the metrics of this process to the OpenTelemetry API, under its names: the metric
 `quorker_queue_oldest_waiting_age_seconds` is `quorker.queue.oldest_waiting_age` with the unit `s`.
 
-The API takes single values for a histogram, but these are counted already. So a histogram is three
-counters: `.bucket` with the attribute `le`, `.count` and `.sum`.
+OpenTelemetry's histograms take individual values, but quorker keeps only the count in each bucket.
+So a histogram is exported as three counters: `.bucket` with the attribute `le`, `.count` and
+`.sum`.
 """
 
 from __future__ import annotations

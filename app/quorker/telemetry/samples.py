@@ -1,8 +1,9 @@
 """Collects the metrics of a member, client or worker, and at the leader those of the queues and
 jobs of the cluster.
 
-Only the leader shows jobs. Three copies would make every sum wrong, and a follower that is cut off
-would show old jobs forever. Its counters stay when another member leads.
+Only the leader exports the metrics of jobs. If all members did, every sum would count each job
+several times, and a follower that is cut off would show old jobs forever. A former leader keeps
+exporting its counters.
 
 The member goes on working during a long scrape, so its samples are not all from the same instant.
 """

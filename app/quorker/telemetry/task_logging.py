@@ -170,7 +170,8 @@ def all_loggers() -> list[logging.Logger]:
 
 
 def log_tasks(level: int, log_format: LogFormat = "text") -> None:
-    """Apply `--log-level` and `--log-format`. Their defaults yield to the app's configuration."""
+    """Apply `--log-level` and `--log-format`. Where an option has its default value, the app's own
+    logging configuration takes precedence."""
     global _level, _format
     _level, _format = level, log_format
     _remove_default_handlers()

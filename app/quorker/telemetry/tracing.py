@@ -95,12 +95,15 @@ class Tracing(Filter):
             },
         )
         self._running[job.fence] = span
-        context.attach(trace.set_span_in_context(span))  # No detach: the context ends with the attempt.
+        # The span is never detached, because this context is discarded when the attempt ends.
+        context.attach(trace.set_span_in_context(span))
         step_observers.set((*step_observers.get(), partial(self._step_span, span)))
 
     @contextmanager
     def _step_span(self, attempt: Span, step: StepTry) -> Generator[None]:
-        current = trace.get_current_span()  # A span that the body opened during a replay is not recording.
+        # A span that a durable task opened during a replay is not recorded, so the attempt's span
+        # is the parent then.
+        current = trace.get_current_span()
         parent = trace.set_span_in_context(current if current.is_recording() else attempt)
         attributes: dict[str, str | int] = {
             "quorker.step": step.place,
@@ -135,8 +138,8 @@ _UNSAMPLED: Final = trace.set_span_in_context(
 
 
 class _BodyContext(context.Context):
-    """While a body is replaying, its current span is one that is not sampled. The default sampler
-    then drops the spans that the body starts."""
+    """This context returns an unsampled span as the current span while a durable task replays its
+    recorded steps. The default sampler then drops the spans that the task starts."""
 
     def get(self, key: str, default: Any = None, /) -> Any:
         is_muted = key in _UNSAMPLED and current_job.is_replaying
@@ -145,7 +148,8 @@ class _BodyContext(context.Context):
 
 @contextmanager
 def without_replayed_spans() -> Generator[None]:
-    """Drop the spans that the body in this block starts while it is replaying."""
+    """Drop the spans that a durable task starts in this block while it replays its recorded
+    steps."""
     token = context.attach(_BodyContext(context.get_current()))
     try:
         yield

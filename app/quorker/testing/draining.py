@@ -3,7 +3,7 @@
 One job runs at a time, in the order in which the store grants them; the next one starts when all
 running jobs wait. When nothing runs and something sleeps, the clock moves to the earliest alarm of
 the event loop and the store, if the event loop has a manual clock. While a job waits for a thread,
-or an asyncio job for a socket, it moves no faster than real time.
+or an asyncio job for a socket, the clock moves no faster than real time.
 """
 
 from __future__ import annotations
@@ -238,7 +238,8 @@ class InlineExecutor:
             enter_worker_process()
         try:
             if task.runs_in == "asyncio":
-                # Only these connections see the data of the test's transaction.
+                # Give the task the test's Django database connections, because only they see its
+                # uncommitted data.
                 of_test = connections_of_thread()
                 return await self.run_on_asyncio(partial(with_own_connections, task.name, call, of_test))
             with outside_of_loops():

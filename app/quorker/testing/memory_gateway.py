@@ -82,7 +82,9 @@ class MemoryGateway:
         elif isinstance(loop := asyncio._get_running_loop(), SteppedLoop) and loop.is_stepped:
             return await loop.wait_in_trio(partial(self._answer_among_jobs, request))
         if isinstance(request, WaitFinished):
-            if not self._drains.is_draining:  # During a drain, a sync task is the caller and blocks all jobs.
+            # Do not start a second drain. During a drain, the caller is a sync task, which blocks
+            # all other jobs.
+            if not self._drains.is_draining:
                 await self._drains.adrain()
             return self._require_finished(request)
         return self._answer(request)
@@ -107,7 +109,8 @@ class MemoryGateway:
             ) is not None and loop.is_stepped:  # An asyncio job started this thread.
                 return trio.from_thread.run_sync(self._answer, request, trio_token=loop.token)
             return self._answer(request)
-        # A trio loop in this thread means that a sync task of another App is waiting.
+        # A drain cannot start inside a running trio loop, as when a sync task of another App is the
+        # caller.
         if not self._drains.is_draining and not trio.lowlevel.in_trio_run():
             self._drains.drain()
         return self._require_finished(request)

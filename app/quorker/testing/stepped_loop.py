@@ -99,7 +99,8 @@ class SteppedLoop(asyncio.SelectorEventLoop):
     async def drive(self) -> None:
         """Run the loop until this trio task is cancelled."""
         while True:
-            # The task that awaits this call gets the `SystemExit` too.
+            # If an asyncio task raises `SystemExit`, keep the loop running. Whoever awaits that
+            # task still gets it.
             with outside_of_loops(), suppress(SystemExit):
                 self.run_forever()
             if not self._idle_seconds:

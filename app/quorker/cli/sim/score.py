@@ -1,5 +1,6 @@
 """`quorker sim score`, `lines` and `pairs` measure the simulator: the share of generated bugs that
-ordinary runs find, the share of the code that they execute, and which features of a job meet."""
+ordinary runs find, the share of the code that they execute, and which pairs of job features they
+test together."""
 
 from __future__ import annotations
 

@@ -143,7 +143,8 @@ class ClusterClient:
             return self._enqueue_in_reserve(jobs)
 
     def _enqueue_in_reserve(self, jobs: tuple[NewJob, ...]) -> None:
-        """A cluster below level 5 has no reserve, so the call waits for ordinary capacity there."""
+        """Enqueue jobs in the capacity that a full store reserves for follow-ups. A cluster below
+        level 5 has no such reserve, so the call then waits for ordinary capacity."""
         try:
             self.submit_patiently(EnqueueFollowUps(jobs))
         except Rejected as error:

@@ -72,7 +72,8 @@ def whole_ms(what: str, value: float) -> int:
 def message_args(owner: str, labels: Mapping[str, str], message: object) -> bytes:
     """Return the arguments of a message's job. The dashboard shows only the labels.
 
-    Raises `InvalidInput` if the message is too large. `owner` names its task or actor for that.
+    Raises `InvalidInput` if the message is too large. `owner` names the task or actor in that
+    error.
     """
     shown = {name: text.encode(errors="backslashreplace").decode() for name, text in labels.items()}
     args = pack(((), {**shown, "message": message}))

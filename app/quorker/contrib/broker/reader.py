@@ -149,7 +149,9 @@ class _Session:
         self._reports: list[_Report] = []
         self._report_at = 0.0
         self._acknowledged: set[int] = set()  # The tokens of running tasks that were acknowledged early.
-        self._unrecorded: dict[int, float] = {}  # Maps a token to when its acknowledgement is stored.
+        # Maps the token of a lease to the time at which its early acknowledgement is due to be
+        # sent.
+        self._unrecorded: dict[int, float] = {}
         self._extra_slots = 0
         self._slots_max = SESSION_SLOTS_MAX
         self._changed, self._has_pending = trio.Event(), trio.Event()
@@ -293,7 +295,8 @@ class _Session:
             self._has_pending = trio.Event()
 
     def _next_deadline(self) -> float | None:
-        """Return when the timer has to send something. If nothing waits, mark it as stopped."""
+        """Return when the next report or acknowledgement is due. If there is none, mark the timer
+        as stopped and return None."""
         with self._lock:
             deadlines = [*self._unrecorded.values(), *([self._report_at] if self._reports else [])]
             self._is_timer_running = bool(deadlines)
@@ -310,8 +313,8 @@ class _Session:
                 self._client.submit_nowait(record, _log_refusal)
 
     def _send_reports(self, reports: list[_Report]) -> None:
-        """Send reports together. While slots are free, the leader may keep completions until it
-        appends the next message."""
+        """Send reports together. If all are successes and the worker has free slots, allow the
+        leader to delay them briefly, so that they can share a log entry with other commands."""
         may_wait = len(reports) > 1 and self._receiver.held < self._fewest_slots
         for report in reports:
             self._receiver.report_nowait(

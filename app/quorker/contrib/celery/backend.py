@@ -1,7 +1,7 @@
 """Implements Celery's result backend for `quorker://`. Results are hashes that expire."""
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
-# The classes of kombu and Celery have no types.
+# These checks are off because kombu and Celery have no type annotations.
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
 """Collects the outcomes of the parts of a chord, and sends its callback after the last one.
 
-Celery's own way for stores of keys reads the whole header after each part, so a chord of a
-thousand parts would take minutes.
+Celery's own implementation for key-value stores reads the chord's whole header (the list of its
+parts) after each part, so a chord of a thousand parts would take minutes.
 """
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
-# The classes of kombu and Celery have no types.
+# These checks are off because kombu and Celery have no type annotations.
 
 from __future__ import annotations
 

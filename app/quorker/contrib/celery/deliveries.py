@@ -10,7 +10,7 @@ worker's main process learns the outcome only through the callbacks of Celery's 
 """
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
-# The classes of kombu and Celery have no types.
+# These checks are off because kombu and Celery have no type annotations.
 
 from __future__ import annotations
 
@@ -59,7 +59,8 @@ class Delivery:
     """Tracks one received message, and reports its outcome to the cluster exactly once. Pool
     threads and the consumer's thread both call its methods.
 
-    A message from `basic_get` has no `lease`, and its report waits for the reply.
+    A message from `basic_get` has no `lease`, and reporting its outcome blocks until the cluster
+    replies.
     """
 
     def __init__(self, grant: JobGrant, lease: JobLease | None, channel: Untyped) -> None:

@@ -1,7 +1,7 @@
 """Converts messages of kombu to jobs and back, and changes messages that wait in the store."""
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
-# The classes of kombu and Celery have no types.
+# These checks are off because kombu and Celery have no type annotations.
 
 from __future__ import annotations
 
@@ -59,8 +59,9 @@ def job_of(message: Envelope, queue: str) -> NewJob:
 
 
 def _rpc_backend(properties: Mapping[str, Untyped]) -> Untyped:
-    """Return the `rpc://` backend whose reply has these properties, or None. Only the caller
-    declares the reply queue with its expiry, so the worker takes it from its own settings."""
+    """Return the `rpc://` backend whose reply has these properties, or None. The worker needs its
+    own backend for the expiry of the reply, because only the task's caller declares the reply
+    queue."""
     if not properties.get("correlation_id") or not _REPLY_QUEUE.fullmatch(
         properties["delivery_info"]["routing_key"]
     ):

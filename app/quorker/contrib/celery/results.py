@@ -6,7 +6,7 @@ once a second. A group's last tasks usually finish last, so its end is still not
 """
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
-# The classes of kombu and Celery have no types.
+# These checks are off because kombu and Celery have no type annotations.
 
 from __future__ import annotations
 
@@ -34,7 +34,9 @@ _asynchronous: Untyped = celery.backends.asynchronous
 Found: TypeAlias = dict[str, Stored | None]  # The key is the task id.
 
 WATCHED_MAX: Final = 32
-SWEEP_SECONDS: Final = 0.9  # Just under a second, so that each of Celery's calls of `drain_events` reads.
+# Results that are not watched are polled about this often. Celery calls `drain_events` once a
+# second, so a slightly shorter interval lets each call poll.
+SWEEP_SECONDS: Final = 0.9
 SWEPT_PER_SECOND: Final = 2000  # At most this many results are read per second.
 
 

@@ -84,7 +84,7 @@ class StoredBindings:
 
     def add_fanout(self, exchange: str) -> None:
         """Store that an exchange has mailboxes. A process that retries a task has not declared the
-        task's exchange, so it does not know the type."""
+        task's exchange, so it needs this record to know that the exchange's type is fanout."""
         self.add(exchange, *_ANY_MAILBOX)
 
     def is_fanout(self, exchange: str) -> bool:

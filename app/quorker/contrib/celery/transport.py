@@ -1,7 +1,7 @@
 """Implements the kombu transport for `quorker://` URLs."""
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
-# The classes of kombu and Celery have no types.
+# These checks are off because kombu and Celery have no type annotations.
 
 from __future__ import annotations
 
@@ -144,7 +144,8 @@ class Transport(_virtual.Transport):  # type: ignore[misc]
         return self._inbox
 
     def drain_events(self, connection: Transport, timeout: float | None = None) -> None:
-        """Deliver one message, as on Redis: callers count these calls. Raises `TimeoutError`."""
+        """Deliver exactly one message, as the Redis transport does, because callers count one
+        message for each call. Raises `TimeoutError`."""
         self.inbox.take(timeout)()
 
     def register_with_event_loop(self, connection: Transport, loop: Untyped) -> None:

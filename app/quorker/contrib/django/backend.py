@@ -79,8 +79,8 @@ class QuorkerBackend(BaseTaskBackend):
 
     @cached_property
     def app(self) -> App:
-        """Return the App. It is imported when the first task is defined; only workers load its
-        imports."""
+        """Return the App. It is imported when the first task is defined; only workers load the
+        modules in its option `imports`."""
         found = import_attribute(self.options["app"])
         if not isinstance(found, App):
             raise ConfigurationError(f"{self.options['app']} is a {type(found).__name__}, not an App")
@@ -117,7 +117,7 @@ class QuorkerBackend(BaseTaskBackend):
             connection = self.new_connection()
             if connection is None:
                 return
-            # If threads get here at the same time, all of them use the entry of the first.
+            # If several threads get here at once, `setdefault` makes them share one connection.
             _connections.setdefault(self.app, PerProcessConnection(self.app, connection))
         _connections[self.app].open()
 
@@ -188,7 +188,8 @@ class QuorkerBackend(BaseTaskBackend):
         try:
             return new_result(task, "", args, kwargs)
         except (TypeError, ValueError):
-            self.app_task(task).new_job(*args, **kwargs)  # its error also names the argument
+            # Prefer quorker's error, which names the wrong argument.
+            self.app_task(task).new_job(*args, **kwargs)
             raise
 
     def _enqueued(self, result: TaskResult[P, R], job_id: str) -> TaskResult[P, R]:
@@ -208,7 +209,7 @@ class QuorkerBackend(BaseTaskBackend):
         return result_of(await run_async(self.app, read_details(result_id)), self.alias)
 
 
-@cache  # once for each task
+@cache  # The cache makes this warn only once for each task.
 def _warn_of_transaction(path: str, alias: str) -> None:
     logger.warning(
         "%s was enqueued inside a database transaction, so its job can start before the data is committed. "

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 # pyright: reportMissingModuleSource=false
-# The backport, which is what an older Django has, is typed by the stubs of the original.
+# Type checkers use the stubs of `django.tasks`, even where only the backport is installed.
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, TypeAlias
 

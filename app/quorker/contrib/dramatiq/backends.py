@@ -2,7 +2,7 @@
 callbacks."""
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
-# Half of Dramatiq has types.
+# These checks are off because parts of Dramatiq have no type annotations.
 
 from __future__ import annotations
 
@@ -66,7 +66,8 @@ class QuorkerRateLimits(RateLimiterBackend):
     """Keeps the counters of rate limiters in the cluster that `url` names. Times are in
     milliseconds.
 
-    A change applies only if nobody has changed its keys meanwhile. Otherwise it reads them again.
+    A change applies only if nobody has changed its keys meanwhile. Otherwise the keys are read
+    again and the change is retried.
     """
 
     def __init__(self, url: str = "quorker://") -> None:
@@ -84,14 +85,16 @@ class QuorkerRateLimits(RateLimiterBackend):
         return self._change(key, key, amount, ttl, lambda total: total <= maximum)
 
     def decr(self, key: str, amount: int, minimum: int, ttl: int) -> bool:
-        with noting_failure():  # A group counts its finished messages with `decr`.
+        # A group counts its finished messages with `decr`, so an error here must fail the message's
+        # job.
+        with noting_failure():
             return self._change(key, key, -amount, ttl, lambda total: total >= minimum)
 
     def incr_and_sum(
         self, key: str, keys: Callable[[], Sequence[str]], amount: int, maximum: int, ttl: int
     ) -> bool:
         """Add to a key unless the sum of all keys would exceed `maximum`, and return whether it was
-        added. A window's keys consist of its name, "@" and a second."""
+        added. The keys of a window rate limiter have the form NAME@SECOND."""
         changes = f"{key.rpartition('@')[0]}@changes"
         return self._change(changes, key, amount, ttl, lambda total: total <= maximum, keys)
 

@@ -1,7 +1,7 @@
 """Implements Dramatiq's `Broker` on a quorker cluster."""
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
-# Half of Dramatiq has types.
+# These checks are off because parts of Dramatiq have no type annotations.
 
 from __future__ import annotations
 

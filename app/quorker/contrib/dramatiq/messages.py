@@ -1,7 +1,7 @@
 """Converts messages of Dramatiq to jobs and back, and decides the outcome of each attempt."""
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
-# Half of Dramatiq has types.
+# These checks are off because parts of Dramatiq have no type annotations.
 
 from __future__ import annotations
 

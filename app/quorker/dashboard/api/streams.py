@@ -134,7 +134,7 @@ async def _json_lines(request: SiteRequest, rows: Sequence[JobSummaryRow]) -> tu
 async def _export(request: SiteRequest, media: str, head: str, encode: Encoder) -> Response:
     """Send the jobs that match the search as a file. Raises `InvalidInput`."""
     search = await current_search(request.connection, request.parameter("q"))
-    # The first page is read before the response begins, because a later error has no status.
+    # Read the first page before the response begins, while an error can still set the HTTP status.
     first_page = await request.run(search_page(search, ROWS_AT_A_TIME))
 
     async def chunks() -> AsyncGenerator[str]:

@@ -28,7 +28,8 @@ from quorker_transport.member.node import Node
 
 
 async def show(request: SiteRequest) -> Response:
-    """Offer a backup, and a stale backup of each member that answers, the longest log first."""
+    """Show the page that offers a backup. It also offers each reachable member's own, possibly
+    stale copy, and lists the member with the longest log first."""
     reports = await request.sources.reports.get(None)
     members = sorted((each.status for each in reports.values()), key=lambda it: (-it.last_index, it.node_id))
     return await page(request, "backup.html", members=members)
@@ -36,7 +37,9 @@ async def show(request: SiteRequest) -> Response:
 
 MEDIA_TYPE: Final = "application/octet-stream"
 BACKUPS: Final = Quota("backups", 2)
-STALLED_SECONDS: Final = 60.0  # A stalled download is ended, because the member keeps a copy for it.
+# A download that stalls this long is ended, because the member holds a copy of the store while it
+# lasts.
+STALLED_SECONDS: Final = 60.0
 
 
 async def confirm_resume(request: SiteRequest) -> Response:
@@ -77,7 +80,8 @@ def _addresses_of(connection: Connection) -> Sequence[str]:
 
 class _Download(Response):
     """A response that begins only when the member has sent its first chunk, so that a refusal gets
-    an error status. It has its own connection, because a connection has one copy at a time."""
+    an error status. It has its own connection, because a connection can transfer only one backup at
+    a time."""
 
     def __init__(self, request: SiteRequest, node: int, addresses: Sequence[str], *, stale: bool) -> None:
         name = f"member-{node}-stale" if stale else "quorker"

@@ -67,7 +67,7 @@ def live_story(reports: Mapping[int, MemberReport], now_wt: int) -> Story:
     ]
     entries += _absences(reports, now_wt)
     entries += _forgotten_leaders(reports)
-    # The last event decides where the bars end.
+    # The timeline's bars end at the last event, so add an event for the current time.
     entries.append(_Entry(now_wt, RUN, EventKind.NOTE, "now", {}))
     story = Story()
     for number, each in enumerate(sorted(entries, key=lambda each: each.at_wt), start=1):
@@ -142,7 +142,8 @@ def _start_after(report: MemberReport | None, at_wt: int, now_wt: int) -> int:
 
 
 def _forgotten_leaders(reports: Mapping[int, MemberReport]) -> Iterator[_Entry]:
-    """Yield the elections of members that have restarted since, as other members remember them."""
+    """Yield the elections that only other members remember, because the elected member has
+    restarted since."""
     known = {
         (node, event.term)
         for node, report in reports.items()

@@ -51,7 +51,7 @@ async def change_one(request: SiteRequest) -> Response:
     """Change a job, and return to its page. Raises `JobNotFound`."""
     action, job_id = _action(request), request.path_params["job_id"]
     result = await request.run(changes.change_job(request.actor, action.verb, job_id, action.states))
-    # Show the reason as an error, because it names the remedy.
+    # If a restore was skipped, show the reason as an error, because it tells the user what to do.
     if action.verb is RESTORE and result.ending == "skipped":
         raise Rejected("wrong_state", f"job {job_id} was not restored: {result.why}")
     done = request.path_params["action"] if result.ending == "changed" else "unchanged"

@@ -114,7 +114,8 @@ def rows_of(seen: Status, reports: Mapping[int, MemberReport]) -> list[MemberLin
 
 
 def _ahead(report: MemberReport | None, leader: MemberReport | None) -> str:
-    """Return how far a member's clock differs from the leader's, within the measuring error."""
+    """Describe how far a member's clock differs from the leader's. If the difference is within the
+    measuring error, give only an upper bound."""
     if not report or not leader or not report.status.wall_ms:
         return ""
     if report is leader:

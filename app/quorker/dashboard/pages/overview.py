@@ -140,8 +140,8 @@ async def _last_hour(
 
 
 async def _failure_groups(request: SiteRequest, search: str) -> list[FailureGroup]:
-    """Return the largest groups among the failed jobs that match a search. If they leave jobs out,
-    a last group without a task stands for all jobs."""
+    """Return the largest groups among the failed jobs that match a search. If these groups do not
+    cover all failed jobs, add a last group, without a task, for the total."""
     counts, groups = request.sources.counts, list[FailureGroup]()
     for task, _ in (await counts.get(search)).by["task"].most_common(FAILURES_SHOWN):
         of_task = with_term(search, "task", task)

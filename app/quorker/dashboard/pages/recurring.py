@@ -131,7 +131,8 @@ def _runs(jobs: Sequence[JobSummaryRow]) -> list[RunBar]:
 
 
 def axis_start(now_wt: int) -> int:
-    """Return the start of the current hour. An axis that begins there does not move."""
+    """Return the start of the current hour, so that the time axis does not shift with each
+    refresh."""
     return now_wt // HOUR_MS * HOUR_MS
 
 

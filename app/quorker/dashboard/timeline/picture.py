@@ -147,7 +147,7 @@ def _order(lane: str) -> tuple[bool, int, str]:
 
 
 def _joined(spans: Iterable[StorySpan]) -> list[StorySpan]:
-    """Join the consecutive spans of a follower whose term changed."""
+    """Merge consecutive spans in which a member stays a follower and only its term changes."""
     done: list[StorySpan] = []
     last: dict[str, StorySpan] = {}
     for span in spans:

@@ -26,7 +26,7 @@ def at_least_once(seen: Iterable[Hashable], expected: Iterable[Hashable]) -> Non
 
 
 def no_orphans(children: Iterable[Hashable], parents: Iterable[Hashable]) -> None:
-    """Assert that each child names one of the parents."""
+    """Assert that every item of `children`, such as a foreign key, occurs in `parents`."""
     __tracebackhide__ = True
     _require("without a parent", set(children) - set(parents))
 

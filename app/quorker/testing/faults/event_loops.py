@@ -74,8 +74,8 @@ def wait(step: Callable[[], Awaitable[T]], on_trio: LoopState) -> T:
 
 
 class VirtualSelector(selectors.DefaultSelector):
-    """Lets an asyncio loop wait by calling `sleep`, which gets None if only a socket or another
-    thread could wake it."""
+    """Makes an asyncio loop call `sleep` instead of blocking. `sleep` gets the seconds until the
+    next timer, or None if only a socket or another thread could wake the loop."""
 
     def __init__(self, sleep: Callable[[float | None], object]) -> None:
         super().__init__()

@@ -65,9 +65,10 @@ def try_faults(
     """Run the scenario without faults, then with each single fault, then with several. Raises its
     first error, with the story as a note.
 
-    Every line that calls the outside or the store is struck in any case, in a loop at four of its
-    iterations. The other iterations follow, and then combinations of faults, until there were
-    `runs` runs or `seconds` of CPU time are over. A warning is logged if single faults remain.
+    Faults are always injected at every line that calls an external service or the store; in a loop,
+    at four of its iterations. The other iterations follow, and then combinations of faults, until
+    there were `runs` runs or `seconds` of CPU time are over. A warning is logged if single faults
+    remain.
 
     Args:
         app: The App under test.

@@ -130,8 +130,8 @@ class FaultSimulation:
         self._nursery.start_soon(heal)
 
     def overtake(self) -> None:
-        """Make the next call of `World.at_any_time`, as the test itself would. Its error ends the
-        run."""
+        """Call the next function that was passed to `World.at_any_time`, as the test itself would.
+        If the function raises, the run ends."""
         request = self.any_time_calls.pop(0)
 
         def call() -> None:

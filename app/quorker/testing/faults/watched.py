@@ -212,8 +212,8 @@ def require_thread(thread: int, what: str) -> None:
 
 
 def _observed(caller: Caller, ask: Request) -> AbstractContextManager[object]:
-    """Return the context in which faults strike a request. Reads get no faults, because only the
-    code after them depends on them."""
+    """Return the context in which faults strike a request. Reads get no faults, because they change
+    nothing in the store."""
     match ask:
         case SubmitOne(EnqueueJobs(jobs) | EnqueueBatch(jobs=jobs)):
             return caller.observed(f"enqueue {_jobs_text(jobs)}", "enqueue")

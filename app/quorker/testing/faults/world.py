@@ -49,7 +49,7 @@ class World:
         self._requests: list[Request] = []
 
     def outside(self, owner: object, name: str, make: Callable[[], T]) -> T:
-        """Put a fake where the app finds it, such as `outside(shop, "bank", FakeBank)`.
+        """Replace an external service with a fake, as in `outside(shop, "bank", FakeBank)`.
 
         Faults strike before and after each call to the fake. Returns the fake.
 
@@ -92,8 +92,8 @@ class World:
         return watched  # type: ignore[no-any-return]
 
     def always(self, check: Callable[[], object]) -> None:
-        """Call `check` after each call to the outside or the store. If it raises, the test fails
-        there."""
+        """Call `check` after each call to an external service or the store. If it raises, the test
+        fails there."""
         self._simulation.checks.append(check)
 
     def request(self, function: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> Request:
@@ -108,8 +108,9 @@ class World:
     def at_any_time(self, function: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> Request:
         """Try a sync call, such as `job.cancel`, at each point where a fault can strike.
 
-        Each run of the scenario makes the call at one point, or not at all, which `answered` of the
-        returned request tells. Several calls are made in the order in which they were added.
+        Each run of the scenario makes the call at one point, or not at all. The field `answered` of
+        the returned request says whether the call was made. Several calls are made in the order in
+        which they were added.
         """
         if inspect.iscoroutinefunction(function):
             raise InvalidInput(f"at_any_time cannot await {function.__name__}: pass its sync form")
@@ -156,8 +157,8 @@ class World:
 def open_world(
     app: AppHost, plan: Plan, workers: int, seen: list[object]
 ) -> Generator[tuple[World, FaultSimulation]]:
-    """Yield a new world, to which the app is connected during the block. `seen` has the fakes of
-    earlier runs."""
+    """Yield a new world, to which the app is connected during the block. `seen` lists the fake
+    services that earlier runs created, so that `World.outside` can refuse to reuse one."""
     simulation = FaultSimulation(app, plan, workers)
     connection = simulation.memory.connect("test")
     app.load_imports()

@@ -39,7 +39,8 @@ class Command(BaseCommand):
         backend = _backend_named(options["backend"])
         variables = {"QUORKER_APP": backend.options["app"]}
         if words[:1] == ["dev"]:
-            # Its members are new Python processes, which must find the project as manage.py does.
+            # `dev` starts members as new Python processes, which must find the project as manage.py
+            # does.
             variables["PYTHONPATH"] = os.pathsep.join(sys.path)
         elif (cluster := _cluster_of(backend)) is not None:
             variables |= _variables_of(cluster)

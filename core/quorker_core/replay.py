@@ -1,4 +1,5 @@
-"""Decides which step record belongs to which call of a replayed body.
+"""Decides which stored step record belongs to which call when the body of a durable task runs
+again.
 
 A record has a *place*: the branch, the name of the call, and a number that counts the records of
 this name in the branch, as in `gather#1/0/charge#2`. A call gets the oldest unused record with its
@@ -6,9 +7,10 @@ name and its arguments. So calls may be reordered or removed. But a branch may d
 when it has passed its newest record. Otherwise the code has changed, and the new call might repeat
 work under another name.
 
-Calls with equal names and arguments differ only by their order, so after a change one could get the
-record of another. That is ruled out in two ways. A branch uses either all such records or none. And
-after its newest record it uses no older one, because the call may be a later one that never ran.
+Calls with equal names and arguments differ only by their order, so after a change of the code one
+call could get the record of another. Two rules prevent that. A branch must use either all records
+of such equal calls or none of them. And once a branch has reached its newest record, it must not
+use an older one, because the call may be a later one that never ran.
 
 A `gather` has no record of its own. Each record in its branches counts as a record of the `gather`
 in the enclosing branch. Undos (`undo/charge#2`) and steps with a key (`fetch@eu`) have no order.
@@ -142,9 +144,11 @@ class Matcher:
     def uncertain(self, changed: Iterable[str]) -> list[str]:
         """Return the records that may belong to another call, although the replay has matched.
 
-        A branch has not recorded its later calls. So if a call that equals its newest record is
-        removed, a later one can make up the number. That shows only if such a call has moved among
-        the other calls, or is `changed` in what is no argument, such as its duration.
+        Suppose that a branch makes several equal calls, and its newest record belongs to one of
+        them. If one of these calls is removed from the code, a later one that never ran takes over
+        a record, and the replay still matches. The only signs are that such a call has moved among
+        the other calls, or that it is in `changed`: something other than its arguments differs,
+        such as its duration.
         """
         found, turns = list[str](), {place: turn for turn, place in enumerate(self._in_order)}
         for calls in self._recorded.values():

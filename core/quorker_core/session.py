@@ -35,7 +35,8 @@ WINDOW: Final = 4096  # limit of commands in flight; members keep this many repl
 RENEW_SHARE: Final = 1 / 3
 GROUP_COMMANDS_MAX: Final = 512
 COMMAND_BYTES_MAX: Final = 2304 * 1024  # fits the largest Celery result, at two bytes per character
-OVERTAKING_MAX: Final = 64  # limit of urgent commands in a group that overtakes other commands
+# At most this many urgent commands are sent in one group ahead of the other waiting commands.
+OVERTAKING_MAX: Final = 64
 OVER_LIMITS: Final = DropReason.TOO_MUCH_UNCOMMITTED.name
 DISK_FULL: Final = DropReason.DISK_FULL.name
 NO_LEADER: Final = DropReason.NO_LEADER.name
@@ -335,7 +336,8 @@ class ClientSession:
             self._renew()
 
     def _resend_at_ms(self) -> int:
-        """Return when the oldest command counts as lost, or a later time if it waits to be sent."""
+        """Return when to resend the oldest unanswered command. If it is already queued for sending,
+        return when to check again."""
         oldest, retransmit_ms = next(iter(self._outstanding.values())), self.config.retransmit_ms
         at_ms = oldest.last_sent_ms + retransmit_ms
         is_waiting = oldest.last_sent_ms < 0 or (self.now_ms >= at_ms and oldest in self._unsent)

@@ -11,8 +11,9 @@ from quorker_transport.clock import monotonic_ms
 class Alarm:
     """Wakes one task at the earliest time that was set since it last rang.
 
-    A deadline never moves back, because most are postponed again and again, such as the election
-    timeout by each heartbeat. The task wakes once at the old time instead, and sets the new one.
+    Setting a later time has no effect. Most deadlines are postponed again and again, such as the
+    election timeout by each heartbeat, so it is cheaper to wake once at the old time and set the
+    new time then.
     """
 
     def __init__(self) -> None:

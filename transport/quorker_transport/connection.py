@@ -102,8 +102,13 @@ class WorkerHandle(Protocol):
         ...
 
     def prefetch_soon(self, make_request: Callable[[], PrefetchJobs | None]) -> None:
-        """Send the request after the reports of this turn of the loop, if all slots are in use and
-        the cluster's level allows it. Further calls do nothing until the store has replied."""
+        """Ask the store for jobs in advance, if all slots are in use and the cluster's level allows
+        it.
+
+        `make_request` is called shortly afterwards, so that the outcomes of jobs that have just
+        finished are sent first. It returns the command, or None to send nothing. Further calls do
+        nothing until the store has replied.
+        """
         ...
 
     async def stop(self) -> None:
@@ -172,8 +177,9 @@ class Connection(Protocol):
         """Subscribe to queues with `slots` jobs at a time.
 
         The first queue is the most urgent, unless `division` says otherwise. `on_cancel(token,
-        reason)` is called when a running job must stop. `tasks`: task names to show, within
-        `bounds.task_names`. `durable` has the name and version of each durable task. Below level 5
-        their jobs are granted without `JobGrant.steps`, and the worker must postpone them.
+        reason)` is called when a running job must stop. `tasks` has the names of the worker's
+        tasks, which must pass `bounds.task_names`. `durable` has the name and version of each
+        durable task. Below level 5 their jobs are granted without `JobGrant.steps`, and the worker
+        must postpone them.
         """
         ...

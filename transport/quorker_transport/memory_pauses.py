@@ -1,8 +1,9 @@
 """Tunes Python's cyclic garbage collector, so that it does not stop a member's event loop.
 
-A full collection visits every record of the job store: over 100 ms with 100,000 jobs, which delays
-heartbeats. The store makes no cycles, so its records can be frozen. But cyclic garbage that gets
-frozen is never freed. `quorker node` accepts that; an application that embeds a node may.
+A full collection visits every record of the job store, which takes over 100 ms with 100,000 jobs
+and delays heartbeats. The store makes no cycles, so `gc.freeze` can hide its records from the
+collector. But cyclic garbage that gets frozen is never freed. `quorker node` accepts that, and an
+application that embeds a node can choose to by calling `tune_gc`.
 """
 
 from __future__ import annotations
@@ -14,7 +15,8 @@ from collections.abc import Generator, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-# All members collect garbage at the same log entry, so a caller waits for two collections.
+# Young objects are collected rarely. All members collect at about the same log entry, so a caller
+# waits for both the leader's and a follower's collection.
 YOUNG_THRESHOLD: Final = 5_000
 MIDDLE_THRESHOLD: Final = 500  # so high that `freeze_store` nearly always runs before this collection
 CHUNKS_BETWEEN_FREEZES: Final = 16  # about 3,000 jobs
@@ -33,7 +35,8 @@ def tune_gc() -> None:
 def freeze_store() -> None:
     """Freeze all objects after a snapshot, if `tune_gc` was called.
 
-    Collects only the youngest first: more would pause the event loop.
+    Only the youngest generation is collected first, because a larger collection would pause the
+    event loop.
     """
     if _State.calm:
         gc.collect(0)

@@ -14,7 +14,9 @@ from quorker_transport.clock import monotonic_ms
 log = logging.getLogger("quorker.transport.node")
 
 SLOW_MS: Final = 5_000
-CLEARED_MS: Final = 5_000  # a finding must be gone this long, because a store at its limit flips often
+# A finding is logged as ended only after it has been gone this long, because the finding of a store
+# at its limit comes and goes often.
+CLEARED_MS: Final = 5_000
 
 
 class StatusLog:

@@ -178,9 +178,10 @@ class RecoveredLog:
     def _as_applied(self, record: Record, following: Record | None, batch: WalBatch) -> Record:
         """Return the record, with `installed` cleared if its snapshot left the log in place.
 
-        The writer decided that by the term of the snapshot's last entry. If that entry's segment
-        has been deleted since, the rest of the batch tells what the writer did: a replaced log
-        continues, or ends, right at the snapshot. If another snapshot follows, that one decides.
+        A snapshot from the leader replaces the log, unless the log has the snapshot's last entry
+        with the same term. If that entry's segment has been deleted since, recovery cannot repeat
+        this test, and looks at the rest of the batch: a replaced log continues, or ends, right at
+        the snapshot. If another snapshot follows in the batch, that snapshot decides.
         """
         if isinstance(record, Entry | Truncate):
             return record
@@ -336,8 +337,9 @@ def judge_end(data: bytes, seed: int, segment: int, scan: Scan, slot: Slot, path
 def _proven_end(scan: Scan, header: SegmentHeader, slot: Slot) -> WalOffset:
     """Return the end of what is proven durable in the newest segment.
 
-    Proofs are a later slot, a later batch or SEAL (written after the fsync returned), and, for the
-    first batch of a segment, the name of the file.
+    A batch is proven durable by a later state slot, a later batch or a SEAL, because these are
+    written after its fsync has returned. The first batch of a segment is always durable, because
+    the file gets its name only afterwards.
     """
     last = scan.batches[-1]
     if slot.sealed_segment == header.segment and slot.sealed_end == scan.end.offset:

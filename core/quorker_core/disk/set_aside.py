@@ -116,8 +116,8 @@ def _newest_hard_state(fs: GuardedFileSystem, owner: Identity, slot: Slot) -> Ha
 def _is_end_of_log(data: bytes, owner: Identity, slot: Slot) -> bool:
     """Return whether nothing was written after the end that the slot names.
 
-    Zeros there prove it only if the end of the record before them is intact: damage to that sector
-    would also remove later records.
+    Zeros after that end are not enough, because a damaged sector can read as zeros too. So the
+    record that ends there must be intact as well.
     """
     end = slot.sealed_end
     if len(data) < end or first_nonzero(data, end) is not None or not any(data[end - wal.ALIGNMENT : end]):

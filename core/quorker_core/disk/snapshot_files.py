@@ -5,8 +5,8 @@
 A block header is `length u32 | type u8 | zeros | sequence u32 | crc u32`. The checksum covers the
 rest of the block and is seeded with the previous one. The footer must end the file.
 
-A file is written under a temporary name, synced and renamed, and verified at each read. It counts
-once the log names it. Others are removed when two newer snapshots are safe.
+A file is written under a temporary name, synced and renamed, and verified at each read. A snapshot
+is used only once the log names it, and is removed when two newer snapshots are durable.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""Reads and writes the state slots STATE.0 and STATE.1, overwritten in turn: a check on the log.
+"""Reads and writes the state slots, two files (STATE.0 and STATE.1) against which recovery checks
+the log. They are overwritten in turn.
 
-A slot names a position up to which the log was durable, so a log that lost its end is not taken for
-a shorter one. It also copies term, vote and incarnation. Only the slots, both of them, store that
-the member may have lost data. One slot and the log are enough to start (docs/decisions/0004).
+A slot names a position up to which the log was durable, so recovery notices if the log has lost its
+end. A slot also has a copy of the term, vote and incarnation. The mark that the member may have
+lost data is stored in both slots, and not in the log. One slot and the log are enough to start
+(docs/decisions/0004).
 """
 
 from __future__ import annotations

@@ -226,8 +226,8 @@ class LogStorage:
             self._write_slots()  # the log does not store `forgotten`, only the state slots do
 
     def _append(self, persist: Persist) -> bool:
-        """Append entries to the current segment without copying the shape, which is the usual
-        write. Return False, without effect, if `persist` needs anything more."""
+        """Perform the usual write, which only appends entries to the current segment and so needs
+        no copy of the `LogShape`. Return False, without effect, if `persist` needs more."""
         entries, shape, promised = persist.entries, self._shape, self._hard_state
         hard_state = persist.hard_state or promised
         if (

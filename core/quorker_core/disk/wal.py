@@ -367,7 +367,8 @@ def _record(header: RecordHeader, payload: bytes, path: str, offset: int) -> Rec
 def first_nonzero(data: bytes, offset: int) -> int | None:
     """Return the offset of the first non-zero byte from `offset` on.
 
-    Each start searches a whole segment: comparing takes 1 ms, stripping zeros would take 100.
+    Each start searches a whole segment. Comparing it with zeros takes 1 ms, whereas `lstrip` would
+    take 100 ms.
     """
     for start in range(offset, len(data), len(_ZEROS)):
         piece = data[start : start + len(_ZEROS)]

@@ -16,7 +16,7 @@ from quorker_core.member.reads import NEVER
 from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import NodeId
 
-SESSIONS_MAX: Final = 1000  # sessions that one command names
+SESSIONS_MAX: Final = 1000  # the most sessions that one `SuspendSessions` command may name
 
 
 class Absences:
@@ -48,7 +48,8 @@ class Absences:
         """Suspend all sessions until they send a command: workers may have died with the old
         leader."""
         self.check()
-        self._check_later()  # for the sessions in entries that are not applied yet
+        # Check again later, because entries that are not applied yet may open more sessions.
+        self._check_later()
 
     def _check_later(self) -> None:
         replica = self._replica

@@ -60,10 +60,11 @@ class Origin:
 
 @dataclass(slots=True)
 class Backup:
-    """Holds a backup that is being read. Only reading `saved` to its end checks all of it.
+    """Holds a backup that is being read. The whole file is checked only once `saved` is exhausted.
 
-    `saved` yields the parts of the history, or is None if the backup has no history. The parts
-    count up to number `saved_last`. `replayed` has the records that applying the log has made.
+    `saved` yields the parts of the history, or is None if the backup has no history. `saved_last`
+    is the number of the last record that belongs in these parts. `replayed` has the history records
+    that were made by applying the log tail.
     """
 
     origin: Origin

@@ -65,8 +65,8 @@ class ClockWatch:
             self._judge(sent_wt)
 
     def _judge(self, sent_wt: int) -> None:
-        """Record a difference when it is seen twice, because a resent command may have an old
-        entry."""
+        """Compare our clock with the time of the command's log entry. Record a difference only if
+        it is seen twice in a row, because the entry of a resent command may be old."""
         wt = self._replica.store.wt
         ahead_ms = max(0, sent_wt - wt) or min(0, self._replica.wall_ms - wt)
         if abs(ahead_ms) <= CLOCK_ERROR_MS:

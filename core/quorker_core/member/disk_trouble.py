@@ -18,7 +18,9 @@ SLOW_DISK_MS: Final = 3_000  # a disk is slow if it spends this long in slow wri
 # with similar disks from passing the leadership back and forth.
 FAST_DISK_SHARE: Final = 0.25
 
-RECLAIM_AFTER_MS: Final = 3_000  # by then, a member with free space has taken over the leadership
+# A leader with a full disk waits this long before it frees space, so that a member with free space
+# can take over instead.
+RECLAIM_AFTER_MS: Final = 3_000
 RECLAIM_BYTES_MIN: Final = 4 << 20
 
 

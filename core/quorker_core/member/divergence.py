@@ -1,7 +1,8 @@
 """Detects members whose states differ after the same entries, by comparing digests.
 
-A member claims its digest with a command in the log, so all members receive the same claims in the
-same order. Each one judges them on its own; the judgement is not replicated.
+A member publishes its digest with a command in the log, which is called a claim. All members
+therefore receive the same claims in the same order. Each member compares them with its own digests,
+and the result is not replicated.
 """
 
 from __future__ import annotations

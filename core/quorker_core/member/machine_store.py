@@ -102,7 +102,9 @@ class HostedMachine(Table):
     # ------------------------------------------------------------------ as a table
 
     def freeze(self) -> FrozenRows:
-        """If the machine cannot save its state, writing the snapshot fails, but not the member."""
+        """Save the machine's state, and return a function that yields it as snapshot rows. If
+        saving fails, that function raises the error, so that only the snapshot fails and the member
+        continues."""
         saved: bytes | MachineError
         try:
             saved = self.save()
@@ -183,7 +185,8 @@ def store_type(make_host: Callable[[], HostedMachine]) -> type[MachineStore]:
 
 
 def check_machine(machine: object) -> None:
-    """Raise `ConfigurationError` for the mistakes that show before the first command."""
+    """Raise `ConfigurationError` unless `machine` is a valid `StateMachine` class whose empty state
+    can be saved and restored."""
     if not isclass(machine) or not issubclass(machine, StateMachine):
         raise ConfigurationError(f"{machine!r} is no subclass of StateMachine: pass the class itself")
     if isabstract(machine):
@@ -207,5 +210,5 @@ def _raise(error: MachineError) -> None:
 
 
 def _text(value: object) -> str:
-    """Return a text that a reply can carry."""
+    """Return the value as text that is short enough for a reply and can be encoded as UTF-8."""
     return str(value)[:TEXT_CHARS_MAX].encode(errors="replace").decode()

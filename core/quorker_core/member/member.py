@@ -32,7 +32,8 @@ from quorker_core.wire.records import group_names, session_of
 from quorker_core.wire.requests import ProposeRefused
 
 ClientT = TypeVar("ClientT")
-# The reason with which a leader offers its leadership; older members ignore it.
+# A leader with a slow disk offers its leadership by sending a refusal with this reason. Members of
+# older versions ignore it.
 DISK_SLOW: Final = "DISK_SLOW"
 _SESSION: Final = itemgetter(0)
 
@@ -105,9 +106,10 @@ class Member(Generic[ClientT]):
         self.clocks = ClockWatch(replica)
         self.disk_speed = DiskSpeed()
         self.overloaded_ms: int | None = None  # when it last refused commands because too many waited
-        # Queues finished jobs for the history.
+        # Receives the records of finished jobs, which must be written to the history.
         self.on_records: Callable[[Sequence[Record]], None] | None = None
-        # Receives the deferred commands of this member's clients.
+        # Receives the commands of this member's clients that must wait for a job to be read from
+        # the history.
         self.on_deferred: Callable[[Deferred], None] | None = None
         self._by_session: dict[int, ClientT] = {}
         self._by_nonce: dict[int, ClientT] = {}  # sessions that are being opened

@@ -103,7 +103,8 @@ class Waits:
 
     def begin(self, wait: Wait) -> bool:
         """Start a wait, and return True if there is nothing to wait for."""
-        # A placeholder store would wrongly answer that there are no jobs.
+        # A restored member has an empty placeholder store until the leader's snapshot arrives. Wait
+        # for that snapshot, or the answer would be that there are no jobs.
         if is_placeholder(self._replica.store):
             wait.index = max(wait.index, PLACEHOLDER_INDEX + 1)
         if wait.is_linearizable:

@@ -1,7 +1,8 @@
 """Replicates a job store with Raft: batches commands, stamps log time, applies and saves snapshots.
 
 A driver passes in messages, groups of commands, times and disk completions, and performs the
-effects in order. Guarantees T1 and C1-C5 depend on this file: it continues log time across leaders.
+effects in order. A new leader continues the log time where the former leader stopped. Guarantees T1
+and C1-C5 depend on that.
 """
 
 from __future__ import annotations
@@ -63,7 +64,9 @@ from quorker_core.wire.records import session_of
 __all__ = ["Replica", "ReplicaConfig"]
 
 WALL_CHECK_MS: Final = 1_000  # how often a leader reads its wall clock again, since it can be changed
-SESSIONS_SPARE: Final = 1000  # how many ended sessions a leader may still remember
+# Ended sessions are removed from `connected_through` when its size exceeds twice the number of live
+# sessions by this much.
+SESSIONS_SPARE: Final = 1000
 OWN_GROUPS: Final = 0  # the session number of commands that the leader itself proposes
 
 
@@ -289,10 +292,10 @@ class Replica:
         return type(self.raft.acting_as) is Leader
 
     def drain(self) -> list[ReplicaEffect]:
-        """Propose what waits, and return everything the driver must do now, in order.
+        """Propose the queued commands, and return everything the driver must do now, in order.
 
-        Committed entries are applied only when there is nothing to send or write, as others wait
-        for that. Call again until it returns no effects.
+        Committed entries are applied only when there is nothing to send or write, because other
+        members wait for those messages and writes. Call again until it returns no effects.
         """
         self._go_on()
         while not self._effects and self._postponed and self._apply_postponed():
@@ -421,7 +424,8 @@ class Replica:
             self._settle()
 
     def _settle(self) -> None:
-        """Process Raft's effects. This gives Raft nothing new to decide, so once is enough."""
+        """Process Raft's effects. One pass is enough, because processing them causes no new
+        effects."""
         for effect in self.raft.drain():
             if type(effect) is Send:  # the most frequent effect, tested first because `match` is slow
                 self._effects.append(effect)

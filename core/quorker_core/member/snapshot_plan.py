@@ -22,8 +22,10 @@ MOVED_JOBS_MAX: Final = 20_000
 CHANGES_MAX: Final = 300_000
 """A snapshot is due after this many changes of the store, which take about 5 s to replay."""
 ENTRY_CHANGES: Final = 8  # Replaying one log entry takes as long as this many changes of jobs.
-MARKS_KEPT: Final = 4  # how many marks lie within `keep_bytes` of log
-MARKS_HELD_BACK: Final = 16 * MARKS_KEPT  # how many marks of log are kept for a follower that lags or is down
+# The log in memory is trimmed at marks. A mark is set this many times per `keep_bytes` of log.
+MARKS_KEPT: Final = 4
+# For a follower that lags or is down, the log is kept back to this many marks.
+MARKS_HELD_BACK: Final = 16 * MARKS_KEPT
 
 
 class ReplicaState(Protocol):
@@ -47,12 +49,13 @@ class SnapshotPlan:
         self._bytes = 0  # bytes of log since `index`
         self._bytes_before = 0  # bytes of log between the last two snapshots
         self._saved: deque[int] = deque(maxlen=SNAPSHOTS_HELD_BACK)
-        # Log indexes, with the same number of bytes between neighbors.
+        # The log indexes of the latest marks, oldest first.
         self._marks: deque[int] = deque(maxlen=MARKS_HELD_BACK + 1)
         self._unmarked_bytes = 0
         self._retry_at_ms = 0
-        self._last_record = replica.store.history.last  # its value at the last snapshot
-        self._last_order = replica.store.order  # its value at the last snapshot
+        # The number of the newest history record at the last snapshot.
+        self._last_record = replica.store.history.last
+        self._last_order = replica.store.order  # the store's count of changes at the last snapshot
         # The size of the store at each of the last snapshots.
         self._store_bytes = deque([replica.store.state_bytes], maxlen=KEPT)
 
@@ -94,7 +97,7 @@ class SnapshotPlan:
         if raft.wants_snapshot and raft.now >= self._retry_at_ms:
             self.index = raft.snapshot.index  # updated even if the last snapshot failed
             return True
-        # An entry takes about as long to replay as a job, so single jobs count twice.
+        # An entry takes about as long to replay as a job, so a job with its own entry counts twice.
         moved = self._replica.store.history.last - self._last_record
         if moved and moved + min(entries, moved) >= MOVED_JOBS_MAX and moved >= len(self._replica.store.jobs):
             return True

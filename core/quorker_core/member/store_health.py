@@ -33,7 +33,9 @@ LATE_MS: Final = 5 * 60_000
 SAMPLE_JOBS: Final = 32
 SUBJECTS_MAX: Final = 10
 QUEUES_CHECKED_MAX: Final = 500
-LINES_CHECKED_MAX: Final = 1000  # waiting lines to check; a queue has one for each priority and tenant
+# One check visits at most this many lines of waiting jobs. A queue has a line for each priority
+# and tenant.
+LINES_CHECKED_MAX: Final = 1000
 _REMEDIES: Final = {
     "jobs": "raise the limit with `quorker store set --max-jobs`",
     "bytes": "raise the limit with `quorker store set --max-mib` if all members have the memory",
@@ -137,7 +139,8 @@ def _capacity(store: JobStore) -> Iterator[Finding]:
 
 
 def _remedy(store: JobStore, limit: str) -> str:
-    if limit not in ("jobs", "bytes") or not store.at_level.makes_room:  # at level 3, deleted jobs count too
+    # At level 3, deleted jobs still count toward the limits, so purging a queue would not help.
+    if limit not in ("jobs", "bytes") or not store.at_level.makes_room:
         return _REMEDIES[limit]
     retention = ", lower --keep-at-least" if least_retention_ms(store) else ""
     return f"{_REMEDIES[limit]}{retention}, or delete jobs with `quorker queue purge`"
@@ -259,7 +262,8 @@ def _schedules(store: JobStore) -> Iterator[Finding]:
 
 
 def _restore(store: JobStore, queues: int, *, is_exact: bool) -> Iterator[Finding]:
-    """Report what a restore has paused. `queues` counts such queues among those checked."""
+    """Yield a finding if queues or schedules are still paused by a restore. `queues` is the number
+    of such queues among those that were checked."""
     schedules = sum(schedule.author == PAUSED_BY for schedule in store.recurring.values())
     if queues or schedules:
         paused = f"{_counted(queues, 'queue')} and {_counted(schedules, 'schedule')}"

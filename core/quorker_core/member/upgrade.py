@@ -48,7 +48,7 @@ class Upgrade:
         self._replica = replica
         self._raise_after_ms = raise_after_ms
         self._ready_since_ms: int | None = None
-        self._raised: tuple[int, int] = 0, 0  # term, level
+        self._raised: tuple[int, int] = 0, 0  # (term, level) of the last raise that was proposed
 
     def on_leader_changed(self) -> None:
         self.check_at_ms = 0

@@ -1,7 +1,7 @@
 """Encodes configuration changes, and computes the configuration that results from one.
 
-Pure functions from (configuration, progress) to a new pair. `membership` decides when a change
-takes effect.
+The functions are pure: they take a configuration and the followers' progress, and return new ones.
+`membership` decides when a change takes effect.
 """
 
 from __future__ import annotations

@@ -232,7 +232,7 @@ class Raft(RaftState):
 
     @property
     def needs_drain(self) -> bool:
-        """Return whether a drain may be needed. It is not if a response has left a leader with
+        """Return whether a drain may be needed. The result is False only for a leader that has
         nothing to send or apply."""
         leader = self.acting_as
         is_settled = type(leader) is Leader and not leader.appends_due and not leader.reads.is_due
@@ -249,7 +249,8 @@ class Raft(RaftState):
                 rejoin.finish_if_due(self, self.rejoining)
             seq = self.lane.seq
             self.write_changes()
-            # Other members are waiting for this write.
+            # Other members wait for a new write, so with `lazy_commit` applying is left to the next
+            # drain.
             is_urgent = self.config.lazy_commit and self.lane.seq != seq
             if self.commit_index > self.applying_index and not is_urgent:
                 replication.flush_applies(self)

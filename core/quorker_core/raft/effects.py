@@ -2,8 +2,9 @@
 
 A driver drains them in order and obeys four rules:
 
-1. `Persist` effects form one FIFO lane. A driver may join several into one write and one fsync.
-   Once `seq` is durable, it performs `then` in order and calls `persisted(seq)`: all up to `seq`.
+1. `Persist` effects are written in order. A driver may join several into one write and one fsync.
+   Once `seq` is durable, it performs `then` in order and calls `persisted(seq)`, which also covers
+   all earlier writes.
 2. `Send` may be performed at once, and may be lost, duplicated, delayed or reordered.
 3. `Apply` and `InstallState` are performed in order; afterwards the driver calls `applied(index)`.
 4. A driver never calls the core while it performs an effect.

@@ -1,7 +1,7 @@
 """Implements leader election: campaigns, votes, terms, timers, leadership transfer (§5.2, §5.4.1,
 §9.6).
 
-Messages about votes and candidacies wait until these are durable.
+A vote or a request for votes is sent only once the term and vote that it states are durable.
 """
 
 from __future__ import annotations

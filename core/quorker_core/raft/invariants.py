@@ -150,7 +150,7 @@ def _leader(raft: RaftState) -> Iterator[str]:
             yield f"match {known.match_index} < next {known.next_index} does not hold for {peer}"
         if known.match_index > raft.last_index:
             yield f"{peer} matches to {known.match_index}, the log ends at {raft.last_index}"
-        # Earlier appends may have brought a follower further, but not to the start of our log.
+        # Appends that were sent before the snapshot may have raised `match_index` beyond it.
         base = max(known.pending_snapshot, known.match_index)
         if known.state is SNAPSHOT and known.next_index != base + 1:
             yield f"{peer} waits for snapshot {known.pending_snapshot}, next is {known.next_index}"

@@ -1,8 +1,8 @@
 """Orders writes to disk, and holds back messages until the writes that they depend on are durable.
 
-One FIFO of numbered writes. The disk holds this very log up to `stable`. Truncating the log lowers
-`stable` at once, and limits what writes in flight can still raise it to, so that a late
-acknowledgement of overwritten entries has no effect.
+Writes are numbered, and become durable in order. The log on disk equals the log in memory up to
+index `stable`. Truncating the log lowers `stable` at once. It also limits how far the writes in
+flight can raise `stable`, so that a late acknowledgement of overwritten entries has no effect.
 """
 
 from __future__ import annotations

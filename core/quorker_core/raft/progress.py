@@ -32,8 +32,8 @@ SNAPSHOT: Final = ProgressState.SNAPSHOT
 class InflightWindow:
     """Tracks the appends sent and not yet acknowledged, limited by number and by bytes.
 
-    `max_bytes` 0 means no limit. The byte limit is soft: one append may cross it, or a large one
-    could never go.
+    `max_bytes` 0 means no limit. One append may cross the byte limit, because otherwise a large
+    entry could never be sent.
     """
 
     __slots__ = ("_sent", "bytes", "max_bytes", "max_messages")

@@ -29,7 +29,8 @@ def request(raft: RaftState, context: int) -> None:
 
 
 def enqueue(raft: RaftState, leader: Leader, read: ReadRequest) -> None:
-    """Confirm a read, once this term has committed an entry: until then our index may be old."""
+    """Begin to confirm a read. The read is queued until an entry of this term is committed, because
+    until then our commit index may be too low."""
     if not raft.has_own_term_commit:
         leader.queued_reads.append(read)
     elif raft.decides_alone or (raft.config.lease_reads and not read.rejoins):

@@ -7,8 +7,9 @@ everything up to there is durable and applied here.
 
 Why that is enough: such a leader holds every entry that this member helped to commit before,
 because each majority without this member shares a voter with the majority that committed the entry.
-Where term and vote are lost too, all other members must have sent their terms: a candidate that got
-the forgotten vote has entered its term, so the vote in the highest of these terms counts as given.
+If the term and vote are lost too, all other members must also have sent their terms. Any candidate
+that got the forgotten vote is then among them, so this member adopts the highest of these terms and
+treats its vote in that term as already given.
 """
 
 from __future__ import annotations
@@ -71,7 +72,8 @@ def send_requests(raft: RaftState) -> None:
 
 
 def on_response(raft: RaftState, message: RejoinResponse) -> None:
-    """Adopt a later term; note the commit index that a confirmed leader of our term names."""
+    """Handle the answer to a rejoin request. Adopt its term if that is later than ours. If it has
+    the commit index of a confirmed leader, that is the index to which we must catch up."""
     waits = raft.rejoining
     if waits is None or waits.name != message.rejoin:
         return

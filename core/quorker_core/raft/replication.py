@@ -88,8 +88,8 @@ def flush(raft: RaftState, leader: Leader) -> None:
 def send_append(raft: RaftState, peer: NodeId, send_if_empty: bool = True) -> bool:
     """Send `peer` its next entries. Returns whether anything was sent.
 
-    Empty appends pass a full window: the response to one tells whether the appends in flight were
-    lost.
+    If the peer's in-flight window is full, an empty append may still be sent. Its response tells
+    whether the appends in flight were lost.
     """
     known = raft.progress.get(peer)
     if known is None or known.paused or known.state is SNAPSHOT:
@@ -198,8 +198,8 @@ def _on_rejected(raft: RaftState, leader: Leader, known: FollowerProgress, messa
     """Handle an append that was rejected because the logs differ. Skip the entries that cannot
     match, a term at a time (§5.3).
 
-    Only the first rejection of a flight counts. If each reordered one started a probe, and each
-    probe a flight, traffic would multiply.
+    Only the first rejection of a flight counts (see `FollowerProgress`). Otherwise each late
+    rejection would start another probe, and the traffic would multiply.
     """
     if known.state is SNAPSHOT or known.flight != message.flight:
         return

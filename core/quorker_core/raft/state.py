@@ -321,7 +321,8 @@ class RaftState:
         return True
 
     def write_changes(self) -> None:
-        """Turn what is not on disk yet into one Persist; release messages that wait for nothing."""
+        """Emit one `Persist` for all changes that are not written yet. If held messages need no
+        write, send them at once."""
         lane = self.lane
         written = lane.written
         if (

@@ -156,7 +156,8 @@ class Hello:
     """Holds the first message of the dialling side. `to` is the node it wants, or 0 for any node.
 
     A member adds its own `address`, and `member_since`, the log index at which it is known to be a
-    member (0: none). A node whose log does not reach that index admits it anyway.
+    member (0: none). A node whose log does not reach that index admits the sender even if it does
+    not know the sender as a member.
     """
 
     role: DiallerRole

@@ -42,9 +42,9 @@ class Roster:
         self._on_alarm = on_alarm
         # Looks up a member's identity in the replicated state.
         self.recall: Callable[[NodeId], PeerIdentity | None] = _ignore
-        # Called with the address and log index of a member that is ahead of this one.
         self.rejoined: dict[NodeId, PeerIdentity] = {}  # admitted as rejoining, also before a restart
         self.on_rejoined: Callable[[Iterable[PeerIdentity]], None] = _ignore  # must save all of these
+        # Called with the address and log index of a member that is ahead of this one.
         self.on_change: Callable[[NodeId, str, int], None] = _ignore
         self.as_of: Callable[[], int] = int  # the log index up to which the members are known
 
@@ -133,8 +133,9 @@ class Roster:
         return None if seen is None else _compare(seen, party)
 
     def _expected(self, party: PeerIdentity, recorded: PeerIdentity | None) -> PeerIdentity | None:
-        """Return the identity in the log, unless `party` has rejoined in its place: with another
-        directory, or as the very process that connects now."""
+        """Return the identity that `party` must match. That is normally `recorded`, from the log.
+        It is the identity with which `party` rejoined if that has another directory than
+        `recorded`, or belongs to the process that connects now."""
         rejoined = self.rejoined.get(party.node_id)
         if rejoined is None or recorded is None or rejoined.dir_uuid != party.dir_uuid:
             return recorded

@@ -79,10 +79,13 @@ from quorker_transport.network.tls import Tls, TlsPaths
 log = logging.getLogger("quorker.transport.client")
 
 CLOSE_SECONDS: Final = 1.0
-MEMBER_SHARE_MS: Final = 900  # per second of timeout: the member gives up first, and says why
-REASON_SECONDS: Final = 0.5  # for a member to name those that it cannot reach
-IDLE_SECONDS: Final = 30.0  # then the session is closed, because each renewal is an entry of the log
-STUCK_MS: Final = 3_000  # without an answer to an open request: try another member
+# A member gets this many ms of each second of a timeout, so that it gives up first and can say why.
+MEMBER_SHARE_MS: Final = 900
+REASON_SECONDS: Final = 0.5  # how long to wait for a member to say which members it cannot reach
+# An idle session is closed after this long, because each renewal costs a log entry.
+IDLE_SECONDS: Final = 30.0
+# If a request is open and the member is silent for this long, the client tries another member.
+STUCK_MS: Final = 3_000
 VALUE_ELEMENTS_MAX: Final = requests.REPLY_ELEMENTS_MAX
 
 OnBroadcast: TypeAlias = Callable[[str, bytes], None]
@@ -122,7 +125,7 @@ class Client:
         self._alarm = Alarm()
         self._next_request = 1
         self._requests: dict[int, _OpenRequest] = {}
-        self._listening: dict[OnBroadcast, tuple[str, ...]] = {}  # to these prefixes of topics
+        self._listening: dict[OnBroadcast, tuple[str, ...]] = {}  # the topic prefixes of each listener
         self._received_ms = 0
         self._task_scopes: list[trio.CancelScope] = []
 
@@ -158,7 +161,7 @@ class Client:
         if deadline_ms < self._alarm.at_ms:  # only the event loop can set the alarm
             return False
         session.submit(command, now, deadline_ms, self.driver.counted(command, resolve))
-        if group := session.take_group():  # else the timer sends it
+        if group := session.take_group():  # Without a group, the command is sent later by the timer.
             self._next_request += 1
             self.route.send_from_thread(Submit(self._next_request - 1, group), loop)
         return True
@@ -298,7 +301,9 @@ class Client:
             self._listening[listener] = tuple(prefixes)
         self._send_listen()
         if not set(prefixes) <= set(before):
-            await self.query("clock", {})  # a member takes requests in their order
+            # A member handles requests in order, so the answer to any query proves that it has the
+            # new prefixes.
+            await self.query("clock", {})
 
     def _send_listen(self) -> None:
         self.route.send(Listen(tuple({prefix for each in self._listening.values() for prefix in each})))
@@ -500,7 +505,8 @@ class Client:
                     self._on_refused(record)
                 case Unsupported(kind):
                     self._on_unsupported(kind)
-                case NoticeMessage() if grants and record.kind != "job":  # it may cancel one of them
+                # This notice may cancel one of the `grants`, so the worker must get them first.
+                case NoticeMessage() if grants and record.kind != "job":
                     self.driver.on_grants(grants)
                     grants = self._on_notice(record)
                 case NoticeMessage():
@@ -534,7 +540,8 @@ class Client:
 
     def _on_opening_reply(self, reply: list[Decoded]) -> None:
         if reply[0] != 0:
-            log.warning("no session could be opened: %s: %s", reply[1], reply[2])  # asked again after a while
+            # The session repeats its request after a while.
+            log.warning("no session could be opened: %s: %s", reply[1], reply[2])
         elif type(reply[1]) is not int or reply[1] <= 0:
             raise ProtocolError("a session was opened without a number")
         else:
@@ -617,11 +624,14 @@ async def open_client(
 ) -> AsyncGenerator[Client]:
     """Connect to a member at one of these addresses: "host:port", or "unix:PATH" on this machine.
 
-    `cluster`: refuse members of another cluster. `session_ttl`: seconds after which the cluster
-    releases what a silent client holds. The first command opens the session, also after idle times.
-    `observer`: only read; opens no session and needs no leader. `wait`: return once it is
-    connected; otherwise calls wait for that, at most as long as they may. `warns`: then log why it
-    is not connected after `default_timeout`. `follows_leader`: see `Client`.
+    With `cluster`, members of any other cluster are refused. `session_ttl` is the number of seconds
+    after which the cluster releases what a silent client holds. The first command opens the
+    session, and reopens it after an idle time. An `observer` only reads, so it opens no session and
+    needs no leader. For `follows_leader`, see `Client`.
+
+    With `wait`, the block is entered once the client is connected. Otherwise each call waits for
+    the connection within its own timeout, and `warns` logs the reason if there is still no
+    connection after `default_timeout`.
 
     Raises `InvalidInput` or `ConfigurationError` for wrong arguments, the members' reason if all of
     them refuse, and `NotApplied` if none answers within `default_timeout` seconds, or within

@@ -1,4 +1,5 @@
-"""Sends the enqueues of one turn of the event loop as one command, and likewise its completions.
+"""Combines the enqueues of one turn of the event loop into one command, and the reports of
+succeeded jobs into another.
 
 If the store refuses such a command, each part is sent alone and gets its own answer (decision 29).
 """
@@ -82,8 +83,9 @@ class SendCounts:
 def _is_independent(job: NewJob) -> bool:
     """Return whether the store treats a job the same whichever jobs share its command.
 
-    A parent `#k` is a position in the command. The unique key of a batch member is checked before
-    any job of the command exists.
+    That is not so for a job with the parent `#k`, which is a position in the command. Nor is it so
+    for a job with both a batch and a unique key, because that key is checked before any job of the
+    command exists.
     """
     return job.parent_id[:1] != "#" and not (job.batch_id and job.unique_key)
 
@@ -167,7 +169,8 @@ class Enqueues:
         for index, caller in enumerate(calls.callers):
             if error is not None:
                 caller(None, copy(error))
-            elif calls.kind is EnqueueUnique:  # the ids, and whether each job existed
+            # The value has two lists: the ids, and whether each job already existed.
+            elif calls.kind is EnqueueUnique:
                 caller([column[index : index + 1] for column in value], None)
             else:
                 caller(value[index : index + 1], None)

@@ -1,6 +1,6 @@
 """Lets another thread send a command itself while the event loop of its client sleeps.
 
-To wake that loop first would add a twentieth to the time from the call of a task to its start.
+Waking that loop first would add about 5% to the time between enqueuing a job and its start.
 """
 
 from __future__ import annotations

@@ -11,7 +11,9 @@ from quorker_core.raft.messages import NOBODY
 from quorker_transport.client.route import Route
 from quorker_transport.connection import Status
 
-POLL_SECONDS: Final = 2.0  # how often to look for a new connection, whose member may know other members
+# How often to check whether the client has reconnected. If so, it asks the new member for the
+# addresses of all members.
+POLL_SECONDS: Final = 2.0
 REFRESH_SECONDS: Final = 60.0
 FIRST_MOVE_SECONDS: Final = 1.0  # moving to the leader delays the first connection by at most this long
 
@@ -20,7 +22,8 @@ ReadStatus = Callable[[], Awaitable[Status | None]]
 
 async def follow_members(route: Route, read_status: ReadStatus, wants_leader: Callable[[], bool]) -> None:
     """Keep the members' addresses up to date until cancelled, and reconnect to the leader if that
-    is wanted. Members may move one by one, until none has an address that the client was given."""
+    is wanted. Without the updates, the client would lose a cluster whose members all move to new
+    addresses."""
     checked_connection, since = 0, 0.0
     while True:
         await trio.sleep(POLL_SECONDS)

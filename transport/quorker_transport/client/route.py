@@ -210,7 +210,7 @@ class Route:
     async def run(self) -> None:
         """Dial the addresses in turn, until cancelled.
 
-        The pauses keep all clients of a lost member from running to the next one at once.
+        Random pauses keep the clients of a lost member from all dialling the next member at once.
         """
         all_near = all(isinstance(address, Path) for address in self.addresses)
         backoff = Backoff(this_machine().random, NEAR_PAUSE_MAX if all_near else PAUSE_MAX)

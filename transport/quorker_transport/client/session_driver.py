@@ -43,9 +43,12 @@ from quorker_transport.network.reachability import explained
 
 log = logging.getLogger("quorker.transport.session")
 
-OUTCOME_DEADLINE_MS: Final = 24 * 3600 * 1000  # the outcome of a job is kept until the session ends
+# This timeout is so long that the outcome of a job is in effect resent until the session ends.
+OUTCOME_DEADLINE_MS: Final = 24 * 3600 * 1000
 REDECLARE_MS: Final = 5000  # how often to offer durable tasks to a cluster whose level is too low
-WORKING_MS: Final = 250  # the longest sleep while jobs run: timers stop while the machine is suspended
+# The longest sleep while jobs run. It is short because timers stop while the machine is suspended,
+# and a lease that expired meanwhile must be noticed soon.
+WORKING_MS: Final = 250
 NONCE_BITS: Final = 62
 LEVEL_HINT: Final = "the cluster is at a level without this: `quorker upgrade status` says what it waits for"
 _CLOSED: Final = SessionState.CLOSED  # cached, because enum members are slow to look up
@@ -107,7 +110,7 @@ class SessionDriver:
         # If set, it is called instead of `wake` when only one command is waiting.
         self.on_alone: Callable[[], None] | None = None
         self.wake = wake
-        self.coalescing: list[Callable[[], None]] = []  # what `flush_coalesced` calls
+        self.coalescing: list[Callable[[], None]] = []  # the callbacks of `before_next`
         self._out_of_reach = out_of_reach
         self._level = level
         self._enqueues = Enqueues(self, self.sent)
@@ -189,8 +192,8 @@ class SessionDriver:
         return resolve
 
     async def _let_others_run(self, answered: list[Outcome[Decoded]]) -> Decoded:
-        """Yield to other tasks, then return an answer that was known at once. The next callers of
-        this turn must share a log entry."""
+        """Yield to other tasks, then return an answer that was known at once. Commands that these
+        tasks submit meanwhile are not handled at once, so that they can share a log entry."""
         self._was_alone = True
         try:
             await trio.lowlevel.checkpoint()
@@ -350,7 +353,7 @@ class JobReceiver:
         tasks: tuple[str, ...],
         durable: Sequence[tuple[str, int]] = (),
     ) -> None:
-        # If set, it gets the new jobs instead of `receive`.
+        # If this callback is set, new jobs are passed to it, and `receive` does not return them.
         self.on_arrival: Callable[[list[JobGrant]], None] | None = None
         self._driver = driver
         self._queues = queues
@@ -358,7 +361,8 @@ class JobReceiver:
         self._division = division
         self._tasks = tasks
         self._durable = dict(durable)
-        self.redeclare_at_ms = 0  # It is set while the cluster's level is too low for durable tasks.
+        # When to declare the durable tasks again if the level was too low for them, otherwise 0.
+        self.redeclare_at_ms = 0
         self._on_cancel = on_cancel
         self._worker = RunningJobs()
         self._completions = Completions(driver, self._on_answered)
@@ -440,7 +444,8 @@ class JobReceiver:
                 self._notify()
 
     def on_late_grants(self, grants: Iterable[JobGrant]) -> None:
-        for grant in reversed(self._worker.on_granted(grants)):  # so that they keep their order
+        # Each job returns to the head of its queue, so releasing them in reverse keeps their order.
+        for grant in reversed(self._worker.on_granted(grants)):
             self.release_nowait(grant)
 
     def on_cancel_notice(self, token: int, reason: str) -> None:
@@ -525,7 +530,7 @@ class JobReceiver:
         while self._unreported:
             await self._changed.wait()
 
-    # inside
+    # internal helpers
 
     def _on_answer(self, resolve: Resolve | None, value: Decoded, error: QuorkerError | None) -> None:
         if resolve is not None:

@@ -44,7 +44,8 @@ _NO_PREALLOCATION: Final = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOS
 LARGE_BYTES: Final = 8 << 20
 FREE_PAUSE_SECONDS: Final = 0.001
 SYNCED_BYTES: Final = 1 << 20
-# Linux caches a file in chunks of the size written, and fsync visits a whole chunk.
+# Zeros are written in small pieces. Linux caches a file in chunks of the size written, and each
+# later fsync would have to visit a whole large chunk.
 _ZEROS: Final = bytes(1 << 18)
 _BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
 _IS_LINUX: Final = hasattr(os, "fdatasync")  # macOS has neither this nor posix_fallocate
@@ -146,7 +147,8 @@ class RealFileSystem:
         _open_here.add(self)
 
     def shutdown(self) -> None:
-        """Close all files and release the lock. A forked child does so with its copies at once."""
+        """Close all files and release the lock. A forked child calls this at once, to close the
+        descriptors that it has inherited."""
         for handle in (*self._handles, self._lock):
             if handle >= 0:
                 os.close(handle)
@@ -349,7 +351,7 @@ def _take_lock(root: str, lock: int, terms: str) -> bytes:
 
 
 def _write_lock(lock: int, text: bytes) -> None:
-    os.pwrite(lock, text, 0)  # truncated afterwards, so a reader always finds two whole lines
+    os.pwrite(lock, text, 0)  # Write before truncating, so that a reader always finds two whole lines.
     os.ftruncate(lock, len(text))
 
 

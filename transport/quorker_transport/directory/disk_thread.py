@@ -23,7 +23,9 @@ PATIENCE_SECONDS: Final = 0.005
 CHECK_SECONDS: Final = 0.0002  # sleep this long without the GIL, so that the disk thread can finish
 POLL_SECONDS: Final = 0.001
 SLICE_MS: Final = 2  # how long to work before other tasks get a turn
-COPY_WRITTEN_MS: Final = 10_000  # a member also writes the log since its snapshot
+# How long the receiver of a copy of the store may keep writing after the last chunk. This includes
+# the time in which a member writes the log that follows its new snapshot.
+COPY_WRITTEN_MS: Final = 10_000
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 
@@ -91,8 +93,8 @@ class DiskThread:
             self.users -= 1
 
     def on_copy_sent(self) -> None:
-        """Record that a chunk of the store was sent. Its receiver may write to our disk for a
-        while."""
+        """Record that a chunk of the store was sent. The receiver may share our disk and keep it
+        busy, so the log is written in the thread for a while."""
         self._needed_until_ms = monotonic_ms() + COPY_WRITTEN_MS
 
     def begin(self, function: Callable[[*Arguments], T], *args: *Arguments) -> DiskCall[T]:

@@ -169,7 +169,8 @@ class SnapshotMover:
         freeze_store()
         self._on_state_replaced()
         self._wake()
-        # A member that keeps falling behind never saves its own snapshot.
+        # Remove old snapshots here too, because a member that keeps falling behind only receives
+        # snapshots and never saves its own.
         if len(self._disk.snapshots) > KEPT:
             await self._compact(meta.index + 1)
         await in_thread(return_free_memory)

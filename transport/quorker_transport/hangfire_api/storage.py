@@ -59,7 +59,7 @@ MAINTENANCE_COUNTS: Final = ("jobs", "orphans", "leases", "locks", "collections"
 
 @runtime_checkable
 class WakesOnApply(Protocol):
-    """A connection with this method can wait for changes of the store. Others are polled."""
+    """Describes a connection that can wait for store changes. Other connections are polled."""
 
     async def wait_applied(self, index: int) -> None:
         """Wait until everything up to `index` is applied."""
@@ -149,8 +149,9 @@ class StorageConnection:
     async def acquire_distributed_lock(self, resource: str, timeout: float) -> DistributedLock:
         """Wait up to `timeout` seconds for the lock (0: try once). Raises `DistributedLockTimeout`.
 
-        Bound to the session of the connection, first in first out, and not re-entrant. If this
-        raises `Unknown`, the session may hold the lock: close the connection to release it.
+        The lock belongs to the session of the connection, is granted in the order of the requests,
+        and is not re-entrant. If this raises `Unknown`, the session may hold the lock: close the
+        connection to release it.
         """
         require(timeout >= 0, "timeout: must not be negative (0 tries once)")
         command = checked(AcquireLock(resource, 0, timeout > 0))

@@ -154,7 +154,8 @@ async def release_lock(connection: Connection, resource: str, token: int) -> Non
 class WriteTransaction:
     """Collects operations; `commit` applies all or none, in order.
 
-    Durations start at the commit. As a block, it releases its locks at the end, without a commit.
+    Durations start at the commit. Leaving an `async with` block releases the transaction's locks,
+    but does not commit it.
     """
 
     def __init__(self, connection: Connection, acquire: Acquire) -> None:

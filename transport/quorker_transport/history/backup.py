@@ -32,7 +32,8 @@ class MemberHistory:
 
     @classmethod
     async def begin(cls, source: Client) -> MemberHistory | None:
-        """Return None if no job has left memory. Call this after `copy_store` has begun."""
+        """Begin to receive the history, or return None if no job was ever moved there. Call this
+        after `copy_store` has begun."""
         try:
             (start, stop), is_pinned = unpack(await source.copy_history()), True
         except Rejected as error:
@@ -99,7 +100,8 @@ def new_database(path: Path) -> Generator[SqliteDatabase]:
 
 
 def read_member_history(path: Path) -> Iterator[Copy]:
-    """Yield the history of a stopped member. What cannot be read is left out, and so is a gap."""
+    """Yield the history of a stopped member, up to the first part that cannot be read. Gaps in the
+    history remain gaps."""
     with closing(SqliteDatabase(path, read_only=True)) as database:
         try:
             yield from _parts(database)

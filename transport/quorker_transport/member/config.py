@@ -62,13 +62,14 @@ SNAPSHOT_ENTRIES: Final = 20_000
 class NodeConfig:
     """The configuration of one member of a cluster.
 
-    `members`: "host:port" by node id, to begin a new cluster; empty: this node alone. An existing
-    cluster only uses them to find members whose addresses the log lacks.
+    `members`: the "host:port" of each node id, to begin a new cluster. If it is empty, this node is
+    the only member. An existing cluster uses it only to find members whose addresses the log lacks.
     `listen`: "host:port"; port 0 picks a free one.
-    `join`: "host:port" of any members: start empty and wait until an operator adds this node.
-    `secret`: a path is read again when the file changes.
-    `election_timeout`: seconds, instead of that of the profile. `snapshot_mib`: of log between two
-    snapshots, instead of `snapshot_after_bytes` and `snapshot_after_entries`.
+    `join`: "host:port" of any members. The node starts empty and waits until an operator adds it.
+    `secret`: the shared secret, or the path of a file that is read again when it changes.
+    `election_timeout`: in seconds; overrides the timing profile.
+    `snapshot_mib`: the MiB of log between two snapshots; overrides `snapshot_after_bytes` and
+    `snapshot_after_entries`.
     `record`: write the core's inputs to this file, up to `record_bytes_max`, for a replay.
     `rejoin`: the directory was wiped or restored: do not vote until the others have brought this
     node up to date.
@@ -80,7 +81,8 @@ class NodeConfig:
     `supports`: the highest level that this member applies; lower ones are for tests of upgrades.
     `history_database`: replaces the SQLite file of the history, for simulations.
     `machine`: a state machine to replicate instead of jobs; `quorker.machines` sets it.
-    `observe`: open while this process has the directory; called with the `Node` before it runs.
+    `observe`: returns an async context manager that stays open while this process has the
+    directory. It yields a callback, which gets the `Node` before it runs.
     """
 
     data_dir: Path

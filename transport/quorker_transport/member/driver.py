@@ -8,8 +8,8 @@ this order:
 
 * Replies and notices go to clients.
 
-* All pending writes become durable with one fsync. The more arrives during an fsync, the more
-  shares the next one.
+* All pending writes become durable with one fsync. Writes that arrive during an fsync share
+  the next one.
 
 * Only then do the messages leave that promise durability, such as votes and acknowledgements.
   Safety depends on this step; `quorker_core.raft.effects` has the rules.
@@ -238,8 +238,8 @@ class Driver:
                 self.waiting -= 1
 
     async def catch_up(self) -> None:
-        """Call this before a local read if the member `follows`. If it has entries whose commit
-        only the next heartbeat would announce, ask the leader, but wait for it only briefly."""
+        """Wait briefly for the newest entries to be applied, if their commit would otherwise be
+        announced only by the next heartbeat. A follower calls this before a local read."""
         replica, raft = self.replica, self.replica.raft
         if replica.store_index < raft.last_index:
             quiet_ms = monotonic_ms() - self.writer.written_ms
@@ -373,8 +373,8 @@ class Driver:
             self.pump_now()
 
     def _set_alarm(self) -> None:
-        """Set the alarm to the next deadline. A busy member saves that work: it lets the alarm ring
-        soon, and looks then."""
+        """Set the alarm to the next deadline. A busy member does not compute the deadline after
+        each pump: it sets the alarm to ring within `DEFER_MS`, and computes the deadline then."""
         now_ms = self.replica.now_ms
         if now_ms >= self._counted_until_ms:
             self._counted_until_ms, self._pumps = now_ms + DEFER_MS, 0
@@ -439,7 +439,7 @@ class Driver:
             self.commit_timer.start()
         has_written = self.writer.write()
         if self.writer.late is not None:
-            self.wake()  # `run` polls the thread
+            self.wake()  # The write continues in a thread, and `run` must poll for its end.
         elif has_written and is_leader:  # followers may have answered during the fsync
             self._is_reading = True
             self.owner.read_peers()

@@ -29,10 +29,13 @@ SLOW_SECONDS: Final = 0.5  # a disk write or a pause of the event loop counts as
 class MemberEvent:
     """Something that happened to a member. `kind` says which fields are set:
 
-    "start"; "role": `text` in `term`, and `why` it no longer leads; "leader": `node` leads `term`
-    after `other`, with nobody in between for `lasted_ms`; "connected" and "lost": the connection to
-    `node`; "members": `text` names the voters; "snapshot": `index`, `size` in bytes, `lasted_ms`;
-    "slow write" and "pause": its disk or the process did nothing for `lasted_ms`.
+    * "start": none.
+    * "role": the member took the role `text` in `term`. A former leader says `why` it stepped down.
+    * "leader": `node` leads `term` after `other`, with no leader in between for `lasted_ms`.
+    * "connected" and "lost": the connection to `node` began or ended.
+    * "members": `text` names the voters.
+    * "snapshot": a snapshot at `index` has `size` bytes and took `lasted_ms`.
+    * "slow write" and "pause": the disk or the process did nothing for `lasted_ms`.
     """
 
     at_wt: int
@@ -90,7 +93,8 @@ class RecentEvents:
         """Record a new leader, or the time at which this member lost its leader."""
         raft = self._replica.raft
         if changed.leader == NOBODY:
-            has_led = self._leader[0] == raft.node_id  # a former leader has heard from no other leader
+            # If this member was the leader, it has no earlier contact to count from.
+            has_led = self._leader[0] == raft.node_id
             self._contact_ms = self._contact_ms or (raft.now if has_led else raft.last_leader_contact)
             return
         former, found = self._leader, (changed.leader, changed.term)

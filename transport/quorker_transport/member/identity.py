@@ -1,8 +1,9 @@
 """Records each member's data directory in the replicated state.
 
-Members write its id and incarnation when their session opens, and compare them at connections, to
-find a wiped, copied or restored directory. The file REJOINED has the identities of the members that
-this one has admitted as rejoining, because its log may not have them yet at its next start.
+Each member writes its directory's id and incarnation when its session opens. Members compare these
+when they connect, to detect a wiped, copied or restored directory. The file REJOINED has the
+identities of the members that this one has admitted as rejoining, because its log may not have them
+yet at its next start.
 """
 
 from __future__ import annotations
@@ -59,8 +60,8 @@ def announced(cluster_id: bytes, store: JobStore) -> dict[NodeId, PeerIdentity]:
 def last_announced(cluster_id: bytes, replica: Replica) -> dict[NodeId, PeerIdentity]:
     """Return the recorded identities, including those in entries that may not be committed.
 
-    After a start, a member does not know which ones are. But a member that connects with another
-    directory than they record must not vote until this is known.
+    After a start, a member does not know which entries are committed. Until it does, it must refuse
+    any peer whose directory differs from the one in those entries, so that the peer cannot vote.
     """
     found = announced(cluster_id, replica.store)
     held = replica.raft.log
@@ -126,7 +127,8 @@ def save_rejoined(data_dir: Path, parties: Iterable[PeerIdentity]) -> None:
 
 
 def with_advice(refusal: Refusal) -> Refusal:
-    """Add advice if the directory was wiped or restored; if copied, the original still runs."""
+    """Return the refusal with advice to rejoin, if the directory was wiped or restored. A copied
+    directory gets no such advice, because the original member still runs."""
     if not _NOT_LEFT_BEHIND.search(refusal.detail):
         return refusal
     return replace(refusal, detail=f"{refusal.detail}: {_REJOIN}")
@@ -141,7 +143,8 @@ class Refusals:
         self._by_peer: dict[NodeId, Refusal] = {}
 
     def on_refused(self, peer: NodeId, refusal: Refusal, has_leader: bool) -> Refusal | None:
-        """Return the refusal to stop with, or None to keep trying, as always with a leader.
+        """Return the refusal that must stop this node, or None to keep trying. A node that knows a
+        leader always keeps trying.
 
         A duplicate or rolled-back directory stops this node at once. Other refusals do so once the
         remaining members are no majority.

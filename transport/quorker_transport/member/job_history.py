@@ -85,8 +85,8 @@ class HistoryDownload:
         archive.watchers += (self._copy.watch,)
 
     async def next_answer(self) -> bytes:
-        """If the history cannot be read, the copy ends early. The backup then reports a gap, but it
-        has all other jobs."""
+        """Return the next answer, or empty bytes at the end. If the history cannot be read, the
+        copy ends early. The backup then reports a gap, but it has all other jobs."""
         answer, self._first_answer = self._first_answer, b""
         if answer:
             return answer
@@ -134,8 +134,8 @@ class HistoryService:
             yield HISTORY_GAP.found(f"{summary} ({trouble})" if trouble else summary, node)
 
     async def _perform(self, work: Callable[[Archive], T]) -> T:
-        """Call `work` in a thread, on the history as it is at this moment: calls take turns in
-        their order. Raises `NotApplied` if the history fails or stalls."""
+        """Call `work` in a thread, on the history as it is at this moment. Calls run one at a time,
+        in order. Raises `NotApplied` if the history fails or stalls."""
         as_of, deleted = self._replica.store.history.last, self._replica.store.history.unwanted
         try:
             with trio.fail_after(STALL_SECONDS):
@@ -163,7 +163,8 @@ class HistoryService:
             self._in_use.release()
 
     async def sync(self) -> None:
-        """Make the history durable, if the disk allows it. What a crash then loses is a gap."""
+        """Make the history durable, and ignore a failure. Records that a crash then loses become a
+        gap, which is filled from other members."""
         if self._replica.store.history.last:
             with suppress(NotApplied):
                 await self._perform(Archive.sync)
@@ -296,7 +297,8 @@ class HistoryService:
                 woken.set()
 
     async def _sleep_until(self, has_work: Callable[[], object]) -> None:
-        """Sleep until `has_work` is true, and at least so long that records share a transaction."""
+        """Sleep until `has_work` is true, but at least for `WRITE_SECONDS`, so that many records
+        are written in one transaction."""
         await trio.sleep(WRITE_SECONDS)
         while not has_work():
             woken = trio.Event()

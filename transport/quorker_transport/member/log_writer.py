@@ -158,7 +158,7 @@ class LogWriter:
     def next_deadline(self) -> int:
         """Return when `tick` or `write` has something to do."""
         if self.late is not None:
-            return NEVER  # The driver polls.
+            return NEVER  # The driver polls for the end of the late write, so no alarm is needed.
         if not self._is_preparing and self.disk.wants_prepare:
             return 0
         if self.unwritten:

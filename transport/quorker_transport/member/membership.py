@@ -1,4 +1,5 @@
-"""Membership of a running node: connects it to all members, and makes operators' changes.
+"""Connects a running node to all other members, and makes the membership changes that operators
+request.
 
 Any member takes a change and forwards it to the leader, which judges it
 (`quorker_core.member.changes`).
@@ -258,7 +259,8 @@ class Membership:
             raise NotApplied("the leader is handing over or overloaded: nothing was changed, try again")
         await driver.wait(Wait(index))
         found = self._raft.log.term_at(index)
-        if found is None and self._raft.term != term:  # A snapshot hides which entry was committed.
+        # If the entry is already compacted, it is unknown whether it was ours or a new leader's.
+        if found is None and self._raft.term != term:
             raise Unknown("the leader changed meanwhile: check `quorker member ls` before you repeat it")
         if found not in (term, None):
             raise NotApplied("the leader changed meanwhile: nothing was changed, try again")

@@ -403,7 +403,8 @@ class Node:
                 if seq == session.nonce and reply[0] == 0:
                     self.own.on_opened(reply[1])
             elif session_id == session.session_id:
-                # A refusal may end the session.
+                # A refusal may end the session, so it goes through the `SessionDriver`, which
+                # handles that.
                 (self.own.on_reply if reply[0] else session.on_reply)(seq, reply)
 
     def _on_notices(self, notices: list[Notice]) -> None:

@@ -41,8 +41,8 @@ class EagerFollowers:
 
     def add(self, peer: NodeId) -> None:
         if peer not in (NOBODY, self._replica.node_id):
-            # A follower whose caller keeps waiting renews this state once in each heartbeat
-            # interval.
+            # Add a heartbeat interval, because a follower whose caller keeps waiting asks again
+            # only once in each interval.
             lasts_ms = EAGER_MS + self._replica.config.raft.heartbeat_interval
             self.until_ms[peer] = self._replica.now_ms + lasts_ms
 
@@ -111,5 +111,7 @@ class Outbox:
 
     def expects_only(self, caller: Recipient, fsync_ms: float) -> bool:
         """Return whether no other caller is likely to send a command that could share a log entry
-        with that of `caller`. A pump that wrote has delivered an fsync after it began."""
+        with that of `caller`. That is so if `caller` got the only recent reply, or if no client got
+        one for a while. That pause is extended by `fsync_ms`, because `_sent_ms` was read before
+        the fsync."""
         return caller is self._only_caller or monotonic_ms() > self._sent_ms + fsync_ms + PAUSE_MS

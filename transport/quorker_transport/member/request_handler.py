@@ -381,8 +381,8 @@ class ConnectedClient:
                     )
 
     def _keep_notice(self, notice: Notice) -> None:
-        """Queue a notice for a slow client. A queued grant shares its arguments with the store, and
-        the replies that renew the session overtake it."""
+        """Queue a notice for a slow client, without encoding it yet. A queued grant then needs no
+        copy of the job's arguments, and does not delay the replies that renew the session."""
         if not self._notices:
             self._start(self._send_notices)
         self._notices.append(notice)

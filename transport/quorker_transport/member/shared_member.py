@@ -1,8 +1,9 @@
-"""Shares a data directory: its first process runs the member, others are clients and standbys.
+"""Lets processes share a data directory. The first process runs the member. The others are
+standbys, which connect to it as clients.
 
 A standby has its own session, over the unix socket beside the data. When the member's process ends,
-one standby gets the lock, opens the member from its disk and serves the others. Sessions and what
-they hold continue.
+one standby gets the lock, opens the member from its disk and serves the others. The standbys keep
+their sessions, jobs and locks.
 """
 
 from __future__ import annotations

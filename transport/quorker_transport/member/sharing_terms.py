@@ -81,7 +81,8 @@ def why_not_shared(line: str, config: NodeConfig) -> str:
 
 @contextmanager
 def naming_clusters(config: NodeConfig) -> Generator[None]:
-    """Add the cluster's name to errors: the directory has only its id, the lock file its name."""
+    """Replace cluster ids by names in an `IdentityMismatch` from the block. The directory's data
+    has only the id, so its name is taken from the lock file."""
     try:
         yield
     except IdentityMismatch as error:

@@ -1,6 +1,7 @@
-"""Starts and stops a member: directory, state machine, listeners, links, drive loop, session.
+"""Starts and stops a member with all its parts: data directory, state machine, listeners, links to
+other members, driver and session.
 
-It reports configuration errors before the member makes its first promise.
+Configuration errors are reported before the member votes or acknowledges anything.
 """
 
 from __future__ import annotations
@@ -151,7 +152,7 @@ def _ignore(_: Node) -> None: ...
 
 
 def _read(config: NodeConfig, files: LockedDirectory, book: AddressBook) -> tuple[Disk, Found]:
-    """Read the data of the locked directory, which may take seconds: in a thread."""
+    """Read the data of the locked directory. This may take seconds, so call it in a thread."""
     sizes = config.segment_bytes, config.reserve_bytes, config.low_bytes
     settings = StorageSettings(*sizes, FIRST_LEVEL, config.supports)
     trust = Trust(config.others_help or book.others_help, config.rejoin)

@@ -1,7 +1,7 @@
-"""Keeps the version and the memory that connected workers report.
+"""Keeps the version and the memory use that connected workers report.
 
-Their member keeps it outside the log, so that an idle worker writes nothing. It arrives as a query,
-which members of 0.1.0 refuse without harm.
+A member keeps these reports outside the log, so that an idle worker writes nothing. A report
+arrives as a query, which members of 0.1.0 refuse without harm.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Tracks the addresses of the members, and saves them in the file PEERS for the next start.
 
-Addresses in the replicated state win. Before the first change of the members there are none: then
-the configured ones count, of this start or an earlier one. A member whose log is ahead of this
-node's names its own address.
+Addresses in the replicated state take precedence. It has none before the first membership change,
+so until then the addresses configured for this start or an earlier one are used. A member whose log
+is ahead of this node's log is reached at the address that it announces when it connects.
 """
 
 from __future__ import annotations

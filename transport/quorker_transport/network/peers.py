@@ -289,7 +289,8 @@ class PeerLinks:
     async def wait_capacity(self, to: NodeId) -> bool:
         """Wait until the kernel has taken everything sent to this member; False if not connected.
 
-        So snapshots neither fill the queue nor delay heartbeats.
+        The snapshot sender waits here, so that its chunks neither fill the queue nor delay
+        heartbeats.
         """
         link = self._links.get(to)
         if link is None or link.stream is None:

@@ -69,7 +69,8 @@ class SocketPipe:
         self._raw: socket.socket | None = None
 
     async def receive(self) -> bytes:
-        """Wait, then read once. trio's own `recv` tries to read first, and yields once more."""
+        """Wait until the socket is readable, then read once. trio's own `recv` would cost an extra
+        read attempt and an extra task switch."""
         try:
             while True:
                 await trio.lowlevel.wait_readable(self._socket)
@@ -247,7 +248,8 @@ class FrameStream:
             self.dropped += 1
 
     def send_latest(self, slot: int, frame: Outgoing) -> None:
-        """Send this before the queue. While blocked, only the newest frame of each slot is kept."""
+        """Send this frame ahead of the queued frames. While the connection is blocked, the frame
+        replaces any unsent frame with the same `slot`."""
         if self._blocked:
             self._latest[slot] = frame
         else:
@@ -295,7 +297,7 @@ class FrameStream:
 
     async def _run_tasks(self, on_frames: Callable[[list[Frame]], None]) -> None:
         async with trio.open_nursery() as nursery:
-            # Three times as fast as `trio.current_time`.
+            # Calling the clock directly is three times as fast as `trio.current_time`.
             self._now = trio.lowlevel.current_clock().current_time
             self._received_at = self._now()
             nursery.start_soon(self._watch)
@@ -321,8 +323,9 @@ class FrameStream:
         self.close()
 
     async def _guarded_read(self, on_frames: Callable[[list[Frame]], None], others: trio.CancelScope) -> None:
-        """Read until the connection ends, and keep the error so that `run` raises no group. This is
-        a task of its own, because each wake-up passes through all coroutines that await it."""
+        """Read until the connection ends, and store the error, so that `run` can raise it outside
+        an exception group. Reading has its own task for speed: each wake-up resumes every coroutine
+        in the task's stack."""
         try:
             await self._read(on_frames)
         except Exception as error:  # noqa: BLE001  # raised again by `run`
@@ -339,7 +342,8 @@ class FrameStream:
             self._received_at = self._now()
 
     def read_now(self) -> None:
-        """Deliver what has arrived, a round of the event loop sooner."""
+        """Deliver the frames that have arrived, without waiting for the reader task to be
+        scheduled."""
         if self._on_frames is None or self._closed:
             return
         try:
@@ -357,7 +361,8 @@ class FrameStream:
             on_frames(frames)
 
     async def _watch(self) -> None:
-        """End a silent connection. A deadline moved by each packet would cost too much."""
+        """End the connection if it stays silent for too long. This polls, because moving a deadline
+        for each packet would cost too much."""
         idle_seconds = self._config.limits.read_idle_ms / 1000
         received_at = -1.0
         while received_at != self._received_at:

@@ -104,7 +104,8 @@ if TYPE_CHECKING:  # These are imported late, so that worker processes start soo
 LARGE_VALUES_GRACE_SECONDS: Final = 86_400
 LARGE_VALUES_GRACE_MS_MIN: Final = 600_000
 CONNECT_SECONDS: Final = 30.0
-ENQUEUE_SECONDS: Final = 5.0  # a web request cannot wait for longer
+# In a web server, enqueueing waits at most this long by default, so that requests do not hang.
+ENQUEUE_SECONDS: Final = 5.0
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -766,7 +767,7 @@ def _is_task(target: object) -> TypeGuard[RegisteredTask]:
 
 
 def _how_to_name_app(target: str) -> str:
-    """Return the remedy for a target that is something else, such as a web app or its factory."""
+    """Return advice for a MODULE:NAME that is not an App, such as a web app or its factory."""
     module = target.partition(":")[0]
     names = [name for name, value in vars(sys.modules[module]).items() if issubclass(type(value), App)]
     if names:

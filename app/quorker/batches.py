@@ -86,7 +86,8 @@ BatchFacts = BatchInfo  # the name of this class in version 0.2.0
 class BatchHandle:
     """Reads and changes a batch by its id. Methods that begin with `a` are for async code.
 
-    All raise `BatchNotFound` if the cluster does not know the batch, or no longer.
+    All raise `BatchNotFound` if the cluster does not know the batch, for example because it has
+    expired.
     """
 
     def __init__(self, host: OperationHost, batch_id: str) -> None:
@@ -300,7 +301,8 @@ class Batch(BatchHandle):
     def _set_ids(self, ids: EnqueuedIds) -> None:
         self._id = ids[0]
         for handle, job_id in zip(self.jobs, ids[1], strict=True):
-            # Handles are frozen, but nobody can have used this one yet.
+            # Handles are immutable, but changing this one is safe: it could not be used without its
+            # real id.
             object.__setattr__(handle, "id", job_id)
             object.__setattr__(handle, "host", self._host)
         self.callbacks = self._handles(ids[2])

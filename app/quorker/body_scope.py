@@ -80,7 +80,7 @@ class RunningBody(Protocol):
 
 
 class ThreadOrigin(NamedTuple):
-    """The body that has started a thread. `is_repeated` is true if a replay has."""
+    """The body that has started a thread. `is_repeated` is true if it did so during a replay."""
 
     body: RunningBody
     is_repeated: bool
@@ -105,12 +105,13 @@ class StepTry(NamedTuple):
     timeout: float | None
 
     def late(self) -> TimeoutError:
-        """Return the error of this try if it has passed its timeout."""
+        """Return the error to raise when this try exceeds its timeout."""
         return TimeoutError(f"{self.name} had not finished after {self.timeout:g} s, its timeout")
 
 
 class Abandoned(BaseException):
-    """An observer raises this in a thread whose job has continued in another thread."""
+    """Stops a thread that the worker has given up, because its job has continued in another thread.
+    A `StepObserver` raises it."""
 
 
 StepObserver: TypeAlias = Callable[[StepTry], AbstractContextManager[object]]
@@ -134,7 +135,7 @@ def origin_of_thread() -> ThreadOrigin | None:
 
 
 def calling_body() -> RunningBody | None:
-    """Return the body that calls a step, also from one of its threads."""
+    """Return the body that is calling a step, even if the call comes from a thread of that body."""
     if (body := current_body.get()) is not None or current_step.get() is not None:
         return body
     if (origin := thread_origin.get()) is None:

@@ -420,7 +420,8 @@ class ConnectionContext:
         try:
             return await self._context.__aexit__(kind, error, trace)
         except BaseExceptionGroup as group:
-            # Nurseries wrap the error of the body, which must be raised unchanged.
+            # Nurseries wrap the error of the `with` block in a group, but the caller must get it
+            # unchanged.
             sole = sole_member(group)
             if sole is error:
                 return None
@@ -451,7 +452,8 @@ class LoopThread:
         this call is interrupted, nothing stays open."""
         try:
             self._begin()
-            # A signal does not end a wait if it comes just before it, or goes to another thread.
+            # Wait in short steps, so that Ctrl-C is noticed. A signal does not interrupt a wait if
+            # it arrives just before the wait, or is delivered to another thread.
             while not self._opened.done():
                 with suppress(TimeoutError):
                     self._opened.exception(SIGNAL_CHECK_SECONDS)

@@ -427,6 +427,6 @@ class JobLogSender:
         self._submit(WriteJournal(job_log.grant.job_id, job_log.grant.token, *notes), on_answer)
 
     def _wake(self) -> None:
-        """Wake `send_all`. UserValue thread may call this."""
+        """Wake `send_all`. Any thread may call this."""
         with suppress(trio.RunFinishedError):
             self._loop.run_sync_soon(lambda: self._has_notes.set())

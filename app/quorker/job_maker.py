@@ -42,7 +42,8 @@ class ArgumentEncoder:
         self._function = function
         self._signature = signature
         self._valid_shapes: set[object] = set()  # (number of positional arguments, *keywords)
-        # This is known at the first call, because types may be defined below the task.
+        # This is set at the first call, because the annotations may name types that are defined
+        # after the task.
         self._takes_objects: bool | None = None
 
     def encode(self, args: Args, kwargs: Kwargs, bytes_max: int) -> bytes:
@@ -60,7 +61,8 @@ class ArgumentEncoder:
         packed = encode_call(
             *primitive_arguments(self._function, args, kwargs, bytes_max), bytes_max=bytes_max
         )
-        # A conversion that fails only on the worker would be retried for hours.
+        # Convert the arguments back as the worker will. An error that appeared only there would be
+        # retried for hours.
         typed_arguments(self._function, *decode_call(packed))
         return packed
 

@@ -378,7 +378,8 @@ def _reply_to(command: Change | RestoreJob) -> Operation[Decoded]:
 
 
 def cancel_job(job_id: str, expected: tuple[str, ...] = ()) -> Operation[bool]:
-    """Cancel a job. A cluster below level 5 lacks the command, but has no durable jobs either."""
+    """Cancel a job. A cluster below level 5 lacks `CancelJob`, so the job is deleted instead. That
+    has the same effect, because such a cluster has no durable jobs to undo."""
     try:
         return (yield from change_job(CancelJob(job_id, expected)))
     except Rejected as refused:

@@ -261,7 +261,8 @@ _BRACES: Final = re.compile(
     rf"(\{{)?\{{\s*+(?P<name>[^\W\d]\w*+)(?:(?P<form>{_FORM})|[^{{}}]*+)\}}(?(1)\}})|[{{}}]"
 )
 """This pattern matches `{name...}`, `{{name...}}`, or a single brace."""
-# Keys may contain untrusted data: no field may fill the memory or read secrets from objects.
+# Keys may contain untrusted data. Refuse fields that could read secrets through attributes such as
+# `.__class__`, or fill the memory with a width of four or more digits.
 _UNFIT: Final = re.compile(r"\.__|:.*\d{4}")
 
 

@@ -1,6 +1,6 @@
 """`app.monitoring` reads jobs, queues, workers and tasks from Python code.
 
-A read costs what it returns, however many jobs are stored.
+The cost of a read depends on the size of its answer, not on the number of stored jobs.
 """
 
 from __future__ import annotations

@@ -185,7 +185,7 @@ def read_options(
             "debounce= holds the key until the job starts: leave out unique_for and unique_while"
         )
     found: Options = {}
-    # With `mutex` first, `concurrency` overrides mutex=False.
+    # Read `mutex` first, so that `mutex=False` does not undo a `concurrency` that is also given.
     for name, value in {"mutex": None, **given}.items():
         if value is None:
             found = {**_WITHOUT.get(name, {}), **found}

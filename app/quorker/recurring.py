@@ -157,9 +157,8 @@ def definition(recurring_id: str, job: NewJob, timing: RecurringTiming) -> SetRe
         decode(encode(command))
     except BadCommand as error:
         raise InvalidInput(f"recurring job {recurring_id!r}: {error.reason}") from None
-    for mistake in cron_calendar.mistakes(
-        timing.cron
-    ):  # These mistakes are only logged, because earlier releases accepted them.
+    # These mistakes are only logged, because earlier releases accepted them.
+    for mistake in cron_calendar.mistakes(timing.cron):
         logger.warning("recurring job %s: %s", recurring_id, mistake)
     return command
 

@@ -39,7 +39,7 @@ def write(actor: str, what: str, path: str = "", *, routine: bool = False) -> Op
 
 def _append(text: str, routine: bool) -> Operation[None]:
     try:
-        # The store accepts this even when it is full.
+        # The store accepts this command even when the store is full.
         yield SubmitOne(AppendAudit(text, routine), WRITE_SECONDS)
     except Rejected:  # the cluster is below level 5
         from quorker_core.jobs.operators import audit  # This module is slow to import.

@@ -175,8 +175,8 @@ def is_served(queue: str) -> Operation[bool]:
 
 
 def _seen_in_details(job: JobDetailRow, state_of_first: str) -> Iterator[BlockerRow]:
-    """Yield the blockers that the details of a job state outright. `state_of_first` is the state of
-    the first job of its ordered key."""
+    """Yield the blockers that can be read directly from the details of a job. `state_of_first` is
+    the state of the first job of its ordered key."""
     parent = job.parent
     if job.state == QUARANTINED:
         yield BlockerRow(code="quarantined")

@@ -101,7 +101,8 @@ def _with_hooks(
     jobs: tuple[NewJob, ...], chains: list[FilterChain], submit: SubmitJobs, stored: Sequence[str]
 ) -> Operation[list[str]]:
     if (body := current_body.get()) is not None and not body.is_live:
-        return (yield from submit(jobs))  # The filters have seen these jobs before the replay.
+        # This is a replay. The filters already ran when the jobs were first enqueued.
+        return (yield from submit(jobs))
     calls = [Enqueuing(job) for job in jobs]
     try:
         for call, chain in zip(calls, chains, strict=True):
@@ -194,7 +195,8 @@ def enqueue_calls(
     stored: list[str] = []
 
     def submit(filtered: tuple[NewJob, ...]) -> Operation[list[str]]:
-        # A replay skips the filters, and must still find the same parts.
+        # In a durable job, split the unfiltered jobs: a replay skips the filters, and must get the
+        # same parts.
         for part in split(filtered if current_body.get() is None else jobs, ends):
             done, through = bisect_left(ends, part.start + 1), bisect_left(ends, part.stop + 1)
             try:
@@ -225,8 +227,9 @@ def submit_unique(
 ) -> Operation[tuple[list[str], list[bool | None]]]:
     """Enqueue the jobs in one command. Return their ids, and for each job whether it existed.
 
-    A cluster below level 5 refuses the command that tells, without any effect. The jobs are then
-    enqueued with the older command, and the answer is None for each job with a key.
+    A cluster below level 5 refuses `EnqueueUnique`, without any effect. The jobs are then enqueued
+    with `EnqueueJobs`, which does not say whether they existed, so the answer is None for each job
+    with a unique key.
     """
     existed: list[bool | None]
     try:

@@ -143,7 +143,8 @@ class Gateway(Protocol):
         ...
 
     def why_lost(self, resource: str, held: GrantedLock) -> str:
-        """Return why a lock taken through this gateway may be lost; "" while it surely is not."""
+        """Return why a lock taken through this gateway may be lost, or "" if it is certainly still
+        held."""
         ...
 
 
@@ -260,7 +261,8 @@ def async_library() -> str | None:
     """Return the event loop that runs in this thread: "trio", "asyncio" or None."""
     if not _is_sync_code.get() and in_trio_run():
         return "trio"
-    # Another thread may be importing asyncio at this moment. Then no loop runs here.
+    # If another thread is still importing asyncio, the function is missing, and no asyncio loop
+    # runs here.
     running_loop = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)
     if running_loop is not None and running_loop() is not None:
         return "asyncio"
@@ -337,7 +339,7 @@ class LoopGateway:
         self._driver = driver
         self._direct = direct
         self._unsent: dict[asyncio.AbstractEventLoop, list[tuple[_Call, asyncio.Future[object]]]] = {}
-        # Only the loop of the connection uses these two:
+        # Only the event loop of the connection uses the next two attributes.
         self._running: set[_Call] = set()
         self._answered: dict[asyncio.AbstractEventLoop, list[_Answered]] = {}
         if driver is not None:
@@ -510,7 +512,8 @@ class LoopGateway:
         value: object,
         error: Exception | None,
     ) -> None:
-        """Collect an answer. It is delivered in the next turn, or at once if no other is due."""
+        """Collect an answer for an asyncio caller. Collected answers are delivered together in the
+        next turn of the connection's loop, or at once if no other request is running."""
         is_first = not self._answered
         self._answered.setdefault(loop, []).append((future, value, error))
         if not self._running:
@@ -575,10 +578,12 @@ def _run_in_loop_if_any(token: trio.lowlevel.TrioToken, act: Callable[[], object
 
 
 async def _lend_place(connection: Connection, job_id: str, token: int, awaited_id: str) -> None:
-    """Start each job that the wait depends on and that a limit of the waiting job blocks, one after
-    the other. Runs until it is cancelled, or until it is clear that there is nothing to lend.
+    """While a job waits for another job, lend its place under a concurrency limit to the jobs that
+    it depends on and that the limit blocks, one after the other. Runs until it is cancelled, or
+    until it is clear that there is nothing to lend.
 
-    `quorker_core.jobs.tenants.lending` has the rules. A wait that no limit blocks only reads.
+    `quorker_core.jobs.tenants.lending` has the rules. If the limit blocks no such job, this
+    function only sends queries.
     """
     args = {"job_id": job_id, "token": token, "awaited_id": awaited_id}
     pause = FIRST_PAUSE_SECONDS
@@ -594,4 +599,5 @@ async def _lend_place(connection: Connection, job_id: str, token: int, awaited_i
         except InvalidInput:
             return  # The member runs an older version, which does not know the query.
         except QuorkerError:
-            continue  # The wait itself reports a lasting outage.
+            # Try again. If the outage lasts, the request that waits for the job raises the error.
+            continue

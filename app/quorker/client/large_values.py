@@ -76,8 +76,9 @@ def _transfer(
 
 
 def with_large_arguments(job: NewJob, url: str, seconds: float | None) -> NewJob:
-    """Mark a job's arguments for `store_arguments`. The job gets its final size, by which long
-    lists of jobs are split."""
+    """Mark a job's arguments as large, so that `store_arguments` writes them to a file. A
+    placeholder for the reference gives the job its final size, which is needed to split a long list
+    of jobs."""
     blank = Reference(_new_path("0" * 32, "arguments", job.task), len(job.args), "0" * 64)
     return job._replace(args=LargeValue.of(blank.encode(), job.args, url, seconds))
 
@@ -125,7 +126,8 @@ def load_patiently(
     packed: bytes | None, may_wait: Callable[[], bool], deadline: float | None
 ) -> Operation[bytes]:
     """Like `load`, but wait for the end of an outage for as long as `may_wait` returns true. Raises
-    `ArgumentsUnavailable` before the job's `deadline` would use up the attempt."""
+    `ArgumentsUnavailable` before the job's `deadline`, so that the outage does not cost an
+    attempt."""
     while True:
         try:
             return (yield from load(packed, seconds=None if deadline is None else 0))
@@ -142,7 +144,7 @@ def load_patiently(
 @contextmanager
 def reading_arguments(packed: bytes, timeout_ms: int) -> Generator[Future[bytes]]:
     """Begin to read the large arguments of a job. In an outage, the block raises
-    `ArgumentsUnavailable` before the job's timeout would use up the attempt."""
+    `ArgumentsUnavailable` before the job times out, so that the outage does not cost an attempt."""
     reference = reference_in(packed)
     seconds = _time_limit(None, reference.size if reference else 0)
     if timeout_ms:
@@ -158,7 +160,8 @@ def cluster_directory() -> Operation[str]:
     clock = yield QueryRequest("clock", {})
     if "epoch" not in clock:
         raise NotApplied("large values need members of version 0.3.0 or later: upgrade the members")
-    # Restores by 0.3.0 kept the name, and many of them share an epoch. Their first index differs.
+    # A restored cluster needs its own directory. Clusters that version 0.3.0 restored may share an
+    # epoch, so the first log index after the restore is used to tell them apart.
     first_index = yield QueryRequest("hash_value", {"key": RESTORE_KEY, "field": "first_index"})
     began = f"{clock['epoch']} {first_index}" if first_index else clock["epoch"]
     field = {"key": LARGE_VALUES_KEY, "field": f"directory {began}"}
@@ -201,8 +204,8 @@ def uses_threads() -> bool:
 
 
 def start_in_thread(call: Callable[[], T], seconds: float, *, counts_import: bool = False) -> Future[T]:
-    """Begin a call. Its future fails with `FolderUnavailable` if it takes longer than `seconds`.
-    The time for importing the driver is extra, unless `counts_import` is true."""
+    """Start a call in a thread. Its future fails with `FolderUnavailable` if it takes longer than
+    `seconds`. The time for importing the fsspec driver counts only if `counts_import` is true."""
     future = Future[T]()
     future.set_running_or_notify_cancel()
     if uses_threads():
@@ -252,5 +255,6 @@ def _daemon(target: Callable[..., None], *args: object) -> threading.Thread:
 
 @cache
 def _slots(_pid: int) -> threading.Semaphore:
-    """Return the slots of a process. The threads that hold them do not survive a fork."""
+    """Return the semaphore that limits concurrent calls. A forked process gets a new semaphore,
+    because the threads that hold the old one do not survive the fork."""
     return threading.Semaphore(CALLS_MAX)

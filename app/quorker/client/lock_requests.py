@@ -2,7 +2,7 @@
 
 A lock without a time to live belongs to the session and is lost with it. This process notices the
 loss on its own clock before another process can get the lock (guarantee T3). A lock with a time to
-live ends only with that.
+live does not depend on the session, and lasts until it is released or that time is over.
 """
 
 from __future__ import annotations
@@ -179,7 +179,8 @@ async def _wait_turn(connection: Connection, request: LockRequest, ticket: int) 
     """Wait until the ticket is granted the lock, or raise `LockTimeout`. Return the token, and the
     time from which to count the time to live: the start of the last query that found the lock not
     yet granted."""
-    # A local read may be outdated, and the time to live must not count from too late an instant.
+    # With a time to live, reads must be linearizable. An outdated "not granted" would make this
+    # process count the time from too late, and believe that it holds a lock that has expired.
     consistency: Consistency = "linearizable" if request.ttl_ms else "local"
     args: dict[str, object] = {"resource": request.resource, "ticket": ticket}
     since_ms = monotonic_ms()
@@ -219,8 +220,8 @@ async def _held(connection: Connection, request: LockRequest, token: int, since_
 
 
 def why_lost(connection: Connection, held: GrantedLock) -> str:
-    """Return why the lock may be lost; "" while it surely is not. It only reads numbers, so any
-    thread may call it."""
+    """Return why the lock may be lost, or "" if it is certainly still held. This function only
+    reads numbers, so any thread may call it."""
     if not held.is_of_session:
         return why_over(held)
     if connection.session_id != held.session_id:

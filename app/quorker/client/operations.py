@@ -127,8 +127,8 @@ def read_anywhere(query: str, args: dict[str, object]) -> Operation[Decoded]:
 def all_rows(
     of: Callable[[Fields], T], query: str, rows: int = PAGE_ROWS, **args: object
 ) -> Operation[list[T]]:
-    """Return every row of a query, `rows` at a time. Rows that come or go in the meantime may hide
-    another one."""
+    """Return every row of a query, `rows` at a time. If rows are added or removed between two
+    pages, another row may be skipped."""
     found: list[T] = []
     while True:
         page = yield QueryRequest(query, {**args, "start": len(found), "count": rows})

@@ -9,12 +9,14 @@ the record, and enqueues the job again.
 A job that was cancelled or has failed is *closing*. Its body is replayed once more, without any new
 call, only to learn the arguments of the steps. Then its children end, and the undos run.
 
-A misuse, such as a step in `asyncio.gather`, is no exception that a body could catch. It sets the
-report of the run, and from then on nothing that the body returns or raises counts.
+A misuse, such as a step in `asyncio.gather`, cannot be caught by the body. It sets the *report* of
+the run, the command that the worker sends to the store. From then on, whatever the body returns or
+raises is ignored.
 
 All of this is written once, as coroutines. For a sync body they never suspend, because their
-requests block instead, so `run_now` can run them without an event loop. It is in
-`quorker.body_scope`, which also tells the lower floors whether they are called from a body.
+requests block instead, so `run_now` can run them without an event loop. `run_now` is in
+`quorker.body_scope`, which also tells the modules outside this package whether they are called from
+a body.
 
     runner      runs a body to its end, mutes its replay, and says what the worker must report
     body        implements waits, branches and the other calls of a body

@@ -35,8 +35,9 @@ async def _alarm(run: BodyRun, place: str, delay_ms: int) -> StepRecord:
 async def watch_deadline(run: BodyRun) -> None:
     """Set the alarm for the deadline of the job, or raise `TimeoutError` if it has passed.
 
-    A passed deadline is recorded as a failed step. A requeue opens that step again, or begins a new
-    generation. By either sign, the next run knows that it must set a new alarm.
+    A passed deadline is recorded as a failed step. A requeue either makes that step due again or
+    increases the job's `generation`. In both cases, the next run sees the change and sets a new
+    alarm.
     """
     number, place = 1, f"deadline@#{run.generation}.1"
     while (passed := run.records.get(f"{place} passed")) is not None and passed.state != "failed":

@@ -139,14 +139,16 @@ class Body:
             self._run.threads.append(ThreadWork(ended, self.branch.line(), is_daemon))
 
     def on_late_call(self) -> None:
-        """Report a step in a thread that has outlived the job, where it is an ordinary call."""
+        """Warn that a thread has called a step after its body ended, so that the call is not
+        recorded."""
         self._run.warn(
             f"{self.branch.line()}: this call is not recorded, because the body has ended without its thread"
         )
 
     def on_unrecorded_call(self, *, is_repeated: bool) -> None:
-        """Warn of a call to the cluster from a thread of the body, and never let it be repeated. A
-        thread that outlives the run may serve the whole program."""
+        """Warn that a thread of the body has called the cluster, or quarantine the job if a replay
+        repeats that call. Calls after the end of the run are ignored, because the thread may serve
+        the whole program."""
         if self._run.is_over:
             return
         problem = (
@@ -184,7 +186,8 @@ class Body:
             plain = primitive_value(value, f"publish({name!r})")
             return encode_result(plain, bytes_max=self._run.code.value_bytes_max)
 
-        packed = encode()  # A replay must raise the same errors.
+        # Encode the value in a replay too, so that it raises the same errors as the first run.
+        packed = encode()
         await self._once(published_name(name), lambda: packed, packed)
 
     async def read_once(self, name: str, operation: Operation[object]) -> Decoded:
@@ -196,7 +199,8 @@ class Body:
         return await self._once(name, read)
 
     async def _once(self, name: str, make: UserFunction, expected: bytes | None = None) -> Decoded:
-        """Return a recorded value. If there is none, `make` returns it packed, or awaits it."""
+        """Return the recorded value of a call. If there is none, call `make`, which returns the
+        packed value or an awaitable of it, and record that value."""
         record = self.branch.find(place := self.branch.reach(name), b"")
         with self.branch.uninterrupted(place):
             if record is None:
@@ -413,7 +417,9 @@ async def run_branch(body: Body, start: UserFunction) -> Ending:
     finally:
         current_body.reset(outer)
     if ending.error is not None and (branch.run.only_replays or RECORDED in vars(ending.error)):
-        with suppress(Suspended):  # No retry would get the branch past this error.
+        # A retry would raise the same error, so records that the branch has not reached are a
+        # mismatch.
+        with suppress(Suspended):
             branch.require_complete(f"raises {one_line(describe(ending.error))}")
     return Ending(error=Suspended()) if branch.is_suspended or branch.run.report else ending
 
@@ -423,6 +429,7 @@ def _is_sync_function(branch: object) -> bool:
 
 
 def _is_recorded_refusal(error: Exception) -> bool:
-    """Return whether this error, such as `JobNotFound`, stands for a recorded refusal."""
+    """Return whether this error, such as `JobNotFound`, was caused by a refusal of the store that
+    is in the step records."""
     cause = error.__context__
     return isinstance(error, QuorkerError) and isinstance(cause, Rejected) and RECORDED in vars(cause)

@@ -64,8 +64,9 @@ class Branch:
         return caller(self.run.code.is_async) == self._owner
 
     async def record(self, new: StepRecord, command: Command | None = None) -> StepRecord:
-        """Return the record of a call that the store decides. `new` is written if the call has no
-        record. It has the call's name instead of a place."""
+        """Return the record of a call whose outcome the store decides, such as a wait or a command.
+        If the call has no record, write `new`, whose field `place` holds only the name of the
+        call."""
         record = self.find(place := self.reach(new.place, new.digest), new.digest)
         with self.uninterrupted(place):
             if record is None:
@@ -129,7 +130,8 @@ class Branch:
         return record
 
     def behind(self) -> Branch | None:
-        """Return this or an enclosing branch, if that has yet to reach its newest record."""
+        """Return the innermost branch, from this one outward, that has not yet replayed its newest
+        record, or None."""
         return self if self.run.matcher.is_behind(self.prefix) else self.parent and self.parent.behind()
 
     def require_caught_up(self, action: str) -> None:
@@ -200,7 +202,7 @@ class Branch:
             self.suspend()
 
     def _break_out(self) -> None:
-        """Raise `Suspended` outside of the `try` that keeps catching it."""
+        """Make `Suspended` escape from a loop in the user's code that keeps catching it."""
         frames = own_frames(caller(self.run.code.is_async))
         if frames and self._swallowed == SWALLOWED_MAX and not self.run.only_replays:
             self.run.warn(
@@ -253,5 +255,6 @@ class Branch:
             self._cancelled_task = task if task.cancel() else None
 
     def has_stopped_itself(self) -> bool:
-        """Return whether only this branch has cancelled its task, and take the cancel back."""
+        """Withdraw this branch's cancellation of its asyncio task. Return True if the branch had
+        cancelled the task and no other code had."""
         return self._cancelled_task is not None and not self._cancelled_task.uncancel()

@@ -73,8 +73,8 @@ class SavedJob(NamedTuple):
 def read_unfinished(app: AppHost) -> Operation[list[SavedJob]]:
     """Return the durable jobs that have started, and are unfinished or quarantined.
 
-    Each job takes requests of its own. So only the tasks are read that are durable in this code, or
-    that have a waiting job and so were durable before.
+    Reading a job costs several requests. So this reads only the jobs of tasks that are durable in
+    this code, or that have a waiting job and so were durable before.
     """
     durable = {name for name, task in app.tasks.items() if task.options.version}
     tasks: dict[str, str] = {}

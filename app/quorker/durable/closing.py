@@ -20,7 +20,8 @@ from quorker_core.wire.records import pack
 
 
 async def record_policy(run: BodyRun) -> None:
-    """Tell the store if the job's children must outlive it, because a delete asks no worker."""
+    """Record in the store that the job's children must outlive it, if its task says so. The store
+    needs this record, because it deletes a job without asking a worker."""
     if run.code.options.children in ("wait", "leave") and KEEPS_CHILDREN not in run.records:
         await run.write(StepRecord(KEEPS_CHILDREN, value=pack(run.code.options.children), tries=1))
 
@@ -36,8 +37,9 @@ async def close(run: BodyRun) -> NoReturn:
 
 
 def calls_to_undo(run: BodyRun) -> list[StepCall]:
-    """Return the replayed calls that must be undone, in this order. Those without a record go
-    first, because a lost worker may have begun them. A call that is missing is a mismatch."""
+    """Return the replayed calls of steps in the order in which they must be undone. Calls without a
+    record go first, because a lost worker may have begun them. It is a mismatch if the replay did
+    not call a recorded step that needs an undo."""
     calls = {call.place: call for call in run.to_undo}
     records = uncommitted(run.records)
     for each in reversed(records):
@@ -63,8 +65,9 @@ def _enqueues_to_end(run: BodyRun, *, has_undos: bool) -> list[StepRecord]:
     """Return the records whose children are cancelled or awaited, newest first.
 
     A failed job with nothing to undo keeps its children unless its task says "cancel". A requeue
-    then resumes it, whereas a job that has written undo records must start from its last commit.
-    The children that report a failure are kept too.
+    then resumes it, whereas a job that has written undo records must start from its last commit. A
+    failed job also keeps the children that it enqueued last in an `except` or `finally` block,
+    because they may report the failure.
     """
     policy, records = run.code.options.children, uncommitted(run.records)
     has_failed = run.closing == "failure"

@@ -124,5 +124,6 @@ def _field_defaults(kind: Annotation) -> Mapping[str, object] | None:
 
 
 def _default(value: object, factory: UserValue) -> object:
-    """Return the default of a field. Other factories may return another value each time."""
+    """Return the default of a field. Only factories of empty containers are called, because other
+    factories may return a different value each time."""
     return factory() if factory in _EMPTY_FACTORIES else value

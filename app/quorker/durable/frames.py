@@ -95,7 +95,8 @@ def _inside_branch(callers: Iterator[FrameType], outermost: FrameType | None) ->
 
 
 class _Tracing(threading.local):
-    """Says who traces this thread, and which debugger or coverage tool did so before."""
+    """Holds the callers that are using `raise_until_left` in this thread, and the trace function
+    that a debugger or coverage tool had set before."""
 
     def __init__(self) -> None:
         self.users: set[object] = set()

@@ -60,7 +60,8 @@ class KeyOrder:
         return place in self._ranks
 
     def queue_write(self, place: str) -> None:
-        """Queue a step whose outcome is written next. Threads may write in another order."""
+        """Queue a step whose outcome is about to be written. This does nothing in a sync body,
+        whose threads may write in a different order than they were queued."""
         if self._is_async:
             self._add(place, (_WRITTEN, next(self._arrivals)))
 

@@ -62,7 +62,8 @@ def recorded(error: AnyError) -> AnyError:
 
 
 def _previous_start_wt(job_id: str) -> Operation[int]:
-    """Return when the run before this one began, or 0. The time is before that of this run."""
+    """Return the wall time at which the job's previous run began, or 0 if there was none. The
+    result is always at least 1 ms before the start of this run."""
     job = yield QueryRequest("job_details", {"job_id": job_id})
     starts: list[int] = (
         [each["at_wt"] for each in job["history"] if each["name"] == PROCESSING] if job else []
@@ -72,8 +73,8 @@ def _previous_start_wt(job_id: str) -> Operation[int]:
 
 class BodyCode(NamedTuple):
     """The function of a durable task, and how it runs. Values above `bytes_max` go to the folder
-    `large_values`, if there is one. `lost` has the failures of tries that took their process or
-    thread with them, by place and number."""
+    `large_values`, if there is one. `lost` has the failures of tries whose process died or whose
+    thread was given up, by place and number."""
 
     function: UserFunction
     is_async: bool
@@ -82,7 +83,7 @@ class BodyCode(NamedTuple):
     options: DurableOptions = DurableOptions()
     lost: Mapping[tuple[str, int], Failure] = MappingProxyType({})
     observer: StepObserver | None = None  # It is called around each try of a step, in any thread.
-    # Gives up the body's thread, and sends the job's report.
+    # This function makes the worker give up the body's thread and send the given report.
     abandon: Callable[[Command], None] | None = None
     is_alone: bool = False  # No other job runs in this process at the same time.
     runs_steps: bool = True
@@ -134,7 +135,8 @@ class BodyRun:
         self.can_interrupt = False  # Whether a signal can reach the thread of the body.
         # The places at which the code passes another time or value than was recorded.
         self.changed: list[str] = []
-        # A replay collects these for `closing`. The sets have the places of enqueues.
+        # A replay collects the next three for `closing.py`. The two sets hold the places of enqueue
+        # calls.
         self.to_undo: list[StepCall] = []
         self.made_in_handlers: set[str] = set()  # enqueues inside an `except` or `finally` block
         self.continuations: set[str] = set()  # enqueues of jobs that wait for this job
@@ -247,7 +249,9 @@ class BodyRun:
 
     async def read_file(self, reference: bytes | None) -> bytes:
         """Return a value that may be large. Its file is then kept as long as this job."""
-        reader = self.grant.job_id if self.gateway else ""  # `quorker job check` must leave no marker.
+        # Without a reader, `load` writes no marker file. `quorker job check` must not write
+        # anything.
+        reader = self.grant.job_id if self.gateway else ""
         return await self.read(load(reference, reader))
 
     def _on_refused(self, place: str, error: QuorkerError) -> NoReturn:

@@ -133,7 +133,8 @@ async def result_of(branch: Branch, call: StepCall, record: StepRecord) -> objec
 async def try_step(
     run: BodyRun, call: StepCall, before: StepRecord | None, order: KeyOrder | None = None
 ) -> StepRecord:
-    """Run a step once, and return its new record. An outcome joins the queue of `order`."""
+    """Run a step once, and return its new record. Unless a retry follows, the step is queued in
+    `order` before its record is written."""
     tries, began = 1 if before is None else before.tries + 1, this_machine().job_clock.monotonic()
     run.begin_step(call.place)
     run.running_steps += 1

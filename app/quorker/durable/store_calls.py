@@ -94,7 +94,9 @@ class RecordingGateway:
         )
 
     async def _submit(self, command: Command) -> Decoded:
-        if type(command) is EnqueueJobs:  # The record must stay valid if new code adds a unique key.
+        # Always record `EnqueueUnique`, so that the record stays valid if new code adds a unique
+        # key.
+        if type(command) is EnqueueJobs:
             job_ids, _ = await self._submit(EnqueueUnique(command.jobs))
             return job_ids
         run, (name, compared) = self._branch.run, self._describe(command)
@@ -110,7 +112,9 @@ class RecordingGateway:
         return reply[0]
 
     def _note_purpose(self, place: str, jobs: Sequence[NewJob]) -> None:
-        """Tell the closing run which enqueues may be meant for the failure of the job."""
+        """Note an enqueue that was made while handling an exception, or whose jobs wait for this
+        job. Such jobs may deal with the failure of this job, so `closing.py` may have to keep
+        them."""
         run = self._branch.run
         if sys.exception() is not None:
             run.made_in_handlers.add(place)
@@ -134,7 +138,9 @@ class RecordingGateway:
                 return self._refuse()
 
     def _call_of(self, job: NewJob) -> tuple[str, object]:
-        """Return the task and arguments of a job. Their bytes depend on the order of sets."""
+        """Return the task and arguments of a job, for a replay to compare. The arguments are
+        decoded, because their bytes depend on the order of sets, which differs between
+        processes."""
         call = decode_call(job.args)
         if (task := self._app.tasks.get(job.task)) is not None:
             with suppress(BadPayload):

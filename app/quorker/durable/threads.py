@@ -40,7 +40,8 @@ INTERRUPT: Final = signal.SIGURG  # Processes ignore this signal by default, and
 
 
 class ThreadWork(NamedTuple):
-    """A thread of a body, or work that it has given to a pool. `line` has started it."""
+    """A thread that a body has started, or work that it has given to a thread pool. `line` is the
+    source line that did so."""
 
     ended: Future[Any]
     line: str
@@ -53,7 +54,8 @@ def follow_threads() -> None:
     start, submit = threading.Thread.start, ThreadPoolExecutor.submit
 
     def start_thread(thread: threading.Thread) -> None:
-        # The threads of pools and event loops serve the whole program.
+        # Do not follow threads that libraries start, as for pools and event loops: they serve the
+        # whole program.
         if (origin := _origin()) is None or not is_users(sys._getframe(1)):  # pyright: ignore[reportPrivateUsage]
             return start(thread)
         run, ended = thread.run, Future[None]()

@@ -35,7 +35,8 @@ T = TypeVar("T")
 
 @dataclass(slots=True)
 class _Owner:
-    """A job or a hook. `thread` is None when it has ended, because its subtasks may outlive it."""
+    """The job or hook that owns a set of connections. `thread` becomes None when the owner ends, so
+    that subtasks that outlive it no longer use its connections."""
 
     name: str
     thread: int | None
@@ -137,7 +138,8 @@ def _install() -> None:
 
 
 def _loop_unless_owned(get_running_loop: Callable[[], object]) -> object:
-    """Return the running asyncio loop, or raise `RuntimeError` where the sync ORM is allowed."""
+    """Return the running asyncio loop to Django. Inside `with_own_connections`, raise
+    `RuntimeError` as if no loop were running, so that Django allows its sync ORM."""
     loop = get_running_loop()
     if (owner := _current_owner()) is None:
         return loop

@@ -1,7 +1,7 @@
 """Redirects imports of old module names, such as `quorker.app.handles.tasks`, to today's modules.
 
-Type checkers do not run this finder, so what typed programs import also has small modules, in
-`app/` and `core/`.
+Type checkers do not run this finder, so the old names that typed programs import also exist as
+small files in `app/` and `core/`.
 """
 
 from __future__ import annotations

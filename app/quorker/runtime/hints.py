@@ -1,4 +1,5 @@
-"""Says what to write instead of an attribute that only another library has."""
+"""Suggests quorker's equivalent when code uses an attribute that only another task queue library
+has."""
 
 from __future__ import annotations
 

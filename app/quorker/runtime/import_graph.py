@@ -196,7 +196,8 @@ def _used_in(namespace: Mapping[str, UserValue]) -> Iterator[str]:
     for value in list(namespace.values()):
         kind = type(cast(object, value))  # `isinstance` would evaluate Django's lazy objects.
         if kind is ModuleType:
-            # A package holds those of its modules that any code in this process has imported.
+            # Skip a package's own submodules: they become its attributes when any code imports
+            # them.
             if not value.__name__.startswith(f"{namespace.get('__name__')}."):
                 yield value.__name__
         elif (kind is FunctionType or issubclass(kind, type)) and isinstance(value.__module__, str):

@@ -73,8 +73,8 @@ def import_located(where: ModuleLocation) -> ModuleType:
     """Import the module in this process, once."""
     if not where.file:
         return importlib.import_module(where.name)
-    # The first import of multiprocessing gives the name __mp_main__ to the running script, which
-    # must not happen later.
+    # Import multiprocessing first. Its first import sets `sys.modules["__mp_main__"]`, which would
+    # otherwise replace the script that is loaded below by that name.
     importlib.import_module("multiprocessing")
     known = sys.modules.get(where.name)
     if known is not None and getattr(known, "__file__", None) == where.file:

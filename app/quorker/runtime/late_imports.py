@@ -1,7 +1,8 @@
 """Delays the import of slow modules that declaring tasks does not need.
 
-Trio alone takes longer to import than all the rest. Modules that `import quorker` loads take it
-from here, which imports it at its first use. So do modules that need asyncio only for some apps.
+Trio alone takes longer to import than all the rest. Modules that `import quorker` loads therefore
+use a stand-in from this module, which imports trio at its first use. There is also a stand-in for
+asyncio, which only some apps need.
 """
 
 from __future__ import annotations
@@ -70,7 +71,8 @@ def import_the_rest() -> None:
 
 def in_trio_run() -> bool:
     """Return whether a trio loop runs in this thread. Does not import trio."""
-    # Another thread may be importing trio at this moment. Then no loop runs here.
+    # If another thread is still importing trio, the function is missing, and no trio loop runs
+    # here.
     is_running = getattr(sys.modules.get("trio.lowlevel"), "in_trio_run", None)
     return is_running is not None and is_running()
 

@@ -5,7 +5,7 @@ project, and on asyncio if its module imports only asyncio. If it imports neithe
 on asyncio, unless the program uses trio elsewhere: in another task, hook or filter, or in the code
 that opens the worker.
 
-The second sentence exists because code that imports neither library can still be handed trio
+The rest of the program matters because code that imports neither library can still be handed trio
 objects, such as a channel or an httpx client that the program opened on trio.
 
 Code that supports both libraries must not send an asyncio task to trio. So an import of trio that

@@ -124,7 +124,8 @@ def _calls_in(
         name = _dotted_name(node.func, imported)
         yield _NamedCall(name, is_conditional, is_awaited)
         if name.rpartition(".")[2] in ("run", "run_until_complete"):
-            return  # The arguments are for the new loop, as in `asyncio.run(asyncio.sleep(1))`.
+            # Skip the arguments: they run in the new loop, as in `asyncio.run(asyncio.sleep(1))`.
+            return
     for child in ast.iter_child_nodes(node):
         is_in_branch = is_conditional or isinstance(node, _BRANCHES)
         yield from _calls_in(child, imported, is_in_branch, isinstance(node, ast.Await))

@@ -1,4 +1,5 @@
-"""Names the types that only the user's code knows. Other code writes a real type, or `object`."""
+"""Defines aliases of `Any` for values whose types only the user's code knows. All other values are
+annotated with a real type, or with `object`."""
 
 from __future__ import annotations
 

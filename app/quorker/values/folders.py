@@ -64,8 +64,9 @@ def write(url: str, path: str, data: bytes) -> Reference:
 
 
 def _write_to_bucket(files: Any, name: str, data: bytes) -> None:
-    """Make directories only if the driver needs them. That also creates a missing bucket, which
-    released programs rely on, but whose name may be misspelt."""
+    """Write a file, and create its directories only if the write fails without them. That also
+    creates a missing bucket, as existing programs expect. A warning is logged then, because the
+    bucket's name may be misspelt."""
     try:
         files.pipe_file(name, data)
     except FileNotFoundError:
@@ -148,7 +149,8 @@ def _read(url: str, reference: Reference, reader: str) -> bytes:
 
 
 def import_drivers() -> None:
-    """Import fsspec and the drivers of all folders. That can take seconds, which are no outage."""
+    """Import fsspec and the drivers of all folders. That can take seconds, which must not be
+    mistaken for an outage of the folder."""
     for url in _urls:
         with suppress(ImportError, ValueError):  # `_open` reports these errors later.
             import_module("fsspec").get_filesystem_class(url.partition("://")[0] if "://" in url else "file")

@@ -18,7 +18,7 @@ from quorker_core.packing import Decoded, UserValue
 UNIONS: Final = (Union, UnionType)
 URL_MARK: Final = "unicode_string"  # Only the URL classes of pydantic have this method.
 _VALUES: Final = (date, time, timedelta, Enum, set, frozenset)  # `date` includes its subclass `datetime`.
-# These types count only if their modules are imported.
+# These types are looked up only if their modules are already imported.
 _IMPORTED_VALUES: Final = (("decimal", "Decimal"), ("uuid", "UUID"))
 _RECORD_ATTRIBUTES: Final = (
     *("__attrs_attrs__", "__struct_fields__", "model_validate"),  # attrs, msgspec and pydantic

@@ -66,8 +66,8 @@ def _in_order_of(data: Decoded, marked: list[object]) -> list[object]:
 
 
 def _require_clear_keys(value: UserValue, data: Decoded, wanted: Annotation, where: str) -> None:
-    """Raise `BadPayload` if a key of a dict would arrive as another class. It has no room for a
-    mark."""
+    """Raise `BadPayload` if a key of a dict would arrive as another class, because keys cannot
+    carry a `Mark`."""
     hints = [each.__args__[0] for each in members(wanted) if len(getattr(each, "__args__", ())) == 2]
     if len(hints) != 1 or len(object_classes(hints[0])) < 2:
         return
@@ -114,13 +114,15 @@ def _marked_object(
 def _wrong_fields(
     value: UserValue, arrived: UserValue, data: Decoded, wanted: Annotation, where: str
 ) -> dict[str, object]:
-    """Return the data of the fields that a record does not get back from its own constructor."""
+    """Return the data of the fields whose values change when the receiver constructs the record
+    again."""
     again = to_data(arrived, wanted, where)
     wrong: dict[str, object] = {}
     has_changed_field = False
     for field in fields_of(wanted):
         sent, got = getattr(value, field.name, None), getattr(arrived, field.name, None)
-        # The stored data decides first, because a serializer may mask a field on purpose.
+        # Compare the stored data before the values, because a serializer may mask a field on
+        # purpose.
         is_equal = again == data or _has_same_entry(again, data, field.key) or _is_equal(sent, got)
         if is_equal and _classes(sent) == _classes(got):
             continue
@@ -140,8 +142,8 @@ def _has_same_entry(one: Decoded, other: Decoded, key: str) -> bool:
 
 
 def _require_same_state(value: UserValue, arrived: UserValue, wanted: Annotation, where: str) -> None:
-    """Raise `BadPayload` if the constructor has derived an attribute from a field that it got
-    wrong."""
+    """Raise `BadPayload` if an attribute that is not a field would arrive with another value. That
+    happens if the constructor changes a field again and computes the attribute from it."""
     sent, got = _attributes(value), _attributes(arrived)
     fields = {*[each.name for each in fields_of(wanted)], *getattr(value.__class__, "model_fields", ())}
     for name in (sent.keys() & got.keys()) - fields:

@@ -37,7 +37,7 @@ class Marked(dict[Decoded, Decoded]):
 
 
 class _SecondKey(str):
-    """A string that a dict holds beside an equal one."""
+    """A string that equals only itself, so that a dict can hold the same key twice."""
 
     __slots__ = ()
     __hash__ = object.__hash__
@@ -103,8 +103,8 @@ def named_class(mark: Mark, known: Sequence[type]) -> type | None:
     for kind in family:
         family += type.__subclasses__(kind)
     for name in mark.classes:
-        # A class with slots also has an earlier version of itself, which its decorator has
-        # replaced.
+        # A decorator that adds slots replaces the class, and the original may still be listed as a
+        # subclass. Keep only the last class of each name.
         namesakes = {
             class_name(each): each for each in (*family, *known) if name.endswith(f":{each.__qualname__}")
         }

@@ -42,7 +42,7 @@ _TEXT: Final = frozenset({str})
 _NESTING: Final = frozenset({list, dict, Marked})
 _INT_MIN: Final = -(2**63)
 _INT_MAX: Final = 2**64 - 1
-# A float64 whose exponent is all ones is a NaN or an infinity; only then is the slow walk worth it.
+# This matches a packed NaN or infinity. The slow search for such floats runs only after a match.
 _SUSPECT_FLOAT: Final = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")
 _ADVICE: Final = {
     "datetime": "use value.isoformat() or value.timestamp()",

@@ -171,7 +171,8 @@ def locate_task(function: UserFunction, name: str) -> TaskLocation:
 
 
 def _is_same(found: object, function: object) -> bool:
-    """Return whether calls of both do the same. Django's tasks run in copies of one function."""
+    """Return whether two functions are equal, or are copies with the same code and closure.
+    Django's tasks run in such copies."""
     parts = ("__code__", "__closure__", "__defaults__", "__kwdefaults__", "__globals__")
     is_copy = hasattr(function, "__code__") and all(
         getattr(found, part, None) is getattr(function, part, None) for part in parts

@@ -72,7 +72,8 @@ class _HookCall:
 
 
 class _Turn(Future["tuple[_HookCall, _Turn] | None"]):
-    """The next call for the asyncio task and the turn after it, or None at the end."""
+    """A future through which the asyncio task of the hooks gets its next call, together with the
+    future for the call after that. The result None ends the task."""
 
 
 class HookTasks:
@@ -105,7 +106,7 @@ class HookTasks:
         try:
             await self._asyncio_loop.run(lambda: _serve_on_asyncio(turn))
         except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001
-            # The hook that is waiting raises the error.
+            # The error is passed to the caller of the pending hook, if there is one.
             logger.warning(
                 "the asyncio task of the start hooks has ended early (%r): stop hooks get a new one", error
             )
@@ -184,7 +185,8 @@ class _AsyncioHook:
     def __init__(self, hook: Hook, run: RunOnAsyncio) -> None:
         self._hook: UserFunction = hook
         self._run = run
-        self.__self__ = getattr(hook, "__self__", None)  # The log uses these two names.
+        # Log messages name a hook by its `__self__` and `__name__`.
+        self.__self__ = getattr(hook, "__self__", None)
         self.__name__ = hook.__name__
 
     async def __call__(self, argument: object) -> None:

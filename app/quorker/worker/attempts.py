@@ -66,7 +66,8 @@ Ended: TypeAlias = Done | Failure | Delete | GiveBack
 
 
 class Attempts:
-    """Makes the attempts of one worker. `is_alone` says that no other worker may know a task."""
+    """Runs the attempts of one worker. With `is_alone`, a job of an unknown task fails at once,
+    instead of waiting for another worker that has the task."""
 
     def __init__(
         self, gateway: WorkerGateway, app: AppHost, executor: RunsAttempts, *, is_alone: bool
@@ -184,14 +185,15 @@ def _unknown_task(name: str, tasks: Mapping[str, RegisteredTask]) -> Failure:
 
 
 def _postpone_ms(grant: JobGrant) -> int:
-    """Return the delay of a postponed job. It doubles each time, so that the job does not
-    circulate."""
+    """Return the delay of a postponed job. It doubles with each delivery, so that workers do not
+    receive the job again and again."""
     return min(POSTPONE_MS << min(grant.deliveries - 1, 10), POSTPONE_MS_MAX)
 
 
 def _fail(failure: Failure) -> Fail:
-    """Return the outcome for a failure. A job is not retried only because its result was not
-    stored, nor after an error that its step records would repeat."""
+    """Return the outcome for a failure. There is no retry if the job did its work but its result
+    could not be stored, or if the error comes from a step record, so that a replay would raise it
+    again."""
     return Fail(
         failure, may_retry={qualified_name(ResultNotStored), RECORDED}.isdisjoint(failure.error_types)
     )
@@ -262,7 +264,7 @@ class FilteredAttempt:
 
 
 def _is_closing(grant: JobGrant) -> bool:
-    """Return whether this run undoes a durable job, which is already on its way to its end."""
+    """Return whether this run only undoes a durable job that was cancelled or has failed."""
     return grant.steps is not None and bool(grant.steps.closing)
 
 

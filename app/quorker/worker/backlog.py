@@ -74,7 +74,8 @@ class GrantedJob:
 
 
 class Backlog:
-    """Decides which job starts next. Whoever takes a job lowers `busy` when its slot is free."""
+    """Decides which job starts next. The caller of `take` must decrement `busy` when the job's slot
+    is free again."""
 
     def __init__(self, slots: int) -> None:
         self.slots = slots
@@ -158,7 +159,7 @@ class RecentJobs:
         self.forget()
 
     def forget(self) -> None:
-        """Begin to measure anew."""
+        """Forget the jobs that have ended so far, and measure the worker's speed from the start."""
         self._worked = 0.0  # This clock advances only while the worker has jobs.
         self._latest_end = -math.inf
         self._short_ends: deque[float] = deque(maxlen=PREFETCH_MAX)  # times on the clock `_worked`

@@ -182,7 +182,9 @@ class WorkerPipe:
                 else:
                     self._arrived.put(frame)
                 if frame[0] == "fork":
-                    return  # A process should have no threads when it forks.
+                    # End this thread, because the fork server should have no other threads when it
+                    # forks.
+                    return
         self._is_closed = True
         if self.is_busy:
             die_with_descendants()

@@ -45,7 +45,8 @@ logger = logging.getLogger("quorker.worker")
 
 _STARTER: Final = (
     # SIGTERM must not end the process before it has its `StopSignals`.
-    # Modules of the app come last until quorker is loaded: they may be called `queue` or `types`.
+    # The app's folders come last in `sys.path` until quorker is loaded, because a module of the app
+    # could hide a standard module such as `queue` or `types`.
     "import sys; sys.path[:] = filter(None, sys.path); "
     "import json, signal; signal.signal(signal.SIGTERM, lambda *_: None); "
     "path = json.loads(sys.argv[1]); sys.path += path; from quorker.worker.child import main; "
@@ -250,7 +251,9 @@ class Child:
         return self._frames.popleft()
 
     async def _read_during_run(self, order: ChildOrder) -> None:
-        """Wait for frames. This cannot be cancelled, because it is not known which job runs."""
+        """Wait for frames while the process may still start further jobs. The wait cannot be
+        cancelled, because the worker does not know which job is running and could kill the wrong
+        one."""
         with trio.move_on_after(max(0.0, order.start_by - now()), shield=True):
             await trio.lowlevel.wait_readable(self._from_child.fileno())
         order.may_start_more = now() <= order.start_by

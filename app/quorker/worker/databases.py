@@ -88,7 +88,9 @@ def _end_django_transactions() -> None:
     for connection in open_django_connections():
         if connection.in_atomic_block or not connection.autocommit:
             connection.close()
-            del sys.modules["django.db"].connections[connection.alias]  # Django would reuse the old state.
+            # Delete the connection object too, or Django would reuse it with its old transaction
+            # state.
+            del sys.modules["django.db"].connections[connection.alias]
         else:
             connection.close_if_unusable_or_obsolete()
 
@@ -140,7 +142,8 @@ def _close_pools() -> None:
 
 
 def _can_reconnect(engine: Any) -> bool:
-    """A database in memory would be lost, and only an event loop can close async connections."""
+    """Return whether an engine can safely be closed and opened again. An in-memory database would
+    be lost, and only an event loop can close async connections."""
     database = engine.url.database or ":memory:"
     is_in_memory = engine.name == "sqlite" and (
         ":memory:" in database or engine.url.query.get("mode") == "memory"
@@ -160,7 +163,7 @@ def _connected_sockets() -> Iterator[str]:
 
 
 def _peer_of(descriptor: int) -> str:
-    # Saved, because a default socket timeout would change this flag.
+    # Remember the blocking mode, because `socket.socket` changes it if a default timeout is set.
     is_blocking = os.get_blocking(descriptor)
     opened = socket.socket(fileno=descriptor)
     try:

@@ -36,7 +36,8 @@ class Descriptors(NamedTuple):
 
 
 class ForkedProcess:
-    """The worker's handle of a forked process, with the members of `trio.Process` that it needs."""
+    """The worker's handle of a forked process, with the attributes and methods of `trio.Process`
+    that the worker uses."""
 
     def __init__(self, pid: int, stdin: FdStream, stdout: FdStream, status: FdStream) -> None:
         self.pid = pid

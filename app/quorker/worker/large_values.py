@@ -8,7 +8,8 @@ period. That protects the files of commands that are on their way, and of jobs i
 A member with more disk space keeps a longer history, so all members are asked before a removal. The
 step records of durable jobs cannot be searched. Such a job therefore leaves a marker with its id
 next to each result that it reads, and the file stays while that job exists. The results of its own
-steps stay only while its records refer to them, or a job that restarts would keep all of them.
+steps stay only while its records refer to them. Otherwise a job that restarts regularly would keep
+its old files forever.
 """
 
 from __future__ import annotations
@@ -124,7 +125,9 @@ def sweep(url: str, grace_ms: int) -> Operation[None]:
         for member in others if due else ():
             used |= yield from _paths_in_use(owner, files, member)
         if (yield from _other_members()) != others or (yield from cluster_directory()) != directory:
-            return  # The answers may be from another member, or from a cluster with other jobs.
+            # The members or the cluster have changed during the sweep, so the answers cannot be
+            # trusted.
+            return
         now_lt = (yield QueryRequest("clock", {}))["lt"]
         yield from in_thread(_mark_or_remove, url, files, used, due, now_lt, seconds=SWEEP_MS / 1000)
 
@@ -154,7 +157,8 @@ def _mark_or_remove(url: str, files: dict[str, _Markers], used: set[str], due: s
 
 
 def _other_members() -> Operation[list[int]]:
-    """Return the other members that have a history. Raises `NotApplied` if this one has gaps."""
+    """Return the other members that have a history. Raises `NotApplied` if the history of the
+    connected member has gaps."""
     try:
         status = yield QueryRequest(STATUS_QUERY, {})
     except InvalidInput:  # A store in memory has no history.
@@ -189,8 +193,8 @@ def _paths_in_use(owner: str, files: dict[str, _Markers], member: int | None) ->
 
 
 def _step_values(job_id: str, member: int | None) -> Operation[list[bytes]]:
-    """Return the values in the step records of a job. Records that are dropped between two pages
-    can hide others, but a file goes only if the next sweep misses it too."""
+    """Return the values in the step records of a job. If records are dropped between two pages,
+    others may be skipped. A file is removed only if the next sweep misses it too."""
     values: list[bytes] = []
     while page := (yield _ask(member, "job_steps", {"job_id": job_id, "start": len(values)})):
         values += [stored_record(row).value for row in page["rows"]]

@@ -316,7 +316,8 @@ class ReusedScope:
 
 
 T = TypeVar("T")
-BLOCKING_SECONDS: Final = 1.0  # a leader that is silent for this long may be replaced
+# The event loop may be a member's, and a leader that is blocked for this long may be replaced.
+BLOCKING_SECONDS: Final = 1.0
 
 
 @types.coroutine

@@ -84,7 +84,7 @@ class RequestRouter:
             )
             return True
         own = {task.name: whereabouts(task.function) for task in self._app.tasks.values()}
-        # A task of the worker's App that merely has the same name proves nothing.
+        # Ignore a task if the worker's App has a different function under the same name.
         distinctive = {task for task, function in tasks.items() if own.get(task, function) == function}
         return bool(distinctive & own.keys()) or await run_operation(_knows_any(distinctive), self._gateway)
 

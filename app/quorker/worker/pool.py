@@ -394,7 +394,8 @@ class ProcessStarter:
 
 
 def _cannot_start(error: OSError) -> Failure:
-    """Return the failure of a job without a process. Raises `Postponed` if resources are short."""
+    """Return the failure of a job for which no process could be started. Raises `Postponed` instead
+    if the system is short of resources."""
     why = f"no worker process can be started: {error}"
     if is_exhausted(error):
         raise Postponed(why) from None

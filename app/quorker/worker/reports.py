@@ -102,7 +102,8 @@ class Reports:
         self._handle.report_nowait(grant, report, partial(self._on_suspended, grant))
 
     def _on_suspended(self, grant: JobGrant, _: object, error: QuorkerError | None) -> None:
-        """Return the job to its queue if the report was refused, or it would keep its slot."""
+        """Return the job to its queue if the store refused to suspend it. Otherwise the job would
+        keep its slot."""
         if error is not None:
             logger.info("the store refused to suspend job %s (%s): %s", grant.job_id, grant.task, error)
             release = command_of(GiveBack(POSTPONE_MS), grant)
@@ -174,7 +175,9 @@ async def undo_before_deletion(gateway: WorkerGateway, grant: JobGrant, deletion
         is_cancelled, _ = await gateway.request(SubmitOne(cancel))
     except QuorkerError as error:
         is_closing = grant.steps is not None and bool(grant.steps.closing)
-        is_cancelled = not is_closing or not isinstance(error, Rejected)  # If unsure, the next run decides.
+        # If the outcome is unclear, treat the job as cancelled: it is released, and its next run
+        # decides.
+        is_cancelled = not is_closing or not isinstance(error, Rejected)
     if is_cancelled:
         return ReleaseJob(grant.job_id, grant.token)
     failure = deletion.after or Failure(("JobCancelled",), f"a filter deleted the job: {deletion.reason}", "")

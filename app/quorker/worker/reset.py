@@ -138,7 +138,8 @@ def _observing_imports(on_import: Callable[[State, State], None]) -> Generator[N
         if name in sys.modules or threading.current_thread() is not threading.main_thread():
             return find_and_load(name, *rest)
         before = _read_state()
-        machinery._find_and_load = find_and_load  # the imports of that module count as part of it
+        # Do not observe nested imports: their changes count as part of this import.
+        machinery._find_and_load = find_and_load
         try:
             return find_and_load(name, *rest)
         finally:

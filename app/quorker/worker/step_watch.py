@@ -1,4 +1,4 @@
-"""Fails the try of a sync step that takes its process or thread with it.
+"""Fails the try of a sync step that crashes its process, or blocks its process or thread.
 
 A step can crash its worker process, or wait in C code, such as a database driver, where no signal
 interrupts it. So the body tells the worker when each try begins and ends. If the process dies
@@ -110,8 +110,9 @@ class StepWatch:
             )
 
     def give_up(self, death: Failure | None) -> Lost:
-        """End all tries, and return those that have failed: all after the `death` of their process,
-        or else the overdue ones. The others run again."""
+        """End all running tries, and return those that count as failed. If the process died,
+        `death` is given and all tries fail. Otherwise only the overdue tries fail, and the others
+        run again."""
         lost: dict[tuple[str, int], Failure] = {}
         self._is_abandoned = self.scope.cancelled_caught
         for step, running in [*self._running.items()]:

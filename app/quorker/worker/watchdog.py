@@ -1,5 +1,5 @@
-"""Implements the worker's side of the watchdog, which sends it deadlines and reads what it has
-killed."""
+"""Implements the worker's side of the watchdog: it sends deadlines to the watchdog process, and
+reads which worker processes the watchdog has killed."""
 
 from __future__ import annotations
 
@@ -102,7 +102,9 @@ class Watchdog:
             if not self._ends:
                 self._has_work = trio.Event()
             await self._has_work.wait()
-            with suppress(OSError):  # The next job reports the error, and the next round tries again.
+            # If the watchdog cannot start, the next job reports the error, and this loop tries
+            # again.
+            with suppress(OSError):
                 self.start()
             self._send_lease()
             self._read_verdicts()  # A full pipe would block the watchdog.

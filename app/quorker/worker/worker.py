@@ -168,7 +168,9 @@ class Worker:
         self._recent = RecentJobs()
         self._idle_runners = trio.lowlevel.ParkingLot()
         self._waking_runners = 0
-        self._turn_ends = 0.0  # 0 after a runner has let other tasks run
+        # After this time, a busy runner must yield to the event loop. It is 0 if a runner has just
+        # yielded.
+        self._turn_ends = 0.0
         self._watches_held = False
         self._uses_sentry = False
         self._interrupted: list[JobGrant] = []
@@ -328,7 +330,8 @@ class Worker:
             self._turn_ends = self._turn_ends or now + TURN_SECONDS
             name = job.grant.task
             task, chain = self._tasks.get(name), self._filters_for(name)
-            # A process cannot get a job ahead of time if filters must be called between the jobs.
+            # Prefetched jobs are sent to a worker process together only if no filter must run
+            # between them.
             allowed_run = run if chain.ignores_success else None
             watched = name if task is not None and task.runs_in == "trio" else ""
             while job is not None:

@@ -109,7 +109,8 @@ class FleetPlan:
             await trio.sleep_forever()
 
     async def _idle(self) -> int:
-        await self._clients[0].query("clock", {}, consistency="linearizable")  # The member catches up.
+        # A linearizable read makes the member catch up before its applied index is read.
+        await self._clients[0].query("clock", {}, consistency="linearizable")
         before = (await self._clients[0].status()).applied_index
         await trio.sleep(IDLE_SECONDS)
         return max(0, (await self._clients[0].status()).applied_index - before - IDLE_ENTRIES)

@@ -140,7 +140,7 @@ async def _make(app: App, recurring: int) -> None:
 
 
 async def _caught_up(app: App, until: float) -> None:
-    """Returns when every slot up to that time has fired."""
+    """Wait until every schedule has fired its slots up to the time `until`."""
 
     async def ask() -> bool | None:
         known = await app.schedules.alist()

@@ -41,7 +41,7 @@ class Plan(Protocol[V_co]):
 
     @property
     def cluster(self) -> ProcessCluster:
-        """The members, which have not started yet."""
+        """Return the cluster that the plan runs on. The runner starts its members."""
         ...
 
     async def load(self, healed: trio.Event, task_status: trio.TaskStatus[None]) -> None:

@@ -145,7 +145,8 @@ class SoakPlan:
         self._say = say
         self._acknowledged: list[str] = []
         self._refused = 0
-        self._waiting: deque[tuple[float, str]] = deque()  # when to read the record of the job
+        # Each item is the time at which to read a job's record, and the job's id.
+        self._waiting: deque[tuple[float, str]] = deque()
         self._enqueued_at: dict[str, float] = {}  # the enqueue times of the jobs that have not been read yet
         self._unread: set[str] = set()
         self._records: dict[str, JobRecord | None] = {}

@@ -67,7 +67,7 @@ def draw_faults(seed: int, count: int, kinds: Sequence[ChaosKind] = tuple(ChaosK
 
 
 async def inject(cluster: ChaosCluster, fault: ChaosFault, log: list[Injected]) -> None:
-    """Inject a fault, add it to `log`, and heal it. Only a wrong clock stays."""
+    """Inject a fault, add it to `log`, and heal it. A wrong clock is not set back."""
     await trio.sleep(fault.after_seconds)
     leader = await cluster.wait_leader()
     members = sorted(cluster.addresses, key=lambda node: node != leader)

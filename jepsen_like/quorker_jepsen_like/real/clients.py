@@ -256,7 +256,7 @@ class ScenarioWorkload:
         try:
             await connection.submit(command, timeout=PATIENCE_SECONDS)
         except QuorkerError:
-            return  # whatever the outcome, the job has to finish
+            return  # Errors are ignored: the job must finish whether or not the command took effect.
 
     # ------------------------------------------------------------------ registers and locks
 
@@ -295,7 +295,7 @@ class ScenarioWorkload:
                 return None
             if state == "waiting":
                 await trio.sleep(hold_seconds)
-                # Release it even if the lock was granted after the wait ended.
+                # This ends the wait, or releases the lock if it was granted meanwhile.
                 await _release(connection, key, token)
                 raise Unknown(f"{key} may have been granted during the wait")
             return int(token)

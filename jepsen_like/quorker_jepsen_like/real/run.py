@@ -142,7 +142,8 @@ class ScenarioPlan:
 
     @cached_property
     def _workload(self) -> ScenarioWorkload:
-        """The clients. They are made late, because links have addresses only once they are open."""
+        """Return the scenario's clients. They are created on first use, because the links have no
+        addresses until they are open."""
         return ScenarioWorkload(self._case, self.cluster.links, self._pace)
 
     async def load(self, healed: trio.Event, task_status: trio.TaskStatus[None]) -> None:

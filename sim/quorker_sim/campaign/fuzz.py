@@ -331,7 +331,8 @@ def save_state(path: Path, totals: Totals) -> None:
         "version": STATE_VERSION,
         "sources": code_hash(),
         **asdict(totals),
-        "sometimes": totals.sometimes,  # `asdict` would count the pairs of a Counter
+        # `asdict` would copy this Counter wrongly, by counting its (key, count) pairs.
+        "sometimes": totals.sometimes,
     }
     fresh = path.with_name(f"{path.name}.new")
     fresh.write_text(json.dumps(document), encoding="utf-8")

@@ -48,13 +48,13 @@ def possible_pairs() -> list[tuple[str, str]]:
 
 
 class Pairs:
-    """Counts the meetings of features over many runs."""
+    """Counts, over many runs, the jobs that combine each pair of features."""
 
     def __init__(self) -> None:
         self.jobs: Counter[Meeting] = Counter()
 
     def run(self, case: Case) -> RunReport:
-        """Run a case with a job store, and count its meetings."""
+        """Run a case with a job store, and count the pairs of features that its jobs combine."""
         clusters: list[AnyPhases] = []
 
         def keep(case: Case, trace: Trace) -> AnyPhases:
@@ -68,7 +68,8 @@ class Pairs:
         return report
 
     def missing(self, occasion: str) -> list[tuple[str, str]]:
-        """Return the pairs that have not met on this occasion."""
+        """Return the pairs of features that no job has combined on this `occasion`, such as across
+        a snapshot."""
         return [pair for pair in possible_pairs() if Meeting(*pair, occasion) not in self.jobs]
 
 

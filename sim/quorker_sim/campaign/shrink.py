@@ -44,7 +44,7 @@ EVENTS_FACTOR: Final = 3  # a candidate may have this many times the events of t
 EVENTS_MIN: Final = 2_000
 BUDGET_ORACLE: Final = "event budget"
 LISTS: Final = ("plan", "traps", "ops", "custom")
-STRIDE: Final = 2  # in bits: each shorter duration is a quarter of the next
+STRIDE: Final = 2  # The durations that shrinking tries differ by this many bits, which is a factor of four.
 SHIFTS: Final = (16, 8, 4, 2, 1)
 """To shrink a number, it is shifted right by each of these bit counts, the smallest result
 first."""
@@ -417,8 +417,8 @@ def _fewer_clients(case: Case) -> Candidates[Case]:
 
 
 def _within(ops: Iterable[Op], count: int, *, is_of_member: bool, jobs: JobsKnobs | None) -> Iterator[Op]:
-    """Yield the operations for only `count` members or clients. An operation of a higher number
-    goes to number `count`."""
+    """Yield the operations for a case with only `count` members or clients. Member or client number
+    `count` takes over the operations of those with higher numbers."""
     for op in ops:
         asks_member = jobs is None or op.kind in OF_MEMBERSHIP
         yield replace(op, node=min(op.node, count)) if asks_member == is_of_member else op

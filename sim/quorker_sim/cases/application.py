@@ -66,7 +66,8 @@ def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> 
         case = _without_faults(case, ops)
         return with_changes_of_members(draw, case) if changes_members else case
     plan = [draw_fault(draw, case, KINDS) for _ in range(draw.between(1, faults_max))]
-    if draw.below(2):  # By then, members have snapshots and histories.
+    # Half of the seeds get a late crash, when members already have snapshots and histories.
+    if draw.below(2):
         late = draw_fault(draw, case, (F.CRASH, F.POWER_CUT))
         plan.append(replace(late, at_ns=draw.between(2 * case.chaos_ns // 3, case.chaos_ns - 1)))
     if jobs.supports < NEWEST:
@@ -81,8 +82,9 @@ def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> 
 
 
 def _without_faults(case: Case, ops: list[Op]) -> Case:
-    """Return the case with fast networks and disks, on which delays have tight bounds. A burst
-    takes the place of each restore and hand-over, because only these runs judge prefetching."""
+    """Return the case without faults and with fast networks and disks, so that delays can be
+    checked. Each restore and hand-over becomes a burst of jobs, because prefetching is checked only
+    in these runs."""
     ops = [replace(op, action="burst") if op.action in ("restore", "hand-over") else op for op in ops]
     return replace(
         case,
@@ -96,7 +98,8 @@ def _without_faults(case: Case, ops: list[Op]) -> Case:
 
 def _uses(draw: Stream, case: Case, actions: Sequence[str], count: int) -> Iterator[Op]:
     left_out = draw.sample(ACTIONS[2:], draw.below(8))
-    left_out += draw.below(2) * ["damage-history"]  # Damage excuses gaps, and so hides other causes.
+    # After damage, the oracles accept gaps in the history. That would hide gaps that bugs cause.
+    left_out += draw.below(2) * ["damage-history"]
     kinds = [action for action in actions if action not in left_out]
     for _ in range(count):
         yield Op(

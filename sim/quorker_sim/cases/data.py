@@ -99,7 +99,8 @@ def to_table(item: object, form: bool = READABLE) -> Table:
     slots = _slots_for(item.__class__, kind, form)
     given = [slot for slot in slots if getattr(item, slot.attribute) != slot.default]
     if isinstance(item, Op) and given[-1].default is MISSING and given[-1] is not slots[-1]:
-        given.append(slots[-1])  # Without an option, it would be read as `amount = 1`.
+        # Write one option at its default, because an operation without any is read as `amount = 1`.
+        given.append(slots[-1])
     table = {slot.key: _write(getattr(item, slot.attribute), _unit(slot, kind, form), form) for slot in given}
     if isinstance(item, JobsKnobs):
         table |= {"supports": item.supports, "upgrades_to": item.upgrades_to}
@@ -146,8 +147,8 @@ def from_table(cls: type[T], table: object, where: str, form: bool = READABLE) -
 
 
 def _with_names(given: Table, kind: OpKind, where: str, form: bool) -> Table:
-    """Return an operation's table with named keys. Files of 0.1.0 hold these keys, or a number for
-    them, in `amount`."""
+    """Return an operation's table with a key for each option. Files of version 0.1.0 store the
+    options in `amount`, as a table or encoded in a number."""
     own = {slot.key for slot in slots_of_op(kind, form)}
     amount = given.pop("amount", None)
     if isinstance(amount, Mapping):

@@ -81,7 +81,9 @@ class Profile:
     durable_ppm: int = 0  # share of the runs with those operations in which jobs may be durable
     real: bool = False  # the real members and clients run
     actions: tuple[str, ...] = ()  # if there are any, the clients of the real stack run an App
-    drawn_as: str = ""  # a former name, which keeps the cases of old seeds
+    # A renamed profile seeds its random draws with this former name, so that its cases stay the
+    # same.
+    drawn_as: str = ""
 
 
 SHORT: Final = Profile("short", (3, 3, 3, 3, 5, 2, 1), (300, 900), 16, 40, 200_000, steady_ppm=30_000)

@@ -125,7 +125,8 @@ def with_every_operation(case: Case) -> Case:
     """Replace the clients' operations by all of `DECK`, and add one fault of each kind in
     `STRIKES`.
 
-    Runs with a few features find their bugs sooner. Bugs between two features need both.
+    Runs with few features find the bugs of those features sooner. But a bug that involves two
+    features shows only in a run that uses both.
     """
     assert case.jobs is not None
     draw, clients, chaos_ns = Stream(case.seed, "everything"), case.jobs.clients, case.chaos_ns

@@ -151,8 +151,8 @@ def converted(case: Case) -> Case:
 
 
 def _of_client(op: Op, remote: int) -> Op:
-    """Return an operation of a bare member as one of the client in its process. The `remote` client
-    gets the operations of the leader."""
+    """Convert an operation of a bare member to one of the client in that member's process.
+    Operations that are addressed to the leader go to the client with the number `remote`."""
     kind = {K.PROPOSE: K.SEND, K.READ: K.READ_LINEAR}.get(op.kind, op.kind)
     return replace(op, kind=kind, node=op.node or remote)
 

@@ -32,8 +32,8 @@ def moved(reference: str, source: Path, target: Path) -> str:
 
 
 def import_variable(reference: str) -> object:
-    """Import the file as a script's neighbour would, and return the variable. Raises
-    `InvalidInput`, or the file's own error."""
+    """Import the file that `reference` names, with its folder on `sys.path`, and return the named
+    variable. Raises `InvalidInput`, or any error that importing the file raises."""
     file, name = split(reference)
     if file.suffix != ".py" or not file.is_file():
         raise InvalidInput(f"simulation {reference!r}: no such Python file; write FILE.py or FILE.py:NAME")

@@ -148,7 +148,8 @@ class SimClient(SessionClient, OrderingClient):
                 self._stop(token)
             case LockGrant(resource, token, ticket):
                 self.store_requests.on_locked(ticket)
-                if self._wanted.get(resource) == ticket:  # A restarted member repeats old grants.
+                # The ticket must match, because a restarted member sends old grants again.
+                if self._wanted.get(resource) == ticket:
                     self._wanted[resource] = GRANTED
                     self._on_locked(resource, token)
             case str() as reason:
@@ -324,7 +325,8 @@ class SimClient(SessionClient, OrderingClient):
             self._wanted[resource] = ticket
             if state == "granted":
                 self._on_locked(resource, ticket)
-            # The ticket ends the wait, or releases a lock granted meanwhile.
+            # Unlocking with the ticket ends the wait, or releases the lock if it was granted
+            # meanwhile.
             self._after(op.hold_ms * MS, lambda: self._unlock(resource, ticket))
 
         self.submit(c.AcquireLock(resource, wait=op.wait), OUTCOME_MS, on_answer)

@@ -127,8 +127,8 @@ class Swarm:
         return key(self._seed, "swarm", name) % MILLION < self._share_ppm
 
     def options_of_kind(self, kind: int) -> list[str]:
-        """Return the options of a kind of jobs. Kind 0 has at most one, so that little keeps its
-        jobs from piling up."""
+        """Return the options of a kind of jobs. Kind 0 has at most one option, so that its jobs are
+        rarely merged or refused and can pile up."""
         if not kind:
             return self.favourites[:1]
         share_ppm = (100_000, 300_000, 500_000)[kind - 1]
@@ -166,8 +166,9 @@ class DrawnRequests(Requests):
     blend = jobs
 
     def _lend_place(self, draw: Stream) -> None:
-        """Lend the place of a running job to a queued job of its tenant or key, as if it waited for
-        that job. Random tokens would hardly ever do that."""
+        """Send a `LendPlace` command that lets a queued job start in the place of a running job
+        with the same tenant or limit key. A command with random values would hardly ever name such
+        a pair."""
         store = self.client.oracles.current_store()
         queued = [
             store.jobs.get(job_id) for queue in store.queues.values() for *_, job_id in queue.limited_rows
@@ -186,15 +187,18 @@ class DrawnRequests(Requests):
         self.jobs(op, "start.tenant")
 
     def ordered(self, op: Op) -> None:
-        """Enqueue ordered jobs. Half of the series soon run out of attempts."""
+        """Enqueue a series of ordered jobs. Half of the series get few attempts, so that their jobs
+        can fail for good."""
         self.jobs(op, "start.ordered", *["retry.attempts"] * (op.draw % 2))
 
     def debounce(self, op: Op) -> None:
-        """Enqueue debounced jobs. Most series have a delay, which makes their calls meet."""
+        """Enqueue a series of debounced jobs. Most series have a delay, so that later calls find an
+        earlier job still waiting."""
         self.jobs(op, *("start.debounce", "delay_ms", "start.debounce_max_ms")[: min(3, 1 + op.draw % 4)])
 
     def set_rule(self, op: Op) -> None:
-        """Set a rule. Mostly, commands with several jobs that it governs then press against it."""
+        """Set a rule. Then usually enqueue several jobs to which the rule applies, to reach its
+        limits."""
         draw = self.draw(op, "set rule")
         rule = self._send(c.SetRule, draw)
         if not isinstance(rule, c.SetRule) or rule.reset:
@@ -227,8 +231,9 @@ class DrawnRequests(Requests):
     # ------------------------------------------------------------------ jobs
 
     def drawn_job(self, draw: Stream, kind: int, always: Sequence[str] = (), series: int = 0) -> Made:
-        """Return a job of this kind that also has the options `always`. Each value is that of the
-        kind, or that of all jobs with this number `series`, or the job's own."""
+        """Return a job of this kind that also has the options `always`. The value of each option is
+        shared by all jobs of the kind, shared by all jobs of the `series`, or drawn for this job
+        alone."""
         swarm, values = self._swarm, Values(c.NewJob, self._sources(draw, None))
         options = set(swarm.options_of_kind(kind) if kind or not always else ())
         while swarm.options and draw.chance(300_000):
@@ -320,7 +325,9 @@ class DrawnRequests(Requests):
             "token": lambda: job.token if job and job.token else draw.choice([*store.leases.fetched] or [1]),
             "from_step": lambda: draw.choice([*store.steps.of(job_id).records] or [""]),
             "args": lambda: (name_in(job.spec.args) if job else b"") + EDITED + sources[bytes](),
-            "after": lambda: 0 if oracles.model else draw.below(store.order),  # The model counts differently.
+            # The model numbers jobs differently from the store, so runs with the model always use
+            # 0.
+            "after": lambda: 0 if oracles.model else draw.below(store.order),
             "any_job_id": any_job_id,
             "now_wt": now_wt,
             bytes: lambda: b"%d" % draw.below(1 << 32),
@@ -338,10 +345,10 @@ class DrawnRequests(Requests):
 
 
 def _with_own_key(options: c.StartOptions) -> c.StartOptions:
-    """Return the rules with a key that only jobs with the same limits have.
+    """Return the start options with a limit key that only jobs with the same limits share.
 
-    If the jobs of a key differ in their limits and their tenants, the turns decide which job holds
-    up the others. The reference model does not predict turns.
+    If the jobs of a key differ in their limits and tenants, the order in which tenants take turns
+    decides which job blocks the others. The reference model does not predict that order.
     """
     if not options.limit and not options.rate:
         return options
@@ -351,7 +358,8 @@ def _with_own_key(options: c.StartOptions) -> c.StartOptions:
 
 
 def _fitted(kind: type[c.Command], job: c.NewJob) -> c.NewJob:
-    """Return the job without the options that a new batch decides."""
+    """If the command is `EnqueueBatch`, return the job without its own batch and parent, which that
+    command sets."""
     if kind is not c.EnqueueBatch:
         return job
     return job._replace(batch_id="", parent_id="", on="any" if job.on == "deleted" else job.on)

@@ -25,7 +25,8 @@ from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 
 OUTDATED: Final = 2  # the client that runs an older version of the task
-NAMES: Final = (*SIGNALS, *2 * SIGNALS[:1])  # Signals of one name should often meet.
+# The first signal name is listed three times, so that a job often gets several signals of one name.
+NAMES: Final = (*SIGNALS, *2 * SIGNALS[:1])
 RECORDS_MAX: Final = 10  # the most step records of one job
 ENDS_PPM: Final = 200_000  # the chance that a run ends after a record
 INTERRUPTED_PPM: Final = 90_000
@@ -93,7 +94,8 @@ class DurableClient(SimClient):
         self.later(self._draw.log_uniform(1, 20), partial(self._advance, grant, has_failed=error is not None))
 
     def _advance(self, grant: c.JobGrant, *, has_failed: bool) -> None:
-        """Write a record, or end the run. An interrupted run writes after its lease has ended."""
+        """Write a step record, or end the run. An interrupted run releases its job and then tries a
+        late write, which the store must refuse."""
         draw, records = self._draw, self.oracles.current_store().steps.of(grant.job_id).records
         waits = tuple(place for place, record in records.items() if record.state == "waiting")
         if (
@@ -142,7 +144,9 @@ class DurableClient(SimClient):
                 new("job", jobs=children[-1:]),
                 new(draw.choice(("all", "cancel")), jobs=children),
             ] * 2
-        repeats = Stream(self._world.case.seed, "loop", grant.job_id)  # It makes the same choice each time.
+        # This stream always makes the same choice for a job, like a body that repeats a step in a
+        # loop.
+        repeats = Stream(self._world.case.seed, "loop", grant.job_id)
         return write(draw.choice((draw, repeats)).choice(choices))
 
     def _end_run(self, grant: c.JobGrant, how: Any, waits: tuple[str, ...] = ()) -> c.EndRun:

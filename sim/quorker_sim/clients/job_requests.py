@@ -98,8 +98,8 @@ class JobRequests(Requests):
             self.submit(c.RescheduleJob(job_id, delay_ms=op.draw & 127, expected_states=states))
 
     def chain(self, op: Op) -> None:
-        """Enqueue three jobs in one command. The second waits for the first or an older one, the
-        third for either."""
+        """Enqueue three jobs in one command. The second waits for the first or for an older job,
+        and the third waits for the first or the second."""
         draw = self.draw(op, "asks")
         first, *rest = (self.job(draw.below(1 << 16) | 1) for _ in range(3))
         older = [*self.client.known_jobs[-4:], "#0"]
@@ -229,7 +229,8 @@ class JobRequests(Requests):
         return self._rules_of(draw, key)._replace(within_ms=within_ms, by_wt=by_wt)
 
     def _rules_of(self, draw: Stream, key: str) -> c.StartOptions:
-        """Return the limits that the run's seed gives to this key. Jobs of "mixed" all differ."""
+        """Return the limits that the run's seed gives to this key. For the key "mixed", each job
+        draws its own limits."""
         if key != "mixed":
             draw = Stream(self.case.seed, "rules of a key", key)
         limit, rate, rate_ms = draw.between(2, 3), draw.between(1, 5), draw.between(20, 150)

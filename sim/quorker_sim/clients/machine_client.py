@@ -96,7 +96,9 @@ class MachineClient(SessionClient):
         return super()._is_waiting or bool(self._reads)
 
     def on_answer(self, number: int, index: int, value: Decoded) -> None:
-        if not super()._is_waiting:  # A member that is cut off still answers stale reads.
+        # A member that is cut off still answers stale reads. So an answer counts as a sign of life
+        # only while no command is waiting.
+        if not super()._is_waiting:
             self._note_received()
         self.seen = max(self.seen, index)
         failed, *reply = value

@@ -41,7 +41,8 @@ class RaftWorkload:
         self._world.kernel.process(self._perform_all())
 
     def _perform_all(self) -> ProcessGenerator:
-        """Plan all timeouts first, so that an operation precedes later events of its instant."""
+        """Perform each operation at its time. All are scheduled at the start, so that each runs
+        before other events of the same instant."""
         planned = [(self._world.kernel.until(op.at_ns), op) for op in by_time(self._world.case.ops)]
         for moment, op in planned:
             yield moment

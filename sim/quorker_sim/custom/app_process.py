@@ -124,7 +124,8 @@ class _Narrator:
 
 
 class _ProcessGateway(LoopGateway):
-    """Keeps the requests of threads and of asyncio on the machine of their process."""
+    """Makes requests from threads and from asyncio use the simulated machine of the process that
+    created this gateway."""
 
     def __init__(self, *args: Any, **named: Any) -> None:
         super().__init__(*args, **named)

@@ -159,8 +159,9 @@ def _as_process(name: str, hook: Callable[..., object], *arguments: object) -> P
 
 @contextmanager
 def _blaming(name: str) -> Generator[None]:
-    """Turn an error of a part into a violation. Only a failed `assert` is named after the part, so
-    that shrinking does not confuse it with a mistake in the part's own code."""
+    """Turn an error of the part `name` into a violation. A failed `assert` gets the part's name as
+    its oracle, and any other error gets "exception", so that shrinking cannot swap one for the
+    other."""
     try:
         yield
     except Violation:

@@ -60,7 +60,8 @@ class AppRun(RealCluster):
     def __init__(self, case: Case, trace: Trace, app: App, parts: Mapping[str, Part]) -> None:
         if not case.real:
             raise InvalidInput("real: an App needs real members; add real = true")
-        # Unlike the usual clock, this one lets asyncio and threads wake trio before it jumps.
+        # Unlike the simulator's own clock, `MockClock` lets asyncio and threads wake trio before
+        # time jumps ahead.
         super().__init__(case, trace, MockClock(autojump_threshold=0))
         self.app, self.kernel = app, SimKernel()
         self.processes: dict[int, AppProcess] = {}
@@ -108,7 +109,8 @@ class AppRun(RealCluster):
                     self._process_due_events()
                 except Exception as error:  # noqa: BLE001  # reported as a violation
                     site.fail(error)
-                self._idle.deadline = min(self.kernel.peek() / SECOND, site.seconds() + 1)  # to see the end
+                # Wake up at least once a second, to notice that the run is over.
+                self._idle.deadline = min(self.kernel.peek() / SECOND, site.seconds() + 1)
                 await trio.sleep_forever()
 
     def _process_due_events(self) -> None:

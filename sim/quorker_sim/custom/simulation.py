@@ -146,8 +146,8 @@ class Simulation:
         return case
 
     def _with_aimed_faults(self, case: Case) -> Case:
-        """Add up to two faults that strike while a request is under way. Random moments seldom
-        do."""
+        """Add up to two faults that strike the leader while a request is under way. Faults at
+        random times seldom hit a request."""
         draw, plan = Stream(case.seed, "aimed faults"), [*case.plan]
         kinds = [kind for kind in AIMED if self._faults is None or kind in self._faults]
         for step in draw.sample(case.custom, draw.below(3)) if kinds else ():

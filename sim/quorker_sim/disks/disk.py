@@ -96,8 +96,8 @@ class DurableLog:
         del self.entries[kept:]
 
     def forget(self, forgotten: DataLoss) -> None:
-        """Record what the member may have forgotten, which a real disk would notice at the next
-        start."""
+        """Record in the hard state which data the member may have lost. The real storage detects
+        such a loss at the next start."""
         known = max(forgotten, self.hard_state.forgotten)
         self.hard_state = replace(self.hard_state, forgotten=known)
 

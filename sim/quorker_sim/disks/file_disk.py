@@ -291,16 +291,16 @@ class FileDisk(SimDisk):
         self.storage = storage
 
     def _begins_anew(self, found: StoredData, forgotten: DataLoss) -> bool:
-        """Return whether a damaged disk has discarded its data, has reported that, and reports
-        nothing false."""
+        """Return whether the recovery of a damaged disk has discarded the log and reported the
+        loss. The term and vote must be either correct or reported as lost."""
         if not self.damaged or not forgotten or found.entries or found.snapshot != NO_SNAPSHOT:
             return False
         promises = [(ledger.hard_state.term, ledger.hard_state.voted_for) for ledger in self._candidates()]
         return forgotten is DataLoss.HARD_STATE or (found.term, found.voted_for) in promises
 
     def _has_substitute(self) -> bool:
-        """Return whether the damage has hit only one of the two state slots, or only a snapshot
-        while one of the last two is intact."""
+        """Return whether an intact file can replace the only damaged one. That is true for one of
+        the two state slots, and for a snapshot if another of the last two snapshots is intact."""
         if len(self.damaged_files) != 1:
             return False
         (path,) = self.damaged_files

@@ -82,7 +82,8 @@ def search(scope: Scope, states_max: int = STATES_MAX) -> SearchResult:
             return SearchResult(states, False, violation, _steps_to(known, visit))
         for node_id, action in _possible_steps(known, visit):
             after = _follow(known, visit, node_id, action)
-            # A message may never arrive, so fewer messages in the same state lead nowhere new.
+            # Skip a state that was already seen with these messages in flight, and perhaps more.
+            # Any message may be lost, so the earlier visit covers this one.
             networks = seen.setdefault(after.state, [])
             if not any(map(after.in_flight.issubset, networks)):
                 networks.append(after.in_flight)

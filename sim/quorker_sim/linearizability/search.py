@@ -139,11 +139,11 @@ class _Search:
             self.verdict = Verdict.NOT_LINEARIZABLE
 
     def _retreat(self) -> None:
-        """Backtrack after a stretch without progress: undo the latest choices, and make some of
-        them again at random.
+        """Undo many of the latest choices after a stretch without progress, and make some of them
+        again at random.
 
-        The wrong choice may lie too far back for backtracking. This happens ever more rarely, so
-        that the search ends.
+        Ordinary backtracking takes too long if the wrong choice lies far back. Retreats become ever
+        rarer, so that the search ends.
         """
         path = self._path
         self._retreat_at = self.steps + (self.steps - self._progress_at) // 8

@@ -39,7 +39,8 @@ class Use(NamedTuple):
 
 
 class Stretch(NamedTuple):
-    """A state begins by `first_return` at the latest, and lasts at least until `last_call`."""
+    """Describes the period in which the object has one state. The period begins by `first_return`
+    at the latest, and lasts at least until `last_call`."""
 
     first_return: float
     last_call: float

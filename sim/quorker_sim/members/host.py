@@ -471,8 +471,9 @@ class MemberHost(ABC):
 
 
 def _leader_must_apply(raft: Raft) -> bool:
-    """Return whether a lazy drain may have left entries for the next drain. As in the real driver,
-    a leader drains again at once, and a follower may wait for its next input."""
+    """Return whether this member is the leader and has committed entries that it has not begun to
+    apply. As in the real driver, a leader then drains again at once, while a follower may wait for
+    its next input."""
     return raft.commit_index > raft.applying_index and raft.leader == raft.node_id
 
 

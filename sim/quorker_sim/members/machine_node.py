@@ -67,7 +67,8 @@ class MachineNode(MemberNode):
             story.decide(f"applies {value_words(unpack_value(command))} -> {machine_reply_words(reply)}")
 
     def check_applied(self, effect: EntryApplied) -> None:
-        # Otherwise the machine has already applied later entries.
+        # Of entries that were applied together, only the last one matches the machine's current
+        # state.
         if effect.index == self.store.applied_index:
             self._on_applied(self.id, effect.index, self.machine)
 

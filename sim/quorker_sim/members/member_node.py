@@ -448,7 +448,8 @@ class MemberNode(MemberHost):
     def _send_to_member(self, to: NodeId, message: Forwarded | ProposeRefused) -> None:
         self._told += 1
         name = BETWEEN_MEMBERS << KIND_SHIFT | key(self.world.case.seed, self.incarnation, self._told) >> 30
-        # `once`: members count refusals, and real connections repeat nothing.
+        # These messages are never duplicated: members count refusals, and rely on TCP not to repeat
+        # any.
         network = self.world.network
         if not network.send(self.id, to, name, (message, None), once=True) and network.link(self.id, to).cuts:
             self.on_cut(to)
@@ -458,7 +459,8 @@ class MemberNode(MemberHost):
             return
         self._judge_to(effect.index)
         self.check_applied(effect)
-        # The chained digest shows a difference between the stores of two runs at once.
+        # The trace includes the store's digest, so two runs differ at the first entry where their
+        # stores do.
         state = int.from_bytes(self.replica.store.chain[:8], "big", signed=True)
         self.world.trace.record(self.world.kernel.now, What.APPLIED, self.id, effect.index, state)
         self.observer.on_applied(effect.index)

@@ -36,7 +36,8 @@ class Observer:
         self._seen = world.oracles.seen[node_id]
         self._thorough = world.case.thorough
         self._view: invariants.MemberView | None = None
-        self._read_floors: dict[int, int] = {}  # by context: the commit index when the read began
+        # This maps the context of each open read to the commit index at which the read began.
+        self._read_floors: dict[int, int] = {}
         self.on_send: Callable[[Message], None] = partial(world.oracles.on_send, node_id)
 
     def tell(self, kind: EventKind, text: str) -> None:
@@ -66,7 +67,8 @@ class Observer:
             self._story.crashed(self._lane, f"crashes; {survived} unacknowledged writes survive")
 
     def inbox(self) -> list[Callable[[], None]]:
-        """Return an empty list for what arrives at the frozen process. It keeps the causes."""
+        """Return an empty list for the inputs that arrive while the process is frozen. If a story
+        is recorded, the list also remembers the event that caused each input."""
         return inbox_for(self._story)
 
     def on_inbox_read(self) -> None:
@@ -85,7 +87,7 @@ class Observer:
     # ------------------------------------------------------------------ the core
 
     def on_step(self, raft: Raft) -> None:
-        """Check the core after an input, if one of the values has changed that oracles look at."""
+        """Check the core after an input, if its commit index, term or configuration has changed."""
         seen = self._seen
         if (
             raft.commit_index != seen.commit_index

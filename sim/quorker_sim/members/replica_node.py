@@ -99,7 +99,8 @@ class ReplicaNode(MemberNode):
         super()._role_changed(effect)
 
     def _persist(self, record: Persist) -> None:
-        """Write a record. The checks run here, because `drain` may still have entries to apply."""
+        """Write a record. On a leader, first check that it has not skipped overdue maintenance.
+        That is not checked in `drain`, where entries may still be unapplied."""
         if self._reign is not None and self.jobs.late_ends is not None:
             self.jobs.late_ends.on_made(self._reign, record.entries, self.world.kernel.now)
         super()._persist(record)

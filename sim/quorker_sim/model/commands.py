@@ -171,8 +171,8 @@ class ModelCommands:
             self.state.touched[job_id] = None
 
     def _lacks_capacity_for(self, ops: Sequence[c.Command], naming: Sequence[object]) -> bool:
-        """Return whether the store is too full for the jobs that `ops` create, and evict for them
-        if it is not. Jobs that `naming` mentions are kept."""
+        """Return whether the store is too full for the jobs that `ops` create. If the jobs fit,
+        evict ended jobs as needed, except those that `naming` mentions."""
         created = sum(isinstance(op, c.CreateJob) for op in ops)
         needed = [getattr(part, "job_id", "") for part in naming]
         is_full = created > 0 and self._is_full(created, needed)
@@ -329,7 +329,8 @@ class ModelCommands:
         return self._report(command, lambda job: self._start_borrower(job, command.borrower_id))
 
     def _start_borrower(self, lender: ModelJob, borrower_id: str) -> int | None:
-        """Return the token of a job that starts in the place of another one, or None."""
+        """Start the job `borrower_id` in the place of `lender`, check the store's grant, and return
+        its token. Return None if the job may not start."""
         self.promise = "within its limit [J21]"
         session = lend(self.state, lender, borrower_id)
         if session is None:

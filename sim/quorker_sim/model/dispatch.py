@@ -81,7 +81,8 @@ def can_prefetch_from(state: ModelState, queue: str, tasks: tuple[str, ...]) -> 
 
 
 def allow_takes(state: ModelState, more: int = 0) -> None:
-    """From level 6 on, dispatch and each fetch remove a bounded number of queue entries."""
+    """Set how many queue entries the next dispatch or fetch may remove. Below level 6 there is no
+    limit."""
     state.takes_left = 2 * state.chunk_size + more if state.level >= 6 else sys.maxsize
 
 
@@ -117,8 +118,8 @@ def session_with_task(state: ModelState, session: ModelSession, queue: str, task
 
 
 def defer(state: ModelState, job: ModelJob) -> None:
-    """Schedule a job whose task no worker has. Repeated offers leave no trace in its
-    transitions."""
+    """Postpone a job whose task no worker has, or quarantine it if it has waited too long.
+    Postponing the job again adds nothing to its transitions."""
     index, since = job.deferred
     if index and job.transitions[-2:-1] == [("Scheduled", index)]:
         job.transitions = job.transitions[:-2]

@@ -111,8 +111,9 @@ def evict_for(state: ModelState, jobs: int, needed: Collection[str] = ()) -> Non
 
 
 def evict_surplus(state: ModelState, needed: Collection[str] = ()) -> bool:
-    """Return whether a record may grow. A store that holds more jobs than its limit, because they
-    used the reserve, must first evict down to that limit."""
+    """Evict jobs until the store is within its job limit, and return whether that was possible. A
+    store that has used its reserve can be above the limit, and no record may grow until it is back
+    within it."""
     may_grow = fits(state, 0, needed, actual=length_hint(state.evicted) > 0)
     if may_grow:
         evict_for(state, 0, needed)

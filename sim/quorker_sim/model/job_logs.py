@@ -21,7 +21,8 @@ def write(job: ModelJob, command: WriteJournal) -> None:
 
 
 def kept(job: ModelJob) -> list[tuple[int, int, str]]:
-    """Return (number, attempt, text) of the newest lines that fit, back to the last dropped one."""
+    """Return (number, attempt, text) of the newest lines that fit into a job's log. Lines before
+    one that the worker dropped are left out."""
     found: list[tuple[int, int, str]] = []
     chars_left = CHARS_MAX
     for number, (attempt, text) in reversed(list(enumerate(job.log_lines, 1))):

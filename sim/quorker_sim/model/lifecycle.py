@@ -72,7 +72,7 @@ def retention(state: ModelState, job: ModelJob) -> int:
 
 
 def make_available(state: ModelState, job: ModelJob) -> None:
-    """Enqueue or schedule a new or released job, and set its latest start."""
+    """Enqueue or schedule a new or released job, and set its deadline for starting."""
     options = state.start_options_of(job.id)
     due = state.wt + job.spec.delay_ms if job.spec.at_wt is None else job.spec.at_wt
     if options.within_ms and not job.deliveries:
@@ -152,5 +152,5 @@ def delete_children(state: ModelState, parent_id: str, limit: int) -> int:
 
 
 def is_decided(child: ModelJob, parent_state: str) -> bool:
-    """Return whether the parent's end releases the child or rules that out."""
+    """Return whether a parent in this state either releases the child or can never release it."""
     return parent_state in RELEASES[child.spec.on] or parent_state in ("Succeeded", "Deleted")

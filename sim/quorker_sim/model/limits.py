@@ -36,7 +36,7 @@ def startable(state: ModelState, queue: str) -> Iterator[QueueEntry]:
 
 
 def is_behind(state: ModelState, job_id: str) -> bool:
-    """Return whether an earlier job is in the line of this job's ordered key."""
+    """Return whether this job must wait behind an earlier job with the same ordered key."""
     since, key = state.jobs[job_id].in_line_since, state.start_options_of(job_id).key
     return any(
         0 < job.in_line_since < since and state.start_options_of(job.id).key == key
@@ -76,7 +76,7 @@ def holders_of(state: ModelState, key: str) -> int:
 
 
 def count_start(state: ModelState, job: ModelJob) -> None:
-    """Count a start against the job's rate limit, and clear its latest start."""
+    """Count a start against the job's rate limit, and clear the job's deadline for starting."""
     job.start_by = 0
     options = state.start_options_of(job.id)
     if job.waited:
@@ -117,8 +117,9 @@ TURNS: Final = "tenants take turns [F1]"
 
 
 def are_turns_taken(state: ModelState, queue: str) -> bool:
-    """Return whether the store chooses by turns. A key keeps its own turn for a while after its
-    last job with a tenant has left, so for such a key the store's next choice tells."""
+    """Return whether tenants take turns in this queue. A shared limit key keeps its own turn for a
+    while after its last job with a tenant has left. For such a key, the model looks at the job that
+    the store chose."""
     if not state.has_tenants:
         return False
     parties = {entry[2]: _party(state, entry) for entry in startable(state, queue)}

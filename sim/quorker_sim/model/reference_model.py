@@ -144,7 +144,7 @@ class ReferenceModel(ModelCommands):
         self._agree("ends of sessions", [to for to, _ in actual["session_closed"]], list(state.closed))
         for _, lock in actual["lock"]:
             held = state.locks.get(lock.resource)
-            # Otherwise the lock was lost in the same entry.
+            # The tickets differ if the lock was granted and lost again within this entry.
             if held is not None and held.ticket == lock.ticket:
                 held.token = self.take_token(lock.resource, lock.token)
 

@@ -49,10 +49,12 @@ class ModelJob:
     reported: int = 0  # the token that reported the current state
     start_by: int = 0  # latest wall time of its first start
     waited: bool = False  # true if its limit was reached when the job was created
-    # (`start_by`, whether it held its unique key) before its last start.
+    # The job's `start_by` before its last start, and whether it then held its unique key.
     gave_up: tuple[int, bool] = (0, False)
     taken_from: str = ""  # the queue that it was last granted from
-    deferred: tuple[int, int] = (0, 0)  # (log index, time) since which no worker has the job's task
+    # If no worker has the job's task: the log index of its last postponement, and the log time of
+    # its first.
+    deferred: tuple[int, int] = (0, 0)
     isolated_at: int = 0  # the log index at which it last had to wait because it often lost its worker
     has_extra_transition: bool = False  # true if its last transition is not its current state
     former_due: tuple[int, int] = (0, 0)  # `due_wt` and `due_lt` of its previous state

@@ -53,7 +53,8 @@ def quota_refusal(state: ModelState, jobs: Sequence[c.NewJob]) -> str | None:
 
 
 def _to_create(state: ModelState, jobs: Sequence[c.NewJob]) -> list[c.NewJob]:
-    """Return the jobs of a command for which no other job stands."""
+    """Return the jobs of a command that will be created. The others are duplicates of an existing
+    job, or of an earlier job in the command."""
     made: list[c.NewJob] = []
     if state.level < 6:
         for spec in jobs:
@@ -79,7 +80,8 @@ def _line(spec: c.NewJob) -> str:
 
 
 def _stands_for(held: c.NewJob, spec: c.NewJob) -> bool:
-    """Return whether, from level 6 on, a job that has not started can stand for a new one."""
+    """Return whether, from level 6 on, the new job `spec` is a duplicate of `held`, which has not
+    started."""
     if not spec.unique_key or held.unique_key != spec.unique_key:
         return False
     if not is_debounced(held) or not is_debounced(spec) or not held.start or not spec.start:
@@ -93,7 +95,8 @@ def is_debounced(spec: c.NewJob) -> bool:
 
 
 def holder_for(state: ModelState, spec: c.NewJob) -> str:
-    """Return the id of the job that stands for this new job, or an empty string."""
+    """Return the id of the existing job of which this new job is a duplicate, or an empty
+    string."""
     if not is_debounced(spec):
         return firm_holder(state, spec.unique_key) if state.level >= 6 else state.key_holder(spec.unique_key)
     holder = _last_of_its_kind(state, spec) if state.level >= 6 else state.key_holder(spec.unique_key)
@@ -105,15 +108,16 @@ def holder_for(state: ModelState, spec: c.NewJob) -> str:
 
 
 def firm_holder(state: ModelState, key: str) -> str:
-    """Return the holder of a key that no new job can take it from, or an empty string."""
+    """Return the id of the job that holds this unique key, unless a new job could take the key from
+    it. Otherwise return an empty string."""
     holder = state.key_holder(key)
     is_soft = state.level < 6 or (holder in state.jobs and is_debounced(state.jobs[holder].spec))
     return "" if is_soft else holder
 
 
 def _last_of_its_kind(state: ModelState, spec: c.NewJob) -> str:
-    """Return the newest waiting job that is like a debounced call, unless the call would then
-    overtake a job of its ordered key [F3]."""
+    """Return the id of the newest waiting job into which a debounced call can be merged, or "". A
+    call is not merged if it would then overtake a job of its ordered key [F3]."""
     waiting = [job for job in state.jobs.values() if job.state in ("Enqueued", "Scheduled")]
     alike = [job for job in waiting if not job.deliveries and _stands_for(job.spec, spec)]
     newest = max(alike, key=lambda job: job.created, default=None)

@@ -305,9 +305,9 @@ def limited(seed: int) -> Case:
 
 
 def busy_at_level_3(seed: int) -> Case:
-    """Return a case like `busy`, at the level at which wall time never goes back and each
-    completion is sent alone. At later levels, some of its bugs are no bugs, and another oracle sees
-    others first."""
+    """Return a case like `busy` at level 3, where wall time never goes back and each completion is
+    sent alone. At later levels, some of the planted bugs that use this case are harmless, and
+    others are reported by a different oracle."""
     return at_level(busy(seed), 3)
 
 
@@ -544,8 +544,8 @@ def visiting(seed: int) -> Case:
 
 
 def stalling(seed: int) -> Case:
-    """Return a case in which disks of followers stall, until a snapshot overtakes grants to workers
-    that pull jobs too."""
+    """Return a case in which the disks of followers stall until they need a snapshot, so that they
+    skip entries with grants for their workers. The workers also pull jobs."""
     draw, case = Stream(seed, "stalling"), cut_off(seed)
     plan = [
         Fault(at_ns, FaultKind.DISK_STALL, draw.between(100, 300) * MS, Target.FOLLOWER)

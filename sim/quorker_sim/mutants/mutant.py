@@ -67,7 +67,8 @@ class Change:
     def apply(self, undo: ExitStack) -> None:
         is_several = isinstance(self.owner, tuple)
         owners: tuple[Any, ...] = self.owner if is_several else (self.owner,)
-        with_name = [each for each in owners if is_several and self.name in each]  # a level may lack it
+        # The handler tables of some levels may lack this name, so those tables are skipped.
+        with_name = [each for each in owners if is_several and self.name in each]
         for owner in with_name or owners:
             self._apply_to(resolve_name(owner) if isinstance(owner, str) else owner, undo)
 

@@ -88,7 +88,8 @@ def small_store(seed: int) -> Case:
 
 
 def small_pieces(seed: int) -> Case:
-    """Return a case without the reference model, which would report other grants first."""
+    """Return a case in which an entry may change only one record. Its byte limit turns off the
+    reference model, which would otherwise report the bug before the intended oracle does."""
     return with_jobs(small_store(seed), piece=1)
 
 

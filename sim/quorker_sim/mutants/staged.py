@@ -60,8 +60,8 @@ def exchanging_late(seed: int) -> Case:
 
 
 def exchanging_forgetful(seed: int) -> Case:
-    """Return a case in which the leaving member has a slow disk, crashes with the change, restarts
-    and campaigns first."""
+    """Return a case in which the leaving member has a slow disk, crashes soon after the membership
+    change, restarts and campaigns first."""
     draw = Stream(seed, "exchanging forgetful")
     split_ns = draw.between(10, 25) * MS
     plan = (
@@ -83,8 +83,8 @@ def reborn(seed: int) -> Case:
     """Return a case in which a leader with a stalled disk crashes and leads again, without the
     entries that only member 2 has.
 
-    2 is deaf and 3 gets no appends. Acknowledgements of 2 to the former incarnation are still in
-    flight.
+    Member 2 receives nothing after the crash, and member 3 gets no appends. Member 2's
+    acknowledgements to the crashed process are still in flight.
     """
     draw = Stream(seed, "reborn")
     died_ns = draw.between(66, 78) * MS

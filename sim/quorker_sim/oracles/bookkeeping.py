@@ -22,7 +22,8 @@ LOOK_AHEAD_EVERY: Final = 8  # the interval, in log entries
 
 
 def check_size(job: Job, weights: Weights) -> None:
-    """Check the size of a job that has counted with the same weights since its creation."""
+    """Check that a job's recorded size is the sum of its parts. `weights` must not have changed
+    since the job was created."""
     spec = job.spec
     texts: list[object] = [
         spec.args,

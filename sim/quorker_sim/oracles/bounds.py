@@ -33,21 +33,26 @@ from quorker_sim.model.state import ENDED
 from quorker_sim.oracles.checks import FIRST, Violation
 
 BOUNDED: Final = "bounded work per entry"
-TAKE_OPERATIONS: Final = 3  # A job leaves its queue and changes, and its session takes a turn.
-PIECE_OPERATIONS: Final = 24  # Maintenance has about six kinds of work, with up to four for a job.
+# Starting a job takes three operations: it leaves its queue, it changes, and its session takes a
+# turn.
+TAKE_OPERATIONS: Final = 3
+# Maintenance has about six kinds of work, each with up to four operations for a job.
+PIECE_OPERATIONS: Final = 24
 IN_PIECES: Final = c.ReleaseDue | c.ExpireRecords | c.Maintain | c.CancelBatch | c.FetchNext
 """These commands are small, however much there is to do."""
 
 
 class MeteredStore(JobStore):
-    """Counts the operations of maintenance, and of what follows the commands of an entry."""
+    """Counts the operations of each maintenance command, and those that the store performs after
+    the commands of an entry, such as dispatch."""
 
     _excess = ""
     _mark = 0, 0, 0
 
     def apply(self, index: int, data: bytes) -> ApplyResult:
         outcome = super().apply(index, data)
-        if self._excess:  # The store would have caught an exception from a hook.
+        # The violation is raised here, because the store catches exceptions that its hooks raise.
+        if self._excess:
             raise Violation(BOUNDED, f"entry {index}: {self._excess}")
         return outcome
 
@@ -117,7 +122,8 @@ class LogBounds:
         self.applied_index = index
         if can_save and self._is_due(index):
             raise Violation(WORK, f"{self._name} begins no snapshot after {self._progress(index)}")
-        # The log is trimmed at marks, and each mark may come one round late.
+        # A member trims its log only at marks, which it sets after applying a round of entries. So
+        # the log between two marks can be one round longer than planned.
         marks = snapshot_plan.MARKS_HELD_BACK if self.has_led else snapshot_plan.MARKS_KEPT
         limit = (marks + 1) * (self._config.keep_bytes // snapshot_plan.MARKS_KEPT + self._largest_round)
         held = self._log_bytes(min(first_index - 1, index), index)

@@ -193,7 +193,7 @@ class Oracles:
         term = raft.log.term_at(commit_index)
         if term != raft.term:
             raise Violation("own-term commit", f"n{node_id} leads {raft.term} and commits term {term}")
-        # Damage may have taken the entry from a disk since its member was counted.
+        # `held` also counts an entry that damage has destroyed after its member acknowledged it.
         if not any(
             self._is_on_majorities(conf_state, lambda disk: disk.held(commit_index, term or 0))
             for conf_state in (raft.conf_state, seen.conf_state)
@@ -364,8 +364,8 @@ def _has_a_say(message: Message) -> bool:
 
 
 def _is_bound(disk: DurableLog, term: int, vote: NodeId) -> bool:
-    """Return whether the vote survives any crash. One write may hold a vote and the end of its
-    term."""
+    """Return whether the disk prevents any other vote in `term`, even after a crash. It does if it
+    holds this vote, or a later term and no other vote in `term`."""
     return disk.votes.get(term, vote) == vote if disk.hard_state.term > term else disk.votes.get(term) == vote
 
 

@@ -23,8 +23,8 @@ class Elections:
     _roles: dict[NodeId, tuple[Role, int]] = field(default_factory=dict[NodeId, tuple[Role, int]])
 
     def on_role(self, node_id: NodeId, role: Role, term: int, raft: Raft, *, is_stalled: bool) -> None:
-        """Note a change of role. `is_stalled` tells a leader that stepped down for its disk from
-        one that lost its quorum."""
+        """Note a change of role. `is_stalled` is true if a leader stepped down because its disk
+        stalled, and not because it lost its quorum."""
         before, term_before = self._roles.get(node_id, (Role.FOLLOWER, 0))
         self._roles[node_id] = (role, term)
         if role is Role.CANDIDATE:

@@ -19,7 +19,8 @@ from quorker_sim.world.randomness import Stream
 
 EXPIRES: Final = "every time to live ends"
 ENTRIES_MAX: Final = 5_000
-LATE_MS: Final = (0, 0, 1_000, 3_600_000)  # Late maintenance has to work in pieces.
+# Maintenance is late by one of these times. When it is late, more is due than one entry may handle.
+LATE_MS: Final = (0, 0, 1_000, 3_600_000)
 
 
 def expire_all(store: JobStore, model: ReferenceModel, draw: Stream) -> None:

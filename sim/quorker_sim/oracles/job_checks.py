@@ -104,8 +104,11 @@ class JobOracles:
         self.store = MeteredStore()
         self.store.history.assume_empty()
         self.general: GeneralChecks | None = None
-        self._raised_order = 0  # Jobs from before the last raise have other weights.
-        self._has_retention_rule = False  # Any job may then be evicted soon after its end.
+        # Sizes are checked only for jobs created after the last level raise, which may change how
+        # sizes are counted.
+        self._raised_order = 0
+        # Once a retention rule was set, any job may be evicted soon after its end.
+        self._has_retention_rule = False
         self._outcomes: dict[int, ApplyResult] = {}
         self._digests: dict[int, bytes] = {}
         self._snapshots: dict[int, bytes] = {}

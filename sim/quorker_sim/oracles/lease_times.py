@@ -162,7 +162,9 @@ class LateEnds:
         if made is not None:
             leadership.free_ns = now_ns
             shortest_ms = min((each.ttl for each in self._sessions.values()), default=0)
-            half_ns = shortest_ms * MS // 2  # shorter than any session, even on a fast clock
+            # Half of the shortest time to live has passed before any session expires, even on a
+            # fast clock.
+            half_ns = shortest_ms * MS // 2
             if now_ns - made[1] >= half_ns:
                 leadership.hindered_ns = now_ns
 
@@ -317,8 +319,9 @@ def may_refuse(replica: Replica) -> bool:
 
 
 class AbsentSessions:
-    """Remembers for each session when its member disconnected, in which term, and how many entries
-    of clients followed."""
+    """Checks that the sessions of a disconnected member get no more jobs. For each such session, it
+    remembers the time and term of the disconnection, and how many entries with client commands
+    followed."""
 
     def __init__(self) -> None:
         self._gone: dict[int, tuple[int, int, int]] = {}
@@ -327,7 +330,8 @@ class AbsentSessions:
     def on_member_gone(self, replica: Replica, peer: NodeId, now_ns: int) -> None:
         """Record that `replica` has noticed that `peer` is gone."""
         leader, store = replica.raft.acting_as, replica.store
-        if not isinstance(leader, Leader) or leader.transfer_to != NOBODY:  # Such a member proposes nothing.
+        # A follower, or a leader that is handing over, cannot propose to suspend the sessions.
+        if not isinstance(leader, Leader) or leader.transfer_to != NOBODY:
             return
         if may_refuse(replica):
             return

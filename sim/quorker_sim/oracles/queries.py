@@ -200,12 +200,14 @@ class Survey:
             holder = store.unique_keys.get(key)
             self._expect("unique_key_holder", holder and holder.job_id, key=key)
         can_lend = bool(job.token and store.level >= 6 and (_rules(job).tenant or _rules(job).key))
-        expected = {"can_lend": can_lend, "job_id": None}  # A running job needs no place.
+        # The job waits for itself here, and a job that already runs never borrows a place.
+        expected = {"can_lend": can_lend, "job_id": None}
         self._expect("borrower", expected, job_id=job.id, token=job.token or 1, awaited_id=job.id)
         self._blockers(job)
 
     def _blockers(self, job: Job) -> None:
-        """Check that a waiting job has a blocker, unless dispatch has yet to visit its queue."""
+        """Check that `job_blockers` gives a reason why a waiting job has not started, unless
+        dispatch still has queues to visit."""
         store = self._store
         is_held = job.token or job.id in store.index.fetched
         if is_held or job.state in ("Succeeded", "Failed", "Deleted"):

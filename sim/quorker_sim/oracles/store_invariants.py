@@ -56,20 +56,20 @@ NOT_COMPARED: Final = frozenset(
     {
         *OF_ONE_APPLY,
         "replies",  # the digest covers them
-        "all_tables",  # each is also an attribute
+        "all_tables",  # Each of these tables is also an attribute, and is compared as such.
         "expiring_tables",
-        "watched",  # the table of steps
+        "watched",  # This refers to the table of steps, which is compared by itself.
         "_computing_size",
         "_counting_size",
         "wanted",  # a setting
         "tracked",  # compared as sets
-        "priorities",  # may have empty levels
+        "priorities",  # A running store may keep priorities that have no jobs left.
         *("queue", "_rules", "_tenants"),  # back references
         "recent",  # members pack jobs at different times
         "numbers_end",
         *("sets", "lists", "hashes", "counters", "servers"),  # the digest covers them
         "_next_due",
-        "miscounts",  # level 5 keeps them, as it was released
+        "miscounts",  # Level 5 keeps its wrong counts as released, and no snapshot has them.
     }
 )
 
@@ -160,7 +160,8 @@ def _slots_of(kind: type[object]) -> list[str]:
 
 
 def _with_head(rows: Any) -> list[Any]:
-    """Return sorted rows, after the cached first one."""
+    """Return the rows of a sorted index, preceded by its cached first row, so that the cache is
+    compared too."""
     return [*rows] if rows.head is None else [rows.head, *rows]
 
 
@@ -196,7 +197,9 @@ def _jobs(store: Tables) -> Iterator[str]:
         if job.token and job.token not in store.leases:
             yield f"{job.id} has token {job.token}, is {state}, and the lease is not there"
         entries = [1, *[record.log_index for record in job.states], store.applied_index]
-        if not store.epoch and job.states and entries != sorted(entries):  # a restore begins a new log
+        # A restored cluster begins a new log, so the order of indexes is checked only before a
+        # restore.
+        if not store.epoch and job.states and entries != sorted(entries):
             yield f"{job.id} came to its states at the entries {entries[1:-1]} of {store.applied_index}"
         parent_id = job.spec.parent_id
         parent_state = store.state_of_parent(parent_id) if parent_id else None
@@ -205,7 +208,8 @@ def _jobs(store: Tables) -> Iterator[str]:
 
 
 def _overdue(store: Tables, job: Job, parent_state: str) -> bool:
-    """Return whether an ended parent has decided this continuation, and nothing will release it."""
+    """Return whether this continuation is stuck: its parent's end should have released or deleted
+    it, and no pending work will do so."""
     parent_id, on = job.spec.parent_id, job.spec.on
     if job.id not in store.continuations.children.get(parent_id, ()) or parent_id in store.unresolved:
         return False

@@ -260,7 +260,7 @@ class CommandWorkload(RealWorkload):
             return
         if await client.read("state", client.known_jobs[-1], linearizable=False):
             self._served.add(client)
-        elif self._restored:  # No fault can explain this.
+        elif self._restored:  # No faults strike after a restore, so a failed read is a bug.
             raise Violation("liveness", f"c{client.id} cannot read its job {client.known_jobs[-1]}")
 
     async def judge(self, store: JobStore) -> None:
@@ -272,7 +272,8 @@ class CommandWorkload(RealWorkload):
 
 
 def _winding_up(store: JobStore) -> list[Command]:
-    """Return the commands after which the jobs can run out."""
+    """Return the commands that remove all schedules and end all pauses, so that all jobs can
+    finish."""
     return [
         *map(RemoveRecurring, store.recurring),
         *(SetQueuePaused(queue.name, paused=False) for queue in store.queues.values() if queue.paused),

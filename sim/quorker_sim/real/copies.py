@@ -42,7 +42,8 @@ def _check_contents(deployment: Deployment, source: Backup, own_after: float) ->
 
 
 def _committed_at(deployment: Deployment, name: str) -> int:
-    """Return the index of the last committed batch that the member has, even if it cannot know."""
+    """Return the index of the last committed batch in the member's log, even if the member does not
+    know that it is committed."""
     node = deployment.nodes.get(name)
     log = node.replica.raft.log if node else None
     held = (each for each in reversed(deployment.log.entries) if log and log.term_at(each.index) == each.term)
@@ -50,7 +51,8 @@ def _committed_at(deployment: Deployment, name: str) -> int:
 
 
 async def check_stale_backup(deployment: Deployment, name: str, client: Client) -> None:
-    """Check that a backup without a majority has all that its member has in its log."""
+    """Check that a stale backup, which needs no majority, has every committed entry in its member's
+    log."""
     content, before = bytearray(), await client.status()
     process = deployment.processes[name]
     least = max(

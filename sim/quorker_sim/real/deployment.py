@@ -220,7 +220,8 @@ class Deployment:
         log.observe(node.replica)
 
     def _check_history_was_synced(self, process: Process, node: Node) -> None:
-        """Check that a member which starts can make the records again that its crash has lost."""
+        """Check that a restarted member can rebuild from its log all history records that its crash
+        lost."""
         lost, gaps = process.computer.lost_records, node.job_history.gaps
         if for_good := without(lost, without(lost, gaps)):
             problem = f"a crash alone has cost {process.name} the records {for_good}"

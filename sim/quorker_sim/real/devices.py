@@ -234,7 +234,8 @@ class Process:
         if self in self.site.frozen:
             self.site.frozen.remove(self)
             self.resumed_at = self.site.seconds()
-            self.site.nursery.start_soon(trio.lowlevel.checkpoint)  # Otherwise the clock would jump first.
+            # Keep trio busy for one turn, so that the process resumes before the clock jumps ahead.
+            self.site.nursery.start_soon(trio.lowlevel.checkpoint)
             if not self.is_dead:
                 self.site.tell(self.name, EventKind.RESUME, "resumes")
 
@@ -338,7 +339,8 @@ class Process:
             self._is_in_thread = False
 
     def begin_disk_call(self, call: Callable[[], T], deliver: Callable[[Callable[[], T]], None]) -> None:
-        """Make the call at once or late, but after all earlier calls."""
+        """Perform a disk call and pass its outcome to `deliver`, either at once or after a delay.
+        Calls keep their order."""
 
         async def call_late(earlier: trio.Event, done: trio.Event) -> None:
             with trio.CancelScope(shield=True):

@@ -63,8 +63,9 @@ class HistoryDisk(SqliteDatabase):
         self._is_failing = False
 
     def cut_power(self, *, keeps_unsynced: bool) -> Ranges:
-        """Leave the files as a crash would. SQLite syncs its write-ahead log only at a checkpoint,
-        so all transactions since then may be lost. Return which of the member's own records are."""
+        """Leave the files as a crash would, and return the ranges of lost records that this member
+        had made itself. SQLite syncs its write-ahead log only at a checkpoint, so all later
+        transactions may be lost."""
         if self._connection is None:
             self._has_power = False
             return ()

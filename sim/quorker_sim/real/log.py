@@ -59,7 +59,8 @@ class CommittedLog:
         return self._chains.get(store.applied_index) == store.chain
 
     def observe(self, replica: Replica) -> None:
-        """Look at a member before it sends or writes, and so before it can discard entries."""
+        """Record and check what a member has committed. This is called before each send and write,
+        so the member cannot have discarded those entries yet."""
         try:
             self._check(replica)
         except Exception as error:  # noqa: BLE001  # reported as a violation

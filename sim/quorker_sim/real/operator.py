@@ -38,9 +38,10 @@ from quorker_transport.client.client import Client, open_client
 
 PATIENCE_SECONDS: Final = 0.6
 BACKUP_SECONDS: Final = 0.6  # between two backups
-CUT_SECONDS: Final = 1.2  # longer than an election
+CUT_SECONDS: Final = 1.2  # A leader is isolated for this long, which is longer than an election takes.
 POLL_SECONDS: Final = 0.1
-LATE_SECONDS: Final = 0.5  # until a new member starts, or a removed one must have stopped
+# A new member may start this late. A removed member must stop within twice this time.
+LATE_SECONDS: Final = 0.5
 TEMPORARY: Final = ("change_under_way", "cannot_hand_over", "history_not_copied")
 
 
@@ -73,7 +74,7 @@ class Operator:
             self._undone -= 1
 
     def plan(self, work: Callable[[], Awaitable[object]]) -> None:
-        """Do this after all earlier work."""
+        """Queue `work`, which runs after all work that was queued before."""
         self._undone += 1
         self._plan.send_nowait(work)
 
@@ -299,7 +300,8 @@ class Operator:
                 await check_stale_backup(self._deployment, name, client)
 
     def _next_position(self, store: JobStore) -> Position:
-        """Choose where a restored cluster begins: by a clock that is right, or by an `--epoch`."""
+        """Return the position at which a restored cluster begins. Half of the seeds derive it from
+        a correct clock, and the others pass an epoch, as `--epoch` does."""
         if self._site.case.seed % 2:
             return restore.first_position(store, 0, 0, self._deployment.log.store.epoch + 1)
         return restore.first_position(store, 0, CLOCK_ORIGIN_WT + self._site.now_ns() // MS)

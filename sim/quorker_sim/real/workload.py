@@ -24,12 +24,14 @@ class TakenBackup:
     content: bytes
     index: int
     acknowledged: list[str]
-    history_file: Path | None = None  # if the history is not part of `content`
+    # This is set if the history is in a file of its own, and not part of `content`.
+    history_file: Path | None = None
 
 
 class BackupContents(NamedTuple):
-    """Holds what a backup has. Its history reports that it lacks `missing` records. None of them
-    may have a number above `own_after`, because the member has made those from its own log."""
+    """Holds the contents of a backup. `missing` is the number of records that its history reports
+    as lacking. No record with a number above `own_after` may be missing, because the member made
+    those from its own log."""
 
     store: JobStore
     records: list[Record]
@@ -63,7 +65,8 @@ class RealWorkload:
         return 0
 
     def missing(self, store: JobStore) -> str:
-        """Help the jobs to end. Return what clients still wait for, or ""."""
+        """Remove obstacles that keep jobs from ending, such as pauses. Return what clients still
+        wait for, or ""."""
         return ""
 
     async def judge(self, store: JobStore) -> None:

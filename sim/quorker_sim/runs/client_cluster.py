@@ -159,7 +159,8 @@ class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
             client.start()
 
     def settle_members(self, leader: NodeT, core: Collection[NodeT]) -> list[NodeT]:
-        """Help a change of the members to end, and return the running members among `core`."""
+        """Finish a pending membership change, and return the nodes of `core` that are running
+        members."""
         conf_state = leader.replica.raft.conf_state
         if conf_state.voters_outgoing and not conf_state.auto_leave:
             leader.ask(lambda raft: raft.propose_config(ConfigChange(), 0))

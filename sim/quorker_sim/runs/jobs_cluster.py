@@ -306,7 +306,9 @@ class JobsRecovery:
         if silent:
             return f"members {silent} still rejoin"
         owing = [node.id for node in members if node.owes_an_answer]
-        if owing and self._cluster.jobs.compares_entries:  # Other cases skip this, to keep their digests.
+        # Only cases with `compare_entries` wait for this, so that the digests of other runs stay
+        # the same.
+        if owing and self._cluster.jobs.compares_entries:
             return f"answers to callers that wait at {owing}"
         for node in members:
             weigh_at_rest(node.id, node.replica)
@@ -346,7 +348,8 @@ class JobsRecovery:
         if client is None:
             client = self._clients[node.id] = self._cluster.hire_probe(node)
             client.calm = True
-        process = node.id, client.incarnation  # a request that tests the recovery ends with its process
+        # A restarted client has lost its probe request, so each incarnation sends its own.
+        process = node.id, client.incarnation
         order = self._probes.get(process)
         if order is None or order.fate not in ("asked", "acknowledged"):
             self._probes[process] = client.probe()

@@ -30,7 +30,7 @@ SETTLES: Final = 3
 HANDOVER: Final = 3  # one timeout to notice the stalled disk, and two to elect a successor
 SUCCESSION: Final = 12  # votes may split a few times
 SUCCEEDED: Final = "leader succeeded in a steady cluster"
-# All members get a message at the same time.
+# With a constant latency, all members get a leader's message at the same time.
 EVEN: Final = NetworkKnobs(latency="constant", median_ns=3 * MS)
 WRITE: Final = 1 << 43  # the context of our own proposal, which no workload uses
 

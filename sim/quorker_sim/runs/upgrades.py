@@ -232,10 +232,11 @@ def strikes() -> dict[FaultKind, Strike]:
 
 
 def owed_raise(leader: ReplicaNode) -> str:
-    """Return why the leader has not raised the level, although all members support the next one.
+    """Return why the leader has not raised the level although all members support the next one, or
+    "".
 
-    Nothing is owed without the two settings that real members always have: a removed member may
-    then unseat each leader before it has waited long enough.
+    Without PreVote and CheckQuorum, which real members always use, the result is "": a removed
+    member could then depose each leader before that leader raises the level.
     """
     if not isinstance(leader, UpgradableNode) or not leader.member.upgrade.is_pending:
         return ""

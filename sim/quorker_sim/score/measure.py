@@ -93,8 +93,8 @@ def _require_clean(profile: str, runs: list[Baseline] | None) -> list[Baseline]:
 def runs_for(name: str, baselines: Iterable[Baseline], runs: int) -> Iterator[Baseline]:
     """Yield up to `runs` runs that the mutant affects. `RAFT_RUNS` bare Raft runs count as one.
 
-    The runs in which the mutant takes effect most often for their cost come first. The nth run of a
-    profile counts as n times as costly, so that the other profiles get their turn.
+    Runs come first if the mutant takes effect often in relation to their cost. The nth run of a
+    profile counts as n times as costly, so that the other profiles are tried too.
     """
     priced = [
         (run.events * run.weight / run.effects[name], run) for run in baselines if run.effects.get(name)

@@ -124,7 +124,8 @@ def chosen(story: Story, number: int, limit: int) -> tuple[list[int], int]:
 
 
 def _life_of_subject(story: Story, number: int, past: Sequence[int], limit: int) -> list[int]:
-    """Return the first and the last events of `past` that name what event `number` names."""
+    """Return the first and the last events of `past` that mention the same job, lock or command as
+    event `number`."""
     subjects = subjects_of(story[number].text)
     life = [each for each in past[:-1] if subjects and subjects.search(story[each].text)]
     if len(life) > limit:  # Leave out the replication and the disk writes.

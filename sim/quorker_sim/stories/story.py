@@ -167,13 +167,15 @@ class Story:
         def told(*arguments: P.args, **named: P.kwargs) -> T:
             before, self.cause, self._pending = self.cause, cause, None
             result = act(*arguments, **named)
-            self.cause, self._pending = before, None  # An error skips this line, and so keeps its cause.
+            # There is no `finally`, so that a violation raised by `act` is recorded with this
+            # cause.
+            self.cause, self._pending = before, None
             return result
 
         return told
 
     def timer(self, lane: str, text: str) -> None:
-        """Record that a timer fired. It becomes an event if something follows from it."""
+        """Note that a timer fired. The story shows the timer only if it causes another event."""
         self._pending = (lane, text)
 
     def remember(self, requests: Iterable[tuple[int, int]], number: int) -> None:
@@ -231,8 +233,8 @@ class Story:
         self._undated.append(self._last_decision)
 
     def applied(self, node_id: int, index: int) -> None:
-        """Record that a member applied `index`; what it sends next follows from the decisions
-        there."""
+        """Record that a member applied the entry at `index`. The entry's decisions become causes of
+        what the member sends next."""
         if self._undated:
             self._decided[index], self._undated = self._undated, []
         decided = self._decided.get(index, ())

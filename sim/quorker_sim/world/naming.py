@@ -34,7 +34,8 @@ FILTERED: Final = {**NAMES, BETWEEN_MEMBERS: "between members"}
 
 
 def name_of(message: Any) -> int:
-    """Return a number below 2**56 from kind, term and what else identifies the message."""
+    """Return a number below 2**56 that identifies a message by its kind, its term and its main
+    fields."""
     head, about = _HEADS[type(message)]
     term: int = message.term
     return head | (term & 0xFFFF) << 34 | about(message) & 0x3FFFFFFFF

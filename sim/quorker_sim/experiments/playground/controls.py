@@ -143,8 +143,9 @@ class Controls:
         self._cluster.schedule(op)
 
     def _instant(self) -> int:
-        """Return a time just after now. Each one has its own number of nanoseconds, so that it
-        never meets a timer that an earlier action has set, and a replay keeps the order."""
+        """Return a time just after now for a new action. Each action gets a different offset in
+        nanoseconds, so that it never coincides with a timer of an earlier action and a replay keeps
+        the order."""
         now = self._kernel.now
         self.instants.append(now - now % MS + len(self.instants) + 1)
         return self.instants[-1]

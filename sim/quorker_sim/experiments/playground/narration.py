@@ -124,7 +124,8 @@ class Narration:
                 pass
 
     def _on_let_go(self, event: StoryEvent) -> None:
-        """Tell if a worker stops a job early. That is known only if all jobs take equally long."""
+        """Add a sentence if a worker stops a job before the job is done. This can be detected only
+        if all jobs take equally long."""
         knobs, row = self._cluster.case.jobs, self.board.by_id.get(str(event.details["what"]))
         worked_ns = event.at_ns - self._started_ns.pop(str(event.details["token"]), 0)
         is_early = knobs is not None and knobs.reliable and worked_ns < knobs.work_ms * MS

@@ -84,7 +84,8 @@ class PlaygroundPage:
 
     @property
     def _clock(self) -> Guide | Playground:
-        """Return what lets time pass. After its end, a lesson leaves that to the visitor."""
+        """Return the object that advances time: the guide during a lesson, otherwise the
+        playground."""
         return self.guide if self.guide and self.is_guided and not self.guide.is_over else self.playground
 
     def play(self, screen_ms: float) -> None:
@@ -122,7 +123,8 @@ class PlaygroundPage:
             self._take_over()
 
     def _take_over(self) -> None:
-        """Leave the lesson and forget the future, because the visitor has acted."""
+        """Leave the lesson because the visitor has acted. Unless a scenario is loaded, also forget
+        how far the session had run before a rewind."""
         self.is_guided = False
         self._reached_ms = self._reached_ms if self._scenario else 0
 

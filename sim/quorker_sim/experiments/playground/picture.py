@@ -159,7 +159,8 @@ def ends_of(message: StoryEvent) -> tuple[int, int]:
 
 
 def _message(event: StoryEvent, now_ns: int, latency_ns: int) -> Data:
-    """Describe a message in flight. A slow message waits just before its goal."""
+    """Describe a message in flight. A message that takes longer than `latency_ns` is drawn at the
+    end of its path until it arrives."""
     sender, receiver = ends_of(event)
     return {
         "number": event.number,

@@ -124,7 +124,9 @@ class Calls:
             case c.EditJob(job_id, args) if job_id in self.jobs:
                 self.jobs[job_id].args = args
             case c.EndRun(job_id, how="restart") if job_id in self.jobs:
-                self.jobs[job_id].args = None  # A cancel would have prevented the restart.
+                # The next arguments are unknown: the restart replaces them, unless a cancel
+                # prevents it.
+                self.jobs[job_id].args = None
             case c.DeleteJob(job_id) | c.CancelJob(job_id):
                 self._allow_deletion(job_id)
             case c.DeleteJobs(job_ids):
@@ -136,7 +138,8 @@ class Calls:
                     self._on_call(spec, job_id)
 
     def _on_enclosed(self, command: c.Command, record: c.StepRecord) -> None:
-        """Follow the command of a step record. A cancel of the parent may delete its children."""
+        """Account for the enqueue command inside a step record. Its jobs may be deleted, because
+        cancelling the parent can delete its children."""
         is_repeated = any(job_id in self.jobs for job_id in record.children)
         if record.state == "done" and not is_repeated:
             self._on_accepted(command, decode_command(record.value)[1])
@@ -147,7 +150,8 @@ class Calls:
         may_be_deleted = bool(spec.parent_id or spec.batch_id or rules.within_ms or rules.by_wt)
         if job is None and number_of(job_id) >= self._first_token:
             self.jobs[job_id] = CalledJob(spec, self._store.applied_index, spec.args, may_be_deleted)
-            if rules.ordered and not spec.parent_id:  # A continuation joins the line later.
+            # A continuation takes its place in the order only when its parent releases it.
+            if rules.ordered and not spec.parent_id:
                 self._join_line(rules.key, job_id)
         elif job is not None and job_id not in self.foreign:
             if not spec.unique_key or spec.unique_key != job.spec.unique_key:

@@ -116,7 +116,8 @@ class MovingStore(JobStore):
         return reply
 
     def _recall(self) -> Reply:
-        """Answer the last deferred command as a member does, and return the command's reply."""
+        """Recall from disk the jobs that the last deferred command needs, as a member does, and
+        return the command's reply."""
         recall, answered = Recall(self, self.outcome.deferred[-1]), len(self.outcome.replies)
         found = Found([self.disk[job_id] for job_id in recall.job_ids if job_id in self.disk], True)
         self.session, self._is_recalling = None, True
@@ -189,7 +190,8 @@ def _depends_on_memory(outcome: ApplyResult) -> bool:
 
 DRAINED: Final = "a drained store holds nothing"
 ENTRIES_MAX: Final = 5_000
-LATE_MS: Final = 3_600_000  # Maintenance that comes late needs few entries.
+# Maintenance runs this late, so that much is due at once and draining takes few entries.
+LATE_MS: Final = 3_600_000
 
 
 def check_drains(running: JobStore) -> None:
@@ -217,7 +219,8 @@ def check_drains(running: JobStore) -> None:
 
 
 def _cleanup(store: JobStore) -> Iterator[c.Command]:
-    """Yield the commands that remove what never expires. Collections belong to their users."""
+    """Yield the commands that remove what never expires. Sets, lists and other collections of the
+    storage API are left alone."""
     yield from map(c.RemoveRecurring, store.recurring)
     yield from (c.SetRule(kind, name, reset=True) for kind, name in store.run_rules)
     yield from (c.SetServerPaused(name, paused=False) for name in store.paused_workers)
@@ -229,7 +232,8 @@ def _cleanup(store: JobStore) -> Iterator[c.Command]:
             yield c.ExpireJob(job.id, 0)
     for name, queue in store.queues.items():
         yield c.SetQueuePaused(name, paused=False)
-        yield from [c.FetchNext((name,))] * queue.length  # The storage API can queue any id.
+        # Fetching empties the queue even of unknown job ids, which the storage API can add.
+        yield from [c.FetchNext((name,))] * queue.length
 
 
 def _apply(store: JobStore, after_ms: int, commands: Sequence[c.Wire]) -> None:

@@ -28,7 +28,8 @@ PACED: Final = "within its rate [J22]"
 TURNS: Final = "tenants take turns [F1]"
 BUSY: Final = "no slot idles for fairness [F2]"
 AT_ONCE: Final = "rules hold at once [F5]"
-EXACT_QUOTAS: Final = 6  # Earlier levels miscount woken jobs.
+# Quotas are checked from this level on, because earlier levels miscount durable jobs that woke up.
+EXACT_QUOTAS: Final = 6
 _ADD_NO_OTHER_JOBS: Final = (c.EnqueueJobs, c.EnqueueBatch, c.KeepAlive, c.CompleteJob, c.CompleteJobs)
 _NO_RULES: Final = c.StartOptions()
 
@@ -40,7 +41,9 @@ class Starts:
         self._store = store
         self._foreign = foreign
         self._first_token = store.first_future_token  # the first token of the next entry
-        self._paces: dict[str, tuple[object, int]] = {}  # by key: its rate, and until when it is spent
+        # This maps each limit key to its rate, and to the time in µs until which past starts use
+        # that rate up.
+        self._paces: dict[str, tuple[object, int]] = {}
         self._rules_by_key = defaultdict[str, set[tuple[str, int, int]]](set)  # the tenant, limit and rate
         self._passed: dict[str, Counter[str]] = {}  # by the id of a free job: the starts of each tenant
 
@@ -54,7 +57,9 @@ class Starts:
             self._check_quotas(accepted)
         grants = [notice.payload for notice in outcome.notices if isinstance(notice.payload, c.JobGrant)]
         if any(isinstance(command, c.LendPlace) and value for command, value in accepted):
-            grants.clear()  # One of them is beyond its limit and out of turn, on purpose.
+            # Skip this entry's grants: a job that borrows a place may exceed its limit and its
+            # turn.
+            grants.clear()
         started = [store.jobs[grant.job_id] for grant in grants if grant.token in store.leases]
         for grant in grants:
             self._check_prefetch(grant)
@@ -67,7 +72,8 @@ class Starts:
             self._check_wait(job, started)
 
     def _check_quotas(self, accepted: Accepted) -> None:
-        """Check the tenants that have got new jobs. Other commands may add waiting jobs freely."""
+        """Check that no tenant that got new jobs exceeds its quota of waiting jobs. Entries with
+        other commands, such as a requeue, are skipped, because those may exceed the quota."""
         store, first_token, self._first_token = self._store, self._first_token, self._store.first_future_token
         if not store.run_rules or store.level < EXACT_QUOTAS:
             return
@@ -125,7 +131,8 @@ class Starts:
             raise Violation(LIMITED, f"{job.id} starts despite {obstacle}")
 
     def _check_rate(self, job: Job) -> None:
-        """Apply the generic cell rate algorithm. A woken job continues its earlier start."""
+        """Check a start against the job's rate limit, with the generic cell rate algorithm. A
+        durable job that wakes up does not count as a new start."""
         rules, now_us = self._rules(job), self._store.lt * 1000
         if len(job.states) > 1 and job.states[-2].data == WOKEN:
             return

@@ -49,7 +49,9 @@ class JobLedger:
     has_progressed: bool = False  # It has a new record in this entry.
     was_restarted: bool = False
     was_deleted: bool = False
-    is_out_of_order: bool = False  # Several requeues in one entry have returned its signals.
+    # True if several requeues in one entry made signals unread again, so that their order is
+    # unknown.
+    is_out_of_order: bool = False
     version: int = 0  # the version of the worker that wrote its first record
 
     def require(self, holds: object, oracle: str, problem: str) -> None:
@@ -209,7 +211,8 @@ class StepRecords:
             self._check_awaited(ledger, new, (old or new).jobs)
 
     def _check_ready(self, ledger: JobLedger, record: StepRecord) -> None:
-        """Check that a wait for any of several things names one that has happened."""
+        """Check that the job or signal that ended a wait for any of several has really finished or
+        arrived."""
         at: int = unpackb(record.value)
         name = (*record.jobs, *record.signals)[at]
         if at < len(record.jobs):
@@ -219,7 +222,8 @@ class StepRecords:
         ledger.require(is_ready, WOKEN, f"is told at {record.place} that {name} is ready")
 
     def _check_awaited(self, ledger: JobLedger, record: StepRecord, job_ids: tuple[str, ...]) -> None:
-        """Check that a wait for jobs has ended with them, and tells how they ended."""
+        """Check that a wait for jobs ended only after all of them had finished. For a single job,
+        also check the recorded final state."""
         if record.state == "timed_out" or ledger.was_restarted or any(map(self._was_moved, job_ids)):
             return
         states = [self.store.jobs.state_of(job_id) for job_id in job_ids]

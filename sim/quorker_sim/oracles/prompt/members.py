@@ -44,7 +44,8 @@ class WatchedMember(Member[SimConnection]):
     def __init__(self, replica: Replica, upgrade: Upgrade | None = None) -> None:
         super().__init__(replica, upgrade)
         self.snapshot_failed_ms: int | None = None
-        self._held: dict[bytes, SimConnection] = {}  # groups of clients that have not left yet
+        # These groups of commands from clients have not been forwarded, refused or appended yet.
+        self._held: dict[bytes, SimConnection] = {}
         self._owed: list[tuple[SimConnection, type]] = []  # messages that the next drain must send
         self._checked_ms = 0
 

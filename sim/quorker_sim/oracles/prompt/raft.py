@@ -38,7 +38,7 @@ M = TypeVar("M")
 
 
 class Watched(Raft):
-    """Adds views to a Raft member, and changes nothing."""
+    """Adds read-only helpers for the checks to a Raft member, without changing its behavior."""
 
     def __str__(self) -> str:
         return f"n{self.node_id} in term {self.term} at {self.now} ms"
@@ -81,7 +81,8 @@ class WatchedElections(Watched):
     # ------------------------------------------------------------------ timers
 
     def become_candidate(self) -> None:
-        # A disk can stall during a pre-vote. That is harmless: its own vote must be durable.
+        # A member whose disk stalls during its pre-vote may still campaign. That is harmless,
+        # because it cannot win until its own vote is durable.
         has_just_stalled = self.disk_stalled and isinstance(self.acting_as, PreCandidate)
         self._require(self._is_fit or has_just_stalled, "campaigns although it cannot lead")
         self._quiet_since = self.now
@@ -154,7 +155,8 @@ class WatchedElections(Watched):
             self._step_transfer(message)
 
     def _check_stale(self, message: Message) -> None:
-        """Check that a leader or candidate of an earlier term is told of ours."""
+        """Check that this member answers a leader or candidate of an earlier term, which so learns
+        the current term."""
         config = self.config
         if isinstance(message, m.AppendEntries | m.Heartbeat) and (config.pre_vote or config.check_quorum):
             self._require(self.said(m.AppendResponse, message.sender), "does not tell a deposed leader")
@@ -169,7 +171,9 @@ class WatchedElections(Watched):
         is_current = (request.last_term, request.last_index) >= (self.log.last_term, self.last_index)
         earlier = self.said(m.VoteResponse, candidate)
         super().step(request)
-        if earlier:  # In a batch of inputs, an answer may belong to another request.
+        # The candidate already has an answer in this batch of inputs, so the answers cannot be told
+        # apart.
+        if earlier:
             return
         answers = self.said(m.VoteResponse, candidate)
         wanted = [] if is_loyal else [is_free and is_current and not self.rejoining]

@@ -54,7 +54,8 @@ class WatchedSession(ClientSession):
         self._must_open = self._is_ticking = False
         self._pause_reason = ""
         self._pause_ends_ms = self._urgent_pause_ends_ms = 0
-        self._confirmed_ms = self._called_ms = 0  # the last answered send, and the last call
+        # These are the send time of the last answered command, and the time of the last call.
+        self._confirmed_ms = self._called_ms = 0
 
     def _broken(self, what: str) -> Violation:
         return Violation(RETRIES, f"{self.config.name} at {self.now_ms} ms {what}")
@@ -82,7 +83,8 @@ class WatchedSession(ClientSession):
 
     def on_route_changed(self) -> None:
         super().on_route_changed()
-        if not self._is_ticking:  # `tick` must not give itself a reason
+        # A route change that `tick` itself causes must not excuse sending the commands again.
+        if not self._is_ticking:
             self._expect_all()
         if self.state is OPEN and not self._requests:
             raise self._broken("sends nothing on its new route, so the leader takes it for gone")
@@ -137,7 +139,8 @@ class WatchedSession(ClientSession):
                 raise self._broken("asks for a session without a reason")
             self._must_open = False
             self._openings_ms.append(self.now_ms)
-        elif group.session == self.session_id:  # Otherwise it closes an idle session.
+        # A group of another session only closes an earlier, idle session, and is not checked.
+        elif group.session == self.session_id:
             for seq in seqs:
                 self._on_copy(seq)
             if group.acked_below != next(iter(self._requests)):
@@ -213,13 +216,15 @@ class WatchedSession(ClientSession):
         self._check_timer(oldest)
 
     def _expect_resend(self) -> None:
-        """Expect all commands again, unless the oldest already waits to be sent."""
+        """Expect all unanswered commands to be sent again, unless the oldest already waits to be
+        sent."""
         if next(iter(self._requests)) not in self._due:
             self._expect_all()
 
     @property
     def _can_be_renewed(self) -> bool:
-        """Return whether a command waits that no pause for new jobs holds back."""
+        """Return whether an unanswered command may be sent now, which would renew the session.
+        During a pause after a refusal, only urgent commands may be sent."""
         return any(self.now_ms >= self._pause_ends_ms or self._is_urgent(seq) for seq in self._requests)
 
     def _check_timer(self, oldest: OpenRequest | None) -> None:

@@ -64,7 +64,8 @@ class Actions:
     ) -> TaskCall:
         self._calls += 1
         name, task = f"{self._name}-{self._calls}", self._draw.choice(tasks)
-        if self._ledger.level < 6:  # Lower levels keep their known faults with these options.
+        # Levels below 6 have known bugs with debounce and tenants, so leave these options out.
+        if self._ledger.level < 6:
             without, given = (
                 (*without, "debounce", "tenant"),
                 {key: given[key] for key in given if key != "debounce"},
@@ -73,7 +74,8 @@ class Actions:
         return self._ledger.features.call(name, task, without, **given)
 
     def _follower(self, on: str, tasks: Sequence[str]) -> TaskCall:
-        """Return a call that gets its parent and its `on` from a chain or a batch."""
+        """Return a call for a continuation with the condition `on`. The chain or batch that it is
+        put into supplies its parent."""
         call = self._call(tasks, (*SHARED, "delay", "at", "enqueue_timeout"))
         return replace(call, options={**call.options, "on": on})
 
@@ -89,7 +91,8 @@ class Actions:
         await trio.sleep(self._draw.log_uniform(1, ms_max) / 1000)
 
     def _jobs(self, count: int) -> list[AnyHandle]:
-        """Return jobs of any process. Each is one on disk, a recent one, or any."""
+        """Return handles of `count` random jobs of any process. Each is drawn from the jobs on
+        disk, from the newest jobs, or from all jobs."""
         known = [*self._program.timeline.jobs]
         groups = self._program.timeline.calls_on_disk() or known, known[-6:], known
         return [self._app.job(self._draw.choice(self._draw.choice(groups))) for _ in range(count) if known]
@@ -230,7 +233,8 @@ class Actions:
             await self._pause(30)
 
     async def race_recalls(self) -> None:
-        """Requeue a job on disk twice, so that its first run ends before the slower recall does."""
+        """Requeue a job on disk twice at once: through a member that reads its history slowly, and
+        as usual. The job can then run and end before the slow requeue is done."""
         for job_id in self._draw.sample(self._program.timeline.calls_on_disk(), 1):
             self._intents.moved.add(job_id)
             async with trio.open_nursery() as nursery:
@@ -330,7 +334,8 @@ class Actions:
         await use_storage_api(self._program, self._name, self._draw.below(1 << 32))
 
     async def monitor(self) -> None:
-        """Ask what a dashboard asks. The answers must only arrive, or fail cleanly."""
+        """Send the queries of a dashboard. Their answers are not checked: each query must only
+        return or raise an error of quorker."""
         app, connection = self._app, self._program.connection
         gateway: Any = app.gateway()
         monitoring = app.monitoring

@@ -28,7 +28,7 @@ from quorker_sim.real.application.timeline import HEADER, KEPT, RIGHT, require
 from quorker_sim.real.application.workflows import RECORDED
 from quorker_sim.world.randomness import Stream
 
-TRIM_MS: Final = 1_500  # until members have removed an expired job
+TRIM_MS: Final = 1_500  # Members remove an expired job within this time.
 SEARCHES: Final[tuple[dict[str, str], ...]] = (
     *({"state": state} for state in (SUCCEEDED, DELETED, FAILED)),
     *({"task": task} for task in (*PLAIN_TASKS, DURABLE_TASKS[0])),
@@ -93,7 +93,8 @@ async def read_job(program: Program, job: AnyHandle) -> None:
 
 
 async def read_published(program: Program, job: AnyHandle) -> None:
-    """Read what a durable job has published, which must not be older than what it was told."""
+    """Read the value that a durable job has published, and check that it was not already replaced
+    when the read began."""
     flow = program.timeline.workflows.get(job.id)
     outdated, value = flow.outdated if flow else 0, await job.apublished(STAGE, str)
     if flow is not None and program.timeline.workflows.get(job.id) is flow:

@@ -50,9 +50,10 @@ APPROVAL: Final = "approval"  # This signal is awaited without a timeout.
 NOT_FOR_CHILDREN: Final = (*SHARED, "ordered", "at", "enqueue_timeout")
 """Without these options, a child belongs to its parent alone, and cannot wait behind it."""
 STEP_SECONDS: Final = 0.15
-LATE_SECONDS: Final = 0.3  # until the store must have noticed a deadline, if nothing fails
-NOTICE_TURNS: Final = 15  # of a tenth of a second, until a step must have noticed a cancel
-FATAL_EVERY: Final = 16  # steps
+LATE_SECONDS: Final = 0.3  # Without faults, the store must notice a deadline within this time.
+# A step must notice a cancel within this many turns, each of which takes a tenth of a second.
+NOTICE_TURNS: Final = 15
+FATAL_EVERY: Final = 16  # One in this many steps with an undo cancels its job and kills its worker.
 STAGE: Final = "stage"
 STEP_RETRY: Final = Retry(max=1, delays=[0.02])
 _SIMPLE: Final = ("step", "step", "step", "sleep", "receive", "receive", "wait_any")
@@ -89,7 +90,8 @@ async def _act(path: str, failures: int, work_ms: int, detail: Any, *, has_undo:
 
 
 async def _cancel_and_die(attempt: Attempt, step_id: str) -> None:
-    """Cancel the job and lose the worker, so that a step which has no record must be undone."""
+    """Cancel the job and kill its worker during a step. The step then has no record, but must still
+    be undone."""
     program, ledger = attempt.program, attempt.program.ledger
     is_allowed = ledger.site.case.plan and not ledger.site.is_calm and program.process.name.startswith("c")
     if is_allowed and not ledger.executions[f"death {step_id}"]:
@@ -98,12 +100,14 @@ async def _cancel_and_die(attempt: Attempt, step_id: str) -> None:
         with suppress(QuorkerError):
             await program.app.job(attempt.job_id).acancel()
         program.process.restart_seconds = RESTART_SECONDS
-        Context().run(program.process.kill)  # or the next process would inherit this job
+        # An empty context keeps the restarted process from inheriting this job's context variables.
+        Context().run(program.process.kill)
         await program.live()
 
 
 async def _watch_for_cancel(path: str, *, cancels: bool) -> None:
-    """Work for a long time, unless the job is cancelled. The step itself `cancels` it sometimes."""
+    """Work for a long time, and check that a cancel is noticed soon. With `cancels`, the step first
+    cancels its own job."""
     attempt, turns_since_cancel = _attempt.get(), 0
     program = attempt.program
     if cancels:
@@ -289,7 +293,8 @@ class DrawnBody:
         self._require(is_recorded, WOKEN, f"has no record that waits {ms} ms, for {path}")
 
     def _require(self, holds: object, oracle: str, problem: str) -> None:
-        """Check something about a run that still has its lease."""
+        """Raise a violation unless `holds` is true. Runs that have lost their lease are not
+        checked."""
         attempt = self._attempt
         if attempt.program.timeline.holds(attempt.job_id, attempt.token):
             with attempt.program.process.judging():

@@ -42,7 +42,8 @@ def _records(node: Node) -> list[Record]:
 
 
 def check_history(node: Node, timeline: JobTimeline, draw: Stream) -> None:
-    """Check a member that has no gap and has applied every move."""
+    """Check that a member's history has exactly the records that must be kept. The history must
+    have no gap, and the member must have applied every move of jobs to disk."""
     store, archive = node.replica.store, node.job_history.archive
     archive.perform(lambda _: None, store.history.last, store.history.unwanted)
     stored = {each.number: each for each in _records(node) if each.job_id}
@@ -92,7 +93,9 @@ def _all_pages(ask: Ask, name: str, args: dict[str, object]) -> list[Decoded]:
 def _queries(
     whole: JobStore, records: Sequence[Record], draw: Stream
 ) -> Iterator[tuple[str, dict[str, object]]]:
-    kept = [each for each in records if each.expires_lt > whole.lt]  # Expired records appear only in lists.
+    # Take the arguments of queries from unexpired records, because expired ones appear only in
+    # lists.
+    kept = [each for each in records if each.expires_lt > whole.lt]
     some = [draw.choice(kept) for _ in range(3)]
     batch_id = draw.choice([*whole.batches] or ["none"])
     lists = {"state": some[0].state, "task": some[1].task, "tag": draw.choice(TAGS), "batch_id": batch_id}

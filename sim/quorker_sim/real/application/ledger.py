@@ -60,7 +60,9 @@ class Ledger:
             each.median_ns <= FAST_NS and each.latency != "heavy" for each in (case.network, case.disk)
         )
         if case.voters == 1 and case.jobs and case.jobs.colocated:
-            self.intents.is_fast = False  # Commits that cause no I/O are observed late.
+            # A single member can commit its own client's commands without I/O. The simulator sees
+            # such commits late, so it cannot judge delays.
+            self.intents.is_fast = False
         self.timeline = JobTimeline(self.intents)
         self.store = JobStore()  # the store after the newest entry
         self.era = 0
@@ -69,7 +71,8 @@ class Ledger:
         self.executions = Counter[str]()  # how often each step and undo has run
         self.changed_at: dict[str, float] = {}  # the true time at which a job last changed
         self.returned_at: dict[int, float] = {}  # the true time at which a task returned, by token
-        self.may_have_gaps = bool(case.spares and case.plan)  # in all histories
+        # True if all members may lack the same records of the history.
+        self.may_have_gaps = bool(case.spares and case.plan)
         self._is_limited = False  # A size limit may remove jobs from the history.
         self._prefetches = Prefetches(
             {f"{host}{op.node}" for op in case.ops if op.kind is OpKind.CLOSE for host in "cn"}
@@ -113,7 +116,8 @@ class Ledger:
         self.changed_at |= dict.fromkeys((job.id for job in changed), self.site.seconds())
 
     def _check_delay(self, job: Job) -> None:
-        """Check that a worker has neither sat on a job nor on its result."""
+        """Check that a worker did not keep a job too long without starting it, or a result without
+        reporting it."""
         old, intents = self.timeline.jobs.get(job.id), self.intents
         if (
             old is None
@@ -149,7 +153,8 @@ class Ledger:
         return timeline
 
     def go_back(self, facts: Facts, backup: JobStore, restored: JobStore) -> None:
-        """Continue from a backup, of which these are the facts."""
+        """Reset the ledger to the time of a restored backup. `facts` are those that were recorded
+        up to that backup."""
         self.era += 1
         while self.ended_by_restore:
             self.ended_by_restore.pop().cancel()
@@ -164,11 +169,14 @@ class Ledger:
 
 class HeldJob(NamedTuple):
     token: int
-    together: tuple[object, ...]  # the worker, the queue, the priority, and the entry of the return
+    # The order is checked only among jobs with the same worker, queue and priority that one log
+    # entry returned to the queue.
+    together: tuple[object, ...]
 
 
 class Prefetches:
-    """Follows a run without faults. A worker that is `closing` may return jobs in any order."""
+    """Checks, in a run without faults, that prefetched jobs which a worker returns are granted
+    again in their original order. Workers in `closing` may return jobs in any order."""
 
     def __init__(self, closing: Container[object]) -> None:
         self._closing = closing
@@ -178,7 +186,8 @@ class Prefetches:
     def on_applied(
         self, timeline: JobTimeline, changed: Sequence[Job], outcome: ApplyResult, moved: Container[str]
     ) -> None:
-        """Check an entry. Operators have `moved` some jobs."""
+        """Check the grants of an entry. Jobs in `moved` are skipped, because an operator has
+        requeued or rescheduled them."""
         for job in changed:
             held = self._held.pop(job.id, None)
             if job.state not in (ENQUEUED, PROCESSING) or job.id in moved:

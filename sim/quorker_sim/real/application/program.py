@@ -44,7 +44,9 @@ class Program:
     def record(self, fact: Fact) -> None:
         """Record a fact, unless this process is dead and only unwinds."""
         if not self.process.is_dead:
-            self.process.on_io()  # A member in this process may have committed entries unseen.
+            # First record the entries that a member in this process has committed since its last
+            # I/O.
+            self.process.on_io()
             self.ledger.record(fact)
 
     async def live(self) -> None:
@@ -69,7 +71,8 @@ class Program:
     async def enqueue(
         self, calls: Sequence[TaskCall], send: Callable[[], Awaitable[Sequence[AnyHandle]]]
     ) -> Sequence[AnyHandle]:
-        """Let `send` enqueue prepared calls, and record its answer. It returns the last handles."""
+        """Enqueue `calls` by calling `send`, and record the outcome. `send` returns a handle for
+        each call, or only for the last calls."""
         era = self.ledger.era
         self.tell(f"enqueues {'; '.join(f'{call.name} {dict(call.options)}' for call in calls[:4])}")
         try:
@@ -140,7 +143,8 @@ class Attempt:
         require(is_within, IN_BOUNDS, f"{self.job_id} is job {busy} of a worker with {slots} slots")
 
     def check_still_allowed(self) -> None:
-        """Check that the worker should not have stopped this task by now."""
+        """Check that this task is not running past its lease, its timeout, or the loss of its
+        job."""
         program, now = self.program, trio.current_time()
         if program.process.resumed_at + NOTICE_SECONDS > self._began:
             return
@@ -157,7 +161,8 @@ class Attempt:
             )
 
     def check_start(self) -> None:
-        """Check that a worker starts no job which it has long had, or has long lost."""
+        """Check that the worker starts this job soon after the grant, and not long after it has
+        lost the job."""
         ledger = self.program.ledger
         if ledger.intents.is_quiet and ledger.intents.is_fast:
             late = self.began_seconds - ledger.changed_at[self.job_id]

@@ -56,7 +56,8 @@ class Intents:
     brief: set[str] = field(default_factory=set[str])  # the queues with a short retention
     may_quarantine: set[str] = field(default_factory=set[str])
     is_quiet: bool = False  # nothing fails in this run
-    is_fast: bool = False  # Networks and disks are so fast that a quiet run can judge delays.
+    # True if networks and disks are fast enough to check delays in a run without faults.
+    is_fast: bool = False
 
 
 class AppliedEntry(NamedTuple):
@@ -109,7 +110,8 @@ class JobTimeline:
         return [job_id for job_id in self.on_disk if job_id in self.jobs]
 
     def holds(self, job_id: str, token: int) -> bool:
-        """Return whether a run still has its lease. Little is promised about other runs [T4]."""
+        """Return whether the run with this token still has its lease. Most guarantees do not cover
+        a run that has lost it [T4]."""
         return job_id in self.jobs and self.jobs[job_id].token == token
 
     def must_exist(self, job_id: str) -> bool:
@@ -248,7 +250,8 @@ class JobTimeline:
             self._check_end(job, call)
 
     def _check_options(self, job: Job, call: TaskCall) -> None:
-        """Check a new job. Its entry may already have merged a later call into it."""
+        """Check that a new job has the options of its call, or of a later debounced call that the
+        same log entry merged into it."""
         if problem := difference(call, job.spec):
             merged = self._intents.calls.values() if "debounce" in call.options else ()
             alike = (each for each in merged if (each.task, each.key) == (call.task, call.key))
@@ -338,7 +341,8 @@ class JobTimeline:
         self._check_cause(job, call)
 
     def _check_cause(self, job: Job, call: TaskCall) -> None:
-        """Check the end of a job by its deadline, or with its parent."""
+        """If a job ended because of its deadline or its parent's cancel, check that the deadline
+        had passed or that the parent cancels its children."""
         assert job.current is not None
         if "its deadline" in str(dict(job.current.data).get("message")) and "unique" not in call.options:
             waited_ms = self.clock_ms - self._asked.get(call.name, (0, 0))[1] + ROUNDING_MS
@@ -377,7 +381,7 @@ def _holds_its_key(failed: TaskCall) -> bool:
 def _may_be_deleted(job: Job, call: TaskCall) -> bool:
     """Return whether the job's own options, its parent or a filter can have deleted it."""
     is_exceeded = call.retry.on_exceed == "delete" and job.failures > 0
-    # A merged call may have had an expiry.
+    # A debounced job may have got an expiry from another call that was merged into it.
     has_expired = "expires" in call.options or "debounce" in call.options
     return is_exceeded or has_expired or call.is_vetoed or bool(job.spec.parent_id) or "/" in call.name
 

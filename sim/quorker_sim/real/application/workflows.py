@@ -43,8 +43,8 @@ def _branch_of(path: str) -> str:
 
 @dataclass(slots=True)
 class Workflow:
-    """Follows one durable job until it is requeued. Unless it `is_first`, the job may have records
-    of which this knows nothing."""
+    """Follows one durable job until it is requeued. If `is_first` is false, the job may have step
+    records from earlier runs that this object has not seen."""
 
     job_id: str
     is_first: bool = True
@@ -111,8 +111,8 @@ class Workflow:
         self._began.setdefault(restarts, seconds)
 
     def on_late_run(self, path: str, began_after: float) -> None:
-        """Check a new line of a run that would be past the deadline, had the job begun earlier than
-        `began_after`."""
+        """Check that a run does not pass the line `path` after the job's deadline. The deadline has
+        passed if the job began before `began_after`."""
         began = self._began.get(int(path.partition(".")[0]), began_after)
         self._require(began >= began_after or not self.is_first, UNDONE, f"passes {path} after its deadline")
 
@@ -133,12 +133,14 @@ class Workflow:
             self.outdated = len(self.published) - 1
 
     def on_read(self, value: str | None, outdated: int) -> None:
-        """Check a published value. So many values were `outdated` when the read began."""
+        """Check a published value that a reader got. The first `outdated` values had been replaced
+        before the read began, so it must be a later one."""
         allowed = self.published[outdated:]
         self._require(value in allowed or not self.is_first, RECORDED, f"shows {value}, not one of {allowed}")
 
     def on_committing(self, path: str) -> None:
-        """Note that the body is about to commit or restart. Either forbids the undos so far."""
+        """Note that the body is about to commit or restart. Once that succeeds, the steps so far
+        must not be undone."""
         if path not in self.outcomes:
             self._perhaps_committed.update(self._to_undo, self._children)
 

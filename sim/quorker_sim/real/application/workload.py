@@ -53,8 +53,9 @@ STREAK_MIN: Final = 4  # Real workers prefetch only after 16 short jobs in a row
 
 
 def replacements() -> dict[str, object]:
-    """Return what the `Machine` of a process cannot replace. Tracebacks and the lines in messages
-    have paths, which would make a run differ between machines."""
+    """Return the attributes to patch during a run, because a process's `Machine` cannot replace
+    them. Tracebacks and source lines are replaced because their file paths would make a run differ
+    between machines."""
     return {
         "quorker_core.jobs.store.MOVE_EVERY": MOVE_EVERY,
         "quorker.values.folders._urls": [],
@@ -126,7 +127,8 @@ class AppWorkload(RealWorkload):
         self._ledger = Ledger(self._site)
         self._ledger.may_have_gaps |= _harms_disks(self._site.case)
         self._clients: dict[int, _Served] = {}
-        # with the number of earlier restores
+        # Each backup has the number of restores before it, and the facts and the store at its
+        # index.
         self._backups: dict[TakenBackup, tuple[int, Facts, JobStore]] = {}
         self._probed: set[_Served] = set()
         self._draw = Stream(self._site.case.seed, "audit")
@@ -217,8 +219,8 @@ class AppWorkload(RealWorkload):
         self._operator.plan(partial(self._read_at_damaged, name, draw))
 
     async def _read_at_damaged(self, name: str, draw: Stream) -> None:
-        """Read jobs on disk. If nothing else has failed, the other members supply what this one
-        lacks, once it has noticed the damage."""
+        """Read jobs on disk through the member `name`, whose history is damaged. If nothing else
+        has failed, a second read must find each job, because the other members supply it."""
         ledger = self._ledger
         with suppress(QuorkerError):
             async with self._operator.connect(name) as client:
@@ -253,7 +255,8 @@ class AppWorkload(RealWorkload):
         require(contents.missing or not outdated, LOST, f"{name} has outdated records of {outdated}")
         on_disk = {record.job_id for record in contents.records}
         lacking = [job_id for job_id in timeline.jobs if job_id not in store.jobs and job_id not in on_disk]
-        trimmed = [*ledger.timeline.excused.intersection(lacking)]  # by a later size limit
+        # A size limit may have removed these jobs from the history since the backup's index.
+        trimmed = [*ledger.timeline.excused.intersection(lacking)]
         lost = [job_id for job_id in lacking if timeline.must_exist(job_id) and job_id not in trimmed]
         reported = (
             0 if ledger.intents.is_quiet and not ledger.may_have_gaps and backup.content else contents.missing
@@ -450,7 +453,8 @@ class AppWorkload(RealWorkload):
                     await client.query("history_copy", {"ranges": [(start, stop)]})
 
     def _excuse_gaps(self) -> None:
-        """Excuse the jobs that a reported gap has removed at all members."""
+        """Stop expecting the jobs in the reported gaps of the history, which no member has any
+        more."""
         ledger, gaps = self._ledger, self._gaps()[0]
         require(ledger.may_have_gaps or not gaps, KEPT, f"crashes alone have caused the gaps {gaps}")
         lost = [job_id for job_id, each in ledger.timeline.on_disk.items() if contains(gaps, each.number)]

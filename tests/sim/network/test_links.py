@@ -80,13 +80,14 @@ def test_clogged_link_holds_messages_until_it_is_unclogged() -> None:
     assert post.items_until(2 * SECOND) == ["held"]
 
 
-def test_healing_the_network_restores_cut_and_lossy_links() -> None:
+def test_healing_the_network_restores_cut_clogged_and_lossy_links() -> None:
     post = Post(NetworkKnobs(loss_ppm=MILLION))
     post.network.clog([(1, 2)])
     post.network.cut([(2, 1)])
     post.network.heal(NetworkKnobs())
     assert post.network.send(2, 1, 7, "again")
-    assert post.items_until(SECOND) == ["again"]
+    assert post.network.send(1, 2, 7, "unclogged")
+    assert sorted(post.items_until(SECOND)) == ["again", "unclogged"]
 
 
 def test_network_can_lose_or_duplicate_every_message() -> None:

@@ -24,8 +24,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.fixture
 def quorker_app(request: pytest.FixtureRequest) -> App:
-    """The app that `quorker` tests, from the option `quorker_app`. Define this fixture for another
-    one."""
+    """Return the app that the fixture `quorker` tests, as named by the pytest option `quorker_app`.
+    Override this fixture to test another app."""
     from quorker.application import load_app
     from quorker_core.errors import ConfigurationError
 

@@ -173,7 +173,8 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         self._filters: list[Filter] = []
         self._chains: dict[str, FilterChain] = {}
 
-    if not TYPE_CHECKING:  # With `__getattr__`, type checkers would accept any attribute.
+    # Hide `__getattr__` from type checkers, which would otherwise accept any attribute.
+    if not TYPE_CHECKING:
         __getattr__ = refuse_attribute
 
     def __repr__(self) -> str:
@@ -243,8 +244,9 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
 
     @overload
     def enqueue_many(self, calls: Iterable[Callback[R]]) -> list[JobHandle[R]]: ...
+    # This overload is for calls whose result types differ.
     @overload
-    def enqueue_many(self, calls: Iterable[Callback[UserValue]]) -> list[AnyHandle]: ...  # for mixed results
+    def enqueue_many(self, calls: Iterable[Callback[UserValue]]) -> list[AnyHandle]: ...
     def enqueue_many(self, calls: Iterable[Callback[R]]) -> list[JobHandle[R]]:
         """Enqueue any number of calls: `task.call(...)`, chains such as `first.then(second)`, or
         tasks that need no arguments. Returns a handle for each, in order. The handle of a chain is

@@ -70,8 +70,8 @@ class BatchCounts:
 
 @record
 class BatchInfo:
-    """Describes a batch in a list. `ended` is when its last member finished, or None while a member
-    is unfinished."""
+    """Describes a batch in a list. `ended` is when its last job finished, or None while one of its
+    jobs is unfinished."""
 
     id: str
     name: str
@@ -129,7 +129,7 @@ class BatchHandle:
         return self._handles(await run_async(self._host, read_members(self.id, state)))
 
     def wait_ended(self, timeout: Duration = WAIT_SECONDS) -> BatchCounts:
-        """Wait up to `timeout` until all members have finished. Callbacks may still be
+        """Wait up to `timeout` until all jobs of the batch have finished. Callbacks may still be
         running.
 
         Raises `BatchPending` (a TimeoutError) when the time is up.
@@ -143,10 +143,10 @@ class BatchHandle:
     def results(
         self, timeout: Duration = WAIT_SECONDS, *, return_exceptions: bool = False
     ) -> list[UserValue]:
-        """Wait until all members have finished, and return their results in the order in which the
-        members were enqueued.
+        """Wait until all jobs of the batch have finished, and return their results in the order in
+        which the jobs were enqueued.
 
-        Raises `JobNotFound` if members have expired, and the error of the first member that did not
+        Raises `JobNotFound` if jobs have expired, and the error of the first job that did not
         succeed.
 
         Args:
@@ -163,8 +163,8 @@ class BatchHandle:
         return await run_async(self._host, self._results(timeout, return_exceptions))
 
     def _results(self, duration: Duration, return_exceptions: bool) -> Operation[list[UserValue]]:
-        """Return the results of all members of the batch. Expired members are an error, because a
-        list without them would look complete."""
+        """Return the results of all jobs of the batch. An expired job is an error, because a list
+        without its result would look complete."""
         batch_id, timeout = self.id, timeout_in_seconds(duration)
         deadline = this_machine().job_clock.monotonic() + timeout
         counts = yield from wait_until_ended(batch_id, timeout)
@@ -238,7 +238,7 @@ class Batch(BatchHandle):
 
     def add(self, call: Callback[T]) -> JobHandle[T]:
         """Collect a call or a chain in the block: `batch.add(fetch.call(url).then(parse))`. All
-        jobs of a chain become members. Returns the handle of its last job."""
+        jobs of a chain join the batch. Returns the handle of its last job."""
         if not self._is_open:
             raise InvalidInput(
                 f"batch {self.name!r} takes add(...) only inside its block: afterwards, enqueue "
@@ -261,7 +261,8 @@ class Batch(BatchHandle):
         return handle
 
     def _with_parent_by_position(self, job: NewJob) -> NewJob:
-        """Return the job with its parent named by position, as jobs of one command do."""
+        """Replace the temporary id of the job's parent with the parent's position in the batch.
+        Jobs that are enqueued by one command refer to each other by position."""
         if not job.parent_id.startswith("#"):
             return job
         if not job.parent_id.startswith(self._prefix):
@@ -376,8 +377,8 @@ def batch_info(row: BatchRow) -> BatchInfo:
 
 
 def read_members(batch_id: str, wanted: JobState | Sequence[JobState]) -> Operation[list[str]]:
-    """Return the ids of stored members in these states (() for all), in the order in which they
-    were enqueued."""
+    """Return the ids of the batch's stored jobs in the order in which they were enqueued. Unless
+    `states` is empty, return only jobs in these states."""
     states = checked_states("state", wanted)
     yield from read_counts(batch_id)
     members = yield from _read_members(batch_id)
@@ -387,7 +388,8 @@ def read_members(batch_id: str, wanted: JobState | Sequence[JobState]) -> Operat
 
 
 def _read_members(batch_id: str) -> Operation[list[tuple[str, str, str | None]]]:
-    """Return the id, task and state of each stored member. Durable jobs record this list."""
+    """Return the id, task and state of each stored job of the batch. A durable job that makes this
+    call records the list."""
     members = yield from paged_jobs("jobs_by_batch", batch_id=batch_id, count=PAGE_ROWS)
     return [(each.id, each.task, each.state) for each in members]
 

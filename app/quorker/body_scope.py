@@ -31,7 +31,8 @@ class Suspended(BaseException):
 
 
 class RunningBody(Protocol):
-    """Describes `quorker.durable.body.Body` to the modules that it imports."""
+    """The interface of `quorker.durable.body.Body`, for modules that cannot import that class
+    because it imports them."""
 
     @property
     def version(self) -> int: ...
@@ -129,7 +130,8 @@ thread_origin: Final[ContextVar[ThreadOrigin | None]] = ContextVar("quorker_thre
 
 
 def origin_of_thread() -> ThreadOrigin | None:
-    """Return the body for which the calling thread works, unless the thread is inside a step."""
+    """Return the durable task's body that started the calling thread or gave it work. Return None
+    if there is no such body, or if the thread is inside a step."""
     origin = thread_origin.get()
     return origin if origin is None or current_step.get() is None else None
 
@@ -203,9 +205,9 @@ class DurableCalls:
 
     @property
     def is_replaying(self) -> bool:
-        """Return whether an earlier run of the body has passed this line, or a wait is unwinding
-        the body. This is for output only: the body's calls must not depend on it. It is False
-        outside of a body."""
+        """Return whether this code is being replayed, which means that an earlier run of the body
+        has already executed it. This is also True while a wait unwinds the body, and False outside
+        of a body. Use it only for output: the body's calls must not depend on it."""
         body = current_body.get()
         return body is not None and body.is_replaying
 

@@ -255,7 +255,8 @@ def _driver_of(connection: Connection) -> SessionDriver | None:
 
 @asynccontextmanager
 async def _direct_sender(client: Client, settings: WorkerSettings) -> AsyncGenerator[DirectSender | None]:
-    """Let sync callers send from their own thread, if the event loop runs only this client."""
+    """Provide a `DirectSender`, with which sync callers send commands from their own thread.
+    Provide None if the event loop also runs jobs or the program's own code."""
     from quorker_transport.client.direct_sender import DirectSender
 
     if settings.slots or threading.current_thread().name != THREAD_NAME:

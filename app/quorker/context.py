@@ -165,7 +165,8 @@ class CurrentJob(DurableCalls):
     parent_batch_id: str | None
     tenant: str | None
 
-    if not TYPE_CHECKING:  # With `__getattr__`, type checkers would accept any attribute.
+    # Hide `__getattr__` from type checkers, which would otherwise accept any attribute.
+    if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> object:
             if name not in CurrentJob.__annotations__:
@@ -306,7 +307,7 @@ class JobLogWriter:
     """Collects the progress and log lines of one job from all its threads, within the store's
     limits.
 
-    `wake` is called on the thread that writes the first note after `take`.
+    `wake` is called on the thread that writes the first progress or log line after each `take`.
     """
 
     def __init__(self, wake: Callable[[], object]) -> None:
@@ -371,7 +372,8 @@ def _cut(line: str) -> str:
 
 @dataclass(slots=True)
 class OpenJobLog:
-    """The log of a running job. While `is_sending`, new notes wait for the reply of the store."""
+    """The log of a running job. While `is_sending` is true, new progress and log lines are held
+    back until the store has acknowledged the previous ones."""
 
     grant: JobGrant
     writer: JobLogWriter

@@ -116,7 +116,7 @@ class BatchNotFound(QuorkerError):
 
 
 class BatchPending(QuorkerError, TimeoutError):
-    """Members of the batch did not finish in time. They continue; you can wait again."""
+    """Jobs of the batch did not finish in time. They continue; you can wait again."""
 
     exit_code = EXIT_TIMEOUT
 

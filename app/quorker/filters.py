@@ -337,8 +337,8 @@ def require_filter(given: object, where: str) -> None:
 
 
 class FilterChain:
-    """The hooks that the jobs of one task pass, in order, without those that a filter does not
-    override."""
+    """Holds the filter hooks that apply to the jobs of one task, in calling order. Hooks that a
+    filter does not override are left out."""
 
     def __init__(self, filters: Iterable[Filter]) -> None:
         self.filters = tuple(sorted(filters, key=lambda each: each.order))

@@ -120,7 +120,8 @@ class WorkerHooks(TracedApp):
         """Call the start hooks before the block, and the stop hooks after it. The block and later
         hooks see the context variables that a hook sets.
 
-        The arguments run an async hook on their loop. Without them, it runs in the caller's task.
+        `run_on_asyncio` and `run_on_trio` run an async hook on the respective event loop. Without
+        them, the hook runs in the caller's task.
         """
         of_sync_hooks = Context()
 
@@ -150,7 +151,8 @@ class WorkerHooks(TracedApp):
 
 
 def adopt_variables(source: Context, since: Context | None = None) -> None:
-    """Give the current context the variables of `source`, or those that differ from `since`."""
+    """Copy the context variables of `source` into the current context. If `since` is given, copy
+    only the variables whose values differ from those in `since`."""
     unset = object()
     for variable, value in source.items():
         is_changed = since is None or since.get(variable, unset) is not value

@@ -117,7 +117,8 @@ class JobHandle(Generic[R_co]):
     host: OperationHost = field(repr=False, compare=False)
     existed: bool | None = field(default=None, repr=False, compare=False)
 
-    if not TYPE_CHECKING:  # With `__getattr__`, type checkers would accept any attribute.
+    # Hide `__getattr__` from type checkers, which would otherwise accept any attribute.
+    if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> NoReturn:
             raise no_attribute(self, name, _INSTEAD.get(name, ""))
@@ -492,8 +493,8 @@ def read_after_timeout(job_id: str, problem: str) -> Operation[Fields]:
 
 
 def wait_finished(job_id: str, timeout: float) -> WaitFinished:
-    """Return the request to wait for a job. If the caller is itself a job, its slot and its place
-    under a concurrency limit may be lent meanwhile."""
+    """Return the request to wait for a job. If the caller is itself a job, other jobs may meanwhile
+    use its worker slot and its share of a concurrency limit."""
     if not in_job():
         return WaitFinished(job_id, timeout)
     return WaitFinished(job_id, timeout, current_job.queue, (current_job.id, current_job.fence))
@@ -622,7 +623,7 @@ class Call(Generic[R_co]):
             raise TypeError("calls have no `|`: write first.then(second)")
 
     def following(self, job_id: str, on: After) -> NewJob:
-        """Return the job as a continuation of an existing one."""
+        """Return this call as a new job that waits for the existing job `job_id`."""
         return self.waiting(on)._replace(parent_id=job_id)
 
     def waiting(self, on: After) -> NewJob:

@@ -167,7 +167,8 @@ class StartPlan:
 
     @property
     def fixed(self) -> StartOptions | None:
-        """Return the conditions of every job, if they do not depend on arguments."""
+        """Return the start conditions that all jobs of the task share, or None if the conditions
+        depend on a job's arguments."""
         if self.key is None:
             is_limited = self.start.limit or self.start.rate or self.start.ordered
             return self.start._replace(key=self.group if is_limited else "")
@@ -256,7 +257,8 @@ def debounced(job: NewJob, debounce: Debounce) -> NewJob:
 
 # ---------------------------------------- keys with arguments
 
-_FORM: Final = r"\s*+(?:[.\[!:](?:[^{}]|\{\w*\})*+)?"  # matches what follows the name of a field
+# This matches what may follow a field's name in a format string, such as `.id`, `[0]` or `:03d`.
+_FORM: Final = r"\s*+(?:[.\[!:](?:[^{}]|\{\w*\})*+)?"
 _BRACES: Final = re.compile(
     rf"(\{{)?\{{\s*+(?P<name>[^\W\d]\w*+)(?:(?P<form>{_FORM})|[^{{}}]*+)\}}(?(1)\}})|[{{}}]"
 )

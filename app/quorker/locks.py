@@ -55,7 +55,7 @@ class HeldLock:
         return bool(self._lost)
 
     def see_lost(self) -> None:
-        """Remember the loss, if the lock is lost."""
+        """Check whether the lock is lost, and if so, remember the reason."""
         self._lost = self._lost or self._read_loss()
 
     def check(self) -> None:
@@ -182,8 +182,8 @@ class LockWatch:
         assert self._on_lost is not None
         while not (reason := why_over(self._held)):
             left = (self._held.until_ms - monotonic_ms()) / 1000
-            # Wait in steps: our clock counts while the machine sleeps, but the clock of `wait` does
-            # not.
+            # Wait in short intervals, because the lock's time to live also passes while the machine
+            # is suspended, but the timeout of `wait` does not.
             if self._ended.wait(min(max(left, 0.0), WATCH_SECONDS)):
                 return
         if not self._ended.is_set():

@@ -132,8 +132,8 @@ class Monitoring:
         return await run_async(self._host, reads.statistics())
 
     def history(self, what: Ended, unit: Unit = "hour", count: int = 24) -> list[tuple[datetime, int]]:
-        """Return how many jobs ended this way in each of the last `count` hours or days (UTC),
-        newest first.
+        """Return how many jobs ended with the outcome `what` in each of the last `count` hours or
+        days (UTC), newest first.
 
         The cluster keeps 24 hours and 31 days.
 
@@ -214,7 +214,7 @@ class Monitoring:
         return await run_async(self._host, _page(awaiting_job, reads.awaiting_jobs(_limit(limit), after)))
 
     def batches(self, *, limit: int = JOBS_PER_PAGE, after: str = "") -> Page[BatchInfo]:
-        """Return the batches, newest first, and how their members have ended."""
+        """Return the batches, newest first, and the numbers of their jobs by state."""
         return run_sync(
             self._host, "app.monitoring.abatches()", _page(batch_info, reads.batches(_limit(limit), after))
         )
@@ -232,7 +232,7 @@ class Monitoring:
         return await run_async(self._host, converted(lock_info, reads.locks()))
 
     def limits(self) -> list[LimitInfo]:
-        """Return the keys that limit jobs now, by name."""
+        """Return the keys of concurrency and rate limits that are in use, sorted by name."""
         return run_sync(self._host, "app.monitoring.alimits()", converted(limit_info, reads.limits()))
 
     async def alimits(self) -> list[LimitInfo]:

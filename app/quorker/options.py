@@ -171,8 +171,9 @@ def read_options(
 ) -> Options:
     """Return the fields of `JobSettings` for options as users write them. Raises `InvalidInput`.
 
-    With the `signature` of the task, its arguments can be part of a `unique` key. If the task has
-    an `order`, a key in `ordered` replaces only its key, so that the job stays in the same group.
+    With the `signature` of the task, its arguments can be part of a `unique` key. `order` is the
+    task's own `Ordered` option. A key that is given as `ordered` replaces only the key of `order`,
+    so that the job stays in the same group.
     """
     if given.get("unique_for") is not None and given.get("unique_while") is not None:
         raise InvalidInput("unique_for and unique_while both say how long a key is taken: give one of them")

@@ -16,7 +16,7 @@ from quorker_core.jobs.records.lifecycle import ENQUEUED
 
 if TYPE_CHECKING:
     from quorker.admin import bulk, changes, kinds, reads
-else:  # `import quorker` loads this module, and most processes never use these
+else:  # Import these modules on first use, because most processes never need them.
     bulk, changes, kinds, reads = (
         LateModule(f"quorker.admin.{name}") for name in ("bulk", "changes", "kinds", "reads")
     )

@@ -151,13 +151,15 @@ def definition(recurring_id: str, job: NewJob, timing: RecurringTiming) -> SetRe
         )
     refuse_large(job.args, f"recurring job {recurring_id!r}")
     command: SetRecurring = SetDatedRecurring(recurring_id, job, **timing._asdict())
-    if not timing.start_wt and not timing.end_wt:  # clusters below level 5 know only this command
+    # Without dates, use the older `SetRecurring`, which clusters below level 5 understand too.
+    if not timing.start_wt and not timing.end_wt:
         command = SetRecurring(**{each.name: getattr(command, each.name) for each in fields(SetRecurring)})
     try:
         decode(encode(command))
     except BadCommand as error:
         raise InvalidInput(f"recurring job {recurring_id!r}: {error.reason}") from None
-    # These mistakes are only logged, because earlier releases accepted them.
+    # Likely mistakes in a valid cron expression are only logged, because earlier releases accepted
+    # such expressions.
     for mistake in cron_calendar.mistakes(timing.cron):
         logger.warning("recurring job %s: %s", recurring_id, mistake)
     return command

@@ -103,7 +103,7 @@ class Retry:
         return self.delays if callable(self.delays) else None
 
     def policy(self) -> RetryPolicy:
-        """Return the part that the state machine applies. Raises `InvalidInput`."""
+        """Return the retry settings that the job store applies. Raises `InvalidInput`."""
         listed = self._listed()
         if listed and self.base is not None:
             raise InvalidInput("Retry takes either base (and cap) or a list of delays, not both")
@@ -142,8 +142,8 @@ class Retry:
             ) from None
 
     def headers(self) -> tuple[tuple[str, str], ...]:
-        """Return the part that the worker applies, as headers of the job: names of exception types,
-        and whether to call the function."""
+        """Return the retry settings that the worker applies, as headers of the job: the names of
+        exception types, and whether a function computes the delays."""
         requested = "" if self.function is None else str(self.max)
         on, not_on = _names("Retry(on)", self.on), _names("Retry(not_on)", self.not_on)
         found = ((RETRY_ON, on), (RETRY_NOT_ON, not_on), (RETRIES_ASKED_FOR, requested))
@@ -157,8 +157,8 @@ NO_RETRY: Final = Retry(max=0)
 
 
 def may_retry(headers: Sequence[tuple[str, str]], error_types: Sequence[str]) -> bool:
-    """Return whether `on` and `not_on` of the job allow a retry after this error (its class and
-    bases)."""
+    """Return whether the job's `Retry(on=..., not_on=...)` allows a retry after an error.
+    `error_types` names the error's class and its base classes."""
     for name, value in headers:
         hit = any(kind in error_types for kind in value.split())
         if (name == RETRY_ON and not hit) or (name == RETRY_NOT_ON and hit):

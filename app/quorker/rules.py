@@ -18,7 +18,7 @@ from quorker_core.frozen import record
 if TYPE_CHECKING:
     from quorker.admin import rules
     from quorker_core.jobs.queries.rows import HeldKeyRow
-else:  # `import quorker` loads this module, and most processes never change a rule
+else:  # Import on first use, because most processes never change a rule.
     rules = LateModule("quorker.admin.rules")
 
 

@@ -252,7 +252,7 @@ def read_recurring(recurring_id: str, declared: Mapping[str, Declaration]) -> Op
 
 
 def find_recurring(recurring_id: str) -> Operation[RecurringRow | None]:
-    """Return the row, or None if the cluster has no recurring job with this id."""
+    """Return the store's row for the recurring job with this id, or None if there is none."""
     reply = yield from read_anywhere("recurring:get", {"id": recurring_id})
     return None if reply is None else RecurringRow.of(reply)
 

@@ -56,7 +56,7 @@ class AppHost(OperationHost, Protocol):
     large_values: str
     large_values_grace_ms: int
     enqueue_seconds: float | None
-    # From these, a worker process learns how to build the same App:
+    # A worker process uses the following attributes to build the same App.
     identity: AppIdentity
     imports: Sequence[str]
     setup_modules: list[str]
@@ -133,7 +133,8 @@ class Task(Generic[P, R]):
         """Return where a worker runs the function: "asyncio", "trio", "process" or "thread"."""
         return self._runs_in or self.host.loop_of(self.function)
 
-    if not TYPE_CHECKING:  # With `__getattr__`, type checkers would accept any attribute.
+    # Hide `__getattr__` from type checkers, which would otherwise accept any attribute.
+    if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> NoReturn:
             # `copy` creates an instance that has no attributes yet.

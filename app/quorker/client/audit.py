@@ -75,8 +75,8 @@ def audited(
 
 
 def audited_by_app(change: Operation[T], what: str, path: str = "") -> Operation[T]:
-    """Run a change that the code of an app requests, and record it as routine if its result is
-    true. An error reaches the caller at once, and leaves no entry."""
+    """Run a change that the code of an app requests, and add a routine entry to the audit trail if
+    the change returns a true value. An error reaches the caller at once, and adds no entry."""
     result = yield from change
     if result and current_body.get() is None:  # A durable job has a step record of the change.
         yield from write(author_or_default(None), what, path, routine=True)

@@ -149,8 +149,9 @@ def require_whole_chain(jobs: Sequence[NewJob]) -> None:
 
 
 def split(jobs: Sequence[NewJob], ends: Iterable[int], start: int = 0) -> list[range]:
-    """Return the positions of the jobs of each command, from `start` on. A part may end only at one
-    of `ends`, which are in ascending order and include the end of the list."""
+    """Divide the jobs from position `start` on into parts that each fit into one command, and
+    return the range of positions of each part. A part may end only at one of `ends`, which are in
+    ascending order and include the end of the list."""
     offsets = [0, *accumulate(len(pack(to_wire(job))) + _PARENT_ID_BYTES for job in jobs)]
     parts: list[range] = []
     stop = start

@@ -76,9 +76,9 @@ class WaitFinished:
     """Requests to wait until a job has finished. It raises `JobPending` after `timeout` seconds.
 
     If the caller is itself a job, `slot_of` names its queue. After a second, the worker takes an
-    extra job from that queue. Otherwise jobs that wait for other jobs could fill all slots.
-    `lease` is the caller's job id and token, with which it lends its place under a concurrency
-    limit.
+    extra job from that queue. Otherwise jobs that wait for other jobs could fill all slots. `lease`
+    is the caller's job id and token, with which it lets a job that it waits for use its share of a
+    concurrency limit.
     """
 
     job_id: str
@@ -194,8 +194,8 @@ async def _submit_each(connection: Connection, commands: Sequence[Command]) -> l
 
 
 async def _wait_in_job(connection: Connection, request: WaitFinished) -> None:
-    """Wait for a job from inside another job, which meanwhile lends its slot and its place under a
-    limit."""
+    """Wait for a job from inside another job. Meanwhile, other jobs may use the waiting job's
+    worker slot and its share of a concurrency limit."""
     if request.lease is None:
         return await _wait_lending_slot(connection, request)
     failure = None
@@ -310,10 +310,10 @@ class LoopGateway:
 
     A caller in that loop awaits the connection itself. Other callers hand the loop a `_Call`.
 
-    Waking another thread costs more than a request, so there are three shortcuts (decision 29). The
-    requests of one turn of an asyncio loop cross together, and so do their answers. With the
-    `driver` of the connection's session, commands need no trio task. With `direct`, sync callers
-    send their commands themselves.
+    Waking another thread costs more than a request, so there are three shortcuts (decision 29).
+    Requests from one iteration of an asyncio loop are handed to the trio loop together, and their
+    answers come back together. With the `driver` of the connection's session, commands need no trio
+    task. With `direct`, sync callers send their commands themselves.
 
     `enqueue_seconds` is how long new jobs may wait for the cluster unless their call has a timeout;
     None means the default of the connection. `clients` reach the other members of the cluster.
@@ -376,7 +376,7 @@ class LoopGateway:
         return future
 
     def run_there(self, act: Callable[[], object]) -> None:
-        """Run `act` in the event loop of the connection, unless that has ended."""
+        """Run `act` in the event loop of the connection, unless the loop has ended."""
         _run_in_loop_if_any(self.token, act)
 
     def is_loop_of_caller(self) -> bool:
@@ -513,7 +513,7 @@ class LoopGateway:
         error: Exception | None,
     ) -> None:
         """Collect an answer for an asyncio caller. Collected answers are delivered together in the
-        next turn of the connection's loop, or at once if no other request is running."""
+        next iteration of the connection's loop, or at once if no other request is running."""
         is_first = not self._answered
         self._answered.setdefault(loop, []).append((future, value, error))
         if not self._running:
@@ -548,10 +548,12 @@ def _settle_on_asyncio(answers: list[_Answered]) -> None:
 
 
 async def wait_for(future: Future[T]) -> T:
-    """Return the result of a future that another thread or event loop settles, for all async code.
+    """Await the result of a future that another thread or event loop completes. This works on both
+    asyncio and trio.
 
-    An error holds the frames that it passed. If one of them held the future, which holds the error,
-    only Python's cyclic collector could free them: it would pause a program with many errors.
+    The future refers to its error, and the error's traceback refers to stack frames. A frame that
+    kept the future would close a reference cycle. Only the garbage collector frees cycles, and it
+    would pause a program that has many errors.
     """
     try:
         if async_library() == "asyncio":
@@ -578,9 +580,9 @@ def _run_in_loop_if_any(token: trio.lowlevel.TrioToken, act: Callable[[], object
 
 
 async def _lend_place(connection: Connection, job_id: str, token: int, awaited_id: str) -> None:
-    """While a job waits for another job, lend its place under a concurrency limit to the jobs that
-    it depends on and that the limit blocks, one after the other. Runs until it is cancelled, or
-    until it is clear that there is nothing to lend.
+    """While the job `job_id` waits for another job, lend its share of a concurrency limit to the
+    jobs that it depends on and that the limit blocks, one at a time. This runs until it is
+    cancelled, or until it is clear that there is nothing to lend.
 
     `quorker_core.jobs.tenants.lending` has the rules. If the limit blocks no such job, this
     function only sends queries.

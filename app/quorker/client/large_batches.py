@@ -108,8 +108,10 @@ def _creating(gate: str, args: bytes) -> Transaction:
 
 
 def _open(gate: str, first_held: str, succeeding: list[str]) -> Operation[None]:
-    """Release the jobs, unless the store has begun to delete them. The store deletes them in their
-    order, both when the gate expires and when the batch is cancelled."""
+    """Let the batch's jobs start, by marking the gate job that they wait for as succeeded. Raises
+    `Rejected` if the store has begun to delete the jobs, because the gate expired or the batch was
+    cancelled. The store deletes jobs in order, so it is enough to check the gate and the first
+    job."""
     is_whole = (JobInState(gate, (AWAITING,)), JobInState(first_held, (AWAITING,)))
     succeed = [
         SetJobState(job_id, SUCCEEDED, "all jobs of the batch are stored", ()) for job_id in succeeding

@@ -156,7 +156,8 @@ def reading_arguments(packed: bytes, timeout_ms: int) -> Generator[Future[bytes]
 
 
 def cluster_directory() -> Operation[str]:
-    """Return the name of this cluster's directory, which the first caller chooses."""
+    """Return the name of this cluster's directory in the folder for large values. If the store has
+    no name yet, choose a random one."""
     clock = yield QueryRequest("clock", {})
     if "epoch" not in clock:
         raise NotApplied("large values need members of version 0.3.0 or later: upgrade the members")

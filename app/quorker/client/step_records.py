@@ -128,7 +128,8 @@ def read_published(records: list[StepRecord], name: str, kind: Annotation) -> Op
 
 
 def checked_place(place: str) -> str:
-    """Return the place from which a job is to run again. Raises `InvalidInput`."""
+    """Check and return the name of the step record, such as "charge#2", from which a requeued job
+    runs again. Raises `InvalidInput`."""
     if not place:  # The store would treat "" as a requeue that names no step.
         raise InvalidInput("the step is empty: give one that `quorker job steps` lists, such as charge#2")
     return checked_option("from_step", place, bounds.PLACE)

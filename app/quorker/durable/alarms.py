@@ -1,8 +1,8 @@
 """Wakes a waiting job at its deadline, or when a timeout of its event loop would have ended.
 
 An alarm is the record of a sleep that no call of the body waits for. The store wakes a job when any
-of its waits ends, so alarms need no rule of their own. Their places contain `@`, so they have no
-order, and adding or removing one is never a mismatch.
+of its waits ends, so alarms need no rule of their own. The place (record name) of an alarm contains
+`@`, so a replay does not check its order, and adding or removing an alarm is never a mismatch.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ from quorker_core.wire.records import pack
 
 
 async def _alarm(run: BodyRun, place: str, delay_ms: int) -> StepRecord:
-    """Return the record of an alarm, which is set unless it exists."""
+    """Return the step record of an alarm, a timer that wakes the job. Write the record first if it
+    does not exist."""
     new = StepRecord(place, "sleep", state="waiting", delay_ms=delay_ms)
     alarm = run.records.get(place) or await run.write(new)
     if alarm.state == "waiting":

@@ -63,7 +63,7 @@ async def _wait(branch: Branch, new: StepRecord) -> StepRecord:
 
 
 class TimedWaits:
-    """Makes one or more waits of a branch that share a timeout, or an instant at which they end."""
+    """Performs one or more waits of a branch, which share one `timeout` or one end time `until`."""
 
     def __init__(self, branch: Branch, timeout: Duration | None, until: datetime | None = None) -> None:
         if timeout is not None and until is not None:
@@ -86,8 +86,9 @@ class TimedWaits:
         ms_max: int | None = None,
         stored_as: StepKind | None = None,
     ) -> StepRecord | None:
-        """Return the record of a wait that has ended, or None if it has timed out. A new record
-        has the kind `stored_as`, which a replay does not compare."""
+        """Return the step record of a wait that has ended, or None if it has timed out. If
+        `stored_as` is given, a new record is stored with that kind, but a replay still compares
+        `kind`."""
         delay_ms = min((ms for ms in (self._left_ms, ms_max) if ms is not None), default=None)
         new = StepRecord(name, stored_as or kind, digest_of([kind, jobs, signals]), "waiting")
         record = await _wait(
@@ -242,7 +243,8 @@ class Body:
                 return checked_value(decode_result(record.value), kind, "its value")
             except BadPayload as error:
                 current_job.log(f"signal {name} was skipped: {error}")
-            # A different name makes the replay notice if new code skips a signal that the job used.
+            # Record the next wait under a different name, so that a replay notices if new code
+            # skips a signal that the job has already used.
             record = await waits.wait(f"receive again:{name}", "receive", signals=names)
         raise recorded(WaitTimeout(f"no signal {name!r} arrived {waits.limit}"))
 
@@ -283,7 +285,7 @@ class Body:
         return results
 
     async def _end_of(self, job_id: str, waits: TimedWaits) -> tuple[str, JobEnd] | None:
-        """Wait for a job, and return the place of the wait and how the job has ended.
+        """Wait for a job, and return the place (record name) of the wait and how the job has ended.
 
         The store copies a result into the record of a wait. If the records are nearly full, the
         body waits without that copy, and records the result itself, in a file.
@@ -417,8 +419,8 @@ async def run_branch(body: Body, start: UserFunction) -> Ending:
     finally:
         current_body.reset(outer)
     if ending.error is not None and (branch.run.only_replays or RECORDED in vars(ending.error)):
-        # A retry would raise the same error, so records that the branch has not reached are a
-        # mismatch.
+        # A retry would raise the same error. So if the branch has not reached all of its step
+        # records, the code no longer matches them.
         with suppress(Suspended):
             branch.require_complete(f"raises {one_line(describe(ending.error))}")
     return Ending(error=Suspended()) if branch.is_suspended or branch.run.report else ending

@@ -28,7 +28,8 @@ STUCK_SECONDS: Final = 0.5
 
 class Branch:
     """A sequence of recorded calls: the body itself, or one argument of `gather`. It belongs to the
-    thread or async task that creates it. Its places begin with `prefix`."""
+    thread or async task that creates it. The places (names) of its step records begin with
+    `prefix`."""
 
     def __init__(self, run: BodyRun, prefix: str = "", parent: Branch | None = None) -> None:
         self.run = run
@@ -79,7 +80,7 @@ class Branch:
         return record
 
     def ended(self, record: StepRecord) -> StepRecord:
-        """Return the record, or suspend the branch if it is still waiting."""
+        """Return the step record if its wait has ended. Otherwise suspend the branch."""
         if record.state == "waiting":
             self.run.waits.append(record.place)
             self.suspend()
@@ -87,11 +88,12 @@ class Branch:
 
     @property
     def is_live(self) -> bool:
-        """Return whether the next call is new, and may be made."""
+        """Return whether the branch has finished replaying and may make new calls."""
         return not (self.run.only_replays or self.is_suspended or self.behind())
 
     def reach(self, name: str, digest: bytes = b"") -> str:
-        """Count a recorded call, and return its place."""
+        """Count a recorded call, and return its place: the name of its step record, such as
+        `charge#2`."""
         is_foreign = caller(self.run.code.is_async) != self._owner
         if not is_foreign or self.run.closing or (self.run.report and not self.run.is_over):
             self.require_running()
@@ -108,7 +110,7 @@ class Branch:
         return place
 
     def reach_key(self, name: str, key: str) -> str:
-        """Return the place of a step that has a key."""
+        """Return the place (record name) of a step that is called with `step.using(key=...)`."""
         place = keyed_place(name, key)
         if place in self.run.matcher.reached:
             self.require_running()
@@ -135,7 +137,8 @@ class Branch:
         return self if self.run.matcher.is_behind(self.prefix) else self.parent and self.parent.behind()
 
     def require_caught_up(self, action: str) -> None:
-        """End the run with a mismatch, unless the branch may do something new."""
+        """End the run with a mismatch if this branch or an enclosing one still has step records to
+        replay. `action` describes the new call for the error message."""
         if (behind := self.behind()) is not None:
             self.run.mismatch(
                 f"the code {action}, but its next record is {self.run.matcher.expected(behind.prefix)}"
@@ -154,8 +157,9 @@ class Branch:
 
     @contextmanager
     def uninterrupted(self, place: str) -> Generator[None]:
-        """Note if a call is cancelled. The body must not continue then, because another run would
-        not be cancelled at this point. Every `await` of a recorded call belongs in this block."""
+        """Suspend the branch if the recorded call in this block is cancelled. The body must not
+        continue then, because a replay would not be cancelled at the same point. Every `await` of a
+        recorded call belongs in this block."""
         try:
             yield
         except (Exception, Suspended):
@@ -178,8 +182,9 @@ class Branch:
         return self.parent.line() if self.parent else f"task {self.run.grant.task}"
 
     def misuse(self, problem: str, line: str = "") -> NoReturn:
-        """Quarantine the job, whatever its body catches. A closing job only stops its replay here,
-        as its earlier run did, so that it can still be undone."""
+        """Quarantine the job for a mistake in its body, even if the body catches all exceptions. If
+        the job is being undone, only stop its replay here, where its earlier run stopped too, so
+        that the undos can still run."""
         self._stop_owner_soon()
         if self.run.closing:
             self.suspend()

@@ -135,13 +135,14 @@ class _NeverStopped:
     is_cancelled = is_shutting_down = False
 
     def on_time_up(self) -> None:
-        """A replayed job has no timeout."""
+        """Do nothing, because a job that is only being checked has no timeout."""
 
 
 class JobCheck(NamedTuple):
-    """`problem` says why the code cannot continue or undo a job, and is "" if it can. `ignored` has
-    the places of the records that the code no longer calls. `warnings` says what depends on calls
-    that the job has not made yet, and is empty if the deploy is safe."""
+    """The result of replaying a stored job with the current code. `problem` says why the code
+    cannot continue or undo the job, and is "" if it can. `ignored` names the step records that the
+    code no longer calls. `warnings` lists possible problems that depend on calls that the job has
+    not made yet, and is empty if the deploy is safe."""
 
     problem: str
     ignored: Sequence[str] = ()

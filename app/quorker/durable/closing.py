@@ -27,7 +27,8 @@ async def record_policy(run: BodyRun) -> None:
 
 
 async def close(run: BodyRun) -> NoReturn:
-    """Deal with the children, run the undos, and end the run."""
+    """Finish a cancelled or failed job: cancel or await its child jobs, undo its steps, and end the
+    run."""
     branch, calls = Branch(run), calls_to_undo(run)
     run.waits.clear()  # The job no longer waits for what its body waited for.
     await _end_children(branch, has_undos=bool(calls))
@@ -62,7 +63,8 @@ async def _end_children(branch: Branch, *, has_undos: bool) -> None:
 
 
 def _enqueues_to_end(run: BodyRun, *, has_undos: bool) -> list[StepRecord]:
-    """Return the records whose children are cancelled or awaited, newest first.
+    """Return the step records of the enqueue calls whose child jobs must be cancelled or awaited,
+    newest first.
 
     A failed job with nothing to undo keeps its children unless its task says "cancel". A requeue
     then resumes it, whereas a job that has written undo records must start from its last commit. A

@@ -37,7 +37,8 @@ Rank: TypeAlias = tuple[int, ...]
 
 
 class KeyOrder:
-    """Gives turns to the keyed steps of one run. `records` are those that the run began with."""
+    """Lets the steps that are called with a key return one at a time, in the order in which they
+    first ended. `records` are the step records that were stored before this run."""
 
     def __init__(self, records: Iterable[StepRecord], *, is_async: bool) -> None:
         self._is_async = is_async
@@ -54,7 +55,8 @@ class KeyOrder:
         self._turns = 0
 
     def queue(self, place: str) -> bool:
-        """Queue a step that is called, and return whether it has an outcome. Call `leave` later."""
+        """Add a step to the queue when it is called, and return whether an earlier run has recorded
+        its outcome. The caller must call `leave` later."""
         if self._ranks and (self._is_async or self._turns < THREAD_PAUSES_MAX):
             self._add(place, self._ranks.get(place) or (_NEW, next(self._arrivals)))
         return place in self._ranks
@@ -71,15 +73,15 @@ class KeyOrder:
             insort(self._waiting, rank)
 
     async def wait_turn(self, place: str) -> None:
-        """Return when a step is the first in the queue, and remove it."""
+        """Wait until this step is the first in the queue, and then remove it from the queue."""
         if (rank := self._queued.get(place)) is not None:
             while (wake_up := await self._pause(rank)) is not None:
                 await self._wait(wake_up)
             self.leave(place)
 
     async def _pause(self, rank: Rank) -> Future[None] | None:
-        """Let the other steps run. Return None if it is this step's turn, or else what to wait
-        for."""
+        """Let the other steps run. Return None if this step may continue now, or else a future to
+        wait for before trying again."""
         turns = self._turns
         if self._is_async:
             for _ in range(LOOP_TURNS if turns < LOOP_PAUSES_MAX and self._waiting[0] == rank else 1):

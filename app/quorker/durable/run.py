@@ -73,8 +73,8 @@ def _previous_start_wt(job_id: str) -> Operation[int]:
 
 class BodyCode(NamedTuple):
     """The function of a durable task, and how it runs. Values above `bytes_max` go to the folder
-    `large_values`, if there is one. `lost` has the failures of tries whose process died or whose
-    thread was given up, by place and number."""
+    `large_values`, if there is one. `lost` has the failure of each try of a step whose process died
+    or whose thread was abandoned, by record name and try number."""
 
     function: UserFunction
     is_async: bool
@@ -107,7 +107,8 @@ class StepCall(NamedTuple):
 
 
 class BodyRun:
-    """One run of a body, from its grant to its report. Without a `gateway` it can only replay.
+    """One run of a durable task's body, from when the worker receives the job until it reports the
+    outcome. Without a `gateway`, the run can only replay.
 
     Once `report` is set, all branches stop, and the worker sends that command instead of a result.
     """
@@ -122,8 +123,8 @@ class BodyRun:
         self.closing = self._granted.closing
         self.only_replays = bool(self.closing) or gateway is None
         self.report: Command | None = None
-        self.waits: list[str] = []  # the places at which branches are suspended
-        self.alarms: list[str] = []  # the places of other waits that must wake the job
+        self.waits: list[str] = []  # the names of the records that suspended branches wait for
+        self.alarms: list[str] = []  # the record names of timers that must also wake the job
         self.deadline_wt = 0
         self.interrupted = ""  # says which call the body has cancelled
         self.running_steps = 0
@@ -133,10 +134,11 @@ class BodyRun:
         self.is_over = False  # The run has ended in any way.
         self.threads: list[ThreadWork] = []
         self.can_interrupt = False  # Whether a signal can reach the thread of the body.
-        # The places at which the code passes another time or value than was recorded.
+        # The record names of calls to which the code passes another time or value than was
+        # recorded.
         self.changed: list[str] = []
-        # A replay collects the next three for `closing.py`. The two sets hold the places of enqueue
-        # calls.
+        # A replay fills the next three attributes for `closing.py`. The two sets hold the record
+        # names of enqueue calls.
         self.to_undo: list[StepCall] = []
         self.made_in_handlers: set[str] = set()  # enqueues inside an `except` or `finally` block
         self.continuations: set[str] = set()  # enqueues of jobs that wait for this job
@@ -170,7 +172,8 @@ class BodyRun:
         self._bytes = sum([record.size for record in stored])
 
     def has_continued_after(self, record: StepRecord) -> bool:
-        """Return whether an earlier run has most likely got the outcome of a stored record."""
+        """Return whether an earlier run of the body has most likely seen the outcome in this step
+        record, and so has executed the code that follows the call."""
         return record.ended_wt > 0 and (record.kind in _IMMEDIATE or record.ended_wt <= self._seen_wt)
 
     def now_wt(self) -> int:
@@ -319,7 +322,8 @@ class BodyRun:
         raise Suspended
 
     def park(self) -> Command:
-        """Let the job wait, unless the run has ended otherwise, and return the report."""
+        """Return the command that the worker sends to the store for this run. Unless the run
+        already has one, the command suspends the job until one of its waits ends."""
         waits = tuple(dict.fromkeys(self.waits and self.waits + self.alarms))[:STEP_RECORDS_MAX]
         self.report = self.report or EndRun(self.grant.job_id, self.grant.token, "park", waits)
         return self.report

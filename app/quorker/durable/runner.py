@@ -77,7 +77,8 @@ def body_function(app: object, code: BodyCode, grant: JobGrant, gateway: Gateway
 
 
 async def _run(run: BodyRun, args: Args, kwargs: Kwargs) -> object:
-    """Return the result of the body or raise its error, unless the run gets a `report`."""
+    """Return the result of the body, or raise its error. If the run ends with a command for the
+    store instead (`run.report`), as when the job must wait, return None."""
     try:
         await run.load()
         if not run.closing:
@@ -112,7 +113,8 @@ async def _replay_again(run: BodyRun, result: object, args: Args, kwargs: Kwargs
 
 
 async def replay(run: BodyRun, args: Args, kwargs: Kwargs) -> Ending:
-    """Run the body once. Raises `Suspended` if the run has got its report, as after a mismatch."""
+    """Run the body once. Raises `Suspended` if the run ends early with a command for the store
+    (`run.report`), as when the code does not match the step records."""
     body = Body(Branch(run))
     follow_threads()
     run.can_interrupt = not run.code.is_async and allow_interrupts()

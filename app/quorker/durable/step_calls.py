@@ -73,7 +73,8 @@ async def _result(branch: Branch, call: StepCall, order: KeyOrder | None = None)
 
 
 async def _result_in_turn(branch: Branch, call: StepCall) -> object:
-    """Like `_result`, for a step that may run beside others in tasks or threads."""
+    """Like `_result`, for a step with a key, which may run concurrently with other steps. Such
+    steps return in the order that `KeyOrder` gives them."""
     order, place = branch.run.key_order, call.place
     try:
         if not order.queue(place):

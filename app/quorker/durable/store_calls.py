@@ -122,7 +122,8 @@ class RecordingGateway:
             run.continuations.add(place)
 
     def _describe(self, command: Command) -> tuple[str, object]:
-        """Return the name of the call, and what a replay compares. Options of jobs may change."""
+        """Return the name under which a command is recorded, and the data that a replay compares.
+        The data leaves out the options of jobs, so that new code may change them."""
         match command:
             case EnqueueUnique(jobs=jobs):
                 return enqueue_name(jobs), [*map(self._call_of, jobs)]

@@ -84,7 +84,9 @@ class ImportGraph:
         waiting = [(name, LibraryUse(need, own_module)) for name, need in self._own_imports(inner)]
         seen: dict[str, Need] = {}
         packages: dict[str, LibraryUse] = {}
-        for name, use in waiting:  # The list grows, so the nearest importer is found first.
+        # New modules are appended during the loop, so the search is breadth-first and finds the
+        # nearest importer first.
+        for name, use in waiting:
             if seen.get(name, 0) >= use.need:
                 continue
             seen[name], package = use.need, _package_of(name)
@@ -217,7 +219,8 @@ def _read_imports(path: str | None, package: str) -> list[_Import] | None:
 
 
 def _imports_in(nodes: Iterable[ast.AST], package: str, place: _Import) -> Iterator[_Import]:
-    """Yield the imports of these statements, with the flags of `place`."""
+    """Yield the imports in these statements. `place` says whether the statements are optional, and
+    whether they are inside a function."""
     for node in nodes:
         if isinstance(node, ast.Import | ast.ImportFrom):
             yield from [place._replace(module=name) for name in _modules_of(node, package)]

@@ -56,8 +56,8 @@ else:
 
 
 def import_the_rest() -> None:
-    """Import the modules that were left out. Call this before threads start, and before the modules
-    of an app can hide those of Python.
+    """Import the slow modules that `import quorker` postpones. Call this before threads start, and
+    before an app's modules can shadow modules of the standard library.
 
     Raises `ConfigurationError` if eventlet has removed what trio needs.
     """

@@ -55,7 +55,8 @@ def _may_need_asyncio(call: _NamedCall) -> bool:
 
 
 def _reached_calls(function: object, depth: int, seen: set[CodeType]) -> Iterator[_NamedCall]:
-    """Yield the calls of a function. Calls of readable code are replaced by that code's calls."""
+    """Yield the calls that a function makes. If it calls a function whose source can be analyzed,
+    yield that function's calls instead, up to `depth` levels deep."""
     if type(function) is not FunctionType or function.__code__ in seen:
         return
     seen.add(function.__code__)

@@ -90,9 +90,10 @@ def _to_one_of(data: Decoded, wanted: Annotation, where: str, choices: Sequence[
 
 
 def _misfit(data: Decoded, part: Annotation) -> tuple[int, bool, int, int]:
-    """Rank a member of a union. Marks decide first. Then data stays unchanged if the union has its
-    type, as for `UUID | str`. Then the class wins that drops the fewest keys, and then the one that
-    needs the fewest defaults."""
+    """Return a sort key for how badly the data fits one type of a union. The lowest key wins. The
+    best type matches the class names stored with the data (`Mark`). Among equals, prefer a type
+    that needs no conversion, such as `str` in `UUID | str`, then the class that drops the fewest
+    keys, and then the class that needs the fewest defaults."""
     classes = [leaf for leaf in leaves(part) if is_object(leaf)]
     unknown_marks = sum(named_class(mark, classes) is None for mark in marks_in(data))
     if data.__class__ is not dict or split(part)[0] not in classes or not is_record(split(part)[0]):
@@ -104,8 +105,8 @@ def _misfit(data: Decoded, part: Annotation) -> tuple[int, bool, int, int]:
 
 
 def rivals(data: Decoded, wanted: Annotation) -> list[Annotation]:
-    """Return the classes of a union that fit unmarked data equally well, and better than all other
-    members."""
+    """Return the classes of a union that tie as the best fit for data that does not name its
+    class."""
     fitting = [each for each in members(wanted) if is_convertible(data, each)]
     best = min([_misfit(data, each) for each in fitting], default=None)
     return [each for each in fitting if _misfit(data, each) == best and object_classes(each)]

@@ -22,8 +22,9 @@ from quorker_core.errors import ConfigurationError, InvalidInput, abridged
 
 logger = logging.getLogger("quorker.tasks")
 T = TypeVar("T")
-LARGE_BYTES_MAX: Final = 32 << 20  # A result must fit into one frame from a worker process.
-READ_BY: Final = ".read-by-"  # A marker is named FILE.read-by-JOB_ID.
+LARGE_BYTES_MAX: Final = 32 << 20  # A result must fit into one message from a worker process.
+# An empty marker file named FILE.read-by-JOB_ID records that a durable job has read FILE.
+READ_BY: Final = ".read-by-"
 _LASTING: Final = (FileNotFoundError, FileExistsError, IsADirectoryError, NotADirectoryError, PermissionError)
 _urls: list[str] = []  # the folders of all Apps in this process
 
@@ -107,7 +108,8 @@ def check_reachable(url: str) -> None:
 
 
 def _in_its_folder(reference: Reference, read: Callable[[str], T]) -> T:
-    """Try each folder. File names are random, so only the right folder has the file."""
+    """Call `read` with each registered folder until one has the file, and return its result. File
+    names are random, so only the right folder has the file."""
     problem, outage = "this process has no App(large_values=...)", None
     for url in _urls:
         try:

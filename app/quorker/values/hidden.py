@@ -36,8 +36,8 @@ SHOWN: Final = _Shown("<hidden>")
 
 
 def header_words(names: Sequence[str], signature: inspect.Signature) -> tuple[str, ...]:
-    """Return the words of the header for these parameters. Raises `InvalidInput` for a name that
-    the task cannot take."""
+    """Return the words of the job header that lists hidden arguments, for the parameters `names`.
+    Raises `InvalidInput` for a name that the task cannot take."""
     parameters = signature.parameters
     takes_any = any(each.kind is each.VAR_KEYWORD for each in parameters.values())
     for name in names:
@@ -49,7 +49,8 @@ def header_words(names: Sequence[str], signature: inspect.Signature) -> tuple[st
 
 
 def words_for(name: str, signature: inspect.Signature) -> tuple[str, ...]:
-    """Return the words that hide one parameter, however its values are passed."""
+    """Return the header words that hide one parameter, whether it is passed by position or by
+    keyword."""
     parameter, by_position = signature.parameters.get(name), positional(signature)
     if parameter is None or parameter.kind is parameter.KEYWORD_ONLY:
         return (name,)

@@ -71,7 +71,8 @@ def members(wanted: Annotation) -> list[Annotation]:
 
 
 def object_classes(wanted: Annotation) -> dict[type, Annotation]:
-    """Return the annotation of each member that is an object, by its class. Sets do not count."""
+    """Return the types of a union that need conversion, such as dataclasses, as a dict from class
+    to annotation. Sets are left out."""
     kinds = [(split(each)[0], each) for each in members(wanted)]
     return {kind: each for kind, each in kinds if is_object(kind) and kind not in (set, frozenset)}
 

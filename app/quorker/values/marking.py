@@ -1,4 +1,5 @@
-"""Marks the objects that would not arrive as they were sent.
+"""Adds a `Mark`, which names an object's class, to the data of objects that the receiver would
+otherwise rebuild wrongly.
 
 The sender converts its data back, as the receiver will, and compares the outcome with the original.
 Usually they agree, and the data is stored as it is. An object gets a `Mark` if it would arrive as
@@ -24,8 +25,8 @@ _FAILED: Final = object()
 
 
 def marked_data(value: UserValue, wanted: Annotation, where: str) -> Decoded:
-    """Return the primitive data of a value that has this annotation, with the marks that it needs.
-    Raises `BadPayload`."""
+    """Return the primitive data of a value that has this annotation. Objects that the receiver
+    would rebuild wrongly get a `Mark` with their class. Raises `BadPayload`."""
     data = to_data(value, wanted, where)
     if _is_same(value, _arrival(data, wanted), data):
         return data
@@ -33,12 +34,14 @@ def marked_data(value: UserValue, wanted: Annotation, where: str) -> Decoded:
 
 
 def marked_for_any_type(value: UserValue, data: Decoded, where: str) -> Decoded:
-    """Return the data with a mark on each record, because only the receiver has an annotation."""
+    """Return the data with a `Mark` (the class name) on each object that has fields. This is for a
+    sender that does not know to which type the receiver will convert the data."""
     return _marked(value, data, Any, where, is_forced=True)
 
 
 def _marked(value: UserValue, data: Decoded, wanted: Annotation, where: str, *, is_forced: bool) -> Decoded:
-    """Return the data with marks. `is_forced` adds them even where `wanted` does not need them."""
+    """Return the data with a `Mark` (the class name) on each object that needs one. With
+    `is_forced`, objects are marked even where the annotation `wanted` is unambiguous."""
     kind = value.__class__
     if kind in _PLAIN:
         return data
@@ -160,7 +163,7 @@ def _attributes(record: object) -> dict[str, object]:
 
 
 def _arrival(data: Decoded, wanted: Annotation) -> UserValue:
-    """Return what the receiver makes of the data, or `_FAILED`."""
+    """Convert the data as its receiver will, and return the value, or `_FAILED` after an error."""
     with suppress(Exception):  # Validators may raise anything, which the receiver then reports.
         return to_type(as_decoded(data), wanted, "the value")
     return _FAILED

@@ -21,7 +21,8 @@ LABEL_BYTES: Final = _LABEL.encode()
 
 
 class Mark(NamedTuple):
-    """Says how to get the object that was sent."""
+    """Extra information that is stored with an object's data, so that the receiver can rebuild the
+    same object."""
 
     classes: Sequence[str]
     """The `module:qualname` of its class, and then of its base classes."""
@@ -30,7 +31,8 @@ class Mark(NamedTuple):
 
 
 class Marked(dict[Decoded, Decoded]):
-    """A decoded map that had a mark. `data` is what was marked."""
+    """A decoded msgpack map that contained a `Mark`. `data` is the object's data without the
+    mark."""
 
     mark: Mark
     data: Decoded
@@ -47,13 +49,14 @@ class _SecondKey(str):
 
 
 def with_mark(data: Decoded, mark: Mark) -> dict[Decoded, Decoded]:
-    """Return what to encode for this data with a mark."""
+    """Return a dict for msgpack to encode, which holds the data and its `Mark`."""
     entries: dict[Decoded, Decoded] = data if has_room_for_mark(data) else {_WRAPPED: data}
     return {_SecondKey(next(iter(entries))): [_LABEL, *mark], **entries}
 
 
 def has_room_for_mark(data: Decoded) -> bool:
-    """Return whether the data can be marked without a wrapper."""
+    """Return whether a `Mark` can be added to the data directly. Other data must be wrapped in a
+    dict first."""
     return data.__class__ is dict and type(next(iter(data), None)) is str
 
 
@@ -81,7 +84,7 @@ def marks_in(data: Decoded) -> Iterator[Mark]:
 
 
 def with_marks_again(data: Decoded) -> Decoded:
-    """Return what to encode, so that decoded data keeps its marks."""
+    """Prepare decoded data for being encoded again, by putting each `Mark` back into its map."""
     if data.__class__ is Marked:
         return with_mark(data.data, Mark(data.mark.classes, with_marks_again(data.mark.fields)))
     if data.__class__ is dict:
@@ -94,7 +97,8 @@ def class_name(kind: type) -> str:
 
 
 def named_class(mark: Mark, known: Sequence[type]) -> type | None:
-    """Return the most specific class of the mark among the known ones and their subclasses.
+    """Return the most specific class that the mark names and that is in `known` or is a subclass of
+    a class in `known`. Return None if there is none.
 
     Nothing is imported, so data cannot choose code. The module only decides between classes of the
     same name, because classes move, and a script has another name in a worker process.

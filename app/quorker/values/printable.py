@@ -42,5 +42,6 @@ def without_surrogates(text: str) -> str:
 
 
 def with_joiners(text: str) -> str:
-    """Restore the joiners within words and emoji that `repr` has escaped in this text."""
+    """Restore the zero-width joiner characters within words and emoji that `repr` has escaped in
+    this text."""
     return _ESCAPED_JOINER.sub(lambda found: chr(int(found[1], 16)), text)

@@ -12,8 +12,8 @@ Every job takes the same path:
 3. The runner makes an attempt (`attempts.py`). The executor (`executor.py`) calls the task on the
    trio loop, on an asyncio loop (`loops.py`), in a thread, or in a worker process (`pool.py`).
    Filters may change the outcome.
-4. The runner reports the outcome (`reports.py`). The connection sends all successes of one turn of
-   the loop as one command.
+4. The runner reports the outcome (`reports.py`). The connection sends all successes of one
+   iteration of the event loop as one command.
 
 The store frees a slot only when the report is committed, which takes longer than a short job. A
 busy worker therefore prefetches short jobs, and starts the next one without waiting for the commit.

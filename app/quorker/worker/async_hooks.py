@@ -45,7 +45,7 @@ class _HookCall:
         self._error: BaseException | None = None
 
     async def run(self) -> None:
-        """Call the hook. This runs in the task of the hooks."""
+        """Call the hook. This runs in the async task that all hooks on this event loop share."""
         adopt_variables(self._of_caller)
         self._before = copy_context()
         try:
@@ -77,7 +77,8 @@ class _Turn(Future["tuple[_HookCall, _Turn] | None"]):
 
 
 class HookTasks:
-    """Passes hooks to their tasks, which start with their first hook."""
+    """Runs async hooks in one shared task for each event loop. Each task starts when its first hook
+    is called."""
 
     def __init__(self, nursery: trio.Nursery, asyncio_loop: AsyncioLoop) -> None:
         self._nursery = nursery

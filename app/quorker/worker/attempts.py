@@ -105,7 +105,9 @@ class Attempts:
         except RunEnded as suspended:
             ended = Done(b"", suspended.report)
         except BaseException as error:  # noqa: BLE001  # `_failure` raises those errors again that must end the worker
-            job.scope = None  # From here on, stopping this job must not cancel the runner's next one.
+            # Clear the cancel scope, so that stopping this job cannot cancel the next job, which
+            # may reuse the scope.
+            job.scope = None
             if filtered is not None and part_for_worker(error) is not None:
                 await filtered.follow_at_shutdown("the worker is shutting down")
             ended = self._failure(job, error)
@@ -137,7 +139,8 @@ class Attempts:
         return GiveBack(_postpone_ms(grant))
 
     async def decide(self, job: GrantedJob, chain: FilterChain, ended: Ended) -> Outcome:
-        """Return what the store should do with the job, as its filters elect."""
+        """Return what the store should do with the job, after the `electing` hooks of its filters
+        have had the chance to change that."""
         if type(ended) is Done and chain.elects_failures_only:
             return Succeed(ended.result)
         if isinstance(ended, GiveBack):
@@ -269,11 +272,11 @@ def _is_closing(grant: JobGrant) -> bool:
 
 
 def part_for_worker(error: BaseException) -> BaseException | None:
-    """Return the part of an exception that ends the worker, None if the task raised all of it. Call
-    it outside of the cancel scope of the job.
+    """Return the part of an exception or exception group that must end the worker, or None if it is
+    only an error of the task. Call this outside of the job's cancel scope.
 
-    Tasks may raise anything. If that ended the worker, the job would be returned without a failure,
-    and end one member after the other.
+    Tasks may raise anything. If a task's exception ended the worker, the job would return to its
+    queue without a failure, and then crash one member after the other.
     """
     if isinstance(error, BaseExceptionGroup):
         group = cast("BaseExceptionGroup[BaseException]", error)

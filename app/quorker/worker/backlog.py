@@ -82,7 +82,7 @@ class Backlog:
         self.busy = 0
         self.held: deque[GrantedJob] = deque()
         self._ready: deque[GrantedJob] = deque()
-        self._share = 0  # held jobs for each slot, counted when the latest jobs arrived
+        self._share = 0  # The number of prefetched jobs per slot, computed when the latest jobs arrived.
 
     def add(self, jobs: Iterable[GrantedJob]) -> None:
         for job in jobs:
@@ -111,8 +111,8 @@ class Backlog:
         return None
 
     def take_similar(self, grant: JobGrant, count_max: int) -> list[GrantedJob]:
-        """Take the next held jobs while they have the task and the timeout of this grant. The other
-        slots keep their share of the held jobs."""
+        """Take the next prefetched jobs as long as they have the same task and timeout as `grant`.
+        Take at most one slot's share, so that jobs remain for the other slots."""
         held, taken = self.held, list[GrantedJob]()
         if not self.slots or this_machine().job_clock.monotonic() >= self.release_at:
             return taken
@@ -140,7 +140,7 @@ class PrefetchRun:
         self._on_put_back = on_put_back
 
     def extend(self, first: JobGrant, count_max: int) -> list[JobGrant]:
-        """Add held jobs that can follow the job `first`, and return their grants."""
+        """Add prefetched jobs that can follow the job `first`, and return their grants."""
         self.following += self._backlog.take_similar(first, count_max)
         return [job.grant for job in self.following]
 
@@ -170,7 +170,8 @@ class RecentJobs:
         self._latest_end = ended
         if ended - began < SHORT_SECONDS:
             self._short_ends.append(self._worked)
-            self._streaks[task] = self._streaks.pop(task, 0) + 1  # The latest task comes last.
+            # Insert the key again, so that the task that ran most recently comes last in the dict.
+            self._streaks[task] = self._streaks.pop(task, 0) + 1
         else:
             self._streaks.pop(task, None)
 

@@ -122,7 +122,7 @@ class WorkerPipe:
         return not self._is_closed and self._write_fd != _LEFT
 
     def receive(self) -> Frame | None:
-        """Return the next frame, or None if the worker closed the pipe."""
+        """Return the next message from the worker, or None if the worker closed the pipe."""
         return self._arrived.get()
 
     def request(self, request: Sequence[object]) -> object:
@@ -276,14 +276,16 @@ class PipeJobLog:
                 self._pipe.send("notes", *notes)
 
     def close(self) -> None:
-        """Send the last notes, before the outcome of the task."""
+        """Send the remaining progress and log lines. Call this before sending the task's
+        outcome."""
         self._send()
         with self._sending:
             self._is_open = False
 
 
 class WorkerProcess:
-    """Carries out the orders of the worker. `load` and `run` return the frame with the outcome."""
+    """Carries out the worker's requests inside a worker process. `load` and `run` return the
+    message that reports the outcome."""
 
     def __init__(self, pipe: WorkerPipe) -> None:
         self.is_importing = False
@@ -461,8 +463,9 @@ def _serve_run(
     following: Sequence[Sequence[Decoded]],
     start_by: float,
 ) -> None:
-    """Run the jobs of one order. The clock is read only after the previous outcome was written,
-    which the worker relies on when it takes back the remaining jobs (see `pool.py`)."""
+    """Run the jobs that the worker has sent in one message, and skip those that cannot start by
+    `start_by`. The clock is read only after the previous outcome was written. The worker relies on
+    that when it takes back the remaining jobs (see `pool.py`)."""
     process.reset.note_state()
     for number, grant in enumerate([call.grant, *following]):
         pipe.is_busy = not number or now() <= start_by

@@ -72,7 +72,8 @@ class ChildCall(NamedTuple):
     large_values: str = ""  # the folder of the App
     step_bytes_max: int = 0  # limits the result of a step, and is 0 unless the task is durable
     durable: Sequence[Decoded] = ()  # the fields of `DurableOptions`
-    lost: Sequence[Decoded] = ()  # the place, number and failure of each try that has lost its process
+    # The record name, try number and failure of each try of a step whose process was lost.
+    lost: Sequence[Decoded] = ()
 
 
 def pack_frame(kind: str, *fields: object) -> bytes:

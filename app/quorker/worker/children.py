@@ -198,7 +198,9 @@ class Child:
                     case ["skipped", self._order.start_by]:
                         return NoOutcome.SKIPPED
                     case ["skipped", _]:
-                        pass  # The worker has already taken back the jobs of that earlier run.
+                        # This message is about jobs that were sent earlier, and that the worker has
+                        # already taken back.
+                        pass
                     case _:
                         return NoOutcome.DIED
         except ProtocolError:
@@ -217,7 +219,8 @@ class Child:
         self._answering.discard(scope)
 
     async def _send(self, frame: bytes) -> None:
-        """Write a frame. If it fits into the pipe, that takes no turn of the event loop."""
+        """Write a message to the worker process. If it fits into the pipe, this does not yield to
+        the event loop."""
         if self._sending.locked():
             await self._sending.acquire()
         else:
@@ -235,7 +238,8 @@ class Child:
             scope.cancel()
 
     async def _receive(self) -> Frame | NoOutcome:
-        """Return the next frame, or why none will come. `pool.py` explains the rules of runs."""
+        """Return the next message from the worker process, or why none will come. `pool.py`
+        explains the rules for several jobs that were sent together."""
         order = self._order
         while not self._frames:
             if self._is_disconnected:

@@ -169,7 +169,8 @@ def _other_members() -> Operation[list[int]]:
 
 
 def _ask(member: int | None, name: str, args: dict[str, object]) -> QueryRequest:
-    """Return a request for another member's answer, or with None for that of our own member."""
+    """Return a request that runs a query on the given member. If `member` is None, the query is a
+    linearizable read on the connected member."""
     if member is None:
         return QueryRequest(name, args, "linearizable")
     return QueryRequest(AT_MEMBER_QUERY, {"member": member, "name": name, "args": args})

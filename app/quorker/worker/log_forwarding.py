@@ -40,8 +40,8 @@ def describe_loggers() -> list[LoggerSetup]:
 
 
 def follow_loggers(loggers: Sequence[Sequence[Decoded]], send: Callable[[str, str], bool]) -> None:
-    """In a worker process, give the loggers the settings that the worker's loggers have and they
-    lack.
+    """In a worker process, apply the worker's logging setup to loggers that are not configured
+    here.
 
     `send` takes the name of a logger and a record, and returns whether the worker is listening.
     """

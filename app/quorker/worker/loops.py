@@ -121,8 +121,8 @@ class _AsyncioCall:
 class _Crossing:
     """Passes calls from trio to an asyncio loop and back.
 
-    Waking the other thread costs more than a short job. So each side collects the calls of one turn
-    of its loop in a list that only it uses, and wakes the other side once.
+    Waking the other thread costs more than a short job. So each side collects the calls of one
+    iteration of its event loop in a list that only it uses, and wakes the other side once.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:

@@ -195,7 +195,8 @@ class ChildPool:
     async def _outcome(
         self, child: Child, call: ChildCall, answer_request: AnswerRequest, on_notes: OnNotes
     ) -> Done | Failure | None:
-        """Return the outcome of the current job, or None if its run ended before it started."""
+        """Return the outcome of the current job, or None if the worker process skipped it because
+        its time to start had passed."""
         outcome = await child.next_outcome(answer_request, on_notes)
         if not isinstance(outcome, NoOutcome):
             return outcome
@@ -208,7 +209,8 @@ class ChildPool:
         return timed_out(JobGrant(*call.grant).task, call.timeout)
 
     def _after_job(self, child: Child, outcome: Done | Failure | None, run: PrefetchRun | None) -> None:
-        """Keep the process for the rest of its run, return it to the pool, or replace it."""
+        """Decide what happens to a process after a job: keep it for the further jobs that it has
+        already received, return it to the pool, or replace it."""
         child.jobs += outcome is not None
         if run is not None and run.following:
             if outcome is not None and not child.is_spent:

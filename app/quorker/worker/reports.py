@@ -64,7 +64,8 @@ entry costs the members as much as dozens of jobs."""
 
 
 class Reports:
-    """Sends the reports of one worker. Successes share a command."""
+    """Sends the outcomes of one worker's jobs to the store. Several successes are combined into one
+    command."""
 
     def __init__(
         self,

@@ -31,7 +31,7 @@ Lost: TypeAlias = Mapping[tuple[str, int], Failure]
 
 
 class StepNote(NamedTuple):
-    """Says that a try has begun or has ended. `failure` is None unless it has failed."""
+    """Says that a try of a step has begun or has ended. `failure` is None unless it has failed."""
 
     step: StepTry
     has_ended: bool = False
@@ -61,7 +61,8 @@ class _Running(NamedTuple):
 
 
 class StepWatch:
-    """Follows the steps of a body in one process or thread. `scope` ends when one is overdue."""
+    """Follows the steps of a body in one process or thread. `scope` is cancelled when a step
+    exceeds its timeout."""
 
     def __init__(self) -> None:
         self.scope = trio.CancelScope()
@@ -79,7 +80,8 @@ class StepWatch:
                 running.context.run(running.observers.enter_context, observe(note.step))
 
     def note_of_thread(self, note: StepNote) -> None:
-        """Take a note in the thread of a body. Raises `Abandoned` if another has replaced it."""
+        """Handle the start or end of a step, in the thread of the body. Raises `Abandoned` if the
+        job has continued in another thread."""
         if self._is_abandoned:
             raise Abandoned
         if note.step.timeout is not None:
@@ -124,7 +126,8 @@ class StepWatch:
 
 
 async def run_watched(start: Callable[[StepWatch, Lost], Awaitable[T]], job: StopState) -> T:
-    """Run a sync body with `start`, and again whenever a step was lost. Return its outcome."""
+    """Run a sync body with `start`, and return its outcome. Run it again whenever a step has
+    crashed its process or is stuck past its timeout."""
     lost: Lost = {}
     while True:
         watch, outcome, death = StepWatch(), None, None

@@ -16,7 +16,8 @@ import trio
 from quorker.worker import watchdog_process
 from quorker.worker.watchdog_process import IDLE, LEASE, ORDER, VERDICT, now
 
-WORKER_FIRST_SECONDS: Final = 0.1  # The watchdog waits this much longer, so that the worker can act first.
+# The watchdog waits this long after a job's timeout, so that the worker can kill the process first.
+WORKER_FIRST_SECONDS: Final = 0.1
 RENEW_SECONDS: Final = 1.0
 RENEW_SECONDS_MIN: Final = 0.02
 SAME_SECONDS: Final = 0.002  # Smaller changes of a lease's end are only rounding.
@@ -112,7 +113,9 @@ class Watchdog:
             await trio.sleep(min(RENEW_SECONDS, max(RENEW_SECONDS_MIN, left / 4)))
 
     def _send_lease(self) -> None:
-        end = now() + self._lease_seconds()  # The clock is read first, so the end can only be too early.
+        # Read the clock first, so that a delay between the two calls can only make the end of the
+        # lease earlier, which is safe.
+        end = now() + self._lease_seconds()
         if abs(end - self._lease_sent) > SAME_SECONDS:
             self._lease_sent = end
             self._send(LEASE, end)

@@ -65,7 +65,7 @@ TURN_SECONDS: Final = 0.002
 async def open_worker(
     gateway: WorkerGateway, app: AppHost, settings: WorkerSettings
 ) -> AsyncGenerator[Worker]:
-    """Run jobs while the body runs, with worker processes and an asyncio loop."""
+    """Provide a `Worker` with its worker processes and its asyncio loop while the block runs."""
     answer = RequestRouter(app, gateway).answer
     pooling = open_child_pool(
         settings.slots + LENT_MAX,
@@ -185,7 +185,8 @@ class Worker:
         return [job.grant for job in jobs if job.began is not None or not job.grant.is_prefetched]
 
     def start(self, handle: WorkerHandle, nursery: trio.Nursery) -> None:
-        """Run the jobs that arrive at the handle, in tasks of this nursery."""
+        """Start running the jobs that the store grants through `handle`, in tasks of this
+        nursery."""
         self._handle, self._nursery = handle, nursery
         self._reports = Reports(
             self._gateway, handle, nursery, self._job_logs, self._recent, self._has_more_work
@@ -351,7 +352,8 @@ class Worker:
         self._wake_runners(self._backlog.startable)
 
     def _wake_runners(self, count: int) -> None:
-        """Make sure that this many runners are about to look for a job."""
+        """Wake or start runners (the trio tasks that run jobs) until `count` of them are about to
+        look for a job."""
         if (missing := count - self._waking_runners) > 0:
             self._waking_runners = count
             for _ in range(missing - len(self._idle_runners.unpark(count=missing))):

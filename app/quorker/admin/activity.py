@@ -143,8 +143,8 @@ class Activity:
         for state, known in self._counts.items():
             recent = _Count()
             used = await self._extend(recent, state, known.newest, QUERIES_MAX)
-            # Add the earlier count only if `recent` reaches back to it, because a count must have
-            # no gap.
+            # Add the earlier count, `known`, only if `recent` has counted all jobs that finished
+            # since then. Otherwise the sum would miss the jobs in between.
             if recent.below is None:
                 recent.below, recent.reached_wt = known.below, known.reached_wt
                 for at in [at for at in known.jobs if at >= self._starts.start]:

@@ -86,9 +86,9 @@ def found_states(rows: Sequence[JobSummaryRow]) -> dict[str, States]:
 def _next_matches(
     search: JobSearch, count: int, after: str, is_over: Callable[[], bool] = lambda: False
 ) -> Operation[tuple[dict[str, States], dict[str, str], str]]:
-    """Return the states and the ordered keys of a page of jobs, and the next cursor. If the page
-    has an ordered job, all remaining matches are added, because older jobs of the same key may be
-    among them."""
+    """Return three values for a page of matching jobs: the state of each job, the key of each
+    ordered job, and the cursor of the next page. If the page has an ordered job, all remaining
+    matches are added, because older jobs of the same key may be on later pages."""
     rows, after = yield from search_page(search, count, after, is_over=is_over)
     expected, keys = found_states(rows), keys_of(rows)
     while keys and after:
@@ -239,8 +239,8 @@ def find_keys(ids: Iterable[str]) -> Operation[dict[str, str]]:
 
 
 def rounds(verb: JobVerb, ids: Sequence[str], keys: Mapping[str, str]) -> list[list[str]]:
-    """Split ids into rounds that must follow each other. The jobs of one round can be changed in
-    any order."""
+    """Split job ids into groups (rounds) that must be changed one after the other, so that jobs
+    with the same ordered key keep their order. Within a round, the order does not matter."""
     lines: defaultdict[str, list[str]] = defaultdict(list)
     for job_id in sorted(keys.keys() & ids):
         lines[keys[job_id]].append(job_id)

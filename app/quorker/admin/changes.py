@@ -54,7 +54,8 @@ class ChangeResult:
     why: str = ""
     error: QuorkerError | None = None
     more: Mapping[str, object] = field(default_factory=dict[str, object])
-    also_changed: tuple[str, ...] = ()  # These continuations were restored with the job.
+    # The ids of the dependent jobs (continuations) that were restored with this job.
+    also_changed: tuple[str, ...] = ()
 
     def document(self) -> Mapping[str, object]:
         return {"id": self.id, "ending": self.ending, "why": self.why, **self.more}
@@ -231,7 +232,9 @@ def set_store_limits(actor: str, limits: Mapping[str, int]) -> Operation[None]:
     if given := ", ".join(f"{name}={limits[name]}" for name in names if name in limits):
         values = [limits.get(name) for name in names]
         while len(values) > names.index("untaken_ms") and values[-1] is None:
-            values.pop()  # A cluster at an older level refuses the limits that it does not know.
+            # Leave out newer limits that are not being set, because a cluster at an older level
+            # would refuse the command.
+            values.pop()
         yield from submit_audited(actor, SetLimits(tuple(values)), f"Set store limits: {given}")
     if (least_ms := limits.get(LEAST_RETENTION)) is not None:
         command = SetRangeInHash(SETTINGS_KEY, ((LEAST_RETENTION, str(least_ms)),))

@@ -134,8 +134,8 @@ class Version:
                 submit_release(self._connection, self._lock(self._entry), self._ticket)
 
     async def is_waiting(self) -> bool:
-        """Return whether another process of this version holds the lock. If the request for the
-        lock has ended with a session, it is made again."""
+        """Return whether another process of this version holds the lock. If this process's request
+        for the lock was lost because its session ended, request the lock again."""
         state = await self._lock_state()
         if state == "lost":
             self._ticket = 0
@@ -161,7 +161,8 @@ class Version:
         return {each for each in self._ids if _fingerprint(each) in theirs}
 
     async def _entries(self) -> dict[str, float]:
-        """Return the entries of the set with their positions, oldest first."""
+        """Return the versions that the cluster has recorded, oldest first, each with its position
+        in the sorted set."""
         return dict(await self._query("set_scores", key=self._key, first=0, last=10 * VERSIONS_KEPT))
 
     async def _forget(self, entries: list[str]) -> None:
@@ -246,7 +247,8 @@ class Declarer:
                 nursery.start_soon(_until_answered, store)
 
     async def _store(self, recurring_id: str, revision: int) -> None:
-        """Store one recurring job, whose `revision` was read before; 0 if none was read."""
+        """Store one recurring job. `revision` is the revision that was last read from the cluster,
+        or 0 if none was read."""
         operation = store_recurring(self._app.declared[recurring_id].command)
         try:
             has_changed = await run_operation(operation, ConnectionHost(self._connection))

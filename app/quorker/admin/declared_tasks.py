@@ -178,8 +178,8 @@ def _from_json(value: Json) -> Json:
 
 
 def _keys(options: JobSettings) -> dict[str, ArgumentKey]:
-    """Return the key template or key function of each option that has one, by option. The
-    concurrency limit, the rate limit and the order share their key. A debounce needs the unique
+    """Map the name of each task option that has a key to its key template or key function. The
+    options `concurrency`, `rate` and `ordered` share one key, and debouncing uses the unique
     key."""
     limits = {"concurrency": options.concurrency, "rate": options.rate, "ordered": options.ordered}
     shared = next((each.key for each in limits.values() if each and each.key), None)

@@ -1,7 +1,7 @@
 """Turns the JSON that a user has edited back into the arguments of a job.
 
-The user edits a picture of the arguments, and the picture is not always complete. A hidden argument
-is shown as `<hidden>`. Bytes, infinite floats and dictionary keys that are not strings have no JSON
+The user edits the arguments as JSON, which cannot show every value exactly. A hidden argument is
+shown as `<hidden>`. Bytes, infinite floats and dictionary keys that are not strings have no JSON
 form, so they are shown as something similar. Storing such a stand-in would silently corrupt the
 argument.
 
@@ -175,5 +175,6 @@ def edit_job(
     except Rejected as refused:
         if refused.reason not in REFUSALS:
             raise
-        is_old_level = refused.detail in (FAILED, QUARANTINED)  # Level 4 can edit only waiting jobs.
+        # A cluster at level 4 can edit only waiting jobs.
+        is_old_level = refused.detail in (FAILED, QUARANTINED)
         raise not_editable(job_id, LEVEL_HINT if is_old_level else REFUSALS[refused.reason]) from None

@@ -89,7 +89,8 @@ def missing_options(request: JobRequest, task: DeclaredTask) -> dict[str, str]:
 
 
 def _untyped() -> None:
-    """Stands for the function of a task whose annotations are unknown."""
+    """Do nothing. This placeholder replaces a task's function when the function's type annotations
+    are unknown."""
 
 
 def _also_hiding(job: NewJob, hide: Sequence[str], signature: inspect.Signature) -> NewJob:

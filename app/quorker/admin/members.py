@@ -80,8 +80,8 @@ def member_rows(found: Status) -> list[MemberRow]:
 
 
 async def leaders_view(client: OpensClients, found: Status) -> Status:
-    """Return the status of the leader that `found` names, or `found` itself if the leader does not
-    answer."""
+    """Ask the leader for its status. `found` is the status of any member, which says who the leader
+    is. Return `found` if the leader does not answer."""
     address = dict(found.addresses).get(found.leader)
     if address and found.leader != found.node_id:
         with trio.move_on_after(ANSWER_SECONDS), suppress(QuorkerError):
@@ -194,9 +194,9 @@ def leaders_status(reports: Mapping[int, MemberReport], own: Status) -> Status:
 
 
 class ReportedWorkerRow(WorkerRow):
-    """A worker with what its member knows about it. `member` is set if the worker is itself a
-    member. The other fields are None for version 0.1.0, and shortly after a worker has connected to
-    another member."""
+    """Describes a worker, with the details reported by the member that it is connected to. `member`
+    is set if the worker is itself a member. The other fields are None for version 0.1.0, and
+    shortly after a worker has connected to another member."""
 
     member: int | None
     version: str | None

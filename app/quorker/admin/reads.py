@@ -256,7 +256,8 @@ def workers(
 
 
 def _announced_workers() -> Operation[list[AnnouncementRow]]:
-    """Return the workers of the storage API. Members before 0.3.0 cannot page this list."""
+    """Return the workers that have announced themselves through the low-level storage API. Members
+    before 0.3.0 cannot page this list."""
     try:
         return (yield from all_rows(AnnouncementRow.of, "servers"))
     except (InvalidInput, Rejected):
@@ -347,7 +348,7 @@ def jobs_of_batch(
 
 
 def batch_graph(batch_id: str, count: int) -> Operation[list[BatchJobRow]]:
-    """Return the first jobs of a batch, their continuations and the callbacks."""
+    """Return the first jobs of a batch, the jobs that depend on them, and the batch's callbacks."""
     return [
         *map(BatchJobRow.of, (yield from if_supported("batch_graph", batch_id=batch_id, count=count)) or ())
     ]
@@ -400,8 +401,8 @@ def limit(key: str) -> Operation[LimitRow | None]:
 
 
 def allowances(limit: int, after: str = "") -> Operation[dict[str, LimitRuleRow]]:
-    """Return the concurrency and the rate of each key that `limits` returns for the same
-    arguments."""
+    """Return the allowed concurrency and rate of each limit key in one page. The page is the one
+    that `limits` returns for the same `limit` and `after`."""
     found = yield from if_supported("limit_rules", start=position(after), count=limit)
     return {rule.key: rule for rule in map(LimitRuleRow.of, found or ())}
 
@@ -472,5 +473,5 @@ def store_limits() -> Operation[StoreLimitsRow]:
 
 
 def clock(consistency: Consistency = "local") -> Operation[ClockRow]:
-    """Return the times of the newest log entry."""
+    """Return the cluster's clocks as of the newest log entry."""
     return ClockRow.of((yield QueryRequest("clock", {}, consistency)))

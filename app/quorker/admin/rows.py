@@ -32,7 +32,8 @@ class JobView(JobDetailRow):
 
 
 class QueueView(QueueRow):
-    """A queue with its `workers`, which can run `slots` of its jobs at a time."""
+    """Describes a queue. `workers` is the number of its workers, and `slots` is how many of its
+    jobs they can run at a time."""
 
     workers: int
     slots: int

@@ -112,7 +112,7 @@ def own_settings(kind: Kind, name: str) -> Operation[dict[str, object]]:
 
 
 def why_unused(kind: Kind, name: str) -> Operation[str]:
-    """Return a warning if a limit rule of this name reaches no job now, or else ""."""
+    """Return a warning if no waiting or running job uses the limit with this name, or else ""."""
     if kind is TENANT or (yield from _rule_use(kind, name)).is_used:
         return ""
     return (
@@ -131,7 +131,8 @@ def _page(
     reads.position(after)
     try:
         return (yield from reads.by_rank(query, convert, limit, after, **args))
-    except (InvalidInput, Rejected):  # Members before 0.3.0 have neither the query nor such rows.
+    # Members before 0.3.0 refuse this query. They lack the feature, so the list is empty.
+    except (InvalidInput, Rejected):
         return Page((), "")
 
 

@@ -240,10 +240,11 @@ class _Scanner:
     def read(
         self, wanted: int, cursor: Cursor | None
     ) -> Operation[tuple[list[JobSummaryRow], Cursor | None]]:
-        """Return at most `wanted` matches and the cursor behind them.
+        """Return at most `wanted` matching jobs, and the cursor at which the search continues.
 
-        The more rows have been rejected, the more are requested. A reply has a cursor only for its
-        last row, so a reply with too many matches is requested again, up to the last wanted one.
+        The more rows this process has filtered out so far, the more rows it requests. A reply has a
+        cursor only for its last row. So if a reply has too many matches, the query is repeated with
+        a count that ends at the last wanted match.
         """
         count = min(wanted + self._rejected, ROWS_MAX)
         while True:

@@ -223,8 +223,9 @@ def terms_of(text: str) -> Iterator[tuple[str, str]]:
 
 
 def _check_word(word: str, is_last: bool) -> None:
-    """Refuse a word that was meant as an operator or a filter. It would be taken for a part of a
-    task's name, so that `-mail` would match the very tasks that it was meant to exclude."""
+    """Raise `InvalidInput` for a bare search word that looks like an operator or a filter. A bare
+    word is matched against task names, so `-mail` would not exclude the mail tasks as the user
+    intends."""
     if word.startswith(("-", "!")) or (word.lower() in OPERATORS and not is_last):
         raise InvalidInput(
             f"cannot read {word!r}: a search has no operators, and no negation of a bare word. Write "

@@ -150,8 +150,8 @@ def _step_row(step: StepRecord, abandoned: Sequence[str]) -> StepRow:
 
 
 def steps_from(job_id: str, place: str) -> Operation[Sequence[StepRow]]:
-    """Return the steps that a requeue from `place` would drop. Raises `Rejected` if the job has no
-    such step."""
+    """Return the recorded steps that are dropped if the job is requeued from the step that `place`
+    identifies. Raises `Rejected` if the job has no such step."""
     checked_place(place)
     rows = (yield from recorded(job_id)).steps.items
     places = [row.place for row in rows]

@@ -93,7 +93,8 @@ def _lack_text(missing: int) -> str:
 
 
 def _copy_directory(data: Path, cluster: str | None, write: Write, history: bool | Archive) -> Saved:
-    """Back up a stopped member. `history` says whether to include the history, or receives it."""
+    """Back up a stopped member. `history` is either a bool that says whether the backup includes
+    the history, or a function that gets the history's jobs instead."""
     with open_stopped_member(data, cluster) as source:
         store, size = source.store, 0
         is_included = history is True and store.history.last > 0
@@ -129,7 +130,8 @@ async def _copy_cluster(
 
     async def send(data: bytes) -> None:
         nonlocal written
-        # A slow pipe must not block the event loop: the member closes a connection that is silent.
+        # Write in a thread. A slow pipe would otherwise block the event loop, and the member would
+        # close our connection because it has gone silent.
         await trio.to_thread.run_sync(write, data, abandon_on_cancel=True)
         written += len(data)
         _show_progress(written)
@@ -216,7 +218,8 @@ def restore(
         raise InvalidInput(f"--members does not name member {id}, which will use {data}")
     with open_input(file) as (source, _):
         origin, now_wt, founder = source.origin, wall_ms(), min(addresses, default=id)
-        # Only the member with the lowest id needs the position, but this call also checks --epoch.
+        # Only the member with the lowest id needs the first position of the new log. It is computed
+        # for every member, because that also validates --epoch.
         first = first_position(source.store, origin.made_wt, now_wt, epoch)
         if id == founder:
             _choose_history(source, history)

@@ -213,12 +213,13 @@ def judge_cluster(known: Status, members: Sequence[Probe], *, is_kubernetes: boo
         yield from _merged("store", _results("store", findings), "it has capacity for new jobs")
         yield from _merged("jobs", _results("jobs", findings), "none is stuck")
     else:
-        # Do not report "ok": findings may be missing only because no member has checked.
+        # Do not report "ok". No member that answered both knows a leader and runs this version, so
+        # the store and the jobs may not have been checked.
         yield from (*_results("store", findings), *_results("jobs", findings))
 
 
 def _results(check: str, findings: Iterable[Finding]) -> list[CheckResult]:
-    """Return the lines for the findings that belong to this check."""
+    """Return a `CheckResult` for each finding that belongs to this check."""
     return [
         CheckResult(each.severity, check, each.full_summary, each.remedy, each.code)
         for each in findings

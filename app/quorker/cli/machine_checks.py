@@ -27,7 +27,8 @@ from quorker_transport.network.endpoint import parse_endpoint
 WRITES: Final = 200
 WRITE_BYTES: Final = 4096
 FILES_SPARE: Final = 128  # A member needs this many files besides its connections.
-FILES_MIN: Final = 1_024  # With fewer open files, a few hundred clients and jobs must wait for each other.
+# A lower limit of open files is too small to serve a few hundred clients and jobs at once.
+FILES_MIN: Final = 1_024
 GIB: Final = 2**30
 COPY_ON_WRITE: Final = ("btrfs", "zfs", "bcachefs")
 UNSAFE_FILE_SYSTEMS: Final = {
@@ -85,7 +86,7 @@ def sync_times(directory: Path) -> list[float]:
     seconds: list[float] = []
     with tempfile.TemporaryFile(dir=directory) as file:
         number, block = file.fileno(), bytes(WRITE_BYTES)
-        # Write the space in advance, as a member does for its log.
+        # Preallocate the file by filling it with zeros, as a member does for its log.
         os.pwrite(number, bytes(WRITES * WRITE_BYTES), 0)
         os.fsync(number)
         for place in range(WRITES):
@@ -191,7 +192,8 @@ def check_secret(path: Path) -> CheckResult:
 
 
 def check_authentication(terms: Mapping[str, object]) -> Iterator[CheckResult]:
-    """Report an error if the member was last started open to everyone."""
+    """Report an error if the member was last started without authentication on an address that
+    other machines can reach."""
     if not terms.get("insecure_no_auth") or terms.get("secret") or terms.get("tls"):
         return
     with suppress(InvalidInput):

@@ -41,7 +41,7 @@ def default_text(value: object) -> str | None:
 
 class _HelpWithoutEmptyOptions(DefaultFormatter):
     """Hides the flags with the prefix `empty-`, which cyclopts adds to each option that takes
-    several values. They are not turned off, because released versions accept them."""
+    several values. The flags still work, because released versions of quorker accept them."""
 
     def __call__(self, console: Console, options: ConsoleOptions, panel: HelpPanel) -> None:
         entries = [
@@ -171,7 +171,7 @@ def completion(shell: Literal["bash", "zsh", "fish"]) -> None:
     bash: eval "$(quorker completion bash)" in .bashrc. zsh: save the output as _quorker in $fpath.
     fish: save it as ~/.config/fish/completions/quorker.fish.
     """
-    # zsh calls the function that is named like the file.
+    # Rename the completion function, because zsh expects it to have the name of its file, _quorker.
     print(program.generate_completion(shell=shell).replace("_cyclopts_quorker", "_quorker"))
 
 

@@ -174,8 +174,8 @@ def is_confirmed(
     of: str = "",
     count: int | None = None,
 ) -> bool:
-    """Return whether to change these rows. A dry run prints them, and without --yes the user is
-    prompted. `count` is the total if `rows` are only the first.
+    """Return whether to change the objects in `rows`. A dry run prints them, and without --yes the
+    user is prompted. `count` is the total number of objects if `rows` has only some of them.
 
     Raises `InvalidInput` where there is no terminal, and `QuorkerError` when the answer is no.
     """

@@ -60,7 +60,7 @@ async def serve(run: Callable[[list[OpenConnection]], Awaitable[None]]) -> None:
 
 
 def _exit_code(error: BaseException) -> int:
-    """Report an error that nothing else reports, and return its exit code."""
+    """Print an error, with its traceback if it is unexpected, and return the exit code for it."""
     code = failure_code(error)
     if code is None:  # An error without an exit code is a bug.
         traceback.print_exception(error)

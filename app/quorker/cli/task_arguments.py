@@ -86,7 +86,8 @@ def _annotation_of(parameter: inspect.Parameter, function: Callable[..., object]
 
 
 def _read_word(word: str, wanted: object, name: str) -> object:
-    """Return the reading that fits the annotation. Raises `InvalidInput` if there is a doubt."""
+    """Parse a command line word as JSON, text or a Python constant, whichever fits the type
+    annotation `wanted`. Raises `InvalidInput` if the intended value is unclear."""
     is_text = _fits(word, wanted)
     if is_text and any(map(is_object, _options(wanted))) and str not in _options(wanted):
         return word  # Keep it as text, because a Decimal would lose digits as a JSON number.

@@ -14,8 +14,9 @@ from quorker_core.errors import InvalidInput
 
 
 def capture(task: RegisteredTask | Call[Any], args: Args, kwargs: Kwargs) -> Callable[[], object]:
-    """Return a function that enqueues the task with the current arguments, or the call with its
-    chain. Mistakes raise here, while the transaction can still roll back."""
+    """Return a function that enqueues `task` later, with the values that the arguments have now.
+    `task` may also be a call or a chain of calls. Invalid input raises at once, while the database
+    transaction can still roll back."""
     if not isinstance(cast("object", task), Task | Call):  # Callers without a type checker can pass anything.
         raise InvalidInput(f"{task!r} is not a task: give a task and its arguments, or task.call(...)")
     if isinstance(task, Task):

@@ -98,8 +98,8 @@ class _SessionJobs:
         self._waiting.append((innermost, callback))
 
     def call_when_free(self, callback: OnCommit) -> None:
-        """Call the callback now, or when the running commit of the session has ended. An error in
-        the middle of the commit would leave the session unusable."""
+        """Call the callback now, or when the running commit of the session has ended. If the
+        callback raised during the commit, the session would become unusable."""
         if self._is_committing:
             self._committed.append(callback)
         else:

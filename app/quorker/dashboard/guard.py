@@ -164,8 +164,8 @@ def refuse_unless_local(request: Request, remedy: str) -> Response | None:
 
 
 def is_same_site(request: Request) -> bool:
-    """Return whether the request came from a page of this site. All browsers say so in one of two
-    headers."""
+    """Return whether the request came from a page of this site. Browsers show this in the header
+    `Sec-Fetch-Site` or `Origin`."""
     if site := request.headers.get("sec-fetch-site"):
         return site == "same-origin"
     host = request.headers.get("origin", "").partition("://")[2]

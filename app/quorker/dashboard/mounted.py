@@ -52,7 +52,8 @@ class MountedDashboard:
             return
         scope = dict(scope)
         if not is_below(scope["path"], scope.get("root_path", "")):
-            # FastAPI(root_path=...) adds the prefix of its proxy to the root, but not to the path.
+            # FastAPI(root_path=...) puts the proxy's prefix into `root_path` but not into `path`,
+            # so add it to `path` here.
             scope["path"] = scope.get("app_root_path", scope.get("root_path", "")) + scope["path"]
         answer = await self._refusal(scope) or await self._serve(scope, receive, send)
         if answer is not None:

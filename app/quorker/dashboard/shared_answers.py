@@ -17,7 +17,7 @@ LIVE: Final = "x-live"
 until the next refresh. Requests without it are never cached, so users see at once what a button
 did."""
 PAUSE_SECONDS: Final = 2.0  # A page waits this long between updates, if few pages are open.
-# This limit is for all open pages together, so that they cannot slow down the jobs.
+# All open pages together refresh at most this often, so that they cannot slow down the jobs.
 UPDATES_PER_SECOND: Final = 20
 FRESH_SHARE: Final = 0.5  # A response is reused for this fraction of the pause between updates.
 Key: TypeAlias = tuple[object, ...]
@@ -56,7 +56,8 @@ class SharedAnswers:
         return None
 
     def _next_pause(self) -> float:
-        """Return the seconds until this page should refresh again. All open pages take turns."""
+        """Return the seconds until this page should refresh again. The more pages are open, the
+        longer the pause, so that all refreshes together stay within `UPDATES_PER_SECOND`."""
         now = trio.current_time()
         self._next_update_at = max(now + PAUSE_SECONDS, self._next_update_at + 1 / UPDATES_PER_SECOND)
         return self._next_update_at - now

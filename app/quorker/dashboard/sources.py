@@ -75,7 +75,8 @@ async def _require_majority(connection: Connection) -> None:
     if status.leader or quorum_of(status).spare >= 0:
         return
     with trio.move_on_after(MAJORITY_WAIT_SECONDS):
-        # If only this member is cut off, the unanswered read makes a client try another member.
+        # Try a read that needs the leader. If only the connected member is cut off, the read gets
+        # no answer there, and the client switches to another member.
         await reads.run(connection, reads.clock("linearizable"))
         return
     raise NotApplied("nothing was changed, because this request needs a majority of the members")
@@ -130,7 +131,7 @@ class Sources:
         self._operating = trio.CapacityLimiter(THREADS_MAX)
 
     def clear(self) -> None:
-        """Forget the results that a change may have outdated."""
+        """Clear the cached results that may be out of date after a user has changed something."""
         self.findings.clear()
         self.counts.clear()
         self.queues.clear()

@@ -29,7 +29,7 @@ from quorker_core.jobs.records.lifecycle import UNFINISHED
 from quorker_transport.connection import Connection
 
 CLIENTS: Final = 4
-CALLS_PER_CLIENT: Final = 4  # Each client has this many calls open at a time.
+CALLS_PER_CLIENT: Final = 4  # Each client enqueues this many jobs concurrently.
 SETTLE_SECONDS: Final = 60.0
 READS_AT_ONCE: Final = 16
 _NOBODY: Final = 0
@@ -111,7 +111,8 @@ class DemoWorkload:
         self._changed = trio.Event()
 
     def allow(self, count: int) -> None:
-        """Let clients enqueue the first `count` jobs. The others are kept for later kills."""
+        """Let clients enqueue the first `count` jobs. The remaining jobs are held back, so that
+        jobs are still running when later members are killed."""
         self._allowed = count
         self._started = self._started or trio.current_time()
         self._notify()

@@ -25,7 +25,8 @@ class Kill(NamedTuple):
 
 
 def counted(meaning: str, *, wrong: bool = False) -> Any:
-    """Declare a count of a verdict, with its description. A count that is `wrong` must be 0."""
+    """Declare a dataclass field of a `RunVerdict` that holds a count, which `meaning` describes.
+    With `wrong`, any count above 0 is a failure."""
     return field(metadata={"meaning": meaning, "wrong": wrong})
 
 
@@ -106,8 +107,8 @@ def judge(
 
 
 def is_lost(record: JobRecord | None, runs: Sequence[Execution]) -> bool:
-    """Return whether the store lacks the job, or shows a success although no run with that token
-    finished."""
+    """Return whether the store lacks the job, or records a success whose fencing token belongs to
+    no finished run."""
     if record is None:
         return True
     if _state(record) != "Succeeded":

@@ -25,7 +25,8 @@ from quorker_transport.client.client import open_client
 
 POLL_SECONDS: Final = 0.1
 CHECK_SECONDS: Final = 0.5
-SETTLE_MS: Final = 200  # Changes within this time count as one, such as those of a checkout.
+# File changes within this time, as from a `git checkout`, cause only one restart.
+SETTLE_MS: Final = 200
 LEADER_SECONDS: Final = 10.0
 SHUTDOWN_SECONDS: Final = 2  # Running jobs get little time, so that the new code starts soon.
 FILES_NAMED: Final = 5

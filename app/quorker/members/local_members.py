@@ -27,7 +27,9 @@ _PROGRAM: Final = (
 _PR_SET_PDEATHSIG: Final = 1
 _READ_BYTES: Final = 65536
 _LOG_LINES_SHOWN: Final = 20
-_STOP_SECONDS: Final = 2.0  # The last member cannot stop cleanly, because it has no majority.
+# A member is killed if it takes longer than this to stop. The last member cannot stop cleanly,
+# because it has no majority.
+_STOP_SECONDS: Final = 2.0
 
 
 class MemberNotStarted(ConfigurationError):
@@ -149,7 +151,7 @@ class LocalMembers:
         self._processes: dict[int, MemberProcess] = {}
 
     def __getitem__(self, node: int) -> MemberProcess:
-        """Return the process of this member, until it is stopped."""
+        """Return the process of a member that has been started and not yet stopped."""
         return self._processes[node]
 
     @property

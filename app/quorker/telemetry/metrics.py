@@ -26,8 +26,8 @@ Kind: TypeAlias = Literal["gauge", "counter", "histogram"]
 
 
 async def run_in_turns(work: Work[T]) -> T:
-    """Return the result of `work`. Other tasks run after every `TURN_SECONDS`, so that a member
-    keeps answering."""
+    """Run the generator `work` to its end and return its result. Other trio tasks get to run every
+    `TURN_SECONDS`, so that a member keeps answering."""
     began = perf_counter()
     try:
         while True:
@@ -81,7 +81,8 @@ class Registry:
 
 
 def cumulative_buckets(histogram: Histogram) -> list[tuple[str, int]]:
-    """Return how many values there were up to each bound."""
+    """Return the upper bound of each histogram bucket, with the number of values up to that
+    bound."""
     bounds = [*map(str, histogram.bounds), "+Inf"]
     return list(zip(bounds, accumulate(histogram.counts), strict=True))
 

@@ -63,10 +63,11 @@ def export_metrics(connection: MonitoredConnection, provider: MeterProvider | No
 
 
 class _Reader:
-    """Reads the registry for the exporter of the application, which runs in its own thread.
+    """Reads the metrics for the application's OpenTelemetry exporter, which runs in its own thread.
 
-    The event loop may wait for that thread, when it shuts the exporter down. So the thread waits a
-    second at most, and then repeats the last values.
+    That thread needs the event loop to collect the metrics, but at shutdown the event loop may be
+    waiting for the thread. To avoid a deadlock, the thread waits at most a second, and then returns
+    the previous values.
     """
 
     def __init__(self, registry: Registry, token: trio.lowlevel.TrioToken) -> None:

@@ -35,7 +35,8 @@ _format: LogFormat = "text"
 
 
 class JobFormatter(logging.Formatter):
-    """Names the running job behind the message: `order 7 is paid [job 000000000E001 charge]`.
+    """Appends the running job's id and task to each log message: `order 7 is paid [job
+    000000000E001 charge]`.
 
     Control characters are escaped, and further lines are indented, so no text can forge a line.
     """
@@ -143,8 +144,8 @@ def _is_default(handler: logging.Handler) -> bool:
 
 
 def only_collects(handler: logging.Handler) -> bool:
-    """Return whether the handler only copies records, as Sentry's does, and so does not replace a
-    log."""
+    """Return whether the handler only copies records to a service such as Sentry. With only such
+    handlers, the app still needs quorker's default log output."""
     package = type(handler).__module__.partition(".")[0]
     return isinstance(handler, logging.NullHandler | JobLogHandler) or package in (
         "sentry_sdk",

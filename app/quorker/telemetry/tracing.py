@@ -23,7 +23,7 @@ logger = logging.getLogger("quorker.filters")
 LATER: Final = "trace-begins"
 """This header marks a job whose attempts begin a new trace instead of continuing the caller's
 trace."""
-TRACESTATE_CHARS_MAX: Final = 1_000  # The store accepts no longer header.
+TRACESTATE_CHARS_MAX: Final = 1_000  # The store refuses a job header that is longer than this.
 LARGE_ENTRY_CHARS: Final = 128
 _headers: Final = TraceContextTextMapPropagator()
 
@@ -101,8 +101,8 @@ class Tracing(Filter):
 
     @contextmanager
     def _step_span(self, attempt: Span, step: StepTry) -> Generator[None]:
-        # A span that a durable task opened during a replay is not recorded, so the attempt's span
-        # is the parent then.
+        # If a durable task opened the current span while replaying its steps, that span is not
+        # recorded. In that case, use the attempt's span as the parent.
         current = trace.get_current_span()
         parent = trace.set_span_in_context(current if current.is_recording() else attempt)
         attributes: dict[str, str | int] = {

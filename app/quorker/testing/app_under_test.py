@@ -252,7 +252,8 @@ def _job_row(reply: Fields) -> JobRow:
     """Convert the store's reply to the query `job_details` to a `JobRow`."""
     job = JobDetailRow.of(reply)
     args, kwargs = decode_call(load(job.args)) if job.args else ([], {})
-    # The failure that caused a retry is an earlier state of the job.
+    # Search all states of the job, because after a retry the failure is no longer in its current
+    # state.
     failure = next((state.data for state in job.history if "error_type" in state.data), dict[str, str]())
     return JobRow(
         id=job.id,

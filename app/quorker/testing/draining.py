@@ -42,13 +42,15 @@ from quorker_transport.member.memory import MemoryStore
 SLOTS_MAX: Final = 20
 DAY_MS: Final = 24 * 3600 * 1000
 THREAD_STEP_MS: Final = 5
-NAPS_MAX: Final = 1_000  # A drain that moves the clock more often than this counts as an endless loop.
+# If one call of `drain` moves the clock more often than this, its jobs are taken to loop forever.
+NAPS_MAX: Final = 1_000
 
 
 @dataclass(frozen=True, slots=True)
 class DrainPlan:
-    """The limits of a drain. At most `attempts_max` attempts run while the clock stands still. Time
-    passes up to the log time `until_lt`, or not at all if that is None."""
+    """Holds the limits for one call of `drain` or `run`. At most `attempts_max` attempts run while
+    the clock stands still. Time passes up to the log time `until_lt`, or not at all if that is
+    None."""
 
     queues: tuple[str, ...]
     result_bytes_max: int
@@ -171,8 +173,9 @@ class Draining:
 
     def _ms_to_next_alarm(self) -> int | None:
         """Return the milliseconds until the next timer of the event loop or the store, or None if
-        there is none. Sessions always have timers in the store, so without a timer in the event
-        loop, the store's timers count only for one day."""
+        there is none. The store always has timers for its sessions, which would keep the test
+        running forever. So if the event loop has no timer, the store's timers are ignored after one
+        day."""
         seconds = trio.lowlevel.current_statistics().seconds_to_next_deadline
         due = self._memory.next_due_lt()
         if math.isinf(seconds) and (due is None or due > self._patient_lt):

@@ -55,7 +55,8 @@ def _is_thread_of_trio() -> bool:
 
 
 class Drains(Protocol):
-    """Runs jobs while a call waits for one of them."""
+    """Describes what the gateway needs to run a test's jobs when a caller waits for a job to
+    finish."""
 
     @property
     def is_draining(self) -> bool: ...
@@ -82,8 +83,8 @@ class MemoryGateway:
         elif isinstance(loop := asyncio._get_running_loop(), SteppedLoop) and loop.is_stepped:
             return await loop.wait_in_trio(partial(self._answer_among_jobs, request))
         if isinstance(request, WaitFinished):
-            # Do not start a second drain. During a drain, the caller is a sync task, which blocks
-            # all other jobs.
+            # Run the jobs, unless `drain` is already running them. In that case the caller is a
+            # sync task, and no other job can run until it returns.
             if not self._drains.is_draining:
                 await self._drains.adrain()
             return self._require_finished(request)

@@ -1,5 +1,5 @@
-"""Implements the asyncio loop of a drain. It runs step by step inside the trio loop, on the same
-clock.
+"""Implements the asyncio loop on which a test's `drain` or `run` executes asyncio tasks. It runs
+step by step inside the trio loop, on the same clock.
 
 So asyncio tasks behave in a test as they do in a worker: they run side by side, can wait for each
 other, and are cancelled at their timeout. `asyncio.sleep` moves the clock of the test.
@@ -37,8 +37,8 @@ work."""
 
 @contextmanager
 def outside_of_loops() -> Generator[None]:
-    """Hide the drain's trio loop and the waiting asyncio loop of the test, so that code in the
-    block can block or run an asyncio loop."""
+    """Hide the trio loop that runs the test's jobs, and the test's own asyncio loop. Code inside
+    the `with` statement can then make blocking calls or start an asyncio loop."""
     waiting_loop, library = asyncio._get_running_loop(), sniffio.thread_local.name
     asyncio._set_running_loop(None)
     sniffio.thread_local.name = None

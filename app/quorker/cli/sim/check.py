@@ -1,5 +1,5 @@
-"""Implements the two searches for a failure that need no profile: `quorker sim check` tries all
-states of a small Raft cluster, and `quorker sim test` runs a user's own simulation."""
+"""Implements `quorker sim check`, which tries all states of a small Raft cluster, and `quorker sim
+test`, which runs a user's own simulation."""
 
 from __future__ import annotations
 

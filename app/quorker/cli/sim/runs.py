@@ -189,7 +189,8 @@ def document_of(judged: Judged) -> dict[str, object]:
 
 
 def print_documents(runs: Sequence[Judged], about: Mapping[str, object], output: Format) -> None:
-    """Print the runs as one JSON document, or as one line each followed by the summary `about`."""
+    """Print the runs and their summary, `about`, as one JSON document. In the format jsonl, print
+    one line for each run and then one for the summary."""
     rows = [document_of(each) for each in runs]
     for document in [{**about, "runs": rows}] if output == "json" else [*rows, about]:
         print_json(document, output)
@@ -225,7 +226,8 @@ def _print_wrong(judged: Judged) -> None:
 
 
 def print_sometimes(runs: Sequence[Judged]) -> None:
-    """Print in how many runs each situation worth testing came up."""
+    """Print each noteworthy situation that the simulator recorded (`report.sometimes`), with the
+    number of runs in which it occurred."""
     seen = Counter(what for judged in runs for what in judged.report.sometimes)
     if seen:
         print()

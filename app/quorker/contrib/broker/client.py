@@ -41,7 +41,9 @@ CALL_SECONDS: Final = 10.0  # This is longer than the election of a new leader.
 PATIENT_SECONDS: Final = 60.0
 FULL_RETRY_SECONDS: Final = 0.5
 NO_LISTENER_SECONDS: Final = 1.0
-WAITS_MAX: Final = 800  # A member allows a connection 1,024 open requests. Waits may use this many.
+# A member allows 1,024 open requests on one connection. At most this many of them may be waiting
+# for a result.
+WAITS_MAX: Final = 800
 
 SCHEME: Final = "quorker://"
 _KEYS: Final = ("cluster", "secret_file", "tls_authority", "tls_certificate", "tls_key")
@@ -50,7 +52,8 @@ _SECRET: Final = re.compile(r"(?<=//)[^/?]*@")
 
 @asynccontextmanager
 async def open_session(settings: ClientSettings, *, wait: bool = True) -> AsyncGenerator[Client]:
-    """Open a client that has its own session and moves to the leader."""
+    """Open a client that has its own session, and that reconnects to whichever member is the
+    leader."""
     async with open_client(
         settings.addresses,
         secret=settings.secret,
@@ -67,8 +70,8 @@ async def open_session(settings: ClientSettings, *, wait: bool = True) -> AsyncG
 
 
 class ClusterClient:
-    """Sends commands and queries, from any thread. Its own thread keeps the `connection`,
-    which only functions that are passed to `call` may use."""
+    """Sends commands and queries for callers in any thread. The `connection` runs in a background
+    thread, so use it only inside a function that you pass to `call`."""
 
     def __init__(self, settings: ClientSettings) -> None:
         """Start the connection's thread, without waiting for the cluster."""
@@ -126,8 +129,9 @@ class ClusterClient:
     ) -> None:
         """Enqueue jobs. While the store is full, `make_space` is called until it returns False.
 
-        A follow-up continues a running task, like the next step of a pipeline. So it waits longer
-        for a majority, and may use the capacity that a full store reserves for it.
+        Set `is_follow_up` for jobs that continue a running task, such as the next step of a
+        pipeline. The call then waits longer for a majority, and may use the capacity that a full
+        store reserves for follow-ups.
         """
         while True:
             try:

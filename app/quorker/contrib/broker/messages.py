@@ -33,7 +33,8 @@ from quorker_transport.clock import wall_ms
 
 MESSAGE_HEADER: Final = (HIDDEN_HEADER, "message")
 """This header hides the serialized message in the dashboard, and marks a job as a message."""
-RETENTION_MS: Final = 10 * 60 * 1000  # Succeeded and deleted messages are kept only for the dashboard.
+# Succeeded and deleted messages are kept this long, only so that the dashboard can show them.
+RETENTION_MS: Final = 10 * 60 * 1000
 TAG_CHARS_MAX: Final = 64
 REJECTED: Final = Failure(("Rejected",), "the worker rejected this message", "")
 
@@ -128,7 +129,8 @@ def failed(grant: JobGrant, failure: Failure, retry_ms: int | None = None) -> Fa
 
 
 def discarded(grant: JobGrant, reason: str, failure: Failure | None = None) -> Transaction:
-    """Return the command that deletes a job which neither succeeded nor failed for good."""
+    """Return the command that ends a job in the state Deleted, so that it counts as neither
+    succeeded nor failed."""
     counter, (day, hour) = COUNTED[DELETED], bucket_names(wall_ms() // HOUR_MS)
     return _if_held(
         grant,

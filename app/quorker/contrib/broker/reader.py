@@ -1,9 +1,9 @@
 """Receives messages for a worker, and holds them until the worker reports their outcome.
 
 A session runs in its own thread, so its lease is renewed even while a task blocks the worker.
-Completions wait a moment for each other, because they then share one entry of the log. Waking
-the session's thread costs more than a short task, so the worker's threads record outcomes under a
-lock, and wake it only when it has to send something or to start its timer.
+Reports of completed jobs are delayed briefly and sent together, so that they share one log entry.
+Waking the session's thread costs more than a short task, so the worker's threads record outcomes
+under a lock, and wake it only when it has to send something or to start its timer.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ class JobLease:
     """Represents a job that a worker holds. Its methods work in any thread and do not wait.
 
     If the cluster takes the job back, `lost_reason` is set and `on_lost` is called in the session's
-    thread. The job must be reported even then, because the session may have survived.
+    thread. The worker must still report the job's outcome, because the session may have survived.
     """
 
     grant: JobGrant
@@ -91,7 +91,8 @@ class JobLease:
         self.report(ReleaseJob(self.grant.job_id, self.grant.token, delay_ms))
 
     def acknowledge_early(self) -> None:
-        """Record `ACKNOWLEDGED`, and stop counting the job as prefetched while its task runs."""
+        """Record that the message was acknowledged before its task ended. The job then no longer
+        counts toward the prefetch limit."""
         if self._session.is_in_this_process:
             self._session.add_acknowledgement(self.grant)
 
@@ -114,7 +115,8 @@ class QueueReader:
         self._sessions: list[_Session] = []
 
     def subscribe(self, queues: tuple[str, ...], prefetch: Prefetch, *, at_once: bool = True) -> None:
-        """Replace the queues and the prefetch limit. Messages that are held stay held."""
+        """Replace the queues and the prefetch limit. The worker keeps the messages that it has
+        already received."""
         size = QUEUES_PER_COMMAND_MAX
         for session in self._sessions:
             session.change(queues[:size], prefetch, at_once=at_once)
@@ -179,9 +181,10 @@ class _Session:
                 self._token.run_sync_soon(function, *args)
 
     def add_acknowledgement(self, grant: JobGrant) -> None:
-        """Note that a running task has acknowledged its message early, and add a slot so that the
-        message no longer counts as prefetched. The slot is kept for the next such task. The
-        acknowledgement is stored only if the task runs longer than `COALESCE_SECONDS`."""
+        """Record that a task has acknowledged its message while it still runs. The session gets an
+        extra slot, so that this message does not count toward the prefetch limit. The next task
+        that acknowledges early reuses that slot. The acknowledgement is stored only if the task
+        runs longer than `COALESCE_SECONDS`."""
         with self._lock:
             self._acknowledged.add(grant.token)
             self._unrecorded[grant.token] = time.monotonic() + COALESCE_SECONDS

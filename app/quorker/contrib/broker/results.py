@@ -123,9 +123,9 @@ async def wait_changed(client: ClusterClient, key: str, seen: Stored | None) -> 
 
 
 async def _wait_written(client: ClusterClient, key: str, current: Stored | None) -> None:
-    """Wait until the hash of a key is written again. Only the fields other than `value` are
-    compared with `current`, so a hash that is rewritten needs a short field that changes with its
-    value."""
+    """Wait until the hash of a key is written again. A change is detected by comparing all fields
+    except `value` with `current`. So whoever rewrites `value` must also change another, short
+    field."""
     expected = {name: text for name, text in current.items() if name != VALUE} if current else {VALUE: None}
     unchanged = tuple([HashFieldIs(shortened(key), name, text) for name, text in expected.items()])
     placeholder = CreateJob(

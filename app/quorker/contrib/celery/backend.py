@@ -95,7 +95,9 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
         store never evicts."""
         fields = {VALUE: self.text_of(value), "state": str(state)}
         if state not in READY_STATES:
-            fields["version"] = token_hex(4)  # A waiting caller notices new progress by this field.
+            # Change this field with each progress update, so that a waiting caller notices the
+            # update.
+            fields["version"] = token_hex(4)
         store_value(self.client, key, fields, _ttl_ms(self.expires), evictable=bool(state))
 
     def delete(self, key: str) -> None:

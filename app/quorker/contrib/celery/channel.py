@@ -157,8 +157,9 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
                 messages.revoke_waiting(self.cluster, self._prefix, task_id)
 
     def _enqueue(self, jobs: tuple[NewJob, ...]) -> None:
-        """Enqueue jobs. If the store is full, delete unread replies first. What a running task
-        sends, such as a retry or the next step of a chain, may then use the store's reserve."""
+        """Enqueue jobs. If the store is full, delete unread replies first. If it is still full,
+        messages from a running task, such as a retry or the next step of a chain, may use capacity
+        that the store reserves for them."""
         is_follow_up = _celery_state.get_current_worker_task() is not None
         make_space = partial(messages.evict_replies, self.cluster)
         self.cluster.enqueue(jobs, is_follow_up=is_follow_up, make_space=make_space)
@@ -199,8 +200,8 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
         arguments: Untyped = None,
         **kwargs: object,
     ) -> None:
-        """Bind a queue. A mailbox listens at once, as a reply can arrive before its consumer
-        starts."""
+        """Bind a queue to an exchange. A mailbox (a temporary queue for broadcasts) starts to
+        receive at once, because a reply can arrive before its consumer starts."""
         kind = self._type_of(exchange)
         is_temporary = queue in self._auto_delete and (kind == "fanout" or not self._auto_delete[queue])
         if exchange.endswith(REMOTE_CONTROL_SUFFIX) or (is_temporary and kind != "direct"):
@@ -285,7 +286,7 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
         )
 
     def call_soon(self, function: Callable[[], None]) -> None:
-        """Run a function in the thread that drains the connection."""
+        """Schedule a function to run in the thread that delivers this connection's messages."""
         if not self.closed:
             self.connection.inbox.put([function])
 

@@ -47,9 +47,10 @@ LAST_POSITION: Final = 1e15  # A part without a position in the header comes las
 class Chord:
     """Tracks one chord in the store.
 
-    Three records have the chord's key. A set holds the finished parts in the order of the header. A
-    counter holds their number, minus the parts that were added later. A hash holds the chord's
-    `size`, and whether it is `over`.
+    The parts of a chord are the tasks in its header. Three records are stored under the chord's
+    key. A set holds the finished parts in the order of the header. A counter holds the number of
+    finished parts, minus the number of calls of `add_part`. A hash holds the chord's `size`, and
+    whether it is `over`.
     """
 
     def __init__(self, backend: Untyped, group_id: str) -> None:
@@ -61,15 +62,18 @@ class Chord:
         self._expires_ms = whole_ms("result_expires", (seconds or 0) * 1000) or WEEK_MS
 
     def begin(self, results: Untyped) -> None:
-        """Reset the chord, because a frozen chord keeps its id each time it is applied. Save a
-        header that contains groups, because the callback gets their results as nested lists."""
+        """Delete the records of an earlier run, because a chord on which `freeze()` was called has
+        the same id in every run. If the chord's header contains groups, save the header, so that
+        the callback can get the groups' results as nested lists."""
         key = self._key
         if self._client.query("set_count", key=key):
             number = self._client.query("counter", key=key)
             self._client.submit(
                 Transaction((), (RemoveSet(key), RemoveHash(key), IncrementCounter(key, -number)))
             )
-        is_generated = type(results) not in (list, tuple)  # Reading a generator would delay its first parts.
+        # Do not inspect a header that is a generator, because that would delay sending its first
+        # tasks.
+        is_generated = type(results) not in (list, tuple)
         if not is_generated and any(isinstance(each, _results.GroupResult) for each in results):
             self._backend.app.GroupResult(self._group_id, results).save(backend=self._backend)
             self._backend.expire(self._backend.get_key_for_group(self._group_id), self._expires_ms / 1000)
@@ -79,7 +83,7 @@ class Chord:
         self._set_field("size", str(size))
 
     def add_part(self) -> None:
-        """Expect one more part. Only a part that is still running may call this."""
+        """Make the chord wait for one more task. Only a running task of the chord may call this."""
         self._client.submit_patiently(IncrementCounter(self._key, -1, self._expires_ms))
 
     def finish_part(self, request: Untyped, state: str, result: Untyped) -> None:
@@ -90,7 +94,8 @@ class Chord:
             return
         keys = {part: self._key_of(part) for part in self._parts()}
         outcomes = dict(zip(keys, self._backend.mget([*keys.values()]), strict=True))
-        # Check this last, because a process that has sent the callback removes the outcomes.
+        # Check `over` after reading the outcomes. Another process may have sent the callback and
+        # removed the outcomes meanwhile.
         if self._read_field("over") is not None:
             return
         self._call_back(_canvas.maybe_signature(request.chord, app=self._backend.app), outcomes)

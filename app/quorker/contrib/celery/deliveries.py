@@ -124,7 +124,8 @@ class Delivery:
             self.report(failed(self.grant, self._crash, retry_ms=0))
 
     def close(self) -> None:
-        """Report an acknowledged message, or release any other, because the channel is closing."""
+        """End this delivery because its channel is closing. An acknowledged message gets its
+        outcome reported, and an unacknowledged message returns to its queue."""
         if self._is_acknowledged:
             self.report(failed(self.grant, INTERRUPTED) if self._is_running else self._final_outcome())
         elif self.lease is None:
@@ -169,7 +170,8 @@ def worker_state() -> Untyped:
 
 
 class Message(_virtual.Message):  # type: ignore[misc]
-    """Fails its job if the body cannot be decoded, although Celery acknowledges such a message."""
+    """This kombu message marks its job as failed if the body cannot be decoded. Celery itself only
+    acknowledges an undecodable message."""
 
     delivery: Delivery | None = None
 

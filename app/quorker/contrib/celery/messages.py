@@ -134,7 +134,8 @@ def decode_broadcast(data: bytes) -> Envelope:
 
 
 def revoked_ids(message: Envelope) -> list[str]:
-    """Return the tasks that a remote control message of this process revokes on all workers."""
+    """Return the ids of the tasks that an outgoing remote control message revokes on all
+    workers."""
     command = _serialization.loads(
         message["body"], message["content-type"], message["content-encoding"], force=True
     )

@@ -41,7 +41,8 @@ SWEPT_PER_SECOND: Final = 2000  # At most this many results are read per second.
 
 
 class ResultConsumer(_asynchronous.BaseResultConsumer):  # type: ignore[misc]
-    """Passes each new state of the requested tasks to Celery. Several threads may drain it."""
+    """Tells Celery about each new state of the tasks whose results it waits for. Several threads
+    may call `drain_events` at once."""
 
     def __init__(self, *args: Untyped) -> None:
         super().__init__(*args)
@@ -151,7 +152,8 @@ class ResultConsumer(_asynchronous.BaseResultConsumer):  # type: ignore[misc]
                 self._changed.notify_all()
 
     def _take_changes(self) -> list[tuple[str, Stored]]:
-        """Return the new states. A request whose connection was closed is repeated later."""
+        """Return the task states that have changed, from the replies that have arrived. A request
+        that failed because its connection closed is repeated later."""
         changes: list[tuple[str, Stored]] = []
         while self._arrived:
             future = self._arrived.popleft()

@@ -68,7 +68,8 @@ class StoredBindings:
         self._cached: dict[str, tuple[float, list[str]]] = {}  # Maps an exchange to (expiry, bindings).
 
     def add(self, exchange: str, kind: str, routing_key: str, queue: str) -> None:
-        """Store a binding. A full store must not stop a worker from starting and emptying it."""
+        """Store a binding. If the store is full, only log a warning, so that a worker can still
+        start and run the jobs that fill the store."""
         key, value = self._key(exchange), json.dumps([kind, routing_key, queue])
         try:
             if not self._cluster().query("set_contains", key=key, value=value):
@@ -93,7 +94,8 @@ class StoredBindings:
         )
 
     def queues_for(self, exchange: str, routing_key: str, is_event: bool) -> set[str]:
-        """Return the queues whose bindings match. Events are frequent, so they use a cache."""
+        """Return the queues of an exchange whose bindings match the routing key. For Celery's
+        events, which are frequent, the bindings come from a cache."""
         expiry, values = self._cached.get(exchange, (0.0, []))
         if not is_event or time.monotonic() >= expiry:
             values = self._cluster().query(
@@ -125,8 +127,8 @@ def broadcast(cluster: ClusterClient, topic: str, data: bytes) -> None:
 
 
 class Mailboxes:
-    """Holds the mailboxes of one channel. `on_arrival` gets a queue's name and a message, in the
-    thread of the client."""
+    """Holds one channel's mailboxes: temporary queues that receive broadcasts. `on_arrival` is
+    called with the queue's name and the message, in the client's background thread."""
 
     def __init__(self, cluster: ClusterClient, on_arrival: Callable[[str, bytes], None]) -> None:
         self._cluster = cluster

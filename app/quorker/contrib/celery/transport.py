@@ -49,7 +49,8 @@ class ArrivalQueue:
             self._theirs.send(b"\0")
 
     def offer(self, item: Arrival) -> None:
-        """Add an item, or drop it if too many wait, as when a long task blocks a solo worker."""
+        """Add an item, or drop it if `OFFERS_MAX` items are waiting. That can happen while a long
+        task blocks a worker that uses Celery's solo pool."""
         if len(self._items) < OFFERS_MAX:
             self.put([item])
 
@@ -68,7 +69,8 @@ class ArrivalQueue:
         return self._items.popleft()
 
     def take_all(self) -> Iterator[Arrival]:
-        """Yield the items that wait now. If the caller fails, the descriptor stays readable."""
+        """Yield the items that are waiting now. If the caller raises before it has taken all of
+        them, the queue's file descriptor stays readable."""
         with suppress(BlockingIOError):
             self._ours.recv(4096)
         try:
@@ -159,8 +161,9 @@ class Transport(_virtual.Transport):  # type: ignore[misc]
 
 
 def _enable_mingle_and_gossip() -> None:
-    """Let a new worker learn the revoked tasks from the others. Celery enables these steps only for
-    transports that it knows, and creates the transport before it checks."""
+    """Enable Celery's startup steps Mingle and Gossip, so that a new worker learns from other
+    workers which tasks are revoked. Celery runs these steps only for the transports on its list. It
+    reads that list after creating the transport, so this one can still be added."""
     if consumer := sys.modules.get("celery.worker.consumer"):
         for step in (consumer.Mingle, consumer.Gossip):
             step.compatible_transports.add(Transport.driver_type)

@@ -101,7 +101,8 @@ def register(app: App, task: AnyTask, defaults: Mapping[str, UserValue]) -> Regi
         options: dict[str, UserValue] = {**defaults, **own}
         options.update(name=path, queue=task.queue_name, priority=task.priority)
         app.task(**options)(runner_with(_signature_of(task)))
-    # Django's `using` makes copies that have another queue, priority, start time or backend.
+    # Apply this task's own options, because it may be a copy from Django's `using` with another
+    # queue, priority, start time or backend than the registered task.
     start = task.run_after
     return app.tasks[path].using(
         queue=task.queue_name,
@@ -119,7 +120,8 @@ def _signature_of(task: AnyTask) -> inspect.Signature:
     """Return the parameters that callers give, which do not include Django's `context`.
 
     A decorator may supply arguments itself, so the outermost function decides which calls are
-    valid. Options name arguments, so a task with options has the parameters of the inner function.
+    valid. But `task_options` can refer to arguments by name, so for a task with these options the
+    parameters of the inner function are returned.
     """
     signature = inspect.signature(task.func, follow_wrapped=bool(_own_options(task.func)))
     parameters = list(signature.parameters.values())

@@ -116,8 +116,9 @@ class QuorkerRateLimits(RateLimiterBackend):
         is_allowed: Callable[[int], bool],
         keys: Callable[[], Sequence[str]] = tuple,
     ) -> bool:
-        """Add to `key` if the new sum of all keys is allowed, and return whether it is. Each change
-        also changes the key `guard`, which reveals concurrent changes."""
+        """Add `amount` to the counter `key` if `is_allowed` accepts the new sum of all counters,
+        and return whether it did. Each change also writes the key `guard`, so that concurrent
+        changes are detected."""
         while True:
             before = self.client.query("hash_value", "linearizable", key=_stored(guard), field=VALUE)
             value, *others = map(_number, self._read(list(dict.fromkeys((key, *keys())))))

@@ -92,7 +92,8 @@ def retry_options(
 
 
 class Cancelled(Interrupt):
-    """This interrupt is raised in an actor whose job was cancelled, as a time limit would be."""
+    """Raised inside an actor whose job was cancelled, in the same way as Dramatiq raises
+    `TimeLimitExceeded`."""
 
 
 class HeldMessage(MessageProxy):
@@ -143,7 +144,8 @@ class HeldMessage(MessageProxy):
         return True
 
     def report(self, *, is_dead: bool = False) -> None:
-        """End this attempt. A dead letter is kept as a failed job."""
+        """Report the outcome of this attempt. With `is_dead`, Dramatiq has given up on the message,
+        which is kept as a failed job."""
         self.lease.report(self._outcome(is_dead), self._edit)
 
     def _outcome(self, is_dead: bool) -> Command:

@@ -288,8 +288,9 @@ def _check_parameters(endpoint: ApiRoute, request: SiteRequest) -> str:
     """Return a warning about a query parameter that is unknown or is given twice, or "". Raises
     `InvalidInput` if it is not safe to ignore the parameter.
 
-    The `allow` function of a web app may read parameters of its own, such as an API key. Behind
-    `allow`, only the names in `API_NAMES` count as mistakes.
+    The `allow` function of a web app may read parameters of its own, such as an API key. So if
+    `allow` is set, an unknown parameter is reported only if its name is in `API_NAMES`, begins with
+    `args`, or looks like a request for a dry run.
     """
     warning = ""
     for name, times in Counter(name for name, _ in request.query_params.multi_items()).items():

@@ -113,8 +113,8 @@ def lay_out(jobs: Sequence[BatchJobRow]) -> Graph:
 
 
 def _placed(jobs: Sequence[BatchJobRow], width: int) -> Iterator[GraphNode]:
-    """Yield a node for each job. A first child shares its parent's line, and others get a new
-    line."""
+    """Yield a positioned graph node for each job. A job's first child is drawn in the same row as
+    that job, and each other child in a new row."""
     known = {job.id for job in jobs}
     children: defaultdict[str, list[BatchJobRow]] = defaultdict(list)
     for job in jobs:

@@ -17,7 +17,8 @@ BAR_HEIGHT_MIN: Final = 1.5  # One failure must be visible beside many successes
 
 @dataclass(frozen=True, slots=True)
 class Period:
-    """The time that a chart covers. `bar` names one step, and every `tick`-th step has a label."""
+    """Describes the period that a chart covers. `bar` is the name of the interval that one bar
+    stands for, and every `tick`-th bar has a label."""
 
     title: str
     bar: str

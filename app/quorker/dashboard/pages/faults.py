@@ -25,7 +25,8 @@ NS: Final = 1_000_000
 
 
 async def live(request: SiteRequest) -> Response:
-    """Show what the members remember of the period that the parameter `last` selects."""
+    """Show a timeline of the events that the members report. The parameter `last` selects how far
+    back it goes."""
     span = request.parameter("last") if request.parameter("last") in SPANS_MS else "hour"
     now_wt = wall_ms()
     story = live_story(await request.sources.reports.get(None), now_wt)
@@ -103,8 +104,8 @@ def _entries_of(node: int, event: MemberEvent) -> Iterator[_Entry]:
 
 
 def _absences(reports: Mapping[int, MemberReport], now_wt: int) -> Iterator[_Entry]:
-    """Yield a crash for each lost member that has restarted or does not answer, and a network fault
-    for any other lost connection."""
+    """Yield timeline events for the lost connections between members. The event is a crash if the
+    peer has since restarted or does not answer, and otherwise a network fault."""
     gone: set[tuple[int, int]] = set()
     for node, report in reports.items():
         for peer, from_wt, to_wt in _losses(report, now_wt):

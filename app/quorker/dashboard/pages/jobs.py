@@ -53,7 +53,7 @@ ENDINGS: Final = (SUCCEEDED, FAILED, DELETED, QUARANTINED)
 @dataclass(frozen=True, slots=True)
 class Facet:
     """The most frequent values of the search term `name`, each with its number of jobs. `chosen` is
-    the value in the search, or "". If it is not complete, only the newest jobs were counted.
+    the value in the search, or "". If `is_complete` is false, only the newest jobs were counted.
     `others` counts the values that are left out."""
 
     name: str
@@ -132,14 +132,16 @@ async def show(request: SiteRequest) -> Response:
     job = await request.run(reads.job(request.path_params["job_id"]))
     alike, others = await _same_failures(request, job)
     recorded = await request.sources.run_in_thread(steps.recorded(job.id, ROWS, request.parameter("start")))
-    # "Run now" would not end the wait of a durable job.
+    # Hide the buttons that cannot work for this durable job. For example, "Run now" would not end
+    # its wait.
     useless = {
         "run": recorded.version and job.state == AWAITING,
         "cancel": recorded.committed or recorded.closing,
         "restore": recorded.closing == "cancel",
     }
     actions = dict(actions_for(job.state))
-    if recorded.version and job.state == QUARANTINED:  # Deleting the job would skip its undos.
+    # Offer to cancel the job, because deleting it would not undo its steps.
+    if recorded.version and job.state == QUARANTINED:
         actions["cancel"] = ACTIONS["cancel"]
     return await page(
         request,
@@ -197,7 +199,8 @@ def phases_of(states: Sequence[StateRow], deliveries: int) -> list[Phase]:
     """Return the phases of a job, the newest first. `deliveries` counts all attempts, including
     those whose states the store no longer has."""
     phases: list[Phase] = []
-    # The storage API sets the state Processing without counting a delivery.
+    # `deliveries` can be too low, because a client of the low-level storage API sets the state
+    # Processing without increasing it.
     attempt = max(deliveries, sum(each.name == PROCESSING for each in states))
     for index, entry in enumerate(states):
         # Other records, such as "Acknowledged" of the Celery broker, do not end an attempt.

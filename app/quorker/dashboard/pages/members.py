@@ -180,7 +180,8 @@ class LeaderBar:
 
 
 def leaderships(reports: Mapping[int, MemberReport]) -> list[Leadership]:
-    """Return the known leaderships, the oldest first. A leader's own report takes precedence."""
+    """Return the periods in which each known leader led, the oldest first. If several members
+    report the same election, the report of the elected member is used."""
     by_term: dict[int, tuple[bool, int, MemberEvent]] = {}
     for node, report in reports.items():
         for event in report.events:

@@ -31,7 +31,9 @@ LAST_JOBS: Final = 30
 BAR_HEIGHT: Final = 40
 
 MINUTE_MS: Final = 60_000
-APART_MS: Final = 10 * MINUTE_MS  # Ticks that are closer than this would touch.
+# Runs that are closer together than this share one mark on the time axis, because their marks would
+# touch.
+APART_MS: Final = 10 * MINUTE_MS
 YEAR_MS: Final = 366 * DAY_MS
 
 

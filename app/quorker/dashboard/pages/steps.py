@@ -51,7 +51,8 @@ class TimeAxis:
         return round(left, 2), round(max(0, right - left) + NARROWEST, 2)
 
     def breaks(self, from_wt: int, to_wt: int) -> list[float]:
-        """Return the middle of each shortened period within a bar."""
+        """Return the positions, in percent, at which a bar is drawn with a break: the middle of
+        each long wait that the axis shortens."""
         return [
             round((self._percent(start) + self._percent(end)) / 2, 2)
             for start, end in self.shortened

@@ -1,4 +1,5 @@
-"""Lays out a story with a lane for each member and client, and one for the faults.
+"""Lays out a list of events (a `Story`) as a timeline, with a horizontal lane for each member and
+client, and one for the faults.
 
 Positions and widths are percentages, so the picture needs no inline styles.
 """
@@ -67,8 +68,9 @@ class Lane:
 
 @dataclass(frozen=True, slots=True)
 class Picture:
-    """Holds a timeline that is ready to be drawn. `events` are the notable events, or the causes of
-    the failed check at the position `violation`. `is_cut` says that lanes or bars were left out."""
+    """Holds a timeline that is ready to be drawn. If a check of the run failed, `violation` is its
+    position and `events` are its causes. Otherwise `events` are the notable events. `is_cut` says
+    that lanes or bars were left out."""
 
     from_ns: int
     to_ns: int

@@ -1,4 +1,4 @@
-"""Turns uploaded recordings into a picture, in a separate process.
+"""Turns uploaded recordings into a timeline (a `Picture`), in a separate process.
 
 Parsing and replaying a recording can take a lot of time and memory, which must not slow down a
 member that serves the dashboard. Only the picture comes back, and its size is bounded.
@@ -60,7 +60,8 @@ def _story_in(files: Sequence[bytes]) -> Story:
 
 
 def main() -> int:
-    """Read the files from standard input, and write their picture or why there is none."""
+    """Read recordings from standard input, and write their timeline or an error message to standard
+    output."""
     try:
         story = _story_in(msgpack.decode(sys.stdin.buffer.read(), type=list[bytes]))
     except (CorruptionError, NoStory) as error:

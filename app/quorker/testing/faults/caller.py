@@ -197,7 +197,8 @@ class Caller:
         return self.wait(partial(self.perform, request))
 
     def wait(self, step: Callable[[], Awaitable[T]]) -> T:
-        """Await `step` in sync code. If the worker stops the job, its process is killed."""
+        """Await `step` from sync code. If the worker cancels the job meanwhile, raise
+        `ProcessDied`, as if the job's process had been killed."""
         if self.is_dead:
             raise ProcessDied
         try:
@@ -260,8 +261,8 @@ class Caller:
         tasks: list[asyncio.Task[object]] = []
 
         def sleep(seconds: float | None) -> None:
-            """Sleep for the asyncio loop. Cancelling the job cancels its asyncio task, which may
-            then clean up."""
+            """Wait in simulated time while the job's asyncio loop has nothing to run. Cancelling
+            the job cancels its asyncio task, which may then clean up."""
             if self.is_dead:
                 raise ProcessDied
             if seconds is None:

@@ -36,7 +36,7 @@ class Tried:
     """Counts what `try_faults` did.
 
     `runs` counts all runs, and `singles` those with one fault. `skipped` counts the single faults
-    in long loops for which no runs or seconds were left.
+    in long loops that were not tried, because the limit of runs or seconds was reached.
     """
 
     runs: int
@@ -62,8 +62,8 @@ def try_faults(
     workers: int = WORKERS,
     replay: str | Sequence[str] = "",
 ) -> Tried:
-    """Run the scenario without faults, then with each single fault, then with several. Raises its
-    first error, with the story as a note.
+    """Run the scenario without faults, then with each single fault, then with several. Raises the
+    scenario's first error, with the events of the failing run attached as a note.
 
     Faults are always injected at every line that calls an external service or the store; in a loop,
     at four of its iterations. The other iterations follow, and then combinations of faults, until
@@ -202,7 +202,8 @@ def one_more_fault(ran: RunResult, points: Sequence[FaultPoint]) -> list[Plan]:
 
 
 def few_of_each_group(points: Sequence[FaultPoint]) -> list[FaultPoint]:
-    """Sample the points of each loop: its first two iterations, the middle one and the last."""
+    """Return a sample of the fault points. Of a point inside a loop, keep only the first two
+    iterations, the middle one and the last."""
     groups: dict[str, list[FaultPoint]] = {}
     for point in points:
         groups.setdefault(point.group, []).append(point)

@@ -112,8 +112,8 @@ TEXT_CHARS_MAX: Final = 60
 
 
 def call_text(name: str, args: Sequence[object], kwargs: Mapping[str, object]) -> str:
-    """Format a call, such as `charge(7, 20)`. Addresses and ids are left out, so that the text is
-    the same in every run."""
+    """Format a call, such as `charge(7, 20)`. Memory addresses and ids are left out, so that the
+    text is the same in every run."""
     given = [*map(short, args), *(f"{key}={short(value)}" for key, value in kwargs.items())]
     return f"{name}({', '.join(given)})"
 

@@ -119,8 +119,8 @@ class FaultSimulation:
         return self.unstruck.pop(name)
 
     def heal_later(self, process: SimulatedProcess, seconds: float) -> None:
-        """Reconnect a process later. Its code resumes first, before its connection notices that
-        jobs were lost."""
+        """Reconnect a process to the store just after `seconds` have passed. The extra millisecond
+        lets its frozen code resume before the process learns that it has lost its jobs."""
 
         async def heal() -> None:
             await trio.sleep(seconds + 0.001)
@@ -196,7 +196,9 @@ class FaultSimulation:
                 self._nursery.start_soon(self._serve, request)
             await self._let_time_pass(clock, self._ms + least_ms)
             self._nursery.cancel_scope.cancel()
-            clock.autojump_threshold = 0  # Let the clock jump until the workers have shut down.
+            # Advance the clock automatically from here on, so that the workers can finish shutting
+            # down.
+            clock.autojump_threshold = 0
         while self._processes:
             await self._processes.pop().connection.close()
 
@@ -253,8 +255,8 @@ class FaultSimulation:
 
     def _next_step(self) -> tuple[int, bool]:
         """Return the milliseconds until the next timer of the event loop or the store, and whether
-        the event loop has a timer. The store's timers do not show that code is waiting, because
-        sessions always have them."""
+        the event loop has a timer. Only a timer of the event loop shows that code is waiting,
+        because the store always has timers for its sessions."""
         seconds = trio.lowlevel.current_statistics().seconds_to_next_deadline
         due = self.memory.next_due_lt()
         alarms = [] if math.isinf(seconds) else [math.ceil(seconds * 1000)]

@@ -52,7 +52,7 @@ class StoryLine:
 
 
 class RunStory:
-    """The events of one run, oldest first. `now_ms` reads its clock."""
+    """The events of one run, oldest first. `now_ms` returns the run's simulated time."""
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self.events: list[StoryLine] = []

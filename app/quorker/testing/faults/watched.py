@@ -85,7 +85,7 @@ class WatchedProxy:
 
 
 class WatchedObject(NamedTuple):
-    """The object behind a `WatchedProxy` proxy, with the only `thread` that may call it."""
+    """Holds the object that a `WatchedProxy` wraps. Only `thread` may call that object."""
 
     real: UserValue
     name: str
@@ -212,8 +212,8 @@ def require_thread(thread: int, what: str) -> None:
 
 
 def _observed(caller: Caller, ask: Request) -> AbstractContextManager[object]:
-    """Return the context in which faults strike a request. Reads get no faults, because they change
-    nothing in the store."""
+    """Return a context manager that injects the planned faults around a request to the store. Reads
+    get no faults, because they change nothing in the store."""
     match ask:
         case SubmitOne(EnqueueJobs(jobs) | EnqueueBatch(jobs=jobs)):
             return caller.observed(f"enqueue {_jobs_text(jobs)}", "enqueue")

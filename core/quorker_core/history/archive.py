@@ -93,8 +93,8 @@ class Archive:
         # The queued records that the latest `perform` failed to write. `find` still returns them.
         self._stuck: dict[int, Record] = {}
         self._unwritten: deque[tuple[Sequence[Record], int]] = deque()
-        # The difference is the size of the write queue. Each counter is changed by only one thread,
-        # so no lock is needed.
+        # The difference of these two counters is the size of the write queue in bytes. Each counter
+        # is changed by only one thread, so no lock is needed.
         self._added_bytes = self._taken_bytes = 0
 
     def add(self, records: Sequence[Record]) -> None:
@@ -109,7 +109,7 @@ class Archive:
 
     @property
     def is_behind(self) -> bool:
-        """Return whether the disk does not take the queued records, or takes them too slowly."""
+        """Return whether writing the queued records has failed, or is too slow to keep up."""
         return self._is_stuck or self._added_bytes - self._taken_bytes > UNWRITTEN_BYTES_MAX // 3
 
     def gaps(self, forgotten: int, last: int) -> Ranges:
@@ -140,8 +140,8 @@ class Archive:
             raise
 
     def _prepare(self, deleted: int) -> None:
-        """Open the database, and remove the records up to number `deleted` if that is still to
-        do."""
+        """Open the database, and remove the records up to number `deleted` unless an earlier call
+        has removed them."""
         try:
             if not self._is_open:
                 self.covered, self._is_open = self.database.covered(), True
@@ -152,8 +152,8 @@ class Archive:
             raise
 
     def _delete(self, last: int) -> None:
-        """Remove the records up to number `last`. Later ones are written only after this call, so
-        the whole database can go, which takes no time even if it is large."""
+        """Remove the records up to number `last`. Newer records are written only after this call,
+        so the whole database can be cleared, which is fast even if it is large."""
         has_later = without(self.covered, [(1, last + 1)])
         if not has_later or self.database.scan(RecordScan("number", 1, below=last + 1)):
             self.database.clear()
@@ -216,7 +216,8 @@ class Archive:
         self.has_removed = False
 
     def read(self, hits: Sequence[Hit]) -> list[Record]:
-        """Return the records that a scan has found. A damaged one becomes a gap."""
+        """Return the records that a scan has found. A damaged record is marked as missing, so that
+        it is copied again from another member."""
         numbers = [hit.number for hit in hits]
         records = self.database.read(numbers)
         if damaged := sorted({*numbers} - {record.number for record in records}):

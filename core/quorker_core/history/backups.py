@@ -31,8 +31,9 @@ class HistoryCopy:
         self._kept_bytes = 0
 
     def watch(self, archive: Archive, records: Sequence[Record]) -> None:
-        """Keep the records that later tombstones are about to remove. One that is missing or does
-        not fit into memory becomes a gap of the copy."""
+        """Save the records that newer tombstones (records that delete another record) are about to
+        remove, so that the copy still includes them. A record that is missing or does not fit into
+        memory becomes a gap in the copy."""
         later = (each.replaces for each in records if each.replaces and each.number > self._last)
         numbers = {number for number in later if contains(self._wanted, number)}
         if not numbers:

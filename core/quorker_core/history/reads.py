@@ -60,7 +60,7 @@ def _empty_like(tables: Tables) -> Tables:
 
 
 def _add(tables: Tables, jobs: Iterable[Job]) -> None:
-    """Add jobs to temporary tables. Of two versions of a job, the later one counts."""
+    """Add jobs to temporary tables. If an id occurs twice in `jobs`, the later job is used."""
     for job in {job.id: job for job in jobs}.values():
         tables.jobs.add([job])
 
@@ -149,7 +149,8 @@ def _groups(archive: Archive) -> list[Group]:
 def _jobs_at(
     archive: Archive, positions: Sequence[int], known: dict[int, Job], hits: Iterable[Hit], by: str
 ) -> list[Job]:
-    """Return the jobs at these positions. Those that are not `known` from memory are read."""
+    """Return the jobs whose sort field `by` has these values. Jobs that are not in `known` are read
+    from the disk."""
     wanted = {*positions} - known.keys()
     records = archive.read([hit for hit in hits if hit.position in wanted])
     jobs = {getattr(record, by): decode_record(record.data)[0] for record in records} | known
@@ -157,8 +158,9 @@ def _jobs_at(
 
 
 def _page(tables: Tables, name: str, args: Fields) -> Read | None:
-    """Plan a page of the jobs of a state, task, tag or batch. Which jobs of memory are on the page
-    depends on the disk, so the thread decodes them from a copy."""
+    """Return the function that reads a page of the jobs of a state, task, tag or batch, or None if
+    the disk has no jobs in that state. The records on disk decide which in-memory jobs are on the
+    page, so the function gets a copy of the in-memory jobs."""
     (field, value), index = next(iter(args.items())), tables.index
     if field == "state" and value not in tables.history.states:
         return None
@@ -192,7 +194,8 @@ def _page(tables: Tables, name: str, args: Fields) -> Read | None:
 
 
 def _search(tables: Tables, name: str, args: Fields) -> Read | None:
-    """Plan a search: the usual query examines the newest candidates of memory and disk."""
+    """Return the function that runs a search. It applies the store's search query to the newest
+    possible matches from memory and disk."""
     wanted = search.Wanted(**{field: args[field] for field in search.Wanted._fields})
     if wanted.states and tables.history.states.isdisjoint(wanted.states):
         return None

@@ -1,4 +1,5 @@
-"""Builds a member's answer to a deferred command. See `jobs/history/recall.py`."""
+"""Builds the `RecallJobs` command that a member submits when a client's command needs jobs from the
+history. See `jobs/history/recall.py`."""
 
 from __future__ import annotations
 
@@ -12,7 +13,7 @@ from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.tables import Tables
 from quorker_core.wire.records import pack
 
-RECALL_BYTES_MAX: Final = 3 << 20  # A recall must fit into one frame between members.
+RECALL_BYTES_MAX: Final = 3 << 20  # A recall must fit into one network message between members.
 
 
 class Recall:

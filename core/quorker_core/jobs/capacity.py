@@ -155,7 +155,8 @@ def _results(
 
 
 def _removable(tables: Tables, rows: Iterable[Expiry], needed: Collection[str]) -> Iterator[Job]:
-    """Yield the jobs of these rows that have ended long enough ago, and that nothing needs."""
+    """Yield the jobs of these rows whose minimum retention is over, unless they are in `needed` or
+    a queue entry or a waiting job still refers to them."""
     for _, _, job_id in rows:
         if job_id in tables.continuations.children or job_id in tables.unresolved or job_id in needed:
             continue
@@ -223,8 +224,8 @@ def note_age(tables: Tables, lt: int, former_lt: int) -> None:
 
 
 def begin_ages(tables: Tables) -> None:
-    """Treat all ended jobs as recent when eviction begins, because level 3 did not note their
-    age."""
+    """Restart the minimum retention of all ended jobs when the store leaves level 3, which did not
+    record how old they are."""
     if least_retention_ms(tables):
         tables.ages.append((tables.lt, 0))
 

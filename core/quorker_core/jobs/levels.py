@@ -146,7 +146,8 @@ def carry_over(tables: Tables, former: Level) -> None:
 
 
 def _derive_delays(tables: Tables) -> None:
-    """Derive the log times at which delays end. The wall time of level 3 may be years ahead."""
+    """Give each delayed job the log time at which its delay ends, which level 3 did not store. Wall
+    time is not enough, because at level 3 a wrong clock may have moved it years ahead."""
     ahead = tables.lt - tables.wt
     for due_wt, order, job_id in tables.index.schedule:
         job = tables.jobs[job_id]

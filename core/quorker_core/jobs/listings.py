@@ -83,7 +83,9 @@ class Listings(JobIndex):
         if not self.changed:
             return
         changed, self.changed = self.changed, {}
-        recent = self._jobs.recent  # has every changed job, as `Jobs.pack` updates the index first
+        # `recent` has every changed job, because `Jobs.pack` updates this index before it removes
+        # jobs from `recent`.
+        recent = self._jobs.recent
         states: defaultdict[str, Listed] = defaultdict(dict)
         left: defaultdict[str, Listed] = defaultdict(dict)
         created: list[Job] = []
@@ -152,7 +154,7 @@ class Listings(JobIndex):
 
     def _change_pinned(self, job: Job, change: Callable[[Retention, Expiry], None], row: Expiry) -> None:
         if job.id in self.fetched or job.id in self.read_later:
-            return  # The job stays pinned even when its batch is released.
+            return  # The job itself is pinned, so it must not expire when its batch is unpinned.
         by_queue = self.pinned_members.setdefault(BATCH_REFERENCE + job.spec.batch_id, {})
         queue = job.spec.queue if job.state == FAILED else ""
         if queue not in by_queue:

@@ -93,8 +93,8 @@ def cancel_batch(tables: Tables, command: CancelBatch) -> Reply:
 
 
 def evict_batches(tables: Tables, limit: int) -> int:
-    """Evict up to `limit` expired batches, after deleting what still waits for them. Returns how
-    many."""
+    """Evict up to `limit` expired batches, and return how many. Jobs that still wait for such a
+    batch are deleted first."""
     evicted = spent = 0
     for expires_lt, batch_id in tables.batches.expiry.page(0, limit):
         batch = tables.batches[batch_id]
@@ -106,7 +106,7 @@ def evict_batches(tables: Tables, limit: int) -> int:
             continue
         spent += 1 + delete_waiting(tables, reference, limit - spent)
         if reference in tables.continuations.children:
-            break  # the next command continues with the batch's continuations
+            break  # The next command deletes the remaining jobs that wait for this batch.
         tables.batches.remove(batch)
         evicted += 1
     return evicted

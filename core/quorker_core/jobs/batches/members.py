@@ -26,14 +26,14 @@ def recount(tables: Tables, batch_id: str, before: str, after: str) -> None:
 
 
 def forget_member(tables: Tables, batch_id: str, state: str) -> None:
-    """Count an evicted member as deleted if it had not ended."""
+    """Count a job of a batch as deleted if it is evicted before it has ended."""
     if state not in MEMBER_COUNTS:
         recount(tables, batch_id, state, DELETED)
 
 
 def settle_batch(tables: Tables, old: JobBatch, new: JobBatch) -> None:
-    """Store a changed batch. It ends with its last pending member, and is pending again if a member
-    is restarted."""
+    """Store a changed batch. The batch ends when its last pending job ends, and is pending again if
+    one of its jobs is restarted."""
     tables.unresolved.pop(new.reference, None)
     if new.pending:
         new = new._replace(completed_wt=0, expires_lt=0)
@@ -61,8 +61,9 @@ def check_members(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
 
 
 def _check_member_keys(tables: Tables, members: tuple[NewJob, ...]) -> Reply | None:
-    """Return a refusal if a job outside a new member's batch holds its unique key. Another member
-    may hold it, so that a retry adds nothing twice."""
+    """Return a refusal if the unique key of a job that joins a batch is held by a job outside that
+    batch. A job of the same batch may hold the key, so that a repeated enqueue adds nothing
+    twice."""
     taken: dict[str, str] = {}
     for spec in members:
         key = spec.unique_key

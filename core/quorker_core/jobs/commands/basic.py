@@ -121,7 +121,8 @@ class PrefetchJobs(Command):
 class FetchJobs(Command):
     """Take up to `limit` jobs now. Return a tuple of grants in the wire form of `grant_to_wire`.
 
-    They reach a client in one frame: keep `limit` times the largest arguments below 16 MiB.
+    The grants reach a client in one message, so keep `limit` times the largest arguments below 16
+    MiB.
     """
 
     queues: SomeQueueNames
@@ -206,8 +207,8 @@ class ReplaceSessions(Command):
     """End the older sessions that have this session's name, and return how many ended. Their
     process is gone and has lost its jobs.
 
-    The command is sent in the new session. A delayed copy is therefore refused once that session
-    has ended, and cannot end a newer session.
+    The command is sent in the new session. A delayed copy of the command is therefore refused once
+    that session has ended, and cannot end a newer session.
     """
 
 

@@ -87,8 +87,8 @@ class StartOptions(NamedTuple):
 
     The job takes turns with the jobs of other tenants. If it is `ordered`, it starts only after the
     earlier ordered jobs of its key have ended, and with "hold" its final failure stops the later
-    ones. With `debounce`, it replaces the arguments and the start time of the waiting holder of its
-    unique key, but delays that job to at most `debounce_max_ms` after its creation.
+    ones. With `debounce`, it replaces the arguments and the start time of the waiting job that
+    holds its unique key, but delays that job to at most `debounce_max_ms` after its creation.
     """
 
     key: Annotated[str, bounds.text("limit key", 0, bounds.KEY_CHARS_MAX)] = ""
@@ -252,8 +252,9 @@ STEPS_HEADER: Final = "quorker-steps"
 
 
 class StepsGrant(NamedTuple):
-    """Describes a durable job at its grant. `generation` rises whenever steps need new ids.
-    `closing` is "cancel" or "failure" if this run must undo the job's steps."""
+    """Holds what a worker needs to know when it is granted a durable job. `generation` rises
+    whenever steps need new ids. `closing` is "cancel" or "failure" if this run must undo the job's
+    steps."""
 
     version: int
     generation: int

@@ -31,7 +31,7 @@ class LockGrant(NamedTuple):
 
 
 class Cancellation(NamedTuple):
-    """A job of this session must stop: what it reports under this token will be refused."""
+    """Tells a session to stop a job. The store will refuse any report that carries this token."""
 
     token: int
     job_id: str
@@ -77,7 +77,7 @@ class _Unrecorded:
     deferred: list[Deferred]
     evicted: list[str]
     records: list[Record]  # finished jobs that move to the history
-    taken_in_turn: list[str]  # the jobs that dispatch chose among tenants, for the simulator
+    taken_in_turn: list[str]  # for the simulator: the jobs chosen when tenants took turns
 
 
 @dataclass(slots=True, init=False)

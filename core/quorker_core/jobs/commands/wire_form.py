@@ -121,7 +121,8 @@ def from_wire(record_type: type[RecordT], values: Sequence[object]) -> RecordT:
 
 
 def all_from_wire(record_type: type[RecordT], rows: Sequence[Decoded]) -> tuple[RecordT, ...] | None:
-    """Decode many named tuples field by field, so that a value which all share is checked once.
+    """Decode many named tuples field by field, so that a value that is the same in all rows is
+    checked only once.
 
     Returns None if a row is bad. `from_wire` then finds the first one and says why.
     """

@@ -4,7 +4,8 @@ If there is no such job, or merging would overtake other jobs of an ordered key,
 a job. Either way, a run with the newest arguments is still to come. Debounced jobs and other unique
 jobs are never treated as duplicates of each other, even if they have the same key.
 
-Level 5 knows only the holder of the unique key: `can_merge` and `are_mergeable` are its rules.
+At level 5, an enqueue can merge only into the job that holds its unique key, as `can_merge` and
+`are_mergeable` decide.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ def is_debounced_job(tables: Tables, job_id: str) -> bool:
 
 
 def merge_target(tables: Tables, spec: NewJob) -> str | None:
-    """Return the waiting job that takes the arguments of a debounced call, or None."""
+    """Return the id of the waiting job into which a debounced enqueue is merged, or None."""
     kind = kind_of(spec)
     job_id = tables.debounced.newest(kind) if kind else None
     if job_id is None or job_id in tables.index.fetched:
@@ -54,7 +55,8 @@ def line_of(spec: NewJob) -> str:
 
 
 def are_mergeable(held: NewJob, new: NewJob) -> bool:
-    """Return whether two jobs are so alike that a run of the first can stand for the second."""
+    """Return whether two jobs are similar enough that running the first makes the second
+    unnecessary."""
     return is_debounced(held) and not (held.parent_id or new.parent_id) and _KIND(held) == _KIND(new)
 
 
@@ -66,8 +68,8 @@ def can_merge(tables: Tables, holder_id: str, spec: NewJob) -> bool:
 
 
 def merge(tables: Tables, holder: Job, spec: NewJob, due_wt: int) -> None:
-    """Give the holder the arguments, headers and expiry of `spec`, and delay it until `due_wt` at
-    most."""
+    """Give the waiting job `holder` the arguments, headers and start deadline of `spec`. Delay it
+    until `due_wt`, or until its maximum debounce time ends if that is earlier."""
     options = spec.start
     assert options is not None
     job = replace_call(tables, holder, spec)
@@ -85,6 +87,8 @@ def merge(tables: Tables, holder: Job, spec: NewJob, due_wt: int) -> None:
 
 def _postpone(tables: Tables, job: Job, due_wt: int) -> Job:
     if job.states and job.states[-1].reason == DEBOUNCED:
-        job = forget_records(tables, job, 1)  # Repeated enqueues would push out the job's real transitions.
+        # Drop the transition of the previous merge. Otherwise repeated enqueues would push the
+        # other transitions out of the job's bounded timeline.
+        job = forget_records(tables, job, 1)
     tables.queues.remove_job(job)
     return postpone(tables, job, DEBOUNCED, due_wt - tables.wt)

@@ -20,7 +20,8 @@ Kind: TypeAlias = tuple[str, ...]
 
 
 def kind_of(spec: NewJob) -> Kind | None:
-    """Return the kind of a debounced call, or None for a call that is never merged."""
+    """Return the fields that two debounced calls must share to be merged, or None for a call that
+    is never merged."""
     options = spec.start
     if options is None or not options.debounce or not spec.unique_key or spec.parent_id:
         return None

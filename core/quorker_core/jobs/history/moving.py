@@ -24,7 +24,9 @@ from quorker_core.jobs.records.table import Row
 from quorker_core.jobs.steps.children import is_cancelled_child
 from quorker_core.jobs.tables import Tables
 
-MOVE_EVERY: Final = 256  # move jobs each time the running number has risen this much (about 4 per job)
+# Jobs are moved each time the store's change counter `order` has risen by this much. One job raises
+# it by about 4.
+MOVE_EVERY: Final = 256
 MOVED_BYTES_MAX: Final = 16 << 20  # bytes of jobs that one log entry moves to disk
 CROWDED_BYTES: Final = 64 << 20
 # At most this many finished jobs stay in memory while all jobs together exceed `CROWDED_BYTES`.
@@ -36,7 +38,8 @@ RULES_MAX: Final = 1000
 def move_surplus(tables: Tables, most: int) -> None:
     """Move up to `most` of the oldest succeeded and deleted jobs, if memory has too many.
 
-    The cursor passes over jobs that must stay, and returns to them when it has reached the end.
+    `history.cursor` skips the jobs that must stay in memory. They are examined again when the
+    cursor has reached the end and starts over.
     """
     history, kept = tables.history, tables.history.memory_jobs
     job_tables = tables.jobs, tables.continuations, tables.debounced, tables.steps
@@ -66,8 +69,8 @@ def move_surplus(tables: Tables, most: int) -> None:
 
 
 def _may_move(tables: Tables, job: Job) -> bool:
-    """Return whether the job may move to disk. It must stay in memory if anything there still
-    refers to it, because only jobs that a command needs are recalled."""
+    """Return whether the job may move to disk. A job must stay while another table refers to it,
+    because jobs return from the disk only when a command needs them."""
     index, job_id, unique = tables.index, job.id, tables.unique_keys.get(job.spec.unique_key)
     is_needed = (
         job_id in tables.continuations.children
@@ -83,15 +86,15 @@ def _may_move(tables: Tables, job: Job) -> bool:
 
 
 def _fits_history(tables: Tables, job: Job) -> bool:
-    """Return whether the job expires later, can be recalled, and has an id that no other job can
-    get."""
+    """Return whether a job can be stored in the history: it has not expired, is small enough to be
+    loaded back, and has an id that no future job can get."""
     if job.id in tables.steps and job.size + tables.steps.bytes_of(job.id) > DURABLE_BYTES_MAX:
         return False
     return job.expires_lt > tables.lt and 0 < number_of(job.id) < tables.first_future_token
 
 
 def record_evicted(tables: Tables, jobs: Iterable[Job]) -> None:
-    """Record the jobs that a full store is about to evict, if it has a history."""
+    """Add the jobs that a full store is about to evict to the history, if the history is on."""
     if tables.at_level.has_history and tables.history.max_bytes:
         _record_jobs(
             tables, [(job, tables.jobs.packed_row(job.id)) for job in jobs if _fits_history(tables, job)]
@@ -99,7 +102,8 @@ def record_evicted(tables: Tables, jobs: Iterable[Job]) -> None:
 
 
 def _record_jobs(tables: Tables, jobs: Iterable[tuple[Job, Row]]) -> None:
-    """Add a record of each job and its row to the outcome. The caller then removes the jobs."""
+    """Add a history record for each (job, snapshot row) to the outcome of this log entry. The
+    caller then removes the jobs from memory."""
     history, pack, records = tables.history, packing.new_packer().pack, tables.outcome.records
     owners = tables.tables_with("rows_of")
     for job, row in jobs:

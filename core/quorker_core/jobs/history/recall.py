@@ -116,8 +116,8 @@ def _awaited_jobs(tables: Tables, job_id: str) -> Iterator[str]:
 
 @handles(c.RecallJobs)
 def recall_jobs(tables: Tables, command: c.RecallJobs) -> Reply:
-    """Load the jobs of the records that are still current. `_resume` then applies the deferred
-    command, or gives it this function's refusal."""
+    """Load jobs from the history back into memory, skipping outdated records. `_resume` then
+    applies the command that needed the jobs, or refuses it if this function refuses."""
     limits = tables.limits
     if command.failure:
         return rejected(c.NOT_RECALLED, command.failure)
@@ -140,7 +140,8 @@ def recall_jobs(tables: Tables, command: c.RecallJobs) -> Reply:
 
 
 def _load(tables: Tables, number: int, data: bytes) -> None:
-    """Put a job back into memory, and replace its record with a tombstone."""
+    """Put a job back into memory, and add a tombstone, which deletes its record from the
+    history."""
     history, job = tables.history, load_record(tables, data)
     history.resting_lt = tables.lt + RECALLED_MS
     history.last += 1
@@ -151,7 +152,8 @@ def _load(tables: Tables, number: int, data: bytes) -> None:
 
 
 def _may_be_replaced(recalled: dict[int, int], number: int, as_of: int) -> bool:
-    """Return whether the record has a tombstone, or was read too long ago to rule that out."""
+    """Return whether the history record `number` may be outdated: its job has already returned to
+    memory, or the record was read too long ago to rule that out."""
     is_too_old = len(recalled) == RECALLS_KEPT and as_of < next(iter(recalled.values()))
     return is_too_old or number in recalled
 

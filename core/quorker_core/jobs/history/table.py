@@ -32,7 +32,9 @@ class HistoryState(Table):
         self.deleted = 0  # the records up to this number were deleted with the whole history
         self.is_paused = False  # finished jobs stay in memory, unless a full store evicts them
         self.cursor = 0  # the `order` of the last job that was considered for moving
-        self.resting_lt = 0  # the cursor does not restart before this log time, so recalled jobs stay
+        # `cursor` does not start over before this log time, so that jobs that were just loaded from
+        # the disk stay in memory for a while.
+        self.resting_lt = 0
         self.states: set[str] = set()  # the states of the jobs that have moved to disk
         self.rules: dict[tuple[str, str], RetentionRule] = {}  # by scope and name
         # For the latest recalls, this maps the number of the job's record to that of its tombstone.
@@ -45,7 +47,7 @@ class HistoryState(Table):
 
     @property
     def unwanted(self) -> int:
-        """Return the number up to which no member may keep a record."""
+        """Return the record number up to which every member must delete its records."""
         return self.deleted if self.max_bytes else self.last
 
     def assume_empty(self) -> None:

@@ -1,13 +1,14 @@
 """Grants waiting jobs to sessions with free slots, at the end of every log entry.
 
-A session with a free slot is *ready*. It stands in the line (`Queue.ready`) of each of its queues,
-and goes to the end of these lines whenever it gets a job, so sessions take turns. A session takes
-from the first of its queues that has a job, or as its `shares` say. A queue gives its most urgent
-job, oldest first.
+A session with a free slot is *ready*. It is listed in `Queue.ready` of each of its queues, and
+moves to the end of these lists whenever it gets a job, so sessions take turns. A session takes from
+the first of its queues that has a job, or as its `shares` say. A queue gives its most urgent job,
+oldest first.
 
-Whatever may allow a grant marks a queue in `to_dispatch`. One entry takes a bounded number of jobs
-from the queues, because every member applies it on the thread that also sends heartbeats. The marks
-then stay, the leader proposes another entry, and that continues where this one has stopped.
+Any change that may allow a grant adds the queue to `to_dispatch`. One entry takes a bounded number
+of jobs from the queues, because every member applies it on the thread that also sends heartbeats.
+If that bound is reached, the queues stay in `to_dispatch`, and the leader proposes another entry to
+continue the work.
 """
 
 from __future__ import annotations
@@ -66,12 +67,12 @@ def _take_turn(kernel: Kernel, session: Session) -> None:
 
 
 def settle(kernel: Kernel) -> None:
-    """Grant jobs until no marked queue has both a job and a ready session, or until this entry has
-    done enough."""
+    """Grant jobs until no queue in `to_dispatch` has both a job and a ready session, or until this
+    log entry has reached its limit of grants."""
     queues, marked = kernel.queues, dict[str, None]()
     line = Line(partial(_first_turn, kernel))
     while True:
-        if queues.to_dispatch:  # A grant can mark more queues.
+        if queues.to_dispatch:  # A grant can add more queues to `to_dispatch`.
             marked |= queues.to_dispatch
             line.add(queues.to_dispatch)
             queues.to_dispatch = {}
@@ -91,7 +92,8 @@ def settle(kernel: Kernel) -> None:
 
 
 def _first_turn(kernel: Kernel, name: str) -> int:
-    """Return the turn of a queue's first ready session, or 0 if the queue can grant no job."""
+    """Return the `turn` of the first session that waits for a job from this queue, or 0 if the
+    queue can grant no job. The lowest `turn` is served first."""
     queue = kernel.queues.get(name)
     if queue is None or not queue.ready or queue.paused or not queue.has_next:
         return 0
@@ -122,8 +124,8 @@ def _preferred(kernel: Kernel, session: Session) -> Queue:
 
 
 def _give(kernel: Kernel, session: Session, queue: Queue, *, has_rivals: bool) -> bool:
-    """Grant the next job of a queue, or several if nothing competes. Return False if there is no
-    job."""
+    """Grant the next job of a queue, or several jobs if no other queue or session is waiting to be
+    served. Return False if there is no job."""
     job = take_next(kernel, queue)
     if job is None:
         return False
@@ -135,7 +137,8 @@ def _give(kernel: Kernel, session: Session, queue: Queue, *, has_rivals: bool) -
 
 
 def hand_over(kernel: Kernel, session: Session, queue_name: str, jobs: Sequence[Job]) -> list[JobGrant]:
-    """Grant jobs that have left their queue to a session, notify it, and count its slots."""
+    """Grant a session jobs that were taken from their queue, notify the session, and count its
+    slots as busy."""
     grants = grant(kernel, session, queue_name, jobs, _DISPATCHED)
     kernel.outcome.notices += [new_tuple(Notice, (session.id, "job", each)) for each in grants]
     session.busy = busy = session.busy + len(jobs)
@@ -188,7 +191,8 @@ def _pop_job(kernel: Kernel, queue: Queue) -> Job | None:
     """Remove the next entry of a queue, and return its job if there is one."""
     job_id = kernel.queues.pop_next(queue)
     if job_id == NO_ENTRY:
-        # The queue was only rearranged. Using up tokens limits how often one log entry can do that.
+        # No entry was removed, because a changed rule had to be applied first. Use up some of this
+        # log entry's tokens, to limit how often that can happen in one log entry.
         kernel.next_tokens(min(TOKENS_PER_EMPTY_POP, kernel.tokens_left))
         return None
     kernel.takes_left -= 1
@@ -204,7 +208,8 @@ def grant(
         _start(kernel, session, queue_name, job, token, kind) for job, token in zip(jobs, tokens, strict=True)
     ]
     starting, leases = zip(*starts, strict=True)
-    # Each grant uses two numbers: one for the job, and one for the session's turn.
+    # Each grant advances the counter `order` by two: once for the job's change of state, and once
+    # for the session's new position among the ready sessions.
     orders = kernel.next_orders(len(jobs), 2)
     data = [(worker, ("token", token)) for token in tokens]
     running = enter_all(kernel, starting, PROCESSING, "", data, orders, tokens=tokens)

@@ -68,7 +68,7 @@ class Hooks:
         return job, lease
 
     def grant_headers(self, job: Job) -> Headers:
-        """Return more headers for the grant of a job that has start options or is watched."""
+        """Return more headers for the grant of a job that has start options or is in `watched`."""
         return ()
 
     # --- the end of a lease ---

@@ -87,7 +87,8 @@ class Jobs(JobMap, Table):
             self.pack()
 
     def pack(self) -> None:
-        """Index the recent changes, and pack all jobs that do not run."""
+        """Update the index for recent changes, and encode the jobs that are not running as bytes to
+        save memory."""
         self.index.update()
         self._pack(self._restored_bodies)
         self._pack_above = len(self.recent) + RECENT_MAX
@@ -156,7 +157,8 @@ class Jobs(JobMap, Table):
         self.add([job], is_named=True)
 
     def end_rows(self) -> None:
-        """Add the collected jobs of a snapshot, which is faster than adding each."""
+        """Add the jobs that `_restore` has buffered from a snapshot. Adding them together is faster
+        than adding them one by one."""
         self.add(self._restored)
         self._restored = []
         self.pack_if_due()
@@ -178,7 +180,7 @@ class Jobs(JobMap, Table):
 
 
 def _row(stored: Job | PackedJob, names: frozenset[str]) -> Row:
-    """Return the most compact row that the level has for a job."""
+    """Return a job's snapshot row, in the most compact of the formats that `names` allows."""
     if "PACKED_JOB" in names:
         job_id, options, created, body = as_packed(stored)
         return PACKED_JOB_ROW, job_id, job_formats.options_row(options), created, body
@@ -226,7 +228,8 @@ class JobIndex:
         return False
 
     def _change_pinned(self, job: Job, change: Callable[[Retention, Expiry], None], row: Expiry) -> None:
-        """Let a subclass add or remove the row by which a pinned job will expire later."""
+        """Let a subclass add or remove the expiry row of a pinned job, which is a job that may not
+        be evicted yet. The row takes effect when the job is unpinned."""
 
     def add(self, jobs: Iterable[Job]) -> None:
         for job in jobs:

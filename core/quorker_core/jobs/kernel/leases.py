@@ -216,7 +216,8 @@ def fail(
 
 
 def fail_for_good(kernel: Kernel, job: Job, failure: StateData) -> Job:
-    """Let a job fail, or delete it if its policy says so. `failure` names the attempt."""
+    """Move a job to Failed without a retry, or delete it if its retry policy says so. `failure` is
+    the state data of the last attempt, including its number."""
     failures = int(dict(failure)["attempt"] or 0)
     if (job.spec.retry or DEFAULT_POLICY).on_exceed == "fail":
         return enter(kernel, job, FAILED, "", failure, failures=failures)

@@ -98,7 +98,8 @@ class Queue:
         return self.levels[priority]
 
     def drop_if_empty(self, priority: int) -> None:
-        """Drop an empty level, except that of priority 0, which most jobs would create again."""
+        """Remove the `PriorityLevel` of a priority if it is empty. Priority 0 is kept, because most
+        jobs have it."""
         if priority and not self.levels[priority]:
             del self.levels[priority]
             self.priorities = sorted(self.levels, reverse=True)
@@ -288,8 +289,9 @@ class QueueTable(dict[str, QueueT], Table):
         self._count(self[name], len(entries))
 
     def claim_first_entry(self, job_id: str, created: int, name: str, priority: int) -> str:
-        """Note during a restore that a job's first entry needs no tracking. Return the job's id,
-        as the string that the queue holds if it has one, so that all tables share that string."""
+        """Note during a restore that a job still has the queue entry that it was created with, so
+        that this entry need not be in `tracked`. Return the job's id, as the queue's own string
+        object if the entry exists, so that all tables share one string."""
         found = self._id_at(name, priority, created + 1)
         if found is None or found != job_id:
             return job_id

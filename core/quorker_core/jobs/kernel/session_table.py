@@ -53,8 +53,8 @@ class Sessions(dict[int, Session], Table):
         self._paused = paused
         self.by_nonce: dict[int, int] = {}
         self.by_name: dict[str, dict[int, None]] = {}
-        # A heap of (expires_lt, id). Every command renews a session, so only the top item is kept
-        # up to date.
+        # A heap of (expires_lt, id). Every command renews a session, and updating the heap each
+        # time would be slow, so `next_timeout` corrects an item only when it reaches the top.
         self._heap: list[tuple[int, int]] = []
 
     def add(self, session: Session) -> None:

@@ -30,8 +30,8 @@ NEEDS_SESSION: Final = rejected("no_session", "this command belongs to a session
 
 @handles(OpenSession)
 def open_session(kernel: Kernel, command: OpenSession) -> Reply:
-    """Open a session and reply with its id. A repeated nonce gets the same session while that
-    lives."""
+    """Open a session and reply with its id. A retry with the same sequence number gets the same
+    session, unless that session has ended."""
     nonce = kernel.sequence
     opened = kernel.sessions.by_nonce.get(nonce)
     if opened is not None:
@@ -71,7 +71,8 @@ def keep_alive(kernel: Kernel, command: KeepAlive) -> Reply:
 
 @handles(KeepAlive, from_level=4)
 def keep_alive_saying_if_used(kernel: Kernel, command: KeepAlive) -> Reply:
-    """Reply whether the session holds, awaits or wants anything that would end with it."""
+    """Reply whether the session is in use: it has requested slots, holds a job or a lock, or waits
+    for a lock."""
     session = kernel.session
     if session is None:
         return NEEDS_SESSION
@@ -145,8 +146,8 @@ def give_slots(kernel: Kernel, session: Session) -> None:
 
 
 def _shares(kernel: Kernel, session: Session, command: Subscribe) -> Shares | None:
-    """Return how a subscription shares its slots among queues. Running jobs count, even those of
-    queues that it has left."""
+    """Return how a subscription divides its slots among queues, or None for strict order. The
+    session's running jobs count as busy, even in queues that it no longer subscribes to."""
     if not command.weights and not command.slots_by_queue:
         return None
     shares = Shares(session.queues, command.weights, command.slots_by_queue)

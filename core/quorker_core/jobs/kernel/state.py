@@ -44,8 +44,8 @@ class Kernel(Hooks):
         self.index = self.jobs.index
         self.use_level(level)
 
-        # Every entry needs the size and the next expiry, so only the tables that have their own
-        # methods for these are called.
+        # The store's size and next expiry are needed for every log entry. To save time, `size` and
+        # `next_expiry` are called only on the tables that override them.
         self.expiring_tables = self.tables_with("next_expiry")
         self._computing_size = self.tables_with("size")
         self._counting_size = [table for table in self.all_tables if type(table).size is Table.size]
@@ -95,7 +95,8 @@ class Kernel(Hooks):
     # --- tokens, running numbers and ids ---
 
     def begin(self, index: int, outcome: ApplyResult) -> None:
-        """Begin the log entry at `index`, to which the following tokens belong."""
+        """Begin the log entry at `index`. The tokens that are made from now on encode this
+        index."""
         self.outcome = outcome
         self.failed_attempts = []
         self.made_in = []
@@ -140,14 +141,14 @@ class Kernel(Hooks):
         return self.order
 
     def next_orders(self, count: int, stride: int) -> range:
-        """Return `count` new running numbers that are `stride` apart. The numbers between them are
-        used up, too."""
+        """Return `count` new values of the counter `order`, `stride` apart. The values between them
+        are used up, too."""
         orders = range(self.order + 1, self.order + 1 + count * stride, stride)
         self.order = orders[-1]
         return orders
 
     def new_job_ids(self, count: int) -> list[str]:
-        """Return unused ids. A caller may have chosen an id that looks like ours."""
+        """Return new job ids, skipping any that a caller has already chosen for a job."""
         ids: list[str] = []
         while len(ids) < count:
             ids += self.jobs.unused(job_ids_of(self.next_tokens(count - len(ids))))

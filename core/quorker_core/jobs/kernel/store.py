@@ -156,8 +156,9 @@ class KernelStore(Kernel):
         )
 
     def link(self, data: bytes) -> bytes:
-        """Return the chain after this entry: a hash of its bytes, its outcome, and the sizes of the
-        tables. It omits the texts of faults, which may differ between versions of Python."""
+        """Return the running digest after this entry: a hash of the previous digest, the entry's
+        bytes, its outcome, and the sizes of the tables. It omits the texts of faults, which may
+        differ between versions of Python."""
         outcome = self.outcome
         position = self.chain, self.applied_index, crc32(data), self.lt, self.wt, self.order
         replies = list(map(_reply_of, outcome.replies))
@@ -168,7 +169,7 @@ class KernelStore(Kernel):
         return blake2b(packed, digest_size=CHAIN_BYTES).digest()
 
     def sizes(self) -> tuple[int, ...]:
-        """Return the counts that are part of the chain."""
+        """Return the size and the counts that go into the running digest (`chain`)."""
         return self.state_bytes, self.jobs.count, len(self.leases), len(self.sessions)
 
 
@@ -183,5 +184,5 @@ def _forget_replies(session: Session, acked_below: int) -> None:
 
 
 def awaits_reply(session: Session, seq: int) -> bool:
-    """Return whether a command is in its session's window and has not been answered."""
+    """Return whether a command has no reply yet, and its client may still be waiting for one."""
     return seq not in session.replies and 0 <= seq - session.acked_below < WINDOW

@@ -190,7 +190,8 @@ def expiry_of(kernel: Kernel, spec: NewJob, name: str) -> int:
 
 
 def _own_ttl_ms(retention: int | RetentionByEnd, name: str) -> int:
-    """Return the job's own retention, 0 for none. A single number does not apply to failures."""
+    """Return the retention that a job has set for the final state `name`, or 0 if it has set none.
+    A retention that is a single number does not apply to failed jobs."""
     if isinstance(retention, int):
         return 0 if name == FAILED else retention
     return {SUCCEEDED: retention.succeeded_ms, DELETED: retention.deleted_ms}.get(name, retention.failed_ms)

@@ -21,8 +21,8 @@ class AcquireLock(Command):
 
 @declare(78, urgency=Urgency.REPORT)
 class ReleaseLock(Command):
-    """Release a lock by its token, or stop waiting by ticket. A ticket that was granted meanwhile
-    releases the lock."""
+    """Release a lock by its token, or stop waiting for it by ticket. If the waiter with that ticket
+    has got the lock meanwhile, the lock is released."""
 
     resource: Key
     token: Token

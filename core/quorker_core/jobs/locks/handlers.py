@@ -94,7 +94,8 @@ def pass_on(tables: Tables, lock: LockState) -> None:
     if not lock.waiters:
         tables.locks.remove(lock)
         return
-    # Leave the lock expired and without a holder. The next command that needs it passes it on.
+    # If this log entry has no token left for a new holder, leave the lock expired and without a
+    # holder. The next command that needs the lock gives it to the first waiter.
     if not tables.tokens_left:
         lock.session, lock.owner = 0, ""
         tables.locks.set_expiry(lock, max(1, tables.lt))

@@ -25,8 +25,8 @@ class Waiter(NamedTuple):
 
 class LockState:
     """Describes a lock that is held. `owner` is empty unless a storage API call took it.
-    `expires_lt` is 0 if the lock ends with its session. `ticket` is that of the waiter that got it,
-    or 0."""
+    `expires_lt` is 0 if the lock ends with its session. `ticket` is the ticket with which the
+    holder waited for the lock, or 0 if it did not wait."""
 
     __slots__ = ("expires_lt", "granted_wt", "owner", "resource", "session", "ticket", "token", "waiters")
 

@@ -82,8 +82,8 @@ def _delete(tables: Tables, jobs: Sequence[Job], reason: str) -> None:
         data.append((("start_by_wt", start_by_wt),) if start_by_wt else ())
         if job.id in tables.steps:
             data[-1] += deletion_data(tables, job)
-        # Freeing the job's slot may use a running number, so the job takes its own number right
-        # afterwards.
+        # Freeing the job's slot may advance the counter `order`, so the number for the job's change
+        # of state is taken right after `withdraw`.
         withdraw(tables, job, "deleted")
         orders.append(tables.next_order())
     for job in enter_all(tables, jobs, DELETED, reason, data, orders):
@@ -110,8 +110,8 @@ def cancel_job(tables: Tables, command: CancelJob) -> Reply:
 
 
 def cancel_all(tables: Tables, jobs: Sequence[Job], reason: str, spared: frozenset[str] = ENDED) -> int:
-    """Close the durable jobs that have started, and delete the others unless their state is among
-    `spared`. Return the number of cancelled jobs."""
+    """Cancel jobs, and return how many were cancelled. A durable job that has started begins to
+    undo its steps. Any other job is deleted, unless its state is in `spared`."""
     others = [job for job in jobs if job.state not in spared and not tables.steps.has_started(job.id)]
     _delete(tables, others, reason)
     return len(others) + sum(cancel_started(tables, job) for job in jobs if tables.steps.has_started(job.id))

@@ -76,7 +76,7 @@ def _restore_children(tables: Tables, parent: Job) -> list[str]:
 
 
 def _check_former_state(tables: Tables, job: Job, former: StateRecord) -> Reply | None:
-    """Return a refusal if the job cannot be in its former state any more."""
+    """Return a refusal if a deleted job cannot return to the state that it had before."""
     if 0 < _start_by_wt(job, former) <= tables.wt:
         return _not_restorable(job, "has expired")
     if former.name == AWAITING:

@@ -25,8 +25,8 @@ def bucket_names(hour: int) -> tuple[str, str]:
 
 
 def count_ended(tables: Tables) -> None:
-    """Add the jobs that ended in this apply to the counters. Leaving Succeeded or Deleted subtracts
-    from the total."""
+    """Add the jobs that ended in this log entry to the counters. A job that leaves Succeeded or
+    Deleted is subtracted from that state's total."""
     counters, ended, left = tables.collections.counters, tables.ended_counts, tables.left_counts
     day, hour = bucket_names(tables.wt // HOUR_MS)
     for state, key in COUNTED.items():

@@ -49,7 +49,7 @@ def create_continuation(tables: Tables, job_id: str, spec: NewJob, made: Sequenc
     state = tables.state_of_parent(parent_id)
     (job,) = create(tables, [job_id], [spec], AWAITING, (("parent_id", parent_id), ("on", on)))
     tables.start_by.put(job.id, spec.start.by_wt if spec.start else 0)
-    if state is None:  # a unique key named a job that has been evicted
+    if state is None:  # The parent was a duplicate of a unique job that has since been evicted.
         enter(tables, job, DELETED, f"waits for {parent_id}, which was evicted")
     elif is_met(on, state):
         make_available(tables, job, f"{parent_id} is {state}")

@@ -44,7 +44,8 @@ def expire_late(tables: Tables, limit: int) -> int:
 
 
 def expire_if_late(tables: Tables, job: Job) -> bool:
-    """Delete a job that dispatch has taken too late, and return whether it did."""
+    """Delete a job that was just taken from its queue if its start deadline has passed. Return
+    whether the job was deleted."""
     if not 0 < tables.start_by.get(job.id, 0) <= tables.wt:
         return False
     tables.next_token()  # uses up a token, which limits how many jobs one log entry expires

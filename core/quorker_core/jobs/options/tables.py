@@ -231,8 +231,9 @@ def _is_deleted_with_parent(job: Job) -> bool:
 
 
 def _reads_parent(job: Job) -> bool:
-    """Return whether a task may still ask for the result of the parent. A callback that awaits the
-    success of a batch will ask for those of all members, and some have succeeded."""
+    """Return whether a continuation may still read the result of its parent. A callback that waits
+    for a batch to succeed will read the results of all jobs in the batch, so the jobs that have
+    already succeeded must be kept."""
     parent_id = job.spec.parent_id
     if not parent_id:
         return False

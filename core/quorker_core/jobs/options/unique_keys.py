@@ -58,7 +58,7 @@ def holder_for(tables: Tables, spec: NewJob) -> str | None:
 
 
 def firm_holder(tables: Tables, key: str) -> str | None:
-    """Return the holder of a key unless it is debounced. A debounced job yields its key to any new
-    job."""
+    """Return the id of the job that holds a unique key, or None if the key is free or its holder is
+    debounced. A debounced job gives up its key to any new job."""
     job_id = tables.unique_keys[key].job_id if is_taken(tables, key) else None
     return None if job_id is None or debounce.is_debounced_job(tables, job_id) else job_id

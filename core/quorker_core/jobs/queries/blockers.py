@@ -96,8 +96,8 @@ def _limit_key(tables: Tables, entry: QueueEntry) -> Iterator[BlockerRow]:
     for waiting in (own, limit_queue.entries[first[1]] if first else own):
         code = limiter.refusal(waiting.limit, waiting.has_rate)
         if code == "concurrency" and own.is_behind:
-            # The limit is taken by the earlier job of the ordered key, which is reported as a
-            # separate blocker.
+            # The concurrency limit is used up by the job that is ahead in the same ordered key.
+            # That job is reported as a separate blocker.
             return
         if code:
             limit = limiter.rule.concurrency or waiting.limit

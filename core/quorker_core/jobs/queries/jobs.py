@@ -317,8 +317,8 @@ def _due_entry(tables: Tables, due_wt: int, job_id: str) -> JobEntry:
 
 
 def enqueued_jobs(tables: Tables, queue: AnyQueue, start: Start = 0, count: Count = 20) -> list[JobEntry]:
-    """Return a page of a queue's entries, in the order in which they would start without limits
-    and turns."""
+    """Return a page of a queue's entries, in the order in which they would start if no limits
+    applied and tenants did not take turns."""
     found = tables.queues.get(queue)
     if found is None:
         return []

@@ -138,7 +138,8 @@ def _queue_fields(tables: Tables, queue: FairQueue, first: int) -> QueueRow:
 
 def waiting_since_wt(tables: Tables, queue: FairQueue) -> int:
     """Return the wall time at which the queue's longest-waiting job became ready to start, or 0 if
-    no job can start now. Among many tenants, only those with the next turns are examined."""
+    no job can start now. If the queue has many tenants, only the tenants that will be served next
+    are examined."""
     found: list[str] = []
     for level in queue.levels.values():
         if level.front:
@@ -232,7 +233,8 @@ def lock(tables: Tables, resource: Key) -> LockRow | None:
 
 
 def lock_ticket(tables: Tables, resource: Key, ticket: Token) -> TicketRow:
-    """Return what has become of a request for a lock."""
+    """Return whether the lock request with this ticket is still waiting, and its token if it holds
+    the lock."""
     found = tables.locks.get(resource)
     if found is None:
         return TicketRow(token=0, waiting=False)

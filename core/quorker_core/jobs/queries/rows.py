@@ -295,8 +295,8 @@ class BlockerRow(ReplyRow):
 class StepPage(ReplyRow):
     """A page of the `total` step records of a job, as tuples, with what else a replay needs.
 
-    `abandoned` has the places of the waits that nothing will end, `bytes` is the size of all
-    records, and `unread` counts the signals in the mailbox.
+    `abandoned` has the places (positions in the job's code) of the waits that nothing will end,
+    `bytes` is the size of all records, and `unread` counts the signals in the mailbox.
     """
 
     rows: Sequence[Sequence[object]]
@@ -667,7 +667,7 @@ class HistoryStatusRow(ReplyRow):
 
     @property
     def missing(self) -> int:
-        """The highest number of jobs that the gaps can stand for."""
+        """Return how many jobs this member lacks at most. Not every missing record holds a job."""
         return sum(stop - start for start, stop in self.gaps)
 
 

@@ -154,8 +154,9 @@ class JobMap(MutableMapping[str, Job]):
         )
 
     def _lookup(self) -> JobMap:
-        """Return a map for looking up these jobs by id, which shares their containers. An index can
-        hold it without a reference cycle, which would keep a replaced store in memory."""
+        """Return a map for looking up these jobs by id, which shares its containers with this map.
+        An index holds that map instead of this one, because a reference cycle would keep a
+        discarded store in memory."""
         other = JobMap()
         other.recent, other._numbered, other._named = self.recent, self._numbered, self._named
         other._option_sets = self._option_sets
@@ -187,7 +188,8 @@ class JobMap(MutableMapping[str, Job]):
             del self.recent[job.id]
 
     def _share(self, options: Row) -> int | Row:
-        """Return a number for a new set of options, or the options if there are too many sets."""
+        """Register a new set of job options for sharing, and return its number. If too many sets
+        are registered, return the options themselves as a row."""
         if len(self._option_sets) >= OPTION_SETS_MAX:
             return options_row(options)
         number = self._option_numbers[options] = len(self._option_sets)

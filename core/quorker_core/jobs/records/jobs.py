@@ -176,7 +176,8 @@ def index_of(token: int) -> int:
 
 @lru_cache(maxsize=16)
 def _head(high: int) -> str:
-    """Return the first ten characters, which all ids of one log entry share."""
+    """Return the first ten characters of a job id, which are the same for all ids of one log
+    entry."""
     pairs = _PAIRS
     first = pairs[high >> 40 & 1023] + pairs[high >> 30 & 1023] + pairs[high >> 20 & 1023]
     return first + pairs[high >> 10 & 1023] + pairs[high & 1023]
@@ -196,7 +197,7 @@ def could_start_wt(job: Job, at: int = STILL_WAITING) -> int:
         return job.created_wt
     since_wt = states[at].at_wt
     if behind and states[at - 1].reason == NO_WORKER:
-        data = dict(states[at - 1].data)  # see `routing.defer`
+        data = dict(states[at - 1].data)  # `routing.defer` writes this data.
         since_lt, due_lt, due_wt = data.get("since_lt"), data.get("due_lt"), data.get("due_wt")
         if type(since_lt) is int and type(due_lt) is int and type(due_wt) is int:
             return min(since_wt, since_lt + due_wt - due_lt)

@@ -20,7 +20,7 @@ class Level:
 
     level: int
     since: str  # the first version of quorker that supports the level
-    mark: tuple[int, ...]  # how its snapshots begin
+    mark: tuple[int, ...]  # the values with which a snapshot of this level begins
     commands: Mapping[int, type[Command]]  # by wire number
     handlers: Mapping[int, Callable[..., Reply]]  # by wire number
     decode: Decode  # checks a command against the level's bounds
@@ -37,9 +37,12 @@ class Level:
     evicts_failed_last: bool = False
     isolates_suspects: bool = False  # jobs that often lost their worker run on different workers
     records_deleted_deadlines: bool = False  # a deleted job keeps its start deadline for a restore
-    has_exact_quotas: bool = False  # wake-ups of durable jobs do not widen a tenant's quota
+    # A durable job that wakes up does not let its tenant enqueue more than its quota.
+    has_exact_quotas: bool = False
     accepts_member_rows: bool = False  # a store that has used up its reserve still records changes of members
-    separates_debounces: bool = False  # debounce respects order, tenants, expiry and other unique jobs
+    # A debounced enqueue merges into its own tenant's debounced job, whichever job holds the unique
+    # key. It does not overtake jobs of an ordered key, and it renews the job's start deadline.
+    separates_debounces: bool = False
     # A member that was offline when the history was deleted deletes its copy later.
     remembers_deleted_history: bool = False
     recalls_parents: bool = False  # a requeued continuation brings its parent back from the history

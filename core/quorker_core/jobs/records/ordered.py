@@ -404,10 +404,11 @@ class PackedRows(Numbered[bytes]):
 
 
 class Line(Generic[KeyT]):
-    """Finds the key with the lowest turn, without being told when turns change.
+    """A priority queue that finds the key with the lowest number (its "turn"), without being told
+    when these numbers change.
 
-    `turn_of` returns the current turn of a key, or 0 if the key has left the line. A turn may only
-    grow, so only the key at the top of the heap needs to be checked again.
+    `turn_of` returns the current turn of a key, or 0 if the key is no longer queued. A turn may
+    only grow, so only the key at the top of the heap needs to be checked again.
     """
 
     __slots__ = ("_heap", "_keys", "_turn_of")

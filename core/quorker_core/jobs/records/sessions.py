@@ -31,8 +31,8 @@ class Lease(NamedTuple):
     `since_lt` is the time of the grant or the last renewal. The job times out unless it is reported
     by `deadline_lt`, which is 0 without a timeout. `limit_key` is the key whose limit the job
     counts against, or "". `start_by_wt` is the job's start deadline, and `had_key` says whether the
-    start freed its unique key. Both are restored if the worker postpones the job. `lent_to` is
-    the token of the last job that started in the place of this one.
+    start freed its unique key. Both are restored if the worker postpones the job. `lent_to` is the
+    token of the last job that borrowed this job's share of a concurrency limit.
     """
 
     token: int

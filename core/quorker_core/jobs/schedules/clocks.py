@@ -24,8 +24,9 @@ INSTANT_DIGITS: Final = len(str(INSTANT_MAX))
 def replan(tables: Tables, by_ms: int) -> None:
     """Adjust recurring jobs after the clock was set back.
 
-    Intervals move by whole seconds and 1 ms, so that their slots differ from those that have fired.
-    Other schedules get a new revision, as the leader may just have planned them by the wrong clock.
+    Interval schedules move back by a whole number of seconds plus 1 ms, so that their new slots
+    differ from the slots that have already fired. Other schedules get a new revision, as the leader
+    may just have planned them by the wrong clock.
     """
     by_ms -= (by_ms - 1) % 1000
     wt = tables.wt

@@ -175,7 +175,8 @@ def _fits(tables: Tables, entry: Recurring, step: ScheduleStep) -> bool:
 
 
 def _goes_forward(entry: Recurring, step: ScheduleStep) -> bool:
-    """Return whether a step's slots ascend from the planned one. Without a plan, no slot is due."""
+    """Return whether a step moves the schedule forward: its slots ascend, starting no earlier than
+    the planned slot. A step for a schedule with no planned slot may not fire any."""
     if step.error:
         return not step.slots and not step.next_wt
     if step.from_wt == NOT_PLANNED:

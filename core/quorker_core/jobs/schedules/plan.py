@@ -111,7 +111,7 @@ def _step(entry: Recurring, wt: int, limit: int, after: After, fired: Stretches)
 def _due(
     entry: Recurring, wt: int, limit: int, after: After, fired: Stretches
 ) -> tuple[tuple[int, ...], int]:
-    """Return the slots to fire, and the next one to plan."""
+    """Return the slots to fire now, and the slot that comes after them."""
 
     def unfired(instant: int) -> int:
         slot = after(instant)

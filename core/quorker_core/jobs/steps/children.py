@@ -1,8 +1,8 @@
 """Finds the children that end with a deleted durable job.
 
-A delete must work without a worker, so the job gets no closing run and no undos. The store cancels
-its children instead, a limited number in each entry, unless the job's policy keeps them. The data
-of the state Deleted says what happens to them, and how many steps were not undone.
+A delete must work without a worker, so the job does not run again to undo its steps. The store
+cancels its children instead, a limited number in each entry, unless the job's policy keeps them.
+The data of the state Deleted says what happens to them, and how many steps were not undone.
 """
 
 from __future__ import annotations
@@ -53,15 +53,17 @@ def is_cancelled_child(job: Job) -> bool:
 
 
 def children_of(tables: Tables, job: Job) -> Iterator[Job]:
-    """Yield the children since the job's last commit, oldest first. Its own continuations are left
-    out, because their condition decides what a delete does to them."""
+    """Yield the jobs that a durable job has created since its last commit, oldest first. Jobs that
+    wait for the durable job itself are left out, because their `on` condition decides what happens
+    to them when it is deleted."""
     for record in reversed(uncommitted(tables.steps.of(job.id).records)):
         found = map(tables.jobs.get, record.children)
         yield from (child for child in found if child and child.spec.parent_id != job.id)
 
 
 def cancellable_children(tables: Tables, job: Job) -> Iterator[Job]:
-    """Yield the children that have not finished, committed or begun to close."""
+    """Yield the children of a durable job that can be cancelled: they have not finished, committed
+    or begun to undo their steps."""
     for child in children_of(tables, job):
         progress = tables.steps.of(child.id).progress
         if child.state not in FINISHED and not progress.committed and not progress.closing:

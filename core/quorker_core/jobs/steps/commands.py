@@ -148,8 +148,9 @@ class WriteStep(Command):
     """Store a step record, and apply the enclosed command with it. Any session may send this.
 
     Return whether the run must park because the job was cancelled, and the stored record. The
-    record is None for a finished step that was stored as it was sent. If the place already has a
-    record, that is returned and nothing changes, so a write can be repeated safely.
+    record is None for a finished step that was stored as it was sent. If this call of the job's
+    function (its `place`) already has a record, that record is returned and nothing changes, so a
+    write can be repeated safely.
 
     A cancelled run can only write steps, and a closing run only undos: other records are refused
     with `closing`. A job without `has_room_for_step` gets `steps_full`.
@@ -165,8 +166,8 @@ class WriteStep(Command):
 class EndRun(Command):
     """End the lease of a durable job without spending an attempt, and return its new state.
 
-    * "park" lets the job wait. `waits` has the places of the records that the run saw waiting. If
-      there are none, or one has been decided meanwhile, the job runs again at once.
+    * "park" lets the job wait. `waits` has the `place` of each step record that the run saw
+      waiting. If there are none, or one of these waits has ended, the job runs again at once.
     * "restart" drops all records, and enqueues the job with `args`.
     * "quarantine" sets the job aside with `reason`.
     * "closed" says that a closing run has finished all undos.

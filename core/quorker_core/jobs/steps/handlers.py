@@ -143,7 +143,7 @@ def _make_room(tables: Tables, command: c.WriteStep) -> Reply | None:
 
 
 def _stamped(tables: Tables, job: Job, record: StepRecord, old: StepRecord | None) -> StepRecord:
-    """Return the record with the fields that the store decides."""
+    """Return the step record with the fields filled in that the store sets, not the worker."""
     state = (
         record.state
         if record.kind == "step"
@@ -223,7 +223,8 @@ def _end(tables: Tables, job: Job, command: c.EndRun) -> Job:
 
 
 def park(tables: Tables, job: Job, waits: tuple[str, ...]) -> Job:
-    """Let a job wait, unless one of its waits has ended since its run read the record."""
+    """Let a durable job wait without a worker. If `waits` is empty, or one of these waits has ended
+    since the worker read its record, enqueue the job again instead."""
     if not waits:
         return wake(tables, job, "its worker has stopped it between two steps")
     if not all(is_still_open(tables, job, place) for place in waits):

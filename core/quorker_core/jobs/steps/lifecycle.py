@@ -57,19 +57,20 @@ def reset_attempts(tables: Tables, job: Job) -> Job:
 
 
 def is_cancelled_run(tables: Tables, job: Job) -> bool:
-    """Return whether the job was cancelled during the run that holds it."""
+    """Return whether the job is running, and was cancelled during this run."""
     return 0 < job.token == tables.steps.of(job.id).progress.cancelled_token
 
 
 def wake_to_close(tables: Tables, job: Job) -> Job:
-    """Enqueue the closing run of a job, which has its own attempts."""
+    """Enqueue a job for the run that undoes its steps. That run gets a fresh set of attempts."""
     closing = tables.steps[job.id].progress.closing
     return reset_attempts(tables, wake(tables, job, f"undoes its steps after a {closing}"))
 
 
 def cancel_started(tables: Tables, job: Job) -> bool:
-    """Begin to close a job, and return whether it is cancelled. A running job keeps its lease, so
-    that its steps can finish before they are undone."""
+    """Cancel a durable job that has started, so that it undoes its steps, and return whether it is
+    cancelled. A running job keeps its lease, so that its steps can finish before they are
+    undone."""
     progress = tables.steps[job.id].progress
     if progress.is_finished or progress.committed:
         return False
@@ -82,8 +83,8 @@ def cancel_started(tables: Tables, job: Job) -> bool:
 
 
 def divert_end(tables: Tables, job: Job, failure: StateData = ()) -> str:
-    """Keep a job from succeeding or failing for good before its undos. Return the state to tell its
-    worker, or "" if the job may end. Its lease has been freed."""
+    """Keep a durable job whose lease was just freed from ending before its steps are undone. Return
+    the state to report to its worker, or "" if the job may end as usual."""
     progress = tables.steps[job.id].progress
     if progress.closing and not is_cancelled_run(tables, job):
         return enter(tables, job, QUARANTINED, "its steps could not be undone", failure).state
@@ -140,13 +141,15 @@ def prepare_requeue(tables: Tables, job: Job, from_step: str = "") -> None:
 
 
 def _last_of_branches(records: Sequence[StepRecord]) -> list[StepRecord]:
-    """Return the records on whose outcome no later record can depend."""
+    """Return the last step record of each concurrent branch of a job. No later record can depend on
+    the outcome of these records."""
     last = last_places([each.place for each in records])
     return [each for each in records if each.place in last]
 
 
 def _try_again(tables: Tables, job: Job, records: Sequence[StepRecord]) -> None:
-    """Give failed steps new tries under the same id, and let other failed calls be made again."""
+    """Reset the tries of failed steps, which keep their ids. Drop the records of other calls that
+    failed or timed out, so that the job makes these calls again."""
     for record in records:
         if record.state == "failed" and record.kind == "step":
             tables.steps.put(job.id, record._replace(state="due", tries=0))

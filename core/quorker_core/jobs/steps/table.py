@@ -31,7 +31,8 @@ class DurableProgress(NamedTuple):
 
     `version` is 0 until a worker gets the job. `closing` is "cancel", or "failure" with the error
     in `failure`. `cancelled_token` is the lease that the job had when it was cancelled.
-    `version_min` is the version that the job had before its restart, which chose its arguments.
+    `version_min` is the version that the job had before it restarted itself. That version chose the
+    new arguments, so no older version may run the job.
     """
 
     version: int = 0
@@ -61,8 +62,8 @@ class Signal(NamedTuple):
 
 
 class DurableJob(NamedTuple):
-    """Holds a job's records by place, and its unread signals, both oldest first. `size` is the sum
-    of the sizes of the records."""
+    """Holds a job's step records by `place` (the position of the call in the job), and its unread
+    signals, both oldest first. `size` is the sum of the sizes of the records."""
 
     progress: DurableProgress
     records: dict[str, StepRecord]
@@ -70,7 +71,8 @@ class DurableJob(NamedTuple):
     mailbox: tuple[Signal, ...] = ()
 
     def is_open(self, record: StepRecord) -> bool:
-        """Return whether the store is watching this wait. A closing job only waits in undos."""
+        """Return whether this record is a wait that the store may still end. Once a job is undoing
+        its steps, only the waits inside its undos count."""
         if record.state != "waiting" or self.progress.is_finished:
             return False
         return not self.progress.closing or record.place.startswith(UNDO)
@@ -104,16 +106,17 @@ class Steps(dict[str, DurableJob], Table):
         return self.of(job_id).progress.version > 0
 
     def is_durable(self, job_id: str) -> bool:
-        """Like `has_started`, but this stays true between a restart and the next grant."""
+        """Return whether the job has started as a durable job. Unlike `has_started`, this
+        stays true after the job restarts itself and until it is granted again."""
         return self.of(job_id).progress.version_needed > 0
 
     def waits_for(self, reference: str) -> Iterator[tuple[str, str]]:
-        """Yield the job id and place of each open wait for a job or batch."""
+        """Yield (job id, `place` of the step record) for each open wait for this job or batch."""
         rows = takewhile(lambda row: row[0] == reference, self.by_job.since((reference, "", "")))
         return ((job_id, place) for _, job_id, place in rows)
 
     def listeners(self, job_id: str, name: str) -> list[str]:
-        """Return the places at which a job waits for a signal of this name."""
+        """Return the `place` of each step record in which a job waits for a signal of this name."""
         rows = takewhile(lambda row: row[:2] == (job_id, name), self.by_signal.since((job_id, name, "")))
         return [place for _, _, place in rows]
 
@@ -133,7 +136,8 @@ class Steps(dict[str, DurableJob], Table):
             self.set_progress(job_id, is_finished=state in FINISHED)
 
     def put(self, job_id: str, record: StepRecord) -> None:
-        """Add a record, or replace the one at its place without changing their order."""
+        """Add a step record, or replace the record with the same `place` without changing the order
+        of the records."""
         job = self._writable(job_id)
         old = job.records.get(record.place)
         if old is not None:
@@ -207,7 +211,7 @@ class Steps(dict[str, DurableJob], Table):
         return self._bytes + len(self) * DURABLE_JOB_BYTES if self else 0
 
     def bytes_of(self, job_id: str) -> int:
-        """Return one job's part of `size`."""
+        """Return the bytes that one job's step records and signals add to this table's `size`."""
         if (job := self.get(job_id)) is None:
             return 0
         unread = sum(signal.size for signal in job.mailbox)

@@ -25,8 +25,9 @@ def packed(value: object) -> bytes:
 
 
 def wake(tables: Tables, job: Job, reason: str) -> Job:
-    """Enqueue a durable job at the position of its creation. It thus goes before newer jobs, and
-    woken jobs cannot starve each other, as they would at the head of the queue."""
+    """Enqueue a durable job, sorted into the queue by when it was created. It thus starts before
+    newer jobs. If woken jobs went to the head of the queue instead, they could starve each
+    other."""
     tables.queues.remove_job(job)
     job = enter(tables, job, ENQUEUED, reason, WOKEN)
     tables.queues.add(QueueEntry(job.spec.queue, job.spec.priority, job.created), job.id, job)
@@ -34,7 +35,8 @@ def wake(tables: Tables, job: Job, reason: str) -> Job:
 
 
 def examine(tables: Tables, job_id: str, place: str) -> StepRecord:
-    """Decide an open wait if that is possible now, wake its job, and return the record."""
+    """End an open wait and wake its job, if the awaited time, signal or job has arrived. Return the
+    step record, with its outcome if the wait has ended."""
     old = tables.steps[job_id].records[place]
     if not tables.steps[job_id].is_open(old):
         return old

@@ -294,9 +294,10 @@ def call_alone(tables: Tables, call: calls.StorageCall) -> Reply:
 
 @handles(calls.SetRangeInHash, from_level=5)
 def set_range_in_hash(tables: Tables, call: calls.SetRangeInHash) -> Reply:
-    """Write to a hash. Even a store beyond its reserve accepts a new minimum retention, because
-    lowering it is a way to free that store. From level 6 on, it also accepts the cluster's own
-    rows, because Raft applies a membership change in any case, and these rows must match it."""
+    """Write to a hash. Even a store that has used up its memory reserve accepts a new minimum
+    retention, because lowering it frees memory. From level 6 on, such a store also accepts writes
+    to the cluster's own hashes, because they must match Raft's membership changes, which a full
+    store does not prevent."""
     refusal = _reserve_capacity(tables, (call,), _named(tables, call))
     if refusal and not (_sets_only_least_retention(call) or _sets_cluster_rows(tables, call)):
         return refusal

@@ -344,7 +344,8 @@ class RenewedLeases(Leases):
         self.fetched: dict[int, None] = {}
 
     def follow_fetched(self, lease: Lease, change: int, listings: Listings) -> None:
-        """Note that a lease has begun (1) or ended (-1). Its job is not evicted meanwhile."""
+        """Note that the lease of a storage API call has begun (1) or ended (-1). A job is not
+        evicted while it has such a lease."""
         if change > 0:
             self.fetched[lease.token] = None
             listings.pin(lease.job_id, listings.fetched)

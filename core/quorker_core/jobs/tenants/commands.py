@@ -42,9 +42,9 @@ class SetRule(Command):
 
 @declare(150, level=6, makes_tokens=True)
 class LendPlace(Command):
-    """Start the job `borrower_id` in the place of a running job that waits for it, although a
-    concurrency limit of both is reached. Return the borrower's token, or None if it cannot start or
-    needs no place."""
+    """Start the job `borrower_id` although a concurrency limit is reached, because a running job
+    that counts against the same limit waits for it. Return the borrower's token, or None if the
+    borrower cannot start or is not blocked by such a limit."""
 
     job_id: JobId
     token: Token

@@ -21,7 +21,7 @@ LANE_BYTES: Final = 700
 
 
 def counts_of(job: Job | None) -> tuple[int, int]:
-    """Return what a job adds to the `unfinished` and `waiting` of its tenant."""
+    """Return how much a job adds (0 or 1) to its tenant's counts `unfinished` and `waiting`."""
     if job is None or job.state in ENDED:
         return 0, 0
     return 1, 0 if job.deliveries else 1
@@ -48,8 +48,8 @@ class Tenant:
 
 class TenantCounts:
     """Holds the tenants by name. `running` counts each tenant's leases per `Place` (a queue, or a
-    limit key in a queue). Turns are decided by these counts, so starting a job changes its tenant's
-    rank only there."""
+    limit key in a queue). These counts decide which tenant is served next, so starting a job
+    changes its tenant's rank only in that queue or limit key."""
 
     def __init__(self, rules: RunRules) -> None:
         self._rules = rules

@@ -14,7 +14,7 @@ from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.tenants.commands import RULES_MAX, SetRule
 from quorker_core.jobs.tenants.rule_table import GROUP_END, NO_RULE, Rule
 
-SWEPT_MAX: Final = 500  # tenants or keys that one step of a sweep updates
+SWEPT_MAX: Final = 500  # tenants or limit keys that one call of `sweep` updates
 SETTINGS: Final = {
     "tenant": ("concurrency", "weight", "waiting_max"),
     "limit": ("concurrency", "rate", "rate_ms", "burst", "paused"),
@@ -86,7 +86,8 @@ def sweep(tables: Tables) -> None:
 
 def check_limits(tables: Tables, job: Job, queue_name: str) -> bool:
     """Return whether the limits of a job that has left its queue allow it to start. If not, queue
-    it again. That happens if the storage API has queued the id before the job existed."""
+    the job again. A blocked job can leave its queue if the storage API has queued the id before the
+    job existed."""
     if job.spec.start is None or tables.queues.admits(job, job.spec.start):
         return True
     tables.append_to_queue(queue_name, job.spec.priority, job.id)

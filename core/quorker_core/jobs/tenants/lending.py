@@ -43,8 +43,8 @@ def lend_place(tables: Tables, command: LendPlace, lease: Lease, _: Job) -> Repl
 
 
 def find_borrower(tables: Tables, lease: Lease, awaited_id: str) -> str | None:
-    """Return the awaited job, or one that it depends on, if that could start in the lease's
-    place."""
+    """Return the id of the awaited job, or of a job that it depends on, if that job could start by
+    borrowing the lease's share of a concurrency limit. Otherwise return None."""
     references, seen = [awaited_id], {awaited_id}
     for reference in references:
         job = tables.jobs.get(reference)
@@ -74,8 +74,9 @@ def _dependencies(tables: Tables, reference: str, job: Job | None) -> Iterator[s
 
 
 def session_for(tables: Tables, lease: Lease, job: Job) -> Session | None:
-    """Return the session that would run a job in the place of a lease, or None if the job cannot
-    start there. The lender's own session needs no free slot, because the lender is idle."""
+    """Return the session that would run a job if the job borrowed a lease's share of a concurrency
+    limit, or None if the job cannot start that way. The lender's own session needs no free slot,
+    because the lending job is idle."""
     queue, rules = tables.queues.get(job.spec.queue), job.spec.start
     if queue is None or queue.paused or rules is None or lease.lent_to in tables.leases:
         return None
@@ -103,8 +104,8 @@ def _is_ready(tables: Tables, job: Job, options: StartOptions) -> bool:
 
 
 def _is_blocked_by(tables: Tables, lease: Lease, options: StartOptions) -> bool:
-    """Return whether a job has reached a concurrency limit, and the lease counts for each limit
-    that it has reached."""
+    """Return whether a job is blocked by at least one concurrency limit, and the lease counts
+    against every limit that blocks the job."""
     tenant, limiter = (
         tables.queues.tenants.by_name.get(options.tenant),
         tables.queues.limiters.by_key.get(options.key),

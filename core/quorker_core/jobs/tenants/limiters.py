@@ -4,9 +4,9 @@ A job with a key waits in a `LimitQueue`, one for each queue and key, instead of
 its priority. Its first job is offered to dispatch while the key allows a start; else it is skipped
 and keeps its position. So nothing polls, and no job moves.
 
-The offer counts as that of the jobs' tenant. A limit queue with jobs of several tenants takes turns
-like one more tenant, and its tenants take turns within it. It still makes only one offer, so a key
-that opens or closes does not visit its tenants.
+When tenants take turns, the offered job counts for its own tenant. A limit queue with jobs of
+several tenants takes turns like one more tenant, and its tenants take turns within it. It still
+makes only one offer, so a key that opens or closes does not visit its tenants.
 """
 
 from __future__ import annotations
@@ -195,7 +195,8 @@ class Limiters:
             self.bytes += LIMIT_QUEUE_BYTES
         self._insert(limit_queue, row, entry)
         self.waiting += 1
-        # The offer can change only if tenants take turns here, or if the new job is first.
+        # The job that is offered to dispatch can change only if several tenants take turns under
+        # this key, or if the new job is first.
         if limit_queue.turns or limit_queue.rows.head == row:
             self._offer(limiter, limit_queue)
 
@@ -273,8 +274,8 @@ class Limiters:
             party = ("", limiter.key) if turns else (job.tenant, "") if job.tenant else NO_TENANT
         if offer == limit_queue.offer and party == limit_queue.party:
             return
-        # Add the new offer before removing the old one, so that the party keeps its lane and its
-        # turn.
+        # Add the new offer before removing the old one. A tenant or key without any offer would be
+        # dropped from the rotation, and lose its position in it.
         if offer is not None:
             self._add_offer(queue, party, offer)
         if limit_queue.offer is not None:
@@ -311,7 +312,8 @@ class Limiters:
         limiter = self.of(key)
         limiter.holders += 1
         for limit_queue in limiter.queues.values():
-            # One more holder can only stop an existing offer, not create one.
+            # A new lease can block the key's next job but cannot unblock it, so skip the queues
+            # that offer no job to dispatch.
             if limit_queue.offer or limit_queue.turns:
                 self._offer(limiter, limit_queue)
 
@@ -319,13 +321,14 @@ class Limiters:
         limiter = self.by_key[key]
         limiter.holders -= 1
         for limit_queue in limiter.queues.values():
-            # One holder fewer can only create an offer, not stop one.
+            # An ended lease can unblock the key's next job but cannot block it, so skip the queues
+            # that already offer a job to dispatch.
             if not limit_queue.offer or limit_queue.turns:
                 self._offer(limiter, limit_queue)
         self._drop_idle(limiter)
 
     def spend(self, options: StartOptions, lt: int) -> None:
-        """Count a start against a rate, and close the key until rate and burst allow the next
+        """Count a start against a rate, and block the key until its rate and burst allow the next
         start."""
         limiter = self.of(options.key)
         if self.views.in_use:

@@ -1,4 +1,5 @@
-"""Keeps the line of each ordered key. Only the first job of a line may start.
+"""Keeps the unfinished jobs of each ordered key in a first-in, first-out list, called a line. Only
+the first job of a line may start.
 
 A job joins at the tail when it is created or requeued, and stays through all states until it ends.
 A continuation joins only when it is released, because it could otherwise be ahead of a job that it
@@ -23,12 +24,13 @@ LINED_JOB_BYTES: Final = 100
 
 
 def keeps_place(options: StartOptions, state: str) -> bool:
-    """Return whether a job that is in its line stays there in this state."""
+    """Return whether a job in this state keeps its position among the jobs of its ordered key."""
     return state not in ENDED or (state in FAILURES and options.ordered == "hold")
 
 
 class OrderedKeys(dict[str, OrderedDict[str, None]], Table):
-    """Holds the job ids of each line. `held` has (key, job id) of the failed jobs among them."""
+    """Holds the job ids of each ordered key, in the order in which they must run. `held` has (key,
+    job id) of the failed jobs among them."""
 
     def __init__(self) -> None:
         self.held: OrderedRows[tuple[str, str]] = OrderedRows()
@@ -38,13 +40,14 @@ class OrderedKeys(dict[str, OrderedDict[str, None]], Table):
         return next(iter(self.get(key, ())), "")
 
     def first_ahead_of(self, job: Job) -> str:
-        """Return the first job of this job's line, or "" if this job is the first or in no line."""
+        """Return the id of the first job with the same ordered key, or "" if this job is the first
+        or is not listed under an ordered key."""
         key = job.spec.start.key if job.spec.start else ""
         return self.first(key) if job.id in self.get(key, ()) and self.first(key) != job.id else ""
 
     def follow(self, options: StartOptions, job_id: str, before: str | None, after: str | None) -> bool:
         """Follow a change of a job's state, where None means that the job is not in the store.
-        Return whether the job has joined or left its line."""
+        Return whether the job was added to or removed from the list of its ordered key."""
         key = options.key
         was_in = job_id in self.get(key, ())
         is_in = after is not None and (

@@ -142,7 +142,8 @@ def limit_jobs(
 
 
 def borrower(tables: Tables, job_id: AnyJobId, token: Token, awaited_id: AnyJobId) -> BorrowerRow:
-    """Return which job could start in the place of a running job that waits for another job."""
+    """Return which job could start by borrowing the share of a concurrency limit from a running job
+    that waits for another job."""
     lease = tables.leases.get(token)
     can_lend = LendPlace.OP in tables.at_level.commands
     if lease is None or lease.job_id != job_id:  # This member may not have applied the grant yet.

@@ -38,7 +38,7 @@ class FairQueues(QueueTable[FairQueue]):
         self.tenants = TenantCounts(rules)
         self.limiters = Limiters(rules, self.tenants)
         self.taken_in_turn: list[str] = []  # the same list as in the current `ApplyResult`
-        self._in_lanes = 0  # entries with a tenant and no limit key
+        self._in_lanes = 0  # the number of queue entries with a tenant and no limit key
 
     def dispatch_opened(self) -> None:
         """Mark the queues for dispatch in which a limit has begun to allow a start."""
@@ -103,7 +103,8 @@ class FairQueues(QueueTable[FairQueue]):
         return self.taken_in_turn[-1]
 
     def _pop(self, queue: FairQueue, offer: Offer | None) -> str:
-        """Remove the entry of an offer, or else the first entry of the priority levels."""
+        """Remove the queue entry that `offer` names, and return its job id. If `offer` is None,
+        remove the first entry that has no limit key and no tenant."""
         if offer is None:
             return super().pop_next(queue)
         _, position, key, job_id = offer
@@ -126,7 +127,8 @@ class FairQueues(QueueTable[FairQueue]):
         return self.update_rule("limit", entry.key) or self.update_rule("tenant", entry.tenant)
 
     def is_limited_next(self, queue: FairQueue) -> bool:
-        """Return whether the next entry that may start has a limit key, or depends on turns."""
+        """Return whether the next entry that may start has a limit key, or depends on which tenant
+        is served next."""
         return queue.limited > 0 and (queue.turns.ranks.head or _next_offer(queue)) is not None
 
     def remove_job(self, job: Job) -> int:
@@ -299,14 +301,15 @@ def _without_key(offers: Iterable[Offer]) -> Iterator[tuple[int, int, str]]:
 
 
 def _next_offer(queue: FairQueue) -> Offer | None:
-    """Return the next offer among the jobs without a tenant, or None if the next job has no limit
-    key."""
+    """Return the job that starts next among the jobs without a tenant, as an `Offer`, if it has a
+    limit key. Otherwise return None."""
     offer = queue.open_limits.head
     return offer if offer and (queue.length == queue.limited or offer < _head_rank(queue)) else None
 
 
 def _rank_without_tenant(queue: FairQueue) -> Rank | None:
-    """Return the rank of the jobs without a tenant, or None if none of them may start."""
+    """Return the `Rank` with which the jobs without a tenant compete against the tenants, or None
+    if none of these jobs may start."""
     offer = _next_offer(queue)
     if offer is None and queue.length == queue.limited:
         return None

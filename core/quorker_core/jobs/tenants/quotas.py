@@ -43,9 +43,10 @@ def check_quotas(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
 
 
 def note_wake_up(tables: Tables, job: Job) -> None:
-    """Reproduce a fault of level 5, where each wake-up in a job's first delivery widens the quota
-    of its tenant. A log of that level holds jobs that were acknowledged only for this reason, so
-    a replay with the right count would lose them. No snapshot has these miscounts."""
+    """Reproduce a bug of level 5: each time a durable job wakes up during its first delivery, its
+    tenant may enqueue one more job than its quota allows. A level 5 log may hold jobs that were
+    accepted only because of this bug, so a replay without it would lose them. Snapshots do not
+    store `miscounts`."""
     if (
         not tables.at_level.has_exact_quotas
         and job.deliveries == 1

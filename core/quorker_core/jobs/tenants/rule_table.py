@@ -1,8 +1,9 @@
 """Stores the rules that operators set at run time for tenants, limit keys and groups of keys.
 
-Each tenant and limit key in use has a copy of its effective rule, from which its offers follow. The
-rule of a group, or the default of all tenants, can affect too many copies for one log entry, so a
-sweep updates them in pieces. Meanwhile, dispatch updates an outdated copy before it starts a job.
+Each tenant and limit key in use has a copy of its effective rule, which decides whether its jobs
+may start. The rule of a group, or the default of all tenants, can affect too many copies for one
+log entry, so a sweep updates them over several entries. Meanwhile, dispatch updates an outdated
+copy before it starts a job.
 """
 
 from __future__ import annotations

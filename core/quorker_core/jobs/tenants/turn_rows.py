@@ -1,7 +1,9 @@
-"""Writes and reads the snapshot rows of turns, and of rules that a sweep has yet to replace.
+"""Writes and reads the snapshot rows that say which tenant is served next, and which tenants and
+limit keys still use an outdated rule.
 
-Lanes exist only while they have offers, and offers depend on entries, jobs and leases. This table
-therefore comes after those, and sets the virtual times of the lanes that they have rebuilt.
+A tenant has a `TurnLane` only while one of its jobs may start, which depends on queue entries, jobs
+and leases. So this table is restored after those tables have rebuilt the lanes, and then sets the
+virtual time of each lane's last turn.
 """
 
 from __future__ import annotations
@@ -32,8 +34,8 @@ class TurnRows(Table):
     def freeze(self) -> FrozenRows:
         queues, outdated = self._queues, sorted(self._outdated()) if self._rules.sweeps else []
         limited = (queues.limiters.by_key[key].queues[name] for name, key in sorted(queues.limiters.shared))
-        # The turns within a limit key decide which job the key offers to its queue, so they come
-        # first.
+        # The order of tenants within a limit key decides which job the key offers to its queue, so
+        # the rows of limit keys come before the rows of queues.
         used: list[Turns[Any]] = [each.turns for each in limited if each.turns]
         used += [queue.turns for queue in queues.values() if queue.turns.now]
         copies = [

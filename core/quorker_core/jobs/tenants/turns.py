@@ -29,8 +29,8 @@ NO_TENANT: Final[Party] = ("", "")
 
 
 class PartyShare(NamedTuple):
-    """Says how many jobs a party (a tenant, or a limit key of a tenant) runs and may run. It is
-    blocked while it is at its concurrency limit."""
+    """Says how many jobs a party runs, and its weight. A party is a tenant, or a limit key with
+    jobs of several tenants. It is blocked while it is at its concurrency limit."""
 
     running: int
     weight: int = 1
@@ -38,8 +38,8 @@ class PartyShare(NamedTuple):
 
 
 class TurnLane(Generic[OfferT]):
-    """Holds the jobs that one party offers to start. `served` is the virtual time of its last
-    turn."""
+    """Holds the jobs that one party (a tenant, or a limit key that tenants share) could start now.
+    `served` is the time on the virtual clock `Turns.now` at which the party last started a job."""
 
     __slots__ = ("offers", "rank", "served", "share")
 
@@ -58,8 +58,8 @@ class Turns(Generic[OfferT]):
     """Decides whose turn it is among the parties of one queue or limit key. `now` is the virtual
     clock.
 
-    A queue keeps its jobs without a tenant outside the lanes, so that they pay nothing for turns.
-    `outside_served` is the virtual time of their last turn.
+    A queue keeps its jobs without a tenant outside the lanes, so that they avoid the overhead of
+    taking turns. `outside_served` is the virtual time of their last turn.
     """
 
     __slots__ = ("lanes", "now", "outside_served", "place", "ranks")
@@ -106,16 +106,18 @@ class Turns(Generic[OfferT]):
         lane.rank = rank
 
     def first(self) -> OfferT | None:
-        """Return the offer whose turn it is, or None if no lane may start a job."""
+        """Return the next job of the party whose turn it is, or None if no party may start a
+        job."""
         return self.lanes[self.ranks.head[-1]].offers.head if self.ranks.head else None
 
     def serve_first(self) -> None:
-        """Count a turn for the party whose offer is first."""
+        """Record that the party whose turn it was has started a job."""
         assert self.ranks.head is not None
         _, _, turn, _, party = self.ranks.head
         self.now = max(self.now, turn)
         self.set_served(party, self.now)
 
     def serve_outside(self) -> None:
-        """Count a turn of the jobs outside the lanes."""
+        """Record that a job without a tenant has started, which counts as a turn of all such
+        jobs."""
         self.now = self.outside_served = max(self.now, self.outside_served + STRIDE)

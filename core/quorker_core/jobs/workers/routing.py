@@ -102,10 +102,13 @@ def _runs_suspect(tables: Tables, session: Session) -> bool:
 
 
 def postpone_suspect(tables: Tables, job: Job) -> None:
-    """Schedule a suspect that no session can take, so that it does not block its queue."""
+    """Postpone a job that is suspected of crashing workers and that no session can take, so that it
+    does not block its queue."""
     tables.next_token()  # uses up a token, which limits how many jobs one log entry postpones
     if len(job.states) > 1 and job.states[-2].reason == ISOLATED:
-        job = forget_records(tables, job, 2)  # repeated offers would push out the job's real transitions
+        # Drop the two transitions of the previous postponement. Otherwise repeated postponements
+        # would push the other transitions out of the job's bounded timeline.
+        job = forget_records(tables, job, 2)
     tables.queues.remove_job(job)
     postpone(tables, job, ISOLATED, OFFERED_AGAIN_MS)
 

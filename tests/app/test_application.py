@@ -41,7 +41,7 @@ def test_task_has_name_kind_and_defaults(app: App) -> None:
     assert app.task(plain_sample).runs_in == "process"
 
 
-def test_calling_a_task_runs_it_here(app: App) -> None:
+def test_calling_a_task_directly_runs_its_function(app: App) -> None:
     assert app.task(plain_sample)(1, y=2) == 3
 
 
@@ -245,7 +245,7 @@ def test_import_loads_only_what_every_process_needs():
     assert packages & not_needed == set()
 
 
-def test_new_job_has_every_field(app: App) -> None:
+def test_fast_path_for_a_new_job_fills_every_field(app: App) -> None:
     """A fast path creates the record without checks."""
 
     @app.task

@@ -221,7 +221,7 @@ def test_endless_task_stops_the_test(app, quorker):
         quorker.drain()
 
 
-def test_call_that_refuses_to_block_asyncio_gets_advice(app, quorker):
+def test_asyncio_run_inside_an_asyncio_task_fails_with_advice(app, quorker):
     @app.task(retry=NO_RETRY)
     async def nested():
         await asyncio.sleep(0)

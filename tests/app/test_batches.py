@@ -164,7 +164,7 @@ def test_empty_batch_with_callbacks_logs_a_warning(idle: None, caplog: pytest.Lo
     assert message.endswith("task.using(batch=batch).enqueue(...)")
 
 
-def test_collected_job_refuses_calls_before_the_block_ends(idle: None) -> None:
+def test_handle_of_a_batch_job_cannot_be_used_before_the_with_block_ends(idle: None) -> None:
     with app.batch("import") as batch:
         job = double.using(batch=batch).enqueue(1)
         assert job != double.using(batch=batch).enqueue(1)
@@ -295,7 +295,7 @@ def test_blocking_calls_are_refused_in_async_code(tmp_path: Path) -> None:
 # ------------------------------------------------------------------ ending
 
 
-def test_requeued_member_makes_the_batch_succeed(working: None) -> None:
+def test_failed_job_of_a_batch_runs_the_failure_and_finally_callbacks_only(working: None) -> None:
     with app.batch(
         "import", then=report, on_failure=report.call("failures"), finally_=report.call("end")
     ) as batch:
@@ -312,7 +312,7 @@ def test_requeued_member_makes_the_batch_succeed(working: None) -> None:
     assert then.state() == "Awaiting"
 
 
-def test_wait_ended_times_out_with_batch_pending(idle: None) -> None:
+def test_waiting_for_an_unfinished_batch_raises_batch_pending_at_the_timeout(idle: None) -> None:
     with app.batch("import") as batch:
         for x in range(3):
             double.using(batch=batch).enqueue(x)
@@ -323,7 +323,7 @@ def test_wait_ended_times_out_with_batch_pending(idle: None) -> None:
     assert batch.cancel() == 0
 
 
-def test_cancel_stops_running_members(working: None) -> None:
+def test_cancelling_a_batch_stops_its_running_jobs(working: None) -> None:
     with app.batch("import", finally_=report) as batch:
         hold.using(batch=batch).enqueue()
     assert batch.cancel() == 1
@@ -359,7 +359,7 @@ def wait_until_gone(batch: Batch) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("task", [spread, spread_from_a_process])
-def test_running_member_adds_members(working: None, task: Any) -> None:
+def test_running_job_can_add_jobs_to_its_batch(working: None, task: Any) -> None:
     with app.batch("import", then=report) as batch:
         job = task.using(batch=batch).enqueue(5)
     assert job.result(timeout=60) == batch.id

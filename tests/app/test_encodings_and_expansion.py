@@ -33,7 +33,7 @@ def test_files_are_read_in_every_encoding(tmp_path, encoding):
 
 @pytest.mark.parametrize("mark", [b"", codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE])
 @pytest.mark.parametrize("length", [16, 31, 32])
-def test_binary_secret_is_offered_as_it_is(mark, length):
+def test_binary_secret_that_begins_like_a_byte_order_mark_is_accepted_unchanged(mark, length):
     secret = mark + bytes(range(200, 200 + length))
     assert open_secrets(secret)[0] == secret
 
@@ -81,7 +81,7 @@ def test_values_that_would_expand_hugely_are_refused_before_they_are_encoded(app
         encode_result(doubled(lambda items: dict(enumerate(items))), bytes_max=1000)
 
 
-def test_scenarios_that_expand_or_nest_are_refused(monkeypatch):
+def test_scenario_with_too_many_repetitions_or_too_deep_nesting_is_refused(monkeypatch):
     monkeypatch.setattr(scenario, "COPIES_MAX", 1000)
     with pytest.raises(InvalidInput, match=r"ops\[1\]\.times: .* more than 1000 items"):
         scenario.parse(SCENARIO + (OPERATION + 'every = "1us"\ntimes = 900\n') * 100)

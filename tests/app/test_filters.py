@@ -330,7 +330,7 @@ def test_filter_changes_or_refuses_every_option() -> None:
         assert len(call.job) == len(NewJob._fields)
 
 
-def test_error_in_enqueuing_refuses_the_whole_command(app: App, quorker: AppUnderTest) -> None:
+def test_error_in_an_enqueuing_hook_refuses_all_jobs_of_the_command(app: App, quorker: AppUnderTest) -> None:
     seen: list[str] = []
 
     class Guard(Filter):
@@ -423,7 +423,7 @@ def test_recurring_jobs_pass_only_worker_hooks(app: App, quorker: AppUnderTest) 
     assert seen == ["performing 1", "performed acme", "electing Succeed", "applied Succeeded"]
 
 
-def test_error_in_performing_fails_the_attempt(app: App, quorker: AppUnderTest) -> None:
+def test_error_in_a_performing_hook_fails_the_attempt(app: App, quorker: AppUnderTest) -> None:
     seen: list[str] = []
 
     class Broken(Filter):
@@ -572,7 +572,9 @@ def test_object_that_is_no_filter_is_refused(app: App) -> None:
         def noop() -> None: ...
 
 
-def test_app_without_filters_has_an_empty_chain(app: App, quorker: AppUnderTest) -> None:
+def test_app_without_filters_has_no_hooks_around_enqueues_and_attempts(
+    app: App, quorker: AppUnderTest
+) -> None:
     chain = app.filters_for("noop")
     assert (chain.is_for_clients, chain.around_attempts, chain.applied) == (False, [], ())
     assert len(chain.electing) == 1

@@ -105,7 +105,7 @@ def test_enqueue_many_splits_too_large_commands(tmp_path: Path) -> None:
             assert len(set(app.enqueue_many(echo.call(text) for _ in range(count)))) == count
 
 
-def test_each_call_is_enqueued_once_and_waits_for_one_job(idle: None) -> None:
+def test_call_cannot_be_listed_twice_or_have_two_parents(idle: None) -> None:
     first = double.call(1)
     second = first.then(double.call(2))
     assert [job.state() for job in app.enqueue_many([second, first])] == ["Awaiting", "Enqueued"]

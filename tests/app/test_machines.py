@@ -212,7 +212,7 @@ async def test_command_that_cannot_be_encoded_is_not_sent(tmp_path, command):
 
 
 @pytest.mark.trio
-async def test_data_directory_belongs_to_one_machine(tmp_path):
+async def test_data_directory_cannot_be_opened_with_another_state_machine(tmp_path):
     async with open_member(KeyValue, tmp_path, **SMALL):
         pass
     for opening, error, words in (
@@ -229,7 +229,7 @@ async def test_data_directory_belongs_to_one_machine(tmp_path):
 
 
 @pytest.mark.trio
-async def test_clients_of_jobs_and_of_other_machines_are_refused(tmp_path):
+async def test_custom_state_machine_refuses_job_commands_and_clients_of_other_state_machines(tmp_path):
     (address,) = free_addresses(1)
     async with open_member(KeyValue, tmp_path, listen=address, **SMALL), open_client([address]) as jobs:
         with pytest.raises(Rejected, match="runs the state machine KeyValue and stores no jobs"):

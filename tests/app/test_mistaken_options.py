@@ -152,12 +152,14 @@ def test_text_is_refused_where_a_list_belongs(app: App) -> None:
 
 
 @pytest.mark.parametrize("given", ["say", 5, [5], say])
-def test_only_calls_can_follow_a_batch(app: App, given: Any) -> None:
+def test_batch_callback_must_be_a_call_or_a_task(app: App, given: Any) -> None:
     with pytest.raises(InvalidInput, match=r"is no call: write task.call\(...\), or a task"):
         app.batch("import", then=given)
 
 
-def test_tasks_without_their_arguments_are_refused_as_calls(app: App, quorker: AppUnderTest) -> None:
+def test_task_that_needs_arguments_is_refused_where_a_call_is_expected(
+    app: App, quorker: AppUnderTest
+) -> None:
     add: Any = app.task(say_twice)
     job: Any = app.task(say).enqueue()
     gives: list[Callable[[Any], object]] = [

@@ -105,7 +105,7 @@ def test_retry_on_and_not_on_match_subclasses_by_name() -> None:
     assert may_retry((), type_names(KeyError))
 
 
-def test_retry_needs_both_on_and_not_on_to_allow_it() -> None:
+def test_exception_is_retried_only_if_both_retry_lists_allow_it() -> None:
     headers = Retry(on=[OSError], not_on=[FileNotFoundError]).headers()
     assert may_retry(headers, type_names(PermissionError))
     assert not may_retry(headers, type_names(FileNotFoundError))
@@ -165,7 +165,7 @@ def test_delay_and_at_exclude_each_other(app: App) -> None:
     assert work.using(at=at).using(delay=5).options.at_wt is None
 
 
-def test_delay_and_at_override_each_other() -> None:
+def test_delay_option_clears_the_at_option_and_the_reverse() -> None:
     assert read_options({"delay": 2}) == {"delay_ms": 2000, "at_wt": None}
     assert read_options({"at": datetime(1970, 1, 1, 0, 0, 1, tzinfo=UTC)}) == {"at_wt": 1000, "delay_ms": 0}
 

@@ -51,7 +51,7 @@ def run_pytest(project: Path, tests: str, ini: str) -> subprocess.CompletedProce
     return subprocess.run(command, cwd=project, capture_output=True, text=True, check=False, timeout=120)
 
 
-def test_fixture_is_there_where_the_package_is_installed(tmp_path: Path) -> None:
+def test_pytest_fixture_is_available_wherever_the_package_is_installed(tmp_path: Path) -> None:
     ran = run_pytest(tmp_path, TESTS, OPTION)
     assert (ran.returncode, "3 passed" in ran.stdout) == (0, True), ran.stdout + ran.stderr
 

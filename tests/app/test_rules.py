@@ -174,7 +174,7 @@ def test_job_that_is_enqueued_by_name_gets_the_options_of_its_task(app, quorker)
     assert other.start.key == "docs/{key}"
 
 
-def test_key_of_one_job_keeps_the_group_and_failure_rule_of_its_task(app, quorker):
+def test_overriding_the_ordered_key_keeps_the_group_and_failure_rule_of_the_task(app, quorker):
     @app.task(ordered=Ordered(lambda key: key, group="docs", on_failure="continue"))
     def index(key): ...
 

@@ -63,7 +63,7 @@ async def test_client_opens_before_the_cluster_and_connects_later(address, app, 
                 assert await job.astate() == "Enqueued"
 
 
-def test_page_without_jobs_does_not_notice_that_the_cluster_is_down(address, app, caplog):
+def test_web_page_that_enqueues_nothing_works_while_the_cluster_is_down(address, app, caplog):
     flask = Flask(__name__)
     init_flask(flask, app, app.connect(address))
     fastapi = FastAPI(lifespan=app.lifespan(app.connect(address)))
@@ -127,7 +127,7 @@ async def test_log_says_why_a_client_is_not_connected(address, app, caplog):
 
 
 @pytest.mark.trio
-async def test_client_does_not_repeat_a_warning_that_its_owner_prints(address, caplog):
+async def test_client_with_warnings_switched_off_logs_no_connection_warning(address, caplog):
     """`quorker worker` logs itself why it is not connected."""
     async with open_client([address], default_timeout=0.05, wait=False, warns=False) as client:
         for _ in range(2):

@@ -142,13 +142,13 @@ def test_unanswered_commands_are_limited_to_a_window(session: ClientSession) -> 
     assert group_of(session) == (SESSION_ID, 2, [WINDOW + 1])
 
 
-def test_groups_have_a_maximum_size(session: ClientSession) -> None:
+def test_command_groups_have_a_maximum_size(session: ClientSession) -> None:
     submit(session, GROUP_COMMANDS_MAX + 1)
     assert len(group_of(session)[2]) == GROUP_COMMANDS_MAX
     assert len(group_of(session)[2]) == 1
 
 
-def test_new_route_sends_all_unanswered_commands_again_in_order(session: ClientSession) -> None:
+def test_unanswered_commands_are_sent_again_in_order_when_the_route_changes(session: ClientSession) -> None:
     submit(session, 3)
     session.take_group()
     session.on_reply(2, (0, None))
@@ -442,7 +442,7 @@ def test_session_stays_open_if_it_is_in_use_or_the_cluster_is_old(is_used: bool 
     assert renewed(idle_session(), 60_000, is_used) is SessionState.OPEN
 
 
-def test_command_behind_a_renewal_keeps_the_session_open() -> None:
+def test_command_submitted_during_a_renewal_keeps_an_idle_session_open() -> None:
     session = idle_session()
     session.tick(60_000)
     _, _, [renewal] = group_of(session)

@@ -119,7 +119,7 @@ def test_alerts_use_the_findings_instead_of_thresholds_of_their_own():
     assert codes | without_threshold == KINDS.keys()
 
 
-def test_alerts_read_only_subjects_that_are_exported():
+def test_alerts_per_subject_use_exactly_the_findings_that_export_a_subject():
     rules = [rule for rule in ALERTS if "quorker_finding_subjects" in rule["expr"]]
     assert {code for rule in rules for code in codes_in(rule)} == set(CODES_WITH_SUBJECT)
 

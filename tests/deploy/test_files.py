@@ -50,7 +50,7 @@ def rendered(overlay):
     return manifests
 
 
-def test_each_file_is_checked():
+def test_every_file_in_the_deploy_folder_is_covered_by_a_test():
     known = {*DOCKERFILES, *COMPOSE, *MANIFESTS, *UNITS}
     files = {path for path in DEPLOY.rglob("*") if path.is_file() and path.suffix != ".secret"}
     assert {name(path) for path in files - known if path.name not in OTHERS} == set()
@@ -119,7 +119,7 @@ def test_plain_manifests_are_valid_without_kubectl():
 
 
 @pytest.mark.parametrize("unit", UNITS, ids=name)
-def test_unit_is_valid(unit, tmp_path):
+def test_systemd_unit_is_valid(unit, tmp_path):
     if shutil.which("systemd-analyze") is None:
         pytest.skip("there is no systemd-analyze")
     copy = tmp_path / unit.name

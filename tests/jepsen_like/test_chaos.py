@@ -36,7 +36,7 @@ def test_writes_are_readable_at_once_and_reach_the_file_only_in_a_sync(tmp_path)
     assert path.read_bytes() == expected
 
 
-def test_a_call_without_an_answer_lasts_until_the_end():
+def test_an_unanswered_call_counts_as_running_until_the_end_of_the_run():
     history = [
         (11, HistoryLine(1, LineKind.INVOKE, "put")),
         (12, HistoryLine(2, LineKind.INVOKE, "get")),

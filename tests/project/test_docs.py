@@ -28,7 +28,7 @@ PROMISE = re.compile(r"^\*\*([A-Z]\d+)\b", re.MULTILINE)
 
 
 @pytest.mark.parametrize("page", [*DOCUMENTS, *LISTS], ids=lambda path: str(path.relative_to(ROOT)))
-def test_named_tests_exist(page: Path) -> None:
+def test_tests_that_the_docs_name_exist(page: Path) -> None:
     for file, name in set(NAMED_TEST.findall(page.read_text())):
         text = (ROOT / file).read_text()
         assert f"def {name}(" in text if name else "def test_" in text or "TestCase" in text, (file, name)

@@ -39,7 +39,7 @@ def test_garbage_collector_of_an_application_is_unchanged() -> None:
 
 
 @pytest.mark.usefixtures("unfrozen")
-def test_records_are_frozen_while_a_snapshot_loads() -> None:
+def test_garbage_collector_freezes_new_objects_while_a_snapshot_loads() -> None:
     memory_pauses.tune_gc()
     before = gc.get_freeze_count()
     made: list[list[bytes]] = []
@@ -69,7 +69,7 @@ def freeze_beside_garbage() -> None:
     assert garbage() is None
 
 
-def test_thread_switches_are_frequent_only_within_the_block() -> None:
+def test_thread_switch_interval_is_short_only_inside_the_with_block() -> None:
     before, seen = sys.getswitchinterval(), list[float]()
 
     def fail() -> None:

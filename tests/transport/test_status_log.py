@@ -18,7 +18,7 @@ def test_each_leader_is_logged_once(caplog):
     ]
 
 
-def test_finding_is_logged_once_although_it_changes_and_flickers(caplog):
+def test_health_finding_is_logged_once_although_it_changes_and_comes_and_goes(caplog):
     log = StatusLog(1)
     for second in range(30):
         is_present = second < 20 and second % 2 == 0

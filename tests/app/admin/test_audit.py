@@ -76,7 +76,9 @@ async def test_changes_that_free_a_full_store_are_recorded(connection):
     ]
 
 
-async def test_older_level_stores_the_audit_entry_too(connection, monkeypatch):
+async def test_audit_entry_is_stored_even_if_the_cluster_does_not_know_the_audit_command(
+    connection, monkeypatch
+):
     refuse(monkeypatch, connection, AppendAudit, Rejected("bad_command"))
     await run(connection, changes.pause("ann", kinds.QUEUE, "mail", "outage"))
     assert await trail(connection) == ["ann: Pause: queue mail (outage)"]

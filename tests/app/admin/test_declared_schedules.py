@@ -99,7 +99,7 @@ async def test_new_code_counts_as_running_after_its_first_process_has_stopped(me
             assert stored(memory) == {"report": NEW}
 
 
-async def test_process_that_lost_its_lock_takes_it_again(memory, autojump_clock):
+async def test_process_that_lost_the_lock_on_its_schedules_takes_it_again(memory, autojump_clock):
     await start_and_stop(memory, code(report=OLD))
     async with process(memory, code(report=NEW)) as connection:
         (lock,) = memory.store.locks.values()

@@ -51,7 +51,7 @@ async def test_job_enqueued_by_name_equals_the_job_enqueued_in_code(app, memory,
 
 
 @pytest.mark.parametrize("key", [lambda customer, cents: customer, "{customer.id}", "{customer:%Y}"])
-async def test_keys_that_need_the_tasks_code_are_left_out(app, memory, key):
+async def test_enqueue_by_name_omits_options_whose_keys_need_the_code_of_the_task(app, memory, key):
     _, connection = await published(
         app, memory, queue="payments", unique=key, concurrency=Limit(1, key=key), rate="1/s"
     )

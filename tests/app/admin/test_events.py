@@ -10,7 +10,7 @@ from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 
 
 @pytest.mark.trio
-async def test_read_that_fails_halfway_loses_no_change(memory):
+async def test_no_job_change_is_lost_when_reading_the_changes_fails_halfway(memory):
     connection, errors = memory.connect(), []
 
     async def query(name, args):

@@ -15,7 +15,7 @@ from quorker_core.jobs.commands.catalogue import AcquireLock, AnnounceServer, En
 
 @pytest.mark.trio
 @pytest.mark.parametrize("read_page", [reads.queues, reads.tasks, reads.locks, reads.workers, audit.entries])
-async def test_pages_hold_every_row_once(memory, read_page):
+async def test_paging_through_a_list_returns_every_row_once(memory, read_page):
     connection = memory.connect()
     for name in "abcd":
         for command in (

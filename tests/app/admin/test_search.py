@@ -358,7 +358,7 @@ async def test_tail_prints_only_matching_jobs(
     assert sorted(await watcher.see(2)) == [(ids[1], "Processing"), (ids[2], "Processing")]
 
 
-async def test_tail_reads_only_the_clock_while_nothing_happens(
+async def test_idle_tail_sends_only_the_clock_query(
     memory: MemoryStore, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery
 ) -> None:
     connection = Counted(memory, "test", LATER_MS)

@@ -80,7 +80,7 @@ def test_times_are_ages_or_instants_in_utc(value, at):
         ("x" * 2000, "at most 1000"),
     ],
 )
-def test_wrong_terms_are_named(text, error):
+def test_invalid_search_term_is_refused_with_an_explanation(text, error):
     with pytest.raises(InvalidInput, match=error):
         read_search(text, NOW)
 

@@ -32,7 +32,7 @@ def options_from(tmp_path, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("table", COMMANDS)
-def test_every_key_changes_its_option(options_from, table):
+def test_every_key_of_the_configuration_file_changes_its_option(options_from, table):
     defaults = options_from(table, "")
     for field in dataclasses.fields(defaults):
         if field.name == "config":
@@ -68,7 +68,7 @@ def test_setting_of_the_wrong_shape_is_ignored_with_a_warning(options_from, capl
     assert [bool(re.search(message, each)) for each in caplog.messages] == [True]
 
 
-def test_last_spelling_of_a_key_is_used_with_a_warning(options_from, caplog):
+def test_key_that_is_set_in_two_spellings_takes_the_last_value_with_a_warning(options_from, caplog):
     assert options_from("node", 'secret_file = "a"\nsecret-file = "b"').secret_file.name == "b"
     assert "sets secret_file twice" in caplog.text
 

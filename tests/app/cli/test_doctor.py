@@ -49,7 +49,7 @@ def by_check(found):
 # This machine -------------------------------------------------------------------------------------
 
 
-def test_healthy_machine_has_no_error_and_keeps_no_file(doctor, tmp_path):
+def test_doctor_runs_every_machine_check_and_leaves_no_file_behind(doctor, tmp_path):
     code, found = doctor("--data", tmp_path / "new")
     has_error = any(result == "error" for ((result, *_),) in found.values())  # the disk may be slow
     assert code == (EXIT_REFUSED if has_error else EXIT_OK)
@@ -265,7 +265,7 @@ def three(**changes):
         ),
     ],
 )
-def test_answers_of_members_are_checked(changes, expected):
+def test_doctor_finds_problems_in_the_status_of_members_and_gives_a_remedy(changes, expected):
     found = [
         each for each in judge_cluster(FINE, three(**changes), is_kubernetes=False) if each.result != "ok"
     ]

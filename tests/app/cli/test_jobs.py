@@ -547,7 +547,7 @@ def test_changes_are_in_the_audit_under_the_name_of_the_user(quorker):
 
 
 @pytest.mark.parametrize("search", ["", "state:enqueued", "-state:failed", "-mail"])
-def test_search_cannot_widen_a_delete(quorker, search):
+def test_delete_refuses_a_search_that_would_widen_its_state_filter(quorker, search):
     assert quorker("job", "delete", "--state", "failed", "--search", search, "--yes").code == EXIT_USAGE
 
 

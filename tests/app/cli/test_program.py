@@ -156,7 +156,7 @@ def test_arguments_are_json_or_text(quorker: Quorker) -> None:
         (("--retries", "0"), "queue default, no timeout"),
     ],
 )
-def test_enqueue_of_an_unknown_task_prints_the_defaults(
+def test_enqueue_of_an_unknown_task_prints_the_default_options_that_it_uses(
     quorker: Quorker, given: tuple[str, ...], options: str
 ) -> None:
     ran = quorker("job", "enqueue", "future", "--unchecked", "--delay", "1h", *given)
@@ -268,7 +268,7 @@ def test_job_id_is_printed_when_its_result_cannot_be_read(
     assert re.search(f"^quorker: job {JOB_ID.pattern} ", ran.err, re.MULTILINE)
 
 
-def test_changed_limits_are_never_reported_as_a_failure(
+def test_store_set_succeeds_even_if_reading_the_new_limits_back_fails(
     quorker: Quorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stop_answers_after_a_write(monkeypatch)

@@ -248,7 +248,7 @@ def test_recurring_job_is_paused_and_resumed(quorker: Quorker) -> None:
     assert ran.err == "quorker: 1 of 2 recurring jobs could not be paused\n"
 
 
-def test_patterns_are_previewed_and_confirmed(quorker: Quorker) -> None:
+def test_changes_by_name_pattern_support_dry_run_and_the_yes_option(quorker: Quorker) -> None:
     *table, last = ok(quorker("pause", "report-*", "--dry-run")).splitlines()
     assert [line.split()[0] for line in table] == ["RECURRING", "report-all", "report-eu"]
     assert last == "would pause 2 recurring jobs; repeat without --dry-run"
@@ -269,7 +269,7 @@ def test_rm_removes_a_recurring_job(quorker: Quorker) -> None:
     assert [row["id"] for row in documents(quorker("ls", "-o", "jsonl"))] == IDS[:2]
 
 
-def test_dates_are_shown(quorker: Quorker, node: Node) -> None:
+def test_start_and_end_dates_of_a_schedule_are_shown(quorker: Quorker, node: Node) -> None:
     app = load_app("shop:app")
     with app.connect(node.address):
         call = app.tasks["report"].call("eu")

@@ -148,7 +148,7 @@ def test_worker_exits_on_errors_that_waiting_cannot_fix(run, options, code, said
 
 
 @pytest.mark.slow
-def test_app_without_tasks_is_reported_where_its_jobs_would_run(run, tmp_path):
+def test_app_without_tasks_causes_a_warning_only_in_processes_that_run_jobs(run, tmp_path):
     (tmp_path / "empty.py").write_text("from quorker import App\n\napp = App('shop')\n")
     quiet = run("node", "empty:app", "--workers", "0", "--listen", "127.0.0.1:0")
     address = quiet.stdout.readline().split(", ")[1]

@@ -347,13 +347,13 @@ def test_results_are_typed_and_errors_can_be_returned_instead(quorker):
         app.results(jobs)
 
 
-def test_results_raise_the_failure_that_keeps_a_later_job_waiting(quorker):
+def test_results_method_raises_job_failed_if_a_continuation_waits_for_a_failed_parent(quorker):
     first = fail.call()
     with pytest.raises(JobFailed):
         app.results(app.enqueue_many([first, first.then(add_one)]))
 
 
-def test_results_name_the_job_that_did_not_finish(quorker):
+def test_timeout_of_the_results_method_names_the_unfinished_job(quorker):
     jobs = app.enqueue_many([double.call(1), double.using(delay="1h").call(2)])
     with pytest.raises(
         JobPending, match=f"of the 2 jobs finished within 120 s; job {jobs[1].id} .*Scheduled"
@@ -391,7 +391,7 @@ def test_results_of_a_batch_are_never_silently_incomplete(quorker):
         app.results(kept)
 
 
-def test_drain_raises_its_attempt_limit_for_jobs_that_are_enqueued_together(quorker, monkeypatch):
+def test_drain_allows_more_attempts_when_many_jobs_are_enqueued_together(quorker, monkeypatch):
     monkeypatch.setattr("quorker.testing.app_under_test.ATTEMPTS_MAX", 5)
     assert len(app.results(app.enqueue_many(double.call(x) for x in range(20)))) == 20
 

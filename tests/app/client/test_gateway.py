@@ -123,7 +123,7 @@ def test_closing_the_connection_ends_every_waiting_call(tmp_path):
     assert [*map(type, asyncio.run(main()))] == [Unknown, NotConnected]
 
 
-def test_sync_caller_sends_from_its_own_thread_and_is_counted(client, monkeypatch):
+def test_sync_caller_sends_from_its_own_thread_and_its_jobs_are_counted_as_sent(client, monkeypatch):
     sent, jobs = recorded(monkeypatch, client.route, "send_from_thread"), []
     until(lambda: jobs.append(send.enqueue(1)) or sent, "a call finds the connection idle")
     assert client.driver.sent.jobs == {"default": 1 + len(jobs)}

@@ -51,14 +51,14 @@ def wsgi(monkeypatch):
 
 
 @pytest.mark.parametrize("attribute", ["app", "create_app"])
-def test_error_names_the_app_that_the_module_has(wsgi, attribute):
+def test_loading_the_wrong_attribute_suggests_the_quorker_app_of_the_module(wsgi, attribute):
     wsgi.jobs = App("shop")
     with pytest.raises(ConfigurationError, match=r"not an App: write some_wsgi:jobs$"):
         load_app(f"some_wsgi:{attribute}")
 
 
 @pytest.mark.parametrize("attribute", ["app", "create_app", "create_app()"])
-def test_error_says_what_to_do_with_a_factory(wsgi, attribute):
+def test_loading_an_app_factory_says_to_call_it_at_module_level(wsgi, attribute):
     with pytest.raises(ConfigurationError, match="call it at the top level of a module"):
         load_app(f"some_wsgi:{attribute}")
 

@@ -67,7 +67,7 @@ def test_job_gets_the_arguments_as_they_were_at_the_call(engine, send, quorker):
 @all_modes
 @pytest.mark.parametrize("session_ends", ["commit", "rollback", "close"])
 @pytest.mark.parametrize("connection_ends", ["commit", "rollback"])
-def test_job_exists_exactly_if_its_order_does(
+def test_job_is_enqueued_if_and_only_if_its_database_row_is_committed(
     engine, connection, order, quorker, mode, session_ends, connection_ends
 ):
     connection.begin()

@@ -126,7 +126,7 @@ def test_member_refuses_a_dashboard_that_others_can_use(tmp_path, capsys):
 
 
 @pytest.mark.slow
-def test_dashboard_of_dev_stays_while_members_restart(tmp_path):
+def test_dashboard_of_quorker_dev_stays_up_while_members_restart(tmp_path):
     tasks = tmp_path / "edited.py"
     tasks.write_text("from quorker import App\napp = App('shop')\n")
     command = [*COMMAND, "dev", "edited:app", "--port", "0", "--fresh"]

@@ -143,7 +143,7 @@ async def test_purge_spares_jobs_that_arrive_while_it_asks(shop, tmp_path, monke
         assert await states(shop) == {counted.id: "Deleted", late[0].id: "Enqueued"}
 
 
-async def test_bulk_requests_without_their_search_change_nothing(shop, open_dashboard, see):
+async def test_bulk_request_with_a_missing_or_invalid_search_changes_nothing(shop, open_dashboard, see):
     async with open_dashboard(workers=0) as browser:
         await fill(shop)
         before = await states(shop)
@@ -181,7 +181,7 @@ async def test_web_app_may_have_parameters_of_its_own(shop, tmp_path):
 
 
 @pytest.mark.parametrize("error_ms", [-3_600_000, 3_600_000])
-async def test_wrong_clock_of_the_dashboard_does_not_widen_a_change(
+async def test_bulk_cancel_spares_later_jobs_even_if_the_dashboards_clock_is_wrong(
     shop, open_dashboard, see, monkeypatch, error_ms
 ):
     monkeypatch.setattr(search_language, "wall_ms", lambda: wall_ms() + error_ms)

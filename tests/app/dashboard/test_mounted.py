@@ -108,7 +108,7 @@ def test_only_administrators_change_the_members(mount, see):
         (HERE, {"X-Forwarded-For": "192.0.2.7"}),
     ],
 )
-def test_without_allow_only_local_requests_are_served(mount, client, headers):
+def test_without_the_allow_option_requests_that_are_not_local_are_refused(mount, client, headers):
     with browse(mount(), client=client) as browser:
         assert browser.get("/jobs-of-shop/", headers=headers).status_code == 403
 

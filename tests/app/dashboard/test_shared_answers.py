@@ -11,7 +11,7 @@ LIVE = {"X-Live": "1"}
 
 
 @pytest.mark.trio
-async def test_open_pages_share_an_answer(shop, open_dashboard, monkeypatch):
+async def test_live_updates_of_the_same_page_share_one_cached_response(shop, open_dashboard, monkeypatch):
     monkeypatch.setattr(shared_answers, "FRESH_SHARE", 3600)
     async with open_dashboard(workers=0) as browser:
         seen = []

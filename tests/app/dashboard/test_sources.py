@@ -58,7 +58,7 @@ async def test_large_arguments_are_decoded_outside_the_event_loop(shop, open_emb
 
 
 @pytest.mark.trio
-async def test_other_tasks_run_between_the_queries_of_a_member(open_embedded):
+async def test_queries_of_an_embedded_member_let_other_trio_tasks_run(open_embedded):
     has_run = []
 
     async def other_task():

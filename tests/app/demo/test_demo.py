@@ -67,7 +67,7 @@ def repeats(runs: list[Execution], *kills: Kill) -> dict[str, int]:
     return judge(["J"], {"J": record("Succeeded", runs[-1].fence)}, runs, kills).repeats
 
 
-def test_repeated_runs_are_explained() -> None:
+def test_demo_gives_a_reason_for_each_job_that_ran_twice() -> None:
     killed = run(5, node=2, at=10, ending="")
     assert repeats([killed, run(9, at=12)], Kill(2, 11)) == {"node 2 was killed during the run": 1}
     unheard = run(5, node=2, at=10)
@@ -110,7 +110,7 @@ class Job:
     attempt: int
 
 
-def test_ledger_records_runs_and_their_endings(tmp_path: Path) -> None:
+def test_ledger_records_each_attempt_and_how_it_ended(tmp_path: Path) -> None:
     ledger = DemoLedger(str(tmp_path), 3)
     with ledger.execution(Job("A", 1, 1)):
         pass

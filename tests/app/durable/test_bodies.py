@@ -140,7 +140,7 @@ def test_signals_are_kept_typed_ordered_and_unique(app, store):
     assert job.signal("a/b#1", Parcel(3)) is False
 
 
-def test_restart_keeps_unread_signals(app, store):
+def test_durable_job_that_restarts_itself_keeps_its_unread_signals(app, store):
     @app.task(durable=True)
     def flow(seen):
         if current_job.wait_any("number", "stop") == "stop":
@@ -257,7 +257,7 @@ def test_waits_of_sync_branches_overlap(app, store):
     assert job.result() == [None, None]
 
 
-def test_steps_in_other_async_tasks_need_keys(app, store, calls):
+def test_steps_with_keys_can_run_in_asyncio_gather(app, store, calls):
     @app.step
     async def fetch(region):
         calls.append(region)

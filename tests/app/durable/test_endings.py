@@ -123,7 +123,7 @@ def test_filter_deletes_a_job_with_nothing_to_undo_at_once(app, store):
     assert [(row.state, row.reason) for row in store.jobs()] == [("Deleted", "it is hopeless")]
 
 
-def test_filter_can_fail_a_job_that_has_committed(app, store, note, calls):
+def test_job_failed_by_a_filter_undoes_only_the_steps_after_its_commit(app, store, note, calls):
     @app.task(durable=True, filters=[DeleteFailed()])
     def flow():
         note("a")
@@ -152,7 +152,9 @@ def test_failed_job_without_undos_keeps_its_children_by_default(app, store, ship
     assert (job.state(), calls.count("ship")) == ("Succeeded", 1)
 
 
-def test_failure_keeps_children_that_are_committed_or_report_the_failure(app, store, note, ship, calls):
+def test_failed_job_keeps_children_enqueued_before_its_commit_or_for_its_failure(
+    app, store, note, ship, calls
+):
     later = ship.using(delay=60)
 
     @app.task(durable=True)

@@ -150,7 +150,7 @@ def test_blocking_enqueue_in_an_async_body_is_a_misuse(app, store):
     assert "aenqueue" in reason(store)
 
 
-def test_misusing_job_can_be_cancelled_or_fixed(app, store, note, calls):
+def test_job_stopped_for_a_forbidden_call_can_be_cancelled_or_fixed_and_requeued(app, store, note, calls):
     @app.task(durable=True)
     def flow(name):
         note(name)
@@ -262,7 +262,7 @@ def test_step_in_a_thread_is_a_misuse_after_the_body_has_begun_to_wait(app, stor
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "trio"])
-def test_async_body_waits_for_its_forgotten_thread(app, store, note, calls, loop):
+def test_step_in_a_thread_that_an_async_job_never_joins_is_refused(app, store, note, calls, loop):
     @app.task(durable=True, runs_in=loop)
     async def flow():
         in_a_forgotten_thread(lambda: note("a"))

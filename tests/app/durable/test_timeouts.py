@@ -11,7 +11,7 @@ from quorker.worker.child import WorkerPipe
 from quorker.worker.child_protocol import pack_frame
 
 
-def test_timeout_does_not_interrupt_a_frame_sent_to_the_worker():
+def test_timeout_does_not_interrupt_a_message_that_is_being_sent_to_the_worker():
     (read_fd, write_fd), payload, received = os.pipe(), bytes(1 << 22), []
 
     def interrupt_and_read():

@@ -94,7 +94,7 @@ def test_job_is_quarantined_if_its_replay_fails_before_reaching_the_steps_to_und
     assert (job.state(), calls) == ("Quarantined", ["a"])
 
 
-def test_requeue_keeps_step_ids_unless_it_drops_records(app, store, calls):
+def test_requeue_keeps_step_ids_except_for_steps_that_from_step_repeats(app, store, calls):
     @app.step(retry=NO_RETRY)
     def work():
         calls.append(current_job.step_id)

@@ -19,13 +19,13 @@ FORMER = (
 
 
 @pytest.mark.parametrize("former", FORMER)
-def test_former_name_gives_the_module_itself(former):
+def test_importing_a_former_module_name_gives_the_renamed_module(former):
     module = import_module(former)
     assert module is sys.modules[module.__name__]
     assert module.__spec__.name == module.__name__ != former
 
 
-def test_names_for_type_checkers_refer_to_the_same_objects():
+def test_former_import_paths_give_the_same_classes():
     from quorker import App, errors
     from quorker.app import App as FormerApp
     from quorker.app.errors import JobFailed

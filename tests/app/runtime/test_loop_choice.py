@@ -86,7 +86,7 @@ def library(name, requires):
         ("import both_loops", library("both_loops", "trio; extra == 'trio'"), "asyncio"),
     ],
 )
-def test_imports_of_the_module_choose_the_loop(project, imports, files, expected):
+def test_imports_of_a_tasks_module_decide_between_trio_and_asyncio(project, imports, files, expected):
     tasks = project({"shop/tasks.py": TASK + imports, **files})
     assert tasks.which.runs_in == tasks.which.using(priority=1).runs_in == expected
     with tasks.app.testing():
@@ -183,7 +183,7 @@ def test_app_can_set_the_default_loop(default, expected):
     assert app.task(runs_in="process")(computes).runs_in == "process"
 
 
-def test_wrong_runs_in_is_refused(app):
+def test_invalid_runs_in_option_is_refused(app):
     async def opens(): ...
 
     with pytest.raises(InvalidInput, match=r"App\(runs_in\) is 'gevent': write \"asyncio\""):

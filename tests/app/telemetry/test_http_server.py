@@ -68,7 +68,9 @@ async def test_silent_connections_do_not_block_a_probe() -> None:
 
 
 @pytest.mark.trio
-async def test_slow_request_ends(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_connection_that_sends_no_request_is_closed_after_a_timeout(
+    autojump_clock: object, monkeypatch: pytest.MonkeyPatch
+) -> None:
     closed: list[bool] = []
 
     class SlowStream:

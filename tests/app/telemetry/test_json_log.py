@@ -70,7 +70,7 @@ async def test_lines_have_job_task_and_trace(tmp_path: Path, monkeypatch: pytest
     assert by_message["counted in another process"]["job"] == counted.id
 
 
-def test_exception_is_one_field() -> None:
+def test_traceback_is_one_field_of_the_json_log_line() -> None:
     try:
         raise ValueError("gone")
     except ValueError as error:

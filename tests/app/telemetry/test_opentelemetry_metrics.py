@@ -50,6 +50,6 @@ async def test_exporter_shuts_down_while_the_event_loop_waits_for_it(tmp_path: P
         assert not thread.is_alive()
 
 
-def test_metrics_need_a_monitor(tmp_path: Path) -> None:
+def test_exporting_metrics_needs_a_node_with_the_http_option(tmp_path: Path) -> None:
     with App("shop").node(tmp_path, workers=0) as node, pytest.raises(ConfigurationError, match="http="):
         export_metrics(node)

@@ -67,7 +67,7 @@ def test_thread_enqueues_the_job_that_it_waits_for(app, quorker):
     assert job.result() is True
 
 
-def test_time_spent_in_threads_does_not_hide_an_endless_chain(app, quorker):
+def test_drain_stops_a_job_that_enqueues_itself_forever_even_if_it_uses_threads(app, quorker):
     @app.task
     async def again():
         await trio.to_thread.run_sync(time.sleep, WORK_SECONDS / 10)

@@ -52,7 +52,7 @@ def test_quorker_error_has_no_traceback_frames() -> None:
     assert shown.startswith("quorker.errors.ResultNotStored: the job did its work")
 
 
-def test_exception_group_of_one_counts_as_its_member() -> None:
+def test_exception_group_with_one_exception_is_described_as_that_exception() -> None:
     inner = ValueError("x")
     assert describe(ExceptionGroup("g", [ExceptionGroup("h", [inner])])).kind == "ValueError"
     assert sole_member(ExceptionGroup("g", [inner])) is inner

@@ -95,7 +95,7 @@ def test_names_that_the_task_does_not_have_are_refused():
         (["kwargs", "note"], [1, 2, 3], {"note": SHOWN, "first": SHOWN, "token": SHOWN}),
     ],
 )
-def test_variadic_parameter_hides_all_that_it_takes(app, hide, args, kwargs):
+def test_hiding_args_or_kwargs_hides_every_value_that_they_collect(app, hide, args, kwargs):
     async def call(first, /, *args, note="", **kwargs): ...
 
     def shown(job):

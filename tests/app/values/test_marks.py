@@ -268,7 +268,7 @@ def test_data_whose_class_is_unambiguous_has_no_type_mark(value, wanted):
     assert b"quorker" not in stored(value, wanted)
 
 
-def test_plain_data_is_matched_by_its_keys_and_validated_once():
+def test_dict_becomes_the_union_class_that_its_keys_match_and_is_validated_once():
     assert carried({"order": 1, "reason": "no"}, Paid | Declined) == Declined(1, "no")
     assert carried({"euros": 5}, Price).cents == 500
 

@@ -99,7 +99,7 @@ async def test_jobs_run_in_order_if_a_slot_frees_while_prefetched_jobs_are_overd
     assert started == list(range(30))
 
 
-async def test_shutdown_returns_held_jobs(app, tmp_path, caplog):
+async def test_shutdown_returns_prefetched_jobs_to_their_queue(app, tmp_path, caplog):
     async with stuck_worker(app, tmp_path) as (_, jobs, started, _):
         assert await jobs[-1].astate() == "Processing"
     assert (started[-1], "ignored cancellation" in caplog.text) == (20, False)

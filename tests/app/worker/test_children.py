@@ -307,7 +307,7 @@ async def test_burst_of_short_jobs_shares_processes() -> None:
 
 
 @pytest.mark.slow
-async def test_cancelled_wait_for_a_process_leaves_no_trace(alive: Alive) -> None:
+async def test_pool_still_works_after_a_wait_for_a_free_process_is_cancelled(alive: Alive) -> None:
     async with open_child_pool(1) as pool:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(pool.run, call("hang", alive.path), no_requests, notes.append)
@@ -407,7 +407,9 @@ async def test_worker_process_ignores_sigterm() -> None:
         assert await result(pool, call("outlive_sigterm")) == [-signal.SIGTERM] * 21
 
 
-async def test_leftover_threads_get_their_own_answers(tmp_path: Path) -> None:
+async def test_thread_that_outlives_its_job_does_not_take_messages_meant_for_the_next_job(
+    tmp_path: Path,
+) -> None:
     """A thread that outlived its task waited for an answer of the store, and took the message with
     the next job instead. Answers on the pipe are numbered."""
     os.mkfifo(tmp_path / "when")

@@ -65,7 +65,9 @@ def signal_of(monkeypatch, owner, name):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("runs_in", "kind"), [("process", "down"), ("thread", "frozen")])
-def test_job_waits_for_its_arguments(app, tmp_path, monkeypatch, runs_in, kind):
+def test_job_is_postponed_without_an_attempt_while_its_argument_file_is_unreadable(
+    app, tmp_path, monkeypatch, runs_in, kind
+):
     monkeypatch.setattr(large_values, "CALL_SECONDS", 0.5 if kind == "frozen" else 30)
     postponed = signal_of(monkeypatch, large_values.ArgumentsUnavailable, "__init__")
     task = app.task(retry=NO_RETRY, runs_in=runs_in)(measure)

@@ -217,7 +217,7 @@ def test_each_restore_gets_its_own_directory(app, task, folder, tmp_path, monkey
     assert len([*folder.iterdir()]) == 3
 
 
-def test_a_url_works_and_the_event_loop_does_not_write(folder, monkeypatch):
+def test_large_values_can_be_stored_at_a_url_and_are_written_outside_the_event_loop(folder, monkeypatch):
     app, threads, write = App("large", large_values=f"memory://{folder}"), [], folders.write
     monkeypatch.setattr(folders, "write", lambda *args: threads.append(threading.get_ident()) or write(*args))
     task = app.task(double)
@@ -254,7 +254,7 @@ def test_damaged_and_missing_files_are_reported(task, jobs, folder):
         job.result()
 
 
-def test_front_ends_show_the_size_and_refuse_edits(app, task, jobs):
+def test_large_value_is_displayed_as_its_size_and_cannot_be_edited(app, task, jobs):
     job = task.enqueue(LARGE)
     with pytest.raises(Rejected, match="large value"):
         run_sync(app, "", edit_job("ann", job.id, ["x"], None))

@@ -92,7 +92,7 @@ async def test_timeout_ends_only_the_job_that_runs(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-async def test_every_job_runs_once_wherever_the_deadline_falls(tmp_path, run_seconds):
+async def test_each_job_runs_once_however_short_the_time_slice_of_the_worker_process(tmp_path, run_seconds):
     slot = Slot(tmp_path, [""] * 400)
     async with open_child_pool(1) as pool:
         while slot.held:

@@ -76,7 +76,9 @@ async def test_thread_task_runs_in_this_process(app: App, serve: Serve) -> None:
     assert threads != [threading.main_thread()]
 
 
-async def test_current_job_has_fence_attempt_and_deadline(app: App, serve: Serve) -> None:
+async def test_current_job_has_a_fencing_token_an_attempt_number_and_a_deadline(
+    app: App, serve: Serve
+) -> None:
     @app.task(timeout=30, queue="mail")
     async def report() -> list[Any]:
         left = current_job.seconds_left()
@@ -415,7 +417,9 @@ async def test_work_is_not_repeated_because_its_result_raises(app: App, serve: S
     assert ran == [7]
 
 
-async def test_missing_results_raise(app: App, serve: Serve, autojump_clock: trio.abc.Clock) -> None:
+async def test_result_of_an_unfinished_or_unknown_job_raises_an_error(
+    app: App, serve: Serve, autojump_clock: trio.abc.Clock
+) -> None:
     @app.task
     async def later() -> None: ...
 

@@ -394,7 +394,9 @@ def test_closed_disk_refuses_writes(reopen: Callable[[], Disk]) -> None:
 @pytest.mark.parametrize(
     "other", [Identity(b"another cluster!", 1), Identity(b"the cluster's id", 2)], ids=["cluster", "node"]
 )
-def test_refused_owner_releases_the_lock(other: Identity, data_dir: Path, reopen: Callable[[], Disk]) -> None:
+def test_opening_with_the_wrong_identity_leaves_the_directory_unlocked(
+    other: Identity, data_dir: Path, reopen: Callable[[], Disk]
+) -> None:
     reopen().close()
     with pytest.raises(IdentityMismatch, match=str(data_dir)):
         Disk.open(data_dir, other, SMALL)

@@ -141,7 +141,7 @@ def test_later_state_slot_proves_that_the_last_batch_was_durable(segment: Segmen
     assert log.end.offset == segment.end
 
 
-def test_seal_proves_that_its_batch_was_durable_but_not_the_seal_itself(segment: Segment) -> None:
+def test_seal_record_proves_that_its_batch_is_durable_but_may_itself_not_be(segment: Segment) -> None:
     start = segment.seal()
     log = recovered(segment.named())
     assert log.tail is None
@@ -390,7 +390,7 @@ def test_random_bytes_are_never_read_as_a_record(garbage: bytes, offset: int) ->
 
 
 @given(st.binary(max_size=SLOT_BYTES))
-def test_random_slots_and_names_are_ignored(garbage: bytes) -> None:
+def test_random_bytes_are_not_read_as_a_state_slot_or_an_identity(garbage: bytes) -> None:
     assert decode_slot(garbage.ljust(SLOT_BYTES, b"\x01"), None) is None
     assert (
         decode_snapshot_record(garbage) is None
@@ -463,7 +463,7 @@ def test_entries_are_read_back(written: list[tuple[bytes, EntryKind]]) -> None:
     assert log.hard_state == HardState(2**50, 2**31, 7)
 
 
-def test_slots_and_identities_are_read_back() -> None:
+def test_state_slots_and_identities_survive_encoding_and_decoding() -> None:
     slot = Slot(2**40, 3, HardState(4, 5, 6), 7, 8, 9, 10)
     assert decode_slot(encode_slot(slot, OWNER.dir_uuid), OWNER.dir_uuid) == slot
     assert decode_slot(encode_slot(slot, OWNER.dir_uuid), bytes(16)) is None

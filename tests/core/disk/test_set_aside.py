@@ -223,7 +223,7 @@ def test_unreadable_identity_prevents_a_rejoin() -> None:
 # The mark
 
 
-def test_data_loss_mark_survives_restarts_and_a_damaged_state_slot() -> None:
+def test_data_loss_flag_survives_restarts_and_a_damaged_state_slot() -> None:
     image = written()
     fs = assert_begun_anew(flipped(image, segments(image)[0], 300), DataLoss.ENTRIES, (5, 3))
     for slot in ("STATE.0", "STATE.1"):
@@ -231,7 +231,7 @@ def test_data_loss_mark_survives_restarts_and_a_damaged_state_slot() -> None:
         assert opened(damaged).durable.hard_state == HardState(5, 3, 0, DataLoss.ENTRIES)
 
 
-def test_persist_sets_and_clears_the_data_loss_mark() -> None:
+def test_write_can_set_and_clear_the_data_loss_flag() -> None:
     fs = ForgetfulFileSystem(written())
     storage = opened(fs)
     storage.write([Persist(1, HardState(5, 3, 9, DataLoss.HARD_STATE))])
@@ -243,7 +243,7 @@ def test_persist_sets_and_clears_the_data_loss_mark() -> None:
     assert opened(ForgetfulFileSystem(fs.image())).durable.hard_state == HardState(5, 3, 9)
 
 
-def test_incarnation_still_grows_after_damage() -> None:
+def test_damage_does_not_reset_the_incarnation_number_or_the_directory_id() -> None:
     image = written()
     before = opened(ForgetfulFileSystem(image)).identity.incarnation
     after = opened(ForgetfulFileSystem(flipped(image, segments(image)[0], 300))).identity
@@ -270,7 +270,7 @@ def test_directory_can_be_damaged_twice() -> None:
     assert_begun_anew(flipped(again, segments(again)[-1], 300), DataLoss.ENTRIES, (6, 3))
 
 
-def test_crash_while_renaming_leaves_no_vote() -> None:
+def test_crash_while_damaged_files_are_set_aside_still_records_the_data_loss() -> None:
     image = written()
     damaged = flipped(image, segments(image)[0], 300)
     fs = ForgetfulFileSystem(damaged)

@@ -100,7 +100,7 @@ def test_missing_data_is_refused_without_create(
         (Identity(b"the cluster's id", 2), "belongs to node 1, but this is node 2"),
     ],
 )
-def test_another_owner_is_refused_without_changes(
+def test_directory_with_another_identity_is_refused_and_left_unchanged(
     fs: ForgetfulFileSystem, witness: Witness, settings: StorageSettings, other: Identity, why: str
 ) -> None:
     witness.storage.close()
@@ -460,7 +460,7 @@ def test_chunk_over_the_limit_is_refused(witness: Witness) -> None:
         writer.add(bytes((4 << 20) + 1))
 
 
-def test_reader_outlives_the_removal_of_its_file(witness: Witness) -> None:
+def test_open_snapshot_can_still_be_read_after_its_file_is_removed(witness: Witness) -> None:
     some_entries(witness, 60)
     metas = [SnapshotMeta(index, 1, MEMBERS) for index in (20, 30, 40)]
     witness.save(metas[0], [b"a", b"b"])

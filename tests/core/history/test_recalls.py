@@ -113,7 +113,7 @@ def test_command_takes_effect_once_and_not_after_its_client_gave_up():
     assert member.query("state_count", state="Enqueued") == 1
 
 
-def test_outdated_record_is_read_again():
+def test_job_that_changed_after_it_was_read_from_disk_is_read_again():
     member = Member()
     job_id = member.ids[0]
     outdated = member.defer(c.RequeueJob(job_id))
@@ -150,7 +150,7 @@ def test_command_too_large_to_share_an_entry_with_its_recalled_jobs_is_sent_agai
     "change",
     [{"records": (b"",)}, {"records": (b"\x01",)}, {"numbers": ()}, {"numbers": (9,)}, {"failure": "disk"}],
 )
-def test_failed_recall_refuses_the_command(change):
+def test_command_is_refused_if_its_job_cannot_be_loaded_from_disk(change):
     member = Member()
     recall = replace(member.defer(c.RequeueJob(member.ids[0])), **change)
     assert [reply[1] for reply in member.entry((0, recall))] == ["not_recalled"] * 2
@@ -227,7 +227,7 @@ def test_requeued_continuation_recalls_its_parent_from_disk(kind, level):
     assert (member.query("job", job_id=parent) is not None) == (level == 6)
 
 
-def test_record_of_a_deleted_history_is_not_recalled():
+def test_job_read_from_disk_is_not_loaded_if_the_history_was_deleted_meanwhile():
     member = Member(careful=True)
     recall = member.defer(c.RequeueJob(member.ids[0]))
     member.do(c.ConfigureHistory(max_bytes=0))

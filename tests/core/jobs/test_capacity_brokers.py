@@ -82,7 +82,7 @@ def test_results_stay_if_only_the_number_of_jobs_is_at_its_limit():
     assert "kept" in pair.store.collections.hashes
 
 
-def test_follow_up_messages_may_use_the_store_reserve_but_no_more():
+def test_follow_up_messages_may_exceed_the_job_limit_only_by_the_store_reserve():
     pair = RestartingPair()
     pair.set_limits(max_jobs=5)
     first, *_ = pair.jobs(5)
@@ -106,7 +106,7 @@ def test_placeholder_job_for_an_awaited_result_is_not_counted_as_a_success():
     assert pair.store.query("activity", {"state": "Succeeded"})["counts"] == []
 
 
-def test_store_that_is_full_of_results_has_no_finding():
+def test_store_that_is_full_of_results_causes_no_health_warning():
     pair = without_model()
     for number in range(100):
         store_result(pair, f"result-{number}")

@@ -71,7 +71,7 @@ def test_empty_entry_has_no_effect(lone: LoneStore) -> None:
     assert (outcome.replies, outcome.faults) == ([], [])
 
 
-def test_invalid_group_does_not_affect_other_groups(lone: LoneStore) -> None:
+def test_invalid_command_group_does_not_affect_the_other_groups_of_its_entry(lone: LoneStore) -> None:
     good = encode_group(0, 0, [(1, encode(IncrementCounter("k", 1)))])
     bad = [b"", b"\x01", b"\xc1", _codec.packb([0, 0]), _codec.packb([-1, 0, []]), _codec.packb([0, -1, []])]
     bad += [

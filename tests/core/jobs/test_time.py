@@ -208,7 +208,7 @@ def test_idle_store_proposes_nothing(lone: LoneStore) -> None:
     assert lone.store.next_due() == (300_000, FIRST_WT + HOUR)
 
 
-def test_empty_store_is_never_due(lone: LoneStore) -> None:
+def test_empty_store_never_needs_maintenance(lone: LoneStore) -> None:
     assert lone.store.next_due() == (None, None)
     assert lone.store.due(2**50, 2**50) == []
 

@@ -135,7 +135,7 @@ def test_epoch_must_exceed_that_of_the_backup(epoch):
         first_position(store, 0, 0, epoch)
 
 
-def test_empty_store_starts_after_the_placeholder_index():
+def test_restored_empty_store_starts_at_index_3():
     """A snapshot at index 1 counts as empty, and the other members begin at index 2."""
     store = JobStore()
     begin_anew(store, first_position(store, 0, 0))

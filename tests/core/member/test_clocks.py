@@ -35,7 +35,7 @@ def test_small_clock_difference_is_not_reported():
     assert differences(900, "9s") == [{}]
 
 
-def test_other_contents_of_the_clock_hash_are_ignored():
+def test_malformed_records_of_clock_differences_are_ignored():
     lone = LoneStore()
     pairs = (("1", "2000"), ("2", ""), ("x", "1"), ("3", "much"), ("4", None), ("5", "9" * 5_000))
     lone.do(SetRangeInHash(CLOCKS_KEY, pairs))

@@ -47,7 +47,7 @@ def hear_all(agreement: DivergenceDetector, *digests: bytes, voters: JointVoters
     ]
 
 
-def test_equal_digest_claims_cause_no_report() -> None:
+def test_members_with_equal_store_digests_raise_no_alarm() -> None:
     agreement = member(3, RIGHT)
     for node in (1, 2):
         hearing = agreement.hear(DigestClaim(5, node, RIGHT), THREE)
@@ -139,7 +139,7 @@ def test_chain_digest_differs_forever_after_one_different_result() -> None:
     assert one.chain != other.chain
 
 
-def test_only_members_may_claim_digests() -> None:
+def test_only_members_may_submit_a_digest_of_their_store() -> None:
     (store, _) = opened()
     claim = (1, encode(ClaimDigest(1, 2, RIGHT)))
     (session,) = store.sessions

@@ -60,7 +60,7 @@ def test_failed_attempt_has_a_reason(cluster: Any, error_type: str, reason: str)
     assert counts.ended == {("default", "send", "Failed"): 1}
 
 
-def test_labels_are_bounded() -> None:
+def test_metric_labels_beyond_a_limit_are_merged_into_one_label() -> None:
     labels = Labels()
     names = [labels[f"queue{number}"] for number in range(LABELS_MAX + 50)]
     assert names[LABELS_MAX - 1] == f"queue{LABELS_MAX - 1}"

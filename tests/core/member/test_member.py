@@ -98,7 +98,7 @@ def test_cancelled_wait_is_removed(cluster: Any, options: dict[str, Any]) -> Non
     assert not any([waits._unasked, waits.behind, waits._by_job, *waits._asked.values()])
 
 
-def test_local_read_has_an_age_after_a_confirmed_read(cluster: Any) -> None:
+def test_staleness_of_a_local_read_is_known_once_the_leader_has_confirmed_a_read(cluster: Any) -> None:
     member = cluster.members[2]
     assert member.query("clock", {}, cluster.now_ms)[2] == UNKNOWN
     cluster.settle()

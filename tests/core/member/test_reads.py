@@ -14,7 +14,7 @@ def proven(requested_ms: int, index: int) -> Freshness:
     return freshness
 
 
-def test_age_is_unknown_before_a_confirmed_read() -> None:
+def test_staleness_is_unknown_until_the_leader_confirms_a_read() -> None:
     freshness = Freshness(REFRESH_MS)
     assert freshness.age_ms(7, 100) == UNKNOWN
     freshness.on_asked(1, 100)

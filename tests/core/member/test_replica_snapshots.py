@@ -91,7 +91,7 @@ def without_third(cluster, jobs):
     cluster.cut = set()
 
 
-def test_snapshots_are_as_far_apart_as_the_driver_says(small):
+def test_snapshots_keep_the_minimum_interval_that_the_driver_sets(small):
     for replica in small.replicas.values():
         replica.space_snapshots(5_000)
     enqueue_many(small, 100)

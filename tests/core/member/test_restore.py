@@ -83,7 +83,7 @@ def test_jobs_finish_if_a_new_epoch_begins_at_a_lower_index():
     assert [store.jobs[each].state for each in (*old_ids, new_id)] == ["Succeeded"] * 3
 
 
-def test_restored_store_and_its_placeholder_name_the_same_backup():
+def test_restored_store_and_the_empty_store_that_waits_for_it_name_the_same_backup():
     store = JobStore()
     store.apply(5, b"")
     placeholder = placeholder_for(store)
@@ -92,7 +92,7 @@ def test_restored_store_and_its_placeholder_name_the_same_backup():
     assert mark_of(store) == RestoreMark(mark_of(placeholder).backup_id, 3)
 
 
-def test_restore_mark_that_a_client_has_overwritten_counts_as_missing():
+def test_record_of_a_restore_is_ignored_if_a_client_has_overwritten_it():
     store = JobStore()
     store.collections.hashes.merge(RESTORE_KEY, {"backup_id": "9" * 30, "first_index": None})
     assert mark_of(store) == RestoreMark()

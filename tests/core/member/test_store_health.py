@@ -115,7 +115,7 @@ def test_lowering_the_minimum_retention_frees_an_overfull_store(level):
     assert keys(lone) == ([] if level == 5 else [("store_full", "bytes")])
 
 
-def test_queues_with_many_tenants_are_checked_in_shorter_turns(monkeypatch):
+def test_fewer_queues_are_checked_at_a_time_if_they_have_many_tenants(monkeypatch):
     monkeypatch.setattr(store_health, "LINES_CHECKED_MAX", 30)
     lone, rotation = LoneStore(), QueueRotation()
     for queue in "abcdef":

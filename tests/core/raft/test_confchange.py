@@ -198,7 +198,7 @@ def test_impossible_stored_configurations_are_refused(conf_state: ConfState) -> 
         restore(conf_state, TEMPLATE)
 
 
-def test_tampered_progress_is_noticed() -> None:
+def test_progress_records_that_contradict_the_configuration_are_refused() -> None:
     config, progress = enter_joint(members(1, 2, 3), (ChangeStep(ChangeKind.ADD_LEARNER, 3),), TEMPLATE)
     check_members((config, progress))
     with pytest.raises(ConfigRefusedError, match="has no progress"):

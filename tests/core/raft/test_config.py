@@ -49,7 +49,7 @@ def test_stall_timeout_is_one_election_timeout_unless_set() -> None:
     assert RaftConfig(1, TIMEOUT, disk_stall_timeout=3).stall_timeout == 3
 
 
-def test_draws_depend_on_seed_and_counter_only() -> None:
+def test_random_numbers_depend_only_on_seed_and_counter() -> None:
     draws = [prng.uniform(7, counter, 10, 19) for counter in range(1000)]
     assert draws == [prng.uniform(7, counter, 10, 19) for counter in range(1000)]
     assert set(draws) == set(range(10, 20))
@@ -61,7 +61,7 @@ def test_random_draws_are_evenly_distributed() -> None:
     assert all(900 < draws.count(value) < 1100 for value in range(10))
 
 
-def test_each_purpose_has_its_own_seed() -> None:
+def test_seeds_derived_for_different_purposes_differ() -> None:
     seeds = {prng.derive(seed, purpose) for seed in range(30) for purpose in range(30)}
     assert len(seeds) == 900
 

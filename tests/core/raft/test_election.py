@@ -267,7 +267,7 @@ def test_time_never_goes_back() -> None:
     assert raft.now == 7
 
 
-def test_observing_time_fires_nothing() -> None:
+def test_observe_time_does_not_trigger_the_election_timeout() -> None:
     raft = member(term=2)
     raft.observe_time(50 * TIMEOUT)
     beat(raft)

@@ -70,7 +70,7 @@ def test_deviations_from_etcd_are_few_and_each_has_its_own_transcript() -> None:
         assert (OWN / deviation.equivalent) in OWN_FILES
 
 
-def test_only_log_lines_are_ignored() -> None:
+def test_transcript_comparison_ignores_only_log_lines() -> None:
     assert structural("> 1 handling Ready\n  INFO 1 became leader\n  Messages:  \n\n") == [
         "> 1 handling Ready",
         "  Messages:",
@@ -80,7 +80,7 @@ def test_only_log_lines_are_ignored() -> None:
 
 
 @pytest.mark.parametrize("path", OWN_FILES[:1], ids=lambda path: path.stem)
-def test_changed_line_is_noticed(path: Path) -> None:
+def test_transcript_comparison_notices_a_changed_line(path: Path) -> None:
     text = path.read_text()
     assert "Term:1" in text
     assert differences(parse_transcript(text.replace("Term:1", "Term:7", 1)))

@@ -57,7 +57,7 @@ def test_acknowledgement_after_the_commit_causes_no_effects(raft):
     assert not raft.needs_drain
 
 
-def test_urgent_write_is_drained_before_entries_to_apply(raft):
+def test_drain_returns_an_urgent_write_before_the_entries_to_apply(raft):
     raft.propose([b"one"], 1)
     flush(raft)
     accept(raft, 2, raft.last_index)

@@ -191,7 +191,7 @@ PLANTED: dict[str, tuple[object, str, object]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", PLANTED)
-def test_adversary_finds_planted_bugs(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hypothesis_state_machine_finds_planted_raft_bugs(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(*PLANTED[bug])
     only_find = settings(
         max_examples=200,

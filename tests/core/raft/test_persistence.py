@@ -61,7 +61,7 @@ def test_writes_are_numbered_from_one_without_gaps() -> None:
     assert numbers == [1, 2, 3]
 
 
-def test_entries_that_come_between_two_drains_share_one_write() -> None:
+def test_entries_proposed_between_two_drain_calls_share_one_write() -> None:
     raft = settled_leader()
     for number in range(3):
         raft.propose([b"%d" % number], number)

@@ -58,7 +58,7 @@ def test_window_frees_only_what_is_acknowledged() -> None:
     assert len(window) == 1
 
 
-def test_window_refuses_misuse() -> None:
+def test_inflight_window_refuses_overflow_and_indexes_that_do_not_rise() -> None:
     window = InflightWindow(1)
     window.add(1, 1)
     with pytest.raises(AssertionError, match="past the in-flight limit"):
@@ -151,7 +151,7 @@ def test_rejection_of_what_was_acknowledged_is_stale() -> None:
         (4, 10, 9, 2, True, 5),  # a hint never moves the next index below the match
     ],
 )
-def test_rejected_probe_steps_back(
+def test_rejected_probe_lowers_the_next_index(
     match: int, next_index: int, rejected: int, hint: int, changed: bool, expected: int
 ) -> None:
     known = progress(match, next_index)

@@ -46,7 +46,7 @@ def test_one_heartbeat_round_confirms_all_waiting_reads() -> None:
     assert [read.context for read in ready(raft)] == [5, 6, 7]
 
 
-def test_older_round_confirms_older_reads_only() -> None:
+def test_heartbeat_round_confirms_only_reads_requested_before_it() -> None:
     raft = settled_leader()
     raft.read(5)
     flush(raft)
@@ -83,7 +83,7 @@ def test_answer_to_a_round_that_was_never_started_is_ignored() -> None:
     assert ready(raft) == []  # members 1 and 3 are only two of five
 
 
-def test_later_heartbeats_repeat_the_open_round() -> None:
+def test_heartbeats_repeat_the_read_round_number_until_it_is_confirmed() -> None:
     raft = settled_leader()
     raft.read(5)
     flush(raft)
@@ -151,7 +151,7 @@ def test_single_member_serves_no_read_before_its_first_commit() -> None:
     assert of_kind(raft.drain(), ReadReady) == [ReadReady(5, 5)]
 
 
-def test_lease_reads_skip_the_round() -> None:
+def test_lease_reads_need_no_heartbeat_round() -> None:
     raft = settled_leader(lease_reads=True)
     raft.read(5)
     effects = flush(raft)

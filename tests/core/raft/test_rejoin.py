@@ -159,7 +159,7 @@ def test_rejoining_member_confirms_no_read() -> None:
     assert [effect for effect in flush(raft) if getattr(effect, "context", 0) == 5]
 
 
-def test_acknowledgements_from_before_the_loss_do_not_count() -> None:
+def test_acknowledgements_sent_before_a_member_lost_its_data_do_not_count() -> None:
     """Known bug L7, S8: acknowledgements, in flight or remembered, of entries that the disk has
     lost."""
     raft = settled_leader()
@@ -253,7 +253,7 @@ def test_lost_hard_state_needs_the_term_of_every_other_member() -> None:
     assert has_a_say(cluster, 2)
 
 
-def test_forgotten_vote_is_not_given_twice() -> None:
+def test_member_that_lost_its_vote_record_does_not_vote_twice_in_a_term() -> None:
     cluster = Cluster(5, pre_vote=False, check_quorum=False)
     cluster.elect(1)
     cluster.isolate(1)

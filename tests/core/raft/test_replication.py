@@ -63,7 +63,7 @@ def in_flight(count: int) -> tuple[Raft, int]:
 # Joined and separate appends
 
 
-def test_appends_between_two_drains_are_joined() -> None:
+def test_entries_proposed_between_two_drain_calls_share_one_append_message() -> None:
     raft = settled_leader()
     for number in range(3):
         raft.propose([b"%d" % number], number)
@@ -228,7 +228,7 @@ def test_late_acknowledgement_lowers_no_match_index() -> None:
 # Sessions
 
 
-def test_answers_of_another_session_do_not_count() -> None:
+def test_answers_from_before_a_member_was_removed_and_added_again_do_not_count() -> None:
     """Known bug L7: a member removed and added again in one term may lack what it acknowledged
     before."""
     raft = settled_leader(conf_state=ConfState((1, 2), learners=(3,)))
@@ -277,7 +277,7 @@ def test_acknowledgement_of_earlier_pipelined_appends_counts() -> None:
     assert raft.progress[2].match_index == raft.commit_index == raft.last_index
 
 
-def test_follower_echoes_the_session_and_flight_numbers() -> None:
+def test_follower_copies_the_session_and_flight_fields_into_its_responses() -> None:
     raft = member(term=2)
     raft.step(AppendEntries(2, 1, 2, 1, 1, (), 1, session=7, flight=3))
     raft.step(AppendEntries(2, 1, 2, 9, 2, (), 1, session=8, flight=4))

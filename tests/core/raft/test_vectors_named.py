@@ -19,7 +19,7 @@ USERS = (
 
 @pytest.mark.slow
 @pytest.mark.parametrize("folder", ["empty", "missing"])
-def test_missing_vectors_in_a_named_folder_are_an_error(folder: str, tmp_path: Path) -> None:
+def test_quorker_vectors_folder_without_etcd_test_vectors_is_an_error(folder: str, tmp_path: Path) -> None:
     (tmp_path / "empty").mkdir()
     command = [
         sys.executable,

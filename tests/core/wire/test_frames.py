@@ -104,7 +104,7 @@ def test_replayed_or_reordered_frames_are_refused(order: list[int], why: str) ->
         FrameReader(LIMIT, KEY).feed(b"".join(sent[number] for number in order))
 
 
-def test_reflected_frame_is_refused() -> None:
+def test_frame_sent_back_to_its_sender_is_refused() -> None:
     """Reflection: each direction has a key of its own."""
     data = FrameWriter(LIMIT, KEY).frame(1, b"mine")
     with pytest.raises(ProtocolError, match="tag is wrong"):

@@ -368,7 +368,7 @@ def test_replayed_handshake_succeeds_only_with_equal_nonces() -> None:
     assert acceptor.established is not None
 
 
-def test_reflected_proof_is_refused() -> None:
+def test_proof_of_the_secret_sent_back_to_its_sender_is_refused() -> None:
     """Reflection: a message of the accepting side is no valid answer to it."""
     dialler = Dialler(HELLO_OF_ONE, (SECRET,))
     dialler.start()
@@ -472,7 +472,7 @@ def test_hello_with_missing_fields_is_refused(count: int) -> None:
 @pytest.mark.parametrize(
     "proofs", [[b"x" * 31], [b"x" * 33], [b"x" * 32] * 3, ["x" * 32], None, {}, [[]]], ids=repr
 )
-def test_proofs_are_one_or_two_of_32_bytes(proofs: object) -> None:
+def test_proof_message_must_hold_one_or_two_proofs_of_32_bytes(proofs: object) -> None:
     acceptor = accepting(SECRET)
     acceptor.receive(*RECORDED["hello"])
     with pytest.raises(ProtocolError):

@@ -127,7 +127,7 @@ def test_malformed_plain_records_are_refused() -> None:
             from_primitive(HardState, plain)
 
 
-def test_fingerprints_differ_for_other_effects() -> None:
+def test_different_effects_have_different_fingerprints() -> None:
     beat = Send(2, Heartbeat(1, 2, 3, 4))
     prints = {
         effects_fingerprint(effects)

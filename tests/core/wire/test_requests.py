@@ -105,7 +105,7 @@ def test_samples_cover_all_message_kinds() -> None:
 
 
 @pytest.mark.parametrize("role", DiallerRole)
-def test_each_role_has_its_message_kinds(role: DiallerRole) -> None:
+def test_members_clients_and_observers_may_send_only_their_own_message_kinds(role: DiallerRole) -> None:
     """An observer cannot submit, a client cannot send Raft's messages, a member cannot act as a
     client."""
     common = {Ping, Pong, Unsupported}

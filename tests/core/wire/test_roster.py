@@ -99,7 +99,9 @@ def test_incarnation_of_a_connected_member_overrides_an_older_one_from_the_log()
 
 
 @pytest.mark.parametrize("role", [DiallerRole.CLIENT, DiallerRole.OBSERVER])
-def test_clients_are_never_duplicates(roster: Roster, role: DiallerRole) -> None:
+def test_clients_are_admitted_without_a_check_for_duplicate_identities(
+    roster: Roster, role: DiallerRole
+) -> None:
     assert roster.admit(Hello(role, PeerIdentity(), b"n" * 32)) is None
 
 
@@ -209,7 +211,7 @@ def test_member_that_needs_a_newer_version_is_refused_with_one_alarm(
     assert len(alarms) == 2
 
 
-def test_members_share_a_log_when_each_supports_what_the_other_needs(roster: Roster) -> None:
+def test_member_is_admitted_only_if_it_supports_the_level_of_the_cluster(roster: Roster) -> None:
     newer = replace(TWO, supports=5)
     assert roster.admit_member(newer) is None
     roster.local = replace(roster.local, state_machine=4, supports=4)
@@ -232,7 +234,7 @@ def test_address_of_a_member_at_a_newer_level_is_ignored(roster: Roster, node: i
     assert refusal.reason is Reason.STATE_MACHINE
 
 
-def test_removal_is_reported_before_the_version(roster: Roster) -> None:
+def test_removed_member_with_an_old_version_is_refused_as_removed(roster: Roster) -> None:
     roster.set_members([1, 3], removed={2})
     refusal = roster.admit_member(replace(TWO, state_machine=1))
     assert refusal is not None

@@ -195,7 +195,7 @@ def test_sent_message_is_matched_at_most_once(story: Story) -> None:
     assert len(matched) == len(set(matched))
 
 
-def test_merged_story_is_in_order_of_time(story: Story) -> None:
+def test_events_merged_from_several_recordings_are_in_order_of_time(story: Story) -> None:
     assert [event.number for event in story.events] == list(range(1, len(story.events) + 1))
     for one, other in zip(story.events, story.events[1:], strict=False):
         assert one.at_ns <= other.at_ns

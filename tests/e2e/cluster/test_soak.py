@@ -26,7 +26,7 @@ async def test_steady_load_survives_deploys_and_wrong_clocks():
         (Gauges(100, 50, 3, 500), {"disk_mib": "50 to 500"}),
     ],
 )
-def test_growing_gauge_is_reported(last, found):
+def test_resource_usage_that_keeps_growing_is_reported(last, found):
     began, steady = Gauges(10, 10, 1, 1), Gauges(100, 50, 3, 50)
     assert grown([began] * 5 + [steady] * 5 + [last] * 5) == found
 

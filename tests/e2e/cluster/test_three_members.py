@@ -74,7 +74,7 @@ async def test_leader_reports_the_lag_of_each_member(
 
 
 @pytest.mark.parametrize("number", [1, 2], ids=["the leader", "a follower"])
-async def test_local_read_has_an_age(cluster: LocalCluster, number: int) -> None:
+async def test_local_read_reports_how_stale_it_may_be(cluster: LocalCluster, number: int) -> None:
     """Without a majority the age grows, even at a leader that has not noticed the loss."""
     node = cluster[number]
     await node.query("clock", {}, consistency="linearizable")

@@ -57,20 +57,20 @@ def seeds_of(chunks: list[Chunk]) -> list[tuple[str, int]]:
     ]
 
 
-def test_chunks_cover_every_seed_once_and_alternate_profiles() -> None:
+def test_chunks_of_seeds_cover_every_seed_once_and_alternate_profiles() -> None:
     chunks = list(chunks_of(FuzzPlan(("short", "jobs"), 120, start=7), []))
     seeds = seeds_of(chunks)
     assert sorted(seeds) == sorted((name, seed) for name in ("short", "jobs") for seed in range(7, 127))
     assert [chunk.profile for chunk in chunks[:4]] == ["short", "jobs", "short", "jobs"]
 
 
-def test_finished_chunks_are_skipped() -> None:
+def test_resumed_campaign_skips_finished_chunks_of_seeds() -> None:
     plan = FuzzPlan(("short",), 120)
     first, *rest = chunks_of(plan, [])
     assert list(chunks_of(plan, [first])) == rest
 
 
-def test_partly_finished_chunk_is_completed() -> None:
+def test_resumed_campaign_runs_only_the_missing_seeds_of_a_chunk() -> None:
     done = [Chunk("short", 90, 30), Chunk("short", 0, 3), Chunk("short", 10, 2), Chunk("jobs", 0, 120)]
     left = list(chunks_of(FuzzPlan(("short",), 130), done))
     assert left == [
@@ -78,7 +78,7 @@ def test_partly_finished_chunk_is_completed() -> None:
     ]  # fmt: skip
 
 
-def test_longer_plan_repeats_no_seed() -> None:
+def test_campaign_resumed_with_more_seeds_repeats_none() -> None:
     done = list(chunks_of(FuzzPlan(("short",), 60), []))
     assert list(chunks_of(FuzzPlan(("short",), 120), done)) == [
         Chunk("short", 60, 40),
@@ -156,7 +156,7 @@ def test_campaign_ends_in_time() -> None:
     assert totals.runs == sum(chunk.count for chunk in totals.done)
 
 
-def test_state_is_read_back(tmp_path: Path) -> None:
+def test_saved_campaign_state_is_read_back(tmp_path: Path) -> None:
     path = tmp_path / "state.json"
     totals = campaign(FuzzPlan(("short",), 4))
     totals.failures.append(FailedSeed("short", 3, "liveness", "stuck"))

@@ -97,7 +97,7 @@ def test_other_seeds_are_tried_before_a_candidate_is_rejected() -> None:
     assert shrink(full, judged(judge), reseeds=0).faults > 1
 
 
-def test_removed_members_take_their_faults_and_operations_along() -> None:
+def test_shrinking_away_a_member_leaves_no_fault_or_operation_that_names_it() -> None:
     def judge(case: Case) -> str:
         nodes = [fault.node for fault in case.plan] + [op.node for op in case.ops]
         assert max(nodes, default=0) <= case.voters + case.spares
@@ -272,7 +272,9 @@ def test_each_shrinking_step_describes_its_change() -> None:
     assert describe(found.case) == "0 operations"
 
 
-def test_forgotten_vote_shrinks_to_a_few_crashes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failure_from_a_vote_that_is_not_saved_shrinks_to_a_few_faults(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """This test uses real runs, and the smallest case fails every time."""
 
     def keep_nothing(*_: object) -> None:

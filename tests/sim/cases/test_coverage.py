@@ -93,7 +93,7 @@ def test_short_campaign_reaches_most_situations() -> None:
 
 
 @pytest.mark.slow
-def test_runs_in_bursts_reach_their_situations() -> None:
+def test_runs_reach_the_coverage_goals_that_need_bursts_of_requests() -> None:
     missing = set(IN_BURSTS)
     for seed in range(150):
         case = expand(seed, PROFILES["jobs"])

@@ -73,7 +73,7 @@ def with_knob(section: str, name: str, value: int) -> Case:
     return replace(case, calm_ns=calm_ns, events_max=events_max, disk=disk)
 
 
-def test_every_number_has_a_range() -> None:
+def test_every_numeric_setting_has_an_allowed_range() -> None:
     for cls in (Case, RaftKnobs, NetworkKnobs, DiskKnobs, MachineKnobs, JobsKnobs, ClockKnobs):
         without = {slot.attribute for slot in slots_of(cls) if slot.kind is int and slot.range is None}
         assert without <= FITTING, cls
@@ -81,7 +81,7 @@ def test_every_number_has_a_range() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("end", list(ends()), ids=lambda end: f"{end[0]}.{end[1]}={end[2]}")
-def test_allowed_numbers_run(end: tuple[str, str, int]) -> None:
+def test_simulation_runs_with_each_setting_at_the_ends_of_its_range(end: tuple[str, str, int]) -> None:
     """The cluster may be too slow to recover in time, but nothing may raise or loop forever."""
     case = with_knob(*end)
     check_case(case, "case")
@@ -91,6 +91,6 @@ def test_allowed_numbers_run(end: tuple[str, str, int]) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("profile", PROFILES.values(), ids=lambda profile: profile.name)
-def test_no_seed_draws_a_refused_case(profile: Profile) -> None:
+def test_seeds_generate_only_valid_cases(profile: Profile) -> None:
     for seed in range(10_000, 10_060):
         check_case(expand(seed, profile), f"seed {seed}")

@@ -127,7 +127,7 @@ def test_first_seed_can_be_given_under_two_keys(text: str) -> None:
     assert [case.seed for case in scenario.cases()] == [7, 8]
 
 
-def test_store_with_default_knobs_is_written() -> None:
+def test_job_store_with_default_settings_survives_writing_and_reading() -> None:
     scenario = Scenario("plain", Case(seed=0, jobs=JobsKnobs()))
     assert parse(dump(scenario)).case.jobs == JobsKnobs()
 

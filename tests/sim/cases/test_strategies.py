@@ -134,7 +134,7 @@ def knobs_of(case: Case, cls: type[Any]) -> list[Any]:
 
 
 @pytest.mark.slow
-def test_every_knob_that_seeds_vary_has_its_choices(expanded: list[Case]) -> None:
+def test_hypothesis_strategy_covers_every_setting_that_seeds_vary(expanded: list[Case]) -> None:
     for cls, table in CHOICES.items():
         for each in fields(cls):
             values = {getattr(knobs, each.name) for case in expanded for knobs in knobs_of(case, cls)}
@@ -148,7 +148,7 @@ def test_every_field_of_a_case_is_drawn() -> None:
 
 
 @pytest.mark.slow
-def test_every_choice_is_drawn(examples: list[Case]) -> None:
+def test_hypothesis_generates_every_listed_value_of_each_setting(examples: list[Case]) -> None:
     for cls, table in CHOICES.items():
         for name, choices in table.items():
             seen = {getattr(knobs, name) for case in examples for knobs in knobs_of(case, cls)}
@@ -197,7 +197,7 @@ def test_every_detail_of_an_operation_is_drawn(kind: OpKind) -> None:
 
 
 @pytest.mark.slow
-def test_amounts_are_within_the_range_of_seeds(expanded: list[Case]) -> None:
+def test_fault_amounts_from_seeds_are_within_the_bounds_of_the_strategy(expanded: list[Case]) -> None:
     for case in expanded:
         for fault in case.plan:
             low, high = bounds_of(fault.kind)

@@ -57,7 +57,7 @@ def test_written_duration_is_read_back(unit: Unit, number: int) -> None:
 
 
 @given(st.integers(-5_000_000, 5_000_000))
-def test_every_chance_in_millionths_is_read_back(parts: int) -> None:
+def test_probability_in_millionths_survives_writing_and_reading(parts: int) -> None:
     assert FRACTION.read(FRACTION.write(parts)) == parts
 
 
@@ -67,7 +67,7 @@ def test_every_group_of_nodes_is_read_back(group: int) -> None:
 
 
 @pytest.mark.parametrize("value", [-0.1, 1.1, "0.5", None, True, float("nan"), float("inf"), 1e-7])
-def test_invalid_chance_is_refused(value: object) -> None:
+def test_invalid_probability_is_refused(value: object) -> None:
     with pytest.raises(BadValue):
         CHANCE.read(value)
 

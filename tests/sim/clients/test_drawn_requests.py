@@ -59,7 +59,7 @@ def test_seeds_turn_on_different_subsets_of_features():
         assert 0 < sum(option in swarm.options for swarm in swarms) < len(swarms)
 
 
-def test_older_level_gets_only_what_it_accepts():
+def test_requests_for_an_older_level_use_no_newer_options_or_commands():
     swarms = [Swarm(at_level(replace(DURABLE, seed=seed), 4)) for seed in range(20)]
     assert not any(
         "start.tenant" in swarm.options + swarm.favourites or c.SetRule in swarm.commands for swarm in swarms
@@ -77,7 +77,7 @@ class Novel(NamedTuple):
     inner: Annotated[Inner | None, bounds.NAME] = None
 
 
-def test_new_record_is_drawn_from_its_declaration_alone():
+def test_values_for_a_new_record_type_are_generated_from_its_declaration_alone():
     options = options_of(Novel, NEWEST)
     assert options == ("is_loud", "inner.mode", "inner.pause_ms")
     drawn = build(Novel, options, lambda field: Values(Novel, {}).of(field, Stream(0)))

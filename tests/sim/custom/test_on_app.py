@@ -93,7 +93,7 @@ def test_task_that_is_not_idempotent_is_found_and_its_fix_passes():
     assert len(charges) == 1
 
 
-def test_story_shows_the_contents_of_messages():
+def test_recorded_events_show_the_contents_of_messages():
     careless = Simulation(app, CarelessOrders, KillWorkers, charged_once, faults=[])
     run = with_steps(careless, (1_000, "CarelessOrders"), (1_300, "KillWorkers"))
     told = "\n".join(event.text for event in run.story.events)

@@ -111,7 +111,7 @@ def test_model_finds_a_wrong_result():
         ([], [7], "7 exists, but should not: no call wrote it"),
     ],
 )
-def test_exactly_once_judges_by_the_outcomes_of_the_calls(errors, found, problem):
+def test_exactly_once_oracle_considers_whether_each_call_succeeded(errors, found, problem):
     checker = ExactlyOnce(written=lambda call: call.request, found=lambda _: found)
     checker.cluster = type(
         "Cluster", (), {"history": [ClientCall(1, "submit", 7, 0, 1, None, each) for each in errors]}
@@ -149,7 +149,7 @@ def test_hooks_run_in_their_phases_and_each_run_has_new_instances():
     assert seen == 2 * [("setup", True, 1), ("background", False), ("check", 1, 4, True)]
 
 
-def test_story_explanation_and_timeline_show_the_contents_of_messages(tmp_path):
+def test_outline_explanation_and_timeline_show_the_contents_of_messages(tmp_path):
     class NoColor(Oracle):
         def on_applied(self, machine):
             assert "color" not in machine.values, "it has a color"
@@ -216,7 +216,7 @@ def test_mistake_in_a_request_is_reported(request_, verdict):
     assert verdict in str(requesting(request_).run(replace(planned((0, "Own")), calm_ns=500 * MS)).violation)
 
 
-def test_search_in_which_no_call_succeeds_is_no_success():
+def test_check_raises_if_no_client_call_ever_succeeds():
     with pytest.raises(InvalidInput, match="no call succeeded"):
         requesting(lambda self, client, draw: client.submit(["misspelled"])).check(seeds=1)
 

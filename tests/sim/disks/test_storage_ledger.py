@@ -17,7 +17,7 @@ def disk(*terms: int) -> DurableLog:
     return log
 
 
-def test_complete_log_gives_all_jobs() -> None:
+def test_store_rebuilt_from_a_complete_log_has_all_jobs() -> None:
     store = recovered(disk(1, 2, 2, 2), 4, term=2)
     assert store is not None
     assert len(store.jobs) == 3

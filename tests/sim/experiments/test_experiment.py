@@ -71,7 +71,7 @@ def test_file_scenario_and_case_run_alike(tmp_path: Path) -> None:
     )
 
 
-def test_instant_shows_the_members_at_that_time() -> None:
+def test_run_can_be_inspected_for_the_state_of_its_members_at_any_time() -> None:
     r = run(CASE)
     before, during, after = r.at("299ms"), r.at("300ms"), r.at("590ms")
     leader = before.leader
@@ -109,7 +109,7 @@ def test_inspecting_changes_nothing_later() -> None:
         assert (f"n{leader.id}", leader.term) == (event.lane, event.details["term"])
 
 
-def test_end_of_a_run_is_its_last_instant() -> None:
+def test_inspecting_a_time_after_the_end_shows_the_final_state() -> None:
     r = run(CASE)
     end = r.at("1h")
     assert end.is_over
@@ -132,7 +132,7 @@ def test_violation_found_on_the_disks_ends_the_run(monkeypatch: pytest.MonkeyPat
     assert end.leader is not None
 
 
-def test_views_have_readable_names() -> None:
+def test_inspection_helpers_return_fault_counts_and_log_entries() -> None:
     r = run(CASE)
     assert r.noted("fault", "no such thing") == {"fault crash": 1}
     leader = r.at("290ms").leader

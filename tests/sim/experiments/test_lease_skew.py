@@ -42,7 +42,7 @@ def test_formula_predicts_no_overlap_within_the_safety_margin() -> None:
     assert bound_ms(LeaseTime.LOG, 10**6) == 0
 
 
-def test_experiment_restores_the_rules_of_time() -> None:
+def test_submitter_time_experiment_undoes_its_patch_of_the_job_store() -> None:
     before = JobStore._apply_session_commands  # pyright: ignore[reportPrivateUsage]  # the method that the experiment replaces
     with submitter_time():
         assert JobStore._apply_session_commands is not before  # pyright: ignore[reportPrivateUsage]  # private, as above

@@ -61,7 +61,7 @@ def random_session(seed):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_any_session_keeps_the_guarantees_and_repeats(seed):
+def test_random_playground_session_keeps_the_guarantees_and_can_be_replayed(seed):
     page = random_session(seed)
     view, playground = ask(page, "play", 100), page.playground
     assert view["violation"] is None
@@ -120,7 +120,7 @@ def test_faults_last_until_they_are_healed():
     assert "heal-all" not in view["members"][0]["can"]
 
 
-def test_rewinding_keeps_later_actions_until_the_visitor_acts():
+def test_rewinding_keeps_later_actions_until_the_user_takes_a_new_action():
     page = PlaygroundPage()
     early = ask(page, "play", 6_000)
     ask(page, "play", 1_000)

@@ -50,12 +50,12 @@ def test_changing_a_control_runs_the_case_again_with_the_new_value(widgets, cras
     assert not picture.value
 
 
-def test_run_without_a_fault_is_refused(widgets, crash):
+def test_explore_widget_refuses_a_run_without_a_fault(widgets, crash):
     with pytest.raises(InvalidInput, match="has no fault"):
         widgets.explore(run(replace(crash.case, plan=())))
 
 
-def test_timeline_holds_the_whole_story_in_one_frame(widgets, crash):
+def test_timeline_widget_embeds_all_events_of_the_run_in_one_iframe(widgets, crash):
     frame = widgets.Timeline(crash)._repr_html_()
     assert frame.count("<") == 2
     assert len(read_story(html.unescape(frame).encode()).events) == len(crash.events)

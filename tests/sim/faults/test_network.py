@@ -80,7 +80,7 @@ def test_flapping_member_comes_and_goes() -> None:
     assert seen[-8:] == [0] * 8
 
 
-def test_flapping_follows_the_leader() -> None:
+def test_flapping_fault_aimed_at_the_leader_cuts_the_current_leader_off() -> None:
     struck = Struck(FaultKind.FLAPPING, amount=190, target=Target.LEADER)
     struck.at(499)
     leader = leader_of(struck.cluster.nodes)
@@ -129,7 +129,7 @@ def test_throttle_and_slow_pair_faults_affect_only_their_links_and_then_end() ->
         assert not any(hardship.widths or hardship.slow_ns for hardship in worse)
 
 
-def test_reset_is_reported_to_the_senders(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connection_reset_is_reported_to_the_senders(monkeypatch: pytest.MonkeyPatch) -> None:
     heard: list[int] = []
 
     def later(node: SimNode, _delay_ns: int, _question: object) -> None:

@@ -44,7 +44,7 @@ def found(name):
 # ---------------------------------------------------------------------- the catalogue
 
 
-def test_every_row_is_in_the_catalogue_under_its_own_name():
+def test_catalogue_has_every_planted_bug_under_a_unique_name():
     rows = sum(path.read_text().count('\n    bug("') for path in Path(catalogue.__file__).parent.glob("*.py"))
     assert rows == len(MUTANTS)
     assert rows - len(EQUIVALENT) >= 60
@@ -209,7 +209,7 @@ def test_failing_seed_replays_on_other_interpreters():
         assert digests_in(Interpreter(python), seeds()) == wanted(), python
 
 
-def test_run_that_does_not_replay_is_named():
+def test_replay_with_a_different_digest_is_reported_with_its_bug_and_interpreter():
     name, place = FAST[0], Interpreter(hash_seed="1")
     row = measure(name)
     assert replayed([row], [place], 1) == []

@@ -40,7 +40,7 @@ def test_latency_distributions_are_monotonic_and_have_the_given_median() -> None
         assert latency_ns(table, 1_000_000, 1 << 15) == 1_000_000, name
 
 
-def test_cut_is_one_way() -> None:
+def test_cutting_a_link_blocks_only_one_direction() -> None:
     post = Post(NetworkKnobs())
     post.network.cut([(1, 2)])
     assert not post.network.send(1, 2, 7, "to 2")
@@ -141,7 +141,7 @@ def size_is_value(item: object) -> int:
     return int(str(item))
 
 
-def test_filter_drops_one_kind_only() -> None:
+def test_link_filter_drops_only_one_kind_of_message() -> None:
     post = Post(NetworkKnobs())
     (hardship,) = post.network.hardships([(1, 2)])
     hardship.swallowed[3] = 1

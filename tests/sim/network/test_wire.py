@@ -81,7 +81,7 @@ def test_sizes_grow_with_the_payload() -> None:
     assert size_of(SAID[2]) > LIMITS.snapshot_chunk_bytes
 
 
-def test_reset_tears_the_first_message_in_flight() -> None:
+def test_connection_reset_truncates_the_first_message_in_flight_and_loses_all() -> None:
     heard: list[Any] = []
 
     def deliver(call: Callback) -> None:

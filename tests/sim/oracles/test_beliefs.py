@@ -48,7 +48,7 @@ def test_overlap_of_holders_is_rejected(world: SimWorld) -> None:
         beliefs.hold("job", 2, Process(2))
 
 
-def test_overlap_by_a_late_grant_is_rejected(world: SimWorld) -> None:
+def test_second_holder_of_a_job_is_rejected_even_if_its_grant_is_older(world: SimWorld) -> None:
     beliefs = Beliefs(world)
     beliefs.hold("job", 2, Process(2))
     with pytest.raises(Violation, match="no overlap"):

@@ -96,7 +96,7 @@ def test_oracle_rejects_an_idle_leader_that_does_not_expire_a_session(throne: Th
     rejects("nothing has blocked its end", lambda: throne.check(LATE_MS))
 
 
-def test_renewed_or_ended_session_is_not_late(throne: Throne) -> None:
+def test_renewed_or_ended_session_is_not_reported_as_expiring_late(throne: Throne) -> None:
     throne.sessions[7].expires = 1_400
     throne.check(LATE_MS)
     del throne.sessions[7]

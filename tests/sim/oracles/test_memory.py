@@ -71,12 +71,12 @@ def test_wrong_count_of_waiting_bytes_is_rejected(replica: Replica) -> None:
     rejects("as they are counted", lambda: weigh(1, replica))
 
 
-def test_waiting_groups_of_a_follower_are_rejected(replica: Replica) -> None:
+def test_oracle_rejects_a_follower_that_holds_pending_command_groups(replica: Replica) -> None:
     queue(replica, 1)
     rejects("does not lead", lambda: weigh(1, replica))
 
 
-def test_too_many_rounds_in_flight_are_rejected(replica: Replica) -> None:
+def test_oracle_rejects_too_many_uncommitted_proposals_in_flight(replica: Replica) -> None:
     inside: Any = replica
     groups: list[PendingGroup] = []
     inside._rounds = {1: groups, 2: groups}

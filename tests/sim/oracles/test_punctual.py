@@ -45,7 +45,7 @@ def test_job_that_waits_after_its_delay_is_rejected():
     watch.rejects(PLANNED + 1_101 + LAG_MS)
 
 
-def test_job_that_waits_after_its_instant_is_rejected():
+def test_oracle_rejects_a_job_that_still_waits_after_its_scheduled_time():
     watch = Watch(at_wt=FIRST_WT + YEAR_MS)
     due_ms = FIRST_WT + YEAR_MS - EPOCH_MS
     watch.check(0)

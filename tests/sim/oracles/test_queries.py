@@ -28,7 +28,7 @@ def test_wrong_answer_is_rejected(monkeypatch, name, wrong):
         Survey(lone.store, Stream(1)).check(None)
 
 
-def test_difference_names_the_field():
+def test_mismatch_in_a_query_result_is_reported_with_its_field():
     assert difference([{"id": 1, "more": 2}], (Having(id=1),)) == ""
     assert difference([{"id": 1}], [Having(id=2)]) == "[0]['id'] is 1, must be 2"
     assert difference({}, Having(id=None))

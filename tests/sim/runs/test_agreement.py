@@ -48,7 +48,9 @@ def test_members_notice_a_difference_without_any_oracle(monkeypatch: pytest.Monk
     assert found, violations
 
 
-def test_equal_members_notice_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_members_with_equal_stores_compare_digests_and_report_no_difference(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     heard: list[int] = []
     apply = JobStore.apply
 

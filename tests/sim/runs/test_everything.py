@@ -29,7 +29,7 @@ RULES: Final = {
 RUNS: Final = 5
 
 
-def test_clients_use_everything_in_every_run() -> None:
+def test_everything_profile_sends_all_usual_operations_in_every_run() -> None:
     client_ops = (
         set(OpKind) - OF_MEMBERSHIP - OF_BARE_MEMBERS - {OpKind.SPREAD, OpKind.USE}
     )  # a single SPREAD doubles the cost of a run

@@ -160,7 +160,7 @@ def test_mistake_in_a_state_machine_is_reported(machine, oracle, words):
     assert words in violation.detail
 
 
-def test_cache_that_is_not_saved_is_no_mistake():
+def test_state_machine_may_keep_a_cache_that_is_not_in_its_snapshot():
     class Cached(KeyValue):
         def apply(self, command):
             self.last = object()

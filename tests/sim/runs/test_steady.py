@@ -87,7 +87,7 @@ def test_case_with_unnoticed_damage_skips_the_steady_state_checks() -> None:
     assert not expand(3_026_778).steady
 
 
-def test_steady_state_checks_do_not_change_the_run_before_them() -> None:
+def test_steady_state_checks_make_the_run_longer() -> None:
     plain, steady = run_case(replace(CASE, steady=False)), run_case(CASE)
     assert plain.events < steady.events
     assert plain.true_ns < steady.true_ns

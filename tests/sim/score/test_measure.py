@@ -68,7 +68,7 @@ def test_mutant_gets_only_affected_runs_within_its_budget():
     assert [each.seed for each in runs_for("m", runs, 1)] == [3, 4, 1]
 
 
-def test_detected_share_is_computed_in_three_ways():
+def test_share_of_detected_mutants_is_computed_in_three_ways():
     results = [Result(Mutation(name, "", ""), verdict) for name, verdict in VERDICTS.items()]
     assert list(shares(results).values()) == [DetectedShare(4, 5), DetectedShare(4, 6), DetectedShare(4, 7)]
     assert DetectedShare(90, 100).interval == pytest.approx((0.8256, 0.9448), abs=1e-4)

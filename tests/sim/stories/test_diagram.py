@@ -98,7 +98,7 @@ def test_member_has_roles_and_terms_until_it_crashes() -> None:
     assert [(span.from_ns, span.to_ns) for span in spans_named(story, "down")] == [(30, 45)]
 
 
-def test_write_lasts_until_it_is_durable_or_its_process_dies() -> None:
+def test_write_is_drawn_until_it_is_durable_or_its_process_dies() -> None:
     story = Story()
     at(story, 0).persist(1, 7, "write 7")
     at(story, 5).durable(1, 7)
@@ -120,7 +120,7 @@ def test_leases_and_locks_that_are_still_held_last_to_the_end_of_the_diagram() -
     assert held == [("lock a by 4", 1, 3), ("lock b by 5", 2, 8)]
 
 
-def test_faults_last_for_their_time() -> None:
+def test_faults_are_drawn_from_their_start_to_their_end() -> None:
     plan = (
         Fault(100 * MS, FaultKind.ISOLATE, 50 * MS, Target.ANY, 1),
         Fault(200 * MS, FaultKind.CRASH, 30 * MS, Target.ANY, 2),
@@ -169,7 +169,7 @@ def test_every_span_ends_after_its_beginning(jobs: Story) -> None:
 
 
 @pytest.mark.slow
-def test_page_contains_the_whole_story(jobs: Story) -> None:
+def test_page_contains_every_event_of_the_run(jobs: Story) -> None:
     content = content_of(jobs)
     assert {name: len(column) for name, column in content["events"].items()} == dict.fromkeys(
         content["events"], len(jobs.events)
@@ -186,7 +186,7 @@ def test_page_contains_the_whole_story(jobs: Story) -> None:
             assert content["lanes"][columns["to"][place]] == event.details["to"]
 
 
-def test_lanes_are_in_the_expected_order() -> None:
+def test_rows_of_the_diagram_are_in_the_expected_order() -> None:
     story = Story()
     for lane in ("n10", "d2", "log", "n2", "c1", "run", "n1", NEMESIS):
         story.enter(lane, EventKind.NOTE, "is there")
@@ -198,7 +198,7 @@ def test_lanes_are_in_the_expected_order() -> None:
 
 
 @pytest.mark.slow
-def test_page_contains_the_story_and_loads_nothing(jobs: Story) -> None:
+def test_page_embeds_its_data_and_loads_no_other_file(jobs: Story) -> None:
     page = page_of(jobs, "one run", "of many")
     assert story_in(page) == json.loads(json.dumps(content_of(jobs)))
     assert Page(page).references == []
@@ -217,7 +217,7 @@ def test_text_of_a_run_is_escaped() -> None:
     assert "<b>" not in page
 
 
-def test_empty_story_is_a_page() -> None:
+def test_run_without_events_still_gives_a_page() -> None:
     assert story_in(page_of(Story(), "nothing"))["lanes"] == []
 
 
@@ -242,7 +242,7 @@ def shown_in_node(page: str, address: str = "") -> dict[str, Any]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("address", ["#all", "#all,order,dark"])
-def test_script_runs_over_a_whole_story(jobs: Story, address: str) -> None:
+def test_page_script_can_show_all_events_of_a_run(jobs: Story, address: str) -> None:
     found = shown_in_node(page_of(jobs, "one run"), address)
     assert (found["ready"], found["seen"]) == ("yes", len(jobs.events))
     assert f"in view: {len(jobs.events):,} of {len(jobs.events):,} events" in found["shown"]["in-view"]
@@ -250,7 +250,7 @@ def test_script_runs_over_a_whole_story(jobs: Story, address: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("begin", [0.2, 0.5, 0.8])
-def test_script_paints_every_event(jobs: Story, begin: float) -> None:
+def test_page_script_draws_every_event_in_view(jobs: Story, begin: float) -> None:
     """The view is zoomed in, so that no event hides another."""
     found = shown_in_node(page_of(jobs, "one run"), f"#order,from={begin},to={begin + 0.005}")
     assert found["seen"] > 40
@@ -258,7 +258,7 @@ def test_script_paints_every_event(jobs: Story, begin: float) -> None:
 
 
 @pytest.mark.slow
-def test_long_story_opens_as_a_summary_with_its_faults_and_leaders(jobs: Story) -> None:
+def test_long_run_opens_as_a_summary_with_its_faults_and_leaders(jobs: Story) -> None:
     found = shown_in_node(page_of(jobs, "one run"))
     assert found["shown"]["in-view"].startswith("a summary of")
     assert "becomes leader" in found["shown"]["details"]
@@ -267,7 +267,7 @@ def test_long_story_opens_as_a_summary_with_its_faults_and_leaders(jobs: Story) 
     )
 
 
-def test_script_begins_with_the_violation_and_its_causes(broken: Story) -> None:
+def test_page_of_a_failed_run_opens_at_the_violation_and_its_causes(broken: Story) -> None:
     found = shown_in_node(page_of(broken, "broken"))
     assert "breaks durable before sent" in found["shown"]["details"]
     assert "causal past" in found["shown"]["details"]
@@ -301,7 +301,9 @@ def test_page_runs_without_errors(jobs: Story, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_click_shows_causes_and_search_counts(jobs: Story, tmp_path: Path) -> None:
+def test_selected_event_shows_its_causes_and_a_search_shows_its_match_count(
+    jobs: Story, tmp_path: Path
+) -> None:
     event = next(event for event in jobs.events if event.kind is EventKind.ROLE)
     document, said = shown(
         page_of(jobs, "one run"), tmp_path, f"#order,dark,event={event.number},search=leader"

@@ -49,7 +49,7 @@ def broken(monkeypatch: pytest.MonkeyPatch) -> Story:
     return broken_run()
 
 
-def test_causal_past_has_the_events_that_could_have_had_an_influence() -> None:
+def test_causal_past_of_an_event_lists_all_events_that_could_have_influenced_it() -> None:
     story = small()
     assert causal_past(story, 7) == [1, 2, 4, 5, 6, 7]
     assert causal_past(story, 3) == [3]

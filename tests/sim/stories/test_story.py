@@ -60,7 +60,7 @@ def stories() -> list[Story]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("profile", "seed"), [*RUNS, (LONG, 1)], ids=str)
-def test_recording_a_story_does_not_change_the_run(profile: Profile, seed: int) -> None:
+def test_recording_the_events_does_not_change_the_run(profile: Profile, seed: int) -> None:
     story, report = told(expand(seed, profile))
     plain = run_case(expand(seed, profile))
     assert (report.digest, report.events) == (plain.digest, plain.events)
@@ -79,12 +79,12 @@ def test_recording_changes_nothing_when_messages_are_late() -> None:
 
 
 @pytest.mark.slow
-def test_run_has_the_same_story_again() -> None:
+def test_repeated_run_records_the_same_events() -> None:
     assert told(expand(3, LONG_JOBS))[0].events == told(expand(3, LONG_JOBS))[0].events
 
 
 @pytest.mark.slow
-def test_trace_lines_match_the_events_of_the_story() -> None:
+def test_trace_lines_match_the_recorded_events() -> None:
     lines: list[str] = []
     story = Story()
     run_case(expand(3, LONG_JOBS), lines.append, story=story)
@@ -113,7 +113,7 @@ def test_every_delivery_is_caused_by_its_sending(stories: list[Story]) -> None:
         assert sent.details["message"] == event.details["message"]
 
 
-def test_held_messages_are_caused_by_their_write(stories: list[Story]) -> None:
+def test_message_that_waited_for_a_write_has_that_write_as_its_cause(stories: list[Story]) -> None:
     """Votes and acknowledgements leave only after a durable write."""
     for story in stories:
         for event in of_kind(story, EventKind.DURABLE):
@@ -151,7 +151,7 @@ def test_reply_is_caused_by_its_request(stories: list[Story]) -> None:
 
 
 @pytest.mark.slow
-def test_fault_causes_its_effects() -> None:
+def test_crash_has_its_fault_as_cause_and_the_restart_has_the_crash() -> None:
     plan = (Fault(300 * MS, FaultKind.CRASH, 40 * MS, Target.LEADER, 1),)
     story, _ = told(suffering(*plan))
     (fault,) = of_kind(story, EventKind.FAULT)
@@ -164,7 +164,7 @@ def test_fault_causes_its_effects() -> None:
 
 
 @pytest.mark.slow
-def test_lost_message_is_caused_by_the_cut() -> None:
+def test_lost_message_has_the_fault_that_cut_its_link_as_a_cause() -> None:
     plan = (Fault(300 * MS, FaultKind.ISOLATE, 200 * MS, Target.LEADER, 1),)
     story, _ = told(suffering(*plan))
     (fault,) = of_kind(story, EventKind.FAULT)
@@ -277,14 +277,14 @@ def test_timer_without_effect_is_no_event() -> None:
     ]
 
 
-def test_violation_at_a_finished_write_is_on_the_members_lane() -> None:
+def test_violation_at_a_finished_write_is_attributed_to_the_member_not_its_disk() -> None:
     story = Story()
     story.persist(1, 1, "write 1")
     story.durable(1, 1)
     assert story[story.violation("an oracle", "n1 does it", ["n1"])].lane == "n1"
 
 
-def test_violation_ends_the_story(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_violation_is_the_last_recorded_event(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RaftState, "hold", RaftState.send)
     for seed in range(50):
         story, report = told(expand(seed))
@@ -299,7 +299,7 @@ def test_violation_ends_the_story(monkeypatch: pytest.MonkeyPatch) -> None:
     assert run_case(expand(seed)).digest == report.digest
 
 
-def test_run_without_a_story_uses_non_recording_parts() -> None:
+def test_run_that_records_no_events_uses_the_plain_kernel_and_network() -> None:
     """A run without a story pays nothing for recording."""
     world = Cluster(expand(40), Trace()).world
     assert (type(world.kernel), type(world.network)) == (SimKernel, Network)

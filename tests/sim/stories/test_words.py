@@ -84,7 +84,7 @@ def test_messages_are_described_in_sentences() -> None:
     assert message_details(AppendEntries(1, 2, 3, 4, 3, (), 4))["message"] == "AppendEntries (empty)"
 
 
-def test_writes_name_the_messages_that_wait() -> None:
+def test_description_of_a_write_counts_the_messages_that_wait_for_it() -> None:
     beat = Send(2, Heartbeat(1, 2, 3, 4))
     record = Persist(9, HardState(3, 1, 4), 5, (Entry(3, 5),), SnapshotMeta(4, 2), then=(beat,))
     assert persist_words(record) == (

@@ -11,7 +11,7 @@ def test_random_streams_for_different_purposes_are_independent() -> None:
     assert key(1, "disk", 2) != key(1, "disk", 3) != key(2, "disk", 3)
 
 
-def test_known_draws_never_change() -> None:
+def test_fixed_seed_always_gives_the_same_random_numbers() -> None:
     """Seeds in old bug reports must keep their meaning."""
     draw = Stream(7, "test")
     assert [draw.below(100) for _ in range(5)] == [2, 46, 93, 24, 33]

@@ -61,7 +61,7 @@ def test_outputs_can_be_replaced() -> None:
     assert parse_transcript(changed.text()).directives[1].expected == "b\n\nc\n"
 
 
-def test_list_of_one_is_a_list() -> None:
+def test_single_value_in_parentheses_is_parsed_as_a_list() -> None:
     assert parse_arguments("drop=(2) 1 type=MsgApp") == (
         Argument("drop", ("2",)),
         Argument("1"),

@@ -112,7 +112,7 @@ async def test_client_submits_commands_and_reads_state_and_status(secret: bytes 
         assert (status.node_id, status.members, status.role) == (1, (1, 2, 3), "leader")
 
 
-async def test_commands_sent_together_share_one_group() -> None:
+async def test_commands_submitted_together_are_sent_in_one_request() -> None:
     async with cluster(1) as members, attached(members) as client:
         async with trio.open_nursery() as nursery:
             for _ in range(50):

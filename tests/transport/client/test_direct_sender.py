@@ -43,7 +43,7 @@ async def test_commands_of_threads_and_of_the_loop_apply_once_each(tmp_path):
         assert await trio.to_thread.run_sync(sender.submit, COUNT, None) is None
 
 
-async def test_loop_sends_what_the_socket_did_not_take(tmp_path, monkeypatch):
+async def test_event_loop_sends_the_rest_of_a_threads_partial_socket_write(tmp_path, monkeypatch):
     async with local_cluster(tmp_path, 1) as cluster, open_client([cluster[1].address]) as client:
         await client.submit(COUNT)
         write = SocketPipe.write_some

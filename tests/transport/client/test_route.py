@@ -58,7 +58,7 @@ def paths_of(ca: trustme.CA, authority: trustme.CA, directory: Path) -> TlsPaths
     return paths
 
 
-async def test_closed_handshake_suggests_tls(nursery: trio.Nursery) -> None:
+async def test_connection_closed_during_the_handshake_gives_a_hint_about_tls(nursery: trio.Nursery) -> None:
     """The member may be starting behind a proxy, so the client retries until the timeout."""
     address = await member_that_hangs_up(nursery)
     hint = r"within 0\.2 s .*does this cluster use TLS\? .*--tls-certificate, .* tls= in code"

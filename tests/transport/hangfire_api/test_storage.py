@@ -182,7 +182,7 @@ def test_storage_api_has_34_calls() -> None:
     assert {each for each in STORAGE_API.values() if not issubclass(each, StorageCall)} == {Maintain}
 
 
-def test_every_call_has_a_scenario() -> None:
+def test_every_storage_api_call_is_listed_in_one_test_scenario() -> None:
     named = [each for operations in SCENARIOS.values() for each in operations]
     assert sorted(each.OP for each in named) == sorted(STORAGE_API)
 
@@ -190,7 +190,7 @@ def test_every_call_has_a_scenario() -> None:
 @pytest.mark.slow
 @pytest.mark.trio
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)
-async def test_scenario_sends_its_calls(
+async def test_each_test_scenario_sends_the_calls_listed_for_it(
     storage: StorageConnection, operations: set[int], scenario: Scenario
 ) -> None:
     await scenario(storage)

@@ -39,7 +39,7 @@ def keep(text):
         ({"snapshot_mib": 257}, "257 MiB .* busy with its log at each start: give 4 to 256"),
     ],
 )
-def test_unstable_values_are_refused(tmp_path, settings, refused):
+def test_settings_that_would_make_the_cluster_unstable_are_refused(tmp_path, settings, refused):
     with pytest.raises(ConfigurationError, match=refused):
         NodeConfig(data_dir=tmp_path, **settings).validate()
 
@@ -51,7 +51,7 @@ def test_heartbeats_follow_the_election_timeout(tmp_path):
         assert NodeConfig(data_dir=tmp_path, profile=profile, election_timeout=seconds).timing == named.timing
 
 
-def test_snapshots_follow_the_interval(tmp_path):
+def test_snapshot_is_taken_after_the_configured_amount_of_log(tmp_path):
     """By default, the first snapshot would come after 16 MiB of log."""
     with app.node(tmp_path, workers=0, election_timeout=0.5, snapshot_mib=4):
         for _ in range(50):

@@ -41,7 +41,7 @@ def entry(*commands: Command) -> bytes:
     return encode_entry(0, 0, [encode_group(7, 1, [(1, encode(each)) for each in commands])])
 
 
-def test_latest_announcement_in_the_log_counts() -> None:
+def test_latest_identity_that_a_member_announced_in_the_log_is_used() -> None:
     replica = started(entry(announcement(OLD)), b"", entry(announcement(NEW)))
     assert not announced(CLUSTER, replica.store)
     known = last_announced(CLUSTER, replica)
@@ -56,7 +56,7 @@ def test_latest_announcement_in_the_log_counts() -> None:
         entry(SetRangeInHash(MEMBERS_KEY, (("3", "no directory:1"), ("III", "33" * 16 + ":1")))),
     ],
 )
-def test_entries_similar_to_an_announcement_are_ignored(data: bytes) -> None:
+def test_entries_that_only_resemble_an_identity_announcement_are_ignored(data: bytes) -> None:
     assert not last_announced(CLUSTER, started(data))
 
 

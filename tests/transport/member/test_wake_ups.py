@@ -123,7 +123,7 @@ def test_ten_writes_a_second_need_about_one_fsync_each(run, count):
     run(count, main)
 
 
-def test_every_write_is_sealed_in_time_although_writes_continue(run):
+def test_every_write_is_marked_durable_on_disk_in_time_although_writes_continue(run):
     async def main(nodes, connect, counts):
         (node,), written = nodes, []
         async with connect(node) as client:

@@ -189,7 +189,7 @@ async def test_unix_socket_is_for_clients_without_a_secret(nursery: trio.Nursery
         (hello_of(2), SnapshotBegin(1, InstallSnapshot(3, 1, 5, SnapshotMeta()))),
     ],
 )
-async def test_message_of_another_role_ends_the_connection(
+async def test_message_that_the_senders_role_may_not_send_ends_the_connection(
     server: ListeningNode, hello: Hello, record: WireRecord
 ) -> None:
     dialler = await server.connect(hello, SECRET)

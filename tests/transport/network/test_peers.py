@@ -95,7 +95,7 @@ async def test_messages_between_two_flushes_arrive_together(secrets: tuple[bytes
         ]
 
 
-async def test_repeated_append_response_is_held_until_the_late_flush() -> None:
+async def test_repeated_append_response_is_sent_after_the_other_messages() -> None:
     async with connected() as (dialling, server):
         links, answer = dialling.links, AppendResponse(2, 1, 5, 7)
         for message in (answer, replace(answer, commit_index=7), TimeoutNow(2, 1, 5)):
@@ -106,7 +106,7 @@ async def test_repeated_append_response_is_held_until_the_late_flush() -> None:
         assert got == [answer, TimeoutNow(2, 1, 5), replace(answer, commit_index=7)]
 
 
-async def test_groups_are_joined_up_to_a_size() -> None:
+async def test_forwarded_command_groups_share_a_message_up_to_a_size_limit() -> None:
     async with connected() as (dialling, server):
         size = PROPOSE_BYTES // 2 - 20
         groups = [pack([5, 0, [[number, bytes(size)]]]) for number in range(5)]
@@ -118,7 +118,7 @@ async def test_groups_are_joined_up_to_a_size() -> None:
         assert [group for _, message in got for group in message.groups] == groups
 
 
-async def test_immediate_record_follows_waiting_messages() -> None:
+async def test_send_now_does_not_overtake_queued_messages() -> None:
     async with connected() as (dialling, server):
         dialling.links.send(1, APPEND)
         assert dialling.links.send_now(1, SnapshotChunk(1, 0, b"bytes"))

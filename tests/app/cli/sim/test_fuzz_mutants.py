@@ -18,7 +18,7 @@ def mutants(*arguments: str) -> int:
     return main(["sim", "mutants", *arguments])
 
 
-def test_matrix_names_the_oracle_that_found_a_bug(capsys: Capture) -> None:
+def test_results_table_names_the_oracle_that_found_a_planted_bug(capsys: Capture) -> None:
     assert mutants("--only", "acknowledge-before-fsync", "--shrink") == EXIT_OK
     told = capsys.readouterr().out
     assert "durable before sent (short, 0)" in told
@@ -37,7 +37,7 @@ def test_matrix_is_printed_as_json_lines(capsys: Capture) -> None:
     assert json.loads(line)["name"] == "commit-quorum-too-small"
 
 
-def test_matrix_is_the_same_with_two_processes(capsys: Capture) -> None:
+def test_two_processes_find_the_planted_bugs_and_report_them_in_order(capsys: Capture) -> None:
     names = ("--only", "commit-quorum-too-small", "--only", "acknowledge-before-fsync")
     assert mutants(*names, "--jobs", "2", "-o", "json") == EXIT_OK
     rows = json.loads(capsys.readouterr().out)

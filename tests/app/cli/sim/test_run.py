@@ -85,7 +85,9 @@ def test_json_output_tests_cover_every_sim_subcommand() -> None:
 
 
 @pytest.mark.parametrize("verb", DOCUMENTS)
-def test_verbs_print_one_json_document_a_line(verb: str, small: str, tmp_path: Path, capsys: Capture) -> None:
+def test_subcommands_print_one_json_document_per_line(
+    verb: str, small: str, tmp_path: Path, capsys: Capture
+) -> None:
     command = DOCUMENTS[verb].format(small=small, to=tmp_path / "out")
     assert main(["sim", *command.split(), "-o", "jsonl"]) in (EXIT_OK, EXIT_REFUSED)
     lines = capsys.readouterr().out.splitlines()
@@ -247,7 +249,7 @@ def test_unknown_bug_names_the_command_that_lists_them(capsys: Capture) -> None:
     assert [name for name in MUTANTS if not re.search(rf"^{name} ", told, re.MULTILINE)] == []
 
 
-def test_help_lists_every_verb(capsys: Capture) -> None:
+def test_help_lists_every_subcommand(capsys: Capture) -> None:
     assert main(["sim", "--help"]) == EXIT_OK
     told = capsys.readouterr().out
     for verb in VERBS:

@@ -64,12 +64,14 @@ def test_any_event_can_be_explained(capsys: Capture) -> None:
         (["rs1:damaged"], "this replay token is damaged"),
     ],
 )
-def test_wrong_runs_and_events_are_refused(capsys: Capture, arguments: list[str], why: str) -> None:
+def test_explain_refuses_arguments_that_name_no_valid_run_or_event(
+    capsys: Capture, arguments: list[str], why: str
+) -> None:
     assert main(["sim", "explain", *arguments]) == EXIT_USAGE
     assert re.search(why, capsys.readouterr().err)
 
 
-def test_clean_run_is_drawn(capsys: Capture, tmp_path: Path) -> None:
+def test_html_command_writes_a_page_for_a_passing_run(capsys: Capture, tmp_path: Path) -> None:
     file = tmp_path / "jobs.html"
     assert main(["sim", "html", "--seed", "3", "--profile", "jobs", "--to", str(file)]) == EXIT_OK
     assert re.fullmatch(rf"{re.escape(str(file))}: \d+ events\n", capsys.readouterr().out)

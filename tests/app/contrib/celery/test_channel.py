@@ -158,7 +158,7 @@ def test_broadcast_reaches_each_listener(url, channel):
     assert received == ["all", "all"]
 
 
-def test_mailbox_gets_what_matches_its_pattern(channel):
+def test_auto_delete_queue_gets_only_messages_that_match_its_topic_pattern(channel):
     events = Exchange("events", type="topic")
     received = []
     mailbox = Queue("mine", events, "worker.*", durable=False, auto_delete=True)

@@ -139,7 +139,7 @@ def test_chord_header_from_a_generator_is_not_consumed_early(app):
     assert len(list(unread)) == 1
 
 
-def test_part_that_runs_twice_at_the_same_time_fails_no_chord(app, monkeypatch):
+def test_chord_does_not_fail_if_one_of_its_tasks_runs_twice_at_the_same_time(app, monkeypatch):
     """One of the two runs removes the outcomes while the other is about to read them."""
     backend, callback = app.backend, app.signature("shop.total", queue="racing")
     callback_id, part = callback.freeze().id, Context(id="racer", group="race", chord=callback)

@@ -32,7 +32,9 @@ def is_needed(parameter):
     ("has_job", "statuses"), [(True, {200, 201, 400, 409}), (False, {200, 201, 400, 404, 409})]
 )
 @pytest.mark.trio
-async def test_every_operation_answers_as_described(shop, open_dashboard, has_job, statuses):
+async def test_every_endpoint_answers_as_the_openapi_document_describes(
+    shop, open_dashboard, has_job, statuses
+):
     async with open_dashboard() as browser:
         document = (await browser.get("/api/v1/openapi.json")).json()
         job = await shop.tasks["welcome"].aenqueue(1, name="Ada")
@@ -96,7 +98,7 @@ async def test_unknown_parameter_is_ignored_with_a_warning(open_embedded, caplog
 
 
 @pytest.mark.trio
-async def test_every_change_refuses_a_dry_run(open_embedded):
+async def test_endpoints_that_change_data_refuse_a_dry_run_parameter(open_embedded):
     async with open_embedded() as (browser, _):
         for method, path, _ in operations(description("")):
             if method.upper() != "GET":

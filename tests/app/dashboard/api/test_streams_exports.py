@@ -30,7 +30,7 @@ API = "/api/v1"
         ("", ""),
     ],
 )
-def test_text_stays_text_in_spreadsheets(text, cell):
+def test_exported_text_is_escaped_so_that_spreadsheets_treat_it_as_text(text, cell):
     assert _as_text(text) == cell
 
 

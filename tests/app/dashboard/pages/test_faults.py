@@ -35,7 +35,7 @@ def small_story():
     return story
 
 
-def test_roles_are_drawn_until_now_even_if_nothing_has_happened_lately():
+def test_timeline_extends_a_members_role_to_the_present_without_new_events():
     elected = MemberEvent(1000, "role", term=2, text="leader")
     story = live_story({1: MemberReport(SimpleNamespace(node_id=1), events=[elected])}, now_wt=9000)
     (lane,) = picture_of(story, 5000 * NS, 9000 * NS).lanes
@@ -118,7 +118,7 @@ async def test_bad_recordings_are_refused_in_one_sentence(open_dashboard, see):
         assert (await browser.post("/timeline", data={"x": "y"}, headers=OWN)).status_code == 400
 
 
-def test_story_is_read_back_from_its_page():
+def test_events_of_a_run_are_read_back_from_its_html_page():
     story = small_story()
     again = read_story(page_of(story, "a run").encode())
     assert again.events == story.events
@@ -138,7 +138,7 @@ async def test_recording_is_dropped_onto_the_page(open_dashboard, open_chromium)
         assert page.errors == []
 
 
-def test_picture_of_a_large_story_is_bounded():
+def test_timeline_of_a_large_run_has_a_limited_number_of_rows_and_bars():
     story = small_story()
     assert not picture_of(story, 0, 10**9).is_cut
     for number in range(BARS_MAX + 1):

@@ -106,7 +106,7 @@ async def test_missing_recurring_job_is_explained(open_dashboard, see):
         (row(every_ms=12 * 3_600_000, next_wt=NOON + 60_000), [31, 751]),
     ],
 )
-def test_ticks_are_minutes_since_the_current_hour_began(given, ticks):
+def test_timeline_marks_runs_in_minutes_since_the_start_of_the_current_hour(given, ticks):
     assert day_ticks(given, NOON) == ticks
 
 
@@ -128,7 +128,7 @@ def test_frequent_runs_have_a_tick_every_ten_minutes():
         ("*/30 2 * * *", 120, "2027-10-31", "runs twice. Clocks go back, so 02:00 comes twice that day."),
     ],
 )
-def test_change_of_the_clock_is_announced(cron, after_days, day, text):
+def test_daylight_saving_change_that_affects_a_run_causes_a_warning(cron, after_days, day, text):
     at, found = clock_warning(row(cron, "Europe/Berlin"), NOON + after_days * DAY_MS)
     assert (f"{at:%Y-%m-%d}", found) == (day, text)
 
@@ -142,5 +142,5 @@ def test_change_of_the_clock_is_announced(cron, after_days, day, text):
         row(every_ms=60_000),
     ],
 )
-def test_change_of_the_clock_that_moves_no_run_is_not_announced(given):
+def test_daylight_saving_change_that_affects_no_run_causes_no_warning(given):
     assert clock_warning(given, NOON) is None

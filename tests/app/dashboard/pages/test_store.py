@@ -10,7 +10,7 @@ from quorker.dashboard.pages.store import FIELDS
 STORE = "/api/v1/store"
 
 
-def test_page_and_api_have_the_same_limits():
+def test_form_and_api_offer_the_same_store_limits():
     assert FIELDS.keys() == STORE_LIMITS.keys()
 
 

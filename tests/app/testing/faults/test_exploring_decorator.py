@@ -67,7 +67,7 @@ class TestShop:
 
 
 @pytest.mark.slow
-def test_pytest_passes_fixtures_and_shows_the_story(tmp_path):
+def test_pytest_passes_fixtures_to_a_fault_test_and_shows_the_fault_that_broke_it(tmp_path):
     (tmp_path / "test_shop.py").write_text(TESTS)
     ran = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "-p", "no:xdist", "-p", "no:cov", "-p", "no:cacheprovider", "-W", "error"],

@@ -282,7 +282,7 @@ def test_fault_test_runs_inside_a_notebooks_event_loop(app):
     asyncio.run(cell())
 
 
-def test_check_fails_at_the_step_that_breaks_it(app):
+def test_invariant_given_to_always_fails_at_the_first_call_that_breaks_it(app):
     @app.task
     def move(amount):
         away.log.note(-amount)
@@ -390,7 +390,7 @@ for scenario, bug, *_ in PAIRS[::4]:
 
 
 @pytest.mark.slow
-def test_stories_do_not_depend_on_the_hash_seed():
+def test_failure_reports_do_not_depend_on_the_hash_seed():
     told = [
         subprocess.run(
             [sys.executable, "-c", STORY], cwd=ROOT, env={"PYTHONHASHSEED": seed}, check=True,

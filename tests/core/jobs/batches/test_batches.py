@@ -224,7 +224,7 @@ def test_deleted_or_quarantined_member_is_not_a_success(lone: LoneStore) -> None
     assert made.callback_states == "Awaiting Enqueued Enqueued"
 
 
-def test_member_revived_in_the_same_entry_is_still_pending(lone: LoneStore) -> None:
+def test_batch_job_deleted_and_requeued_in_one_entry_is_still_pending(lone: LoneStore) -> None:
     made = Made(lone, MEMBER)
     lone.entry((0, DeleteJob(made.members[0])), (0, RequeueJob(made.members[0])))
     assert made.callback_states == "Awaiting Awaiting Awaiting"

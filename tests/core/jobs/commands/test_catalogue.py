@@ -155,7 +155,7 @@ SAMPLES: tuple[Command, ...] = (
 )
 
 
-def test_storage_api_commands_are_1_to_34_and_compound_ones_from_64() -> None:
+def test_command_numbers_do_not_change() -> None:
     assert [getattr(commands, name).OP for name in STORAGE_API] == list(range(1, 35))
     assert [getattr(commands, name).OP for name in COMPOUND] == list(range(64, 84))
     assert [getattr(commands, name).OP for name in RECURRING] == list(range(84, 89))
@@ -436,7 +436,7 @@ def test_job_list_under_another_command_number_is_refused(number: object) -> Non
         commands.decode([number, [["t", b""]]])
 
 
-def test_only_a_group_with_just_a_keep_alive_counts_as_a_renewal() -> None:
+def test_command_group_is_a_renewal_only_if_it_holds_just_a_keep_alive() -> None:
     def group(*sent):
         return encode_group(2**62, 2**40, [(2**40, encode(each)) for each in sent])
 

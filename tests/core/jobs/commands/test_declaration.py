@@ -27,7 +27,7 @@ def decoded_at(level, command):
     return c.decode_at(level, c.encode(command), c.commands_at(level))
 
 
-def test_lower_level_does_not_know_the_command(greet):
+def test_command_is_unknown_below_the_level_that_added_it(greet):
     assert decoded_at(4, greet("ann")) == greet("ann")
     with pytest.raises(BadCommand, match="its number is not known here"):
         decoded_at(3, greet("ann"))
@@ -70,7 +70,7 @@ def test_each_command_of_a_level_has_exactly_one_handler():
         handles(c.DeleteJob)(lambda *_: None)
 
 
-def test_number_cannot_be_used_twice():
+def test_two_commands_cannot_have_the_same_number():
     with pytest.raises(ValueError, match="Twin cannot have number 74: DeleteJob has it"):
         c.declare(74)(type("Twin", (c.Command,), {}))
 
@@ -87,6 +87,6 @@ def test_number_cannot_be_used_twice():
         (c.CompleteJob("j", 1), (True, True, True)),
     ],
 )
-def test_urgency_decides_when_a_command_is_accepted(command, expected):
+def test_urgency_of_a_command_decides_if_it_may_use_a_full_disk_or_overtake_others(command, expected):
     group = encode_group(1, 0, [(1, c.encode(command))])
     assert (fits_full_disk(group), is_urgent(group), may_overtake(command.OP)) == expected

@@ -19,7 +19,7 @@ FEATURES = re.compile(
 """Words that name features. `CommandBatch` is exempt: it is a log entry, not a batch of jobs."""
 
 
-def test_files_of_the_kernel_mention_no_feature():
+def test_kernel_source_files_mention_none_of_the_features_built_on_the_kernel():
     files = sorted(Path(kernel.__file__).parent.glob("*.py"))
     assert len(files) > 10
     assert [(path.name, word) for path in files for word in FEATURES.findall(path.read_text())] == []

@@ -24,7 +24,7 @@ def count(lone, state):
 
 @pytest.mark.parametrize("workers", [1, 3])
 @pytest.mark.parametrize("queues", ["a", "abc"])
-def test_next_entries_grant_what_one_entry_would_have_granted(workers, queues):
+def test_jobs_are_granted_in_the_same_order_in_one_entry_or_in_several(workers, queues):
     def grants(lone):
         sessions = [subscribe(lone, queues) for _ in range(workers)]
         ids = lone.enqueue(*[c.NewJob("task", queue=queues[n % len(queues)]) for n in range(10)])
@@ -53,7 +53,7 @@ def test_jobs_of_an_unknown_task_are_postponed_in_chunks():
     assert (count(lone, "Scheduled"), lone.take_grant().job_id) == (9, known)
 
 
-def test_prefetching_shares_the_bound_with_dispatch():
+def test_prefetched_jobs_count_toward_the_limit_of_grants_per_entry():
     lone = LoneStore(FOUR_AT_A_TIME)
     session = subscribe(lone, slots=3)
     lone.entry((0, c.EnqueueJobs((JOB,) * 10)), (session, c.PrefetchJobs(5, ("task",))))

@@ -217,7 +217,7 @@ def test_recurring_job_keeps_firing_after_a_clock_was_ahead(
 
 
 @pytest.mark.parametrize("schedule", SCHEDULES)
-def test_interval_keeps_its_distance_when_the_clock_is_set_back(
+def test_interval_schedule_keeps_firing_when_the_clock_is_set_back_but_cron_waits(
     lone: LoneStore, schedule: SetRecurring
 ) -> None:
     """The schedule has run for two hours, so the slots of the hour that comes again have fired. A
@@ -365,7 +365,7 @@ def test_usual_difference_between_clocks_changes_no_plan(lone: LoneStore) -> Non
     assert lone.store.recurring == before
 
 
-def test_leader_replans_without_other_work(lone: LoneStore) -> None:
+def test_idle_leader_replans_schedules_when_the_clock_is_set_back(lone: LoneStore) -> None:
     """Otherwise an idle cluster would wait for the time that the clock showed."""
     lone.do(every(MINUTE))
     run(lone, MINUTE)

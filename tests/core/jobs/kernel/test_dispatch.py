@@ -82,7 +82,7 @@ def test_session_takes_from_its_first_queue_with_jobs(lone: LoneStore) -> None:
     assert order == ["high", "mid", "low"]
 
 
-def test_first_queue_wins_within_one_entry(lone: LoneStore) -> None:
+def test_worker_takes_from_its_first_queue_if_one_entry_fills_several_queues(lone: LoneStore) -> None:
     lone.worker("high", "low")
     lone.entry((0, EnqueueJobs((NewJob("t", queue="low"),))), (0, EnqueueJobs((NewJob("t", queue="high"),))))
     assert lone.take_grant().queue == "high"
@@ -95,7 +95,7 @@ def test_higher_priority_runs_first_then_older_jobs(lone: LoneStore) -> None:
     assert [grant.task for grant in lone.take_grants()] == ["t1", "t3", "t0", "t4", "t2"]
 
 
-def test_sessions_take_turns(lone: LoneStore) -> None:
+def test_jobs_are_granted_to_sessions_round_robin(lone: LoneStore) -> None:
     workers = [lone.worker(slots=2, name=f"w{number}") for number in range(3)]
     lone.enqueue(*[NewJob("t")] * 6)
     assert whose(lone) == workers * 2

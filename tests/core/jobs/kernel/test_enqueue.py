@@ -61,7 +61,7 @@ def test_delay_and_instant_count_in_wall_time(lone: LoneStore) -> None:
     assert lone.state(delayed) == "Enqueued"
 
 
-def test_instant_overrides_a_delay(lone: LoneStore) -> None:
+def test_absolute_start_time_overrides_a_delay(lone: LoneStore) -> None:
     (job_id,) = lone.enqueue(NewJob("t", delay_ms=1000, at_wt=FIRST_WT))
     assert lone.state(job_id) == "Enqueued"
 
@@ -241,7 +241,7 @@ def test_bytes_are_counted_and_limited() -> None:
     assert lone.do(DeleteJob(job_id)) is True
 
 
-def test_collections_may_use_the_reserve_but_no_more() -> None:
+def test_collections_may_exceed_the_byte_limit_only_by_the_store_reserve() -> None:
     lone = LoneStore(StoreLimits(max_state_bytes=1000, reserve_percent=200))
     assert lone.do(AddToSet("k", "x" * 1000)) is True
     assert lone.reply(CreateJob("", "t", b"", "default", (), 5))[1] == "store_full"

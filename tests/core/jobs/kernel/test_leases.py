@@ -110,7 +110,7 @@ def test_report_of_an_unknown_job_is_refused(lone: LoneStore) -> None:
     assert lone.reply(FailJob("ghost", 5, "", "", ""))[1] == "not_found"
 
 
-def test_second_report_of_a_delivery_is_refused(lone: LoneStore) -> None:
+def test_completing_a_job_twice_with_one_token_is_refused(lone: LoneStore) -> None:
     worker = lone.worker()
     (job_id,) = lone.enqueue()
     token = lone.take_grant().token
@@ -292,7 +292,7 @@ def test_timeout_is_retried_like_a_failure() -> None:
     assert lone.take_grant().attempt == 2
 
 
-def test_reported_job_has_no_timeout(lone: LoneStore) -> None:
+def test_completed_job_does_not_time_out_later(lone: LoneStore) -> None:
     worker = lone.worker(ttl_ms=3_600_000)
     (job_id,) = lone.enqueue(NewJob("t", timeout_ms=100))
     lone.do(CompleteJob(job_id, lone.take_grant().token), worker)

@@ -90,7 +90,7 @@ def test_delayed_open_session_command_does_not_end_a_newer_session(lone: LoneSto
     assert lone.do(ReplaceSessions(), holder) == 0
 
 
-def test_replace_sessions_needs_a_session(lone: LoneStore) -> None:
+def test_replace_sessions_command_is_refused_without_a_session(lone: LoneStore) -> None:
     assert lone.group(0, 0, [(1, ReplaceSessions())])[0][1] == "no_session"
 
 
@@ -130,7 +130,7 @@ def test_acknowledged_replies_are_dropped(lone: LoneStore) -> None:
     assert count(lone) == 3
 
 
-def test_acknowledgement_never_goes_back(lone: LoneStore) -> None:
+def test_older_acknowledgement_does_not_make_old_sequence_numbers_valid_again(lone: LoneStore) -> None:
     session = lone.open()
     lone.group(session, 5, [])
     assert lone.group(session, 1, [(3, ONE)])[0][1] == "stale_sequence"

@@ -24,7 +24,7 @@ def test_oldest_entries_are_dropped():
     assert pair.store.query("list_ttl", {"key": AUDIT_KEY}) == AUDIT_KEPT_MS
 
 
-def test_level_4_does_not_know_the_command():
+def test_level_4_refuses_the_append_audit_command():
     assert Pair(level=4).do(c.AppendAudit("text")) == "bad_command"
 
 

@@ -78,7 +78,7 @@ def test_edit_to_longer_arguments_needs_free_capacity() -> None:
     assert lone.store.state_bytes == before - 1000
 
 
-def test_cluster_at_level_3_does_not_know_the_command() -> None:
+def test_level_3_refuses_the_edit_job_command() -> None:
     lone = LoneStore(level=3)
     (job_id,) = lone.enqueue(NewJob("t", b"old"))
     with pytest.raises(Rejected, match="bad_command"):

@@ -117,7 +117,7 @@ def test_lines_dropped_by_the_worker_are_counted(lone: LoneStore) -> None:
     assert [(line["number"], line["text"]) for line in found["lines"]] == [(1003, "z")]
 
 
-def test_full_store_refuses_lines(lone: LoneStore) -> None:
+def test_full_store_refuses_job_log_lines(lone: LoneStore) -> None:
     full = LoneStore(StoreLimits(max_state_bytes=4000))
     worker, job_id, token = running(full)
     full.do(WriteJournal(job_id, token, None, ("x" * 1000,) * 3), worker)

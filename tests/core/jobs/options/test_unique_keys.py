@@ -38,7 +38,7 @@ def test_unique_enqueue_is_refused_by_a_full_store_like_any_enqueue():
 
 
 @pytest.mark.parametrize("level", [3, 4])
-def test_older_levels_do_not_know_the_command(level):
+def test_older_levels_refuse_the_enqueue_unique_command(level):
     lone = LoneStore(level=level)
     assert lone.reply(EnqueueUnique((A,)))[1] == "bad_command"
     assert not lone.store.jobs

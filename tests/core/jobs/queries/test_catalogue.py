@@ -228,7 +228,7 @@ def test_error_of_an_invalid_query_names_the_argument(store: Store) -> None:
         store.query("paint")
 
 
-def test_check_refuses_the_arguments_that_a_query_refuses() -> None:
+def test_query_arguments_can_be_validated_without_running_the_query() -> None:
     check("set_count", {"key": "k"})
     with pytest.raises(QueryError, match="key"):
         check("set_count", {"key": ""})

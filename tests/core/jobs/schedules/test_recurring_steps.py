@@ -77,7 +77,7 @@ REFUSED: list[dict[str, Any]] = [
 
 
 @pytest.mark.parametrize("wrong", REFUSED)
-def test_outdated_or_invalid_advance_has_no_effect(lone: LoneStore, wrong: dict[str, Any]) -> None:
+def test_outdated_or_invalid_schedule_advance_has_no_effect(lone: LoneStore, wrong: dict[str, Any]) -> None:
     declare(lone, every(misfire="all"))
     lone.advance(5000)
     good = step(lone, 1000, 4000, next_at=5000)
@@ -98,7 +98,7 @@ def test_first_advance_of_a_schedule_only_plans_the_next_slot(lone: LoneStore) -
     assert row(lone)["next_wt"] == FIRST_WT + 1000
 
 
-def test_misfire_once_accepts_no_advance_with_several_slots(lone: LoneStore) -> None:
+def test_schedule_with_misfire_once_cannot_fire_several_slots_at_once(lone: LoneStore) -> None:
     declare(lone, every())
     lone.advance(5000)
     assert len(lone.do(AdvanceRecurring((step(lone, 1000, 2000, next_at=3000),)))) == 0
@@ -177,7 +177,7 @@ def test_one_command_enqueues_a_limited_number_of_jobs() -> None:
     assert len(lone.do(AdvanceRecurring(tuple(steps)))) == 0
 
 
-def test_advance_without_capacity_is_skipped_and_the_next_one_is_applied() -> None:
+def test_schedule_whose_jobs_do_not_fit_is_skipped_and_the_next_schedule_fires() -> None:
     lone = LoneStore(StoreLimits(max_jobs=1))
     declare(lone, every(misfire="all"))
     lone.do(SetRecurring("s", TICK, every_ms=1000))
@@ -277,7 +277,9 @@ WILD_WT = st.sampled_from(
     ),
     MISFIRES,
 )
-def test_arbitrary_advances_keep_the_invariants(steps: list[ScheduleStep], misfire: Any) -> None:
+def test_arbitrary_schedule_advances_keep_the_invariants_of_the_store(
+    steps: list[ScheduleStep], misfire: Any
+) -> None:
     """The store checks its invariants after every entry. Declaring a schedule again repairs its
     plan."""
     lone = LoneStore()

@@ -146,7 +146,7 @@ def test_timed_out_receive_stays_timed_out_and_wakes_a_job_that_parks_later():
     assert (flow.records["go#1"].state, flow.unread) == ("timed_out", [b"late"])
 
 
-def test_a_full_mailbox_takes_only_the_awaited_signal(monkeypatch):
+def test_job_at_its_limit_of_unread_signals_accepts_only_the_signal_that_it_awaits(monkeypatch):
     monkeypatch.setattr(c, "UNREAD_SIGNALS_MAX", 1)
     flow = Flow()
     flow.wait("go#1", "receive", signals=("go",))
@@ -335,7 +335,7 @@ def test_wait_records_that_could_never_end_are_refused():
         assert flow.write("a#1", "job", jobs=(awaited,)) == "waits_for_itself"
 
 
-def test_an_ordered_job_keeps_its_place_while_it_waits():
+def test_sleeping_ordered_job_still_blocks_later_jobs_of_its_key():
     flow = Flow(start=c.StartOptions("key", ordered="hold"))
     (behind,) = flow.enqueue(flow.job(flow.id).spec)
     flow.wait("sleep#1", "sleep", delay_ms=1000)
@@ -346,7 +346,7 @@ def test_an_ordered_job_keeps_its_place_while_it_waits():
     assert flow.state(behind) == "Processing"
 
 
-def test_a_snapshot_does_not_see_later_records():
+def test_snapshot_does_not_contain_steps_recorded_after_it_was_taken():
     flow = Flow()
     flow.write("a#1")
     view = flow.store.snapshot()

@@ -441,7 +441,7 @@ def test_large_collections_are_split_into_snapshot_rows_and_joined_again(tables:
     assert restored.sets.expires_at("k") == 7
 
 
-def test_large_values_get_their_own_segments(tables: Collections) -> None:
+def test_large_values_get_their_own_snapshot_rows(tables: Collections) -> None:
     tables.hashes.merge("k", {name: name * SEGMENT_CHARS for name in "abc"})
     tables.lists.prepend("k", "x" * SEGMENT_CHARS)
     tables.lists.prepend("k", "y")
@@ -450,7 +450,7 @@ def test_large_values_get_their_own_segments(tables: Collections) -> None:
     assert rows_of(loaded(rows)) == rows
 
 
-def test_full_segment_is_followed_by_another_key(tables: Collections) -> None:
+def test_lists_that_exactly_fill_a_snapshot_row_are_restored(tables: Collections) -> None:
     for key in ("a", "b"):
         for number in range(SEGMENT_ITEMS):
             tables.lists.prepend(key, str(number))

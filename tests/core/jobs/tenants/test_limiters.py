@@ -388,7 +388,7 @@ def test_limit_and_rate_apply_together(lone: LoneStore) -> None:
     assert tasks(lone) == ["t"]
 
 
-def test_keys_are_freed_in_batches_and_none_is_forgotten() -> None:
+def test_many_rate_limits_that_end_together_release_all_their_jobs_in_chunks() -> None:
     lone = LoneStore(StoreLimits(piece=2))
     lone.worker(slots=20)
     for number in range(5):

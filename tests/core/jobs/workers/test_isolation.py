@@ -52,7 +52,7 @@ def test_a_few_lost_workers_do_not_slow_jobs_down():
     assert len(running(pair)) == 1
 
 
-def test_postponed_suspect_job_blocks_nothing_keeps_its_transitions_and_goes_to_another_worker():
+def test_job_suspected_of_killing_workers_waits_for_another_worker_and_blocks_no_job():
     pair = RestartingPair()
     pair.set_limits(max_lost_deliveries=2)
     pair.worker(3)

@@ -92,7 +92,7 @@ def test_nothing_is_prefetched_if_the_same_entry_pauses_or_restricts_the_worker_
     assert marks(lone.take_grants()) == [False]
 
 
-def test_nothing_is_prefetched_if_one_loss_means_quarantine():
+def test_nothing_is_prefetched_if_one_lost_worker_would_quarantine_a_job():
     lone = LoneStore(StoreLimits(max_lost_deliveries=1))
     lone.enqueue(JOB, JOB)
     lone.do(THREE, lone.worker())

@@ -230,7 +230,7 @@ async def take_lock():
         return held.fence
 
 
-def test_first_use_of_any_kind_opens_the_one_connection_of_the_process(tmp_path):
+def test_process_opens_one_shared_connection_whichever_call_comes_first(tmp_path):
     first_uses = [
         lambda: in_threads(*[echo.enqueue, app_echo.enqueue] * 4),
         lambda: app_echo.enqueue(1),

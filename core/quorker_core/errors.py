@@ -103,7 +103,8 @@ class Rejected(OperationError):
 
     def __str__(self) -> str:
         text = abridged(f"{self.reason}: {self.detail}") if self.detail else self.reason
-        # The store's own text cannot change within a level, so add the remedy here.
+        # The remedy is added here and not in the job store, whose replies must stay the same within
+        # a level.
         if self.reason == "store_full":
             return f"{text}; `quorker status` shows how to free it or raise the limit"
         return text

@@ -32,18 +32,20 @@ def keyed_place(name: str, key: str) -> str:
 
 
 def is_keyed(place: str) -> bool:
-    """Return whether this is the place of a step with a key. Other places with `@` have a `#`."""
+    """Return whether `place`, the id of a step record, belongs to a step with a key, as in
+    `fetch@eu`. Any other place that contains `@` also contains `#`."""
     return "@" in place and "#" not in place and not place.startswith(UNDO)
 
 
 def has_name(place: str, name: str) -> bool:
-    """Return whether this is the place of a call with this name, in any branch."""
+    """Return whether `place`, the id of a step record, belongs to a call with this name, in any
+    branch."""
     return _has_order(place) and _stem(place).rpartition("/")[2] == name.translate(_ESCAPES)
 
 
 def _calls_in(place: str) -> Iterator[tuple[str, str]]:
-    """Yield each enclosing branch of a step's place, with the place of the call in that branch that
-    leads there."""
+    """Yield (branch, call) for each branch that encloses the step record with the id `place`,
+    outermost first. `call` is the place of the step itself, or of the `gather` that contains it."""
     parts = place.split("/")
     for depth in range(0, len(parts), 2):
         call = "/".join(parts[: depth + 1])
@@ -55,8 +57,9 @@ def _has_order(place: str) -> bool:
 
 
 def last_places(places: Sequence[str]) -> set[str]:
-    """Return the places after which neither their branch nor an enclosing one has recorded a call.
-    A place without an order is among them if no place with an order follows it."""
+    """Return the places (ids of step records) after which no call was recorded in their own branch
+    or an enclosing one. Undos and steps with a key are included if no ordinary step follows
+    them."""
     ordered = [*filter(_has_order, places)]
     newest = {branch: call for place in ordered for branch, call in _calls_in(place)}
     last = {place for place in ordered if all(newest[branch] == call for branch, call in _calls_in(place))}
@@ -64,12 +67,13 @@ def last_places(places: Sequence[str]) -> set[str]:
 
 
 def _stem(call: str) -> str:
-    """Return the place of a call without its number."""
+    """Return the id of a call without its number, such as `charge` for `charge#2`."""
     return call.rpartition("#")[0]
 
 
 def _overtaken(recorded: Sequence[str], turns: Mapping[str, int]) -> Iterator[str]:
-    """Yield the calls whose preceding calls differ from those that were recorded before them."""
+    """Yield the calls that have moved: the calls before them in this run are not the calls that
+    were recorded before them. `turns` has each call's position in this run."""
     ordered, latest = sorted(recorded, key=turns.__getitem__), -1
     for call, now in zip(recorded, ordered, strict=True):
         latest = max(latest, turns[call])
@@ -78,17 +82,23 @@ def _overtaken(recorded: Sequence[str], turns: Mapping[str, int]) -> Iterator[st
 
 
 class Matcher:
-    """Follows one run of a body through the places of its stored records, given oldest first, and
-    the `digests` of their arguments. A branch is named by the prefix of its places, which is "" for
-    the body itself. `doubt` is set as soon as a call may have got the record of another."""
+    """Matches the calls of one run of a durable task with its stored step records.
+
+    `places` has the ids of the records, oldest first, and `digests` the digests of their arguments.
+    A branch is named by the prefix of its places, which is "" for the body itself. `doubt` is set
+    as soon as a call may have got the record of another call.
+    """
 
     def __init__(self, places: Iterable[str], digests: Mapping[str, bytes] | None = None) -> None:
         self.reached: set[str] = set()
-        self._in_order: list[str] = []  # the recorded places in order, without those of steps with a key
+        # The ids that `reach` has returned in this run, in order.
+        self._in_order: list[str] = []
         self.doubt = ""
-        self._counts: dict[str, int] = {}  # the highest number for each stem
+        # The highest number of each call name in each branch, such as 2 after `charge#2`.
+        self._counts: dict[str, int] = {}
         self._recorded: dict[str, list[str]] = {}  # the calls of each branch
-        self._kinds: dict[str, tuple[str, bytes]] = {}  # the stem and the digest of each call
+        # For each recorded call: its id without the number, and the digest of its arguments.
+        self._kinds: dict[str, tuple[str, bytes]] = {}
         self._unused: dict[tuple[str, bytes], deque[str]] = {}
         self._used: set[tuple[str, bytes]] = set()
         self._branches: dict[str, int] = {}  # how many branches each gather needs
@@ -108,8 +118,9 @@ class Matcher:
             self._counts[stem] = max(self._counts.get(stem, 0), int(number))
 
     def reach(self, branch: str, name: str, digest: bytes = b"") -> str:
-        """Return the place of a call: that of its record, or else a new one. Gathers are only
-        counted, because one that made no calls has left no record."""
+        """Return the place (record id) for a call: that of the oldest unused record with this name
+        and digest, or else a new one. A `gather` is numbered by counting and not matched with a
+        record, because a `gather` that made no calls has left none."""
         stem = branch + name.translate(_ESCAPES)
         if unused := self._unused.get((stem, digest)):
             place = unused.popleft()
@@ -137,7 +148,8 @@ class Matcher:
         return self._branches.get(gather, 0)
 
     def unreached(self) -> list[str]:
-        """Return the recorded calls that no call has got, although their branch has passed them."""
+        """Return the records that no call of this run has used, although their branch has reached
+        its newest record."""
         passed = (calls for calls in self._recorded.values() if calls[-1] in self.reached)
         return [call for calls in passed for call in dict.fromkeys(calls) if call not in self.reached]
 
@@ -160,7 +172,8 @@ class Matcher:
         return found
 
     def unreached_like(self, place: str) -> str:
-        """Return the first unreached record with the branch and the name of this place, or ""."""
+        """Return the first record that this run has not used and that has the same branch and call
+        name as the record id `place`, or ""."""
         alike = (call for call, (stem, _) in self._kinds.items() if stem == _stem(place))
         return next((call for call in alike if call not in self.reached), "")
 

@@ -101,7 +101,7 @@ class ClientSession:
     _open_first_sent_ms: int = -1
     _renewed_ms: int = 0
     _used_ms: int = 0  # when a caller last submitted a command
-    # Closes a session that was idle. If this group is lost, the session expires instead.
+    # The packed `CloseSession` command for an idle session. If it is lost, the session expires.
     _closing_group: bytes | None = None
     _first_deadline_ms: int = 0  # no outstanding command has an earlier deadline
     _retry_at_ms: int = 0
@@ -355,8 +355,8 @@ class ClientSession:
         self.submit(KeepAlive(), self.now_ms, self.now_ms + self.config.ttl_ms, self._on_renewed)
 
     def _on_renewed(self, is_used: object, _: QuorkerError | None) -> None:
-        """Close the session if it is idle. `is_used` says whether anything would end with the
-        session, and is None if unknown."""
+        """Handle the reply to a renewal, and close the session if it is idle. `is_used` says
+        whether the session holds anything that closing it would release, and is None if unknown."""
         idle_since_ms = self.now_ms - self.config.idle_ms
         if (
             self.config.idle_ms

@@ -159,9 +159,9 @@ class Connection(Protocol):
         ...
 
     def lend_slot(self, queue: str) -> AbstractContextManager[None]:
-        """In the block, the worker of this connection takes one more job from this queue.
+        """Give this connection's worker an extra slot for `queue` during the block.
 
-        It lends at most `LENT_MAX` slots at a time.
+        At most `LENT_MAX` extra slots exist at a time.
         """
         ...
 

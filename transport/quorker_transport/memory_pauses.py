@@ -19,7 +19,8 @@ from typing import Final
 # waits for both the leader's and a follower's collection.
 YOUNG_THRESHOLD: Final = 5_000
 MIDDLE_THRESHOLD: Final = 500  # so high that `freeze_store` nearly always runs before this collection
-CHUNKS_BETWEEN_FREEZES: Final = 16  # about 3,000 jobs
+# `gc.freeze` is called after this many chunks of a snapshot, which hold about 3,000 jobs.
+CHUNKS_BETWEEN_FREEZES: Final = 16
 TURN_SECONDS: Final = 0.0005
 OLD_THRESHOLD: Final = 1_000_000  # so high that `freeze_store` always runs before this collection
 
@@ -53,8 +54,8 @@ def freeze_along(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def return_free_memory() -> None:
-    """Return freed memory to the system. glibc would keep what lies below blocks that are in
-    use."""
+    """Return freed memory to the system. By itself, glibc keeps freed memory that has a lower
+    address than a block still in use."""
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if trim is not None:
         trim(0)

@@ -40,7 +40,8 @@ class DiskFull(StorageError):
 
 
 SECTOR_BYTES: Final = 512
-TEMPORARY: Final = ".tmp"  # ends the names of unfinished files; the next start removes them
+# The suffix of unfinished files, which the next start removes.
+TEMPORARY: Final = ".tmp"
 
 
 class FileSystem(Protocol):

@@ -270,7 +270,8 @@ def _replay_closed(
     owner: Identity,
     path: str,
 ) -> None:
-    """Replay a segment that must end where its successor says."""
+    """Replay a segment that is not the newest. It must end at the position that the header of the
+    following segment names."""
     seed = wal.segment_seed(header.segment, owner.dir_uuid)
     scan = scan_segment(data, seed, header.previous_batch, path, following.previous_end)
     last = scan.last_batch
@@ -351,7 +352,8 @@ def _proven_end(scan: Scan, header: SegmentHeader, slot: Slot) -> WalOffset:
 
 def _check_hard_state(log: RecoveredLog, slot: Slot) -> None:
     """Raise CorruptionError if the log has lost a term or vote that the state slot records.
-    Otherwise merge the slot's commit index and data loss mark into the log's hard state."""
+    Otherwise copy two values from the slot into the log's hard state: the commit index, if it is
+    higher, and `forgotten`, which says what data this member may have lost."""
     found, copy = log.hard_state, slot.hard_state
     forgot_vote = found.term == copy.term and copy.voted_for not in (NOBODY, found.voted_for)
     if found.term < copy.term or forgot_vote:

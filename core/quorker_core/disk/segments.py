@@ -133,7 +133,8 @@ class SegmentWriter:
         self.offset, self._chain, self.last_batch = offset + len(data), chain, number
 
     def seal(self, last_index: int) -> None:
-        """Record that the last batch is durable, if the segment has space for the seal."""
+        """Append a SEAL record, which says that the last batch is durable. Do nothing if the
+        segment has no space for the record."""
         if self._handle is None or self.offset + wal.SEAL_BYTES > self._size:
             return
         data, chain = wal.encode_seal(self._seed, self._chain, self.offset, self.last_batch, last_index)

@@ -69,16 +69,18 @@ def mark_hard_state_uncertain(fs: GuardedFileSystem, owner: Identity) -> None:
 
 
 def _write_twice(slots: StateSlots, slot: Slot) -> None:
-    """Write `slot` to both slot files, so that its data loss mark survives the loss of one file."""
+    """Write `slot` to both state slot files, so that the record of a possible data loss survives
+    even if one file is damaged."""
     for _ in SLOT_NAMES:
         slots.write(replace(slot, seq=slots.newest.seq + 1))
 
 
 def surviving_hard_state(fs: GuardedFileSystem, owner: Identity, slot: Slot) -> HardState:
-    """Return the term and vote that survived. They are marked ENTRIES if they are certain, and
-    HARD_STATE if later ones may be lost.
+    """Return the term and vote that can still be read from a damaged directory.
 
-    They are certain if the newest segment is whole, or if nothing was written after the slot.
+    `forgotten` in the result is ENTRIES if they are certainly the latest term and vote, and
+    HARD_STATE otherwise. They are certainly the latest if the newest segment is intact, or if
+    nothing was written after the state slot.
     """
     found = _newest_hard_state(fs, owner, slot)
     copy = slot.hard_state
@@ -114,9 +116,9 @@ def _newest_hard_state(fs: GuardedFileSystem, owner: Identity, slot: Slot) -> Ha
 
 
 def _is_end_of_log(data: bytes, owner: Identity, slot: Slot) -> bool:
-    """Return whether nothing was written after the end that the slot names.
+    """Return whether nothing was written to this segment after `slot.sealed_end`.
 
-    Zeros after that end are not enough, because a damaged sector can read as zeros too. So the
+    Zeros after that offset are not enough, because a damaged sector can read as zeros too. So the
     record that ends there must be intact as well.
     """
     end = slot.sealed_end

@@ -185,7 +185,8 @@ def _check_header(header: bytes, path: str, cluster_id: bytes, meta: SnapshotMet
 
 
 SNAPSHOT_DIRECTORY: Final = "snap"
-KEPT: Final = 2  # the newest, and the one before it in case the newest is damaged
+# How many snapshots are kept: the newest, and the one before it in case the newest is damaged.
+KEPT: Final = 2
 SYNC_BYTES: Final = 1 << 20  # fsync after this many bytes, so the log's fsync never waits for a huge write
 SUFFIX: Final = ".snap"
 

@@ -223,7 +223,8 @@ class LogStorage:
             self._write_records(records, shape, hard_state)
         self._hard_state = hard_state
         if hard_state.forgotten is not promised.forgotten:
-            self._write_slots()  # the log does not store `forgotten`, only the state slots do
+            # Only the state slots store `forgotten` (what data this member may have lost).
+            self._write_slots()
 
     def _append(self, persist: Persist) -> bool:
         """Perform the usual write, which only appends entries to the current segment and so needs
@@ -280,7 +281,8 @@ class LogStorage:
         self._shape, self._hard_state, self._durable = shape, hard_state, None
         if self._received:
             self._forget_received(_newest_index(shape.snapshots))
-        # A new segment needs no seal: its file name proves that its first batch is durable.
+        # A batch that began a new segment needs no SEAL record to prove that it is durable, because
+        # a segment file gets its name only after its first batch is synced.
         self._sealed = not in_place
         if self._sealed:
             self._write_slot()
@@ -298,8 +300,8 @@ class LogStorage:
             self._write_slots()
 
     def _forget_received(self, index: int) -> None:
-        """Forget the received snapshots up to `index`, because the log names one at least as
-        new."""
+        """Forget the snapshots up to `index` that were received from the leader. They are not
+        needed, because the log refers to a snapshot that is at least as new."""
         self._received = {name: record for name, record in self._received.items() if name[0] > index}
 
     @property
@@ -342,7 +344,8 @@ class LogStorage:
     # Snapshots
 
     def bootstrap(self, meta: SnapshotMeta, chunks: Iterable[bytes] = ()) -> None:
-        """Write the snapshot with which all first members begin: empty, or a backup."""
+        """Write the snapshot from which the first members of a new cluster start. It is empty, or
+        holds a backup."""
         if not self.fresh or self._shape.snapshots:
             raise ConfigurationError("this directory was in use already: a cluster begins only once")
         writer = self.receive_snapshot(meta)

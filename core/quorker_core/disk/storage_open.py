@@ -121,7 +121,8 @@ def require_known_level(fs: GuardedFileSystem, supported: int) -> None:
 
 
 def _open_replaced(fs: GuardedFileSystem, identity: Identity, segment_bytes: int) -> None:
-    """Use a wiped or restored directory, marked as one that may lack the last term and vote."""
+    """Prepare a directory that was wiped or restored, and record in it that the member's last term
+    and vote may be lost."""
     try:
         if not is_unused(fs):
             owner = read_identity(fs)
@@ -218,7 +219,8 @@ def _segments(fs: GuardedFileSystem) -> Iterator[tuple[str, bytes]]:
 def _choose_snapshot(
     fs: GuardedFileSystem, cluster_id: bytes, log: RecoveredLog
 ) -> tuple[SnapshotRecord | None, list[str]]:
-    """Return the newest intact snapshot that reaches the log, and notes on damaged ones.
+    """Return the newest intact snapshot that the log continues without a gap, and a note for the
+    operator about each damaged snapshot.
 
     Raises CorruptionError if the log needs a snapshot and there is none.
     """

@@ -44,7 +44,8 @@ COMMIT: Final = (
 )
 SEAL: Final = 3  # the batch of this number is durable; no payload
 TRUNCATE: Final = 4  # every entry from `index` on is gone
-SNAPSHOT: Final = 5  # flags: 1 when it took the place of the log; payload: snapshot_meta
+# `flags` is 1 if the snapshot replaced the log. The payload describes the snapshot.
+SNAPSHOT: Final = 5
 TYPES: Final = frozenset({ENTRY, COMMIT, SEAL, TRUNCATE, SNAPSHOT})
 
 _VERSION: Final = 1
@@ -380,8 +381,9 @@ def first_nonzero(data: bytes, offset: int) -> int | None:
 def later_record(data: bytes, seed: int, torn_batch: int, torn_start: int, offset: int) -> int | None:
     """Return the offset of a record that proves that `torn_batch` was durable, from `offset` on.
 
-    These records do: any of a later batch, a SEAL of this batch, and a COMMIT of this batch that
-    names another start than `torn_start` (then a durable SEAL before the batch is damaged).
+    Three kinds of record prove that: a record of a later batch, a SEAL of `torn_batch`, and a
+    COMMIT of `torn_batch` whose start offset is not `torn_start`. In the last case, the damage is
+    in a durable SEAL before the batch.
     """
     end = len(data.rstrip(b"\0"))
     for place in range(offset, end, ALIGNMENT):

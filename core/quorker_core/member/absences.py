@@ -37,7 +37,8 @@ class Absences:
         if taking and SuspendSessions.OP in store.at_level.commands:
             command = encode(SuspendSessions(tuple(taking[:SESSIONS_MAX])))
             self._replica.submit(encode_group(0, 0, [(0, command)]), self._replica.node_id)
-            self._check_later()  # the leader may refuse the command, and nobody else would repeat it
+            # Check again later, because nothing else resends the command if the leader refuses it.
+            self._check_later()
 
     def on_member_gone(self, peer: NodeId) -> None:
         """Suspend the sessions of a disconnected member until they return through another one."""

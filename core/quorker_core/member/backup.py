@@ -79,7 +79,8 @@ class Backup:
         return self.saved is None and self.saved_last > self.store.history.unwanted
 
     def parts(self) -> Iterator[Copy]:
-        """Yield the saved and the replayed records, each once, unless the history was deleted."""
+        """Yield the history records of `saved` and then of `replayed`, each once. Records of a
+        history that was deleted are left out."""
         seen = union([(1, self.store.history.unwanted + 1)])
         for part in self.saved or ():
             yield part.without(seen)
@@ -88,19 +89,20 @@ class Backup:
             yield Copy.of(self.replayed[start : start + REPLAYED_AT_ONCE]).without(seen)
 
     def count_missing(self, covered: Ranges) -> int:
-        """Return the number of records that the store expects beyond those in `covered`."""
+        """Return how many history records the store expects whose numbers are not in `covered`."""
         history = self.store.history
         return count_of(without(((history.forgotten + 1, history.last + 1),), covered))
 
     def begin_anew(self, first: Position) -> None:
-        """Turn the store into the first state of the founder. Call `restore_history` afterwards."""
+        """Turn the backup's store into the first state of the founder, the member that begins the
+        restored cluster. Call `restore_history` afterwards."""
         if self.saved is None:
             self.store.history.forgotten = max(self.store.history.forgotten, self.saved_last)
         begin_anew(self.store, first)
         self.replayed += self.store.outcome.records
 
     def restore_history(self, archive: Archive) -> None:
-        """Fill an empty archive."""
+        """Write the backup's history of finished jobs into an empty archive."""
         archive.store(Copy((), union([(1, self.store.history.unwanted + 1)])))
         store_up_to(archive, self.saved or (), self.saved_last)
         archive.store(Copy.of(self.replayed))

@@ -102,8 +102,9 @@ class MemberPlan:
 
 
 def is_member_id(text: str) -> bool:
-    """Return whether the name of a row is a member id as members write it. Any client can write
-    rows, with a number that no message can carry, or with another spelling of a real id."""
+    """Return whether the name of a row in the member table is a valid member id in its standard
+    spelling. Any client can write rows, so a name may be too large a number, or another spelling of
+    a real id."""
     return _MEMBER_ID.fullmatch(text) is not None and int(text) <= MEMBER_ID_MAX
 
 

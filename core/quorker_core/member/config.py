@@ -7,7 +7,7 @@ from typing import Final
 
 from quorker_core.raft.config import RaftConfig
 
-# Real members use these limits, and the simulator starts from them.
+# Real members use the following three limits, and the simulator uses them as base values.
 KEEP_BYTES: Final = 4 << 20  # bytes of applied log that stay in memory for followers that lag
 APPLY_BYTES: Final = 128 << 10  # bytes of a long log that are applied before other tasks get a turn
 INFLIGHT_BYTES: Final = 2 << 20  # bytes that are encoded in one go for a follower that catches up

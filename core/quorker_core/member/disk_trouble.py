@@ -14,8 +14,9 @@ from quorker_core.member.store_health import sample_jobs
 SLOW_WRITE_MS: Final = 250
 WINDOW_MS: Final = 20_000
 SLOW_DISK_MS: Final = 3_000  # a disk is slow if it spends this long in slow writes within the window
-# A disk is fast below this share of `SLOW_DISK_MS`. The gap between the two limits keeps members
-# with similar disks from passing the leadership back and forth.
+# A disk counts as fast if its slow writes take less than this share of `SLOW_DISK_MS`. The gap
+# between "fast" and "slow" keeps members with similar disks from passing the leadership back and
+# forth.
 FAST_DISK_SHARE: Final = 0.25
 
 # A leader with a full disk waits this long before it frees space, so that a member with free space

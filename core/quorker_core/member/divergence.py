@@ -16,7 +16,7 @@ from quorker_core.raft.messages import NodeId
 from quorker_core.raft.quorum import JointVoters
 
 REMEMBERED: Final = 512  # how many recent digests are kept; claims about older entries are ignored
-DISPUTES_MAX: Final = 16  # how many log indexes with disputed digests are remembered
+DISPUTES_MAX: Final = 16  # how many log indexes with differing digests are remembered
 
 
 @dataclass(frozen=True, slots=True)

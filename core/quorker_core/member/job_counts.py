@@ -62,7 +62,8 @@ class JobCounts:
 
 
 def _is_restored(job: Job) -> bool:
-    """Return whether the job has only returned to a failure that was already counted."""
+    """Return whether the job was only put back into an earlier final state, which was already
+    counted."""
     return job.state in ENDED and job.current is not None and job.current.reason == RESTORED
 
 

@@ -113,10 +113,11 @@ class Member(Generic[ClientT]):
         self.on_deferred: Callable[[Deferred], None] | None = None
         self._by_session: dict[int, ClientT] = {}
         self._by_nonce: dict[int, ClientT] = {}  # sessions that are being opened
-        self._offer_at_ms = 0  # when to offer the leadership again, on a full disk
+        # While the disk is full: when to offer the leadership to another member again.
+        self._offer_at_ms = 0
         self._offers = 0
         self._outbox: list[MemberEffect[ClientT]] = []
-        # The replies of the current drain, to which more may be added.
+        # The replies that the current `drain` will return, by client. More may still be added.
         self._replies: dict[ClientT, list[tuple[int, int, Reply]]] = {}
         self._handlers: dict[type, Callable[[Any], None]] = {
             EntryApplied: self._on_applied,
@@ -267,8 +268,8 @@ class Member(Generic[ClientT]):
     # ------------------------------------------------------------------ output
 
     def next_deadline(self) -> int:
-        """Return the time at which to call `replica.tick` or `drain`, far away if nothing is
-        due."""
+        """Return the time at which to call `replica.tick` or `drain`. If nothing is due, that time
+        is far in the future."""
         checks = self.waits.request_at_ms, self.upgrade.check_at_ms, self.absences.check_at_ms
         deadline, own = self.replica.next_deadline(), min(checks)
         if not self.replica.has_space and self._wants_successor():

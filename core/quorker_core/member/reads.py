@@ -29,8 +29,11 @@ class Freshness:
 
     refresh_ms: int
     _proven_ms: int | None = None
-    _index: int = 0  # the latest confirmation counts once this log index is applied
-    _older_ms: int | None = None  # the time of the previous confirmation, used until `_index` is applied
+    # The latest confirmed read proves freshness only once this log index is applied.
+    _index: int = 0
+    # When the confirmed read before the latest one was requested. It is used until `_index` is
+    # applied.
+    _older_ms: int | None = None
     _older_index: int = 0
     _asked: dict[int, int] = field(default_factory=dict[int, int])  # context -> request time
     _last_requested_ms: int | None = None
@@ -56,7 +59,8 @@ class Freshness:
         self._asked.pop(context, None)
 
     def age_ms(self, reached: int, now_ms: int) -> int:
-        """Return how old the state at index `reached` may be; UNKNOWN without proof."""
+        """Return the maximum age in ms of a store that has applied the log up to `reached`, or
+        UNKNOWN if no confirmed read gives a bound."""
         if self._proven_ms is not None and self._index <= reached:
             return max(0, now_ms - self._proven_ms)
         if self._older_ms is not None and self._older_index <= reached:

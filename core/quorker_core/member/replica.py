@@ -252,8 +252,8 @@ class Replica:
         self.raft.persisted(seq)
 
     def snapshot_saved(self, meta: SnapshotMeta) -> int:
-        """Report that a snapshot is durable. The log is trimmed, except for a tail that slow
-        members need.
+        """Report that a snapshot is durable. This trims the log, except for the recent entries that
+        slow members still need.
 
         Returns the first index that the disk must keep.
         """
@@ -314,7 +314,9 @@ class Replica:
         """Return the time at which `tick` has something to do, or None."""
         deadline = self.raft.next_deadline()
         if not self._can_maintain():
-            return deadline  # maintenance is blocked until the next apply, which wakes the driver anyway
+            # No maintenance can be proposed until an entry is applied, which wakes the driver
+            # anyway.
+            return deadline
         due_lt, due_wt = self.store.next_due(has_space=self.has_space)
         waits: list[int] = []
         if due_lt is not None:
@@ -466,7 +468,7 @@ class Replica:
             self._refuse(group, reason)
         if context == self._maintenance_context:
             self._maintenance_context = 0
-            # Retry soon, before new commands take the freed capacity.
+            # Propose the maintenance again soon, before new commands fill the log's capacity.
             self._maintenance_at_ms = self.now_ms + 1
 
     def _on_role(self, effect: RoleChanged) -> None:
@@ -545,8 +547,8 @@ class Replica:
     # ------------------------------------------------------------------ comparing digests
 
     def _claim(self) -> list[PendingGroup]:
-        """Return a group that publishes the leader's digest, or an empty list if that is not due.
-        The group is only added to a batch that is proposed anyway."""
+        """Return a group of commands that publishes the leader's digest, or an empty list if that
+        is not due. The group is only added to a batch that is proposed anyway."""
         index = self.store.applied_index
         is_early = index - self._claimed_index < self.config.claim_every_entries
         if is_early or self.raft.configuration.voters.is_single:
@@ -560,14 +562,16 @@ class Replica:
         )
 
     def _on_claim(self, claim: DigestClaim) -> None:
-        """Compare a member's digest with ours. The reaction is not replicated."""
+        """Compare the digest that a member has published with ours. What this member does about a
+        difference is not replicated."""
         reaction = self._agreement.hear(claim, self.raft.configuration.voters)
         if reaction.report is not None:
             self._report(self._group_of(reaction.report))
         self._effects.extend(each for each in (reaction.alarm, reaction.verdict) if each is not None)
 
     def _report(self, group: PendingGroup) -> None:
-        """Submit our own digest. If it is lost, the leader's next claim causes another report."""
+        """Publish our own digest in the log. If the command is lost, it is sent again when the
+        leader next publishes its digest."""
         if self.is_leader:
             self._queue(group)
         elif self.raft.leader != NOBODY:

@@ -105,7 +105,8 @@ def first_position(backup: JobStore, made_wt: int, now_wt: int, epoch: int | Non
 
 
 def begin_anew(store: JobStore, first: Position) -> None:
-    """Turn the state of a backup into the first state of the founder.
+    """Turn the state of a backup into the first state of the founder, the member that begins the
+    restored cluster.
 
     All sessions are lost, the member table is empty, and the cluster has no directory of large
     values yet.

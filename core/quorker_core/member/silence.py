@@ -25,15 +25,16 @@ class Silence:
         self._ticked_ms = raft.now
 
     def tick(self, now_ms: int) -> None:
-        """Count the time for the peers that should send something. Followers send each other
-        nothing while there is a leader."""
+        """Add the elapsed time to the silence of each peer from which a message is expected.
+        Followers send each other nothing while there is a leader."""
         raft = self._raft
         step_ms, self._ticked_ms = min(STEP_MS_MAX, now_ms - self._ticked_ms), now_ms
         if raft.leader == raft.node_id:
             expected = raft.peers
         elif raft.leader != NOBODY:
             expected = (raft.leader,)
-        else:  # nobody requests the vote of a learner
+        else:
+            # During an election, only a voter can expect messages: nobody asks a learner to vote.
             expected = raft.conf_state.voters if raft.node_id in raft.conf_state.voters else ()
         silent_ms = {peer: self._silent_ms.get(peer, 0) + step_ms for peer in expected}
         heard = {peer: min(step_ms, now_ms - at_ms) for peer, at_ms in self.heard_ms.items()}

@@ -22,7 +22,8 @@ MOVED_JOBS_MAX: Final = 20_000
 CHANGES_MAX: Final = 300_000
 """A snapshot is due after this many changes of the store, which take about 5 s to replay."""
 ENTRY_CHANGES: Final = 8  # Replaying one log entry takes as long as this many changes of jobs.
-# The log in memory is trimmed at marks. A mark is set this many times per `keep_bytes` of log.
+# The log in memory is trimmed only at marks, which are log indexes noted at regular distances. Each
+# `keep_bytes` of log gets this many marks.
 MARKS_KEPT: Final = 4
 # For a follower that lags or is down, the log is kept back to this many marks.
 MARKS_HELD_BACK: Final = 16 * MARKS_KEPT
@@ -49,7 +50,7 @@ class SnapshotPlan:
         self._bytes = 0  # bytes of log since `index`
         self._bytes_before = 0  # bytes of log between the last two snapshots
         self._saved: deque[int] = deque(maxlen=SNAPSHOTS_HELD_BACK)
-        # The log indexes of the latest marks, oldest first.
+        # The latest marks (log indexes at which the log in memory may be trimmed), oldest first.
         self._marks: deque[int] = deque(maxlen=MARKS_HELD_BACK + 1)
         self._unmarked_bytes = 0
         self._retry_at_ms = 0
@@ -97,7 +98,8 @@ class SnapshotPlan:
         if raft.wants_snapshot and raft.now >= self._retry_at_ms:
             self.index = raft.snapshot.index  # updated even if the last snapshot failed
             return True
-        # An entry takes about as long to replay as a job, so a job with its own entry counts twice.
+        # Replaying a log entry takes about as long as replaying a job's move to the history, so a
+        # job that had an entry to itself counts twice.
         moved = self._replica.store.history.last - self._last_record
         if moved and moved + min(entries, moved) >= MOVED_JOBS_MAX and moved >= len(self._replica.store.jobs):
             return True
@@ -105,7 +107,8 @@ class SnapshotPlan:
             return True
         if not self._replica.has_space and self._has_shrunk():
             return True
-        # The next snapshot also frees the log between the last two snapshots.
+        # On a nearly full disk, also count the log between the last two snapshots, because the next
+        # snapshot frees it.
         if not self._replica.has_space:
             size, entries = (size + self._bytes_before) * FULL_DISK_SHARE, entries * FULL_DISK_SHARE
         elif size + entries * ENTRY_OVERHEAD_BYTES < self.log_bytes_min:

@@ -20,7 +20,9 @@ from quorker_core.packing import UserValue
 VALUE_BYTES_MAX: Final = 256 << 10  # size limit of a command, a query, or the result of a command
 READ_QUERY: Final = "machine_read"
 FAILED: Final = "machine_error"  # the reason of the reply when the machine's code fails
-REFUSED: Final = "machine:"  # prefix of a machine's own refusal reasons, so that sessions ignore them
+# This prefix is added to a machine's own refusal reasons, so that a session does not mistake them
+# for reasons of the job store.
+REFUSED: Final = "machine:"
 CLUSTER_MARK: Final = " (machine "
 
 

@@ -33,8 +33,8 @@ LATE_MS: Final = 5 * 60_000
 SAMPLE_JOBS: Final = 32
 SUBJECTS_MAX: Final = 10
 QUEUES_CHECKED_MAX: Final = 500
-# One check visits at most this many lines of waiting jobs. A queue has a line for each priority
-# and tenant.
+# A queue keeps its waiting jobs in one list (a "line") for each priority and tenant. One check
+# visits at most this many lines.
 LINES_CHECKED_MAX: Final = 1000
 _REMEDIES: Final = {
     "jobs": "raise the limit with `quorker store set --max-jobs`",
@@ -203,7 +203,8 @@ def _other_usage(store: JobStore) -> Iterator[Usage]:
 
 
 def _queues(store: JobStore, queues: Sequence[FairQueue], now_wt: int) -> Iterator[Finding]:
-    """Check these queues, the longest first. Each gets at most one finding, for its cause."""
+    """Yield the findings about these queues, the longest queue first. Each queue gets at most one
+    finding, which says why its jobs wait."""
     waiting = [queue for queue in queues if queue.length and queue.author != PAUSED_BY]
     if not waiting:
         return
@@ -241,8 +242,8 @@ def _jobs(store: JobStore) -> Iterator[Finding]:
     if quarantined := store.index.count(QUARANTINED):
         summary = f"{_counted(quarantined, 'quarantined job')} will not run until requeued"
         yield kinds.JOBS_QUARANTINED.found(summary)
-    # The store postpones a job whose task no worker has by at most half a minute at a time. So such
-    # jobs are among those that were scheduled last, or those that are due next.
+    # If no worker has a job's task, the store postpones the job again and again, by at most half a
+    # minute each time. So the job is among the jobs that were scheduled last or are due next.
     newest = store.index.states[SCHEDULED].page(0, SAMPLE_JOBS, newest_first=True)
     due_next = [job_id for _, _, job_id in islice(store.index.schedule, SAMPLE_JOBS)]
     jobs = [store.jobs[job_id] for job_id in dict.fromkeys((*newest, *due_next))]

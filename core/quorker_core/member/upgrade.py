@@ -97,7 +97,8 @@ class Upgrade:
 
     @property
     def _founds(self) -> bool:
-        """Return whether this leader began the log, so that no older version has ever run here."""
+        """Return whether this leader wrote the first entry of the cluster's log. If so, no older
+        version has ever run the cluster."""
         raft = self._replica.raft
         return raft.log.term_at(FIRST_ENTRY) == raft.term
 

@@ -51,7 +51,8 @@ class RaftConfig:
     max_inflight_messages: int = 64
     max_inflight_bytes: int = 8 << 20  # 0: no limit
     max_uncommitted_bytes: int = 32 << 20  # 0: no limit
-    max_committed_bytes_per_apply: int = 4 << 20  # over all unfinished Apply effects; 0: no limit
+    # This limits the total size of all unfinished `Apply` effects. 0 means no limit.
+    max_committed_bytes_per_apply: int = 4 << 20
     disk_stall_timeout: int = 0  # 0: one election timeout
     lease_reads: bool = False
     disable_proposal_forwarding: bool = False

@@ -101,7 +101,8 @@ def start(raft: RaftState) -> None:
 
 
 def campaign(raft: RaftState, kind: Campaign) -> None:
-    """Campaign if this member may: a healthy voter that has applied every committed change."""
+    """Stand for election, if this member is a healthy voter that has applied every committed
+    configuration change."""
     if isinstance(raft.acting_as, Leader) or not _is_promotable(raft):
         return
     if not membership.has_unapplied_change(raft):
@@ -274,11 +275,11 @@ def on_vote_response(raft: RaftState, message: VoteResponse) -> None:
 
 
 def _learn_commit(raft: RaftState, message: VoteResponse) -> None:
-    """Commit up to the voter's committed entry, if our log holds it.
+    """Advance our commit index to the one in a vote response, if our log has that entry.
 
-    Else a candidate could wait forever for the vote of a removed member, if only that member knows
-    that its removal is committed. The entries may change the configuration, so a campaign in the
-    old one ends.
+    Otherwise a candidate could wait forever for the vote of a removed member, if only that member
+    knows that its removal is committed. If the newly committed entries change the configuration,
+    our campaign ends, because it used the old configuration.
     """
     if message.commit_index <= raft.commit_index or not message.commit_term:
         return
@@ -292,7 +293,8 @@ def _learn_commit(raft: RaftState, message: VoteResponse) -> None:
 
 
 def transfer(raft: RaftState, target: NodeId) -> None:
-    """Make `target` the leader: bring it up to date, append nothing, let it campaign (§3.10)."""
+    """Make `target` the leader (§3.10). The current leader stops appending, brings the log of
+    `target` up to date, and then tells it to stand for election."""
     leader = raft.acting_as
     if isinstance(leader, Follower) and leader.leader != NOBODY:
         raft.send(ForwardTransfer(raft.node_id, leader.leader, raft.term, target))

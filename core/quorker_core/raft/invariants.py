@@ -106,8 +106,9 @@ def _lane(raft: RaftState) -> Iterator[str]:
 
 
 def _applying(raft: RaftState) -> Iterator[str]:
-    """Yield a violation if the limit of unfinished applies counts other bytes than those of the
-    offered entries. Entries that a snapshot has replaced do not count."""
+    """Yield a violation if `applying_bytes` differs from the size of the entries that were handed
+    to the state machine and are not applied yet. Entries that a snapshot has replaced do not
+    count."""
     offered = 0
     if raft.applying_index == raft.applied_index:
         if raft.applying_paused:

@@ -123,7 +123,8 @@ def _may_lead(raft: RaftState) -> bool:
 
 
 def leave_joint_if_due(raft: RaftState, leader: Leader) -> None:
-    """Append the empty change that ends an applied joint configuration, if it ends by itself.
+    """Append the empty change that ends a joint configuration, if that configuration is applied and
+    has `auto_leave` set.
 
     Nothing is appended during a leadership transfer; the next applied entry tries again.
     """

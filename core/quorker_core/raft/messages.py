@@ -99,8 +99,11 @@ class AppendEntries(_Addressed):
     previous_term: int
     entries: tuple[Entry, ...]
     commit_index: int
-    session: int = 0  # the response repeats it, so that responses from an earlier membership are ignored
-    flight: int = 0  # the response repeats it, so that rejections of earlier appends are ignored
+    # The response repeats this number, so that the leader can ignore responses from before the
+    # follower was last added to the cluster.
+    session: int = 0
+    # The response repeats this number, so that the leader can ignore rejections of earlier appends.
+    flight: int = 0
 
 
 @record
@@ -110,7 +113,8 @@ class AppendResponse(_Addressed):
 
     index: int
     rejected: bool = False
-    hint_index: int = 0  # where the leader should probe next, with the term found there
+    # With `hint_term`, this names the follower's last entry that may match the leader's log.
+    hint_index: int = 0
     hint_term: int = 0
     commit_index: int = 0  # the sender's commit index
     session: int = 0
@@ -139,7 +143,9 @@ class RequestVote(_Addressed):
     last_index: int
     last_term: int
     pre_vote: bool = False
-    transfer: bool = False  # the leader asked for this campaign, so voters ignore their leader lease
+    # True if the leader asked for this election. Voters then answer even if they have recently
+    # heard from the leader.
+    transfer: bool = False
 
 
 @record

@@ -23,7 +23,8 @@ class ProgressState(Enum):
     SNAPSHOT = "snapshot"  # a snapshot is on its way: no appends
 
 
-# Used for every append: on Python 3.11, members of an enum are ten times slower to look up.
+# These are cached, because every append uses them and enum members are ten times slower to look up
+# on Python 3.11.
 PROBE: Final = ProgressState.PROBE
 REPLICATE: Final = ProgressState.REPLICATE
 SNAPSHOT: Final = ProgressState.SNAPSHOT

@@ -111,7 +111,8 @@ def _forward(raft: RaftState, follower: Follower, context: int) -> None:
 
 
 def resend_forwarded(raft: RaftState) -> None:
-    """Ask again if a live leader has not answered for an election timeout: a message was lost."""
+    """Resend each forwarded read that the leader has not answered for an election timeout, because
+    the request or its answer was probably lost."""
     follower = raft.acting_as
     if not isinstance(follower, Follower) or not follower.forwarded_reads:
         return

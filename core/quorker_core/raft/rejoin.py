@@ -51,8 +51,8 @@ def verify(raft: RaftState, index: int) -> None:
 
 
 def believable_commit(raft: RaftState, commit_index: int) -> int:
-    """Return the part of a heartbeat's commit index that is safe to use. The leader may name
-    entries that only an earlier incarnation held."""
+    """Return how far this member may commit, given the commit index in a heartbeat. While the
+    member rejoins, the leader may name entries that the member held only before it lost data."""
     waits = raft.rejoining
     if waits is None:
         return commit_index

@@ -149,8 +149,8 @@ def on_commit(raft: RaftState, leader: Leader) -> None:
 
 
 def _announces_at_once(raft: RaftState, leader: Leader) -> bool:
-    """Return whether a new commit index is sent at once. It always is if this leader or a follower
-    may be about to leave."""
+    """Return whether a new commit index is sent to the followers at once. Even with `lazy_commit`,
+    it is sent at once during a membership change or a leadership transfer."""
     is_changing = leader.pending_config_index > raft.applied_index or leader.transfer_to != NOBODY
     return is_changing or not raft.config.lazy_commit
 
@@ -312,8 +312,8 @@ def _respond(
 
 
 def on_heartbeat(raft: RaftState, message: Heartbeat) -> None:
-    """Handle a heartbeat of the leader. It names only entries that we acknowledged, so if one is
-    missing, our disk lost it."""
+    """Handle a heartbeat of the leader. Its commit index covers only entries that we have
+    acknowledged, so if our log is shorter, our disk has lost entries."""
     commit_index = message.commit_index
     if commit_index > raft.log.last_index and raft.rejoining is None:
         rejoin.on_disk_went_back(raft, commit_index)

@@ -88,14 +88,15 @@ class RaftState:
         self.trimmed_index = 0  # see `Raft.trim`
         self.wants_snapshot = False
         self.applied_index = max(durable.applied_index, snapshot.index)
-        # The stored commit index is a hint: after a torn tail it may name entries that are gone.
+        # The stored commit index is only a hint. If recovery dropped an interrupted write, the
+        # index may be beyond the end of the log.
         hint = min(hard_state.commit_index, self.log.last_index)
         self.commit_index = max(hint, self.applied_index)
         self.lane = PersistenceLane(self.log.last_index, hard_state)
         self._start_applying()
         self._start_timers()
-        # A restart forgets the lease that we promised to a leader, so with lease reads we wait
-        # until it has passed.
+        # With lease reads, we promise a leader not to vote for another member for an election
+        # timeout. A restart forgets that promise, so we give no vote until that time has passed.
         is_bound = config.lease_reads and hard_state.term > 0
         self.silent_until = now + config.election_timeout if is_bound else now
         self.sessions = 0
@@ -246,7 +247,8 @@ class RaftState:
         self.timer_base = self.now
 
     def become_leader(self) -> Leader:
-        """Lead the current term. Of our own log, only what is durable counts."""
+        """Become the leader of the current term. Our own entries count toward a majority only as
+        far as they are durable."""
         leader = Leader(self.node_id, pending_config_index=self.log.last_index, heartbeat_base=self.now)
         self._enter(leader, self.term)
         self.timer_base = self.now
@@ -298,7 +300,8 @@ class RaftState:
             self.effects.append(LeaderChanged(acting_as.leader, term))
 
     def _unanswered_reads(self, left: RoleRecord) -> list[int]:
-        """Return the contexts of our own reads that a role leaves unanswered."""
+        """Return the contexts of this member's own reads that were still unanswered when it left
+        the role `left`."""
         if isinstance(left, Follower):
             return [read.context for read in left.forwarded_reads.values()]
         if isinstance(left, Leader):

@@ -216,7 +216,8 @@ class FrameReader:
 
 
 class _NeverTag(FrameTag):
-    """Matches no frame: a stream stays refused after its first wrong tag."""
+    """Makes every authentication tag invalid, so that all frames after the first wrong tag are
+    refused too."""
 
     __slots__ = ()
 

@@ -179,7 +179,8 @@ class Established:
     role: DiallerRole  # the role of the side that dialled
     remote: PeerIdentity
     name: str  # the name of the side that dialled
-    connection: int  # numbered by the accepting side
+    # The number that the accepting side gave to this connection.
+    connection: int
     send_key: bytes | None
     receive_key: bytes | None
 
@@ -522,7 +523,8 @@ def _unpack_hello(payload: bytes) -> Hello:
 
 
 def _party(values: list[Decoded], *, whole: bool) -> PeerIdentity:
-    """Decode an identity. With `whole` it is that of a member, which must send all fields."""
+    """Decode a `PeerIdentity`. With `whole`, the identity must be that of a member, which has to
+    name its cluster, node and directory."""
     cluster_id, node_id, dir_uuid, incarnation, instance, *rest = values
     needs = checked_int(rest[1]) if len(rest) > 1 else 0
     party = PeerIdentity(

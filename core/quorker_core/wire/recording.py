@@ -30,7 +30,8 @@ from quorker_core.raft.effects import Role
 T = TypeVar("T")
 
 _UNIONS = (Union, get_origin(int | None))
-ENTIRE_STORE = "state"  # written instead of a whole state machine, which is compared separately
+# A recording has this placeholder instead of a whole state machine, which is compared separately.
+ENTIRE_STORE = "state"
 
 
 def to_primitive(value: Any) -> Decoded:
@@ -43,7 +44,9 @@ def to_primitive(value: Any) -> Decoded:
     if isinstance(value, SnapshotView):
         return ENTIRE_STORE
     if isinstance(value, JobGrant) and not value.is_prefetched:
-        value = value[: JobGrant._fields.index("is_prefetched")]  # as earlier releases recorded it
+        # Leave out `is_prefetched` and the later fields, to match the recordings of earlier
+        # releases.
+        value = value[: JobGrant._fields.index("is_prefetched")]
     if isinstance(value, dict):
         return [[to_primitive(key), to_primitive(each)] for key, each in value.items()]  # pyright: ignore[reportUnknownVariableType]  # the element type is unknown
     if isinstance(value, (list, tuple)):
@@ -152,8 +155,8 @@ class Beginning:
 
 @dataclass(frozen=True, slots=True)
 class Input:
-    """Records one input of a core, with a fingerprint of the state after it or of a DRAIN's
-    effects."""
+    """Records one input of a member's core. `fingerprint` is a checksum of the state after the
+    input, or for a DRAIN input, of the effects that it returned."""
 
     number: int
     kind: InputKind

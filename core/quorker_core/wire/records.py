@@ -216,7 +216,8 @@ def session_of(group: bytes) -> int:
     size = _UINT_BYTES.get(group[1])
     if group[0] == _ARRAY_OF_THREE and size is not None:  # an `Unpacker` takes five times as long
         return int.from_bytes(group[2 : 2 + size], "big")
-    reader = packing.new_unpacker(None, read_size=_HEAD_BYTES_MAX)  # the default buffer has 1 MiB
+    # Ask for a small buffer, because the default one has 1 MiB.
+    reader = packing.new_unpacker(None, read_size=_HEAD_BYTES_MAX)
     reader.feed(group[:_HEAD_BYTES_MAX])
     reader.read_array_header()
     session: int = reader.unpack()

@@ -361,7 +361,8 @@ ClientRequest: TypeAlias = (
 ClientAnswer: TypeAlias = Reply | Answer | Failed | NoticeMessage | ProposeRefused | RelayedBroadcast
 WireRecord: TypeAlias = PeerMessage | ClientRequest | ClientAnswer | Ping | Pong | Unsupported
 
-# Kind bytes are part of the protocol: append, never renumber. Every connection uses 1 to 15.
+# The numbers of the message kinds are part of the protocol: add new ones, but never change one.
+# Kinds 1 to 15 are common to all types of connection.
 PING: Final = 6
 RAFT: Final = 16
 _PEER_KINDS: Final[dict[int, type[WireRecord]]] = {

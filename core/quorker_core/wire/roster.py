@@ -37,13 +37,17 @@ class Roster:
         self._members = None if members is None else sorted(members)
         self._removed: Collection[NodeId] = ()
         self._seen: dict[NodeId, PeerIdentity] = {}
-        self._replaced: dict[NodeId, PeerIdentity] = {}  # replaced by another process that rejoined
+        # The former identities of members that have rejoined as another process.
+        self._replaced: dict[NodeId, PeerIdentity] = {}
         self._refused: dict[NodeId, str] = {}  # why a member was refused last
         self._on_alarm = on_alarm
         # Looks up a member's identity in the replicated state.
         self.recall: Callable[[NodeId], PeerIdentity | None] = _ignore
-        self.rejoined: dict[NodeId, PeerIdentity] = {}  # admitted as rejoining, also before a restart
-        self.on_rejoined: Callable[[Iterable[PeerIdentity]], None] = _ignore  # must save all of these
+        # The identities that this node has admitted as rejoining, including before its last
+        # restart.
+        self.rejoined: dict[NodeId, PeerIdentity] = {}
+        # This callback must save all the identities that it gets, for the next start.
+        self.on_rejoined: Callable[[Iterable[PeerIdentity]], None] = _ignore
         # Called with the address and log index of a member that is ahead of this one.
         self.on_change: Callable[[NodeId, str, int], None] = _ignore
         self.as_of: Callable[[], int] = int  # the log index up to which the members are known
@@ -133,9 +137,13 @@ class Roster:
         return None if seen is None else _compare(seen, party)
 
     def _expected(self, party: PeerIdentity, recorded: PeerIdentity | None) -> PeerIdentity | None:
-        """Return the identity that `party` must match. That is normally `recorded`, from the log.
-        It is the identity with which `party` rejoined if that has another directory than
-        `recorded`, or belongs to the process that connects now."""
+        """Return the identity that the connecting member `party` must match. That is normally
+        `recorded`, from the log.
+
+        If the member was admitted as rejoining with its current directory, the identity from that
+        rejoin is used instead, provided that `recorded` names another directory or that the same
+        process is connecting again.
+        """
         rejoined = self.rejoined.get(party.node_id)
         if rejoined is None or recorded is None or rejoined.dir_uuid != party.dir_uuid:
             return recorded

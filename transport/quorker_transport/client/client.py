@@ -79,7 +79,8 @@ from quorker_transport.network.tls import Tls, TlsPaths
 log = logging.getLogger("quorker.transport.client")
 
 CLOSE_SECONDS: Final = 1.0
-# A member gets this many ms of each second of a timeout, so that it gives up first and can say why.
+# Of each second of a request's timeout, the member gets this many ms. The member therefore times
+# out before the client does, and can say why.
 MEMBER_SHARE_MS: Final = 900
 REASON_SECONDS: Final = 0.5  # how long to wait for a member to say which members it cannot reach
 # An idle session is closed after this long, because each renewal costs a log entry.
@@ -119,7 +120,8 @@ class Client:
         self._observes = observer
         self.route: Route
         self.seen_index = 0  # the newest log index whose effects this client has seen
-        self._epoch: int | None = 0  # the restore epoch of its members
+        # The restore epoch (which rises with each restore from a backup) of the cluster.
+        self._epoch: int | None = 0
         self._missing, self._missing_known, self._missing_until = "", trio.Event(), 0.0
         self._woken = trio.Event()
         self._alarm = Alarm()
@@ -423,7 +425,7 @@ class Client:
         self._woken.set()
 
     async def _run_pump(self) -> None:
-        """Send the commands of one turn of the event loop as one group."""
+        """Send all commands that were queued in one iteration of the event loop as one group."""
         while True:
             await self._woken.wait()
             self._woken = trio.Event()
@@ -446,7 +448,8 @@ class Client:
         self._set_alarm()
 
     def _set_alarm(self) -> None:
-        """Set the alarm to the next deadline. A client without a session or a request has none."""
+        """Set the alarm to the next deadline. There is no deadline while the client has neither a
+        session nor an unanswered request."""
         if self._is_waiting:
             self._alarm.set(self._received_ms + STUCK_MS)
         if self.driver.session.state is not SessionState.CLOSED:
@@ -520,8 +523,9 @@ class Client:
         self._set_alarm()
 
     def _saw(self, index: int, *, is_read: bool = False) -> None:
-        """Record an answer as of this log index. A member that is cut off still answers reads, so
-        a read is no sign of progress while commands are waiting."""
+        """Record that an answer as of log index `index` has arrived, and restart the timer that
+        detects a stuck member. While commands are waiting, the answer to a read does not restart
+        the timer, because a member that is cut off from the others still answers reads."""
         self.seen_index = max(self.seen_index, index)
         if not (is_read and self._awaits_commit):
             self._received_ms = monotonic_ms()
@@ -540,7 +544,7 @@ class Client:
 
     def _on_opening_reply(self, reply: list[Decoded]) -> None:
         if reply[0] != 0:
-            # The session repeats its request after a while.
+            # Only log the refusal, because the session asks to be opened again after a while.
             log.warning("no session could be opened: %s: %s", reply[1], reply[2])
         elif type(reply[1]) is not int or reply[1] <= 0:
             raise ProtocolError("a session was opened without a number")
@@ -595,7 +599,9 @@ class Client:
             case "session_closed":
                 self.driver.on_lost(str(payload))
             case _:
-                pass  # the task that waits for a lock polls its ticket
+                # A notice about a granted lock is not needed, because the waiting task polls for
+                # it.
+                pass
         return []
 
 

@@ -47,7 +47,8 @@ class Sender(Protocol):
     def submit_nowait(self, command: Command, resolve: Resolve) -> object: ...
 
     def before_next(self, send: Callable[[], None]) -> None:
-        """Call `send` before another command is submitted, at the latest in the next turn."""
+        """Call `send` before another command is submitted, at the latest in the next iteration of
+        the event loop."""
         ...
 
     def knows(self, kind: type[Command]) -> bool:
@@ -100,7 +101,8 @@ def _size_of(job: NewJob) -> int:
 
 @dataclass(slots=True)
 class _Calls:
-    """Calls that share a command. The first one was made at `since`."""
+    """Holds the enqueue calls that will be sent as one command. `since` is the time of the first
+    call."""
 
     kind: type[EnqueueJobs]
     timeout: float
@@ -119,7 +121,8 @@ class Enqueues:
         self._open: _Calls | None = None
 
     def add(self, command: Command, timeout: float, on_answer: OnAnswer) -> bool:
-        """Take a command for sending. Return False if it must be sent alone."""
+        """Add an enqueue command to the next combined command. Return False, without effect, if the
+        command must be sent alone."""
         if not isinstance(command, EnqueueJobs) or len(command.jobs) != 1:
             return False
         kind, job = type(command), command.jobs[0]

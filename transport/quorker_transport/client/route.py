@@ -88,7 +88,8 @@ class Route:
         self._stream: FrameStream | None = None
         self._address: Endpoint | Path | None = None  # the address that was dialled last
         self._wanted: Endpoint | None = None  # the address to dial next
-        self._warn_at = math.inf  # no warning before the first connection, which `wait_up` reports on
+        # When to warn about a lost connection. `wait_up` reports a failure of the first connection.
+        self._warn_at = math.inf
         self.connections = 0  # how many connections have been made so far
         self._errors: dict[str, QuorkerError] = {}  # the error of the last attempt at each address
         self._changed = trio.Event()  # replaced after each connection and each attempt
@@ -127,7 +128,7 @@ class Route:
 
     async def move_to(self, member: str) -> None:
         """Reconnect to the address `member`, if it is one of the configured addresses and it
-        answers. A connection over a unix socket is never given up for this."""
+        answers. A client that is connected over a unix socket stays there."""
         address = parse_endpoint(member)
         if len(self._given) < 2 or address not in self._given or isinstance(self._address, Path):
             return

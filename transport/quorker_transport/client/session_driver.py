@@ -107,7 +107,7 @@ class SessionDriver:
         self.worker: JobReceiver | None = None
         self.default_timeout = default_timeout
         self.sent = SendCounts()
-        # If set, it is called instead of `wake` when only one command is waiting.
+        # If this callback is set, it is called instead of `wake` when only one command is waiting.
         self.on_alone: Callable[[], None] | None = None
         self.wake = wake
         self.coalescing: list[Callable[[], None]] = []  # the callbacks of `before_next`
@@ -212,7 +212,9 @@ class SessionDriver:
 
     def submit_nowait(self, command: Command, resolve: Resolve, timeout_ms: int = OUTCOME_DEADLINE_MS) -> int:
         """Queue a command, and return its sequence number."""
-        self.wake()  # wake first, so that the owner sees whether other commands were waiting
+        # Call `wake` before queuing the command, so that the member or client can see whether other
+        # commands were already waiting.
+        self.wake()
         if self.coalescing:
             self.flush_coalesced()
         if self.session.state is _CLOSED and not self._closing:
@@ -221,8 +223,8 @@ class SessionDriver:
         return self.session.submit(command, now, now + timeout_ms, resolve)
 
     def before_next(self, send: Callable[[], None]) -> None:
-        """Call `send` before the next command is submitted, at the latest in the loop's next
-        turn."""
+        """Call `send` before the next command is submitted, at the latest in the next iteration of
+        the event loop."""
         self.wake()
         self.coalescing.append(send)
 
@@ -254,7 +256,8 @@ class SessionDriver:
             self.on_lost(self.session.lost_reason)
 
     def on_lost(self, reason: str) -> None:
-        """Stop what the lost session held, and open a new one, unless it was closed on purpose."""
+        """Handle the loss of the session: stop its jobs, and open a new session unless this one was
+        closed on purpose."""
         self.session.on_lost(reason)
         if self.worker is not None:
             self.worker.on_lost(reason)
@@ -366,7 +369,9 @@ class JobReceiver:
         self._on_cancel = on_cancel
         self._worker = RunningJobs()
         self._completions = Completions(driver, self._on_answered)
-        self._lent: Counter[str] = Counter()  # slots of jobs that wait for other jobs, by queue
+        # The number of extra slots by queue. Each replaces the slot of a job that waits for another
+        # job.
+        self._lent: Counter[str] = Counter()
         self._arrived: list[JobGrant] = []
         self._cancelled: set[int] = set()
         self._unreported = 0
@@ -386,7 +391,8 @@ class JobReceiver:
         self._request_slots()
 
     def redeclare(self) -> None:
-        """Declare the durable tasks again, because no notice says when the level has risen."""
+        """Send the worker's durable tasks to the cluster again, in case its level has risen enough
+        to support them. The cluster does not notify workers of a new level."""
         self.redeclare_at_ms = 0
         self._request_slots()
 
@@ -452,8 +458,8 @@ class JobReceiver:
         if not self._worker.on_cancelled(token) or token in self._cancelled:
             return
         if any(grant.token == token for grant in self._arrived):
-            # The job has not started yet. Release it, so that the store does not wait for it if it
-            # is still leased here.
+            # The cancelled job has not started yet. Release it, because the store may still count
+            # it as leased to this worker and wait for its outcome.
             self._release_arrived(token)
             return
         self._cancelled.add(token)

@@ -266,8 +266,9 @@ class RealFileSystem:
         return trio.lowlevel.start_thread_soon(partial(self._free, held), lambda _: None, "quorker-free")
 
     def _free(self, handle: int) -> None:
-        """Shrink a removed file step by step, because an fsync of the log waits until the disk has
-        discarded what was freed. A file that has a reader here, or another name, is only closed."""
+        """Free the space of a removed file in small steps, because an fsync of the log waits until
+        the disk has discarded the freed blocks. A file that this process still has open elsewhere,
+        or that has another hard link, is only closed."""
         try:
             with self._freeing:
                 found = os.fstat(handle)
@@ -295,7 +296,8 @@ class RealFileSystem:
         return f"{self.root}/{path}" if path else self.root
 
     def _opening(self, call: Callable[[], T]) -> T:
-        """Call a function that opens and closes a file."""
+        """Call a function that opens and closes a file, and give it a spare file descriptor if none
+        is free."""
         try:
             return self._spares.call(call)
         finally:
@@ -356,7 +358,8 @@ def _write_lock(lock: int, text: bytes) -> None:
 
 
 def read_lock(root: str) -> tuple[str, str]:
-    """Return the process that holds the directory, or did last, and its terms. Raises OSError."""
+    """Read the lock file. Return the process that holds the directory or last held it, and the line
+    of settings that this process wrote. Raises OSError."""
     lock = os.open(f"{root}/{LOCK}", os.O_RDONLY | os.O_CLOEXEC)
     try:
         return _read_lock(lock)
@@ -385,7 +388,8 @@ def _make_durably(path: str, mode: int) -> None:
     parent = os.path.dirname(path)
     if not os.path.isdir(parent):
         _make_durably(parent, PARENT_MODE)
-    with _opened_directory(parent) as handle:  # open the parent first: create nothing that cannot be synced
+    # Open the parent first, so that no directory is created if the parent cannot be synced.
+    with _opened_directory(parent) as handle:
         try:
             os.mkdir(path, mode)
         except FileExistsError:

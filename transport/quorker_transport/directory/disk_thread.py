@@ -77,7 +77,8 @@ class DiskThread:
 
     def __init__(self) -> None:
         self.users = self._needed_until_ms = 0
-        self.turn = threading.Lock()  # held by whoever changes the log while the thread is in use
+        # This lock keeps the disk thread and the event loop from changing the log at the same time.
+        self.turn = threading.Lock()
 
     def is_needed(self, now_ms: int) -> bool:
         """Return whether the log must be written in the thread too, because the disk is busy."""

@@ -104,7 +104,9 @@ class SnapshotMover:
 
     async def _save(self, effect: SaveSnapshot) -> None:
         began = monotonic_ms()
-        if self._sync_history is not None:  # after the snapshot, no replay would write the history again
+        # Make the history durable first. A restart replays only the log after the snapshot, so it
+        # could not write the earlier history records again.
+        if self._sync_history is not None:
             await self._sync_history()
         try:
             with log_if_slow("node %s: saving a snapshot", self._replica.node_id):
@@ -154,8 +156,8 @@ class SnapshotMover:
         self._start(lambda: self._load(effect.meta))
 
     async def _load(self, meta: SnapshotMeta) -> None:
-        """Rebuild the state machine in a thread. Nothing is applied meanwhile, but the log since
-        the snapshot is written."""
+        """Rebuild the state machine from a snapshot in a thread. Meanwhile new entries are still
+        written to the log, but not applied."""
         timed = log_if_slow("node %s: loading a snapshot", self._replica.node_id)
         try:
             with self.disk_thread.needed(), short_turns(), timed:

@@ -275,7 +275,8 @@ class WriteTransaction:
     # ------------------------------------------------------------------ conditions and the end
 
     def require(self, precondition: Precondition) -> None:
-        """Commit only if this holds, else raise `Rejected("precondition_failed")`."""
+        """Add a precondition. If it does not hold, `commit` raises
+        `Rejected("precondition_failed")`."""
         self._check_open()
         self._preconditions.append(precondition)
 

@@ -58,8 +58,12 @@ class MemberHistory:
             yield Copy.from_wire(unpack(answer))
 
     async def _changing_parts(self) -> AsyncIterator[Copy]:
-        """Copy from a member of 0.3.0, which removes the record of a job that returns to memory.
-        The second pass gets the tombstones of these jobs, so that the loss is noticed."""
+        """Copy the history from a member of version 0.3.0, which removes the record of a job that
+        returns to memory during the copy.
+
+        A second pass copies the records that were added meanwhile. They include a tombstone for
+        each such job, which shows that its record was removed.
+        """
         start = 1
         for _ in range(2):
             _, stop = await _expected_numbers(self._source)

@@ -63,7 +63,8 @@ def new_file(path: Path) -> Generator[Write]:
         NamedTemporaryFile(dir=target.parent, prefix=PARTIAL_PREFIX, delete=False) as file,
         _removed_at_sigterm(file.name),
     ):
-        with suppress(OSError):  # without working locks, no other process removes the file either
+        # Failing to lock is harmless: `_remove_partial_files` removes only files that it can lock.
+        with suppress(OSError):
             fcntl.flock(file, fcntl.LOCK_EX)
         unsynced = 0
 
@@ -109,7 +110,8 @@ def _removed_at_sigterm(path: str) -> Generator[None]:
 
 
 def _remove_partial_files(directory: Path) -> None:
-    """Remove what killed backups have left. A running one locks its file before it writes."""
+    """Remove the temporary files of backups that were killed. The file of a running backup stays,
+    because it is locked before anything is written to it."""
     for path in directory.glob(f"{PARTIAL_PREFIX}*"):
         with suppress(OSError), path.open("r+b") as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

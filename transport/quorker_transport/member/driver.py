@@ -64,8 +64,10 @@ from quorker_transport.member.pacing import DEFER_MS, DeferredApplies, EagerFoll
 from quorker_transport.member.replay_watch import ReplayWatch
 
 CHECKS_MS: Final = 1_000
-BUSY_PUMPS: Final = 8  # this many pumps within `DEFER_MS` count as busy
-PUMP_ROUNDS_MAX: Final = 8  # after this many rounds, other tasks get a turn
+# A member counts as busy if it processes its effects (`pump`) this often within `DEFER_MS`.
+BUSY_PUMPS: Final = 8
+# One call of `pump` performs at most this many rounds of effects, and then lets other tasks run.
+PUMP_ROUNDS_MAX: Final = 8
 
 
 class InvariantBroken(QuorkerError):
@@ -124,7 +126,8 @@ class Owner(Protocol):
         ...
 
     def take_answered(self) -> bool:
-        """Return whether callers were answered since the last call: they may submit more."""
+        """Return whether any caller in this process got an answer since the last call of this
+        method. Such a caller may be about to submit another command."""
         ...
 
     def next_deadline(self) -> int:
@@ -238,8 +241,9 @@ class Driver:
                 self.waiting -= 1
 
     async def catch_up(self) -> None:
-        """Wait briefly for the newest entries to be applied, if their commit would otherwise be
-        announced only by the next heartbeat. A follower calls this before a local read."""
+        """Wait briefly until this follower has applied the newest entries in its log. A follower
+        calls this before a local read, because it might otherwise learn only from the next
+        heartbeat that these entries are committed."""
         replica, raft = self.replica, self.replica.raft
         if replica.store_index < raft.last_index:
             quiet_ms = monotonic_ms() - self.writer.written_ms
@@ -248,7 +252,8 @@ class Driver:
                     await self.wait(Wait(is_linearizable=True))
 
     def _ask_for_commits(self, now_ms: int) -> None:
-        """Make the leader announce commits at once, as it does to a follower that reads."""
+        """Request a read from the leader, because a leader announces commits at once to a follower
+        that reads."""
         if now_ms >= self._deferred.eager_until_ms:
             self.member.waits.refresh(now_ms)
 
@@ -279,7 +284,7 @@ class Driver:
     def pump_now(self, *, has_entries: bool = False) -> None:
         """Process pending input in the calling task, unless the driver's task is about to do so.
         `has_entries` says that the input was new log entries."""
-        if self._is_reading:  # a pump is under way
+        if self._is_reading:  # this call comes from inside `pump`
             return
         if self._parked is None:
             self.wake()
@@ -297,7 +302,8 @@ class Driver:
 
     @trio.lowlevel.enable_ki_protection
     def pump_for(self, caller: Recipient) -> None:
-        """Pump for a caller's command: at once, unless other callers may share its log entry."""
+        """Process a command of `caller` at once. If other callers may be about to send commands,
+        only wake the driver, so that the commands can share a log entry."""
         is_alone = self._outbox.expects_only(caller, self.writer.last_fsync_ms)
         if is_alone and self._context is not None:
             self._context.run(self.pump_now)  # the pump must not see the context variables of a job
@@ -333,7 +339,8 @@ class Driver:
                 await trio.lowlevel.checkpoint()
 
     async def _wait_for_callers(self) -> None:
-        """Let answered callers submit first, as their commands can carry the commit index.
+        """Let the callers that just got an answer submit their next commands, because the new log
+        entry would also bring the commit index to the followers. If none does, announce the index.
 
         trio runs ready tasks in either order, so each caller has run only after the second
         checkpoint.
@@ -394,7 +401,8 @@ class Driver:
         Return True if callers in this process were answered, because their next commands may carry
         the commit index to the followers.
         """
-        if not may_defer:  # a deferred pump follows a message from the leader, so no timer is due
+        # With `may_defer`, the leader's message has just arrived, so no timer is due.
+        if not may_defer:
             self.replica.tick(monotonic_ms(), wall_ms())
         unwritten = self.writer.unwritten
         for number in range(PUMP_ROUNDS_MAX):
@@ -447,7 +455,8 @@ class Driver:
         return has_written
 
     def _on_durable(self, writes: list[Persist]) -> None:
-        """Send what waited for these writes (rule 1 of `raft.effects`)."""
+        """Send the messages that had to wait until these writes were durable (rule 1 of
+        `raft.effects`)."""
         for persist in writes:
             for send in persist.then:
                 self._send(send)

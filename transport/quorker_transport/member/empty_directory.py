@@ -50,7 +50,7 @@ log = logging.getLogger("quorker.transport.node")
 
 ASK_AGAIN_SECONDS: Final = 0.5
 STATUS_SECONDS: Final = 5.0
-# A client that gets this refusal tries another member.
+# This refusal uses the reason TOO_MANY_CONNECTIONS, because a client then tries another member.
 _WAITING: Final = Refusal(Reason.TOO_MANY_CONNECTIONS, "this member has no data yet")
 
 Answer: TypeAlias = Status | Literal["no data"] | None
@@ -110,7 +110,8 @@ class _Survey:
         if led := [each for each in running if each.leader != NOBODY]:
             return self._as_new_member(led[0].members)
         silent = [address for address, answer in answers.items() if answer is None]
-        # A client may have moved on to another member, whose status proves nothing about this one.
+        # Check that each status comes from the member that was asked. The client that asks may have
+        # reconnected to another member.
         is_from_all = all(
             not isinstance(answer := answers[address], Status) or answer.node_id == node
             for node, address in self._others.items()

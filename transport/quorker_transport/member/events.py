@@ -93,7 +93,8 @@ class RecentEvents:
         """Record a new leader, or the time at which this member lost its leader."""
         raft = self._replica.raft
         if changed.leader == NOBODY:
-            # If this member was the leader, it has no earlier contact to count from.
+            # Note when the time without a leader began: now if this member was the leader, and
+            # otherwise at the last contact with the leader.
             has_led = self._leader[0] == raft.node_id
             self._contact_ms = self._contact_ms or (raft.now if has_led else raft.last_leader_contact)
             return

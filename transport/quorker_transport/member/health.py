@@ -31,7 +31,9 @@ def status_findings(status: Status, low_bytes: int = LOW_BYTES) -> Iterator[Find
         why = out_of_reach(status) or "none is elected yet"
         summary = f"member {node} knows no leader, so calls to it wait ({why})"
         yield kinds.NO_LEADER.found(summary, node, remedy=no_leader_remedy(status))
-    else:  # only with a leader: without one, this member may be the one that is cut off
+    else:
+        # Report on other members only if there is a leader. Without one, this member may be the one
+        # that is cut off.
         yield from _other_members(status)
     if status.contradiction:
         yield kinds.MEMBERS_DISAGREE.found(status.contradiction)
@@ -71,7 +73,9 @@ def _disk_space(status: Status, low_bytes: int) -> Iterator[Finding]:
         yield kinds.DISK_LOW.found(f"{disk} has {free}, and is full at {low_bytes >> 20} MiB", node)
     elif status.leader == node:
         yield kinds.DISK_FULL.found(f"{disk} is nearly full ({free}), so new jobs are refused", node)
-    else:  # only the leader's full disk ends the retention of deleted jobs
+    else:
+        # The usual remedy does not apply to a follower, because deleted jobs are removed early only
+        # when the leader's disk is full.
         summary = f"{disk} is nearly full ({free}), so that member will stop storing jobs"
         yield kinds.DISK_FULL.found(summary, node, remedy=kinds.DISK_LOW.remedy)
 

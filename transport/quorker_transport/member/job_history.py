@@ -214,7 +214,8 @@ class HistoryService:
             try:
                 return (await ask(OWN_ANSWER_QUERY, {"name": name, "args": args})).value
             except (InvalidInput, Rejected):
-                # Members of version 0.3.0 lack this query, and never forward a query to other
+                # A member of version 0.3.0 does not know `OWN_ANSWER_QUERY`. The plain query has
+                # the same effect there, because that version never forwards a query to other
                 # members.
                 return (await ask(name, args)).value
 
@@ -247,8 +248,9 @@ class HistoryService:
         return await self._answer_at(address, name, args)
 
     async def _copy_early(self, job_ids: Sequence[str]) -> None:
-        """Copy the jobs that a caller asks for from the other members, if they are in a gap. Raises
-        `NotApplied` if a member that may have one of them does not answer."""
+        """Copy these jobs from the other members at once, if they are missing because this member's
+        history has gaps. Raises `NotApplied` if a member that may have one of the jobs does not
+        answer."""
         wanted = [job_id for job_id in job_ids if job_id not in self._replica.store.jobs]
         wanted, failure = await _collect(wanted, self._find_here), ""
         for address in self._peers().values():
@@ -271,8 +273,8 @@ class HistoryService:
         return await self._perform(partial(Archive.find, job_ids=job_ids))
 
     async def find(self, job_ids: Sequence[str]) -> list[Found]:
-        """Return this member's records of these jobs, and those of the others if it has gaps or
-        cannot read its history."""
+        """Return this member's history records of these jobs. If its history has gaps or cannot be
+        read, also ask the other members for their records."""
         try:
             results = [await self._find_here(job_ids)]
         except NotApplied:
@@ -352,7 +354,8 @@ class HistoryService:
             used = sum(group.size for group in archive.database.groups())
             return archive.trim(lt, min(max_bytes, max(UNTRIMMED_BYTES, (used + free) // 2)), rules)
 
-        # A follower can copy its records later, but those of a leader may exist nowhere else.
+        # A follower with a full disk stops writing its history, because it can copy the records
+        # later. A leader keeps writing, because its records may exist nowhere else.
         self.archive.has_space = self._replica.has_space or self._replica.is_leader
         try:
             return await self._perform(trim)
@@ -408,7 +411,8 @@ class HistoryService:
         )  # fmt: skip
 
     async def check_removal(self, node: int) -> None:
-        """Raise `Rejected` if that member runs and has records that no other running one has."""
+        """Raise `Rejected` if member `node` is running and has history records that no other
+        running member has."""
         last, peers = self._replica.store.history.last, self._peers()
         if not last or not peers:
             return

@@ -92,8 +92,9 @@ class LogWriter:
         self._is_preparing = False
 
     def write(self) -> bool:
-        """Make all writes durable with one fsync. Return False if nothing has changed for the
-        replica, because the write is late or the disk was full a moment ago."""
+        """Make all pending writes durable with one fsync. Return False if there is no news for the
+        replica, because the write is still running in a thread or the disk was full a moment
+        ago."""
         now_ms, disk_thread = self._replica.now_ms, self._disk_thread
         if now_ms < self._retry_at_ms:
             return False
@@ -124,7 +125,9 @@ class LogWriter:
         self.last_fsync_ms = took * 1000
         if self.last_fsync_ms >= SLOW_WRITE_MS:
             self._on_slow_write(round(self.last_fsync_ms))
-        if self.disk.segment != self._segment:  # a fast writer can fill a disk between two checks
+        # Check the free space at each new segment, because fast writes can fill the disk between
+        # two periodic checks.
+        if self.disk.segment != self._segment:
             self._segment = self.disk.segment
             self.check_space()
         self.written_ms, self._full_since_ms = self._replica.now_ms, 0
@@ -158,7 +161,9 @@ class LogWriter:
     def next_deadline(self) -> int:
         """Return when `tick` or `write` has something to do."""
         if self.late is not None:
-            return NEVER  # The driver polls for the end of the late write, so no alarm is needed.
+            # While a thread is writing, the driver polls for the end of the write, so no alarm is
+            # needed.
+            return NEVER
         if not self._is_preparing and self.disk.wants_prepare:
             return 0
         if self.unwritten:

@@ -119,7 +119,7 @@ class Membership:
         self._book.settle(table)
         former, self._removed = self._removed, table.removed.difference(self.members)
         former_address, self._own_address = self._own_address, self.address_of(self._own)
-        # Members that know only the former address cannot reach this one.
+        # If this member's address has changed, tell the others, which could not reach it otherwise.
         if former_address != self._own_address:
             self._links.introduce_again()
         self._connect()
@@ -153,7 +153,8 @@ class Membership:
         return found
 
     def log_contradictions(self) -> None:
-        """Log where this start's settings contradict the cluster. Call it once up to date."""
+        """Log where the settings of this start contradict the cluster's state. Call this method
+        once this member has caught up with the log."""
         for text in self._book.contradictions():
             log.warning("%s", text)
         own, bound = self._own, self.bound
@@ -203,7 +204,8 @@ class Membership:
                 await self._make_leader(asked.node_id, is_out)
             else:
                 await self._decide(asked, is_out)
-            if asked.action is Action.LEAD:  # the caller should see the change at this member
+            # Wait until this member knows the new leader too, so that the caller sees the change.
+            if asked.action is Action.LEAD:
                 await self._wait_leader(asked.node_id)
             return
         if is_out.is_set():
@@ -259,7 +261,8 @@ class Membership:
             raise NotApplied("the leader is handing over or overloaded: nothing was changed, try again")
         await driver.wait(Wait(index))
         found = self._raft.log.term_at(index)
-        # If the entry is already compacted, it is unknown whether it was ours or a new leader's.
+        # If the entry is no longer in the log and the term has changed, we cannot tell whether our
+        # entry was applied or a new leader replaced it.
         if found is None and self._raft.term != term:
             raise Unknown("the leader changed meanwhile: check `quorker member ls` before you repeat it")
         if found not in (term, None):

@@ -107,7 +107,8 @@ class MemoryStore:
     # ------------------------------------------------------------------ time
 
     def advance(self, ms: int) -> None:
-        """Let time pass. Due work is done at its instant, and live sessions are renewed."""
+        """Advance the clock by `ms`. Work that becomes due meanwhile is done at its due time, and
+        live sessions are renewed."""
         end = self.lt + ms
         while self.lt < end:
             step = max(1, min(self._next_event(), end) - self.lt)

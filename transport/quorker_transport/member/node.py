@@ -62,7 +62,9 @@ log = logging.getLogger("quorker.transport.node")
 
 VERSION: Final = version("quorker")
 LOG_QUERY: Final = "log_entries"
-KEPT_MAX: Final = 8  # groups that may wait for the next log entry; more get an entry of their own
+# At most this many groups of commands wait to share a later log entry. One more group causes all of
+# them to be submitted.
+KEPT_MAX: Final = 8
 AGREEMENT_MS: Final = 5 * 60_000
 _KIND, _PAYLOAD = itemgetter(1), itemgetter(2)
 
@@ -334,7 +336,8 @@ class Node:
             self.wake()
 
     def submit_kept(self) -> None:
-        """Pass the waiting commands to the member. The caller must start a pump."""
+        """Pass the commands that waited to share a log entry to the member. The caller must then
+        wake the driver or call one of its `pump` methods."""
         kept, self._kept, self._kept_until_ms = self._kept, [], NEVER
         for client, group in kept:
             self.member.submit(client, group)
@@ -408,8 +411,8 @@ class Node:
                 (self.own.on_reply if reply[0] else session.on_reply)(seq, reply)
 
     def _on_notices(self, notices: list[Notice]) -> None:
-        """Handle the notices of one session, except lock grants: a task that waits polls its
-        ticket."""
+        """Handle the notices of one session. Notices about granted locks are ignored, because a
+        task that waits for a lock polls for it."""
         for kind, alike in groupby(notices, _KIND):
             if notices[0].session != self.session_id:
                 return

@@ -93,8 +93,9 @@ class Outbox:
         self._only_caller: Recipient | None = None
 
     def deliver(self, now_ms: int) -> None:
-        """Deliver the messages. Notices normally follow replies. After a pause they go first,
-        because no caller is then waiting to send its next command."""
+        """Deliver the messages to clients. Replies normally go before notices. If nothing was
+        delivered for `PAUSE_MS`, notices go first, because no caller is then waiting to send its
+        next command."""
         messages, before_ms, self._sent_ms = self.messages, self._sent_ms, now_ms
         if type(messages[-1].message) is Notices:
             self._deferred.on_client_waits(now_ms)

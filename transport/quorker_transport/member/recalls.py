@@ -19,7 +19,9 @@ from quorker_core.member.replica import Replica
 from quorker_transport.member.job_history import HistoryService
 
 JOBS_AT_ONCE: Final = 64
-READ_SECONDS: Final = 4.0  # Kept short, because a client that waits for a reply does not renew its lease.
+# The time limit for reading the history. It is short, because a client that waits for a reply does
+# not renew its session.
+READ_SECONDS: Final = 4.0
 
 
 class RecallService:
@@ -46,8 +48,8 @@ class RecallService:
                 await self._answer_some()
 
     async def _answer_some(self) -> None:
-        """Answer the oldest commands with one read. If the history fails, refuse all that wait, or
-        their delays would add up."""
+        """Answer the oldest waiting commands with one read of the history. If the read fails,
+        refuse all waiting commands, so that they do not time out one after the other."""
         recalls, job_ids, node = list[Recall](), set[str](), self._replica.node_id
         for deferred in islice(self._waiting.values(), JOBS_AT_ONCE):
             if len(job_ids) < JOBS_AT_ONCE:
@@ -69,7 +71,8 @@ class RecallService:
         if command.records and not self._replica.has_space:
             why = f"no job can return from the history while the disk of member {node} is nearly full"
             command = failed_recall(deferred, f"{why}: free some space")
-        # While a snapshot loads, the gaps are unknown, so the client has to try again.
+        # While a snapshot loads, it is unknown which records the history lacks. The command is then
+        # dropped, and the client sends it again.
         if self._replica.loading is None:
             self._replica.submit(encode_group(0, 0, [(0, encode(command))]), node)
             self._wake()

@@ -44,5 +44,6 @@ class ReplayWatch:
                 *(node, check.doubtful_refusals),
             )
             check.doubtful_refusals = 0
-        if store.applied_index >= check.index:  # Otherwise the stored digest is still needed.
+        # Keep the stored digest until the replay has reached its index and been compared with it.
+        if store.applied_index >= check.index:
             self._disk.applied = store.applied_index, store.chain

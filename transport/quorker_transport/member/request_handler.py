@@ -153,7 +153,8 @@ class RequestHandler:
     # ------------------------------------------------------------------ clients
 
     def accept_calls(self) -> None:
-        """Serve clients from now on. Until the log is replayed, they are sent to other members."""
+        """Start to serve clients. Before this call, while the log is being replayed, clients are
+        sent to other members."""
         self._is_replaying = False
 
     def on_client_connected(self, client: ClientLink) -> None:
@@ -293,7 +294,7 @@ class ConnectedClient:
         return await self._next_chunk(request.request, self._store_copy)
 
     def _require_data(self) -> None:
-        """Refuse to copy a member that has nothing, or whose log does not continue its store."""
+        """Refuse a backup of this member if it has no data yet or is still loading a snapshot."""
         replica = self._node.replica
         log, name = replica.raft.log, f"member {replica.node_id}"
         if log.first_index > replica.store_index + 1:

@@ -101,7 +101,8 @@ async def _inheriting(config: NodeConfig, taken: DirectoryInUse) -> AsyncGenerat
 
 
 async def _wait_for_member(client: Client) -> None:
-    """Wait for a member, because only a member can release what this process holds."""
+    """Wait briefly for a connection to a member, which this process needs to release its jobs and
+    locks."""
     with suppress(QuorkerError):
         await client.route.wait_up(SHUTDOWN_SECONDS)
 
@@ -124,7 +125,8 @@ async def _client_of(
         try:
             client = await stack.enter_async_context(opening)
         except QuorkerError as error:
-            _require_same_terms(config, standby, taken)  # its error says more than "wrong cluster"
+            # If the settings differ, raise that error, which explains more than the refusal does.
+            _require_same_terms(config, standby, taken)
             if not isinstance(error, NotApplied):
                 raise
             raise NotApplied(f"{taken}, which does not answer: {error}") from error
@@ -192,7 +194,8 @@ class StandbyMember:
             self._share.became_member(node.address)
 
     async def _wait_for_chance(self) -> None:
-        """Wait until the lock may be free. It is not free while the member answers."""
+        """Wait until the directory's lock may be free. It cannot be free while this process is
+        connected to the member that holds it."""
         self._waiting = trio.CancelScope()
         with self._waiting:
             if self._client is not None:

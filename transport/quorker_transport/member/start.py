@@ -250,7 +250,8 @@ def _check_members(config: NodeConfig, durable: DurableState, store: JobStore) -
 
 
 def _with_restore_of(store: JobStore, party: PeerIdentity) -> PeerIdentity:
-    """Return `party` with the epoch and the restore mark of this store."""
+    """Return the identity `party` with the fields that say which restore from a backup began this
+    store."""
     mark, epoch = mark_of(store), None if is_placeholder(store) else store.epoch
     return replace(party, restore_epoch=epoch, backup_id=mark.backup_id, first_index=mark.first_index)
 
@@ -548,7 +549,9 @@ async def _announce(prepared: _Prepared) -> None:
             is_announced = True
         except OperationError as error:
             log.info("node %s could not announce its directory yet: %s", node.node_id, error)
-            await trio.sleep(ANNOUNCE_PAUSE_SECONDS)  # A full store would refuse it again at once.
+            # Pause before the next attempt, because a full store would refuse the command again at
+            # once.
+            await trio.sleep(ANNOUNCE_PAUSE_SECONDS)
     seed_roster(prepared.roster, node.replica.store)
     node.membership.log_contradictions()
     await in_thread(return_free_memory)

@@ -96,7 +96,8 @@ class AddressBook:
             self.places = dict(table.places)
 
     def learn(self, node: NodeId, address: str, as_of: int) -> None:
-        """Take a member's own address, as of its log index `as_of`."""
+        """Record the address that a member announced when it connected. `as_of` is the log index of
+        that member's configuration."""
         if address:
             self._announced[node] = address, as_of
 

@@ -91,8 +91,8 @@ def open_secrets(given: Secret | Path | None) -> Secrets:
 
 
 def _read_secrets(path: Path, successor: Path) -> tuple[bytes, ...]:
-    """Read the current and the next secret. The successor is read first, so that it is still found
-    if it replaces the other file meanwhile."""
+    """Read the current secret from `path`, and the next secret from `successor`. The next secret is
+    read first, so that it is not missed if its file is renamed to `path` meanwhile."""
     try:
         try:
             later = [successor.read_bytes()]

@@ -54,7 +54,8 @@ class Endpoint:
         """Return the addresses to listen on: all interfaces for a name other than localhost."""
         if self.ip is not None:
             return (self.host,)
-        return ("127.0.0.1",) if self.is_loopback else ("0.0.0.0", "::")  # `check_exposure` guards this
+        # `check_exposure` refuses to listen on all interfaces without authentication.
+        return ("127.0.0.1",) if self.is_loopback else ("0.0.0.0", "::")
 
 
 def parse_endpoint(text: str, *, what: str = "address", listening: bool = False) -> Endpoint:

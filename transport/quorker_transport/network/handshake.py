@@ -189,7 +189,8 @@ def _classifying_errors() -> Generator[None]:
 
 
 async def _accept_tls(pipe: TlsPipe, limits: WireLimits) -> None:
-    """Run the TLS handshake. A refused client gets an alert, or the reason in the clear."""
+    """Run the TLS handshake as the accepting side. If it fails, send the client the TLS alert, or
+    an unencrypted refusal if the client does not use TLS."""
     try:
         await pipe.handshake()
     except ConnectionLost:

@@ -124,7 +124,8 @@ class ClientLink:
 
     @property
     def is_behind(self) -> bool:
-        """Return whether so much waits for this client that large records should wait elsewhere."""
+        """Return whether this client's send queue is so long that the caller should hold back large
+        records."""
         return self._stream.is_behind
 
     async def wait_sent(self) -> None:
@@ -258,7 +259,7 @@ class Listener:
         self._logged: dict[tuple[str, str], None] = {}
 
     def set_party(self, party: PeerIdentity) -> None:
-        """Set the identity that later connections are shown.
+        """Set the identity that this member presents in later handshakes.
 
         Clients learn of a restore only from a handshake, so they must reconnect once this member
         has the restored state. Otherwise their reads could wait for an index of the former log.
@@ -418,7 +419,8 @@ class Listener:
 
 
 def _understand(framed: FrameStream, role: DiallerRole, kind: int, payload: memoryview) -> Any:
-    """Return the record, if there is one to handle. Raises `ProtocolError` for a wrong role."""
+    """Decode a frame, and return its record or None if there is nothing to handle. Raises
+    `ProtocolError` if a sender with this `role` may not send that kind of frame."""
     if kind not in KNOWN:
         framed.send((requests.encode(Unsupported(kind)),))
         return None

@@ -195,7 +195,8 @@ class PeerLinks:
             self.kick(peer)
 
     def introduce_again(self) -> None:
-        """Dial all members again, because `introduce` returns something new."""
+        """Reconnect to all members, so that a new handshake tells them this member's changed
+        address."""
         for link in self._links.values():
             if link.stream is not None:
                 link.stream.close()

@@ -77,7 +77,7 @@ class SocketPipe:
                 try:
                     return os.read(self._socket.fileno(), READ_BYTES)
                 except BlockingIOError:
-                    continue  # a spurious wake
+                    continue  # the socket was reported as readable, but has no data
         except (OSError, ValueError, trio.ClosedResourceError) as error:  # ValueError: closed descriptor
             raise ConnectionLost(str(error)) from error
 
@@ -92,7 +92,8 @@ class SocketPipe:
 
     def write_some(self, data: bytes) -> int:
         if self._raw is None:
-            # A second object for the same descriptor sends without a task switch.
+            # Send through a plain socket object for the same descriptor, because trio's socket
+            # would switch tasks.
             self._raw = socket.socket(fileno=self._socket.fileno())
             self._raw.setblocking(False)
         try:
@@ -187,7 +188,8 @@ class FrameStream:
         self._reader = reader
         self._writer = FrameWriter(config.send_limit, established.send_key)
         self._config = config
-        self._blocked = False  # the writer task has work, so all later frames are queued
+        # True while the writer task has unsent data. New frames are then queued behind that data.
+        self._blocked = False
         self._rest = b""
         self._queue: deque[Outgoing] = deque()
         self._queued_bytes = 0
@@ -283,7 +285,8 @@ class FrameStream:
     # ------------------------------------------------------------------ running
 
     async def run(self, on_frames: Callable[[list[Frame]], None]) -> None:
-        """Deliver the frames of each wake together, until either side closes the connection.
+        """Call `on_frames` with each batch of frames that arrive together, until either side closes
+        the connection.
 
         Raises `ConnectionLost`, `ProtocolError`, or the error of `on_frames`.
         """

@@ -129,8 +129,8 @@ class Proxy:
 
 
 class Proxies:
-    """Holds all proxies of a cluster. `between` connects the members, and `fronts` has the proxy
-    for each member's clients."""
+    """Holds all proxies of a cluster. `between` has one for each direction between two members, and
+    `fronts` has the one through which clients reach each member."""
 
     def __init__(self, addresses: Mapping[int, str]) -> None:
         self.nodes = list(addresses)

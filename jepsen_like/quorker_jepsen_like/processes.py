@@ -38,7 +38,8 @@ class ProcessCluster(LocalMembers):
         return ledger_environment(self.ledger, node)
 
     def network(self) -> AbstractAsyncContextManager[None]:
-        """Run what lies between the members. Here they reach each other directly."""
+        """Run the network between the members during the block. This base class runs nothing,
+        because its members connect directly."""
         return nullcontext()
 
     async def recover(self) -> None:

@@ -98,8 +98,8 @@ def busy_history(thing: Thing, seed: int, order: str, clients: int = 50, size: i
 
 
 def with_old_answer(history: Sequence[Operation]) -> list[Operation]:
-    """Spoil a history: a read or an acquisition near its end gets an answer from its first
-    tenth."""
+    """Return a copy of the history that is not linearizable: a late read or lock acquisition gets
+    the answer of an early one."""
     positions = [
         position
         for position, each in enumerate(history)

@@ -89,8 +89,8 @@ def size_of(path: Path) -> int:
 
 
 def grown(samples: Sequence[Gauges]) -> dict[str, str]:
-    """Return the resources whose use grew from the second third of the run to the last, and by how
-    much."""
+    """Return the resources whose use was notably higher in the last third of the run than in the
+    middle third, each with both values."""
     third = len(samples) // 3
     if not third:
         return {}

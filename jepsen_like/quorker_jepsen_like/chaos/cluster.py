@@ -25,7 +25,8 @@ SYNC_SECONDS: Final = 30.0
 
 
 class ChaosCluster(LinkedCluster):
-    """Runs three members, with links for `spares` more. `addresses` has the current members."""
+    """Runs three members, with network proxies for `spares` members that may join later.
+    `addresses` has the current members."""
 
     def __init__(self, directory: Path, spares: int, seed: int) -> None:
         super().__init__(directory, VOTERS + spares)

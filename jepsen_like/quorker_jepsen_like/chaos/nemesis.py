@@ -29,7 +29,8 @@ class ChaosKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class ChaosFault:
-    """Describes a planned fault. `target` is 0 for the leader, and otherwise counts followers."""
+    """Describes a planned fault. `target` is 0 for the leader, 1 for the first follower, and so
+    on."""
 
     kind: ChaosKind
     target: int

@@ -93,8 +93,8 @@ class TimeScale:
 
 
 def pace_of(case: Case, chaos_seconds_max: float = CHAOS_SECONDS_MAX) -> TimeScale:
-    """Return the pace that gives as many election timeouts as in the simulator, with faults for at
-    most `chaos_seconds_max`."""
+    """Return the time scale at which a real run lasts as many election timeouts as the simulated
+    one. The scale is lowered if the faults would last over `chaos_seconds_max`."""
     wanted = TIMINGS["fast"].election_ms / case.raft.election_ms
     return TimeScale(min(wanted, chaos_seconds_max * 1e9 / case.chaos_ns))
 

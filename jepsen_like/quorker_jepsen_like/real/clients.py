@@ -37,7 +37,8 @@ from quorker_sim.world.kernel import MS
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection
 
-REGISTERS: Final = 16  # many registers keep the linearizability search small
+# Operations are spread over many registers, which keeps each linearizability search small.
+REGISTERS: Final = 16
 FIELD: Final = "value"
 LOCK_HELD: Final = "lock_held"
 PATIENCE_SECONDS: Final = 8.0
@@ -101,8 +102,9 @@ class ScenarioClient:
 
 @dataclass(slots=True)
 class CallLog:
-    """Records the calls and answers of all clients. In `lines`, each call has its own process
-    number. `timed` has these lines and those of enqueues, with the time of each."""
+    """Records the calls and answers of all clients. `lines` is the history for the linearizability
+    check, in which each call counts as a separate process. `timed` has the same items and the
+    enqueue calls, each with its time."""
 
     asked: CallOutcomes = field(default_factory=CallOutcomes)
     lines: list[HistoryLine] = field(default_factory=list[HistoryLine])
@@ -137,7 +139,8 @@ class CallLog:
 
 
 class ScenarioWorkload:
-    """Performs the operations of one case. Without jobs, client 0 connects to any member."""
+    """Performs the operations of one case. If the case has no job store, the client with the number
+    0 may connect to any member."""
 
     def __init__(self, case: Case, links: Proxies, pace: TimeScale) -> None:
         self.record = CallLog()

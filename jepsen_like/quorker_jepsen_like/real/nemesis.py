@@ -1,6 +1,6 @@
 """Injects a scenario's faults into real processes and the links between them.
 
-Random choices are those of the simulator, so the same members are clogged and the same rings made.
+It makes the same random choices as the simulator, so a fault affects the same links in both.
 """
 
 from __future__ import annotations

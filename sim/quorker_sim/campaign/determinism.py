@@ -69,7 +69,7 @@ class ChildFailed(RuntimeError):
 
 
 class _Listening(Trace):
-    """Provides a trace that also keeps the events of one stretch as text."""
+    """Provides a trace that also keeps the events with numbers in `range(first, last)` as text."""
 
     def __init__(self, first: int, last: int) -> None:
         super().__init__()
@@ -123,7 +123,8 @@ def interpreters() -> list[str]:
 
 
 def everywhere() -> list[Interpreter]:
-    """Return this interpreter with each hash seed, and each other one once."""
+    """Return the current Python interpreter once for each hash seed, and every other supported
+    interpreter once."""
     mine, *others = interpreters()
     return [
         *(Interpreter(mine, seed) for seed in HASH_SEEDS),

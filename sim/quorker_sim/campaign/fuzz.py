@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 SPAWN: Final = get_context("spawn")  # unlike a fork, a new process inherits no state
 CHUNKS: Final = {"short": 50, "churn": 50, "long": 2}
 CHUNK_OF_OTHERS: Final = 10
-AHEAD: Final = 2  # chunks queued for each process
+AHEAD: Final = 2  # how many chunks of seeds are queued for each process
 STATE_VERSION: Final = 1
 
 
@@ -203,7 +203,7 @@ def chunks_of(plan: FuzzPlan, done: Iterable[Chunk]) -> Iterator[Chunk]:
 
 
 def _spans(profile: str, done: Iterable[Chunk]) -> list[range]:
-    """Return the finished seeds of a profile, in order, as few ranges as possible."""
+    """Return the finished seeds of a profile as sorted ranges, with adjacent ranges merged."""
     spans: list[range] = []
     for chunk in sorted((each for each in done if each.profile == profile), key=lambda each: each.first):
         end = chunk.first + chunk.count

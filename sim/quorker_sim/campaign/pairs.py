@@ -74,7 +74,7 @@ class Pairs:
 
 
 def _elections(cluster: JobsCluster) -> list[int]:
-    """Return the last log index of each leader that has a successor on another member."""
+    """Return the index of the last committed entry before each change of the leading member."""
     raft = cluster.world.oracles
     return [
         last.index

@@ -37,9 +37,11 @@ Candidates: TypeAlias = Iterator[tuple[T, str]]
 Run: TypeAlias = Callable[[Case], RunReport]
 
 RESEEDS: Final = 4
-FINE_RESEEDS: Final = 1  # few, because small simplifications change fewer random draws
+# A small simplification changes few random draws, so it is retried with only this many other seeds.
+FINE_RESEEDS: Final = 1
 RUNS_MAX: Final = 800
-REFINED: Final = 4  # a quarter of the runs is reserved for refining
+# One in this many runs is reserved for making the remaining faults shorter, earlier and milder.
+REFINED: Final = 4
 EVENTS_FACTOR: Final = 3  # a candidate may have this many times the events of the first run
 EVENTS_MIN: Final = 2_000
 BUDGET_ORACLE: Final = "event budget"
@@ -314,7 +316,8 @@ def _smaller_fault(fault: Fault) -> Candidates[Fault]:
 
 
 def _smaller_trap(trap: Trap) -> Candidates[Trap]:
-    """Yield variants of the trap that strike earlier or restart their member sooner."""
+    """Yield variants of the trap (a planned crash) that strike earlier or restart their member
+    sooner."""
     earlier = [1 << bits for bits in range((trap.nth - 1).bit_length())]
     for nth in (*earlier, trap.nth - 1) if trap.nth > 1 else ():
         yield replace(trap, nth=nth), f"a trap at {trap.point} number {nth}"

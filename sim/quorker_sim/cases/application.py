@@ -98,7 +98,8 @@ def _without_faults(case: Case, ops: list[Op]) -> Case:
 
 def _uses(draw: Stream, case: Case, actions: Sequence[str], count: int) -> Iterator[Op]:
     left_out = draw.sample(ACTIONS[2:], draw.below(8))
-    # After damage, the oracles accept gaps in the history. That would hide gaps that bugs cause.
+    # Half of the seeds never damage the history. After damage the oracles accept gaps in the
+    # history, so they would miss gaps that a bug causes.
     left_out += draw.below(2) * ["damage-history"]
     kinds = [action for action in actions if action not in left_out]
     for _ in range(count):

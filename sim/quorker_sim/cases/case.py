@@ -64,13 +64,13 @@ class FaultKind(StrEnum):
     ISOLATE = "isolate"  # the target neither sends nor receives
     DEAF = "deaf"  # the target sends, but receives nothing
     MUTE = "mute"  # the target receives, but nothing it sends arrives
-    SPLIT = "split"  # two groups; `amount` is one of them
-    BRIDGE = "bridge"  # two groups that both see the target; `amount` is one of them
+    SPLIT = "split"  # the network splits in two; `amount` has the nodes of one side
+    BRIDGE = "bridge"  # like split, but both sides still reach the target
     LINK = "link"  # one direction is cut, from the target to `peer`
     CLOG = "clog"  # all messages to and from the target are held until the end
     RING = "ring"  # each node reaches a different majority; `amount` seeds the order
     FLAPPING = "flapping"  # the target is isolated and reconnected every `amount`
-    SWIZZLE = "swizzle"  # half of the nodes, clogged at random moments and unclogged in another order
+    SWIZZLE = "swizzle"  # half of the nodes are clogged at random times, and unclogged in another order
     FILTER = "filter"  # one kind of message to and from the target is lost
     THROTTLE = "throttle"  # the target's links carry `amount` bytes a second
     SLOW_PAIR = "slow-pair"  # messages between the target and `peer` take `amount` longer
@@ -85,7 +85,7 @@ class FaultKind(StrEnum):
     WALL_STROBE = "wall-strobe"  # the wall clock jumps forth and back by `amount`, again and again
     WALL_SLEW = "wall-slew"  # the wall clock gains `amount`
     WALL_FREEZE = "wall-freeze"  # the wall clock stands still
-    SLOW_NODE = "slow-node"  # each event takes the process `amount`
+    SLOW_NODE = "slow-node"  # the process needs `amount` to handle each event
     SLOW_APPLIER = "slow-applier"  # each batch takes `amount` to apply
     TRANSFER = "transfer"  # node `amount` (0: the leader) is asked to transfer leadership to the target
     CAMPAIGN = "campaign"  # the target campaigns at once
@@ -99,9 +99,9 @@ class FaultKind(StrEnum):
     LOSE_SUFFIX = "lose-suffix"  # the target crashes, and its disk has lost the last `amount` entries
     SPOIL_SNAPSHOT = "spoil-snapshot"  # it crashes, and loses its snapshot and log but not its vote
     WIPE = "wipe"  # the target crashes and comes back with an empty disk
-    ROLL_BACK = "roll-back"  # it crashes at the end, with its disk as it was; `amount` 1: unnoticed
+    ROLL_BACK = "roll-back"  # a crash at the end undoes the writes made meanwhile; `amount` 1: unnoticed
     UPGRADE = "upgrade"  # stopped, and started with the next version; `amount` 1: it crashes instead
-    DOWNGRADE = "downgrade"  # the same with the version before, if its disk allows that
+    DOWNGRADE = "downgrade"  # like upgrade, but to the previous version, if the disk allows that
     FILE_ROT = "file-rot"  # one bit of durable data flips; this and the next four need disk.files = true
     FILE_STALE = "file-stale"  # a durable sector is as it was before its last write
     FILE_MISDIRECTED = "file-misdirected"  # a durable sector was written to the place of another
@@ -122,14 +122,14 @@ class Point(StrEnum):
     """Names the steps of a member's work at which the simulator can crash it."""
 
     PERSIST_ISSUED = "persist-issued"  # a write was handed to the disk and is not durable
-    DURABLE = "durable"  # it is durable, and no message that waited for it has left
-    RELEASED = "released"  # those messages have left, and the core does not know of the write
+    DURABLE = "durable"  # a write is durable, and no message that waited for it has left
+    RELEASED = "released"  # the messages that waited for a write have left; the core is not yet told
     BEFORE_SEND = "before-send"  # a message is about to leave
     AFTER_SEND = "after-send"  # a message has left
     BEFORE_APPLY = "before-apply"  # a batch is about to be applied
     AFTER_APPLY = "after-apply"  # a batch was applied, and the core does not know it
     VOTED = "voted"  # a vote for another member was sent
-    ELECTED = "elected"  # it leads, and has done nothing yet
+    ELECTED = "elected"  # the member has become the leader, and has done nothing yet
     SNAPSHOT_SAVED = "snapshot-saved"  # a snapshot is durable, and the core does not know it
     SNAPSHOT_RECEIVED = "snapshot-received"  # a leader's snapshot has arrived and is not installed
 
@@ -161,7 +161,8 @@ class Fault:
 
 @dataclass(frozen=True, slots=True)
 class Trap:
-    """Crashes the node that reaches `point` as the nth in this run, all nodes counted together."""
+    """Crashes a node when `point` is reached for the `nth` time, counted over all nodes of the
+    run."""
 
     point: Point
     nth: int
@@ -172,8 +173,8 @@ class Trap:
 
 
 class OpKind(StrEnum):
-    """An operation: `propose` and `read` on bare members, membership changes on any, all others by
-    the clients of `[jobs]`."""
+    """The kind of an operation. `propose` and `read` need members without a job store, and
+    membership changes work with any members. All other kinds need the clients of `[jobs]`."""
 
     PROPOSE = "propose"  # propose one or more entries
     READ = "read"  # a linearizable read through `node`
@@ -183,7 +184,7 @@ class OpKind(StrEnum):
     REMOVE = "remove"  # `node` leaves the membership
     SWAP = "swap"  # joint consensus: `node` takes the place of a voter
     ENQUEUE = "enqueue"  # create one job
-    SEND = "send"  # enqueue jobs that ask for nothing but a task, in commands of their own
+    SEND = "send"  # enqueue jobs without options, each in a separate command
     LOCK = "lock"  # acquire a lock and hold it for a while
     DELETE = "delete"  # delete a job that this client made
     REQUEUE = "requeue"  # requeue a job that this client made
@@ -212,7 +213,7 @@ class OpKind(StrEnum):
     DIVIDE = "divide"  # the client allocates its slots to its queues
     PAUSE_SERVER = "pause-server"  # the client, or the next one, takes no more jobs, or takes them again
     MEDLEY = "medley"  # enqueue a batch of limited jobs with all other options of a job
-    CANCEL_FETCH = "cancel-fetch"  # the client takes no jobs for a while; those on their way go back
+    CANCEL_FETCH = "cancel-fetch"  # the client takes no jobs for a while, and releases any that arrive
     CANCEL_LOCK = "cancel-lock"  # the client waits for a lock, and stops waiting
     STRANGE = "strange"  # send the next malformed or extreme command of a list, from number `draw` on
     SPREAD = "spread"  # enqueue a job in each of 300 queues that no worker serves, and pull from some
@@ -221,29 +222,29 @@ class OpKind(StrEnum):
     ORDERED = "ordered"  # as `jobs`, and all have an ordered key; needs level 5
     DEBOUNCE = "debounce"  # as `jobs`, and all are debounced; needs level 5
     SET_RULE = "set-rule"  # change the rule of a tenant or a limit; needs level 5
-    BULK = "bulk"  # enqueue jobs that ask for nothing but a task, in one command
+    BULK = "bulk"  # enqueue jobs without options, all in one command
     BLEND = "blend"  # another name of `jobs`
     AIM = "aim"  # act on a job that has just ended, is nearly due, or is named in an uncommitted entry
     SURVEY = "survey"  # ask a member all kinds of queries
     JOBS = "jobs"  # enqueue a few similar jobs, with options that are drawn from their declaration
     COMMAND = "command"  # send a few commands that are drawn from the catalogue, about one job
-    MIX_UP = "mix-up"  # report a job with the token of another kind of call than the one that gave it
+    MIX_UP = "mix-up"  # report a pushed job as if the storage API had fetched it, and the reverse
     USE = "use"  # use the App of the case, as `action` says; needs `application`
 
 
 @dataclass(frozen=True, slots=True)
 class Op:
-    """Something asked of `node` (0: the leader), or by the client of that number.
+    """A request to the member `node` (0: the leader), or a request by the client with that number.
 
-    Each kind has some of the keys below `node`. An operation without any of them is number 1 of
-    those that seeds draw. `amount = N`, the key of 0.1.0, means number N.
+    Each kind has some of the keys below `node`. `amount = N`, the key of 0.1.0, encodes all these
+    keys in one number. An operation without any of them is read as `amount = 1`.
     """
 
     at_ns: int
     kind: OpKind
     node: int
     _: KW_ONLY
-    draw: int = within(1, 0, DRAW_MAX)  # its details are drawn from this number
+    draw: int = within(1, 0, DRAW_MAX)  # seeds the random details of the operation
     count: int = within(1, 1, 1_000)  # how many entries or jobs
     replaces: int = 1  # the voter that leaves
     job: int = within(1, 0, DRAW_MAX)  # which of this client's jobs or batches; wraps around
@@ -330,7 +331,7 @@ class NetworkKnobs:
     late_max_ns: int = within(0, 0, HOUR_NS)
     in_order: bool = False  # as over one TCP connection: no message overtakes another of its link
     bytes_per_s: int = within(0, 0, 1 << 40)  # of each link; 0: unlimited
-    queue_bytes: int = within(1 << 20, 0, 1 << 40)  # what waits for a narrow link; more is dropped
+    queue_bytes: int = within(1 << 20, 0, 1 << 40)  # the send queue of a slow link; excess is dropped
     wire_bytes: bool = False  # messages pass through the codecs of the real protocol
 
 
@@ -351,10 +352,10 @@ class MachineKnobs:
     """The settings of the replicated state machine in a simulated run."""
 
     snapshot_every: int = within(0, 0, MANY)  # applied entries between two snapshots; 0: never
-    keep_entries: int = within(0, 0, MANY)  # entries that the log keeps behind a snapshot
+    keep_entries: int = within(0, 0, MANY)  # entries before a snapshot that stay in the log
     apply_ns: int = within(0, 0, SECOND)
     chunk_bytes: int = within(1 << 16, 1, MANY)  # a job store writes and reads snapshots in such chunks
-    keep_bytes: int = within(0, 0, 1 << 30)  # of the log of a job store in memory; 0: all since the snapshot
+    keep_bytes: int = within(0, 0, 1 << 30)  # a job store's log in memory; 0: all since the snapshot
     snapshot_bytes: int = within(16 << 20, 1, 1 << 30)  # a job store saves a snapshot after this much log
     spaced_snapshots: bool = False  # a job store also waits for as much log as its last snapshot had bytes
     snapshot_failure_ppm: int = chance()  # the chance that a snapshot fails during the chaos
@@ -377,8 +378,8 @@ class SizeKnobs:
     snapshot_rows: int = within(0, 0, MANY)  # snapshot rows that are encoded at once
     sync_bytes: int = within(0, 0, MANY)  # bytes of a snapshot file between two fsyncs
     session_window: int = within(0, 0, MANY)  # unanswered commands of a session
-    group_commands: int = within(0, 0, MANY)  # the most that a session sends together
-    group_bytes: int = within(0, 0, MANY)  # the most that a session sends together
+    group_commands: int = within(0, 0, MANY)  # the most commands that a session sends together
+    group_bytes: int = within(0, 0, MANY)  # the most bytes that a session sends together
     overtaking_commands: int = within(0, 0, MANY)  # urgent commands that a refused session sends together
     slots_per_step: int = within(0, 0, MANY)  # missed slots of a recurring job that fire together
     digests: int = within(0, 0, MANY)  # digests of past entries that a member keeps for comparisons
@@ -393,7 +394,7 @@ class JobsKnobs:
 
     clients: int = within(3, 1, 16)
     colocated: int = 1  # clients 1 to this number run inside the member with the same number
-    visitors: int = within(0, 0, 15)  # the last clients take no jobs, and close idle sessions
+    visitors: int = within(0, 0, 15)  # this many clients take no jobs, and close idle sessions
     ttl_ms: int = within(1_000, 1_000, HOUR_MS)  # the time to live of sessions
     retransmit_ms: int = within(150, 1, HOUR_MS)
     stuck_ms: int = within(400, 1, HOUR_MS)  # the silence after which a client tries another member
@@ -410,7 +411,7 @@ class JobsKnobs:
     upgrades_to: int = within(NEWEST, FIRST_LEVEL + 1, NEWEST)  # their highest level after an `upgrade`
     max_jobs: int = within(1_000_000, 1, 1_000_000)  # the most jobs in the store
     least_retention_ms: int = within(0, 0, HOUR_MS)  # how long a full store keeps ended jobs
-    max_locks: int = within(100_000, 1, 100_000)  # this limit and max_jobs end with the chaos
+    max_locks: int = within(100_000, 1, 100_000)  # like max_jobs, it applies only during the chaos
     durable_jobs: int = within(0, 0, 100)  # with random step records; above 0, `jobs` draws durable ones too
     max_bytes: int = within(0, 0, 1 << 30)  # of the store during the chaos, without the model; 0: as usual
     compare_entries: bool = False  # compare the touched records with the reference model after every entry
@@ -435,7 +436,7 @@ class Case:
     plan: tuple[Fault, ...] = ()
     traps: tuple[Trap, ...] = ()
     ops: tuple[Op, ...] = ()
-    dead_in_calm: int = 0  # this many members never come back
+    dead_in_calm: int = 0  # this many members stay down during the recovery
     thorough: bool = False  # check every invariant of the core after every step
     jobs: JobsKnobs | None = None
     steady: bool = False  # after the recovery, check that a leader stays while it can and goes when it must

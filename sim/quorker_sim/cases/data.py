@@ -99,7 +99,8 @@ def to_table(item: object, form: bool = READABLE) -> Table:
     slots = _slots_for(item.__class__, kind, form)
     given = [slot for slot in slots if getattr(item, slot.attribute) != slot.default]
     if isinstance(item, Op) and given[-1].default is MISSING and given[-1] is not slots[-1]:
-        # Write one option at its default, because an operation without any is read as `amount = 1`.
+        # Write one option even though it has its default value. An operation without any option
+        # would be read back as `amount = 1`, which may mean other values.
         given.append(slots[-1])
     table = {slot.key: _write(getattr(item, slot.attribute), _unit(slot, kind, form), form) for slot in given}
     if isinstance(item, JobsKnobs):

@@ -78,7 +78,7 @@ class Profile:
     tenant_ops_max: int = 0  # operations of each kind for tenants, order, debounce and rules
     aimed_ops_max: int = 0  # drawn jobs and surveys; there are twice as many aimed operations
     drawn_ops_max: int = 0  # jobs and commands that are drawn from their declarations
-    durable_ppm: int = 0  # share of the runs with those operations in which jobs may be durable
+    durable_ppm: int = 0  # Among the runs with drawn operations, this share may have durable jobs.
     real: bool = False  # the real members and clients run
     actions: tuple[str, ...] = ()  # if there are any, the clients of the real stack run an App
     # A renamed profile seeds its random draws with this former name, so that its cases stay the

@@ -21,7 +21,7 @@ from quorker_sim.world.randomness import Stream
 
 K = OpKind
 WORD: Final = 1 << 16
-WORK_MS_MAX: Final = 400  # longer jobs would mostly end after the chaos
+WORK_MS_MAX: Final = 400  # Jobs take at most this long, so that most of them end while faults still strike.
 APPENDS: Final = [*FILTERED.values()].index("AppendEntries")  # makes a filter fault drop appends
 
 

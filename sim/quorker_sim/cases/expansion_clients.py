@@ -118,7 +118,7 @@ STRIKES: Final = (
     FaultKind.LINE_RESET,
 )  # fmt: skip
 """Each of these faults occurs at least once in every run."""
-SAME_KEY: Final = 4  # pairs of jobs with one unique key
+SAME_KEY: Final = 4  # how many pairs of jobs are enqueued with the same unique key
 
 
 def with_every_operation(case: Case) -> Case:

@@ -1,5 +1,5 @@
-"""Lists the keys and words of scenario files, which `quorker sim keys` prints. They come from the
-records."""
+"""Lists the keys of scenario files and their allowed values, for `quorker sim keys`. The list is
+built from the dataclasses and enums that define a case."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Defines limits of a case that no type expresses, each with its own message.
 
-Only cases from people are checked. A test shows that seeds keep these limits, too.
+Only cases that users supply are checked. A test shows that generated cases also obey the limits.
 """
 
 from __future__ import annotations
@@ -231,8 +231,8 @@ UNNOTICED: Final = (FaultKind.FILE_ROT, FaultKind.FILE_STALE, FaultKind.FILE_MIS
 
 
 def obstacle(case: Case) -> str:
-    """Return why the case cannot have a steady phase, or "". For example, two voters need each
-    other."""
+    """Return why the case cannot have a steady phase, which checks leader stability and failover.
+    Return "" if it can."""
     if case.real:
         return "needs the simulated drivers; leave real out"
     if case.voters < VOTERS_MIN or case.spares or any(op.kind in OF_MEMBERSHIP for op in case.ops):

@@ -35,7 +35,8 @@ PARTS: Final[Mapping[OpKind, Parts]] = {
         "key": (10, range(2)),
         "jitter": (11, FLAG),
         "patience_ms": (12, (80, 400, 2_000, 10_000)),
-        "asks_existed": (0, (False,)),  # one value, so that old numbers keep their meaning
+        # This option has only one value, so that the numbers in old files decode as before.
+        "asks_existed": (0, (False,)),
         "poison": (20, FLAG),  # Seeds never draw numbers with this bit.
     },
     K.SEND: {"count": (0, range(1, 5)), "queue": (2, QUEUES)},

@@ -1,6 +1,6 @@
 """Lists the names of all oracles, with what each promises. Brackets name the guarantee.
 
-`tests/oracles.toml` names the test that shows each oracle a trace to reject.
+`tests/oracles.toml` names the test that makes each oracle report a violation.
 """
 
 from __future__ import annotations

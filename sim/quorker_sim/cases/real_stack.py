@@ -125,7 +125,8 @@ def _usable(case: Case, section: str) -> Any:
 
 def converted(case: Case) -> Case:
     """Return the case for the real stack, with all its faults and operations. Their times grow with
-    the election timeout, and `unused_settings` get their defaults. `problems` may remain."""
+    the election timeout, and `unused_settings` get their defaults. The result may still ask for
+    things that the real stack cannot do, which `problems` lists."""
     if case.real:
         return case
     factor, ops = max(1, ELECTION_MS // case.raft.election_ms), case.ops

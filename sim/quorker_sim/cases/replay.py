@@ -1,7 +1,7 @@
 """Builds commands that repeat a run on any machine: by a token with the whole case, or by seed and
 profile.
 
-A token names its sources, because other code may take another course.
+A token includes a hash of the source code, because other code may run the same case differently.
 """
 
 from __future__ import annotations

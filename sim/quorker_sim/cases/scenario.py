@@ -43,8 +43,8 @@ class ExpectedOutcome(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Expect:
-    """How each run ends. With `mutant`, runs without that planted bug end so, and at least one seed
-    shows it."""
+    """How each run must end. With `mutant`, this applies to the runs without that planted bug, and
+    at least one seed must reveal the bug once it is planted."""
 
     outcome: ExpectedOutcome = ExpectedOutcome.PASS
     oracle: str = ""  # the oracle of the violation; `quorker sim ls` lists them
@@ -61,7 +61,7 @@ class Seeds:
 
 @dataclass(frozen=True, slots=True)
 class Heading:
-    """The keys beside the case."""
+    """The keys of a scenario file that are not part of its case."""
 
     name: str = ""  # default: the name of the file
     description: str = ""  # what happens, and what it is for

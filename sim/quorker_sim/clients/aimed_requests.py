@@ -41,7 +41,8 @@ class AimedRequests(DrawnRequests):
         self.client.store_requests.query(SURVEY, str(op.draw), linearizable=bool(op.draw & 1))
 
     def aim(self, op: Op) -> None:
-        """Wait briefly for a job to be in a delicate situation, and then act on that job."""
+        """Wait briefly for a job that has just ended, is nearly due, or is named in an uncommitted
+        entry. Then act on that job."""
         draw = self.draw(op, "aim")
         self._look_for(draw.choice((JUST_ENDED, NEARLY_DUE, IN_PROPOSAL)), draw, LOOKS_MAX)
 

@@ -39,9 +39,10 @@ from quorker_sim.world.randomness import key, mix
 
 IDLE_MS: Final = 100
 SHUTDOWN_NS: Final = 500 * MS
-GRANTED: Final = -1  # replaces the ticket once the lock is granted
+# This replaces a lock's ticket (its number in the waiting list) once the lock is granted.
+GRANTED: Final = -1
 REBORN_NS: Final = 40 * MS
-FAIL, RELEASE = 8, 9  # Two of ten drawn outcomes; the other eight mean success.
+FAIL, RELEASE = 8, 9  # The outcome of a job is drawn as one of ten numbers. The other eight mean success.
 RELIABLE: Final = 256  # the drawn number for which a job takes `work_ms` and succeeds
 POSTPONE_MS: Final = (0, 0, 30)  # the delays with which jobs are released
 RETRY_MS: Final = (None, 0, 10)  # the delays that failed jobs ask for
@@ -80,7 +81,9 @@ class SimClient(SessionClient, OrderingClient):
         self._executing: dict[int, JobGrant] = {}
         self._completed: list[int] = []  # tokens that will be reported together
         self._locks: dict[str, int] = {}  # the token for each resource
-        self._wanted: dict[str, int] = {}  # the ticket for each resource, or 0 until it is known
+        # This maps each requested lock to its ticket (its number in the waiting list), or to 0
+        # until the reply arrives.
+        self._wanted: dict[str, int] = {}
         self._leaving = False  # true once the client has closed its session
         self._ends = False  # true if the process ends, and so opens no other session
 

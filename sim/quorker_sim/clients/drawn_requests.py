@@ -325,8 +325,8 @@ class DrawnRequests(Requests):
             "token": lambda: job.token if job and job.token else draw.choice([*store.leases.fetched] or [1]),
             "from_step": lambda: draw.choice([*store.steps.of(job_id).records] or [""]),
             "args": lambda: (name_in(job.spec.args) if job else b"") + EDITED + sources[bytes](),
-            # The model numbers jobs differently from the store, so runs with the model always use
-            # 0.
+            # The reference model numbers jobs differently from the store, so `after` is always 0 in
+            # runs that use the model.
             "after": lambda: 0 if oracles.model else draw.below(store.order),
             "any_job_id": any_job_id,
             "now_wt": now_wt,

@@ -73,7 +73,7 @@ class Values:
         self._sources = sources
 
     def of(self, field: Field, draw: Stream) -> object:
-        """Return a value for the field. An option does not get its default."""
+        """Return a value for the field. An optional field gets a value other than its default."""
         return self._of_type(field, draw.choice(field.types), draw)
 
     def _of_type(self, field: Field, hint: Any, draw: Stream) -> object:

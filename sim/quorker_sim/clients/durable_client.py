@@ -1,8 +1,9 @@
 """Simulates a client whose worker sends drawn step records for durable jobs.
 
-It has no bodies and replays nothing: only the real stack runs `quorker.durable`. This client lets
-durable jobs meet the other features of the store, in runs that are much cheaper. Like other drawn
-commands, its records depend on the oracles' store, and include some that the store must refuse.
+The client runs no task code and replays nothing: only the real stack runs `quorker.durable`. This
+client lets durable jobs meet the other features of the store, in runs that are much cheaper. Like
+other drawn commands, its records depend on the oracles' store, and include some that the store must
+refuse.
 """
 
 from __future__ import annotations
@@ -144,8 +145,8 @@ class DurableClient(SimClient):
                 new("job", jobs=children[-1:]),
                 new(draw.choice(("all", "cancel")), jobs=children),
             ] * 2
-        # This stream always makes the same choice for a job, like a body that repeats a step in a
-        # loop.
+        # This random stream always makes the same choice for a job, like a task that repeats a step
+        # in a loop.
         repeats = Stream(self._world.case.seed, "loop", grant.job_id)
         return write(draw.choice((draw, repeats)).choice(choices))
 

@@ -23,7 +23,8 @@ OF_BATCHES: Final[tuple[ON, ...]] = ("success", "success", "any", "failure")
 BRIEF_MS: Final = 150
 KEPT: Final = 4  # how many recent batches a client remembers
 MANY_QUEUES: Final = 300
-SMALL: Final = 1 << 12  # Jobs with drawn numbers below this have short request timeouts.
+# A job whose options are decoded from a number below this gets a short request timeout.
+SMALL: Final = 1 << 12
 ONCE: Final = c.RetryPolicy(attempts=0)
 LIMITS: Final = ("mutex", "pool", "rate", "both", "mixed", "")
 """All clients share these limit keys."""
@@ -139,7 +140,8 @@ class JobRequests(Requests):
         self._enqueue_batch(draw, members, callbacks)
 
     def medley(self, op: Op) -> None:
-        """Enqueue a batch whose members share a limit key, and whose callbacks have their own."""
+        """Enqueue a batch whose jobs share a limit key. Each callback draws a limit key
+        separately."""
         draw = self.draw(op, "asks in batches", "medley")
 
         def limited(made: Made, among: Sequence[str]) -> Made:

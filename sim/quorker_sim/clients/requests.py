@@ -104,8 +104,9 @@ class PendingLock:
 
 
 class StoreRequests(Requests):
-    """Performs the operations that create no jobs. `_reported` is the last job that wrote to its
-    log, and may write again after another worker got it."""
+    """Performs the operations that create no jobs. `_reported` is the last job for which this
+    client wrote log lines. The client may write more of them after another worker has taken the job
+    over."""
 
     def __init__(self, client: Requester, case: Case) -> None:
         super().__init__(client, case)

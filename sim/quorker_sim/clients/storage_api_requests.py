@@ -102,7 +102,8 @@ class StorageApiRequests(Requests):
             self.submit(c.RequeueFetched(token))
 
     def mix_up(self, op: Op) -> None:
-        """Report a granted job as a fetched one, and a fetched job as a granted one."""
+        """Report jobs with the wrong kind of command: a job that was granted to a worker as if the
+        storage API had fetched it, and the reverse."""
         draw = self.draw(op, "asks by contract", "mix up")
 
         def report(fetched: tuple[str, str, int] | None) -> None:

@@ -1,6 +1,7 @@
 """Performs operations on bare Raft members: proposals, reads and membership changes.
 
-Each payload starts with its own number, so that oracles know what was promised about it.
+Each payload starts with its own number, so that oracles can tell which proposal a log entry came
+from.
 """
 
 from __future__ import annotations

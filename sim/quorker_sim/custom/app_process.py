@@ -48,7 +48,7 @@ _REAL: Final = SimpleNamespace(
 
 
 class AppProcess:
-    """Performs the calls of a workload in one life of a client process."""
+    """Performs the calls of a workload in a client process, from its start to its end."""
 
     def __init__(self, process: Process, nursery: trio.Nursery, asyncio_loop: SteppedAsyncioLoop) -> None:
         self._process, self._nursery, self._asyncio_loop = process, nursery, asyncio_loop
@@ -103,7 +103,7 @@ async def open_app_process(
 
 
 class _Narrator:
-    """Adds the start and the end of each attempt to the story."""
+    """Adds the start and the end of each attempt to the story (the run's list of events)."""
 
     def __init__(self, executor: Executor, process: Process) -> None:
         self._executor, self._process = executor, process

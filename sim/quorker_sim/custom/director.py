@@ -29,7 +29,8 @@ HOOKS: Final = ("setup", *WATCHING, "check")
 
 
 def named(parts: Iterable[Part]) -> dict[str, Part]:
-    """Return the parts by the names that cases and violations use. Raises `InvalidInput`."""
+    """Return the workloads, oracles and faults by the names that cases and violations use. Raises
+    `InvalidInput`."""
     found: dict[str, Part] = {}
     for part in parts:
         _refuse_unusable(part)
@@ -73,8 +74,8 @@ def _overrides(kind: type[Oracle], hook: str) -> bool:
 
 
 class Director:
-    """Leads the parts of a simulation through one run: `setup`, `start`, and `check` once no
-    request is open."""
+    """Leads a user's workloads, oracles and faults through one run: `setup`, `start`, and `check`
+    once no request is open."""
 
     def __init__(self, parts: Mapping[str, Part], cluster: SimulatedCluster, story: Story | None) -> None:
         self.cluster = cluster
@@ -159,9 +160,9 @@ def _as_process(name: str, hook: Callable[..., object], *arguments: object) -> P
 
 @contextmanager
 def _blaming(name: str) -> Generator[None]:
-    """Turn an error of the part `name` into a violation. A failed `assert` gets the part's name as
-    its oracle, and any other error gets "exception", so that shrinking cannot swap one for the
-    other."""
+    """Turn an error of the workload, oracle or fault `name` into a violation. A failed `assert`
+    gets `name` as its oracle, and any other error gets "exception", so that shrinking cannot swap
+    one for the other."""
     try:
         yield
     except Violation:

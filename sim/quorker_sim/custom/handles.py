@@ -21,7 +21,8 @@ from quorker_sim.world.kernel import MS, SimKernel
 
 TIMEOUT_MS: Final = 1_000
 PATIENT_MS: Final = 20_000  # the timeout in `setup` and `check`, when no fault strikes
-REFUSAL_MS: Final = 20  # a refusal takes this long, so that time passes in a retry loop
+# A call that would return at once takes this long, so that time passes in a retry loop.
+REFUSAL_MS: Final = 20
 VERBS: Final = {"submit": "submits", "read": "reads", "read locally": "reads locally", "call": "calls"}
 Verb: TypeAlias = Literal["submit", "read", "read locally", "call"]
 Done: TypeAlias = Callable[[UserValue, Exception | None], None]
@@ -147,7 +148,7 @@ class SimulatedCluster(ABC):
         return self.sleep(ms)
 
     def log(self, text: str) -> None:
-        """Add a line to the story of the run."""
+        """Add a line to the run's story, which is the list of its events."""
         if self._story is not None:
             self._story.begin(RUN, EventKind.OPERATION, text)
 
@@ -182,7 +183,8 @@ class SimulatedCluster(ABC):
         self.env.after(REFUSAL_MS * MS if self.env.now == call.called_ns else 0, finish)
 
     def _tell(self, call: ClientCall, began: int) -> int:
-        """Add the start or the return of a call to the story, and return the event's number."""
+        """Add the start or the return of a call to the story (the run's list of events), and return
+        the event's number."""
         if self._story is None:
             return NOTHING
         request = _request_words(call)

@@ -1,4 +1,5 @@
-"""Runs a user's parts against their App, on real members, clients and workers in virtual time.
+"""Runs a user's workloads, oracles and faults (the *parts*) against their App, on real members,
+clients and workers in virtual time.
 
 The real stack runs on trio, and the parts are simpy processes. So one trio task processes the
 events of a simpy environment when their time comes on trio's clock. `app_process` connects the App
@@ -54,8 +55,8 @@ def app_case(seed: int, members: int) -> Case:
 
 
 class AppRun(RealCluster):
-    """Adds two phases to a run of the real stack: the parts' `setup` before the faults, and their
-    `check` after the recovery."""
+    """Adds two phases to a run of the real stack: the user's `setup` methods run before the faults,
+    and the `check` methods after the recovery."""
 
     def __init__(self, case: Case, trace: Trace, app: App, parts: Mapping[str, Part]) -> None:
         if not case.real:
@@ -88,7 +89,7 @@ class AppRun(RealCluster):
         await self.finish("setup", self.director.setup)
 
     async def finish(self, name: str, hooks: Callable[[], ProcessGenerator]) -> None:
-        """Run one hook of all parts, and wait for its end."""
+        """Call the method `name` of every workload, oracle and fault, and wait until all finish."""
         ended = trio.Event()
         self.post(lambda: when_processed(self.kernel.process(hooks()), ended.set))
         with trio.move_on_after(self.site.case.calm_ns / SECOND):

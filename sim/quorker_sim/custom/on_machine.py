@@ -1,4 +1,4 @@
-"""Runs a user's parts against a state machine on the fast simulator."""
+"""Runs a user's workloads, oracles and faults against a state machine on the fast simulator."""
 
 from __future__ import annotations
 
@@ -48,8 +48,8 @@ def machine_case(seed: int, members: int) -> Case:
 
 
 class MachineRun(MachineCluster):
-    """Adds two phases to a run: the parts' `setup` before the faults, and their `check` after the
-    recovery."""
+    """Adds two phases to a run: the user's `setup` methods run before the faults, and the `check`
+    methods after the recovery."""
 
     def __init__(
         self, case: Case, trace: Trace, machine: type[StateMachine], parts: Mapping[str, Part]
@@ -79,7 +79,8 @@ class MachineRun(MachineCluster):
         self.director.on_applied(machine)
 
     def settle_members(self, leader: MachineNode, core: Collection[MachineNode]) -> list[MachineNode]:
-        """Also turn off the nodes that are no members, because their clients would wait forever."""
+        """Return the running members. Nodes outside the membership are turned off, because their
+        clients would wait forever."""
         members = super().settle_members(leader, core)
         if not leader.replica.is_changing_members:
             for node in core:
@@ -93,7 +94,8 @@ class MachineRun(MachineCluster):
 
 @dataclass(frozen=True, slots=True)
 class _Hooks:
-    """Makes a phase wait until one hook of all parts has finished."""
+    """Makes a phase wait until the method `name` of every workload, oracle and fault has
+    finished."""
 
     name: str
     watch: Callable[[], ProcessGenerator]

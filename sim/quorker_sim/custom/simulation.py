@@ -1,4 +1,5 @@
-"""Defines `Simulation`, which draws cases for a user's parts, runs them, and shrinks a failure."""
+"""Defines `Simulation`, which draws cases for a user's workloads, oracles and faults, runs them,
+and shrinks a failure."""
 
 from __future__ import annotations
 
@@ -288,8 +289,8 @@ class SimulationRun:
         case = self.case
 
         def run_alike(candidate: Case) -> RunReport:
-            """Run a smaller case with the same number of members and the same heartbeats, because
-            faster heartbeats add noise."""
+            """Run a smaller case, but skip it if it changes the number of voters or the heartbeat
+            interval. Faster heartbeats would clutter the report."""
             if (candidate.voters, candidate.raft.heartbeat_ms) != (case.voters, case.raft.heartbeat_ms):
                 return RunReport(candidate, "", None, 0, 0, 0)
             return self._simulation.report(candidate, Trace())

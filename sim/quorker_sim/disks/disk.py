@@ -161,7 +161,8 @@ class SimDisk:
         self.stalled = self.failing = False
         self._lane: deque[tuple[Persist, SnapshotState, int]] = deque()
         self._flushing = 0
-        self._flush_id: int = 0  # the current fsync; completions of others are ignored
+        # This identifies the current fsync. The completion of an earlier one is ignored.
+        self._flush_id: int = 0
         self.on_durable: Callable[[Persist, str], None] = _unowned
         self.flush_began_ns = 0
         self.on_flushed: Callable[[int], None] = _unowned

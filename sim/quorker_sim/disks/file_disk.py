@@ -1,9 +1,10 @@
 """Implements a simulated disk of files: the real storage code on a file system with faults.
 
-To its host it is a `quorker_sim.disks.disk`; to the storage, `quorker_transport.directory.disk`. A
-write takes effect when its fsync would return, and a crash interrupts it. After every crash the
-real recovery reads what is left, and a ledger of acknowledged writes judges the result.
-`quorker_sim.faults.damage` chooses damage at rest.
+It has the interface of `quorker_sim.disks.disk`, and calls the storage code as
+`quorker_transport.directory.disk` does. A write takes effect when its fsync would return, and a
+crash interrupts it. After every crash the real recovery reads what is left, and a ledger of
+acknowledged writes judges the result. `quorker_sim.faults.damage` chooses how files that are
+already durable get damaged.
 """
 
 from __future__ import annotations
@@ -110,7 +111,8 @@ class FileDisk(SimDisk):
         self.damaged = ""
         self.damaged_files: set[str] = set()  # empty if the whole directory was replaced
         self.storage: LogStorage | None = None
-        self._found_damaged: Mapping[str, bytes] | None = None  # the files before the first recovery
+        # These are the damaged files as they were before the first recovery read them.
+        self._found_damaged: Mapping[str, bytes] | None = None
         self.happened: list[str] = []  # the rare situations that this disk has reached
         self.fs.before = self.trouble = Trouble(self.fs, self.happened)
         self._name = f"n{node_id}"
@@ -337,8 +339,8 @@ class FileDisk(SimDisk):
                 yield ledger
 
     def _explains(self, ledger: StorageLedger, found: StoredData) -> bool:
-        """Return whether the ledger matches what recovery found. A damaged disk may lose its newest
-        snapshot and use the one before, with its log."""
+        """Return whether the acknowledged writes in `ledger` match what the recovery found. A
+        damaged disk may lose its newest snapshot and use the one before, with its log."""
         if found.snapshot != ledger.newest:
             if not self.damaged or found != ledger.held(found.snapshot):
                 return False

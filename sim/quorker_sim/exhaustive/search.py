@@ -41,7 +41,8 @@ class SearchResult:
 
 
 class ClusterState(NamedTuple):
-    """Holds the state of each member, what is left of the scope, and what the checks must remember.
+    """Holds the state of each member, how many elections, proposals and crashes may still happen,
+    and what the checks must remember.
 
     `leaders` has each term's leader. `committed` has every entry that any member has committed,
     with the term in which that first happened.

@@ -116,8 +116,8 @@ def _purpose(sent: StoryEvent) -> str:
 
 
 def overlaps(rows: Iterable[Overlap]) -> Drawing:
-    """Plot the measured overlaps of two holders against wall clock skew, with the theoretical
-    maximum as lines."""
+    """Plot how long two processes both believed that they held a job, against wall clock skew.
+    Lines show the theoretical maximum."""
     found = list(rows)
     _, axes = _plot.subplots(figsize=(8, 4.2))
     skews = sorted({row.skew_ms for row in found})

@@ -68,10 +68,12 @@ class Overlap:
 
 
 def bound_ms(lease_time: LeaseTime, skew_ms: int, lease_ms: int = LEASE_MS) -> float:
-    """Return the longest possible overlap if the holder's wall clock is `skew_ms` behind.
+    """Return the longest time for which two processes can believe that they hold the same job, if
+    the holder's wall clock is `skew_ms` behind.
 
-    With submitter time the lease ends `lease - skew` after its renewal, but the holder believes in
-    it for its share. With log time the lease outlasts the belief.
+    With submitter time the lease ends `lease - skew` after its renewal, but the holder keeps
+    working for `LEASE_SHARE` of the lease. With log time the holder always stops before the lease
+    ends.
     """
     if lease_time is LeaseTime.LOG:
         return 0.0

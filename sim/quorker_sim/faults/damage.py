@@ -1,9 +1,9 @@
-"""Damages disks within a budget: never as many as could lose committed data for good.
+"""Damages disks, but never so many of them that committed data could be lost for good.
 
-A disk of records loses the end of its log, its snapshot, everything, or the time since a backup,
+A disk of records loses the end of its log, its snapshot, everything, or all writes since a backup,
 and its member knows that it may have forgotten something. On a disk of files the real recovery must
-notice the damage. It hits only bytes that a state slot proves durable: damage to later ones may
-look like a torn write (docs/decisions/0004).
+notice the damage. The damage hits only bytes that the member's state file records as durable,
+because damage to later bytes may look like a torn write (docs/decisions/0004).
 """
 
 from __future__ import annotations
@@ -100,8 +100,8 @@ def _may_have_forgotten(node: MemberHost) -> bool:
 
 
 class FileFaults(Faults):
-    """Damages disks of files. Each member is damaged at most once, to keep the evidence, and is
-    then listed in `damaged`."""
+    """Damages disks of files. Each member is damaged at most once, so that later damage cannot hide
+    the first, and is then listed in `damaged`."""
 
     def __init__(self, world: SimWorld, nodes: Mapping[NodeId, MemberHost]) -> None:
         super().__init__(world, nodes)
@@ -161,8 +161,8 @@ class FileFaults(Faults):
             raise Violation("durability", f"index {last.index} is on none of the undamaged disks {whole}")
 
     def _can_afford(self, node: MemberHost) -> bool:
-        """Return whether the budget allows damaging this member, and count the member if it
-        does."""
+        """Return whether this member can be damaged without risking committed data. If so, count it
+        as damaged."""
         if node.id in self.damaged or len(self.damaged) >= self._budget:
             return False
         self.damaged.append(node.id)
@@ -256,7 +256,7 @@ def misdirect(fs: ForgetfulFileSystem, word: int) -> str:
 
 def proven(fs: ForgetfulFileSystem, folder: str = "") -> dict[str, int]:
     """Return, by path, how many leading bytes of each file are known to be durable. For log
-    segments, the newest state slot proves this."""
+    segments, the newer of the member's two state files records this."""
     files = fs.at_rest()
     slots = [decode_slot(files.get(name, b""), None) for name in SLOT_NAMES]
     if slots == [None, None]:

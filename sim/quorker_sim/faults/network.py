@@ -218,7 +218,8 @@ def draws_of(fault: Fault, seed: int) -> Stream:
 
 
 def swizzled(fault: Fault, nodes: Sequence[NodeId], seed: int) -> Iterator[tuple[NodeId, int, int]]:
-    """Yield each member that a swizzle clogs, with the nanoseconds until that begins and ends."""
+    """Yield each member whose messages a `swizzle` fault holds back, with the nanoseconds until the
+    hold begins and until it ends."""
     draw, half = draws_of(fault, seed), max(1, fault.for_ns // 2)
     for node in draws_of(fault, seed).sample(nodes, (len(nodes) + 1) // 2):
         yield node, draw.below(min(half, 1 << 32)), half + draw.below(min(half, 1 << 32))

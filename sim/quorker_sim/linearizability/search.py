@@ -1,10 +1,11 @@
 """Checks whether a history is linearizable: whether one object alone could have given these answers
 in some order.
 
-The search follows Wing and Gong, with Lowe's memory: place any operation that no other has to
-precede, continue, and backtrack when none fits; a set of placed operations with a known state leads
-nowhere new. Independent keys are judged separately (Horn and Kroening). `state_uses` says which
-orders need no try. Sets of operations are bits of an integer.
+The search follows Wing and Gong, with Lowe's memoization. It builds an order by appending
+(*placing*) any operation that no other has to precede, and backtracks when none fits. It skips a
+set of placed operations that it has already seen with the same state. Independent keys are judged
+separately (Horn and Kroening). `state_uses` says which orders need not be tried. Sets of operations
+are bits of an integer.
 """
 
 from __future__ import annotations
@@ -80,8 +81,8 @@ def _parts(history: Sequence[Operation], model: Model) -> dict[Hashable, list[Op
 
 
 class _Order(NamedTuple):
-    """Holds the beginning of an order of operations, in which `last` follows the order `before`.
-    Sorted by return time, the first `returns` operations are all placed."""
+    """Holds an unfinished order: the shorter order `before`, followed by the operation `last`. It
+    includes the `returns` operations that returned first, and perhaps others."""
 
     placed: int
     state: Hashable

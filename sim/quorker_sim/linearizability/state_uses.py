@@ -73,8 +73,8 @@ class StateUses:
         }
 
     def _starts_of_texts(self) -> list[tuple[int, str, int]]:
-        """Return each read with its text and the operations that may have started that text, in the
-        order of their returns."""
+        """Return each read with the text that it got, and the operations that may have written the
+        beginning of that text. The reads are sorted by the time of their return."""
         operations, found = self._operations, list[tuple[int, str, int]]()
         givers = [(number, use.gives) for number, use in enumerate(self._uses) if isinstance(use.gives, str)]
         for number in sorted(chain(*self._needing.values()), key=lambda each: _return_of(operations[each])):

@@ -68,7 +68,9 @@ class MemberHost(ABC):
         self._timers = 0  # counts the timers that were set; only the last one fires
         self._armed = world.traps.armed
         self._is_lazy = world.case.raft.lazy_commit
-        self._announced_index = 0  # `ANNOUNCING` while an announcement is scheduled
+        # This is the last commit index sent to the followers, or `ANNOUNCING` while sending is
+        # scheduled.
+        self._announced_index = 0
         self._perform: Performers = {
             e.Send: self._send,
             e.Persist: self._persist,
@@ -282,7 +284,8 @@ class MemberHost(ABC):
         self.after(delay_ns, partial(self.ask, question))
 
     def observe(self) -> None:
-        """Tells the core the time. Timers wait for `_timer`, so that arrivals come first."""
+        """Tell the core the time, without firing its timers. `_timer` fires them later, so that
+        messages which have already arrived are handled first."""
         now_ms = self.clock.monotonic_ms(self._kernel.now)
         if now_ms != self.now_ms:
             self.now_ms = now_ms
@@ -472,8 +475,8 @@ class MemberHost(ABC):
 
 def _leader_must_apply(raft: Raft) -> bool:
     """Return whether this member is the leader and has committed entries that it has not begun to
-    apply. As in the real driver, a leader then drains again at once, while a follower may wait for
-    its next input."""
+    apply. As in the real driver, a leader then collects the core's effects again at once, while a
+    follower may wait for its next input."""
     return raft.commit_index > raft.applying_index and raft.leader == raft.node_id
 
 

@@ -264,7 +264,8 @@ class MemberNode(MemberHost):
         return max(deadline, self.now_ms + 1)  # at least 1 ms ahead, as on a real member
 
     def observe_core(self, now_ms: int) -> None:
-        """Pass both clocks to the core, as a real member does before it makes an entry."""
+        """Pass the monotonic time and the wall time to the core, as a real member does before it
+        makes an entry."""
         self.replica.observe_time(now_ms)
         self.replica.wall_ms = self.clock.wall_ms(self.world.kernel.now)
 

@@ -1,5 +1,6 @@
-"""Reports what a simulated member does to the oracles, the digest, the story and the coverage
-counts. It never influences the member, so `host` can be read without it."""
+"""Tells the oracles, the digest, the story (the run's list of events) and the coverage counts about
+each step of a simulated member. It never influences the member, so `host` can be read without
+it."""
 
 from __future__ import annotations
 
@@ -41,7 +42,7 @@ class Observer:
         self.on_send: Callable[[Message], None] = partial(world.oracles.on_send, node_id)
 
     def tell(self, kind: EventKind, text: str) -> None:
-        """Add a rare event to the story."""
+        """Add a rare event to the story, which is the run's list of events."""
         if self._story is not None:
             self._story.begin(self._lane, kind, text)
 

@@ -18,7 +18,8 @@ from quorker_sim.world.naming import kind_of
 
 
 class Traps:
-    """Holds the planned crashes that have not happened yet in `armed`. Each trap fires once."""
+    """Tracks the traps, which are crashes planned for particular steps. Each fires once, and
+    `armed` has those that have not fired yet."""
 
     def __init__(self, planned: Iterable[Trap], story: Story | None) -> None:
         self.armed: dict[Point, list[Trap]] = {}

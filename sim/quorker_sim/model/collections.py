@@ -178,8 +178,8 @@ class ModelCollections:
     # ------------------------------------------------------------------ time
 
     def count_ended(self, state: str, jobs: int, wt: int) -> None:
-        """Count ended jobs by day for a month, and by hour for a day. The counters expire at a full
-        hour of log time."""
+        """Add ended jobs to a daily counter, which is kept for a month, and to an hourly counter,
+        which is kept for a day. The counters expire at a full hour of log time."""
         now = datetime.fromtimestamp(wt // 1000, UTC)
         for period, ttl_ms in ((f"{now:%Y-%m-%d}", 31 * DAY_MS), (f"{now:%Y-%m-%d-%H}", DAY_MS)):
             self._increment(c.IncrementCounter(f"stats:{state}:{period}", jobs, ttl_ms + -self.lt % HOUR_MS))

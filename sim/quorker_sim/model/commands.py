@@ -79,7 +79,8 @@ class ModelCommands:
         self.nonces: dict[int, int] = {}
         self.promise = ANY_ANSWER
         self.actual: Reply = (0, None)
-        self.grants: list[tuple[int, c.JobGrant]] = []  # the store's unchecked grants of this entry
+        # These are the grants that the store made in this entry, and that are not checked yet.
+        self.grants: list[tuple[int, c.JobGrant]] = []
         self.limits = DEFAULT_LIMITS
         self._newest_tokens: dict[str, int] = {}
         self._session = 0
@@ -329,8 +330,9 @@ class ModelCommands:
         return self._report(command, lambda job: self._start_borrower(job, command.borrower_id))
 
     def _start_borrower(self, lender: ModelJob, borrower_id: str) -> int | None:
-        """Start the job `borrower_id` in the place of `lender`, check the store's grant, and return
-        its token. Return None if the job may not start."""
+        """Start the job `borrower_id` on the share of a concurrency limit that the running job
+        `lender` holds, check the store's grant, and return its token. Return None if the job may
+        not start."""
         self.promise = "within its limit [J21]"
         session = lend(self.state, lender, borrower_id)
         if session is None:

@@ -71,7 +71,8 @@ def prefetch(
 
 
 def can_prefetch_from(state: ModelState, queue: str, tasks: tuple[str, ...]) -> bool:
-    """Return whether the next job of the queue may be granted before it has a slot."""
+    """Return whether the next job of the queue may be granted to a worker that has no free slot
+    yet."""
     entry = None if are_turns_taken(state, queue) else first_startable(state, queue)
     job = state.jobs.get(entry[2]) if entry else None
     if job is None or job.state not in RUNNABLE or state.holder(job.id) is not None:
@@ -265,7 +266,8 @@ def _what_limits(state: ModelState, job: ModelJob) -> str:
 
 
 def lend(state: ModelState, lender: ModelJob, borrower_id: str) -> ModelSession | None:
-    """Start a job in the place of `lender` if it may, and return the session that gets it."""
+    """Start a job on the share of a concurrency limit that the running job `lender` holds. Return
+    the session that gets the job, or None if the job may not start."""
     job = state.jobs.get(borrower_id)
     if job is None or not _may_borrow(state, lender, job):
         return None

@@ -112,8 +112,8 @@ def evict_for(state: ModelState, jobs: int, needed: Collection[str] = ()) -> Non
 
 def evict_surplus(state: ModelState, needed: Collection[str] = ()) -> bool:
     """Evict jobs until the store is within its job limit, and return whether that was possible. A
-    store that has used its reserve can be above the limit, and no record may grow until it is back
-    within it."""
+    store can be above the limit after it has used its reserve. Until it is within the limit again,
+    no record may grow."""
     may_grow = fits(state, 0, needed, actual=length_hint(state.evicted) > 0)
     if may_grow:
         evict_for(state, 0, needed)

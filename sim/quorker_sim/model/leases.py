@@ -1,5 +1,5 @@
-"""Models how a lease ends: it is reported, released, revoked, or lost with its session. A lock
-passes to its next waiter then."""
+"""Models how a lease ends: it is reported, released, revoked, or lost with its session. When the
+lease of a lock ends, the lock passes to its next waiter."""
 
 from __future__ import annotations
 
@@ -74,7 +74,8 @@ def end_session(state: ModelState, session: ModelSession, *, lost: bool) -> None
     if session.id in state.turns:
         state.turns.remove(session.id)
     for held in reversed(list(session.held)):
-        if held in session.held:  # A quarantine may already have revoked it.
+        # Quarantining an earlier job in this loop may already have revoked this lease.
+        if held in session.held:
             _end_held(state, held, lost=lost)
     for lock in state.locks.values():
         lock.waiters = [waiter for waiter in lock.waiters if waiter[1] != session.id]

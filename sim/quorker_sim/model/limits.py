@@ -128,8 +128,8 @@ def are_turns_taken(state: ModelState, queue: str) -> bool:
 
 
 def next_in_turn(state: ModelState, queue: str) -> QueueEntry | None:
-    """Return the entry that leaves the queue now. If the store chose one that is not allowed, this
-    is another entry, so that the comparison of the grants fails."""
+    """Return the entry that leaves the queue now. That is the store's choice if the rules allow it.
+    Otherwise it is a different entry, so that the comparison with the store fails."""
     if not are_turns_taken(state, queue):
         return next(startable(state, queue), None)
     entries = list(startable(state, queue))
@@ -154,7 +154,8 @@ def _check_shares(
     state: ModelState, queue: str, oldest: dict[tuple[str, str], QueueEntry], chosen: QueueEntry
 ) -> None:
     """Check that the turn goes to a tenant that runs the fewest jobs of the queue for its weight.
-    Shared keys take turns of their own, and the storage API can fetch a job from any queue."""
+    The check is skipped for a limit key that several tenants share, which takes its own turns, and
+    while the storage API holds fetched jobs, which may come from any queue."""
     winner, shared_key = _party(state, chosen)
     if shared_key or state.fetched:
         return

@@ -124,8 +124,8 @@ class ModelRecurring:
         return ascends and is_late_enough and all(slot <= wt for slot in step.slots)
 
     def carry_over(self, jobs: Container[str], wt: int) -> None:
-        """Convert the plans of level 3 to level 4. The slots known to have fired are the last one
-        and those whose jobs still exist."""
+        """Convert the recurring jobs from level 3 to level 4. The slots known to have fired are the
+        last one and those whose jobs still exist."""
         for entry in self.entries.values():
             entry.since = max(entry.since, entry.last_slot_wt or 0, min(wt, (entry.next_wt or 0) - 1))
             known = [slot for slot, job_id in entry.slots.items() if job_id in jobs]

@@ -46,7 +46,7 @@ class ModelJob:
     due_lt: int = 0  # the end of its delay, from level 4 on
     expires: int = 0
     token: int = 0  # the token of its lease, while the job is Processing
-    reported: int = 0  # the token that reported the current state
+    reported: int = 0  # This is the lease token of the worker's report that led to the current state, or 0.
     start_by: int = 0  # latest wall time of its first start
     waited: bool = False  # true if its limit was reached when the job was created
     # The job's `start_by` before its last start, and whether it then held its unique key.
@@ -56,13 +56,16 @@ class ModelJob:
     # its first.
     deferred: tuple[int, int] = (0, 0)
     isolated_at: int = 0  # the log index at which it last had to wait because it often lost its worker
-    has_extra_transition: bool = False  # true if its last transition is not its current state
+    # This is true if the storage API has added a transition without changing the job's state.
+    has_extra_transition: bool = False
     former_due: tuple[int, int] = (0, 0)  # `due_wt` and `due_lt` of its previous state
     former_start_by: int = 0  # `start_by` when it was deleted
     deleted_with_parent: bool = False
     created_wt: int = 0
-    in_line_since: int = 0  # when the job joined the line of its ordered key, or 0
-    debounce_record: tuple[str, int] | None = None  # the transition of its last debounce
+    # This gives the job's position among the jobs of its ordered key. It is 0 if the job has none.
+    in_line_since: int = 0
+    # This is the item of `transitions` that the job's last debounced call added.
+    debounce_record: tuple[str, int] | None = None
     transitions: list[tuple[str, int]] = field(default_factory=list[tuple[str, int]])  # (state, log index)
     parameters: dict[str, str | None] = field(default_factory=dict[str, str | None])
     progress: tuple[int | float | str | None, ...] | None = None
@@ -170,7 +173,8 @@ class ModelState:
         self.paused: set[str] = set()
         self.paused_workers: set[str] = set()
         self.sessions: dict[int, ModelSession] = {}
-        self.turns: list[int] = []  # sessions with a free slot, the next first
+        # These are the sessions with a free slot, in the order in which they get jobs.
+        self.turns: list[int] = []
         self.unique: dict[str, tuple[str, int]] = {}
         self.locks: dict[str, ModelLock] = {}
         self.deadlines: dict[str, int] = {}
@@ -180,13 +184,15 @@ class ModelState:
         # the default retention of each final state
         self.kept = {"Succeeded": DAY_MS, "Deleted": DAY_MS, "Failed": 7 * DAY_MS}
         self.batches: dict[str, ModelBatch] = {}
-        # By limit key: the time in µs at which its rate allows all starts so far.
+        # This maps each limit key to the time in µs until which past starts use up its rate.
         self.used_until: dict[str, int] = {}
         self.shut: set[str] = set()  # keys whose rate blocks starts
         self.wakes: dict[str, int] = {}  # by key: when its rate is checked again
         self.too_late: set[str] = set()  # jobs that expired before they started
         self.rules: dict[tuple[str, str], dict[str, Any]] = {}  # settings by kind and name
-        self.lent: dict[int, int] = {}  # maps a lender's token to that of its last borrower
+        # A running job can lend its share of a concurrency limit to another job. This maps the
+        # lender's token to the token of its last borrower.
+        self.lent: dict[int, int] = {}
         self.has_tenants = False
         self.tenants_by_key: dict[str, set[str]] = defaultdict(set)  # the tenants that have used each key
         self.taken_in_turn: list[str] = []  # the jobs that the store chose when tenants took turns

@@ -22,7 +22,9 @@ def set_rule(state: ModelState, command: c.SetRule) -> Reply:
         del state.used_until[key]
         state.wakes.pop(key, None)
         state.shut.discard(key)
-    state.passed.clear()  # The bound on turns assumes constant weights and limits.
+    # Restart the count of passed-over tenants, because the fairness check assumes constant weights
+    # and limits.
+    state.passed.clear()
     return (0, new != old)
 
 

@@ -71,7 +71,8 @@ def _times(case: Case, from_ms: int, every_ms: int) -> range:
 
 
 def _healthy(case: Case, **changes: object) -> Case:
-    """Return a staged case with right clocks, and with the usual network and disks."""
+    """Return the case without random faults, with correct clocks, and with the usual network and
+    disks."""
     usual = {"clocks": (), "network": NetworkKnobs(), "disk": DiskKnobs()}
     return _staged(case, **usual | {"raft": RaftKnobs(election_ms=150, heartbeat_ms=30)} | changes)
 
@@ -149,7 +150,8 @@ def colliding_politely(seed: int) -> Case:
 
 
 def steady(seed: int) -> Case:
-    """Return a case of three healthy members, then the steady phase."""
+    """Return a case of three healthy members, with the steady phase that checks leader stability
+    and failover."""
     return _staged(
         expand_plain(seed, TRIO),
         steady=True,
@@ -403,8 +405,8 @@ def cut_off(seed: int) -> Case:
 
 
 def overloaded(seed: int) -> Case:
-    """Return a case like `cut_off`, with a slow disk, one round at a time, small queues and too
-    many requests."""
+    """Return a case like `cut_off`, with a slow disk, only one batch of commands in flight, small
+    queues and too many requests."""
     case = cut_off(seed)
     return _changed(
         case,

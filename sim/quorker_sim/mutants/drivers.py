@@ -154,7 +154,7 @@ REPLICA: Final = (
         oracles=("liveness",), case=cases.joining),
     bug("leaders-wake-themselves", "A leader without room for due maintenance wakes itself without end.",
         around(Replica, "next_deadline", _wake_at_once),
-        # Removes the driver's minimum wait.
+        # The driver's minimum wait would hide this bug, so the next change removes that wait.
         instead(MemberNode, "deadline", lambda node: node.replica.next_deadline()),
         oracles=("event budget",), case=cases.busy, known="this replica, jobs profile, seed 1"),
     bug("maintenance-of-the-past", "A leader plans maintenance before it has applied what it took over.",

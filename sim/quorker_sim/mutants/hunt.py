@@ -1,4 +1,4 @@
-"""Searches for planted bugs in their own runs, and in those of a scenario.
+"""Searches for planted bugs with the cases that each bug defines, or with the cases of a scenario.
 
 The first violation decides. If an unexpected oracle reports it, the bug is not found: that was
 luck, or the bug breaks something else.

@@ -1,7 +1,7 @@
 """Defines a planted bug: what is wrong, which attributes change, and which oracles must report it.
 
-It changes the core or the twin of a driver where a programmer would make the mistake. That code
-knows nothing of it.
+A bug patches the core or a simulated driver at the spot where a programmer would make the mistake.
+The patched code has no hooks for this.
 """
 
 from __future__ import annotations
@@ -45,8 +45,8 @@ DIFFERENT: Final = ("replicas are equal [C5]",)
 
 
 class PlantError(Exception):
-    """Raised if the attribute that a bug replaces does not exist. The code has moved, so the bug
-    must follow."""
+    """Raised if the attribute that a bug replaces does not exist. The code has moved, so the bug's
+    definition must be updated."""
 
 
 @dataclass(frozen=True, slots=True)

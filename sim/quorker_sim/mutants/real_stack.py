@@ -17,7 +17,8 @@ from quorker_sim.mutants.mutant import Argument, Original, always, around, befor
 if TYPE_CHECKING:
     from quorker.worker.reports import Reports
 
-# These are given as names, because the playground loads the catalogue and has no transport.
+# These classes are named by strings, because the playground loads all planted bugs and cannot
+# import `quorker_transport`.
 CLIENT: Final = "quorker_transport.client.client.Client"
 ENQUEUES: Final = "quorker_transport.client.coalescing.Enqueues"
 RECEIVER: Final = "quorker_transport.client.session_driver.JobReceiver"

@@ -73,8 +73,8 @@ def exchanging_forgetful(seed: int) -> Case:
 
 
 def exchanging_unheard(seed: int) -> Case:
-    """Return a case in which the network splits before the other members learn that the change is
-    committed."""
+    """Return a case in which the network splits before the other members learn that a membership
+    change is committed."""
     split_ns = Stream(seed, "exchanging unheard").between(16, 50) * MS // 2
     return _exchange(seed, split_ns, (), NetworkKnobs(median_ns=6 * MS))
 

@@ -171,9 +171,9 @@ def across(
     arguments: tuple[object, ...],
     move: Callable[[Callable[..., None]], None],
 ) -> None:
-    """Records a call over a client's connection as a message.
+    """Record a call between a client and a member as a message event in `story`.
 
-    `move` gets the function that delivers it.
+    `move` is called with the function that delivers the message.
     """
     source, target = ends
     words, details = line_words(act.__name__, arguments)

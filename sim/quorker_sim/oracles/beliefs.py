@@ -1,7 +1,7 @@
 """Checks that two processes never believe at once that they hold the same job or lock [T3, T4].
 
-A running process stops at its local deadline, before the next holder starts. A frozen one cannot,
-so its overlaps are only counted.
+A running process stops at its local deadline, before the next holder starts. A frozen process
+cannot stop, so an overlap with it is only counted and is no violation.
 """
 
 from __future__ import annotations

@@ -33,8 +33,8 @@ from quorker_sim.model.state import ENDED
 from quorker_sim.oracles.checks import FIRST, Violation
 
 BOUNDED: Final = "bounded work per entry"
-# Starting a job takes three operations: it leaves its queue, it changes, and its session takes a
-# turn.
+# Starting a job takes three operations: removing it from its queue, changing its state, and
+# updating the order in which sessions get jobs.
 TAKE_OPERATIONS: Final = 3
 # Maintenance has about six kinds of work, each with up to four operations for a job.
 PIECE_OPERATIONS: Final = 24
@@ -122,8 +122,8 @@ class LogBounds:
         self.applied_index = index
         if can_save and self._is_due(index):
             raise Violation(WORK, f"{self._name} begins no snapshot after {self._progress(index)}")
-        # A member trims its log only at marks, which it sets after applying a round of entries. So
-        # the log between two marks can be one round longer than planned.
+        # A member trims its log only at marks: log indexes that it notes after applying a batch of
+        # entries. So the log between two marks can be one batch longer than planned.
         marks = snapshot_plan.MARKS_HELD_BACK if self.has_led else snapshot_plan.MARKS_KEPT
         limit = (marks + 1) * (self._config.keep_bytes // snapshot_plan.MARKS_KEPT + self._largest_round)
         held = self._log_bytes(min(first_index - 1, index), index)

@@ -97,7 +97,7 @@ class Oracles:
         self.states: list[int] = [0]  # states[i] is the digest after index FIRST + i
         self.note: Callable[[str], None] = lambda _: None  # reports rare situations, for coverage
         self.refused: dict[bytes, str] = {}  # payloads that a member promised not to append
-        # (index, term) -> the entry, and the term before it if known
+        # This maps (index, term) to the written entry, and to the previous entry's term if known.
         self._written: dict[tuple[int, int], tuple[Entry, int | None]] = {}
 
     @property

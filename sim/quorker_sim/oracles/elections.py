@@ -1,4 +1,4 @@
-"""Notes rare turns of elections, for campaign coverage. It judges nothing."""
+"""Notes rare situations in elections, for campaign coverage. It judges nothing."""
 
 from __future__ import annotations
 

@@ -162,8 +162,8 @@ class LateEnds:
         if made is not None:
             leadership.free_ns = now_ns
             shortest_ms = min((each.ttl for each in self._sessions.values()), default=0)
-            # Half of the shortest time to live has passed before any session expires, even on a
-            # fast clock.
+            # A session may have expired while the entry was in flight, but only if that took at
+            # least half of the shortest time to live, even on a fast clock.
             half_ns = shortest_ms * MS // 2
             if now_ns - made[1] >= half_ns:
                 leadership.hindered_ns = now_ns
@@ -208,8 +208,8 @@ class LateEnds:
         return (session, lt - end_lt) if lt - end_lt > self._pace.patience_ms else None
 
     def _is_blocked(self, leadership: WatchedLeader) -> bool:
-        """Return whether the leader cannot propose maintenance, because all rounds or another
-        maintenance entry are in flight."""
+        """Return whether the leader cannot propose maintenance, because it has the maximum number
+        of entries in flight, or one of them is maintenance."""
         under_way = leadership.under_way
         return len(under_way) >= self._pace.rounds or any(
             is_maintenance(entry) for entry, _ in under_way.values()

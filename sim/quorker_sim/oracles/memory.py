@@ -1,9 +1,10 @@
 """Checks that members and clients keep their memory within limits [L6].
 
-Members with a job store are checked at every sixteenth rest: all bounded queues, their byte counts
-and the replies of sessions. After a snapshot, the log in memory reaches back at most to the fifth
-newest and its tail. When all faults have ended, at most 16 things of a kind may wait. A client that
-sends faster than it is answered has no limit.
+A member with a job store is checked every sixteenth time that it becomes idle. The check covers all
+bounded queues, their byte counts and the stored replies of sessions. After a snapshot, the log in
+memory reaches back at most to the fifth newest snapshot and the `keep_entries` entries before it.
+When all faults have ended, at most 16 items may wait in each queue. A client that sends faster than
+it is answered has no limit.
 """
 
 # pyright: reportPrivateUsage=false

@@ -60,7 +60,8 @@ class OwedJobs:
         if parent is None:
             return False
         if parent.state in ("Failed", "Quarantined"):
-            return job.spec.on in ("success", "deleted")  # until the parent is requeued or deleted
+            # Such a job waits until an operator requeues or deletes its parent.
+            return job.spec.on in ("success", "deleted")
         return parent.id in self._foreign or self._waits_for_good(parent)
 
     def _awaited_by(self, job: Job) -> list[Job]:

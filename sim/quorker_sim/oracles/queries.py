@@ -200,7 +200,8 @@ class Survey:
             holder = store.unique_keys.get(key)
             self._expect("unique_key_holder", holder and holder.job_id, key=key)
         can_lend = bool(job.token and store.level >= 6 and (_rules(job).tenant or _rules(job).key))
-        # The job waits for itself here, and a job that already runs never borrows a place.
+        # The query says that the job waits for itself. The answer must name no borrower, because a
+        # running job never borrows a share of a limit.
         expected = {"can_lend": can_lend, "job_id": None}
         self._expect("borrower", expected, job_id=job.id, token=job.token or 1, awaited_id=job.id)
         self._blockers(job)

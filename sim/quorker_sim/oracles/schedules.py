@@ -61,9 +61,9 @@ PATIENCE_MS: Final = 500
 class Schedule:
     """Holds what the oracle knows of one recurring job.
 
-    `period_ms` is 0 if it never fires. No slot up to `floor_wt` may fire, which is 0 while it is
-    paused. `last` is the newest fired slot, and `anew` says that the clock was set back since then.
-    `fired` has all fired slots of a cron expression.
+    `period_ms` is 0 if the job never fires. No slot up to `floor_wt` may fire, and none while the
+    job is `paused`. `last` is the newest fired slot, and `anew` says that the clock was set back
+    since then. `fired` has all fired slots of a cron expression.
     """
 
     period_ms: int
@@ -129,7 +129,8 @@ class ScheduleChecks:
 
     def follow_wall(self, jobs: Container[str]) -> None:
         """Record that wall time follows the leader's clock from now on. Of the slots that have
-        fired, the store knows only the last one and those of `jobs`, which it still has."""
+        fired, the store knows only the last one and those whose jobs it still holds, which are in
+        `jobs`."""
         self.wall_follows = True
         known: dict[str, set[int]] = {}
         for job_id, ((_, name), *slot) in self._made.items():
@@ -274,7 +275,7 @@ class Punctual:
     def __init__(self, schedules: ScheduleChecks) -> None:
         self.judged = False
         self._schedules = schedules
-        self._made_ms: dict[int, int] = {}  # by log index, in true time
+        self._made_ms: dict[int, int] = {}  # the true time at which each entry was created, by log index
         self._term = 0
         self._since_ms = 0
 

@@ -55,7 +55,7 @@ OF_ONE_APPLY: Final = frozenset(
 NOT_COMPARED: Final = frozenset(
     {
         *OF_ONE_APPLY,
-        "replies",  # the digest covers them
+        "replies",  # The comparison of digests covers the replies.
         "all_tables",  # Each of these tables is also an attribute, and is compared as such.
         "expiring_tables",
         "watched",  # This refers to the table of steps, which is compared by itself.
@@ -67,9 +67,10 @@ NOT_COMPARED: Final = frozenset(
         *("queue", "_rules", "_tenants"),  # back references
         "recent",  # members pack jobs at different times
         "numbers_end",
-        *("sets", "lists", "hashes", "counters", "servers"),  # the digest covers them
+        # The comparison of digests covers these collections.
+        *("sets", "lists", "hashes", "counters", "servers"),
         "_next_due",
-        "miscounts",  # Level 5 keeps its wrong counts as released, and no snapshot has them.
+        "miscounts",  # For compatibility, level 5 keeps some wrong counts, which no snapshot contains.
     }
 )
 
@@ -100,7 +101,7 @@ def require_invariants(name: str, store: JobStore, restored: JobStore | None = N
 
 
 def _tracked(store: JobStore) -> dict[str, set[QueueEntry]]:
-    """Return the tracked queue entries, without the order in which a job got them."""
+    """Return each job's tracked queue entries as a set, so that their order is not compared."""
     return {job_id: {*entries} for job_id, entries in store.queues.tracked.items()}
 
 

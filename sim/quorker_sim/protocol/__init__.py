@@ -1,9 +1,9 @@
 """Runs another replicated protocol under the simulator's network, disks, clocks and crashes.
 
 Write the hosts of your protocol as `Host`, and its client with what it promises as `Service`.
-`check` searches for a run that breaks a promise, and reports the smallest one. From its parts:
-`find` returns the first failing run, `shrink` makes it small, `tell` explains it and `run` repeats
-it.
+`check` searches for a run that breaks a promise, and reports the smallest one. You can also call
+its steps separately: `find` returns the first failing run, `shrink` makes it small, `tell` explains
+it and `run` repeats it.
 """
 
 from quorker_sim.protocol.host import Host

@@ -273,7 +273,7 @@ class ServiceMachine:
             raise Died
 
     def _reach(self, point: Point) -> None:
-        """Crash the process if a trap waits at this point."""
+        """Crash the process if the case plans a crash (a trap) at this point."""
         trap = self.world.traps.reach(point, self.id)
         if trap is None:
             return

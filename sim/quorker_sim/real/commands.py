@@ -43,8 +43,8 @@ from quorker_transport.member.node import Node
 
 
 class RealClient(OrderingClient):
-    """Implements `Requester` for one life of a client, so that it has the operations of
-    `SimClient`."""
+    """Implements `Requester` for one client process, so that the process can perform the operations
+    of `SimClient`."""
 
     _tasks: trio.Nursery
 

@@ -91,7 +91,8 @@ class Site:
         self.sometimes[what] += 1
 
     def tell(self, lane: str, kind: EventKind, text: str, cause: int = NOTHING, **details: Any) -> int:
-        """Add an event to the story, if there is one, and return its number."""
+        """Add an event to the run's story (its list of events) if one is recorded, and return the
+        event's number."""
         story = self.trace.story
         return NOTHING if story is None or self.is_over else story.add(lane, kind, text, (cause,), **details)
 
@@ -115,7 +116,8 @@ class Site:
 
 @dataclass(slots=True)
 class Computer:
-    """Holds what outlives a process. `name` is its lane in the story, such as n1 or c2."""
+    """Holds the state of a machine that outlives its processes. `name`, such as n1 or c2, labels
+    its row in the diagram of the run."""
 
     name: str
     clock: NodeClock = field(default_factory=NodeClock)
@@ -148,7 +150,7 @@ class Directory(ForgetfulFileSystem):
 
 
 class Process:
-    """Implements `Devices` for one life of a process.
+    """Implements `Devices` for one process, from its start to its end.
 
     Python cannot kill tasks, so those of a dead process still unwind. Nothing that they write then
     reaches the network or the disk of the next process.
@@ -184,7 +186,7 @@ class Process:
         return not self.is_dead and not self.stopping.is_set()
 
     def tell(self, text: str) -> None:
-        """Add an operation to the story, unless the process is dead and only unwinds."""
+        """Add an operation to the run's story (its list of events), unless the process is dead."""
         if not self.is_dead:
             self.site.tell(self.name, EventKind.OPERATION, text)
 
@@ -234,7 +236,8 @@ class Process:
         if self in self.site.frozen:
             self.site.frozen.remove(self)
             self.resumed_at = self.site.seconds()
-            # Keep trio busy for one turn, so that the process resumes before the clock jumps ahead.
+            # Keep trio busy for one iteration of its loop, so that the process resumes before the
+            # clock jumps ahead.
             self.site.nursery.start_soon(trio.lowlevel.checkpoint)
             if not self.is_dead:
                 self.site.tell(self.name, EventKind.RESUME, "resumes")
@@ -425,7 +428,8 @@ class Socket(trio.abc.Stream):
         return len(data)
 
     def _tell_sent(self, data: bytes) -> Sequence[Sent]:
-        """Add the messages in `data` to the story, if there is one."""
+        """Add the messages in `data` to the run's story (its list of events), if one is
+        recorded."""
         if self._wiretap is None:
             return ()
         lane, to = self.process.name, self.other.process.name

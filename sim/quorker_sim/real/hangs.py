@@ -20,7 +20,7 @@ from quorker_sim.world.kernel import SECOND
 
 RECOVERIES: Final = 10  # A run waits for its setup, two recoveries, and the audits after them.
 SPARE_SECONDS: Final = 60  # for processes to unwind after the run
-TURNS_MAX: Final = 1_000_000  # turns of the loop in one simulated second
+TURNS_MAX: Final = 1_000_000  # the most iterations of trio's loop in one simulated second
 TURNS_TO_UNWIND: Final = 1_000
 PLACES_NAMED: Final = 4
 
@@ -30,8 +30,9 @@ class RunAbandoned(Exception):
 
 
 class HangDetector:
-    """Limits the simulated time of a run, and the turns of the loop in each second of it. The run
-    must be inside `scope`, to whose deadline the clock jumps if all tasks wait for ever."""
+    """Limits the simulated time of a run, and the iterations of trio's loop in each simulated
+    second. The run must be inside `scope`, to whose deadline the clock jumps if all tasks wait for
+    ever."""
 
     def __init__(self, site: Site) -> None:
         chaos_ns = max([site.case.chaos_ns, *(op.at_ns for op in site.case.ops)])
@@ -42,7 +43,7 @@ class HangDetector:
         self._has_cancelled = False
 
     def on_turn(self, now: float) -> None:
-        """Count a turn of the loop, and end the run if it has exceeded a limit."""
+        """Count an iteration of trio's loop, and end the run if it has exceeded a limit."""
         self._turns_left -= 1
         if self._has_cancelled:
             if self._turns_left < 0:

@@ -26,7 +26,8 @@ def _covered_by(database: SqliteDatabase) -> Ranges:
 
 
 class HistoryDisk(SqliteDatabase):
-    """Holds the history for one life of a process. While `is_full`, new records are refused."""
+    """Holds the history for one process, from its start to its end. While `is_full`, new records
+    are refused."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory / FILE)
@@ -44,7 +45,9 @@ class HistoryDisk(SqliteDatabase):
                 raise HistoryUnavailable("disk I/O error")
             with super()._connected() as connection:
                 yield connection
-        except HistoryUnavailable as error:  # Members send this text, so it must not vary.
+        except HistoryUnavailable as error:
+            # Members send the error's text over the network, so remove the temporary path, which
+            # differs between runs.
             raise type(error)(str(error).replace(str(self._directory), "")) from None
 
     def write(self, records: Sequence[Record], removed: Sequence[int], covered: Ranges) -> None:

@@ -41,7 +41,7 @@ class CommittedLog:
         self._seen: dict[int, int] = {}  # the commit index of each member
         self._checked: dict[int, int] = {}  # the applied index of each member, with `thorough`
         self._leaders: dict[int, int] = {}  # by term
-        self._chains: dict[int, bytes] = {}  # by index
+        self._chains: dict[int, bytes] = {}  # the store's running hash (`chain`) at each log index
 
     @property
     def commit_index(self) -> int:

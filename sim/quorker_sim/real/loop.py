@@ -21,7 +21,7 @@ from quorker_transport.machine import this_machine
 
 class JumpingClock(trio.abc.Clock):
     """Jumps to the next deadline when trio is about to sleep. `trio.testing.MockClock` needs a
-    second turn of the loop for each jump."""
+    second iteration of trio's loop for each jump."""
 
     def __init__(self) -> None:
         self._now = 0.0
@@ -69,7 +69,7 @@ class Scheduler:
 
 
 class _StoryHandler(logging.Handler):
-    """Adds the log records of simulated processes to the story."""
+    """Adds the log records of simulated processes to the run's story (its list of events)."""
 
     def emit(self, record: logging.LogRecord) -> None:
         process = this_machine().devices
@@ -78,7 +78,8 @@ class _StoryHandler(logging.Handler):
 
 
 def run_loop(site: Site, main: Callable[[], Awaitable[None]]) -> None:
-    """Run `main` and capture the log. The scheduler uses trio's switch for Hypothesis."""
+    """Run `main` and capture the log. Scheduling is made deterministic with the private flag that
+    trio has for Hypothesis."""
     logger, detector = logging.getLogger("quorker"), HangDetector(site)
 
     async def watched() -> None:

@@ -57,7 +57,8 @@ def is_made(deployment: Deployment, change: MemberChange) -> bool:
 
 
 def check_refusal(deployment: Deployment, change: MemberChange, reason: str) -> None:
-    """Check that the reason is true. It may be the result of an earlier try of the same change."""
+    """Check that the reason for refusing a membership change is true. An earlier try of the same
+    change may have made it true."""
     node, members, voters = change.node_id, _ids(deployment), voters_asked_for(deployment)
     leader = deployment.leader
     is_true = {

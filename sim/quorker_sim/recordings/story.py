@@ -301,7 +301,8 @@ def _in_order(
         free = [head for head in heads if head[1:] not in sendings or sendings[head[1:]] in order]
         _, part, number = min(free or heads)
         if not free:
-            # Two equal messages overtook each other, so this match was wrong.
+            # Two equal messages arrived out of order, so this delivery was paired with the wrong
+            # send event.
             sendings.pop((part, number), None)
         order[part, number] = None
         next_of[part] += 1

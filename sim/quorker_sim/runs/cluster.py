@@ -1,8 +1,8 @@
 """Runs any case and reports on it; runs of bare Raft members are defined here.
 
-After all faults, such a cluster must serve every member, and its replicas must agree.
-A leader that cannot commit looks healthy, too. Therefore each member first answers a read, so that
-no new entry helps old ones to commit. Then each gets a proposal.
+After all faults, such a cluster must serve every member, and its replicas must agree. A leader that
+cannot commit looks healthy, too. A new entry could hide that problem by committing the old ones. So
+each member must first answer a read, and only then gets a proposal.
 """
 
 from __future__ import annotations

@@ -66,7 +66,8 @@ class MachineCluster(ClientCluster[MachineNode, MachineClient]):
         return MachineClient(number, clock, self._dialer, home)
 
     def hire_probe(self, node: MachineNode) -> MachineClient:
-        """Return a client in a member's process. Its session opens if the member serves it."""
+        """Return a new client inside the member's process, to test that the member opens
+        sessions."""
         return self._hire(FIRST_PROBE + node.id, node)
 
     def recovery(self, core: list[NodeId]) -> Recovery:

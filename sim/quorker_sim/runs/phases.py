@@ -204,8 +204,8 @@ class Phases(ABC, Generic[HostT]):
         return self.recovery([node_id for node_id in self.nodes if node_id not in lost])
 
     def _lose(self, node_id: NodeId, draw: Stream) -> None:
-        """Keep a member crashed, or unable to receive or to send. The last two need PreVote and
-        CheckQuorum (§9.6)."""
+        """Keep a member crashed, or unable to receive or to send. A member stays running only if
+        PreVote and CheckQuorum are on, because it could otherwise disrupt the cluster (§9.6)."""
         network, knobs = self.world.network, self.case.raft
         way = draw.below(3) if knobs.pre_vote and knobs.check_quorum else 0
         story = self.world.trace.story

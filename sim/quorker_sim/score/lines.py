@@ -70,7 +70,8 @@ def _does_something(statement: ast.stmt) -> bool:
 
 
 class _Hits(bytearray):
-    """Has a byte for each statement. As a constant of code, it must be hashable."""
+    """Has a byte for each statement, which records whether it ran. The object is embedded as a
+    constant in compiled code, so it must be hashable."""
 
     __hash__ = object.__hash__  # type: ignore[assignment]
 

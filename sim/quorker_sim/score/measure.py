@@ -38,7 +38,8 @@ R = TypeVar("R")
 
 @dataclass(frozen=True, slots=True)
 class Baseline:
-    """Describes a run without an active mutant. `effects` comes from `Switches`."""
+    """Describes a run without an active mutant. `effects` counts how often each mutant would have
+    behaved differently from the original code."""
 
     profile: str
     seed: int

@@ -74,8 +74,8 @@ def content_of(story: Story) -> dict[str, Any]:
 
 
 def _outline(story: Story) -> list[int]:
-    """Return the events with which the page opens. If there are many calls and decisions, only
-    those about the violation are among them."""
+    """Return the events that the page shows at first. If there are many calls and decisions, only
+    those that concern the violation are included."""
     events = outlined(story)
     if len(events) > OUTLINE_MAX:
         about = set(_about_violation(story))

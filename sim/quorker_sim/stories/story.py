@@ -20,7 +20,7 @@ T = TypeVar("T")
 NOTHING: Final = 0  # means "no event"; event numbers begin at 1
 NEMESIS: Final = "nemesis"
 RUN: Final = "run"
-LOG: Final = "log"  # the lane of the replicated state machine's decisions
+LOG: Final = "log"  # the diagram's row for the decisions of the replicated state machine
 
 
 class EventKind(StrEnum):
@@ -102,9 +102,9 @@ class Story:
         self._decided: dict[int, list[int]] = {}
         self._first_appliers: dict[int, str] = {}  # by log index
         self._requests: dict[tuple[int, int], int] = {}
-        self._down: dict[str, int] = {}  # by lane, the event that ended its process
-        self._written: dict[str, int] = {}  # by lane, a durable write that is not handled yet
-        self._last_durable: dict[str, int] = {}  # by lane, the last durable write
+        self._down: dict[str, int] = {}  # for each member or client, the event that ended its process
+        self._written: dict[str, int] = {}  # for each member, a durable write that it has not handled yet
+        self._last_durable: dict[str, int] = {}  # for each member, its last durable write
 
     def __getitem__(self, number: int) -> StoryEvent:
         return self.events[number - 1]
@@ -159,8 +159,8 @@ class Story:
             self.sink(line_of(self[number]))
 
     def within(self, act: Callable[P, T]) -> Callable[P, T]:
-        """Wraps `act`, so that the current event causes what it does. `inspect.unwrap` returns
-        `act`."""
+        """Wraps `act`, so that events which it records later have the current event as their cause.
+        `inspect.unwrap` returns `act`."""
         cause = self.cause
 
         @wraps(act)
@@ -179,7 +179,7 @@ class Story:
         self._pending = (lane, text)
 
     def remember(self, requests: Iterable[tuple[int, int]], number: int) -> None:
-        """Record that event `number` requests these (session, sequence) pairs."""
+        """Record that event `number` sends the commands with these (session, sequence) pairs."""
         self._requests.update(dict.fromkeys(requests, number))
 
     def requested(self, requests: Iterable[tuple[int, int]]) -> list[int]:
@@ -259,7 +259,8 @@ class Story:
     # ------------------------------------------------------------------ faults and the end
 
     def fault_ends(self, fault: int) -> None:
-        """Record that the fault `fault` ends; its last effect is the current cause."""
+        """Record the end of the fault that began with event `fault`. The new event causes the
+        events that follow."""
         text = self[fault].text.partition(" for ")[0]
         self.begin(NEMESIS, EventKind.FAULT_END, f"{text} ends", (fault,), began=fault)
 

@@ -70,7 +70,8 @@ class SimKernel(simpy.Environment):
 
     def latest(self, *functions: Callable[[Callback], None]) -> int:
         """Return when the last scheduled call of these functions runs, or now."""
-        # A run that records a story wraps each scheduled function.
+        # A run that records its events wraps each scheduled function, so compare the unwrapped
+        # ones.
         planned = [
             at
             for at, _, _, event in self._queue

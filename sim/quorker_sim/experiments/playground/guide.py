@@ -17,7 +17,8 @@ from quorker_sim.members.host import leader_of
 @dataclass(frozen=True, slots=True)
 class GuideStep:
     """Describes one step. The visitor reads `text` and presses `button`. That performs `actions`,
-    each a verb with the name of a member in the cast, and lets time pass until `until` is true."""
+    each a verb with a member's role in the lesson, such as the leader, and lets time pass until
+    `until` is true."""
 
     text: str
     button: str
@@ -27,11 +28,11 @@ class GuideStep:
 
 @dataclass(frozen=True, slots=True)
 class Lesson:
-    """Describes a lesson. Without the `safeguard`, `mutant` is planted, the lesson resumes at step
-    `decisive`, and it ends with the text `broken` instead of `held`.
+    """Describes a lesson. If the visitor turns the `safeguard` off, the bug `mutant` is planted.
+    The lesson then resumes at step `decisive`, and ends with the text `broken` instead of `held`.
 
-    Texts name members by the cast: `{leader}` wins the first election, `{first}` and `{second}` are
-    its followers, and `{holder}` is the first member whose worker gets the newest job.
+    Texts name members by their roles: `{leader}` wins the first election, `{first}` and `{second}`
+    are its followers, and `{holder}` is the first member whose worker gets the newest job.
     """
 
     title: str

@@ -38,7 +38,8 @@ MESSAGES: Final = {
     "RequestVote": "vote",
     "VoteResponse": "vote reply",
 }
-_commands_in = lru_cache(maxsize=256)(commands_in)  # Most frames show the same entries.
+# This is cached, because successive redraws of the page mostly show the same entries.
+_commands_in = lru_cache(maxsize=256)(commands_in)
 
 
 def picture_of(cluster: AnyPhases, narration: Narration, can: Can) -> Data:
@@ -133,7 +134,8 @@ def _cell(view: NodeView, index: int, narration: Narration) -> Data | None:
 
 
 def _contents(entry: Entry, narration: Narration) -> tuple[str, str]:
-    """Return a short mark for an entry about a job, and a description of any entry."""
+    """Return a short label and a description of a log entry. Only an entry about a job gets a
+    label."""
     if entry.kind is not NORMAL:
         return "", "changes the members or the level"
     if not entry.data:

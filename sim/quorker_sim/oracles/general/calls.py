@@ -43,7 +43,7 @@ class CalledJob:
     created_index: int
     args: bytes | None  # the arguments of its next run, if they are known
     may_be_deleted: bool
-    is_owed: bool = True  # No run has started since its newest call.
+    is_owed: bool = True  # This is true if the job has not started a run since its newest call.
     ended_index: int = 0
 
 
@@ -150,7 +150,8 @@ class Calls:
         may_be_deleted = bool(spec.parent_id or spec.batch_id or rules.within_ms or rules.by_wt)
         if job is None and number_of(job_id) >= self._first_token:
             self.jobs[job_id] = CalledJob(spec, self._store.applied_index, spec.args, may_be_deleted)
-            # A continuation takes its place in the order only when its parent releases it.
+            # A job that waits for a parent joins the order of its key only when the parent releases
+            # it.
             if rules.ordered and not spec.parent_id:
                 self._join_line(rules.key, job_id)
         elif job is not None and job_id not in self.foreign:

@@ -127,7 +127,8 @@ class MovingStore(JobStore):
 
 
 class OnDisk:
-    """Compares a `MovingStore` with `running`. It is loaded from `chunks`, their snapshot."""
+    """Compares the store `running` with a copy that moves finished jobs to the history. The copy is
+    loaded from `chunks`, a snapshot of `running`."""
 
     def __init__(self, running: JobStore, chunks: Sequence[bytes], note: Callable[[str], None]) -> None:
         store = MovingStore.restore(chunks)
@@ -208,7 +209,7 @@ def check_drains(running: JobStore) -> None:
         _apply(store, after_ms, store.due(store.lt + after_ms, store.wt + after_ms))
     else:
         raise Violation(DRAINED, f"maintenance is still due after {ENTRIES_MAX} entries")
-    _apply(store, 0, [c.encode(c.Maintain(0))])  # It drops the unused queues.
+    _apply(store, 0, [c.encode(c.Maintain(0))])  # This maintenance command drops the unused queues.
     require_invariants("the drained store", store)
     for table in store.all_tables:
         rows = [*table.freeze()()]

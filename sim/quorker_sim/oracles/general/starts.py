@@ -57,8 +57,8 @@ class Starts:
             self._check_quotas(accepted)
         grants = [notice.payload for notice in outcome.notices if isinstance(notice.payload, c.JobGrant)]
         if any(isinstance(command, c.LendPlace) and value for command, value in accepted):
-            # Skip this entry's grants: a job that borrows a place may exceed its limit and its
-            # turn.
+            # Skip this entry's grants. A job that borrows another job's share of a limit may start
+            # beyond that limit, and ahead of other tenants.
             grants.clear()
         started = [store.jobs[grant.job_id] for grant in grants if grant.token in store.leases]
         for grant in grants:
@@ -147,8 +147,8 @@ class Starts:
     # ------------------------------------------------------------------ jobs that wait
 
     def _free_jobs(self, started: list[Job]) -> list[Job]:
-        """Return the free jobs. Those of a key with a rate, or with several limits or tenants, may
-        have to wait for each other, and do not count."""
+        """Return the queued jobs that nothing holds back. Jobs are left out if their limit key has
+        a rate, or several limits or tenants, because such jobs may have to wait for each other."""
         store = self._store
         waiting = [store.jobs[job_id] for _, job_id in store.index.states[ENQUEUED].after(0)]
         for job in (*waiting, *started):

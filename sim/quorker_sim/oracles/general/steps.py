@@ -35,7 +35,8 @@ class JobLedger:
     """Holds what is known about one job. A signal is a pair of its name and its value."""
 
     job_id: str
-    is_complete: bool  # No part of the job's life is unknown, as after a restore or a move to disk.
+    # This is false if part of the job's life is unknown, as after a restore or a move to disk.
+    is_complete: bool
     records: dict[str, StepRecord] = field(default_factory=dict[str, StepRecord])
     parked_at: tuple[str, ...] = ()
     sent: list[tuple[str, bytes]] = field(default_factory=list[tuple[str, bytes]])
@@ -46,7 +47,7 @@ class JobLedger:
     seen: object = None  # the row of the job in the table of steps, at the last check
     ended_by: str = ""  # how a run has ended in this entry
     restarts: list[c.Command] = field(default_factory=list[c.Command])  # the requeues in this entry
-    has_progressed: bool = False  # It has a new record in this entry.
+    has_progressed: bool = False  # true if this log entry gave the job a new step record
     was_restarted: bool = False
     was_deleted: bool = False
     # True if several requeues in one entry made signals unread again, so that their order is
@@ -211,8 +212,8 @@ class StepRecords:
             self._check_awaited(ledger, new, (old or new).jobs)
 
     def _check_ready(self, ledger: JobLedger, record: StepRecord) -> None:
-        """Check that the job or signal that ended a wait for any of several has really finished or
-        arrived."""
+        """Check a wait for the first of several jobs or signals: the one that the record names must
+        really have finished or arrived."""
         at: int = unpackb(record.value)
         name = (*record.jobs, *record.signals)[at]
         if at < len(record.jobs):
@@ -302,8 +303,8 @@ def _jobs_named_by(command: c.Command) -> tuple[str, ...]:
 def split_at_restart(
     records: dict[str, StepRecord], state: str, command: c.Command
 ) -> tuple[dict[str, StepRecord], list[str]]:
-    """Return the records that must stay when an operator restarts a job in this state, and the
-    places of those that must go. Failed records may do either."""
+    """Return the step records that must stay when an operator restarts a job in this state, and the
+    keys of the records that must go. Records of failed steps may stay or go."""
     places, count = [*records], len(records)
     if isinstance(command, c.RestoreJob):
         return records, []

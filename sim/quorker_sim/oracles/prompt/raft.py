@@ -240,7 +240,8 @@ class WatchedReplication(Watched):
     def __init__(self, config: RaftConfig, durable: DurableState, now: int = 0) -> None:
         super().__init__(config, durable, now)
         self._sent: dict[NodeId, int] = {}  # the last index of the newest append to each peer
-        self._idle: dict[NodeId, int] = {}  # that index, for the peers that have acknowledged it
+        # This has the items of `_sent` that their peers have acknowledged.
+        self._idle: dict[NodeId, int] = {}
 
     def _wrong(self, peer: NodeId, what: str) -> Violation:
         return Violation(REPLICATION, f"{self} {what} n{peer}")

@@ -161,7 +161,8 @@ async def check_results(program: Program, draw: Stream) -> None:
 
 
 async def _check_large_steps(program: Program, job_id: str) -> None:
-    """Check that a replay could still read each result of a step, also after a sweep."""
+    """Check that the result of each step can still be read, even after unused large values have
+    been deleted."""
     page = (await program.connection.query("job_steps", {"job_id": job_id})).value
     for record in map(stored_record, page["rows"]):
         try:

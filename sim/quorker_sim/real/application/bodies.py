@@ -51,7 +51,7 @@ NOT_FOR_CHILDREN: Final = (*SHARED, "ordered", "at", "enqueue_timeout")
 """Without these options, a child belongs to its parent alone, and cannot wait behind it."""
 STEP_SECONDS: Final = 0.15
 LATE_SECONDS: Final = 0.3  # Without faults, the store must notice a deadline within this time.
-# A step must notice a cancel within this many turns, each of which takes a tenth of a second.
+# A step must notice a cancel within this many rounds of work, each of which takes 100 ms.
 NOTICE_TURNS: Final = 15
 FATAL_EVERY: Final = 16  # One in this many steps with an undo cancels its job and kills its worker.
 STAGE: Final = "stage"
@@ -180,7 +180,8 @@ async def workflow(name: str, key: str, parcel: Parcel, restarts: int = 0) -> Pa
 
 
 class DrawnBody:
-    """Runs the lines of a body. Each kind of line is a method, which gets a path and draws."""
+    """Runs the randomly generated body of a durable task, as a sequence of actions called lines.
+    Each kind of line is a method, which gets the line's position (`path`) and a random stream."""
 
     def __init__(self, attempt: Attempt, restarts: int) -> None:
         self._attempt, self._call, self._restarts = attempt, attempt.call, restarts

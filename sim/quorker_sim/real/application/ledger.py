@@ -45,7 +45,8 @@ def position_of(store: JobStore) -> int:
 class Ledger:
     """Passes facts to the timeline, and keeps them so that a restore can go back to a backup.
 
-    `era` counts the restores. An answer from another era than its request proves nothing.
+    `era` counts the restores. An answer is not checked if a restore came between it and its
+    request.
     """
 
     def __init__(self, site: Site) -> None:

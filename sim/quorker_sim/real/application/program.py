@@ -26,7 +26,7 @@ this_program: Final = ContextVar["Program"]("simulated program")
 
 
 class Program:
-    """Stands for the application's code in one life of a process."""
+    """Stands for the application's code in one process, from its start to its end."""
 
     def __init__(self, app: App, process: Process, connection: Connection, ledger: Ledger) -> None:
         self.app, self.process, self.connection, self.ledger = app, process, connection, ledger
@@ -42,7 +42,7 @@ class Program:
         return self.ledger.timeline
 
     def record(self, fact: Fact) -> None:
-        """Record a fact, unless this process is dead and only unwinds."""
+        """Record a fact, unless this process was killed and its tasks are only being cancelled."""
         if not self.process.is_dead:
             # First record the entries that a member in this process has committed since its last
             # I/O.
@@ -50,7 +50,7 @@ class Program:
             self.ledger.record(fact)
 
     async def live(self) -> None:
-        """Return only if this process is alive."""
+        """Return at once if this process is alive. If it was killed, block until cancelled."""
         if self.process.is_dead:
             await trio.sleep_forever()
 

@@ -226,7 +226,7 @@ CHANGED_REMINDERS: Final[tuple[UserFunction, ...]] = (
 
 
 class Recipe(NamedTuple):
-    """Says how the job of a body must end."""
+    """Says how the job of a hand-written durable task must end."""
 
     body: UserFunction
     state: str = QUARANTINED
@@ -262,13 +262,14 @@ def add_recipes(app: App, bodies: Mapping[str, UserFunction] = BODIES) -> App:
 
 
 class RecipeJobs:
-    """Enqueues recipes, and remembers their jobs until a restore."""
+    """Enqueues the hand-written durable tasks (recipes), and remembers their jobs until a
+    restore."""
 
     def __init__(self) -> None:
         self.jobs: dict[str, Recipe] = {}
 
     async def enqueue(self, program: Program, draw: Stream) -> None:
-        """Enqueue some recipes, and check the code against their jobs while these wait."""
+        """Enqueue some hand-written durable tasks, and run `quorker job check` while they wait."""
         for recipe in (REMINDER, *draw.sample(CORRECT, 2), *draw.sample(MISTAKES, 4)):
             era, task = program.ledger.era, program.app.tasks[recipe.body.__name__]
             job = await task.aenqueue(NO_CALL, *recipe.arguments)

@@ -77,14 +77,17 @@ class JobTimeline:
         self.index = self.clock_ms = self.last_record = 0
         self.jobs: dict[str, Job] = {}
         self.on_disk: dict[str, Record] = {}
-        self.excused: set[str] = set()  # jobs that a limit has removed, or that are in a known gap
+        # These jobs may be missing, because a limit removed them or they are in a known gap of the
+        # history.
+        self.excused: set[str] = set()
         self.purged: set[int] = set()  # the records that were there when the history was turned off
         self.acknowledged: dict[str, tuple[str, int]] = {}  # the job id and the index, by call
         self.results: dict[tuple[str, int], object] = {}  # what tasks returned, by job id and token
         self.workflows: dict[str, Workflow] = {}
         self.revived: set[str] = set()  # jobs that had ended, and were requeued or restored
         self._intents = intents
-        self._asked: dict[str, tuple[int, int]] = {}  # the index and the clock, by call
+        # This maps each call to the log index and the time at which it began.
+        self._asked: dict[str, tuple[int, int]] = {}
         self._refused: set[str] = set()
         self._ids = defaultdict[str, set[str]](set)  # by call
         self._unfinished: dict[str, TaskCall] = {}  # includes failed jobs, which may hold their key
@@ -106,7 +109,8 @@ class JobTimeline:
         return [self.jobs[parent_id]] if parent_id in self.jobs else []
 
     def calls_on_disk(self) -> list[str]:
-        """Return the ids of the jobs on disk, except for recipes, which must end undisturbed."""
+        """Return the ids of the jobs on disk, except for jobs of the hand-written durable tasks,
+        which must end undisturbed."""
         return [job_id for job_id in self.on_disk if job_id in self.jobs]
 
     def holds(self, job_id: str, token: int) -> bool:

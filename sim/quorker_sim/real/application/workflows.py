@@ -62,7 +62,8 @@ class Workflow:
     _has_undone: bool = False
     _signals: list[SentSignal] = field(default_factory=list[SentSignal])
     _receives: dict[str, str] = field(default_factory=dict[str, str])  # the names of signals, by path
-    _after_cancel: set[str] | None = None  # the branches with a step since the cancel
+    # These are the branches of the task's code that have run a step since the job was cancelled.
+    _after_cancel: set[str] | None = None
 
     def _require(self, holds: object, oracle: str, problem: str) -> None:
         if not holds:
@@ -111,8 +112,8 @@ class Workflow:
         self._began.setdefault(restarts, seconds)
 
     def on_late_run(self, path: str, began_after: float) -> None:
-        """Check that a run does not pass the line `path` after the job's deadline. The deadline has
-        passed if the job began before `began_after`."""
+        """Check that a run does not get past the position `path` in the task's code after the job's
+        deadline. The deadline has passed if the job began before `began_after`."""
         began = self._began.get(int(path.partition(".")[0]), began_after)
         self._require(began >= began_after or not self.is_first, UNDONE, f"passes {path} after its deadline")
 

@@ -127,8 +127,8 @@ class AppWorkload(RealWorkload):
         self._ledger = Ledger(self._site)
         self._ledger.may_have_gaps |= _harms_disks(self._site.case)
         self._clients: dict[int, _Served] = {}
-        # Each backup has the number of restores before it, and the facts and the store at its
-        # index.
+        # This maps each backup to the number of earlier restores, and to the ledger's facts and the
+        # store as they were at the backup's log index.
         self._backups: dict[TakenBackup, tuple[int, Facts, JobStore]] = {}
         self._probed: set[_Served] = set()
         self._draw = Stream(self._site.case.seed, "audit")
@@ -181,7 +181,8 @@ class AppWorkload(RealWorkload):
         client.start(others.get(action) or getattr(Actions(program, name, draw), action.replace("-", "_")))
 
     def _is_done_by_operator(self, op: Op) -> bool:
-        """Start an action that is not one of a client, and return whether this is one."""
+        """Start the action and return True if the operator performs it. Return False if a client
+        must perform it."""
         operator = self._operator
         match op.action:
             case "back-up":

@@ -57,7 +57,7 @@ class HangDetector:
 
     def _cancel_run(self, problem: str) -> None:
         site, root = self._site, trio.lowlevel.current_root_task()
-        places = [*dict.fromkeys(filter(None, map(_place_of, _tasks_under(root))))]
+        places = [*dict.fromkeys(place for task in _tasks_under(root) if (place := _place_of(task)))]
         hang = Violation("liveness", f"{problem}; tasks wait in {', '.join(places[:PLACES_NAMED])}")
         site.violation = site.violation or hang
         site.end()

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Final, Literal, cast
 
 from cyclopts import App as Program
 from cyclopts import CycloptsError, Group, Parameter
-from cyclopts.help import DefaultFormatter, HelpPanel
 
 from quorker.cli import sim
 from quorker.cli.celery_words import advice_for
@@ -24,6 +23,7 @@ from quorker_core.errors import (
 )
 
 if TYPE_CHECKING:
+    from cyclopts.help import HelpPanel
     from rich.console import Console, ConsoleOptions
 
 OTHER: Final = "Other"
@@ -39,20 +39,9 @@ def default_text(value: object) -> str | None:
     return "on" if value is True else str(value)
 
 
-class _HelpWithoutEmptyOptions(DefaultFormatter):
-    """Hides the flags with the prefix `empty-`, which cyclopts adds to each option that takes
-    several values. The flags still work, because released versions of quorker accept them."""
-
-    def __call__(self, console: Console, options: ConsoleOptions, panel: HelpPanel) -> None:
-        entries = [
-            entry.copy(negative_names=tuple(name for name in entry.negative_names if "empty-" not in name))
-            for entry in panel.entries
-        ]
-        super().__call__(console, options, panel.copy(entries=entries))
-
-
 def _print_commands(console: Console, options: ConsoleOptions, panel: HelpPanel) -> None:
     """Print the list of commands in the help, under the headings of `COMMANDS`."""
+    from cyclopts.help import DefaultFormatter
     from rich.console import Group as Lines  # Only the help needs this slow import.
     from rich.panel import Panel
     from rich.table import Column, Table
@@ -82,7 +71,6 @@ program = Program(
     "7 removed from the cluster.",
     default_parameter=Parameter(show_default=default_text),
     result_action="return_value",
-    help_formatter=_HelpWithoutEmptyOptions(),
     group_commands=Group("Commands", help_formatter=_print_commands),
 )
 COMMANDS: Final = {

@@ -503,17 +503,6 @@ def test_help_names_the_variables_and_the_exit_codes(quorker: Quorker) -> None:
     assert "Exit codes: 0 ok, 1 refused" in ok(quorker("--help"))
 
 
-@pytest.mark.parametrize("command", ["node", "worker", "restore", "sim mutants"])
-def test_help_hides_the_flags_that_empty_a_list(quorker: Quorker, command: str) -> None:
-    shown = ok(quorker(*command.split(), "--help"))
-    assert shown.startswith(f"Usage: quorker {command}")
-    assert "--empty-" not in shown
-
-
-def test_hidden_flag_that_empties_a_list_is_accepted(quorker: Quorker) -> None:
-    assert "gone.backup" in quorker("restore", "gone.backup", "new", "--empty-members").err
-
-
 @pytest.mark.slow
 def test_directory_in_use_is_refused(quorker: Quorker, node: str, tmp_path: Path) -> None:
     command = [*COMMAND, "node", "shop:app", "--listen", "127.0.0.1:0", "--workers", "0", "--stop-at-eof"]

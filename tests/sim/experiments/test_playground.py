@@ -219,8 +219,8 @@ def test_playground_imports_only_what_the_page_loads():
     script = """
 import runpy, sys
 known = {*sys.modules, *runpy.run_path(sys.argv[1])["PACKAGES"], *sys.stdlib_module_names}
-from quorker_sim.experiments.playground.page import Page
-Page().start_lesson("lease", False)
+from quorker_sim.experiments.playground.page import PlaygroundPage
+PlaygroundPage().start_lesson("lease", False)
 print(*{name.partition(".")[0] for name in sys.modules} - known, end="")
 """
     builder = Path(__file__).parents[3] / "docs/make_playground.py"

@@ -74,9 +74,9 @@ class HeldLock:
 class Lock:
     """Holds a lock during one block at a time. `app.lock(...)` makes it."""
 
-    def __init__(self, host: OperationHost, request: LockRequest, on_lost: OnLost | None) -> None:
+    def __init__(self, host: OperationHost, wish: LockRequest, on_lost: OnLost | None) -> None:
         self._host = host
-        self._request = request
+        self._request = wish  # The argument keeps the name that released versions gave it.
         self._on_lost = on_lost
         self._held: HeldLock | None = None
         self._gateway: Gateway

@@ -146,6 +146,21 @@ def _groups(archive: Archive) -> list[Group]:
     return [group for group in archive.database.groups() if group.state]
 
 
+def _newest_hits(archive: Archive, scan: RecordScan) -> list[Hit]:
+    """Run a scan, and return only the newest record at each position.
+
+    A requeued job has two records if the tombstone of the first one is in a gap. Both have the same
+    number of creation. If both counted towards the limit, a page would be short, like the last one.
+    """
+    limit = scan.limit + 1  # One more shows whether the last position has a second record.
+    while True:
+        hits = archive.database.scan(scan._replace(limit=limit))
+        newest = {hit.position: hit for hit in sorted(hits)}
+        if len(newest) > scan.limit or len(hits) < limit:
+            return sorted(newest.values(), reverse=scan.descending)[: scan.limit]
+        limit *= 2
+
+
 def _jobs_at(
     archive: Archive, positions: Sequence[int], known: dict[int, Job], hits: Iterable[Hit], by: str
 ) -> list[Job]:
@@ -178,7 +193,7 @@ def _page(tables: Tables, name: str, args: Fields) -> Read | None:
         rows = listing.before(scan.below) if scan.descending else listing.after(scan.above)
         ids = dict(islice(rows, scan.limit))
         groups = [] if label else [group for group in _groups(archive) if getattr(group, field) == value]
-        hits = archive.database.scan(scan if label else scan._replace(groups=[group.id for group in groups]))
+        hits = _newest_hits(archive, scan if label else scan._replace(groups=[group.id for group in groups]))
         positions = sorted({*ids, *(hit.position for hit in hits)}, reverse=scan.descending)[
             start : scan.limit
         ]
@@ -212,7 +227,7 @@ def _search(tables: Tables, name: str, args: Fields) -> Read | None:
 
     def read(archive: Archive) -> object:
         groups = [group.id for group in _groups(archive) if _may_match(wanted, group)]
-        found = archive.database.scan(scan._replace(groups=groups))
+        found = _newest_hits(archive, scan._replace(groups=groups))
         hits = up_to_bytes(found, EXAMINED_BYTES_MAX)
         lowest = max(floor, hits[-1].position if len(hits) < len(found) else 0)
         positions = sorted(
@@ -254,7 +269,7 @@ def _task_figures(tables: Tables, name: str, args: Fields) -> Read:
     def read(archive: Archive) -> object:
         groups = [group for group in _groups(archive) if group.task == args["task"]]
         scan = RecordScan(CREATED, args["sample"] - len(known), True, groups=[group.id for group in groups])
-        hits = up_to_bytes(archive.database.scan(scan), EXAMINED_BYTES_MAX)
+        hits = up_to_bytes(_newest_hits(archive, scan), EXAMINED_BYTES_MAX)
         _add(
             loaded, _jobs_at(archive, sorted({*known, *(hit.position for hit in hits)}), known, hits, CREATED)
         )

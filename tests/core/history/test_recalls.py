@@ -234,3 +234,25 @@ def test_job_read_from_disk_is_not_loaded_if_the_history_was_deleted_meanwhile()
     member.do(c.ConfigureHistory(max_bytes=1 << 20))
     member.entry((0, recall))
     assert member.ids[0] not in member.store.jobs
+
+
+@pytest.mark.parametrize("count", [1, 2, 3])
+@pytest.mark.parametrize("query", ["search_jobs", "jobs_by_task"])
+def test_pages_go_on_after_a_job_whose_outdated_record_was_never_removed(monkeypatch, query, count):
+    member = Member()
+    with monkeypatch.context() as patch:  # The tombstone falls into a gap.
+        patch.setattr(member.archive, "add", lambda records: None)
+        member.call(c.RequeueJob(member.ids[2]))
+    member.advance(1000)
+    member.call(c.DeleteJob(member.ids[2]))
+    member.move_all()
+    assert len(member.archive.perform(partial(Archive.find, job_ids=member.ids[2:])).records) == 2
+
+    rows, after = [], None
+    while not rows or after is not None:
+        page = member.query(query, task="task", count=count, after=after)
+        rows, after = rows + page["rows"], page["next"]
+    listed = [row for row in rows if row["id"] in member.ids]
+    assert sorted(row["id"] for row in listed) == sorted(member.ids)
+    changed = {row["id"]: row["state_wt"] for row in listed}
+    assert changed[member.ids[2]] > changed[member.ids[0]], "the page shows the later run"

@@ -6,6 +6,7 @@ restore.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection, Generator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
@@ -56,8 +57,16 @@ async def _search(program: Program, search: Any, page_size: int) -> dict[str, st
         found += [(job.id, job.state) for job in page.items if job.task in program.app.tasks]
         if not (after := page.after):
             break
-    require(len(dict(found)) == len(found), RIGHT, f"the search {search} lists a job twice: {found}")
+    counts = Counter(job_id for job_id, _ in found if not _may_show_earlier_run(program, job_id))
+    twice = [job_id for job_id, count in counts.items() if count > 1]
+    require(not twice, RIGHT, f"the search {search} lists {twice} twice")
     return dict(found)
+
+
+def _may_show_earlier_run(program: Program, job_id: str) -> bool:
+    """Return whether the history may still have an outdated record of a requeued job, because the
+    tombstone that removes it is in a gap. Guarantee D6 allows that."""
+    return program.ledger.may_have_gaps and job_id in program.timeline.revived
 
 
 # ---------------------------------------------------------------------- during the faults
@@ -117,12 +126,12 @@ def _check_found(
     program: Program, search: dict[str, str], found: dict[str, str], jobs: Collection[Job]
 ) -> None:
     for job in jobs:
-        if job.id in found:
+        if job.id in found and not _may_show_earlier_run(program, job.id):
             is_right = _matches(job, search) and found[job.id] == job.state
             require(
                 is_right, RIGHT, f"the search {search} lists {job.id} as {found[job.id]}; it is {job.state}"
             )
-        elif _matches(job, search):
+        elif job.id not in found and _matches(job, search):
             require(not program.timeline.must_exist(job.id), KEPT, f"the search {search} misses {job.id}")
 
 

@@ -148,5 +148,7 @@ def debounce(state: ModelState, job: ModelJob, spec: c.NewJob) -> None:
         schedule_in(state, job, delay)
         job.debounce_record = job.transitions[-1]
     if delay > 0 or state.level >= 6:
-        deadlines = options.by_wt, options.within_ms and max(job.due_wt, state.wt) + options.within_ms
+        # Up to level 5, the time within which the job must start stays that of the first call.
+        within_ms = (options if state.level >= 6 else state.start_options_of(job.id)).within_ms
+        deadlines = options.by_wt, within_ms and max(job.due_wt, state.wt) + within_ms
         job.start_by = min(filter(None, deadlines), default=0)

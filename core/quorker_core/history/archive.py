@@ -87,8 +87,8 @@ class Archive:
         self.watchers: tuple[Callable[[Archive, Sequence[Record]], None], ...] = ()
         """These functions see the records that are about to be stored, before tombstones take
         effect."""
+        self.deleted = 0  # the records up to this number were deleted with the whole history
         self._is_open = False
-        self._deleted = 0
         self._is_stuck = False  # the queued records could not be written
         # The queued records that the latest `perform` failed to write. `find` still returns them.
         self._stuck: dict[int, Record] = {}
@@ -134,7 +134,7 @@ class Archive:
         except HistoryUnavailable as error:
             self.trouble = str(error)
             if isinstance(error, HistoryDamaged):
-                self.covered, self._is_open, self._deleted = (), False, 0
+                self.covered, self._is_open, self.deleted = (), False, 0
                 with suppress(HistoryUnavailable):
                     self.database.reset()
             raise
@@ -145,7 +145,7 @@ class Archive:
         try:
             if not self._is_open:
                 self.covered, self._is_open = self.database.covered(), True
-            if deleted > self._deleted:
+            if deleted > self.deleted:
                 self._delete(deleted)
         except HistoryUnavailable:
             self._is_stuck = True
@@ -160,7 +160,7 @@ class Archive:
             self.covered, self.has_removed = (), True
         if without(((1, last + 1),), self.covered):
             self._write((), (), union([(1, last + 1), *self.covered]))
-        self._deleted = last
+        self.deleted = last
 
     def _write_queued(self, as_of: int) -> None:
         """Write the queued records. If that fails, they stay queued for the next call, and reads
@@ -175,7 +175,7 @@ class Archive:
             self.trouble = str(error)
         self._is_stuck = bool(batches)
         self._stuck = {
-            each.number: each for records, _ in batches for each in records if each.number > self._deleted
+            each.number: each for records, _ in batches for each in records if each.number > self.deleted
         }
 
     def _write_first(self, batches: deque[tuple[Sequence[Record], int]]) -> None:

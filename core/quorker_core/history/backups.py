@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from quorker_core.history.archive import COPY_BYTES, UNWRITTEN_BYTES_MAX, Archive, Copy, ranges_of
 from quorker_core.history.database import size_of
-from quorker_core.history.ranges import Ranges, contains, without
+from quorker_core.history.ranges import Ranges, contains, union, without
 from quorker_core.jobs.commands.bounds import INT64_MAX
 from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.records.jobs import number_of
@@ -21,11 +21,13 @@ from quorker_core.jobs.tables import Tables
 
 
 class HistoryCopy:
-    """Reads the history in parts, as it was when `last` was the newest record. While the history
-    changes, `watch` must be one of the archive's watchers."""
+    """Reads the history in parts, as it was when `last` was the newest record, and the records up
+    to `deleted` had been deleted. While the history changes, `watch` must be one of the archive's
+    watchers."""
 
-    def __init__(self, last: int = INT64_MAX - 1) -> None:
+    def __init__(self, last: int = INT64_MAX - 1, deleted: int = 0) -> None:
         self._last = last
+        self._deleted = deleted
         self._wanted: Ranges = ((1, last + 1),)
         self._kept = deque[Record]()
         self._kept_bytes = 0
@@ -47,7 +49,12 @@ class HistoryCopy:
 
     def next_part(self, archive: Archive) -> Copy:
         """Return the next part of the copy. Once the copy is complete, the part's `covered` is
-        empty."""
+        empty.
+
+        If an operator deletes the history meanwhile, the records that were not yet sent become a
+        gap in the copy. Some may belong to jobs that have returned to memory, and still exist.
+        """
+        self._wanted = without(self._wanted, union([(self._deleted + 1, archive.deleted + 1)]))
         records, bytes_left = list[Record](), self._kept_bytes - COPY_BYTES
         while self._kept and self._kept_bytes > bytes_left:
             records.append(self._kept.popleft())

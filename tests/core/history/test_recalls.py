@@ -8,6 +8,7 @@ import pytest
 from quorker_core.history import archive as archives
 from quorker_core.history import reads, recalls
 from quorker_core.history.archive import Archive
+from quorker_core.history.backups import HistoryCopy
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.history.recall import CHECKED_FIRST, CHECKED_IF_REFUSED, RECALLED_MS
 from quorker_core.jobs.records.jobs import job_id_of
@@ -256,3 +257,19 @@ def test_pages_go_on_after_a_job_whose_outdated_record_was_never_removed(monkeyp
     assert sorted(row["id"] for row in listed) == sorted(member.ids)
     changed = {row["id"]: row["state_wt"] for row in listed}
     assert changed[member.ids[2]] > changed[member.ids[0]], "the page shows the later run"
+
+
+@pytest.mark.parametrize("was_off", [False, True])
+def test_history_that_is_deleted_during_a_backup_is_a_gap_in_that_backup(was_off):
+    member = Member()
+    history, archive = member.store.history, member.archive
+    if was_off:
+        member.do(c.ConfigureHistory(max_bytes=0))
+    last, copy = history.last, HistoryCopy(history.last, history.unwanted)
+    archive.watchers += (copy.watch,)
+    member.call(c.RequeueJob(member.ids[0]))  # This job is now in neither part of the backup.
+    member.do(c.ConfigureHistory(max_bytes=0))
+
+    part = archive.perform(copy.next_part, deleted=history.unwanted)
+    assert not part.records
+    assert part.covered == (((1, last + 1),) if was_off else ())

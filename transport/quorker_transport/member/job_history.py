@@ -80,7 +80,7 @@ class HistoryDownload:
     ) -> None:
         self._archive = archive
         self._perform = perform
-        self._copy = HistoryCopy(state.last)
+        self._copy = HistoryCopy(state.last, state.unwanted)
         self._first_answer = pack((state.forgotten + 1, state.last + 1))
         archive.watchers += (self._copy.watch,)
 

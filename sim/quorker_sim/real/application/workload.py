@@ -259,9 +259,8 @@ class AppWorkload(RealWorkload):
         # A size limit may have removed these jobs from the history since the backup's index.
         trimmed = [*ledger.timeline.excused.intersection(lacking)]
         lost = [job_id for job_id in lacking if timeline.must_exist(job_id) and job_id not in trimmed]
-        reported = (
-            0 if ledger.intents.is_quiet and not ledger.may_have_gaps and backup.content else contents.missing
-        )
+        may_lack_jobs = ledger.may_have_gaps or ledger.timeline.purged or not ledger.intents.is_quiet
+        reported = contents.missing if may_lack_jobs or not backup.content else 0
         require(len(lost) <= reported, LOST, f"{name} lacks {lost}")
         own = [
             each

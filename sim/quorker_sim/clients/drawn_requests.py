@@ -309,6 +309,12 @@ class DrawnRequests(Requests):
             batch = batch_id() if draw.chance(200_000) else ""
             return c.BATCH_REFERENCE + batch if batch else any_job_id()
 
+        def job_name() -> bytes:
+            # The oracles recognize a job by its name, so an edit keeps it. Even without `job`,
+            # `job_id` may name a job, which was enqueued after the operation began.
+            edited = job or store.jobs.get(job_id)
+            return name_in(edited.spec.args) if edited else b""
+
         def storage_call() -> c.StorageCall:
             kind = draw.choice([each for each in DRAWN if issubclass(each, c.StorageCall)])
             return build(kind, (), partial(Values(kind, sources).of, draw=draw))
@@ -324,7 +330,7 @@ class DrawnRequests(Requests):
             "batch_id": batch_id,
             "token": lambda: job.token if job and job.token else draw.choice([*store.leases.fetched] or [1]),
             "from_step": lambda: draw.choice([*store.steps.of(job_id).records] or [""]),
-            "args": lambda: (name_in(job.spec.args) if job else b"") + EDITED + sources[bytes](),
+            "args": lambda: job_name() + EDITED + sources[bytes](),
             # The reference model numbers jobs differently from the store, so `after` is always 0 in
             # runs that use the model.
             "after": lambda: 0 if oracles.model else draw.below(store.order),

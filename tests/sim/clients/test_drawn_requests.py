@@ -12,6 +12,7 @@ from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind, at_level
 from quorker_sim.clients.declarations import build, job_options, options_in, options_of
 from quorker_sim.clients.drawn_requests import DRAWN, DrawnRequests, Swarm, is_well_formed
 from quorker_sim.clients.drawn_values import Values
+from quorker_sim.oracles.job_checks import name_in
 from quorker_sim.runs.cluster import build as build_cluster
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.randomness import Stream
@@ -82,3 +83,16 @@ def test_values_for_a_new_record_type_are_generated_from_its_declaration_alone()
     assert options == ("is_loud", "inner.mode", "inner.pause_ms")
     drawn = build(Novel, options, lambda field: Values(Novel, {}).of(field, Stream(0)))
     assert (*options_in(drawn),) == options
+
+
+def test_edit_keeps_the_name_of_a_job_that_was_enqueued_after_the_operation_began():
+    """The operation found no job in the store, so its later commands go to a job that the client
+    has learned of since."""
+    case = Case(voters=1, jobs=JobsKnobs(), ops=(Op(0, OpKind.SEND, 1),))
+    cluster = build_cluster(case, Trace())
+    cluster.run()
+    job, *_ = cluster.jobs.current_store().jobs.values()
+    client = cluster.clients[1]
+    client.known_jobs[:] = [job.id]
+    edit = DrawnRequests(client, case).drawn_command(c.EditJob, Stream(1, "edit"), None, [])
+    assert (edit.job_id, name_in(edit.args)) == (job.id, job.spec.args)

@@ -105,7 +105,10 @@ def _queries(
             yield f"jobs_by_{field.removesuffix('_id')}", {field: value, **page, **order}
     for name, record in zip(("job_journal", "job_steps", "job_signals"), some, strict=True):
         yield name, {"job_id": record.job_id}
-    yield "job_results", {"job_ids": [*(each.job_id for each in some), "unknown", *[*whole.jobs][:2]]}
+    # `whole` also has expired jobs that await trimming. A read by id rightly omits them (D6).
+    expired = {each.job_id for each in records if each.expires_lt <= whole.lt}
+    others = [job_id for job_id in whole.jobs if job_id not in expired][:2]
+    yield "job_results", {"job_ids": [*(each.job_id for each in some), "unknown", *others]}
     if kept == records:
         yield "batch", {"batch_id": batch_id}
     yield "task_figures", {"task": draw.choice(PLAIN_TASKS)}

@@ -1,5 +1,7 @@
 """The general checks accept a correct store, and reject one with a planted bug."""
 
+from dataclasses import replace
+
 import pytest
 
 from quorker_core.jobs.commands import catalogue as c
@@ -74,6 +76,22 @@ def test_command_that_misses_a_job_on_disk_is_rejected():
         log.do(c.RequeueJob(job_id))
 
     check(requeue_a_finished_job, "requeues-skip-the-history", "jobs on disk get the same answers")
+
+
+@pytest.mark.parametrize("as_step", [False, True])
+def test_pages_of_a_cancelled_batch_may_depend_on_the_jobs_in_memory(as_step):
+    store = JobStore(level=NEWEST)
+    store.limits = replace(store.limits, piece=2)
+    log = Log(store)
+    log.do(TAKE_ONE)
+    job_id = log.enqueue("durable")
+    batch_id, members, _ = log.do(c.EnqueueBatch("batch", 3 * (c.NewJob("task"),)))
+    log.do(c.DeleteJob(members[0]))
+    cancel = c.CancelBatch(batch_id)
+    step = c.WriteStep(job_id, log.grants[0].token, c.StepRecord("cancel#1", "command"), cancel)
+    log.do(step if as_step else cancel)
+    assert [store.jobs[each].state for each in members] == ["Deleted", "Deleted", "Enqueued"]
+    log.checks.finish()
 
 
 def test_run_with_outdated_arguments_is_rejected():

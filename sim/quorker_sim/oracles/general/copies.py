@@ -115,6 +115,13 @@ class MovingStore(JobStore):
             self.late_reports.add((session.id, seq))
         return reply
 
+    def handle(self, command: c.Command, wire: Decoded) -> Reply:
+        # A page of `CancelBatch` includes the finished members that are in memory, so its count and
+        # cursor differ between the stores. That is also so if a durable job records it as a step.
+        if isinstance(command, c.WriteStep) and isinstance(command.command, c.CancelBatch):
+            self.is_comparable = False
+        return super().handle(command, wire)
+
     def _recall(self) -> Reply:
         """Recall from disk the jobs that the last deferred command needs, as a member does, and
         return the command's reply."""

@@ -25,7 +25,10 @@ from quorker_sim.cases.replay import case_of, token_of
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import planted
 from quorker_sim.real.application.calls import DURABLE_TASKS, PLAIN_TASKS, Features, timing_of
+from quorker_sim.real.application.ledger import position_of
 from quorker_sim.real.application.tasks import declarations
+from quorker_sim.real.application.timeline import name_of
+from quorker_sim.real.application.workload import AppWorkload
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
@@ -184,3 +187,27 @@ def test_wait_for_a_batch_ends_exactly_at_its_deadline():
     """In a member's process, such a wait would otherwise loop while simulated time stands still."""
     case = using(*6 * ["batch"], jobs=JobsKnobs(clients=1, colocated=1, slots=1))
     assert run_case(case).violation is None
+
+
+@pytest.mark.slow
+def test_oracle_knows_delayed_jobs_as_they_are_before_and_after_level_3_ends(monkeypatch):
+    """The raise adds `due_lt` to their current state, which a backup has only from then on."""
+    on_entry, seen = AppWorkload.on_entry, []
+
+    def remember(workload, *arguments):
+        on_entry(workload, *arguments)
+        store = workload._deployment.log.store
+        delayed = [store.jobs[job_id] for _, _, job_id in store.index.schedule]
+        seen.extend((workload._ledger, position_of(store), job) for job in delayed if name_of(job))
+
+    monkeypatch.setattr(AppWorkload, "on_entry", remember)
+    case = using(
+        "workflow", "workflow", "enqueue", seed=1, every_ms=10,
+        jobs=JobsKnobs(clients=1, colocated=0, slots=4, supports=3),
+        plan=(Fault(1_150 * MS, FaultKind.UPGRADE, MS, node=1),),
+    )  # fmt: skip
+    assert run_case(case).violation is None
+    before = {(job.id, job.order) for _, _, job in seen if not job.due_lt}
+    assert any(job.due_lt and (job.id, job.order) in before for _, _, job in seen)
+    for ledger, position, job in seen:
+        assert ledger.timeline_of(ledger.facts_until(position)).jobs[job.id].states == job.states

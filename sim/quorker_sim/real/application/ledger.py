@@ -12,6 +12,7 @@ from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.history.moving import decode_record
 from quorker_core.jobs.kernel.state import INDEX_MAX
+from quorker_core.jobs.levels import LEVEL_3
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import ENQUEUED, PROCESSING
 from quorker_core.jobs.store import JobStore
@@ -115,6 +116,13 @@ class Ledger:
         if not store.history.max_bytes and (purged := [*self.timeline.on_disk.values()]):
             self.record(lambda timeline: timeline.purged.update(each.number for each in purged))
         self.changed_at |= dict.fromkeys((job.id for job in changed), self.site.seconds())
+
+    def on_level_raised(self, store: JobStore) -> None:
+        """Record what a raise from level 3 does to delayed jobs. It adds `due_lt` to their current
+        state and keeps their order, so `on_applied` does not see them as changed."""
+        if self.level == LEVEL_3.level:
+            index, due_lts = position_of(store), {job_id: due_lt for due_lt, _, job_id in store.index.delays}
+            self.record(lambda timeline: timeline.on_delays_derived(index, due_lts))
 
     def _check_delay(self, job: Job) -> None:
         """Check that a worker did not keep a job too long without starting it, or a result without

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
 from quorker import Debounce
@@ -201,6 +201,15 @@ class JobTimeline:
         self.excused.update(job_id for job_id in applied.evicted if job_id not in self.on_disk)
         for job in applied.changed:
             self._check_change(before[job.id], job, self.call_of(job))
+
+    def on_delays_derived(self, log_index: int, due_lts: Mapping[str, int]) -> None:
+        """Add a missing `due_lt` to the current state of these jobs, and change nothing else."""
+        self.index = log_index
+        for job_id, due_lt in due_lts.items():
+            if (job := self.jobs.get(job_id)) and (old := job.current) and not job.due_lt:
+                new = old._replace(data=(*old.data, ("due_lt", due_lt)))
+                states = tuple(new if each is old else each for each in job.states)
+                self.jobs[job_id] = replace(job, current=new, states=states)
 
     def excuse(self, job_ids: Sequence[str]) -> None:
         self.excused.update(job_ids)

@@ -26,6 +26,7 @@ from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.records.jobs import Job, number_of
 from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, FAILED, QUARANTINED
 from quorker_core.jobs.store import JobStore
+from quorker_core.member.log_time import level_in
 from quorker_core.raft.messages import Entry
 from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
 from quorker_sim.real.application import audit, histories
@@ -238,6 +239,8 @@ class AppWorkload(RealWorkload):
         if outcome is not None:
             self._token_max = max([self._token_max, *self._deployment.log.store.leases])
             self._ledger.on_applied(self._deployment.log.store, outcome)
+        elif level_in(entry):
+            self._ledger.on_level_raised(self._deployment.log.store)
 
     def acknowledged(self) -> list[str]:
         return [job_id for job_id, _ in self._ledger.timeline.acknowledged.values()]

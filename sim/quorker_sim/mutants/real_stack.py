@@ -94,7 +94,7 @@ REAL_STACK: Final = (
     bug("real-worker-loses-prefetched-results", "Of the successes that wait to share a report, only the last is sent.",
         before("quorker.worker.reports.Reports", "send_successes", _keep_last_success), oracles=("liveness",), budget=60, case=real),
     bug("real-backup-is-stale", "A backup copies whatever the connected member has applied.",
-        around(CLIENT, "copy_store", lambda copy, client: copy(client, consistency="local")),
+        around(CLIENT, "copy_store", lambda copy, client, **_: copy(client, consistency="local")),
         oracles=(LOST,), budget=60, case=real),
     bug("real-restore-reuses-tokens", "A restored cluster continues at the log position of its backup.",
         instead(restore, "first_position", _after_the_backup), oracles=("tokens grow [C6]", "liveness"), case=real),

@@ -162,6 +162,33 @@ def test_oracle_rejects_skipping_a_tenant_too_often():
     check(enqueue_for_two_tenants, "turns-are-not-counted", "tenants take turns [F1]")
 
 
+@pytest.mark.parametrize("tenant", ["", "b"])
+def test_job_that_expires_in_its_turn_uses_that_turn(tenant):
+    log = Log()
+    for _ in range(4):
+        log.enqueue(start=c.StartOptions(tenant="a"))
+    for _ in range(3):
+        log.enqueue(start=c.StartOptions(tenant=tenant, within_ms=3))
+    last = log.enqueue(start=c.StartOptions(tenant=tenant))
+    log.do(c.KeepAlive())
+    log.complete_all()
+    log.checks.finish()
+    assert [grant.job_id for grant in log.grants].index(last) == 4
+
+
+def test_finished_job_that_was_queued_again_uses_a_turn():
+    log = Log()
+    finished = log.enqueue(start=c.StartOptions(tenant="b"))
+    log.do(c.CancelJob(finished))
+    for _ in range(4):
+        log.enqueue(start=c.StartOptions(tenant="a"))
+    for _ in range(3):
+        log.do(c.AddToQueue("default", finished))
+    last = log.enqueue(start=c.StartOptions(tenant="b"))
+    log.complete_all()
+    assert [grant.job_id for grant in log.grants].index(last) == 4
+
+
 def test_oracle_rejects_an_idle_slot_while_a_job_could_start():
     check(start_two_jobs_of_a_tenant, "weights-are-limits", "no slot idles for fairness [F2]")
 

@@ -18,7 +18,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import UNTIL_START
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.records.jobs import WOKEN, Job, number_of
-from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED
+from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED, PROCESSING
 from quorker_core.jobs.store import JobStore
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.general.calls import Accepted, enqueued_by
@@ -46,6 +46,7 @@ class Starts:
         self._paces: dict[str, tuple[object, int]] = {}
         self._rules_by_key = defaultdict[str, set[tuple[str, int, int]]](set)  # the tenant, limit and rate
         self._passed: dict[str, Counter[str]] = {}  # by the id of a free job: the starts of each tenant
+        self._waiting: dict[str, Job] = {}  # the queued jobs after the last entry
 
     def on_entry(self, accepted: Accepted, outcome: ApplyResult) -> None:
         store = self._store
@@ -66,10 +67,11 @@ class Starts:
         for job in started:
             self._check_limits(job)
             self._check_rate(job)
+        used_turns = self._turns_without_start(outcome)
         free = self._free_jobs(started)
         self._passed = {job.id: self._passed.get(job.id, Counter()) for job in free}
         for job in free:
-            self._check_wait(job, started)
+            self._check_wait(job, started, used_turns)
 
     def _check_quotas(self, accepted: Accepted) -> None:
         """Check that no tenant that got new jobs exceeds its quota of waiting jobs. Entries with
@@ -151,6 +153,7 @@ class Starts:
         a rate, or several limits or tenants, because such jobs may have to wait for each other."""
         store = self._store
         waiting = [store.jobs[job_id] for _, job_id in store.index.states[ENQUEUED].after(0)]
+        self._waiting = {job.id: job for job in waiting}
         for job in (*waiting, *started):
             if (rules := self._rules(job)).key:
                 self._rules_by_key[rules.key].add((rules.tenant, job.spec.start.limit, rules.rate))  # type: ignore[union-attr]
@@ -165,7 +168,20 @@ class Starts:
         rules = job.spec.start or _NO_RULES
         return not rules.key or self._rules_by_key[rules.key] == {(rules.tenant, rules.limit, 0)}
 
-    def _check_wait(self, job: Job, started: list[Job]) -> None:
+    def _turns_without_start(self, outcome: ApplyResult) -> set[tuple[str, str]]:
+        """Return the queue and the tenant of each job that got its turn in this entry, but could
+        not start: it was postponed, it expired, or the storage API had queued it after its end.
+        F1 counts that as a turn, because the tenant waits no longer than if the job had run."""
+        used: set[tuple[str, str]] = set()
+        for job_id in outcome.taken_in_turn:
+            kept = self._store.jobs.get(job_id)  # An expired job may have been removed at once.
+            if kept and kept.state in (ENQUEUED, PROCESSING):
+                continue
+            if job := kept or self._waiting.get(job_id):
+                used.add((job.spec.queue, (job.spec.start or _NO_RULES).tenant))
+        return used
+
+    def _check_wait(self, job: Job, started: list[Job], used_turns: set[tuple[str, str]]) -> None:
         queue, rules = self._store.queues.get(job.spec.queue), job.spec.start or _NO_RULES
         is_left_for_later = not self._store.takes_left and job.spec.queue in self._store.queues.to_dispatch
         if queue and queue.ready and not is_left_for_later:
@@ -176,7 +192,7 @@ class Starts:
         for rival in rivals:
             if rival.spec.priority < job.spec.priority:
                 raise Violation(TURNS, f"{rival.id} starts before {job.id}, which has a higher priority")
-        if self._running(rules)[1]:
+        if self._running(rules)[1] or (job.spec.queue, rules.tenant) in used_turns:
             self._passed[job.id].clear()
             return
         for rival in filter(self._has_plain_key, rivals):

@@ -36,17 +36,36 @@ _RECORDED, _WRITTEN, _NEW = range(3)
 Rank: TypeAlias = tuple[int, ...]
 
 
+def _was_written_once(record: StepRecord) -> bool:
+    """A requeue resets the tries of a failed step, but keeps the start time of its first write."""
+    return record.tries <= 1 and record.started_wt + record.ran_ms == record.ended_wt
+
+
+def _recorded_ranks(records: Iterable[StepRecord]) -> dict[str, Rank]:
+    """Rank the steps with keys that have ended.
+
+    Records are listed in the order of their first writes. That is the order of the steps that ended
+    in their first try, even if the wall clock was set back between them. A step that was retried
+    ended later than its position says, and only its wall time tells how much later.
+    """
+    ranks: dict[str, Rank] = {}
+    latest_wt = 0
+    for position, record in enumerate(records):
+        if record.ended_wt and is_keyed(record.place):
+            ended_wt = max(latest_wt, record.ended_wt)
+            ranks[record.place] = _RECORDED, ended_wt, position
+            if _was_written_once(record):
+                latest_wt = ended_wt
+    return ranks
+
+
 class KeyOrder:
     """Lets the steps that are called with a key return one at a time, in the order in which they
     first ended. `records` are the step records that were stored before this run."""
 
     def __init__(self, records: Iterable[StepRecord], *, is_async: bool) -> None:
         self._is_async = is_async
-        self._ranks: dict[str, Rank] = {
-            record.place: (_RECORDED, record.ended_wt, position)
-            for position, record in enumerate(records)
-            if record.ended_wt and is_keyed(record.place)
-        }
+        self._ranks = _recorded_ranks(records)
         self._arrivals = count()
         self._lock = threading.Lock()
         self._waiting: list[Rank] = []

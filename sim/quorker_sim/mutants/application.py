@@ -102,7 +102,7 @@ HISTORY_ON_DISK: Final = (
     bug("backup-loses-a-recalled-job", "A job that returns to memory during a backup is in neither of its parts.",
         instead(HistoryCopy, "watch", always(None)), oracles=(LOST,), case=of_history),
     bug("history-is-not-synced", "A snapshot replaces the log before the history is durable.",
-        instead(Archive, "sync", always(None)), oracles=(KEPT,), budget=60, case=of_history),
+        instead(Archive, "sync", always(None)), oracles=(KEPT, LOST), budget=60, case=of_history),
     bug("history-counts-a-failed-write", "Records that could not be written count as stored.",
         instead(Archive, "_write", _cover_before_writing), oracles=MISREAD, budget=60, case=of_history),
     bug("history-ignores-tombstones", "The record of a job that has returned to memory stays on disk.",
@@ -244,5 +244,5 @@ DURABLE_JOBS: Final = (
         case=with_bodies),
     bug("step-arguments-are-not-compared", "A replay accepts the record of a step that had other arguments.",
         instead("quorker.durable.step_calls", "call_digest", always(b"the same")),
-        oracles=("no step after a mismatch [W7]",), budget=40, case=with_bodies),
+        oracles=("no step after a mismatch [W7]", "liveness"), budget=40, case=with_bodies),
 )  # fmt: skip

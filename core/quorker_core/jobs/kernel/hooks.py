@@ -29,7 +29,7 @@ class Hooks:
     # --- a log entry ---
 
     def before_commands(self, lt: int, former_lt: int, back_ms: int) -> None:
-        """Update the state that depends on time, such as rate limits and schedules, before an
+        """Update the state that depends on time, such as rate limits and due times, before an
         entry's commands are applied. `lt` is the entry's log time, and `former_lt` is the store's
         log time before the entry. `back_ms` is how far the wall clock was set back, or 0."""
 

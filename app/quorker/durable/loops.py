@@ -47,6 +47,14 @@ async def yield_to_loop() -> None:
     await sleep(0)
 
 
+async def raise_if_cancelled() -> None:
+    """Raise the cancellation of the calling task again, if other code has swallowed it."""
+    if (task := running_asyncio_task()) is None:
+        await trio.lowlevel.checkpoint_if_cancelled()
+    elif task.cancelling():
+        raise asyncio.CancelledError
+
+
 async def concurrently(calls: Sequence[Start]) -> None:
     """Run each call in a task of its own, and wait for all of them."""
     if running_asyncio_task() is None:

@@ -17,7 +17,7 @@ from quorker.durable.body import Body, Ending, run_branch
 from quorker.durable.branch import Branch
 from quorker.durable.closing import close, record_policy
 from quorker.durable.digests import digest_of
-from quorker.durable.loops import running_asyncio_task, yield_to_loop
+from quorker.durable.loops import raise_if_cancelled, running_asyncio_task, yield_to_loop
 from quorker.durable.run import BodyCode, BodyRun
 from quorker.durable.threads import allow_interrupts, follow_threads
 from quorker.errors import BadPayload
@@ -132,6 +132,10 @@ async def replay(run: BodyRun, args: Args, kwargs: Kwargs) -> Ending:
             process_body.clear()
     if run.report is not None:
         raise Suspended
+    if run.interrupted and run.code.is_async:
+        # If the worker has cancelled the attempt, the body has made no mistake. A recorded call in
+        # a `finally` block replaces that cancellation with `Suspended`.
+        await raise_if_cancelled()
     if run.interrupted:
         run.quarantine(
             f"{run.interrupted}, which a replay cannot repeat: use the timeout= of the step or of the wait"

@@ -21,7 +21,8 @@ _queues: Final = ContextVar["tuple[SimpleQueue[Any], SimpleQueue[Ended]]"]("queu
 
 
 async def run_in_thread(call: Callable[[], T]) -> T:
-    """Return what `call` returns in a new thread. A cancellation is raised inside the thread."""
+    """Return what `call` returns in a new thread. A cancellation is raised inside the thread, and
+    drops its result, as a worker does."""
     requests, answers = queues = SimpleQueue[Any](), SimpleQueue[Ended]()
 
     def main() -> None:
@@ -34,6 +35,7 @@ async def run_in_thread(call: Callable[[], T]) -> T:
     while not isinstance(request := requests.get(), outcome.Outcome):
         answers.put(await outcome.acapture(request))
     thread.join()
+    await trio.lowlevel.checkpoint_if_cancelled()
     return cast("outcome.Outcome[T]", request).unwrap()
 
 

@@ -198,3 +198,47 @@ async def test_app_testing_never_stops_jobs(app: App, quorker: AppUnderTest) -> 
     job = await ask.aenqueue()
     await quorker.adrain()
     assert await job.aresult() == [False, False]
+
+
+def durable_job_with_cleanup(app, loop, began, **options):
+    """Return a durable task whose first try of its step hangs, and whose `finally` calls a step."""
+    sleep = asyncio.sleep if loop == "asyncio" else trio.sleep
+
+    @app.step
+    async def work() -> str:
+        if not began.is_set():
+            began.set()
+            await sleep(PATIENCE_SECONDS)
+        return "done"
+
+    @app.step
+    async def clean_up() -> None:
+        pass
+
+    @app.task(durable=True, runs_in=loop, **options)
+    async def flow() -> str:
+        try:
+            return await work()
+        finally:
+            await clean_up()
+
+    return flow
+
+
+@pytest.mark.parametrize("loop", ["asyncio", "trio"])
+async def test_durable_job_continues_after_a_shutdown_that_interrupts_a_try_block(app, serve, loop):
+    began = threading.Event()
+    flow = durable_job_with_cleanup(app, loop, began)
+    async with serve(app, grace=0):
+        job = await flow.aenqueue()
+        assert await happens(began)
+    async with serve(app):
+        assert await job.aresult(PATIENCE_SECONDS) == "done"
+
+
+@pytest.mark.parametrize("loop", ["asyncio", "trio"])
+async def test_durable_job_fails_as_timed_out_when_its_timeout_interrupts_a_try_block(app, serve, loop):
+    flow = durable_job_with_cleanup(app, loop, threading.Event(), timeout=0.2, retry=NO_RETRY)
+    async with serve(app):
+        with pytest.raises(JobFailed, match="TimedOut|Timeout"):
+            await (await flow.aenqueue()).aresult(PATIENCE_SECONDS)

@@ -78,7 +78,9 @@ class Operator:
         self._undone += 1
         self._plan.send_nowait(work)
 
-    def connect(self, *names: str, writes: bool = False) -> AbstractAsyncContextManager[Client]:
+    def connect(
+        self, *names: str, writes: bool = False, timeout: float = PATIENCE_SECONDS
+    ) -> AbstractAsyncContextManager[Client]:
         """Connect to these members, or to any member."""
         addresses = [address_of(int(name[1:])) for name in names or self._deployment.members]
         return open_client(
@@ -86,7 +88,7 @@ class Operator:
             secret=SECRET,
             name=self.process.name,
             observer=not writes,
-            default_timeout=PATIENCE_SECONDS,
+            default_timeout=timeout,
         )
 
     def _tell(self, text: str) -> None:

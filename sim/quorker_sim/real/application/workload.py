@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Generator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager, suppress
 from functools import partial
 from importlib import import_module
 from types import FrameType
@@ -402,6 +402,11 @@ class AppWorkload(RealWorkload):
         self._operator.plan(audit_all)
         await done.wait()
 
+    def _connect_for_audit(self, name: str, *, writes: bool = False) -> AbstractAsyncContextManager[Client]:
+        """The audit judges answers, not their delay. On a slow network, a few packets can take
+        longer than the operator usually waits."""
+        return self._operator.connect(name, writes=writes, timeout=self._site.case.calm_ns / 1e9)
+
     async def _audit(self) -> None:
         ledger, members = self._ledger, self._deployment.members
         if ledger.may_have_gaps:
@@ -410,7 +415,7 @@ class AppWorkload(RealWorkload):
         reader = self._draw.choice(members)
         for name in members:
             async with (
-                self._operator.connect(name, writes=name == reader) as client,
+                self._connect_for_audit(name, writes=name == reader) as client,
                 open_program(self._operator.process, client, ledger) as program,
             ):
                 await client.query("clock", {}, consistency="linearizable")
@@ -434,7 +439,7 @@ class AppWorkload(RealWorkload):
             histories.check_history(node, ledger.timeline, self._draw)
         if not site.case.restores or site.sometimes["final restore"]:
             async with (
-                self._operator.connect(reader, writes=True) as client,
+                self._connect_for_audit(reader, writes=True) as client,
                 open_program(self._operator.process, client, ledger) as program,
             ):
                 await histories.check_size_limit(program, nodes, self._draw)
@@ -449,7 +454,7 @@ class AppWorkload(RealWorkload):
         require(not self._missing_copies(), "liveness", self._missing_copies())
 
     async def _read_history(self, name: str) -> None:
-        async with self._operator.connect(name) as client:
+        async with self._connect_for_audit(name) as client:
             with suppress(QuorkerError):
                 await client.query("history_copy", {"ranges": [(1, 1 << 30)]})
                 for start, stop in self._deployment.nodes[name].job_history.archive.covered[1:]:

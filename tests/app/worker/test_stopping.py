@@ -240,5 +240,5 @@ async def test_durable_job_continues_after_a_shutdown_that_interrupts_a_try_bloc
 async def test_durable_job_fails_as_timed_out_when_its_timeout_interrupts_a_try_block(app, serve, loop):
     flow = durable_job_with_cleanup(app, loop, threading.Event(), timeout=0.2, retry=NO_RETRY)
     async with serve(app):
-        with pytest.raises(JobFailed, match="TimedOut|Timeout"):
+        with pytest.raises(JobFailed, match="JobTimeout"):
             await (await flow.aenqueue()).aresult(PATIENCE_SECONDS)

@@ -189,7 +189,11 @@ class GuardedFileSystem:
         self._call(lambda: self._inner.fsync_dir(directory), "fsync of directory", directory)
 
     def free_bytes(self) -> int:
-        return self._call(self._inner.free_bytes, "asking for free space", "")
+        """Return the free space, even after a failure: the status that reports it needs this."""
+        try:
+            return self._inner.free_bytes()
+        except OSError as error:
+            self.fail("asking for free space", error)
 
     def _call(self, call: Callable[[], T], what: str, path: str) -> T:
         self.require_working()

@@ -111,6 +111,13 @@ def test_every_call_fails_after_a_failure(call: str, fs: ForgetfulFileSystem, wi
     assert caught.value.exit_code == EXIT_STORAGE_FAILED
 
 
+def test_free_space_can_be_reported_after_a_failure(fs: ForgetfulFileSystem, witness: Witness) -> None:
+    fs.before = Fault(2)
+    with pytest.raises(StorageFailed):
+        witness.append(1, b"its fsync fails")
+    assert witness.storage.free_bytes == fs.free_bytes()
+
+
 def test_closing_writes_nothing_after_a_failure(fs: ForgetfulFileSystem, witness: Witness) -> None:
     fs.before = Fault(2)
     with pytest.raises(StorageFailed):

@@ -169,6 +169,8 @@ class Archive:
         try:
             while batches:
                 self._write_first(batches)
+            if self._is_stuck:  # A snapshot may have replaced the log entries of these records.
+                self.sync()
         except HistoryDamaged:
             raise
         except HistoryUnavailable as error:

@@ -142,6 +142,18 @@ def test_stalled_disk_causes_a_gap_that_is_filled_from_another_member_in_parts(
     assert stalled.search() == source.search()
 
 
+def test_records_that_a_full_disk_kept_from_a_sync_are_synced_once_they_are_written(database, tmp_path):
+    lone = Stored(database)
+    lone.archive.has_space = False
+    lone.archive.perform(Archive.sync)  # as before a snapshot
+    lone.archive.has_space = True
+    lone.archive.perform(lambda archive: None)
+    after_power_cut = tmp_path / "copy"
+    after_power_cut.write_bytes((tmp_path / "history-0").read_bytes())
+    with closing(SqliteDatabase(after_power_cut)) as left:
+        assert left.covered() == ((1, 123),)
+
+
 def test_changed_byte_in_the_file_becomes_a_gap(tmp_path):
     path = tmp_path / "db"
     with closing(SqliteDatabase(path)) as database:

@@ -231,8 +231,13 @@ class Membership:
 
     async def _wait_leader(self, node: NodeId = NOBODY) -> None:
         """Wait until `node` is the leader, or by default until there is any leader."""
-        while self._raft.leader == NOBODY or node not in (NOBODY, self._raft.leader):
+        while not self._can_reach_leader() or node not in (NOBODY, self._raft.leader):
             await self._driver.changed.wait()
+
+    def _can_reach_leader(self) -> bool:
+        """A follower may still name a leader that has just been removed, and has no address."""
+        leader = self._raft.leader
+        return leader == self._own or (leader != NOBODY and bool(self.address_of(leader)))
 
     def _is_own_removal(self, asked: MemberChange) -> bool:
         """Return whether the change removes this member. Raises `Rejected` if that is impossible,

@@ -123,7 +123,11 @@ def are_turns_taken(state: ModelState, queue: str) -> bool:
     if not state.has_tenants:
         return False
     parties = {entry[2]: _party(state, entry) for entry in startable(state, queue)}
-    has_choice = bool(state.taken_in_turn) and state.taken_in_turn[0] in parties
+    choice = next(iter(state.taken_in_turn), "")
+    # If a fetch has taken another job, that choice belongs to a later part of the entry.
+    has_choice = choice in parties and (
+        state.fetched_by_store == choice or state.fetched_by_store not in parties
+    )
     return any(tenant or (shared_key and has_choice) for tenant, shared_key in parties.values())
 
 

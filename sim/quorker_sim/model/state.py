@@ -205,6 +205,7 @@ class ModelState:
         self.evicted: Iterator[str] = iter(())  # the jobs that the store evicted in this entry
         self.fetched: dict[int, Fetched] = {}  # by token, the longest without renewal first
         self.foreign: dict[str, None] = {}  # jobs whose state a storage API call has changed
+        self.fetched_by_store = ""  # the job with which the store has answered the current fetch
         self.call_value: Decoded = None  # the store's value of the current call
         self.caller = 0
         self.on_failed_evicted: Callable[[], None] = lambda: None

@@ -82,10 +82,10 @@ class Starts:
         if not all(isinstance(command, _ADD_NO_OTHER_JOBS) for command, _ in accepted):
             return
         new = [
-            spec
+            job.spec  # A call with a unique key may be answered with the new job of another tenant.
             for each in accepted
-            for spec, job_id in enqueued_by(*each)
-            if number_of(job_id) >= first_token
+            for _, job_id in enqueued_by(*each)
+            if number_of(job_id) >= first_token and (job := store.jobs.get(job_id))
         ]
         for tenant in sorted({spec.start.tenant for spec in new if spec.start} - {""}):
             quota = store.run_rules.effective("tenant", tenant).waiting_max

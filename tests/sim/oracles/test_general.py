@@ -189,6 +189,27 @@ def test_finished_job_that_was_queued_again_uses_a_turn():
     assert [grant.job_id for grant in log.grants].index(last) == 4
 
 
+def test_queued_id_without_a_job_uses_the_turn_of_the_jobs_without_a_tenant():
+    log = Log()
+    for _ in range(4):
+        log.enqueue(start=c.StartOptions(tenant="a"))
+    for _ in range(3):
+        log.do(c.AddToQueue("default", "no such job"))
+    last = log.enqueue()
+    log.complete_all()
+    assert [grant.job_id for grant in log.grants].index(last) == 4
+
+
+def test_tenant_above_its_quota_may_be_answered_with_the_new_unique_job_of_another():
+    log = Log()
+    for _ in range(2):
+        log.enqueue(start=c.StartOptions(tenant="a"))
+    log.do(c.SetRule("tenant", "a", waiting_max=1))
+    calls = (c.NewJob("task", unique_key="key", start=c.StartOptions(tenant=name)) for name in "ba")
+    first, second = log.do(c.EnqueueJobs(tuple(calls)))
+    assert first == second
+
+
 def test_oracle_rejects_an_idle_slot_while_a_job_could_start():
     check(start_two_jobs_of_a_tenant, "weights-are-limits", "no slot idles for fairness [F2]")
 

@@ -179,6 +179,8 @@ class Starts:
                 continue
             if job := kept or self._waiting.get(job_id):
                 used.add((job.spec.queue, (job.spec.start or _NO_RULES).tenant))
+            elif job_id in self._foreign:  # The storage API has queued an id that no job has.
+                used.update((queue, "") for queue in self._store.queues)
         return used
 
     def _check_wait(self, job: Job, started: list[Job], used_turns: set[tuple[str, str]]) -> None:

@@ -307,12 +307,8 @@ class ModelCommands:
         taken: list[str] = []
         allow_takes(state, command.limit)
         for name in [name for name in command.queues if name not in state.paused]:
-            while len(taken) < command.limit:
-                actual = state.fetched_by_store = (
-                    grants[len(taken)].job_id if len(taken) < len(grants) else ""
-                )
-                if (job := take_next(state, name)) is None:
-                    break
+            while len(taken) < command.limit and (job := take_next(state, name)) is not None:
+                actual = grants[len(taken)].job_id if len(taken) < len(grants) else ""
                 if actual != job.id:
                     raise self.differ(
                         "fetched job", actual, job.id, what_forbids(state, actual) or ANY_ANSWER

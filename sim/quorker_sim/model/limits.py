@@ -123,11 +123,7 @@ def are_turns_taken(state: ModelState, queue: str) -> bool:
     if not state.has_tenants:
         return False
     parties = {entry[2]: _party(state, entry) for entry in startable(state, queue)}
-    choice = next(iter(state.taken_in_turn), "")
-    # If a fetch has taken another job, that choice belongs to a later part of the entry.
-    has_choice = choice in parties and (
-        state.fetched_by_store == choice or state.fetched_by_store not in parties
-    )
+    has_choice = bool(state.taken_in_turn) and state.taken_in_turn[0] in parties
     return any(tenant or (shared_key and has_choice) for tenant, shared_key in parties.values())
 
 
@@ -135,7 +131,10 @@ def next_in_turn(state: ModelState, queue: str) -> QueueEntry | None:
     """Return the entry that leaves the queue now. That is the store's choice if the rules allow it.
     Otherwise it is a different entry, so that the comparison with the store fails."""
     if not are_turns_taken(state, queue):
-        return next(startable(state, queue), None)
+        first = first_startable(state, queue)
+        if first and state.taken_in_turn[:1] == [first[2]]:
+            del state.taken_in_turn[0]
+        return first
     entries = list(startable(state, queue))
     oldest: dict[tuple[str, str], QueueEntry] = {}
     for entry in [each for each in entries if each[0] == entries[0][0]]:

@@ -78,7 +78,6 @@ class ReferenceModel(ModelCommands):
             for seq, wire in group.commands:
                 actual = next(replies)[2]
                 reply = self.answer(group.session, seq, wire, actual)
-                state.fetched_by_store = ""
                 if brief(actual) != brief(reply):
                     what = f"reply to {seq} of session {group.session}"
                     raise self._explain(outcome) or self.differ(

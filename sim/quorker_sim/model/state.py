@@ -195,7 +195,7 @@ class ModelState:
         self.lent: dict[int, int] = {}
         self.has_tenants = False
         self.tenants_by_key: dict[str, set[str]] = defaultdict(set)  # the tenants that have used each key
-        self.taken_in_turn: list[str] = []  # the jobs that the store chose when tenants took turns
+        self.taken_in_turn: list[str] = []  # the store's remaining choices among limit keys and tenants
         self.passed: dict[str, dict[tuple[str, str, QueueEntry], Counter[str]]] = defaultdict(dict)
         """Counts, by queue, how often each tenant has passed a (tenant, shared key, entry)."""
         self.evicts = False
@@ -205,7 +205,6 @@ class ModelState:
         self.evicted: Iterator[str] = iter(())  # the jobs that the store evicted in this entry
         self.fetched: dict[int, Fetched] = {}  # by token, the longest without renewal first
         self.foreign: dict[str, None] = {}  # jobs whose state a storage API call has changed
-        self.fetched_by_store = ""  # the job with which the store has answered the current fetch
         self.call_value: Decoded = None  # the store's value of the current call
         self.caller = 0
         self.on_failed_evicted: Callable[[], None] = lambda: None

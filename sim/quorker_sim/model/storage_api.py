@@ -96,7 +96,6 @@ def _add_to_queue(state: ModelState, op: c.AddToQueue) -> None:
 
 def _fetch_next(state: ModelState, op: c.FetchNext) -> object:
     allow_takes(state)
-    state.fetched_by_store = state.call_value[0] if state.call_value else ""
     for name in [name for name in op.queues if name not in state.paused]:
         while (entry := take_entry(state, name)) is not None:
             job = state.jobs.get(entry[2])

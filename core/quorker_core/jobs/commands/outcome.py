@@ -77,7 +77,7 @@ class _Unrecorded:
     deferred: list[Deferred]
     evicted: list[str]
     records: list[Record]  # finished jobs that move to the history
-    taken_in_turn: list[str]  # for the simulator: the jobs chosen when tenants took turns
+    taken_in_turn: list[str]  # for the simulator: the jobs taken from queues with limit keys or tenants
 
 
 @dataclass(slots=True, init=False)

@@ -88,7 +88,8 @@ class FairQueues(QueueTable[FairQueue]):
         offer = _next_offer(queue)
         if offer and self._rules.sweeps and self._update_rules_of(offer):
             return NO_ENTRY
-        return self._pop(queue, offer)
+        self.taken_in_turn.append(self._pop(queue, offer))
+        return self.taken_in_turn[-1]
 
     def _pop_in_turn(self, queue: FairQueue, first_lane: Rank) -> str:
         turns, outside = queue.turns, _rank_without_tenant(queue)

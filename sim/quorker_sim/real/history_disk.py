@@ -13,6 +13,7 @@ from pathlib import Path
 
 import trio
 
+from quorker_core.history.archive import ranges_of
 from quorker_core.history.database import HistoryUnavailable
 from quorker_core.history.ranges import Ranges, without
 from quorker_core.jobs.records.finished import Record
@@ -72,7 +73,7 @@ class HistoryDisk(SqliteDatabase):
         if self._connection is None:
             self._has_power = False
             return ()
-        before = _covered_by(self)
+        before = self._stored()
         kept = [self._path, Path(f"{self._path}-wal")] if keeps_unsynced else [self._path]
         contents = {path: path.read_bytes() for path in kept if path.exists()}
         self.close()
@@ -82,6 +83,12 @@ class HistoryDisk(SqliteDatabase):
         with closing(SqliteDatabase(self._path, read_only=True)) as left:
             lost = without(before, [(1, self.made_after + 1), *_covered_by(left)])
         return () if keeps_unsynced or self._was_damaged else lost
+
+    def _stored(self) -> Ranges:
+        """Return the numbers of the records, without those that were removed on purpose."""
+        with suppress(HistoryUnavailable):
+            return ranges_of(number for (number,) in self._rows("SELECT number FROM records"))
+        return ()
 
     def damage_record(self, choice: int) -> None:
         """Make one record differ from its checksum."""

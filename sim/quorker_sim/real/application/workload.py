@@ -208,6 +208,8 @@ class AppWorkload(RealWorkload):
     def _damage_history(self, draw: Stream) -> None:
         self._ledger.may_have_gaps, self._damages = True, self._damages + 1
         name, seconds = draw.choice(self._deployment.members), draw.between(300, 900) / 1000
+        if name not in self._deployment.processes:  # It was added, but has not started yet.
+            return
         disk = self._deployment.processes[name].history
         match draw.below(6):
             case 0 | 1:

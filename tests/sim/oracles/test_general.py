@@ -194,7 +194,7 @@ def test_queued_id_without_a_job_uses_the_turn_of_the_jobs_without_a_tenant():
     for _ in range(4):
         log.enqueue(start=c.StartOptions(tenant="a"))
     for _ in range(3):
-        log.do(c.AddToQueue("default", "no such job"))
+        log.do(c.AddToQueue("default", "missing"))
     last = log.enqueue()
     log.complete_all()
     assert [grant.job_id for grant in log.grants].index(last) == 4

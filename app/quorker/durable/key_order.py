@@ -5,8 +5,8 @@ once. A body that takes the first result, as with `asyncio.as_completed`, would 
 winner. So each replayed step waits for its turn, and the body gets time to react in between: to
 take the result, or to cancel the losers. Steps without an outcome begin only after that.
 
-New outcomes take turns too, in the order of their writes. One log entry can store several of them,
-and the event loop would then wake their tasks in any order.
+New outcomes take turns too, in the order of their writes. They are written one at a time, because
+the log may get concurrent commands in another order than they were sent, if one must be sent again.
 """
 
 from __future__ import annotations
@@ -14,8 +14,10 @@ from __future__ import annotations
 import threading
 import time
 from bisect import insort
-from collections.abc import Iterable
+from collections import deque
+from collections.abc import AsyncGenerator, Iterable
 from concurrent.futures import Future
+from contextlib import asynccontextmanager
 from itertools import count
 from typing import Final, TypeAlias
 
@@ -71,6 +73,7 @@ class KeyOrder:
         self._waiting: list[Rank] = []
         self._queued: dict[str, Rank] = {}
         self._wake_ups: dict[Rank, Future[None]] = {}
+        self._writers: deque[Future[None]] = deque()  # The first one may write.
         self._turns = 0
 
     def queue(self, place: str) -> bool:
@@ -80,11 +83,22 @@ class KeyOrder:
             self._add(place, self._ranks.get(place) or (_NEW, next(self._arrivals)))
         return place in self._ranks
 
-    def queue_write(self, place: str) -> None:
-        """Queue a step whose outcome is about to be written. This does nothing in a sync body,
-        whose threads may write in a different order than they were queued."""
-        if self._is_async:
-            self._add(place, (_WRITTEN, next(self._arrivals)))
+    @asynccontextmanager
+    async def writing(self, place: str) -> AsyncGenerator[None]:
+        """Queue a step of an async body whose outcome is written in this block. The block begins
+        when the earlier writes have ended."""
+        self._add(place, (_WRITTEN, next(self._arrivals)))
+        self._writers.append(own := Future[None]())
+        own.set_running_or_notify_cancel()
+        try:
+            if self._writers[0] is not own:
+                await self._wait(own)
+            yield
+        finally:
+            was_first = self._writers[0] is own
+            self._writers.remove(own)
+            if was_first and self._writers:
+                self._writers[0].set_result(None)
 
     def _add(self, place: str, rank: Rank) -> None:
         with self._lock:

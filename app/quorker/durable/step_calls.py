@@ -148,9 +148,10 @@ async def try_step(
         else:
             value = outcome if len(outcome) <= CROWDED_VALUE_BYTES else await run.fitted(outcome)
             record = _new_record(call, "done", value, tries, began)
-        if order is not None and record.state != "waiting":
-            order.queue_write(call.place)
-        return await run.write(record)
+        if order is None or not run.code.is_async or record.state == "waiting":
+            return await run.write(record)
+        async with order.writing(call.place):
+            return await run.write(record)
     finally:
         run.running_steps -= 1
 

@@ -2,6 +2,7 @@
 
 import pytest
 import trio
+import trio.testing
 
 from quorker.durable.key_order import KeyOrder
 from quorker_core.jobs.steps.commands import StepRecord
@@ -36,3 +37,23 @@ def test_recorded_steps_return_in_the_order_in_which_they_ended(records, expecte
 
     trio.run(body)
     assert "".join(returned) == expected
+
+
+def test_new_outcomes_are_written_one_at_a_time_even_if_a_waiting_writer_is_cancelled():
+    order, events = KeyOrder([], is_async=True), []
+
+    async def write(key, seconds, patience=60):
+        with trio.move_on_after(patience):
+            async with order.writing(key):
+                events.append(f"send {key}")
+                await trio.sleep(seconds)
+                events.append(f"stored {key}")
+
+    async def body():
+        async with trio.open_nursery() as nursery:
+            for arguments in ("slow", 10), ("loser", 1, 2), ("quick", 1):
+                nursery.start_soon(write, *arguments)
+                await trio.sleep(0.1)
+
+    trio.run(body, clock=trio.testing.MockClock(autojump_threshold=0))
+    assert events == ["send slow", "stored slow", "send quick", "stored quick"]

@@ -337,10 +337,13 @@ class AbsentSessions:
             return
         if SuspendSessions.OP not in store.at_level.commands:
             return
+        # Commands that already wait go first. If they do not fit into one entry, each may need one.
+        is_backlog = replica._groups_bytes > replica.config.batch_bytes_max
+        entries_ahead = len(replica._groups) if is_backlog else 0
         for session_id, through in replica.connected_through.items():
             session = store.sessions.get(session_id)
             if through == peer and session is not None and session.slots:
-                self._gone[session_id] = (now_ns, replica.raft.term, 0)
+                self._gone[session_id] = (now_ns, replica.raft.term, -entries_ahead)
                 self._ways[session_id] = replica, peer
 
     def on_forwarded(self, replica: Replica, session_id: int) -> None:

@@ -25,23 +25,25 @@ def lone() -> LoneStore:
     return lone
 
 
-def told(lone: LoneStore, session: int, leader: Leader) -> AbsentSessions:
+def told(lone: LoneStore, session: int, leader: Leader, waiting: int = 0) -> AbsentSessions:
     """Return a state in which the leader has just noticed that member 3, which hosts the session,
     is gone."""
     raft = SimpleNamespace(acting_as=leader, term=TERM)
     config = ReplicaConfig(RaftConfig(1))
     replica: Any = SimpleNamespace(raft=raft, store=lone.store, connected_through={session: 3}, config=config)
+    replica._groups, replica._groups_bytes = [None] * waiting, waiting * config.batch_bytes_max
     absent = AbsentSessions()
     absent.on_member_gone(replica, 3, GONE_NS)
     return absent
 
 
-def test_job_for_a_session_whose_member_is_gone_is_rejected(lone: LoneStore) -> None:
+@pytest.mark.parametrize("waiting", [0, 5])
+def test_job_for_a_session_whose_member_is_gone_is_rejected(lone: LoneStore, waiting: int) -> None:
     session = lone.worker()
-    absent = told(lone, session, Leader(1, 0, 0))
+    absent = told(lone, session, Leader(1, 0, 0), waiting)
     other = session + 1
     absent.on_entry(GONE_NS - 1, TERM, (other,), (session,))
-    for _ in range(ON_THE_WAY):
+    for _ in range(ON_THE_WAY + waiting):
         absent.on_entry(GONE_NS + 1, TERM, (other,), (session,))
         absent.on_entry(GONE_NS + 1, TERM, (0,), (session,))  # maintenance goes first
     with pytest.raises(Violation, match=r"^no job for who is gone \[T5\]: "):

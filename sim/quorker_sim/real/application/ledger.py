@@ -69,6 +69,7 @@ class Ledger:
         self.store = JobStore()  # the store after the newest entry
         self.era = 0
         self.ended_by_restore: list[trio.CancelScope] = []
+        self.removed: list[Job] = []  # the jobs that the newest entry has removed from memory
         self.level = 0
         self.executions = Counter[str]()  # how often each step and undo has run
         self.changed_at: dict[str, float] = {}  # the true time at which a job last changed
@@ -100,6 +101,10 @@ class Ledger:
         ]
         moved = (each for each in outcome.records if each.job_id and each.changed > self._order)
         changed += [decode_record(each.data)[0] for each in moved]
+        # Without a history, a full store can evict a job in the same entry in which it has ended.
+        known = {job.id for job in changed}
+        changed += [job for job in self.removed if job.order > self._order and job.id not in known]
+        self.removed.clear()
         changed = sorted((job for job in changed if name_of(job)), key=lambda job: job.order)
         elapsed_ms = max(0, store.lt - self._lt, store.wt - self._wt) if self._wt else 0
         self._order, self._lt, self._wt, self.level = store.order, store.lt, store.wt, store.level

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager, suppress
 from functools import partial
 from importlib import import_module
@@ -23,6 +23,7 @@ from quorker.worker.large_values import sweep
 from quorker_core.history.ranges import Ranges, contains, without
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.kernel.job_table import Jobs
 from quorker_core.jobs.records.jobs import Job, number_of
 from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, FAILED, QUARANTINED
 from quorker_core.jobs.store import JobStore
@@ -86,7 +87,9 @@ def open_workload(deployment: Deployment, operator: Operator) -> Generator[AppWo
             undo.enter_context(patch(target, replacement))
         undo.enter_context(patch("quorker.worker.backlog.STREAK_MIN", STREAK_MIN))
         undo.callback(lambda: files.exists(root) and files.rm(root, recursive=True))
-        yield AppWorkload(deployment, operator)
+        workload = AppWorkload(deployment, operator)
+        undo.enter_context(patch.object(Jobs, "remove", workload.noting_removals(Jobs.remove)))
+        yield workload
 
 
 class _Served:
@@ -236,6 +239,16 @@ class AppWorkload(RealWorkload):
                     require(is_found or may_be_gone, KEPT, f"the damaged {name} does not find {job_id}")
 
     # ------------------------------------------------------------------ the log and backups
+
+    def noting_removals(self, remove: Callable[[Jobs, Job], None]) -> Callable[[Jobs, Job], None]:
+        """Wrap `Jobs.remove`, so that the ledger sees the last state of each job of the log."""
+
+        def note_and_remove(jobs: Jobs, job: Job) -> None:
+            if jobs is self._deployment.log.store.jobs:
+                self._ledger.removed.append(job)
+            remove(jobs, job)
+
+        return note_and_remove
 
     def on_entry(self, node: int, entry: Entry, outcome: ApplyResult | None) -> None:
         if outcome is not None:

@@ -379,7 +379,9 @@ class AppWorkload(RealWorkload):
             if row["state"] == FAILED:
                 yield partial(self._delete, program, row["job_id"])
         for job in timeline.jobs.values():
-            if job.state == QUARANTINED:
+            if job.state == QUARANTINED and _always_times_out(self._ledger, job):
+                yield partial(self._delete, program, job.id)
+            elif job.state == QUARANTINED:
                 yield partial(app.job(job.id).arequeue, expected="Quarantined")
             elif job.state == AWAITING and job.is_parked and _awaits_approval(store, job):
                 yield partial(app.job(job.id).asignal, APPROVAL, "at last")
@@ -506,6 +508,14 @@ def _waits_for_a_requeue(timeline: JobTimeline, job: Job) -> bool:
     """Return whether a job still waits because its failed parent may be requeued."""
     ends = (FAILED, DELETED) if job.spec.parent_id.startswith(BATCH_REFERENCE) else (FAILED,)
     return any(each.state in ends for each in timeline.parents_of(job))
+
+
+def _always_times_out(ledger: Ledger, job: Job) -> bool:
+    """Return whether requeues do not help a job. On a slow network, its own timeout can be too
+    short for its undos."""
+    quarantines = sum(each.name == QUARANTINED for each in job.states)
+    has_timeout = "timeout" in ledger.timeline.call_of(job).options
+    return quarantines >= 3 and has_timeout and not ledger.intents.is_fast
 
 
 def _awaits_approval(store: JobStore, job: Job) -> bool:

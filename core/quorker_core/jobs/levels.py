@@ -116,6 +116,7 @@ LEVEL_6: Final = replace(
     has_exact_quotas=True,
     accepts_member_rows=True,
     separates_debounces=True,
+    evicts_before_batches=True,
 )
 
 LEVELS: Final = {each.level: each for each in (LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6)}

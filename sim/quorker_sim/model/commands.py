@@ -464,6 +464,8 @@ class ModelCommands:
         batch_id, ids, callback_ids = self.actual[1]
         if (len(ids), len(callback_ids)) != (len(command.jobs), len(command.callbacks)):
             raise self.differ(f"batch {batch_id}", (ids, callback_ids), "whole", WHOLE)
+        if state.level >= 6:
+            evict_for(state, len(jobs), [job.parent_id for job in jobs])
         batch = state.batches[batch_id] = ModelBatch(batch_id, command.name, command.retention_ms)
         members = self._make_all(tuple([job._replace(batch_id=batch_id) for job in command.jobs]), ids)
         waiting = tuple([job._replace(parent_id=batch.reference) for job in command.callbacks])

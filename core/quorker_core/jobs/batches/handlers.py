@@ -9,7 +9,7 @@ from typing import Final
 from quorker_core.jobs.batches.commands import EnqueueBatch
 from quorker_core.jobs.batches.members import settle_batch
 from quorker_core.jobs.batches.table import JobBatch
-from quorker_core.jobs.capacity import PASSED_OVER_MAX, check_capacity
+from quorker_core.jobs.capacity import PASSED_OVER_MAX, check_capacity, evict_for
 from quorker_core.jobs.commands.catalogue import CancelBatch
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import Reply, done, rejected
@@ -31,6 +31,9 @@ def enqueue_batch(tables: Tables, command: EnqueueBatch) -> Reply:
     refusal = _check_new_batch(tables, command)
     if refusal is not None:
         return refusal
+    if tables.at_level.evicts_before_batches:
+        jobs = (*command.jobs, *command.callbacks)
+        evict_for(tables, len(jobs), map(parent_of, jobs))
     evict_for_batch(tables, map(parent_of, command.jobs))
     batch_id = tables.new_job_id()
     # The batch counts itself as pending until all its jobs are created. So it ends only then, even

@@ -48,6 +48,8 @@ class Level:
     recalls_parents: bool = False  # a requeued continuation brings its parent back from the history
     bounds_dispatch: bool = False  # one entry takes a bounded number of jobs from the queues
     deletes_children: bool = False  # deleting a durable job cancels its children
+    # A full store evicts jobs before it adds a batch, whose size could make the eviction fail.
+    evicts_before_batches: bool = False
 
     def add_limits(self, limits: StoreLimits) -> StoreLimits:
         """Return the limits with defaults for those that this level adds."""

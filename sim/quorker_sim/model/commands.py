@@ -450,9 +450,10 @@ class ModelCommands:
         state, jobs = self.state, (*command.jobs, *command.callbacks)
         if self._is_full(len(jobs), [job.parent_id for job in jobs]):
             return (*FULL, "")
+        in_batch = [job._replace(batch_id="new") for job in jobs] if state.level >= 6 else jobs
         refusal = (
             parent_refusal(state, jobs)
-            or tenants.quota_refusal(state, jobs)
+            or tenants.quota_refusal(state, in_batch)
             or key_refusal(state, command.jobs, command.callbacks)
         )
         if refusal is not None:

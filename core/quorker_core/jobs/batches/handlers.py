@@ -22,6 +22,7 @@ from quorker_core.jobs.records.ordered import OrderedIds
 from quorker_core.jobs.tables import Tables
 
 KEPT_BATCH_MS: Final = 24 * 3600 * 1000
+NEW_BATCH: Final = "new"  # stands for the id of a batch that does not exist yet
 
 
 @handles(EnqueueBatch)
@@ -55,6 +56,9 @@ def _waiting(spec: NewJob, batch: JobBatch) -> NewJob:
 
 def _check_new_batch(tables: Tables, command: EnqueueBatch) -> Reply | None:
     jobs = (*command.jobs, *command.callbacks)
+    if tables.at_level.has_exact_quotas:
+        # A debounced job of this batch cannot merge with a job outside, so quotas must count it.
+        jobs = tuple([spec._replace(batch_id=NEW_BATCH) for spec in jobs])
     refusal = check_batch_capacity(tables, map(parent_of, jobs)) or check_capacity(
         tables, len(jobs), map(parent_of, jobs)
     )

@@ -37,7 +37,7 @@ class Level:
     evicts_failed_last: bool = False
     isolates_suspects: bool = False  # jobs that often lost their worker run on different workers
     records_deleted_deadlines: bool = False  # a deleted job keeps its start deadline for a restore
-    # A durable job that wakes up does not let its tenant enqueue more than its quota.
+    # Neither a durable job that wakes up nor a batch lets a tenant enqueue more than its quota.
     has_exact_quotas: bool = False
     accepts_member_rows: bool = False  # a store that has used up its reserve still records changes of members
     # A debounced enqueue merges into its own tenant's debounced job, whichever job holds the unique

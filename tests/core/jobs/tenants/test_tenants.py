@@ -135,6 +135,17 @@ def test_concurrency_of_a_tenant_spans_queues_and_keys(lone):
 # Quotas -------------------------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize("part", ["jobs", "callbacks"])
+def test_quota_counts_a_debounced_job_of_a_batch_because_it_cannot_merge_with_one_outside(lone, part):
+    debounced = c.NewJob("task", unique_key="key", start=c.StartOptions(tenant="a", debounce=True))
+    lone.enqueue(debounced)
+    (holder,) = lone.enqueue(c.NewJob("task", unique_key="key"))
+    lone.do(c.DeleteJobs((holder,)))  # The key is now free, but the debounced job still waits.
+    lone.do(c.SetRule("tenant", "a", waiting_max=1))
+    batch = c.EnqueueBatch(**{"name": "batch", "jobs": (), part: (debounced,)})
+    assert lone.reply(batch)[:2] == (1, "over_quota")
+
+
 def test_quota_refuses_whole_commands_but_no_retry_or_debounced_call(lone):
     lone.do(c.SetRule("tenant", "a", waiting_max=1))
     lone.worker()

@@ -211,7 +211,15 @@ def test_steps_and_signals_move_with_their_job_and_its_waits_find_their_jobs():
     assert member.query("job_signals", job_id=flow) == before[1]
 
 
-@pytest.mark.parametrize("kind", [c.RequeueJob, c.RescheduleJob])
+def set_enqueued(job_id):
+    return c.SetJobState(job_id, "Enqueued", "", ())
+
+
+def set_enqueued_in_a_transaction(job_id):
+    return c.Transaction((), (set_enqueued(job_id),))
+
+
+@pytest.mark.parametrize("kind", [c.RequeueJob, c.RescheduleJob, set_enqueued, set_enqueued_in_a_transaction])
 @pytest.mark.parametrize("level", [5, 6])
 def test_requeued_continuation_recalls_its_parent_from_disk(kind, level):
     member = Member(level=level)

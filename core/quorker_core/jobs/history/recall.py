@@ -90,6 +90,13 @@ def jobs_on_disk(tables: Tables, command: c.Command) -> tuple[str, ...]:
 def _needed_jobs(tables: Tables, command: c.Command) -> Iterator[str]:
     if isinstance(command, c.Transaction):
         yield from (getattr(each, "job_id", "") for each in (*command.preconditions, *command.ops))
+        for op in command.ops:
+            if isinstance(op, c.SetJobState):
+                yield from _needed_jobs(tables, op)
+    elif isinstance(command, c.SetJobState):
+        yield command.job_id
+        if tables.at_level.recalls_parents and command.state not in ENDED:
+            yield from _parent_of(tables, command.job_id)
     elif isinstance(command, c.WriteStep):
         yield from _needed_jobs(tables, command.command) if command.command else command.record.jobs
     elif isinstance(command, c.DeleteJobs):
@@ -99,12 +106,16 @@ def _needed_jobs(tables: Tables, command: c.Command) -> Iterator[str]:
     elif isinstance(command, c.RequeueJob | c.RescheduleJob | c.RestoreJob):
         yield command.job_id
         yield from _awaited_jobs(tables, command.job_id)
-        if (
-            tables.at_level.recalls_parents or isinstance(command, c.RestoreJob)
-        ) and command.job_id in tables.jobs:
-            yield tables.jobs[command.job_id].spec.parent_id
+        if tables.at_level.recalls_parents or isinstance(command, c.RestoreJob):
+            yield from _parent_of(tables, command.job_id)
     else:
         yield getattr(command, "job_id", "")
+
+
+def _parent_of(tables: Tables, job_id: str) -> Iterator[str]:
+    """Yield the id of a job's parent, once the job itself is in memory."""
+    if job := tables.jobs.get(job_id):
+        yield job.spec.parent_id
 
 
 def _awaited_jobs(tables: Tables, job_id: str) -> Iterator[str]:

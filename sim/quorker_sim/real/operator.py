@@ -190,13 +190,14 @@ class Operator:
             await self._remove_while_one_is_down(*draw.sample(followers, 2))
 
     async def _remove_while_one_is_down(self, down: str, healthy: str) -> None:
-        """Turn a follower of three members off. No leader may then remove another member."""
+        """Turn a follower of three voters off. No leader may then remove another member."""
         deployment, node = self._deployment, int(healthy[1:])
         deployment.retire(down)
         await trio.sleep(POLL_SECONDS)
         process, running = deployment.processes[down], deployment.nodes.values()
         if all(
-            int(down[1:]) not in each.driver.connected and len(each.membership.members) == 3
+            int(down[1:]) not in each.driver.connected
+            and len(each.membership.members) == len(each.replica.raft.conf_state.voters) == 3
             for each in running
         ):
             with suppress(OperationError):

@@ -200,6 +200,17 @@ def test_queued_id_without_a_job_uses_the_turn_of_the_jobs_without_a_tenant():
     assert [grant.job_id for grant in log.grants].index(last) == 4
 
 
+def test_job_that_an_expiry_frees_during_dispatch_may_follow_one_with_a_lower_priority():
+    log = Log()
+    in_line = c.StartOptions(key="line", ordered="continue")
+    log.enqueue(priority=-1)
+    log.enqueue(queue="other", start=in_line._replace(within_ms=1))
+    freed = log.enqueue(start=in_line)
+    log.enqueue(queue="other")
+    log.do(c.Subscribe(("default", "other"), 2))
+    assert log.checks.store.jobs[freed].state == "Enqueued"
+
+
 def test_tenant_above_its_quota_may_be_answered_with_the_new_unique_job_of_another():
     log = Log()
     for _ in range(2):

@@ -68,10 +68,12 @@ class Starts:
             self._check_limits(job)
             self._check_rate(job)
         used_turns = self._turns_without_start(outcome)
+        opened_lines = self._lines_opened_by_dispatch(outcome)
         free = self._free_jobs(started)
         self._passed = {job.id: self._passed.get(job.id, Counter()) for job in free}
         for job in free:
-            self._check_wait(job, started, used_turns)
+            is_late = job.spec.start is not None and job.spec.start.key in opened_lines
+            self._check_wait(job, [] if is_late else started, used_turns)
 
     def _check_quotas(self, accepted: Accepted) -> None:
         """Check that no tenant that got new jobs exceeds its quota of waiting jobs. Entries with
@@ -182,6 +184,13 @@ class Starts:
             elif job_id in self._foreign:  # The storage API has queued an id that no job has.
                 used.update((queue, "") for queue in self._store.queues)
         return used
+
+    def _lines_opened_by_dispatch(self, outcome: ApplyResult) -> set[str]:
+        """Return the ordered keys whose first job ended as it was taken from its queue. The next
+        job of such a key could not compete with the earlier grants of this entry."""
+        ended = [job_id for job_id in outcome.taken_in_turn if job_id in outcome.finished]
+        jobs = [self._store.jobs.get(job_id) or self._waiting.get(job_id) for job_id in ended]
+        return {job.spec.start.key for job in jobs if job and job.spec.start and job.spec.start.ordered}
 
     def _check_wait(self, job: Job, started: list[Job], used_turns: set[tuple[str, str]]) -> None:
         queue, rules = self._store.queues.get(job.spec.queue), job.spec.start or _NO_RULES

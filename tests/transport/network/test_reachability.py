@@ -67,9 +67,11 @@ async def test_error_without_a_majority_names_missing_members(tmp_path: Path) ->
 
 
 @pytest.mark.trio
-async def test_commands_that_fail_together_share_one_status_request() -> None:
+async def test_commands_that_fail_together_share_one_status_request(monkeypatch) -> None:
     """4,000 commands that ended without a leader each asked their member which others it could not
     reach, while it held an election."""
+    # No resend may be under way at the deadline, because its outcome would be unknown.
+    monkeypatch.setattr("tests.support.loopback_members.RETRY_MS", 1000)
     async with loopback(1) as members, attached(members) as client:
         member = members.all[0]
         member.mood = Mood.REFUSE

@@ -3,6 +3,7 @@
 # pyright: reportPrivateUsage=false
 from __future__ import annotations
 
+from collections.abc import Callable
 from pkgutil import resolve_name
 from typing import TYPE_CHECKING, Final
 from unittest.mock import patch
@@ -45,6 +46,10 @@ def real(seed: int) -> Case:
 
 def _query_locally(query: Original, *args: object, **_: object) -> object:
     return query(*args)
+
+
+def _copy_local_state(copy: Callable[..., object], client: object, **_: object) -> object:
+    return copy(client, consistency="local")
 
 
 def _after_the_backup(backup: JobStore, *_: object) -> restore.Position:
@@ -94,7 +99,7 @@ REAL_STACK: Final = (
     bug("real-worker-loses-prefetched-results", "Of the successes that wait to share a report, only the last is sent.",
         before("quorker.worker.reports.Reports", "send_successes", _keep_last_success), oracles=("liveness",), budget=60, case=real),
     bug("real-backup-is-stale", "A backup copies whatever the connected member has applied.",
-        around(CLIENT, "copy_store", lambda copy, client, **_: copy(client, consistency="local")),
+        around(CLIENT, "copy_store", _copy_local_state),
         oracles=(LOST,), budget=60, case=real),
     bug("real-restore-reuses-tokens", "A restored cluster continues at the log position of its backup.",
         instead(restore, "first_position", _after_the_backup), oracles=("tokens grow [C6]", "liveness"), case=real),

@@ -21,6 +21,7 @@ These sessions keep their running jobs until their leases end. A session gets jo
 next command.
 """
 
+# pyright: reportPrivateUsage=false
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping

@@ -304,7 +304,7 @@ FAIRNESS: Final = (
     bug("weights-are-limits", "A tenant runs no more jobs than its weight, although slots are free.",
         instead(Tenant, "is_blocked", property(lambda tenant:
             tenant.running >= (tenant.rule.concurrency or tenant.rule.weight or 1))),
-        oracles=(IDLE, *MODEL), budget=25, case=with_tenants),
+        oracles=(IDLE, "tenants take turns [F1]", *MODEL), budget=25, case=with_tenants),
     bug("retries-lose-their-place", "An ordered job leaves its line while it waits for a retry.",
         around(ordered_keys, "keeps_place", lambda keeps, rules, state: state != "Scheduled" and keeps(rules, state)),
         oracles=("in the order of its key [F3]", *MODEL), budget=40, case=with_tenants),

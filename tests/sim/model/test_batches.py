@@ -56,7 +56,7 @@ def test_model_predicts_refusals_of_batches(pair):
     assert len(pair.store.batches) == 2
 
 
-def test_refusal_of_a_valid_batch_is_rejected(pair):
+def test_model_rejects_a_store_that_refuses_a_valid_batch(pair):
     command = c.EnqueueBatch("b", (MEMBER,))
     rejects(lambda: pair.do(command, tamper=says((1, "store_full", ""))), "reply to a batch")
 

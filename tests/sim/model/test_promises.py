@@ -64,7 +64,7 @@ def test_scheduled_job_does_not_start_before_it_is_due(pair, fields):
 # ---------------------------------------------------------------------- tokens, sessions and locks
 
 
-def test_tokens_of_jobs_grow(pair):
+def test_oracle_rejects_a_granted_job_whose_fencing_token_does_not_increase(pair):
     pair.worker(1)
 
     def lower(outcome):
@@ -76,7 +76,7 @@ def test_tokens_of_jobs_grow(pair):
     rejects(lambda: pair.do(c.EnqueueJobs((c.NewJob("t"),)), tamper=lower), promise="tokens grow [C6]")
 
 
-def test_tokens_of_fetched_jobs_grow(pair):
+def test_oracle_rejects_a_fetched_job_whose_fencing_token_does_not_increase(pair):
     pair.jobs(2)
     fetch = c.FetchNext(("default",))
     token = pair.do(fetch)[2]
@@ -85,7 +85,7 @@ def test_tokens_of_fetched_jobs_grow(pair):
 
 
 @pytest.mark.parametrize("command", [c.AcquireLock("r"), c.TryLock("r", "me", 50)])
-def test_tokens_of_a_lock_grow(pair, command):
+def test_oracle_rejects_a_lock_whose_fencing_token_does_not_increase(pair, command):
     session = pair.worker(0)
     token = pair.do(c.TryLock("r", "you", 50))
     assert pair.do(c.TryLock("r", "you", 50)) == token
@@ -109,7 +109,7 @@ def test_lock_has_one_holder(pair, command, answer):
     rejects(lambda: pair.do(command, session=other, tamper=says((0, answer))), promise="one holder [J10]")
 
 
-def test_lock_may_have_two_holders_in_one_entry_one_after_the_other(pair):
+def test_lock_may_be_released_and_acquired_again_within_one_log_entry(pair):
     """The first holder gave up, and its notice follows the reply to the second."""
     one, other = pair.worker(0), pair.worker(0)
     _, token = pair.do(c.AcquireLock("r"), session=one)
@@ -134,7 +134,7 @@ def test_repeated_command_applies_once(pair):
     rejects(lambda: pair.replay(session, command, says((0, 2))), promise="applied once [C2]")
 
 
-def test_repeated_opening_gives_the_same_session(pair):
+def test_repeated_open_session_command_must_return_the_same_session(pair):
     command = [(77, c.encode(c.OpenSession("worker", 60_000)))]
     pair.replay(0, command)
     rejects(lambda: pair.replay(0, command, says((0, 1 << 40))), promise="applied once [C2]")
@@ -149,7 +149,7 @@ def test_unique_key_belongs_to_only_one_job(pair):
     rejects(lambda: pair.do(keyed(), tamper=says((0, ("J2",)))), promise="one job per key")
 
 
-def test_unique_key_of_a_started_job_is_free_if_so_asked(pair):
+def test_unique_key_that_lasts_until_the_start_is_free_once_its_job_has_started(pair):
     (job,) = pair.do(keyed(unique_ms=UNTIL_START))
     pair.worker(1)
     again = keyed(unique_ms=UNTIL_START)
@@ -189,13 +189,13 @@ def play(pair, members, story):
                 pair.do(c.RequeueJob(job))
 
 
-def test_batch_is_made_with_all_its_members(pair):
+def test_oracle_rejects_a_batch_that_is_created_with_only_some_of_its_jobs(pair):
     command = c.EnqueueBatch("b", (c.NewJob("m"), c.NewJob("m")))
     half = (0, ("0000000000001", ("J1",), ()))
     rejects(lambda: pair.do(command, tamper=says(half)), promise=BATCH)
 
 
-def test_batch_that_must_be_refused_is_not_made(pair):
+def test_oracle_rejects_creating_a_batch_whose_job_has_an_unknown_parent(pair):
     command = c.EnqueueBatch("b", (c.NewJob("m", parent_id="nothing"),))
     rejects(lambda: pair.do(command, tamper=says((0, ("0000000000001", ("J1",), ())))), promise=BATCH)
 
@@ -218,7 +218,7 @@ def test_callback_does_not_start_before_its_members_have_ended(pair, on, story):
     rejects(lambda: pair.do(tamper=grants(callback, session)), promise=LAST)
 
 
-def test_callback_waits_for_members_that_joined(pair):
+def test_batch_callback_also_waits_for_jobs_that_were_added_later(pair):
     session = pair.worker(3)
     members, callback = make(pair, "any")
     (batch,) = pair.store.batches
@@ -266,7 +266,7 @@ def test_job_does_not_start_while_its_concurrency_limit_is_reached(pair, rules):
     rejects(lambda: pair.do(tamper=grants(job, session)), promise="within its limit [J21]")
 
 
-def test_pulled_and_fetched_jobs_count_as_holders(pair):
+def test_pulled_and_fetched_jobs_count_against_a_concurrency_limit(pair):
     session = pair.worker(0)
     pulled, waiting = limited(pair, MUTEX, MUTEX)
     assert [wire[0] for wire in pair.do(c.FetchJobs(("default",), 3), session=session)] == [pulled]
@@ -296,7 +296,7 @@ def test_no_more_jobs_start_than_rate_and_burst_allow(pair, burst):
     rejects(lambda: pair.do(tamper=grants(jobs[-1], session)), promise="within its rate [J22]")
 
 
-def test_jobs_start_as_often_as_their_rate_says(pair):
+def test_rate_limited_jobs_start_at_the_allowed_rate(pair):
     pair.worker(9)
     jobs = limited(pair, *[c.StartOptions("k", 0, 2, 100)] * 3)
     for started in (1, 2, 3):
@@ -308,7 +308,7 @@ def test_jobs_start_as_often_as_their_rate_says(pair):
 
 @pytest.mark.parametrize("fields", [{}, {"delay_ms": 1_000}])
 @pytest.mark.parametrize("rules", [c.StartOptions(within_ms=100), c.StartOptions(by_wt=100)])
-def test_job_does_not_start_too_late(pair, rules, fields):
+def test_job_does_not_start_after_its_start_deadline(pair, rules, fields):
     (job,) = limited(pair, rules, **fields)
     pair.lt = 1_100 if fields and rules.within_ms else 100
     pair.do(c.ReleaseDue())

@@ -47,13 +47,13 @@ def test_wrong_reply_is_rejected(pair, command, reply):
     rejects(lambda: pair.do(command, session=session, tamper=says(reply)), "reply to ")
 
 
-def test_half_of_a_transaction_is_rejected(pair):
+def test_model_rejects_a_transaction_that_is_applied_despite_a_failed_precondition(pair):
     """A failed precondition refuses all of it [J14]."""
     command = c.Transaction((c.JobInState("nobody", ()),), (c.IncrementCounter("k", 1),))
     rejects(lambda: pair.do(command, tamper=says((0, (1,)))), "reply to ")
 
 
-def test_refusal_of_a_valid_report_is_rejected(pair):
+def test_model_rejects_a_store_that_refuses_a_valid_job_completion(pair):
     session = pair.worker(1)
     (job,) = pair.jobs(1)
     report = c.CompleteJob(job, pair.token(job))
@@ -102,7 +102,7 @@ def test_unexpected_notices_are_rejected(pair):
 
 
 @pytest.mark.parametrize("what", ["job", "state", "queue", "counter", "lock", "session", "key"])
-def test_store_that_ends_up_different_is_rejected(pair, what):
+def test_model_rejects_a_store_whose_final_state_differs(pair, what):
     """Each job has one state [J17], and all counts are right [J12]."""
     session = pair.worker(0)
     one, two = pair.jobs(2)
@@ -219,7 +219,7 @@ def test_model_follows_refusals_about_recurring_jobs(ticking):
         (1, "internal_error", ""),
     ],
 )
-def test_reply_with_other_slots_than_the_schedule_advance_is_rejected(ticking, wrong):
+def test_model_rejects_a_wrong_reply_to_a_command_that_advances_a_schedule(ticking, wrong):
     rejects(lambda: maintain(ticking, says(wrong)), "reply")
 
 

@@ -54,7 +54,7 @@ def test_dispatched_job_can_be_moved_by_the_storage_api(pair):
     pair.model.compare(pair.store)
 
 
-def test_fetched_jobs_of_an_ended_session_return_newest_first(pair):
+def test_fetched_jobs_are_requeued_in_their_original_order_when_their_session_ends(pair):
     session = pair.worker(0)
     fetched(pair, "one", "two", session=session)
     pair.do(c.CloseSession(), session=session)
@@ -89,7 +89,7 @@ def test_unrenewed_job_is_reclaimed_until_it_is_quarantined(pair):
         (c.Unlock("held", "me"), True),
     ],
 )
-def test_wrong_value_is_rejected(pair, command, value):
+def test_model_rejects_a_wrong_reply_to_a_storage_api_command(pair, command, value):
     fetched(pair, "j")
     pair.do(c.TryLock("held", "you", 500))
     rejects(lambda: pair.do(command, tamper=says((0, value))), "reply to ")
@@ -102,7 +102,7 @@ def test_job_that_is_fetched_out_of_order_is_rejected(pair):
 
 
 @pytest.mark.parametrize("what", ["parameter", "history", "expiry", "lease", "owner"])
-def test_store_that_ends_up_different_is_rejected(pair, what):
+def test_model_rejects_a_store_whose_final_storage_api_data_differs(pair, what):
     (token,) = fetched(pair, "j")
     pair.do(c.SetJobState("j", "Odd", "", ()), c.TryLock("r", "me", 500))
     pair.model.compare(pair.store)

@@ -10,7 +10,7 @@ from quorker_sim.runs.cluster import run_case
 from tests.support.store_and_model import Pair, rejects
 
 
-def test_oracle_rejects_a_tenant_that_keeps_its_turn():
+def test_oracle_rejects_serving_one_tenant_twice_while_another_tenant_waits():
     pair = Pair()
     first, second, _ = pair.jobs(3, start=c.StartOptions(tenant="a"))
     pair.jobs(1, start=c.StartOptions(tenant="b"))
@@ -20,14 +20,14 @@ def test_oracle_rejects_a_tenant_that_keeps_its_turn():
         rejects(lambda: pair.complete(second), promise="tenants take turns [F1]")
 
 
-def test_oracle_rejects_an_idle_slot():
+def test_oracle_rejects_an_idle_worker_slot_while_a_tenant_has_waiting_jobs():
     pair = Pair()
     pair.jobs(2, start=c.StartOptions(tenant="a"))
     with planted(MUTANTS["weights-are-limits"]):
         rejects(lambda: pair.worker(2), promise="no slot idles for fairness [F2]")
 
 
-def test_start_out_of_order_is_rejected():
+def test_oracle_rejects_an_ordered_job_that_starts_before_the_retry_of_an_earlier_job():
     pair = Pair()
     first, _ = pair.jobs(2, start=c.StartOptions("k", ordered="hold"))
     pair.worker(2)
@@ -36,7 +36,7 @@ def test_start_out_of_order_is_rejected():
         rejects(lambda: pair.do(failure), promise="in the order of its key [F3]")
 
 
-def test_outdated_arguments_are_rejected():
+def test_oracle_rejects_a_debounced_job_that_runs_with_outdated_arguments():
     pair = Pair()
     with planted(MUTANTS["debounce-keeps-the-first-arguments"]):
         for args in (b"old", b"new"):
@@ -44,7 +44,7 @@ def test_outdated_arguments_are_rejected():
     rejects(lambda: pair.worker(1), promise="newest arguments run [F4]")
 
 
-def test_start_against_a_rule_is_rejected():
+def test_oracle_rejects_a_job_start_that_exceeds_a_newly_set_concurrency_limit():
     pair = Pair()
     pair.jobs(2, start=c.StartOptions("k", 2))
     with planted(MUTANTS["rules-miss-the-backlog"]):

@@ -55,7 +55,7 @@ def test_model_predicts_weights_and_slots_by_queue(pair):
     assert one != two
 
 
-def test_job_out_of_the_wrong_queue_is_rejected(pair):
+def test_model_rejects_a_grant_that_ignores_the_queue_weights_of_the_worker(pair):
     pair.do(c.SetQueuePaused("default", paused=True), c.SetQueuePaused("other", paused=True))
     pair.jobs(2)
     pair.jobs(1, queue="other")
@@ -84,7 +84,7 @@ def test_paused_worker_gets_jobs_again_when_it_is_resumed(pair):
     pair.model.compare(pair.store)
 
 
-def test_tasks_of_a_worker_are_compared(pair):
+def test_model_rejects_a_store_with_a_wrong_task_list_for_a_worker(pair):
     session = pair.worker(1)
     pair.do(c.Subscribe(("default",), 1, tasks=("send", "report")), session=session)
     pair.model.compare(pair.store)

@@ -100,7 +100,7 @@ def test_runs_designed_for_planted_bugs_pass_without_them(name):
 # ---------------------------------------------------------------------- planting
 
 
-def test_planted_bugs_leave_nothing_behind():
+def test_runs_are_unchanged_after_every_bug_was_planted_and_removed():
     cases = (expand(3, SHORT), expand(3, JOBS))
     before = [run_case(case).digest for case in cases]
     for mutant in MUTANTS.values():
@@ -109,7 +109,7 @@ def test_planted_bugs_leave_nothing_behind():
     assert [run_case(case).digest for case in cases] == before
 
 
-def test_planted_bug_ends_with_its_block_even_when_that_raises():
+def test_planted_bug_is_removed_even_if_the_with_block_raises():
     hold = RaftState.hold
 
     def fail_under_it():

@@ -38,7 +38,9 @@ def told(lone: LoneStore, session: int, leader: Leader, waiting: int = 0) -> Abs
 
 
 @pytest.mark.parametrize("waiting", [0, 5])
-def test_job_for_a_session_whose_member_is_gone_is_rejected(lone: LoneStore, waiting: int) -> None:
+def test_oracle_rejects_granting_a_job_to_a_session_whose_member_has_disconnected(
+    lone: LoneStore, waiting: int
+) -> None:
     session = lone.worker()
     absent = told(lone, session, Leader(1, 0, 0), waiting)
     other = session + 1
@@ -50,7 +52,7 @@ def test_job_for_a_session_whose_member_is_gone_is_rejected(lone: LoneStore, wai
         absent.on_entry(GONE_NS + 1, TERM, (other,), (session,))
 
 
-def test_job_for_a_session_that_is_back_is_accepted(lone: LoneStore) -> None:
+def test_oracle_accepts_a_grant_after_the_session_reconnects_or_during_a_handover(lone: LoneStore) -> None:
     session = lone.worker()
     leaves = told(lone, session, Leader(1, 0, 0, transfer_to=2))
     absent = told(lone, session, Leader(1, 0, 0))

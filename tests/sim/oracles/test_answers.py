@@ -8,7 +8,7 @@ from quorker_sim.oracles.answers import RealTime
 from quorker_sim.oracles.checks import Violation
 
 
-def test_answers_respect_real_time():
+def test_oracle_rejects_a_command_that_is_applied_before_one_that_was_answered_earlier():
     real_time = RealTime()
     assert real_time.on_effect(7, 1, 10)
     assert not real_time.on_effect(7, 1, 12), "a repeat has no effect"
@@ -21,7 +21,7 @@ def test_answers_respect_real_time():
         real_time.on_answered(7, 3, floor=0)
 
 
-def test_reads_miss_nothing_that_was_answered_before():
+def test_oracle_rejects_a_read_that_misses_an_already_answered_write():
     real_time = RealTime()
     real_time.on_read(10, 10, linearizable=True)
     real_time.on_read(4, 3, linearizable=False)

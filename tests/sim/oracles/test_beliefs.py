@@ -33,7 +33,7 @@ def world() -> SimWorld:
     )
 
 
-def test_holders_one_after_the_other_are_accepted(world: SimWorld) -> None:
+def test_oracle_accepts_a_new_holder_of_a_job_after_the_previous_holder_released_it(world: SimWorld) -> None:
     beliefs = Beliefs(world)
     beliefs.hold("job", 1, Process(1))
     beliefs.let_go("job", 1)
@@ -41,7 +41,7 @@ def test_holders_one_after_the_other_are_accepted(world: SimWorld) -> None:
     beliefs.hold("another job", 3, Process(1))
 
 
-def test_overlap_of_holders_is_rejected(world: SimWorld) -> None:
+def test_oracle_rejects_two_holders_at_the_same_time(world: SimWorld) -> None:
     beliefs = Beliefs(world)
     beliefs.hold("job", 1, Process(1))
     with pytest.raises(Violation, match="no overlap"):
@@ -56,7 +56,9 @@ def test_second_holder_of_a_job_is_rejected_even_if_its_grant_is_older(world: Si
 
 
 @pytest.mark.parametrize("state", ["paused", "waking"])
-def test_overlap_with_a_frozen_holder_is_only_counted(world: SimWorld, state: str) -> None:
+def test_second_holder_is_counted_but_not_rejected_while_the_first_holder_is_frozen(
+    world: SimWorld, state: str
+) -> None:
     beliefs, frozen = Beliefs(world), Process(1)
     beliefs.hold("job", 1, frozen)
     setattr(frozen, state, True)

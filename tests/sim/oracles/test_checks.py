@@ -127,7 +127,7 @@ def test_votes_for_another_candidate_do_not_count(trial: Trial) -> None:
     rejects("elected by majorities [R10]", lambda: trial.lead(1, 2))
 
 
-def test_change_over_an_uncommitted_change_is_rejected(trial: Trial) -> None:
+def test_membership_change_while_another_is_uncommitted_is_rejected(trial: Trial) -> None:
     trial.lead(1, 2)
     trial.write(1, change(2), entry(3))
     rejects("one change at a time [R10]", lambda: trial.write(1, change(4)))
@@ -190,7 +190,7 @@ def test_commit_by_one_half_of_a_joint_configuration_is_rejected(trial: Trial) -
     rejects("commit on durable majority", lambda: trial.commit(1, 2))
 
 
-def test_commit_of_an_older_term_by_counting_is_rejected(trial: Trial) -> None:
+def test_oracle_rejects_committing_an_entry_of_an_older_term_by_counting_replicas(trial: Trial) -> None:
     """Figure 8 of the paper."""
     trial.lead(1, 4)
     for node_id in (1, 2):
@@ -198,7 +198,7 @@ def test_commit_of_an_older_term_by_counting_is_rejected(trial: Trial) -> None:
     rejects("own-term commit", lambda: trial.commit(1, 2))
 
 
-def test_follower_that_commits_first_is_rejected(trial: Trial) -> None:
+def test_oracle_rejects_a_follower_that_commits_an_entry_before_the_leader(trial: Trial) -> None:
     trial.write(1, entry(2))
     rejects("only leaders commit", lambda: trial.commit(1, 2, leads=False))
 
@@ -207,19 +207,19 @@ def test_commit_beyond_the_log_is_rejected(trial: Trial) -> None:
     rejects("commit within log", lambda: trial.commit(1, 2))
 
 
-def test_commit_that_goes_back_is_rejected(trial: Trial) -> None:
+def test_commit_index_that_decreases_is_rejected(trial: Trial) -> None:
     trial.committed(entry(2), entry(3))
     rejects("monotonic commit", lambda: trial.commit(1, 2))
 
 
-def test_term_that_goes_back_is_rejected(trial: Trial) -> None:
+def test_term_that_decreases_is_rejected(trial: Trial) -> None:
     trial.members[1].term = 5
     trial.commit(1, 1)
     trial.members[1].term = 4
     rejects("monotonic term", lambda: trial.commit(1, 1))
 
 
-def test_another_entry_committed_at_one_index_is_rejected(trial: Trial) -> None:
+def test_two_different_entries_committed_at_one_index_are_rejected(trial: Trial) -> None:
     trial.committed(entry(2))
     trial.members[2].log = RaftLog(1, 1, [entry(2, 3)])
     rejects("state-machine safety", lambda: trial.commit(2, 2, leads=False))
@@ -235,7 +235,7 @@ def test_one_index_and_term_with_two_predecessors_is_rejected(trial: Trial) -> N
     rejects("log matching", lambda: trial.write(2, entry(2, 1), entry(3, 3)))
 
 
-def test_gap_on_disk_is_rejected(trial: Trial) -> None:
+def test_gap_in_the_log_on_disk_is_rejected(trial: Trial) -> None:
     record = Persist(1, entries=(entry(3),))
     rejects("persist lane", lambda: trial.oracles.on_durable(1, trial.disks[1].write(record, None)))
 
@@ -279,7 +279,7 @@ def test_two_votes_in_one_term_are_rejected(trial: Trial) -> None:
     rejects("one vote", lambda: trial.oracles.on_send(1, VoteResponse(1, 3, 5, granted=True)))
 
 
-def test_oracle_rejects_a_restart_in_a_term_before_one_with_a_vote(trial: Trial) -> None:
+def test_oracle_rejects_a_member_that_restarts_in_an_older_term_than_it_voted_in(trial: Trial) -> None:
     trial.disks[1].write(Persist(1, HardState(5, 2, 1)), None)
     trial.oracles.on_send(1, VOTE)
     rejects("durability", lambda: trial.oracles.on_started(1, Member(term=4), 1))
@@ -301,7 +301,7 @@ def test_vote_or_answer_of_a_rejoining_member_is_rejected(trial: Trial, message:
     rejects("no say", lambda: trial.oracles.on_send(2, message))
 
 
-def test_rejoining_member_may_send_what_is_not_counted(trial: Trial) -> None:
+def test_rejoining_member_may_send_responses_that_do_not_count_for_a_majority(trial: Trial) -> None:
     trial.disks[2].forget(DataLoss.HARD_STATE)
     for message in (
         VoteResponse(2, 1, 1, granted=False),
@@ -342,7 +342,7 @@ def test_applying_out_of_order_is_rejected(trial: Trial) -> None:
     rejects("apply in order", lambda: trial.oracles.on_apply(1, [entry(3)]))
 
 
-def test_applying_another_entry_than_the_others_is_rejected(trial: Trial) -> None:
+def test_oracle_rejects_members_that_apply_different_entries_at_one_index(trial: Trial) -> None:
     trial.committed(entry(2, data=b"one"))
     trial.oracles.on_started(1, Member(), 1)
     rejects("state-machine safety", lambda: trial.oracles.on_apply(1, [entry(2, data=b"other")]))
@@ -355,12 +355,12 @@ def test_oracle_rejects_applying_an_entry_that_the_members_disk_lacks(trial: Tri
     rejects("apply only durable", lambda: trial.oracles.on_apply(1, [entry(2)]))
 
 
-def test_machine_that_differs_is_rejected(trial: Trial) -> None:
+def test_oracle_rejects_a_state_machine_that_differs_from_the_other_replicas(trial: Trial) -> None:
     trial.committed(entry(2))
     rejects("replicas are equal", lambda: trial.oracles.on_state(3, 2, 12345))
 
 
-def test_snapshot_from_the_past_or_the_future_is_rejected(trial: Trial) -> None:
+def test_oracle_rejects_installing_an_already_applied_or_uncommitted_snapshot(trial: Trial) -> None:
     trial.committed(entry(2), entry(3))
     trial.oracles.on_started(1, Member(), 3)
     rejects("monotonic apply", lambda: trial.oracles.on_install(1, SnapshotMeta(3, 2, THREE)))

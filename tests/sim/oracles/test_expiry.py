@@ -26,7 +26,7 @@ def test_no_job_or_session_outlives_the_last_time_to_live():
     assert after.lt > 31 * 24 * 3_600_000
 
 
-def test_record_that_never_becomes_due_is_rejected(monkeypatch):
+def test_oracle_rejects_a_finished_job_whose_expiry_is_never_scheduled(monkeypatch):
     monkeypatch.setattr(maintenance, "next_retention", lambda tables: None)
     with pytest.raises(Violation, match=r"every time to live ends.*will ever be due for job"):
         finished_run()

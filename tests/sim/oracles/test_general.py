@@ -69,7 +69,7 @@ def test_oracle_rejects_state_that_is_missing_from_snapshots():
     check(wake_up_under_a_quota, "wake-ups-widen-the-quota", "a loaded store continues identically")
 
 
-def test_command_that_misses_a_job_on_disk_is_rejected():
+def test_oracle_rejects_a_requeue_that_overlooks_a_finished_job_in_the_history():
     def requeue_a_finished_job(log):
         job_id = log.enqueue()
         log.complete_all()
@@ -102,7 +102,7 @@ def test_run_with_outdated_arguments_is_rejected():
     check(edit, "edits-change-no-arguments", "acknowledged calls are accounted for")
 
 
-def test_debounced_call_that_overtakes_is_rejected():
+def test_oracle_rejects_a_debounced_call_that_overtakes_an_earlier_ordered_job():
     def revise_three_times(log):
         ordered = c.StartOptions("document", ordered="continue")
         log.enqueue(args=b"1", unique_key="save", start=ordered._replace(debounce=True))
@@ -163,7 +163,7 @@ def test_oracle_rejects_skipping_a_tenant_too_often():
 
 
 @pytest.mark.parametrize("tenant", ["", "b"])
-def test_job_that_expires_in_its_turn_uses_that_turn(tenant):
+def test_job_that_expires_at_dispatch_uses_up_a_turn_of_its_tenant(tenant):
     log = Log()
     for _ in range(4):
         log.enqueue(start=c.StartOptions(tenant="a"))
@@ -176,7 +176,7 @@ def test_job_that_expires_in_its_turn_uses_that_turn(tenant):
     assert [grant.job_id for grant in log.grants].index(last) == 4
 
 
-def test_finished_job_that_was_queued_again_uses_a_turn():
+def test_finished_job_that_was_added_to_a_queue_again_uses_up_a_turn_of_its_tenant():
     log = Log()
     finished = log.enqueue(start=c.StartOptions(tenant="b"))
     log.do(c.CancelJob(finished))
@@ -211,7 +211,7 @@ def test_job_that_an_expiry_frees_during_dispatch_may_follow_one_with_a_lower_pr
     assert log.checks.store.jobs[freed].state == "Enqueued"
 
 
-def test_tenant_above_its_quota_may_be_answered_with_the_new_unique_job_of_another():
+def test_duplicate_of_another_tenants_unique_job_is_accepted_despite_a_full_quota():
     log = Log()
     for _ in range(2):
         log.enqueue(start=c.StartOptions(tenant="a"))
@@ -225,7 +225,7 @@ def test_oracle_rejects_an_idle_slot_while_a_job_could_start():
     check(start_two_jobs_of_a_tenant, "weights-are-limits", "no slot idles for fairness [F2]")
 
 
-def test_start_beyond_a_rate_is_rejected(monkeypatch):
+def test_job_start_that_exceeds_a_rate_limit_is_rejected(monkeypatch):
     enqueue_under_a_rate(Log())
     monkeypatch.setattr(Limiters, "spend", lambda *_: None)
     with pytest.raises(Violation, match="within its rate"):

@@ -52,11 +52,11 @@ def test_recorded_snapshot_that_never_arrived_is_rejected(node: Any) -> None:
     rejects("snapshot bytes", lambda: node._persist(record))
 
 
-def test_member_in_an_impossible_state_is_rejected(node: Any) -> None:
+def test_fatal_error_of_a_member_is_reported_as_a_violation(node: Any) -> None:
     rejects("fatal", lambda: node.observer.on_fatal(Fatal("one leader per term", "two lead term 2")))
 
 
-def test_core_that_contradicts_itself_is_rejected(node: Any) -> None:
+def test_broken_raft_invariant_is_reported_as_a_violation(node: Any) -> None:
     raft = node.raft
     assert raft is not None
     node.observer._check_invariants(raft)
@@ -137,7 +137,7 @@ def test_storage_that_fails_at_a_valid_write_is_rejected(disk: Any) -> None:
 # ---------------------------------------------------------------------- the run as a whole
 
 
-def test_run_that_exceeds_its_events_is_rejected() -> None:
+def test_run_that_exceeds_its_event_budget_is_rejected() -> None:
     violation = run_case(replace(CASE, events_max=10)).violation
     assert violation is not None
     assert violation.oracle == "event budget"
@@ -149,7 +149,7 @@ def test_cluster_without_progress_is_rejected() -> None:
     assert violation.oracle == "liveness"
 
 
-def test_core_that_raises_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exception_in_the_core_is_reported_as_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: Any) -> None:
         raise ZeroDivisionError
 

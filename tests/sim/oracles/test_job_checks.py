@@ -76,7 +76,7 @@ def test_oracle_rejects_a_job_that_no_client_enqueued(log):
     rejects("no job from nowhere [J2]", lambda: log.apply(EnqueueJobs((NewJob("task", b"?"),))))
 
 
-def test_answer_to_another_command_is_rejected(log):
+def test_oracle_rejects_a_reply_with_the_sequence_number_of_another_command(log):
     def misname(outcome):
         outcome.replies[0] = (0, 7, (0, None))
 
@@ -106,7 +106,7 @@ def test_time_that_goes_back_is_rejected(log, name):
     rejects("time goes on [T1]", log.apply)
 
 
-def test_only_the_log_ends_a_session(log):
+def test_oracle_rejects_reporting_a_session_as_ended_before_the_log_has_ended_it(log):
     session = log.apply(OpenSession("c", 1_000))
     rejects(
         "told ends are true", lambda: log.jobs.reported_ends.on_reported("n1", session, "it is unknown here")
@@ -179,7 +179,7 @@ def test_refused_job_that_exists_is_rejected(log):
     rejects("honest refusal [C3]", lambda: log.jobs.scan(store_of(b"a")))
 
 
-def test_half_a_batch_is_rejected(log):
+def test_oracle_rejects_a_batch_of_which_only_some_jobs_exist(log):
     """One job of the batch exists, or is granted, without the others."""
     orders = [Order(), Order()]
     for order, payload in zip(orders, (b"m1", b"m2"), strict=True):
@@ -195,7 +195,7 @@ def test_half_a_batch_is_rejected(log):
     )
 
 
-def test_unfinished_jobs_are_named(log):
+def test_oracle_lists_the_unfinished_jobs_of_a_store(log):
     assert len(log.jobs.unfinished(store_of(b"a"))) == 1
     assert log.jobs.unfinished(store_of()) == []
 

@@ -47,7 +47,7 @@ def test_refused_command_renews_its_session(gaps: LeaseGaps) -> None:
     too_soon(gaps, 500 + ROUNDED_MS - 1)
 
 
-def test_opening_renews_a_session(gaps: LeaseGaps) -> None:
+def test_time_to_live_of_a_session_starts_when_the_session_is_opened(gaps: LeaseGaps) -> None:
     too_soon(gaps, 100 + ROUNDED_MS - 1)
 
 

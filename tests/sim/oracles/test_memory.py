@@ -55,7 +55,7 @@ def queue(replica: Any, *sizes: int) -> None:
     replica._groups_bytes = sum(sizes)
 
 
-def test_too_many_waiting_groups_and_bytes_are_rejected(replica: Replica) -> None:
+def test_oracle_rejects_too_many_pending_command_groups_or_bytes(replica: Replica) -> None:
     leading(replica)
     queue(replica, 10, 10, 10)
     weigh(1, replica)
@@ -94,7 +94,7 @@ def test_too_many_entries_that_wait_to_be_applied_are_rejected(replica: Replica)
     rejects("wait to be applied", lambda: weigh(1, replica))
 
 
-def test_too_many_replies_are_rejected(replica: Replica) -> None:
+def test_oracle_rejects_a_session_that_stores_too_many_replies(replica: Replica) -> None:
     (session,) = replica.store.sessions.values()
     session.replies = dict.fromkeys(range(1, WINDOW + 1), (0, None))
     weigh(1, replica)
@@ -104,7 +104,9 @@ def test_too_many_replies_are_rejected(replica: Replica) -> None:
     rejects("replies of session", lambda: weigh(1, replica))
 
 
-def test_too_many_appends_and_bytes_of_a_leader_are_rejected(replica: Replica) -> None:
+def test_oracle_rejects_a_leader_with_too_many_appends_in_flight_or_a_wrong_byte_count(
+    replica: Replica,
+) -> None:
     leader = leading(replica)
     leader.uncommitted_bytes = 1
     rejects("as they are counted", lambda: weigh(1, replica))

@@ -28,7 +28,7 @@ from quorker_sim.runs.cluster import run_case
         ("pause-outlasts-the-election", "clients retry on time"),
     ],
 )
-def test_bug_that_a_timeout_repairs_is_found_only_by_its_oracle(name, oracle):
+def test_bug_that_a_timeout_would_hide_is_found_only_with_promptness_checks(name, oracle):
     report = hunt(MUTANTS[name]).report
     assert report.violation.oracle == oracle
     with planted(MUTANTS[name]):

@@ -90,7 +90,7 @@ def test_recurring_job_that_does_not_fire_is_rejected():
 
 @pytest.mark.parametrize(("target", "wrong"), [(Target.ANY, [2]), (Target.ALL, [1, 2, 3])])
 @pytest.mark.parametrize("amount", [-YEAR_MS, YEAR_MS])
-def test_clocks_are_wrong_until_they_are_corrected(target, wrong, amount):
+def test_wrong_clock_fault_affects_its_targets_until_the_fault_ends(target, wrong, amount):
     fault = Fault(100 * MS, FaultKind.CLOCK_WRONG_FOR_GOOD, 200 * MS, target, 2, amount)
     for chaos_ms, expected in ((200, wrong), (400, [])):
         case = Case(1, chaos_ns=chaos_ms * MS, plan=(fault,))

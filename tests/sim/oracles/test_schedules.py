@@ -95,7 +95,7 @@ def test_slot_that_fires_again_after_its_schedule_is_recreated_is_rejected(log: 
 
 
 @pytest.mark.parametrize("slot", [151, 200, 50])
-def test_instant_that_is_no_slot_is_rejected(log: Log, slot: int) -> None:
+def test_oracle_rejects_a_schedule_that_fires_at_an_unscheduled_time(log: Log, slot: int) -> None:
     log.declare()
     rejects("only slots of its schedule [J13]", lambda: log.fire(slot, at=250))
 
@@ -106,12 +106,12 @@ def test_instant_outside_of_a_cron_expression_is_rejected(log: Log) -> None:
     rejects("only slots of its schedule [J13]", lambda: log.fire(3000, at=3100))
 
 
-def test_slot_of_an_empty_schedule_is_rejected(log: Log) -> None:
+def test_oracle_rejects_firing_a_cron_expression_that_matches_no_time(log: Log) -> None:
     log.declare(cron="61 * * * *")
     rejects("only slots of its schedule [J13]", lambda: log.fire(2000, at=2100))
 
 
-def test_slot_of_a_former_declaration_is_rejected(log: Log) -> None:
+def test_oracle_rejects_firing_a_slot_of_a_schedule_that_was_replaced(log: Log) -> None:
     log.declare()
     log.declare(100)
     rejects("only slots of its schedule [J13]", lambda: log.fire(150, at=150))
@@ -138,14 +138,14 @@ def test_slot_that_passed_during_a_pause_is_rejected(log: Log) -> None:
     log.fire(350, at=350)
 
 
-def test_pause_outlives_a_new_declaration(log: Log) -> None:
+def test_paused_schedule_stays_paused_when_it_is_declared_again(log: Log) -> None:
     log.declare()
     log.pause(60, paused=True)
     log.declare(70)
     rejects("only slots of its schedule [J13]", lambda: log.fire(170, at=170))
 
 
-def test_slot_before_its_time_is_rejected(log: Log) -> None:
+def test_slot_that_fires_before_its_time_is_rejected(log: Log) -> None:
     log.declare()
     rejects("no slot before it is due [J13]", lambda: log.fire(150, at=149))
 
@@ -221,7 +221,7 @@ def test_pause_after_the_clock_was_set_back_begins_at_the_new_time(log: Log) -> 
     log.fire(150, at=150)
 
 
-def test_job_that_names_another_slot_is_rejected(log: Log) -> None:
+def test_oracle_rejects_a_recurring_job_that_is_granted_with_a_wrong_slot_time(log: Log) -> None:
     log.declare()
     log.fire(150, at=150)
     rejects("only slots of its schedule [J13]", lambda: log.grant("J1", recurring="r", slot="250"))

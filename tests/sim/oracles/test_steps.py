@@ -38,7 +38,7 @@ def test_random_durable_jobs_keep_the_guarantees_under_faults():
         ("failure-skips-the-undos", "undone before the end [W6]"),
     ],
 )
-def test_oracle_rejects_a_run_with_its_bug(bug, oracle):
+def test_planted_bug_in_durable_jobs_is_found_by_the_expected_oracle(bug, oracle):
     finding = hunt(replace(MUTANTS[bug], case=lambda seed: replace(ONE_MEMBER, seed=seed)))
     assert finding.violation.oracle == oracle
 

@@ -51,7 +51,7 @@ def using(*actions, seed=0, voters=1, every_ms=60, **more):
     return case
 
 
-def test_every_declared_option_is_drawn():
+def test_seeds_generate_every_option_of_tasks_calls_and_schedules():
     of_tasks, of_calls, of_schedules, pairs = set(), set(), set(), set()
     for seed in range(40):
         features = Features(seed)
@@ -167,7 +167,7 @@ def test_prefetched_jobs_that_return_in_another_order_are_rejected():
 
 
 @pytest.mark.slow
-def test_overwritten_change_is_not_acknowledged_after_a_snapshot_has_replaced_it(monkeypatch):
+def test_overwritten_membership_change_is_not_acknowledged_after_a_snapshot_replaced_it(monkeypatch):
     monkeypatch.setattr("quorker_sim.real.operator.is_cut_off", lambda _: True)
     case = using(
         "read", *6 * ["enqueue"], voters=3, spares=1, every_ms=200, machine=MachineKnobs(snapshot_every=5, keep_entries=0),
@@ -177,7 +177,7 @@ def test_overwritten_change_is_not_acknowledged_after_a_snapshot_has_replaced_it
 
 
 @pytest.mark.slow
-def test_change_of_members_that_is_only_acknowledged_is_rejected():
+def test_membership_change_that_is_acknowledged_but_not_made_is_rejected():
     case = using("read", voters=3, spares=1, ops=[Op(1_100 * MS, OpKind.ADD_MEMBER, 4)])
     assert first_violation("follower-drops-a-change-of-members", case) == "members change as asked"
 
@@ -190,7 +190,7 @@ def test_wait_for_a_batch_ends_exactly_at_its_deadline():
 
 
 @pytest.mark.slow
-def test_oracle_knows_delayed_jobs_as_they_are_before_and_after_level_3_ends(monkeypatch):
+def test_oracle_predicts_the_states_of_delayed_jobs_across_an_upgrade_from_level_3(monkeypatch):
     """The raise adds `due_lt` to their current state, which a backup has only from then on."""
     on_entry, seen = AppWorkload.on_entry, []
 

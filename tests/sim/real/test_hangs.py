@@ -120,7 +120,7 @@ def test_ctrl_c_ends_a_campaign_whose_run_hangs_and_keeps_the_seed(monkeypatch):
     assert [(each.seed, each.oracle) for each in campaign.totals.failures] == [(7, "liveness")]
 
 
-def test_ctrl_c_that_strikes_inside_trio_is_no_internal_error():
+def test_ctrl_c_inside_trio_raises_keyboard_interrupt_instead_of_an_internal_error():
     """A campaign has its own handler, so trio cannot protect itself from the second Ctrl-C."""
 
     async def main():
@@ -132,7 +132,9 @@ def test_ctrl_c_that_strikes_inside_trio_is_no_internal_error():
 
 @pytest.mark.parametrize("colocated", [0, 1], ids=["client", "member"])
 @pytest.mark.parametrize("ends_ms", [0, 1], ids=["before the command", "during the command"])
-def test_shielded_command_ends_with_its_connection(monkeypatch, colocated, ends_ms):
+def test_command_that_is_shielded_from_cancellation_fails_when_its_process_is_killed(
+    monkeypatch, colocated, ends_ms
+):
     """The storage API releases locks in this way."""
     outcomes = []
 

@@ -264,7 +264,9 @@ def test_rejected_command_renews_the_session_but_a_lost_session_does_not(session
     assert session.lease_deadline_ms == int(0.8 * TTL_MS)
 
 
-def test_lost_session_makes_sent_commands_unknown_and_keeps_unsent_ones(session: ClientSession) -> None:
+def test_lost_session_fails_sent_commands_as_unknown_and_keeps_unsent_commands(
+    session: ClientSession,
+) -> None:
     sent = submit(session)
     session.take_group()
     unsent = submit(session)
@@ -308,7 +310,7 @@ def test_grant_received_twice_runs_once() -> None:
     assert worker.give_up() == [7]
 
 
-def test_grant_received_after_a_newer_one_is_started() -> None:
+def test_grant_that_arrives_after_a_newer_grant_still_starts_its_job() -> None:
     """A member that installs a snapshot delivers skipped grants after newer ones. The
     worker ignored tokens below its highest, so an open session held a job that it never ran."""
     worker = RunningJobs()

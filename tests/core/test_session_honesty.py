@@ -32,7 +32,7 @@ def submit(session: ClientSession) -> list[QuorkerError | None]:
     return errors
 
 
-def test_command_refused_each_time_is_not_applied(session: ClientSession) -> None:
+def test_command_that_was_refused_on_every_try_fails_as_not_applied(session: ClientSession) -> None:
     errors = submit(session)
     for _ in range(3):
         assert session.take_group() is not None
@@ -41,7 +41,7 @@ def test_command_refused_each_time_is_not_applied(session: ClientSession) -> Non
     assert [type(error) for error in errors] == [NotApplied]
 
 
-def test_command_sent_twice_and_refused_once_is_unknown(session: ClientSession) -> None:
+def test_command_that_was_sent_twice_and_refused_once_fails_as_unknown(session: ClientSession) -> None:
     errors = submit(session)
     session.take_group()
     session.on_route_changed()

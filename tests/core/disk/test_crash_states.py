@@ -153,7 +153,7 @@ SCENARIOS: dict[str, tuple[Act, Act]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", SCENARIOS)
-def test_every_crash_state_recovers(
+def test_storage_recovers_from_every_state_that_a_crash_can_leave(
     name: str, fs: ForgetfulFileSystem, witness: Witness, opener: Opener
 ) -> None:
     prepare, act = SCENARIOS[name]
@@ -264,7 +264,7 @@ LAZY: Final = [("append", "fdatasync"), ("segment change", "fdatasync"), ("segme
 
 
 @pytest.mark.parametrize(("name", "left_out"), LAZY)
-def test_missing_sync_is_detected(
+def test_crash_check_fails_if_the_storage_leaves_out_a_sync(
     name: str,
     left_out: str,
     fs: ForgetfulFileSystem,

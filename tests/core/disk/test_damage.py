@@ -142,7 +142,7 @@ def test_undamaged_directory_is_complete(case: Case, snapshot_case: Case, sealed
 
 
 @pytest.mark.slow
-def test_flipped_bit_in_an_older_segment_is_corruption(case: Case) -> None:
+def test_flipped_bit_in_an_older_segment_is_reported_as_corruption(case: Case) -> None:
     """The bit may be in the header, in a record, or in the zeros after the records."""
     assert len(case.segments) > 1
     for path in case.segments[:-1]:
@@ -164,7 +164,7 @@ def test_flipped_bit_loses_at_most_the_last_batch(case: Case) -> None:
 
 
 @pytest.mark.slow
-def test_flipped_bit_in_a_sealed_log_is_corruption(sealed_case: Case) -> None:
+def test_flipped_bit_in_a_sealed_log_is_reported_as_corruption(sealed_case: Case) -> None:
     """Damage to the seal itself counts too: it may have hit later records."""
     (*_, newest) = sealed_case.segments
     sealed_end = len(sealed_case.content(newest).rstrip(b"\0")) + 7 & -8
@@ -195,12 +195,12 @@ def test_incarnation_is_written_to_both_state_slots_before_use(case: Case) -> No
         assert again.identity.incarnation > used
 
 
-def test_both_state_slots_damaged_is_corruption(case: Case) -> None:
+def test_damage_to_both_state_slots_is_reported_as_corruption(case: Case) -> None:
     both = {**case.image, "STATE.0": bytes(512), "STATE.1": b"short"}
     assert outcome(both) == CORRUPT
 
 
-def test_flipped_bit_in_the_identity_is_corruption(case: Case) -> None:
+def test_flipped_bit_in_the_identity_file_is_reported_as_corruption(case: Case) -> None:
     assert {outcome(image) for _, image in case.flipped("IDENT")} == {CORRUPT}
 
 
@@ -213,7 +213,7 @@ def test_damaged_snapshot_is_replaced_by_the_older_one(snapshot_case: Case) -> N
     assert {outcome(image) for _, image in snapshot_case.flipped(older)} == {snapshot_case.acknowledged}
 
 
-def test_both_snapshots_damaged_is_corruption(snapshot_case: Case) -> None:
+def test_damage_to_both_snapshots_is_reported_as_corruption(snapshot_case: Case) -> None:
     damaged = {path: b"x" if path.endswith(".snap") else data for path, data in snapshot_case.image.items()}
     assert outcome(damaged) == CORRUPT
 
@@ -243,7 +243,7 @@ def test_truncated_files_are_detected_or_harmless(case: Case, snapshot_case: Cas
                 assert found == {CORRUPT}, path
 
 
-def test_last_batch_torn_at_any_byte_is_dropped_whole(case: Case, sealed_case: Case) -> None:
+def test_partly_written_last_batch_is_dropped_as_a_whole(case: Case, sealed_case: Case) -> None:
     """A segment is preallocated, so a torn write leaves zeros and the length as it was: only this
     batch goes, whole.
 
@@ -280,7 +280,7 @@ def test_zeros_over_several_batches_lose_only_unsealed_batches(case: Case) -> No
         assert is_prefix_from_seal(held, case)
 
 
-def test_stale_sector_in_the_sealed_part_is_corruption() -> None:
+def test_outdated_sector_in_the_sealed_part_of_the_log_is_reported_as_corruption() -> None:
     """The sector also held the batch after the seal, so this must not be taken for a torn write."""
     fs = ForgetfulFileSystem()
     witness = Witness(reopened(fs))
@@ -313,7 +313,7 @@ def test_missing_files_are_detected_or_harmless(case: Case, snapshot_case: Case)
                 assert found == CORRUPT, path
 
 
-def test_extra_bytes_after_a_file_are_corruption(case: Case) -> None:
+def test_extra_bytes_at_the_end_of_a_file_are_reported_as_corruption(case: Case) -> None:
     for path in ("IDENT", *case.segments):
         assert outcome(case.with_file(path, case.content(path) + b"\0")) == CORRUPT
 

@@ -117,14 +117,14 @@ def synced(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return seen
 
 
-def test_created_directories_have_durable_names(
+def test_new_directories_are_synced_so_that_they_survive_a_power_cut(
     tmp_path: Path, identity: Identity, synced: list[str]
 ) -> None:
     Disk.open(tmp_path / "a" / "b" / "data", identity, SMALL).close()
     assert synced[:3] == [f"{tmp_path}: a", f"{tmp_path}/a: b", f"{tmp_path}/a/b: data"]
 
 
-def test_name_of_an_existing_directory_is_synced_at_each_start(
+def test_parent_of_an_existing_data_directory_is_synced_at_each_start(
     tmp_path: Path, identity: Identity, synced: list[str]
 ) -> None:
     """An earlier start may have been killed before the sync. For a link, its target's name is
@@ -152,7 +152,7 @@ def test_two_processes_can_create_the_directory(
 
 
 @pytest.mark.parametrize("code", [errno.EACCES, errno.EINVAL])
-def test_parent_of_another_user_need_not_be_synced(
+def test_existing_data_directory_opens_even_if_its_parent_is_unreadable(
     code: int, data_dir: Path, reopen: Callable[[], Disk], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A service may lack read access to the parent of its directory."""
@@ -183,7 +183,7 @@ def test_directory_writable_by_others_is_refused(
     assert list(data_dir.iterdir()) == []
 
 
-def test_directory_that_a_volume_mount_opened_to_its_group_is_closed_again(
+def test_group_permissions_that_a_volume_mount_added_to_the_directory_are_removed(
     data_dir: Path, reopen: Callable[[], Disk]
 ) -> None:
     reopen().close()
@@ -202,7 +202,7 @@ def test_directory_readable_by_others_is_reported(data_dir: Path, reopen: Callab
     disk.close()
 
 
-def test_data_directory_that_is_a_file_is_named(data_dir: Path, reopen: Callable[[], Disk]) -> None:
+def test_error_names_a_data_directory_that_is_a_file(data_dir: Path, reopen: Callable[[], Disk]) -> None:
     data_dir.write_text("a file")
     with pytest.raises(ConfigurationError, match=f"data directory {data_dir} cannot be used"):
         reopen()
@@ -229,7 +229,7 @@ def fail(monkeypatch: pytest.MonkeyPatch) -> Fail:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file to another user")
-def test_unreadable_file_is_named_with_its_owner(
+def test_error_names_an_unreadable_file_and_its_owner(
     data_dir: Path, reopen: Callable[[], Disk], fail: Fail
 ) -> None:
     """This happens after the member was once started by another user."""
@@ -246,7 +246,7 @@ def test_unreadable_file_is_named_with_its_owner(
     )
 
 
-def test_unwritable_directory_is_named(data_dir: Path, reopen: Callable[[], Disk], fail: Fail) -> None:
+def test_error_names_an_unwritable_directory(data_dir: Path, reopen: Callable[[], Disk], fail: Fail) -> None:
     fail("open", errno.EACCES, "LOCK")
     with pytest.raises(
         ConfigurationError, match=f"{data_dir}/LOCK: Permission denied: user .* must be able to"
@@ -255,7 +255,7 @@ def test_unwritable_directory_is_named(data_dir: Path, reopen: Callable[[], Disk
 
 
 @pytest.mark.parametrize("name", ["wal", "snap"])
-def test_file_in_place_of_a_subdirectory_is_named(
+def test_error_names_a_file_that_is_in_the_place_of_a_subdirectory(
     name: str, data_dir: Path, reopen: Callable[[], Disk]
 ) -> None:
     data_dir.mkdir(mode=0o700)
@@ -284,7 +284,7 @@ def test_device_error_while_opening_raises_storage_failed(
 
 
 @pytest.mark.parametrize("call", ["posix_fallocate", "ftruncate"])
-def test_too_little_space_at_the_first_start_is_named(
+def test_error_says_that_the_disk_has_too_little_space_for_the_first_start(
     call: str, data_dir: Path, reopen: Callable[[], Disk], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The space may be too little for the log, or already for the very first file."""
@@ -302,7 +302,7 @@ def test_too_little_space_at_the_first_start_is_named(
     reopen().close()
 
 
-def test_too_little_space_for_the_first_snapshot_is_named(
+def test_error_says_that_the_disk_has_too_little_space_for_the_first_snapshot(
     data_dir: Path, reopen: Callable[[], Disk], fail: Fail
 ) -> None:
     disk = reopen()
@@ -342,7 +342,7 @@ def test_second_opening_in_one_process_is_refused(reopen: Callable[[], Disk]) ->
     reopen().close()
 
 
-def test_lock_ends_with_its_process(data_dir: Path, reopen: Callable[[], Disk]) -> None:
+def test_directory_lock_is_released_when_its_process_ends(data_dir: Path, reopen: Callable[[], Disk]) -> None:
     with holder(data_dir) as (process, _):
         process.kill()
         process.wait()
@@ -420,7 +420,7 @@ def test_wiped_directory_gets_a_new_id(
     disk.close()
 
 
-def test_corruption_names_the_whole_path(data_dir: Path, reopen: Callable[[], Disk]) -> None:
+def test_corruption_error_names_the_full_path_of_the_file(data_dir: Path, reopen: Callable[[], Disk]) -> None:
     reopen().close()
     (segment,) = (data_dir / "wal").iterdir()
     content = bytearray(segment.read_bytes())

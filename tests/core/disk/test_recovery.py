@@ -141,7 +141,7 @@ def test_later_state_slot_proves_that_the_last_batch_was_durable(segment: Segmen
     assert log.end.offset == segment.end
 
 
-def test_seal_record_proves_that_its_batch_is_durable_but_may_itself_not_be(segment: Segment) -> None:
+def test_batch_with_a_seal_record_is_durable_but_the_seal_record_must_be_rewritten(segment: Segment) -> None:
     start = segment.seal()
     log = recovered(segment.named())
     assert log.tail is None
@@ -180,7 +180,7 @@ def test_damage_inside_the_last_batch_counts_as_a_torn_write(segment: Segment) -
     assert indexes(log) == [1, 2, 3]
 
 
-def test_damaged_batch_that_a_state_slot_calls_durable_is_corruption(segment: Segment) -> None:
+def test_damage_to_a_batch_that_a_state_slot_records_as_durable_is_corruption(segment: Segment) -> None:
     start = segment.add(Entry(1, 4, b"four"), last_index=4)
     with pytest.raises(CorruptionError, match="batch 3 was known to be durable") as caught:
         recovered(segment.named({start + 40: 1}), slot=sealed(3))
@@ -309,7 +309,7 @@ def test_garbage_in_an_older_segment_is_corruption(segment: Segment) -> None:
     assert caught.value.offset == 1501
 
 
-def test_bytes_after_an_unclean_stop_are_ignored(segment: Segment) -> None:
+def test_garbage_after_the_end_of_a_segment_that_was_cut_by_a_crash_is_ignored(segment: Segment) -> None:
     assert indexes(
         recovered(segment.named({1501: 4}), following(replace(next_header(segment), cut=True)))
     ) == [1, 2, 3, 4]

@@ -142,7 +142,7 @@ def lost_from(image: Image, from_byte: int) -> ForgetfulFileSystem:
     return ForgetfulFileSystem({**image, path: lost})
 
 
-def test_lost_sector_may_have_held_a_later_vote() -> None:
+def test_vote_is_marked_as_lost_if_a_lost_sector_may_have_held_a_later_vote() -> None:
     """The lost sector held records that a slot proves, and a later vote that is stored nowhere
     else. The zeros after them prove nothing, because the vote would be zeros too."""
     image = voted()

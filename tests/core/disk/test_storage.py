@@ -123,7 +123,7 @@ def test_invalid_settings_are_reported(fs: ForgetfulFileSystem, identity: Identi
         LogStorage(fs, identity, StorageSettings(reserve_bytes=-1))
 
 
-def test_bootstrap_works_only_once(
+def test_bootstrap_is_refused_if_the_directory_already_has_data(
     witness: Witness, fs: ForgetfulFileSystem, opener: Opener, first_snapshot: SnapshotMeta
 ) -> None:
     """A bootstrap never overwrites data."""
@@ -320,7 +320,9 @@ def test_compaction_keeps_two_snapshots_and_their_log(
     assert held_by(restarted(fs, opener)) == witness.acknowledged.held()
 
 
-def test_compaction_keeps_entries_without_a_snapshot(witness: Witness, fs: ForgetfulFileSystem) -> None:
+def test_compaction_removes_no_entries_while_there_is_no_snapshot(
+    witness: Witness, fs: ForgetfulFileSystem
+) -> None:
     some_entries(witness, 60)
     names = fs.listdir("wal")
     witness.storage.compact(50)
@@ -338,7 +340,7 @@ def test_snapshot_older_than_the_newest_is_not_kept(witness: Witness, fs: Forget
     assert fs.listdir("snap") == names
 
 
-def test_received_snapshot_counts_only_after_a_log_write_refers_to_it(
+def test_received_snapshot_is_used_only_after_a_log_write_refers_to_it(
     fs: ForgetfulFileSystem, witness: Witness, opener: Opener
 ) -> None:
     some_entries(witness, 5)
@@ -352,7 +354,7 @@ def test_received_snapshot_counts_only_after_a_log_write_refers_to_it(
     assert b"".join(witness.storage.open_snapshot(meta)) == b"from the leader"
 
 
-def test_two_received_snapshots_are_both_known(
+def test_two_received_snapshots_can_both_be_installed_in_one_write(
     fs: ForgetfulFileSystem, witness: Witness, opener: Opener
 ) -> None:
     """The Persist that names the first may still wait, for space on a full disk or for its turn.

@@ -19,7 +19,9 @@ def described(fs: ForgetfulFileSystem, entries: bool = False) -> str:
     return text
 
 
-def test_directory_is_described(fs: ForgetfulFileSystem, witness: Witness) -> None:
+def test_description_of_a_directory_shows_its_vote_snapshot_and_entries(
+    fs: ForgetfulFileSystem, witness: Witness
+) -> None:
     witness.write(Persist(0, HardState(3, 2, 1)))
     witness.append(3, b"two", b"three")
     witness.save(SnapshotMeta(2, 3, ConfState((1,))), [b"state"])
@@ -34,7 +36,9 @@ def test_directory_is_described(fs: ForgetfulFileSystem, witness: Witness) -> No
     assert "stopped without a seal" not in text
 
 
-def test_unclean_stop_and_torn_tail_are_described(fs: ForgetfulFileSystem, witness: Witness) -> None:
+def test_description_shows_an_unclean_stop_and_a_torn_last_write(
+    fs: ForgetfulFileSystem, witness: Witness
+) -> None:
     witness.append(1, b"two")
     assert "stopped without a seal" in described(fs)
     (path,) = (path for path in fs.image() if path.endswith(".wal"))
@@ -44,7 +48,9 @@ def test_unclean_stop_and_torn_tail_are_described(fs: ForgetfulFileSystem, witne
     assert "torn tail: " in described(ForgetfulFileSystem({**fs.image(), path: torn}))
 
 
-def test_unused_and_damaged_directories_are_described(fs: ForgetfulFileSystem, witness: Witness) -> None:
+def test_description_works_for_unused_and_damaged_directories(
+    fs: ForgetfulFileSystem, witness: Witness
+) -> None:
     assert described(ForgetfulFileSystem()) == "never used"
     witness.storage.close()
     with pytest.raises(CorruptionError, match="IDENT"):

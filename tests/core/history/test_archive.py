@@ -142,7 +142,7 @@ def test_stalled_disk_causes_a_gap_that_is_filled_from_another_member_in_parts(
     assert stalled.search() == source.search()
 
 
-def test_records_that_a_full_disk_kept_from_a_sync_are_synced_once_they_are_written(database, tmp_path):
+def test_sync_that_a_full_disk_prevented_is_done_when_there_is_space_again(database, tmp_path):
     lone = Stored(database)
     lone.archive.has_space = False
     lone.archive.perform(Archive.sync)  # as before a snapshot

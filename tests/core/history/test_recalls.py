@@ -176,7 +176,7 @@ def test_continuation_is_restored_although_it_and_its_parent_are_on_disk():
     assert member.call(c.RestoreJob(child)) == (0, ("Enqueued", ()))
 
 
-def test_restore_of_a_durable_job_on_disk_restores_the_children_that_were_deleted_with_it():
+def test_restoring_a_durable_job_from_disk_also_restores_its_deleted_children():
     member = Member()
     member.do(c.Subscribe(("default",), 1, durable=(("flow", 1),)), member.session)
     (flow,) = member.enqueue(c.NewJob("flow"))
@@ -191,7 +191,7 @@ def test_restore_of_a_durable_job_on_disk_restores_the_children_that_were_delete
     assert member.job(child).state == "Enqueued"
 
 
-def test_steps_and_signals_move_with_their_job_and_its_waits_find_their_jobs():
+def test_durable_job_keeps_its_steps_signals_and_waits_when_it_moves_to_disk_and_back():
     member = Member(careful=True)
     member.do(c.Subscribe(("default",), 1, durable=(("flow", 1),)), member.session)
     flow, child = member.enqueue(c.NewJob("flow"), JOB)
@@ -247,7 +247,7 @@ def test_job_read_from_disk_is_not_loaded_if_the_history_was_deleted_meanwhile()
 
 @pytest.mark.parametrize("count", [1, 2, 3])
 @pytest.mark.parametrize("query", ["search_jobs", "jobs_by_task"])
-def test_pages_go_on_after_a_job_whose_outdated_record_was_never_removed(monkeypatch, query, count):
+def test_paging_lists_each_job_once_even_if_an_outdated_record_is_still_on_disk(monkeypatch, query, count):
     member = Member()
     with monkeypatch.context() as patch:  # The tombstone falls into a gap.
         patch.setattr(member.archive, "add", lambda records: None)

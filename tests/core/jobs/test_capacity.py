@@ -230,7 +230,7 @@ def test_failed_job_stays_while_another_waits_for_its_success() -> None:
     assert lone.take_grant().job_id == waiting
 
 
-def test_members_of_a_batch_stay_until_its_callbacks_have_ended() -> None:
+def test_jobs_of_a_batch_are_kept_until_its_callbacks_have_ended() -> None:
     lone = store_for(6)
     worker = lone.worker()
     members, callbacks = (NewJob("m"),) * 3, (NewJob("callback", on="success"),)
@@ -333,7 +333,7 @@ def test_unused_queues_are_removed_to_make_room() -> None:
     assert lone.reply(EnqueueJobs((NewJob("task", queue="one-more"),)))[:2] == FULL
 
 
-def test_no_name_of_a_queue_is_kept_forever() -> None:
+def test_names_of_queues_tasks_and_tags_are_forgotten_after_their_jobs_expire() -> None:
     """This covers the queues, tasks, tags, limits, unique keys and workers of expired jobs."""
     lone = store_for(100)
     lone.pass_time(40 * 24 * HOUR)

@@ -47,7 +47,7 @@ def test_failed_job_outlasts_a_job_that_would_expire_later():
     assert evictions(pair) == (0, 0)
 
 
-def test_queue_with_the_most_failed_jobs_loses_its_oldest_and_they_are_counted():
+def test_full_store_evicts_the_oldest_failed_jobs_of_the_queue_that_has_the_most():
     pair = RestartingPair()
     pair.set_limits(max_jobs=8)
     billing, noisy = pair.failed_jobs(2, queue="billing"), pair.failed_jobs(6, queue="noisy")

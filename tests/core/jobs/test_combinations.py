@@ -64,7 +64,7 @@ class Calls(Pair):
 
 
 @pytest.mark.parametrize("seed", range(SEEDS or 12))
-def test_no_acknowledged_call_is_dropped_or_overtakes_its_predecessor(seed):
+def test_debounced_and_ordered_jobs_are_neither_lost_nor_reordered(seed):
     draw, calls = Random(seed), Calls()
     calls.do(c.SetRule("tenant", "a", concurrency=1, waiting_max=4))
     calls.worker(2)

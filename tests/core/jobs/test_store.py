@@ -163,7 +163,7 @@ def test_mutated_entries_are_safe_to_apply(seed: int, data: st.DataObject) -> No
 
 @settings(deadline=None)
 @given(st.binary(max_size=40))
-def test_decoding_raises_only_bad_entry(data: bytes) -> None:
+def test_decoding_raises_no_exception_other_than_bad_entry(data: bytes) -> None:
     for decode in (decode_entry, decode_group):
         with suppress(BadEntry):
             assert len(decode(data)) == 3

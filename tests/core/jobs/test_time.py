@@ -111,7 +111,7 @@ def test_keep_alive_never_shortens_a_session(lone: LoneStore) -> None:
     assert lone.store.sessions[session].expires_lt == 1500
 
 
-def test_commands_carry_durations_and_no_instants_of_log_time(lone: LoneStore) -> None:
+def test_expiry_durations_in_commands_count_from_the_log_time_of_their_entry(lone: LoneStore) -> None:
     """This keeps a client from shortening or extending what other clients hold."""
     lone.advance(777)
     lone.do(CreateJob("a", "t", b"", "default", (), 100))

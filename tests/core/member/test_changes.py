@@ -156,7 +156,7 @@ def test_member_and_its_address_take_effect_in_one_entry(cluster: Any) -> None:
     assert {replica.raft.conf_state for replica in cluster.replicas.values()} == {ConfState((1, 2, 3, 4))}
 
 
-def test_only_the_leader_changes_members_one_at_a_time(cluster: Any) -> None:
+def test_only_the_leader_changes_the_membership_and_only_one_change_at_a_time(cluster: Any) -> None:
     made = plan(view_of(cluster, 1), MemberChange(Action.REMOVE, 3))
     leader = cluster.replicas[1]
     assert cluster.replicas[2].change_members(made.change, made.group) == 0
@@ -215,7 +215,7 @@ def test_overfull_store_records_members_and_upgrades() -> None:
 
 
 @pytest.mark.parametrize("asked", [ADD_FOUR, MemberChange(Action.REMOVE, 3)])
-def test_overfull_store_of_level_5_refuses_the_whole_change(asked: MemberChange) -> None:
+def test_overfull_store_refuses_a_membership_change_at_level_5(asked: MemberChange) -> None:
     view = replace(THREE, refuses_rows=refuses_rows(overfull_store(5).store))
     with pytest.raises(Rejected, match="raise the limit"):
         plan(view, asked)

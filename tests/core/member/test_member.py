@@ -162,7 +162,7 @@ def test_stopping_member_does_not_wait_if_the_majority_is_lost(cluster: Any) -> 
     assert _asked_until_over(cluster, 1, []) == 1
 
 
-def test_stopping_leader_does_not_wait_for_long_for_a_successor(cluster: Any) -> None:
+def test_stopping_leader_waits_only_a_limited_time_for_a_successor(cluster: Any) -> None:
     cluster.cut = {2, 3}
     assert 2 <= _asked_until_over(cluster, 1, [2, 3]) <= STOP_MS // 10 + 1
 

@@ -24,13 +24,13 @@ def test_staleness_is_unknown_until_the_leader_confirms_a_read() -> None:
     assert freshness.age_ms(7, 120) == UNKNOWN
 
 
-def test_age_counts_from_the_request_and_grows() -> None:
+def test_staleness_is_the_time_since_the_last_confirmed_read_was_requested() -> None:
     freshness = proven(requested_ms=100, index=7)
     assert freshness.age_ms(7, 130) == 30
     assert freshness.age_ms(9, 5_130) == 5_030
 
 
-def test_confirmed_read_counts_once_its_index_is_applied() -> None:
+def test_confirmed_read_lowers_the_staleness_only_once_its_index_is_applied() -> None:
     freshness = proven(requested_ms=100, index=7)
     freshness.on_asked(2, 200)
     freshness.on_confirmed(2, 9, reached=8)
@@ -47,7 +47,7 @@ def test_first_of_two_confirmed_reads_is_kept_until_it_is_applied() -> None:
     assert freshness.age_ms(9, 310) == 10
 
 
-def test_late_confirmation_of_an_older_read_does_not_raise_the_age() -> None:
+def test_late_confirmation_of_an_older_read_does_not_raise_the_staleness() -> None:
     freshness = Freshness(REFRESH_MS)
     freshness.on_asked(1, 100)
     freshness.on_asked(2, 200)

@@ -144,7 +144,7 @@ def test_new_leader_continues_from_the_latest_time_in_its_log() -> None:
     assert clock.stamp(340, 10, LEVELS[4]) == (5_240, 10)
 
 
-def test_8_executed_serial_number_gets_its_old_reply(cluster: Any) -> None:
+def test_repeated_command_is_applied_only_once(cluster: Any) -> None:
     """The paper's section 8: a serial number that was executed is answered again without being
     executed again."""
     session = cluster.sessions[2]
@@ -218,7 +218,7 @@ def test_overloaded_leader_still_accepts_completions_and_renewals(cluster: Any) 
     assert [effect.group for effect in cluster.refused] == [mixed, nonsense]
 
 
-def test_reserve_for_completions_is_bounded(cluster: Any) -> None:
+def test_overloaded_leader_refuses_completions_once_their_reserve_is_used_up(cluster: Any) -> None:
     leader = cluster.replicas[1]
     cluster.cut = {2, 3}
     urgent = encode_group(1, 1, [(1, encode(CompleteJob("0000000000001", 7, b"x" * 60_000)))])

@@ -100,7 +100,7 @@ def test_snapshots_keep_the_minimum_interval_that_the_driver_sets(small):
     assert indexes[1] - indexes[0] > 40
 
 
-def test_nearly_full_disk_does_not_wait_for_a_long_log(large):
+def test_member_with_a_nearly_full_disk_takes_a_snapshot_early(large):
     enqueue_many(large, 20)
     large.replicas[2].disk_space(low=True)
     large.settle()

@@ -83,7 +83,7 @@ def test_jobs_finish_if_a_new_epoch_begins_at_a_lower_index():
     assert [store.jobs[each].state for each in (*old_ids, new_id)] == ["Succeeded"] * 3
 
 
-def test_restored_store_and_the_empty_store_that_waits_for_it_name_the_same_backup():
+def test_restored_store_and_its_placeholder_have_the_same_backup_id():
     store = JobStore()
     store.apply(5, b"")
     placeholder = placeholder_for(store)
@@ -116,11 +116,11 @@ EMPTY = PeerIdentity(restore_epoch=None)
         (WAITING, PeerIdentity(restore_epoch=0), False),
     ],
 )
-def test_only_members_of_one_restore_share_a_log(one, other, may_connect):
+def test_members_can_share_a_log_only_if_they_come_from_the_same_restore(one, other, may_connect):
     assert (one.can_share_log(other), other.can_share_log(one)) == (may_connect, may_connect)
 
 
-def test_pause_covers_the_queue_of_an_unfinished_job_in_any_state():
+def test_pausing_all_queues_includes_the_queue_of_a_job_in_a_custom_state():
     lone = LoneStore()
     (job_id,) = lone.enqueue(NewJob("task", queue="mail", delay_ms=1000))
     lone.do(SetJobState(job_id, "Archived", "", ()))

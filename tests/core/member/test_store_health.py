@@ -35,7 +35,7 @@ def keys(lone, prefix="store"):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("level", LEVELS)
-def test_checks_work_on_any_state_and_change_nothing(level):
+def test_health_checks_work_on_any_store_and_do_not_change_it(level):
     """The leader runs them every second, so an error or a side effect would harm the cluster."""
     codes = set()
     for seed in range(4):
@@ -56,7 +56,7 @@ def test_large_waiting_jobs_give_a_warning_before_the_store_is_full():
     assert 15 <= seen.count(("store_nearly_full", "bytes")) <= 25
 
 
-def test_succeeded_jobs_count_while_the_minimum_retention_protects_them():
+def test_succeeded_jobs_under_minimum_retention_cause_a_nearly_full_warning():
     lone = limited(max_jobs=10)
     lone.do(SetRangeInHash(SETTINGS_KEY, ((LEAST_RETENTION, "5000"),)))
     worker = lone.worker("default")

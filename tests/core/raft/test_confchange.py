@@ -93,7 +93,7 @@ def test_malformed_bytes_are_a_value_error(data: bytes) -> None:
 
 
 @pytest.mark.parametrize("data", [b"", encode_change(ConfigChange((ADD_3, ADD_3)))])
-def test_single_change_has_one_step(data: bytes) -> None:
+def test_decoding_a_single_change_fails_unless_it_has_exactly_one_step(data: bytes) -> None:
     with pytest.raises(ValueError):  # noqa: PT011
         decode_change(data, EntryKind.CONFIG)
 
@@ -127,7 +127,7 @@ def test_transition_mode_decides_whether_joint_consensus_is_used(
     assert config.auto_leave is (joint and by_itself)
 
 
-def test_joint_configuration_is_left_by_the_empty_change() -> None:
+def test_empty_change_ends_a_joint_configuration() -> None:
     joint = apply_change(members(1, 2), ConfigChange((ADD_3,), Transition.EXPLICIT), TEMPLATE)
     config, progress = apply_change(joint, ConfigChange(), TEMPLATE)
     assert config == Configuration(JointVoters((1, 2, 3)))
@@ -175,7 +175,7 @@ def test_every_accepted_change_is_consistent_and_restorable(
         assert sorted(current[1]) == list(current[0].members())
 
 
-def test_restoring_sorts_and_deduplicates() -> None:
+def test_restored_configuration_has_sorted_members_without_duplicates() -> None:
     config, _ = restore(ConfState(voters=(3, 1, 3), learners=(9, 5)), TEMPLATE)
     assert config == Configuration(JointVoters((1, 3)), learners=(5, 9))
 

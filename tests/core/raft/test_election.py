@@ -51,7 +51,7 @@ def test_won_pre_vote_starts_the_election() -> None:
     assert (raft.role, raft.term) == (Role.CANDIDATE, 5)
 
 
-def test_pre_vote_is_given_without_promising_anything() -> None:
+def test_granting_a_pre_vote_changes_neither_the_term_nor_the_vote() -> None:
     raft = member(term=4)
     raft.step(RequestVote(2, 1, 5, 9, 9, pre_vote=True))
     raft.step(RequestVote(3, 1, 5, 9, 9, pre_vote=True))
@@ -373,7 +373,7 @@ def test_only_a_follower_obeys_a_timeout_now_message() -> None:
     assert raft.term == 3
 
 
-def test_rejected_candidate_learns_what_is_committed() -> None:
+def test_candidate_learns_the_commit_index_from_a_refused_vote() -> None:
     """Known bug M3: with an even number of voters, a demoted voter rejected a candidate that had
     not seen the demotion committed, and the cluster stayed without a leader. A rejection carries
     the commit index."""

@@ -130,7 +130,7 @@ def test_two_leaders_in_one_term_are_fatal() -> None:
     assert invariants_broken(raft) == ["one leader per term"]
 
 
-def test_commit_of_an_acknowledged_entry_that_is_gone_is_fatal() -> None:
+def test_heartbeat_that_commits_an_entry_which_the_follower_lost_is_fatal() -> None:
     """A heartbeat names only acknowledged entries, so our disk has lost one, and a single voter
     cannot recover it."""
     raft = member([2, 2], term=2, conf_state=ConfState((1, 2)))

@@ -36,11 +36,11 @@ TESTS: Final = Path(__file__).resolve().parents[2]
 ELSEWHERE: Final = {
     "E2 a second thread raises the term": "project/test_tidy.py::test_core_does_no_io",
     "E8 a removed member disrupts": "core/raft/test_paper_cluster.py::test_6_a_removed_server_does_not_disrupt_the_cluster",
-    "S4 a rename that is not synced": "core/disk/test_crash_states.py::test_missing_sync_is_detected",
+    "S4 a rename that is not synced": "core/disk/test_crash_states.py::test_crash_check_fails_if_the_storage_leaves_out_a_sync",
     "S5 damage is taken for a torn end": "core/disk/test_damage.py::test_flipped_bit_loses_at_most_the_last_batch",
     "S7 one damaged member takes everybody's data": "core/disk/test_set_aside.py::test_no_kind_of_damage_allows_a_second_vote_in_one_term",
     "S10 what was applied and its index differ": "core/jobs/test_replicas.py::test_replica_restored_at_any_point_stays_equal",
-    "S11 term and vote are two writes": "core/disk/test_crash_states.py::test_every_crash_state_recovers",
+    "S11 term and vote are two writes": "core/disk/test_crash_states.py::test_storage_recovers_from_every_state_that_a_crash_can_leave",
     "S12 a full disk leaves half a record": "core/disk/test_storage_errors.py::test_full_disk_refuses_a_batch_until_there_is_space",
     "N5 a snapshot without the sessions": "core/jobs/kernel/test_sessions.py::test_replies_survive_a_restore",
     "M4 an id is used again": "core/wire/test_roster.py::test_operator_mistakes_are_refused_with_an_alarm",
@@ -128,7 +128,7 @@ def test_e7_one_broken_link_does_not_unseat_the_leader() -> None:
     assert (cluster.leaders(), cluster[1].term) == ([1], term)
 
 
-def test_e7_deaf_leader_is_replaced() -> None:
+def test_e7_leader_that_receives_no_messages_is_replaced() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.cut = {(2, 1), (3, 1)}
@@ -137,7 +137,7 @@ def test_e7_deaf_leader_is_replaced() -> None:
     assert len(cluster.leaders()) == 1
 
 
-def test_e11_lost_grant_is_repeated_to_the_same_candidate() -> None:
+def test_e11_vote_is_granted_again_to_the_same_candidate_if_the_response_was_lost() -> None:
     cluster = Cluster(3, pre_vote=False)
     cluster.isolate(3)
     cluster[1].campaign()
@@ -150,7 +150,7 @@ def test_e11_lost_grant_is_repeated_to_the_same_candidate() -> None:
     assert cluster.leaders() == [1]
 
 
-def test_e13_old_grant_is_never_counted_for_a_shorter_log() -> None:
+def test_e13_candidate_requests_no_votes_before_its_log_and_vote_are_durable() -> None:
     """A candidate asks for votes once its own is durable, so a crash before leaves no old grant."""
     cluster = Cluster(3, pre_vote=False)
     cluster[1].step(AppendEntries(2, 1, 2, 1, 1, (Entry(2, 2, b"x"),), 1))
@@ -165,7 +165,7 @@ def test_e13_old_grant_is_never_counted_for_a_shorter_log() -> None:
 # Log and commit
 
 
-def test_l1_figure_8_never_commits_an_older_term_by_counting() -> None:
+def test_l1_entry_of_an_older_term_is_not_committed_by_counting_replicas() -> None:
     cluster = Cluster(3, pre_vote=False)
     cluster.elect(1)
     cluster.isolate(1)
@@ -236,7 +236,7 @@ def test_l8_order_of_acknowledgements_does_not_matter(
         assert raft.commit_index == max(counted, default=1)
 
 
-def test_l9_entry_that_only_followers_hold_is_not_counted_for_the_leader() -> None:
+def test_l9_leader_does_not_count_itself_for_an_entry_that_it_has_not_synced() -> None:
     """With two voters the leader's own disk decides."""
     cluster = Cluster(2)
     cluster.elect(1)
@@ -283,7 +283,7 @@ def test_s1_acknowledged_entry_survives_any_crash() -> None:
     assert cluster.members[2].data() == [b"acknowledged"]
 
 
-def test_s2_entries_and_the_term_that_allows_them_are_one_write() -> None:
+def test_s2_new_term_and_its_entries_are_stored_in_one_write() -> None:
     cluster = Cluster(3)
     cluster[1].step(AppendEntries(2, 1, 7, 1, 1, (Entry(7, 2),), 1))
     cluster.perform(1)

@@ -136,7 +136,7 @@ def test_payload_size_counts_only_the_data_of_entries() -> None:
         ([(6, 11)], False),  # after the leader's term
     ],
 )
-def test_entries_that_no_leader_can_have_sent_are_detected(
+def test_entries_with_gaps_or_impossible_terms_are_detected(
     entries: list[tuple[int, int]], holds: bool
 ) -> None:
     found = [Entry(term, index) for term, index in entries]

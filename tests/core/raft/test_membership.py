@@ -102,7 +102,7 @@ def test_removal_of_a_member_can_commit_waiting_entries() -> None:
     assert raft.commit_index == raft.last_index  # 1 and 2 are a majority of 1, 2, 3
 
 
-def test_follower_applies_changes_too() -> None:
+def test_follower_applies_a_committed_membership_change() -> None:
     raft = member(term=2)
     raft.step(AppendEntries(2, 1, 2, 1, 1, (config_entry(2, 2, add(4)),), 2))
     flush(raft)
@@ -130,7 +130,7 @@ def test_impossible_or_unreadable_changes_are_skipped_by_all() -> None:
     assert (raft.applied_index, raft.conf_state.voters) == (5, (1, 2, 3, 4))
 
 
-def test_after_a_restart_changes_up_to_the_applied_index_hold_and_later_ones_wait() -> None:
+def test_restart_restores_only_the_membership_changes_that_were_applied() -> None:
     entries = (config_entry(1, 2, add(4)), config_entry(1, 3, add(5)))
     durable = DurableState(HardState(1, 0, 2), BASE, entries, applied_index=2)
     raft = Raft(RaftConfig(1, TIMEOUT), durable)
@@ -179,7 +179,7 @@ def test_joint_configuration_is_left_before_the_next_change() -> None:
     assert raft.conf_state == ConfState((1, 2))
 
 
-def test_leaving_a_simple_configuration_is_refused() -> None:
+def test_leaving_joint_consensus_is_refused_if_the_configuration_is_not_joint() -> None:
     assert len(refused(settled_leader(), ConfigChange())) == 1
 
 
@@ -244,7 +244,7 @@ def test_second_membership_change_in_a_log_proves_that_the_first_is_committed() 
     assert (raft.conf_state.voters, raft.role) == ((1, 2, 3, 4), Role.PRE_CANDIDATE)
 
 
-def test_removed_leader_steps_down_or_drops_what_is_proposed() -> None:
+def test_removed_leader_drops_proposals_whether_or_not_it_steps_down() -> None:
     """Known bug M6: a removed leader must not keep accepting proposals."""
     stays = settled_leader(step_down_on_removal=False)
     goes = settled_leader()
@@ -268,7 +268,7 @@ def test_demoted_leader_steps_down() -> None:
 # Joint configurations
 
 
-def test_two_steps_go_through_a_joint_configuration_that_ends_by_itself() -> None:
+def test_change_of_several_members_uses_a_joint_configuration_that_ends_automatically() -> None:
     cluster = Cluster(5, voters=(1, 2, 3))
     raft = cluster.elect(1)
     raft.propose_config(ConfigChange((*add(4, 5).changes, *remove(2).changes)), 1)
@@ -299,7 +299,7 @@ def test_new_leader_ends_the_joint_configuration_of_its_predecessor() -> None:
     assert cluster[2].role is Role.LEADER
 
 
-def test_joint_configurations_wait_for_a_transfer_before_they_end() -> None:
+def test_joint_configuration_does_not_end_during_a_leadership_transfer() -> None:
     raft = settled_leader(conf_state=ConfState((1, 2, 3), voters_outgoing=(1, 2), auto_leave=True))
     assert raft.conf_state.auto_leave is False  # no transfer was pending, so it left at once
     raft = leader(conf_state=ConfState((1, 2, 3), voters_outgoing=(1, 2), auto_leave=True))

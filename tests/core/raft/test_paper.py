@@ -145,7 +145,7 @@ def test_5_2_a_follower_without_communication_begins_an_election() -> None:
     assert roles == [Role.FOLLOWER, Role.CANDIDATE]
 
 
-def test_5_2_to_begin_an_election_it_increments_its_term_votes_for_itself_and_asks_all_others() -> None:
+def test_5_2_a_candidate_increments_its_term_votes_for_itself_and_requests_votes() -> None:
     raft = member(term=4)
     raft.campaign()
     effects = flush(raft)
@@ -228,7 +228,7 @@ def test_5_2_a_granted_vote_restarts_the_election_timer() -> None:
     assert roles == [Role.FOLLOWER, Role.CANDIDATE]
 
 
-def test_5_2_a_new_leader_establishes_its_authority_at_once() -> None:
+def test_5_2_a_new_leader_sends_appends_to_all_followers_at_once() -> None:
     raft = candidate()
     raft.step(VoteResponse(2, 1, raft.term, granted=True))
     assert [message.to for message in said(raft) if isinstance(message, AppendEntries)] == [2, 3]
@@ -304,7 +304,7 @@ def test_5_3_the_leader_retries_indefinitely_until_all_followers_store_all_entri
     assert cluster.members[3].data() == [b"x"]
 
 
-def test_5_3_each_entry_has_the_term_in_which_the_leader_received_it_and_its_position() -> None:
+def test_5_3_each_entry_stores_the_term_of_its_leader_and_its_index() -> None:
     raft = leader()
     raft.propose([b"x", b"y"], 1)
     assert raft.log.entries(3, 5) == (Entry(2, 3, b"x"), Entry(2, 4, b"y"))
@@ -322,7 +322,7 @@ def test_5_3_an_entry_is_committed_once_a_majority_has_it(size: int, others: int
     assert (cluster[1].commit_index == cluster[1].last_index) is is_committed
 
 
-def test_5_3_committing_an_entry_commits_all_before_it_also_of_previous_leaders() -> None:
+def test_5_3_committing_an_entry_also_commits_all_earlier_entries() -> None:
     raft = member([2, 3])
     raft.campaign()
     flush(raft)
@@ -354,7 +354,7 @@ def test_5_3_a_follower_applies_committed_entries_in_log_order() -> None:
     assert [entry.data for entry in applied] == [b"a", b"b"]
 
 
-def test_5_3_entries_of_equal_index_and_term_hold_equal_commands_and_equal_logs_before_them() -> None:
+def test_5_3_logs_that_share_an_entry_are_identical_up_to_that_entry() -> None:
     cluster = Cluster(3)
     cluster.elect(1).propose([b"1"], 1)
     cluster.settle()
@@ -396,7 +396,7 @@ def test_5_3_a_follower_without_the_preceding_entry_refuses_the_new_ones() -> No
         ([1, 2, 2, 2], (2, 1), [3]),
     ],
 )
-def test_5_3_conflicting_entries_are_overwritten_by_the_leaders(
+def test_5_3_conflicting_entries_are_overwritten_by_the_entries_of_the_leader(
     terms: list[int], previous: tuple[int, int], sent: list[int]
 ) -> None:
     raft = member(terms, term=3)
@@ -465,7 +465,7 @@ def test_5_4_1_a_vote_is_denied_if_our_log_is_more_up_to_date(
     assert (answer.to, answer.term, answer.granted) == (2, 5, granted)
 
 
-def test_5_4_1_the_request_says_how_the_candidates_log_ends() -> None:
+def test_5_4_1_a_vote_request_has_the_last_index_and_term_of_the_candidates_log() -> None:
     raft = member([1, 4])
     raft.campaign()
     asked = [message for message in said(raft) if isinstance(message, RequestVote)]

@@ -189,7 +189,7 @@ def test_6_a_removed_server_does_not_disrupt_the_cluster() -> None:
 # 7 Log compaction
 
 
-def test_7_the_term_of_the_last_included_entry_serves_the_consistency_check_after_it() -> None:
+def test_7_an_append_right_after_a_snapshot_is_checked_against_the_term_of_the_snapshot() -> None:
     raft = member([2, 2, 3], term=3, commit=4)
     flush(raft)
     meta = compact(raft, keep_from=5)

@@ -68,7 +68,7 @@ def test_entries_proposed_between_two_drain_calls_share_one_write() -> None:
     assert [entry.data for entry in only_persist(raft.drain()).entries] == [b"0", b"1", b"2"]
 
 
-def test_write_contains_only_what_no_earlier_write_does() -> None:
+def test_write_does_not_repeat_the_entries_of_an_earlier_write() -> None:
     raft = settled_leader()
     raft.propose([b"a"], 1)
     raft.drain()
@@ -94,7 +94,7 @@ def test_append_is_acknowledged_only_after_its_entries_are_written() -> None:
     ]
 
 
-def test_rejection_waits_for_the_write_too() -> None:
+def test_rejection_of_an_append_is_sent_only_after_the_new_term_is_written() -> None:
     effects = receive(member(term=2), 3, (9, 3), ())
     assert messages(effects) == []
     (send,) = only_persist(effects).then
@@ -111,7 +111,7 @@ def test_response_without_new_entries_is_sent_at_once() -> None:
     assert messages(effects) == [AppendResponse(1, 2, 3, 1, commit_index=1)]
 
 
-def test_answer_waits_for_every_write_in_flight_and_follows_them_in_order() -> None:
+def test_append_response_is_sent_only_after_all_earlier_writes_are_done() -> None:
     raft = member(term=3)
     receive(raft, 3, (1, 1), entries_of(3, 2, 1))
     persist = only_persist(receive(raft, 3, (2, 3), ()))
@@ -194,7 +194,7 @@ def test_leader_counts_itself_only_when_durable() -> None:
     assert (before, raft.commit_index) == (raft.last_index - 1, raft.last_index)
 
 
-def test_leader_applies_a_committed_entry_only_when_it_is_durable_there() -> None:
+def test_leader_applies_a_committed_entry_only_after_its_own_write_is_durable() -> None:
     raft = settled_leader()
     raft.propose([b"x"], 1)
     persist = only_persist(raft.drain())

@@ -78,7 +78,7 @@ def test_probe_starts_after_the_match_index() -> None:
     assert known.sent_commit == 4
 
 
-def test_probe_after_a_snapshot_starts_behind_it() -> None:
+def test_probing_after_a_snapshot_starts_at_the_entry_after_the_snapshot() -> None:
     known = progress(1, 5)
     known.become_snapshot(10)
     assert (known.next_index, known.is_paused, known.sent_commit) == (11, True, 10)
@@ -86,7 +86,7 @@ def test_probe_after_a_snapshot_starts_behind_it() -> None:
     assert (known.next_index, known.pending_snapshot, known.is_paused) == (11, 0, False)
 
 
-def test_probe_after_a_failed_snapshot_starts_where_it_was() -> None:
+def test_probing_after_a_failed_snapshot_starts_after_the_match_index() -> None:
     known = progress(1, 5)
     known.become_snapshot(10)
     known.pending_snapshot = 0
@@ -132,7 +132,7 @@ def test_acknowledgements_only_move_forward(
     assert (known.match_index, known.next_index) == (match, next_index)
 
 
-def test_rejection_of_what_was_acknowledged_is_stale() -> None:
+def test_rejection_of_an_acknowledged_index_is_ignored() -> None:
     known = replicating(5)
     known.sent_entries(4, 1)
     assert not known.maybe_decrease(5, 2)
@@ -180,7 +180,7 @@ def test_promotion_copies_the_progress_and_leaves_the_original_unchanged() -> No
         assert getattr(twin, name) == getattr(known, name)
 
 
-def test_newcomers_start_at_the_end_of_the_log_and_count_as_active() -> None:
+def test_progress_of_a_new_member_starts_at_the_end_of_the_log_and_is_active() -> None:
     template = ProgressTemplate(last_index=7, max_inflight_messages=3, max_inflight_bytes=100, session=4)
     known = template.new(is_learner=True)
     assert (known.match_index, known.next_index, known.is_learner) == (0, 7, True)

@@ -181,7 +181,7 @@ def test_follower_forwards_reads_under_its_own_numbers() -> None:
     assert ready(raft) == []
 
 
-def test_leader_answers_a_forwarded_read_after_a_round() -> None:
+def test_leader_answers_a_forwarded_read_after_a_heartbeat_round() -> None:
     raft = settled_leader()
     raft.step(ForwardRead(3, 1, 0, 41))
     flush(raft)

@@ -240,7 +240,7 @@ def test_rejoining_waits_for_a_majority_of_the_others(forgotten: DataLoss) -> No
     assert has_a_say(cluster, 2)
 
 
-def test_lost_hard_state_needs_the_term_of_every_other_member() -> None:
+def test_member_that_lost_its_vote_rejoins_only_after_hearing_from_every_other_member() -> None:
     """A majority is not enough: the missing member may have received the forgotten vote."""
     cluster = grown(5)
     cluster.isolate(5)
@@ -276,7 +276,7 @@ def test_member_that_lost_its_vote_record_does_not_vote_twice_in_a_term() -> Non
     assert cluster.members[2].disk.hard_state.voted_for == 2 or cluster[2].leader, "its vote is used up"
 
 
-def test_member_gives_no_vote_in_the_term_of_its_rejoining() -> None:
+def test_member_does_not_vote_in_the_term_in_which_it_rejoined() -> None:
     cluster = grown()
     raft = damage(cluster, 2, PROMISES)
     cluster.tick(6)

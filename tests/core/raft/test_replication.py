@@ -317,14 +317,14 @@ def test_heartbeat_commits_what_the_follower_acknowledged() -> None:
     assert [apply.entries[-1].index for apply in of_kind(flush(raft), Apply)] == [3]
 
 
-def test_follower_commits_no_more_than_the_append_proves() -> None:
+def test_follower_commits_only_entries_that_the_append_has_matched() -> None:
     """Known bug L4: the follower's last entry may come from another leader."""
     raft = member([2, 2, 2], term=3)
     append(raft, (2, 2), commit=4)
     assert raft.commit_index == 2
 
 
-def test_append_below_the_commit_index_is_answered_with_it() -> None:
+def test_append_below_the_commit_index_is_answered_with_the_commit_index() -> None:
     """Known bug L5: compacted entries below the commit index are not a conflict."""
     raft = member([2, 2, 2], term=3, commit=4)
     flush(raft)

@@ -247,7 +247,7 @@ def test_second_snapshot_that_arrives_while_the_first_is_written_is_installed() 
     assert (raft.applied_index, raft.conf_state.voters) == (20, (1, 2, 3, 4))
 
 
-def test_entries_under_way_may_be_applied_after_a_snapshot_arrives() -> None:
+def test_apply_in_progress_may_finish_after_a_snapshot_arrives() -> None:
     raft = member(term=2)
     raft.step(AppendEntries(2, 1, 2, 1, 1, entries_of(2, 2, 2), 3))
     (persist,) = of_kind(raft.drain(), Persist)
@@ -262,7 +262,7 @@ def test_entries_under_way_may_be_applied_after_a_snapshot_arrives() -> None:
     assert raft.applied_meta == SNAPSHOT
 
 
-def test_snapshot_brings_its_configuration() -> None:
+def test_member_adopts_the_configuration_of_an_installed_snapshot() -> None:
     """Known bug N4: a member must adopt the configuration of an installed snapshot."""
     raft = member(term=2)
     offer(raft, SnapshotMeta(9, 2, ConfState((1, 2, 4), learners=(5,))))
@@ -342,7 +342,7 @@ def test_leader_sends_entries_that_compaction_kept() -> None:
     assert [message.previous_index for message in heard(raft, AppendEntries) if message.to == 3][-1] == 4
 
 
-def test_snapshot_that_the_log_does_not_continue_is_not_offered() -> None:
+def test_snapshot_is_not_offered_if_the_entries_after_it_were_trimmed() -> None:
     raft = behind()
     raft.propose([b"later"], 9)
     flush(raft)

@@ -93,7 +93,7 @@ def test_second_transfer_replaces_the_first() -> None:
     assert [message.to for message in heard(raft, TimeoutNow)] == [2, 3]
 
 
-def test_transfer_to_the_leader_itself_cancels_any_other() -> None:
+def test_transfer_to_the_leader_itself_cancels_the_pending_transfer() -> None:
     raft = settled_leader()
     raft.transfer(2)
     raft.transfer(1)

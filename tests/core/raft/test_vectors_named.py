@@ -19,7 +19,7 @@ USERS = (
 
 @pytest.mark.slow
 @pytest.mark.parametrize("folder", ["empty", "missing"])
-def test_quorker_vectors_folder_without_etcd_test_vectors_is_an_error(folder: str, tmp_path: Path) -> None:
+def test_pytest_stops_if_the_configured_folder_has_no_etcd_test_vectors(folder: str, tmp_path: Path) -> None:
     (tmp_path / "empty").mkdir()
     command = [
         sys.executable,

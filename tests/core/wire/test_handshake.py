@@ -94,7 +94,7 @@ def refused(dialler: Dialler, acceptor: Acceptor) -> Refusal:
 
 
 @pytest.mark.parametrize("secrets", [(), (SECRET,)], ids=["open", "secret"])
-def test_both_sides_learn_the_other_identity(secrets: tuple[bytes, ...]) -> None:
+def test_both_sides_learn_each_others_identity(secrets: tuple[bytes, ...]) -> None:
     dialler, acceptor = Dialler(HELLO_OF_ONE, secrets), accepting(*secrets)
     said = converse(dialler, acceptor)
     assert [kind for kind, _ in said] == [HELLO, CHALLENGE, PROOF, WELCOME]
@@ -121,7 +121,7 @@ def test_both_sides_learn_that_the_other_rejoins(rejoins: bool) -> None:
     assert acceptor.established.remote.rejoins is rejoins
 
 
-def test_both_sides_learn_the_other_state_machine() -> None:
+def test_both_sides_learn_each_others_state_machine_version() -> None:
     hello = replace(HELLO_OF_ONE, party=replace(ONE, state_machine=3))
     dialler, acceptor = Dialler(hello, (SECRET,)), accepting(SECRET, party=replace(TWO, state_machine=4))
     converse(dialler, acceptor)
@@ -287,7 +287,7 @@ def test_dialling_side_refuses_wrong_node_or_cluster(party: PeerIdentity, reason
     assert refused(dialler, acceptor).reason is reason
 
 
-def test_dialling_side_can_refuse_the_other_side() -> None:
+def test_dialling_side_can_refuse_the_accepting_side() -> None:
     refusal = Refusal(Reason.DUPLICATE_NODE, "another one was here before")
     dialler = Dialler(HELLO_OF_ONE, (SECRET,), admit=lambda party: refusal)
     assert refused(dialler, accepting(SECRET)) == refusal
@@ -538,13 +538,13 @@ def test_secret_is_equal_as_text_and_as_file_contents(given: Secret) -> None:
         (SECRET,) * 3,
     ],
 )
-def test_bad_secrets_are_named_with_their_limit(secrets: tuple[Secret, ...]) -> None:
+def test_error_states_the_limit_if_secrets_are_too_short_or_too_many(secrets: tuple[Secret, ...]) -> None:
     with pytest.raises(ConfigurationError, match=r"at least 16|at most 2"):
         check_secrets(secrets)
 
 
 @pytest.mark.parametrize("given", [12345, ["s" * 32], bytearray(SECRET), "\udcff" * 32])
-def test_other_types_are_no_secret(given: Any) -> None:
+def test_secret_of_an_unsupported_type_is_refused(given: Any) -> None:
     with pytest.raises(ConfigurationError, match=r"the secret is (of type|text that).*: give .*bytes"):
         check_secrets((given,))
 

@@ -127,7 +127,7 @@ def test_any_bytes_give_a_value_or_a_protocol_error(data: bytes) -> None:
             decode(data)
 
 
-def test_list_must_have_the_right_length() -> None:
+def test_list_of_wrong_length_or_type_raises_a_protocol_error() -> None:
     assert list_of([1, 2], 2) == [1, 2]
     with pytest.raises(ProtocolError, match="expected 3 fields, got 2"):
         list_of([1, 2], 3)

@@ -142,7 +142,7 @@ PUT_BACK = replace(TWO, incarnation=3, instance=b"c" * 8)
     ],
     ids=["wiped", "then restarted", "then copied", "wiped again", "put back", "put back again"],
 )
-def test_restarted_node_with_an_old_log_knows_who_has_rejoined(
+def test_restarted_member_remembers_which_members_have_rejoined(
     roster: Roster, rejoined: PeerIdentity, connecting: PeerIdentity, is_admitted: bool
 ) -> None:
     restarted = Roster(LOCAL, [1, 2, 3])
@@ -152,7 +152,7 @@ def test_restarted_node_with_an_old_log_knows_who_has_rejoined(
     assert (restarted.admit_member(connecting) is None) is is_admitted
 
 
-def test_rejoining_unknown_or_own_id_is_refused(roster: Roster) -> None:
+def test_rejoining_member_is_refused_if_its_id_is_unknown_or_is_the_local_id(roster: Roster) -> None:
     assert roster.admit_member(replace(TWO, node_id=4, rejoins=True)) is not None
     assert roster.admit_member(replace(TWO, node_id=1, rejoins=True)) is not None
 

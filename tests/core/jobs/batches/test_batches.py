@@ -78,7 +78,7 @@ def run(lone: LoneStore, *, well: bool = True, queue: str = "members") -> str:
 # --- making ---
 
 
-def test_batch_creates_members_and_callbacks(lone: LoneStore) -> None:
+def test_batch_creates_its_jobs_and_its_callbacks(lone: LoneStore) -> None:
     made = Made(lone, MEMBER, MEMBER._replace(delay_ms=5))
     assert made.batch.name == "import"
     assert (made.batch.state, made.batch.total, made.counts) == ("Pending", 2, (2, 0, 0, 0, 0))
@@ -95,7 +95,7 @@ def test_empty_batch_succeeds_at_once(lone: LoneStore) -> None:
     assert made.callback_states == "Enqueued Deleted Enqueued"
 
 
-def test_members_may_depend_on_members_and_other_jobs(lone: LoneStore) -> None:
+def test_job_of_a_batch_may_depend_on_jobs_inside_and_outside_the_batch(lone: LoneStore) -> None:
     (before,) = lone.enqueue(NewJob("before", queue="before"))
     made = Made(lone, MEMBER, MEMBER._replace(parent_id="#0"), MEMBER._replace(parent_id=before))
     assert [lone.state(each) for each in made.members] == ["Enqueued", "Awaiting", "Awaiting"]
@@ -103,7 +103,7 @@ def test_members_may_depend_on_members_and_other_jobs(lone: LoneStore) -> None:
     assert made.counts == (2, 0, 0, 1, 0)
 
 
-def test_members_whose_condition_cannot_be_met_count_as_deleted(lone: LoneStore) -> None:
+def test_batch_jobs_whose_condition_cannot_be_met_count_as_deleted(lone: LoneStore) -> None:
     (before,) = lone.enqueue(NewJob("before", queue="before"))
     lone.do(DeleteJob(before))
     made = Made(lone, MEMBER._replace(parent_id=before), MEMBER._replace(parent_id=before))
@@ -181,7 +181,7 @@ def test_success_callback_fires_after_the_last_success(lone: LoneStore) -> None:
     assert made.batch.completed_wt == lone.job(made.callbacks[0]).states[-1].at_wt
 
 
-def test_failure_callback_fires_when_all_members_finished(lone: LoneStore) -> None:
+def test_failure_callback_fires_when_all_jobs_of_the_batch_have_finished(lone: LoneStore) -> None:
     made = Made(lone, MEMBER, MEMBER)
     run(lone, well=False)
     assert made.callback_states == "Awaiting Awaiting Awaiting"
@@ -190,7 +190,7 @@ def test_failure_callback_fires_when_all_members_finished(lone: LoneStore) -> No
     assert made.callback_states == "Awaiting Enqueued Enqueued"
 
 
-def test_member_that_will_be_retried_is_still_pending(lone: LoneStore) -> None:
+def test_batch_job_that_will_be_retried_is_still_pending(lone: LoneStore) -> None:
     made = Made(lone, MEMBER._replace(retry=RetryPolicy(1, (10,))))
     session = lone.worker("members")
     grant = lone.take_grant()
@@ -215,7 +215,7 @@ def test_requeued_failure_that_succeeds_fires_the_success_callback_once(
     assert [len(lone.job(each).states) for each in made.callbacks] == [2, 2, 2]
 
 
-def test_deleted_or_quarantined_member_is_not_a_success(lone: LoneStore) -> None:
+def test_deleted_or_quarantined_batch_job_is_not_a_success(lone: LoneStore) -> None:
     made = Made(lone, MEMBER, MEMBER)
     lone.do(DeleteJob(made.members[0]))
     lone.worker("members", ttl_ms=1000)
@@ -232,14 +232,14 @@ def test_batch_job_deleted_and_requeued_in_one_entry_is_still_pending(lone: Lone
     assert made.callback_states == "Enqueued Deleted Enqueued"
 
 
-def test_succeeded_member_that_is_deleted_counts_as_deleted(lone: LoneStore) -> None:
+def test_succeeded_batch_job_that_is_deleted_counts_as_deleted(lone: LoneStore) -> None:
     made = Made(lone, MEMBER, MEMBER)
     lone.do(DeleteJob(run(lone)))
     run(lone)
     assert (made.batch.state, made.counts) == ("Failed", (0, 1, 0, 1, 0))
 
 
-def test_storage_api_may_finish_members(lone: LoneStore) -> None:
+def test_state_set_by_the_storage_api_counts_in_the_batch_of_the_job(lone: LoneStore) -> None:
     made = Made(lone, MEMBER, MEMBER, MEMBER)
     for job_id, state in zip(made.members, ("Succeeded", "Failed", "Odd"), strict=True):
         lone.do(SetJobState(job_id, state, "", ()))
@@ -255,7 +255,7 @@ def test_callback_set_to_awaiting_by_the_storage_api_is_resolved_again(lone: Lon
     assert lone.state(made.callbacks[0]) == "Enqueued"
 
 
-def test_pending_member_that_expires_counts_as_deleted_at_level_3() -> None:
+def test_pending_batch_job_that_expires_counts_as_deleted_at_level_3() -> None:
     lone = LoneStore(level=3)
     made = Made(lone, MEMBER, MEMBER)
     lone.do(ExpireJob(made.members[0], 10))
@@ -325,7 +325,9 @@ def test_job_may_join_a_batch_until_it_finished(lone: LoneStore) -> None:
     assert lone.reply(EnqueueJobs((joins._replace(batch_id="0000000000001"),)))[1] == "not_found"
 
 
-def test_joining_job_needs_a_free_key_and_cannot_wait_for_its_own_batch(lone: LoneStore) -> None:
+def test_job_cannot_join_a_batch_if_its_unique_key_is_held_or_it_waits_for_that_batch(
+    lone: LoneStore,
+) -> None:
     made = Made(lone, MEMBER._replace(unique_key="k"))
     lone.enqueue(NewJob("other", unique_key="o"))
     joins = MEMBER._replace(batch_id=made.id)
@@ -335,7 +337,7 @@ def test_joining_job_needs_a_free_key_and_cannot_wait_for_its_own_batch(lone: Lo
     assert made.counts == (1, 0, 0, 0, 0)
 
 
-def test_duplicate_unique_key_in_a_batch_reuses_the_earlier_member(lone: LoneStore) -> None:
+def test_duplicate_unique_key_in_a_batch_reuses_the_earlier_job(lone: LoneStore) -> None:
     """A duplicate unique key within a batch refused the whole batch, and the message blamed a
     job that does not exist."""
     unique = MEMBER._replace(unique_key="k")
@@ -345,7 +347,7 @@ def test_duplicate_unique_key_in_a_batch_reuses_the_earlier_member(lone: LoneSto
     assert lone.store.jobs[made.members[3]].spec.parent_id == made.members[0]
 
 
-def test_joining_job_with_the_key_of_a_member_reuses_that_member(lone: LoneStore) -> None:
+def test_job_that_joins_a_batch_reuses_the_batch_job_with_the_same_unique_key(lone: LoneStore) -> None:
     made, other = Made(lone, MEMBER._replace(unique_key="k")), Made(lone, MEMBER)
     joins = MEMBER._replace(batch_id=made.id)
     again = (joins._replace(unique_key="k"), joins._replace(unique_key="n"), joins._replace(unique_key="n"))
@@ -360,7 +362,7 @@ def test_joining_job_with_the_key_of_a_member_reuses_that_member(lone: LoneStore
     assert (made.counts, other.counts) == ((2, 0, 0, 0, 0), (1, 0, 0, 0, 0))
 
 
-def test_grant_of_a_member_names_its_batch(lone: LoneStore) -> None:
+def test_grant_of_a_batch_job_names_its_batch(lone: LoneStore) -> None:
     made = Made(lone, MEMBER)
     lone.worker("members")
     grant = lone.take_grant()
@@ -406,7 +408,7 @@ def test_cancelling_an_unknown_batch_is_refused(lone: LoneStore) -> None:
 # --- expiring ---
 
 
-def test_expired_members_stay_in_the_counts_at_level_3() -> None:
+def test_expired_batch_jobs_stay_in_the_counts_at_level_3() -> None:
     lone = LoneStore(StoreLimits(succeeded_ttl_ms=1000, failed_ttl_ms=10 * DAY), level=3)
     made = Made(lone, MEMBER, MEMBER)
     run(lone)
@@ -428,7 +430,7 @@ def test_expired_batch_deletes_jobs_that_wait_for_it() -> None:
     assert lone.store.query("batch", {"batch_id": made.id}) is None
 
 
-def test_succeeded_batch_expires_sooner_and_pending_ones_never() -> None:
+def test_succeeded_batch_expires_after_its_retention_and_a_pending_batch_never_expires() -> None:
     lone = LoneStore(StoreLimits(succeeded_ttl_ms=DAY, failed_ttl_ms=2 * DAY))
     pending, made = Made(lone, MEMBER._replace(queue="never")), Made(lone, MEMBER)
     run(lone)
@@ -441,7 +443,7 @@ def test_succeeded_batch_expires_sooner_and_pending_ones_never() -> None:
     assert lone.state(made.callbacks[0]) == "Awaiting"
 
 
-def test_requeueing_a_member_of_an_expired_batch_changes_no_batch() -> None:
+def test_requeueing_a_job_of_an_expired_batch_changes_no_batch() -> None:
     lone = LoneStore(StoreLimits(succeeded_ttl_ms=DAY))
     made = Made(lone, MEMBER._replace(retention_ms=3 * DAY))
     run(lone)
@@ -470,7 +472,7 @@ def test_batch_query_shows_its_callbacks(lone: LoneStore) -> None:
     assert made.read()["callbacks"][0]["state"] is None
 
 
-def test_batches_and_members_are_paged(lone: LoneStore) -> None:
+def test_batches_and_their_jobs_are_listed_in_pages(lone: LoneStore) -> None:
     ids = [Made(lone, MEMBER, MEMBER, MEMBER).id for _ in range(5)]
     first: Any = lone.store.query("batches", {"count": 2})
     assert [row["id"] for row in first["rows"]] == ids[:2:-1]
@@ -486,7 +488,7 @@ def test_batches_and_members_are_paged(lone: LoneStore) -> None:
     assert (len(members["rows"]), len(rest["rows"]), members["total"]) == (2, 1, 3)
 
 
-def test_batch_graph_lists_members_then_continuations_then_callbacks(lone: LoneStore) -> None:
+def test_batch_graph_lists_jobs_then_continuations_then_callbacks(lone: LoneStore) -> None:
     made = Made(lone, MEMBER, NewJob("next", parent_id="#0"), MEMBER)
     (other,) = lone.enqueue(NewJob("other", parent_id=made.members[2]))
     rows = lone.store.query("batch_graph", {"batch_id": made.id})

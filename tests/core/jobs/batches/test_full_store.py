@@ -6,7 +6,7 @@ from quorker_core.jobs.commands import catalogue as c
 from tests.support.lone_store import LoneStore
 
 
-def test_batch_evicts_ended_jobs_although_its_own_size_would_outweigh_them():
+def test_large_batch_is_accepted_by_a_full_store_that_can_evict_ended_jobs():
     lone = LoneStore()
     ended = lone.enqueue(c.NewJob("task"), c.NewJob("task"))
     lone.do(c.DeleteJobs(ended))

@@ -337,7 +337,7 @@ values = st.recursive(
 
 @pytest.mark.slow
 @given(st.integers(0, 100), st.lists(values, max_size=8))
-def test_decoding_raises_only_bad_command(op: int, fields: list[Any]) -> None:
+def test_decoding_raises_no_exception_other_than_bad_command(op: int, fields: list[Any]) -> None:
     try:
         command = decode([op, *fields])
     except BadCommand:
@@ -404,7 +404,7 @@ def test_command_takes_at_most_1000_jobs() -> None:
         [[7, 8], [bytes(64 * 1024), b"x"]],
     ],
 )
-def test_completions_of_many_jobs_have_bounds(fields: list[Any]) -> None:
+def test_bulk_completion_with_values_out_of_bounds_is_refused(fields: list[Any]) -> None:
     with pytest.raises(BadCommand):
         commands.decode([commands.CompleteJobs.OP, *fields])
 

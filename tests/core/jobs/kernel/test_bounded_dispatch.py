@@ -61,7 +61,7 @@ def test_prefetched_jobs_count_toward_the_limit_of_grants_per_entry():
 
 
 @pytest.mark.parametrize("fetch", [c.FetchNext(("default",)), c.FetchJobs(("default",), 1)])
-def test_fetch_drops_a_bounded_number_of_stale_entries(fetch):
+def test_fetch_drops_a_limited_number_of_queue_entries_whose_jobs_are_gone(fetch):
     lone = LoneStore(FOUR_AT_A_TIME)
     lone.entry(*[(0, c.AddToQueue("default", "gone"))] * 7)
     lone.enqueue(JOB)

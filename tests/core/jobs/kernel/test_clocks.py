@@ -153,7 +153,7 @@ def test_job_scheduled_for_an_instant_waits_until_that_instant(level: int) -> No
     assert (lone.state(job_id), lone.state(other)) == ("Enqueued", "Enqueued")
 
 
-def test_delay_follows_the_wall_clock_as_long_as_that_clock_is_right(lone: LoneStore) -> None:
+def test_delay_ends_when_the_wall_clock_has_passed_it_during_an_outage(lone: LoneStore) -> None:
     """After the cluster was down for an hour, the delays have passed."""
     job_id = delayed(lone)
     lone.wt += HOUR
@@ -323,7 +323,7 @@ def test_schedule_changed_from_interval_to_cron_keeps_firing_after_a_clock_was_a
 
 
 @pytest.mark.parametrize("header", ["", "x", "-1", "²", "9" * 5000])
-def test_level_rises_whatever_headers_clients_gave_their_jobs(header: str) -> None:
+def test_invalid_recurring_headers_on_a_job_do_not_prevent_raising_the_level(header: str) -> None:
     lone = LoneStore(level=3)
     lone.do(by_cron())
     run(lone, 2 * MINUTE)
@@ -354,7 +354,7 @@ def test_schedule_that_is_paused_or_changed_after_a_clock_was_ahead_fires(
     assert len(fired(lone)) == before + 1
 
 
-def test_usual_difference_between_clocks_changes_no_plan(lone: LoneStore) -> None:
+def test_small_difference_between_clocks_does_not_replan_schedules(lone: LoneStore) -> None:
     lone.do(every(MINUTE))
     lone.do(SetRecurring("cron", TICK, "* * * * *"))
     run(lone, MINUTE)

@@ -124,7 +124,7 @@ def test_session_without_free_slots_is_skipped(lone: LoneStore) -> None:
     assert whose(lone)[1:] == [other] * 3
 
 
-def test_zero_slots_drain_a_session(lone: LoneStore) -> None:
+def test_session_with_zero_slots_finishes_its_jobs_and_gets_no_new_ones(lone: LoneStore) -> None:
     worker = lone.worker(slots=2)
     first, _ = lone.enqueue(NewJob("a"), NewJob("b"))
     grants = lone.take_grants()

@@ -50,7 +50,7 @@ def test_slots_are_shared_by_weight(lone: LoneStore) -> None:
     assert Counter(grant.queue for grant in lone.take_grants()) == {"a": 6, "b": 2}
 
 
-def test_empty_queue_leaves_its_share_to_others_and_saves_no_credit(
+def test_empty_queue_gives_its_share_to_other_queues_and_does_not_catch_up_later(
     lone: LoneStore,
 ) -> None:
     session = lone.open()

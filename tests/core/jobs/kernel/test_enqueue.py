@@ -47,7 +47,7 @@ def test_job_keeps_all_enqueued_fields(lone: LoneStore) -> None:
     assert lone.store.index.tasks["t"].page(0, 5) == [job_id]
 
 
-def test_delay_and_instant_count_in_wall_time(lone: LoneStore) -> None:
+def test_delay_and_start_time_of_a_job_are_measured_by_the_wall_clock(lone: LoneStore) -> None:
     delayed, at, past = lone.enqueue(
         NewJob("t", delay_ms=1000), NewJob("t", at_wt=FIRST_WT + 500), NewJob("t", at_wt=FIRST_WT)
     )
@@ -166,13 +166,13 @@ def test_key_held_until_start_is_free_when_its_job_is_deleted(lone: LoneStore) -
     assert lone.enqueue(spec) != (first,)
 
 
-def test_key_held_until_start_is_free_when_the_storage_api_sets_processing(lone: LoneStore) -> None:
+def test_unique_key_held_until_start_is_freed_when_the_storage_api_starts_the_job(lone: LoneStore) -> None:
     (first,) = lone.enqueue(NewJob("t", unique_key="k", unique_ms=UNTIL_START))
     lone.do(SetJobState(first, "Processing", "", ()))
     assert lone.store.unique_keys == {}
 
 
-def test_unique_key_counts_within_one_command(lone: LoneStore) -> None:
+def test_two_jobs_with_one_unique_key_in_the_same_command_create_one_job(lone: LoneStore) -> None:
     first, second, third = lone.enqueue(
         NewJob("t", unique_key="k"), NewJob("t", unique_key="k"), NewJob("t", unique_key="other")
     )

@@ -86,7 +86,7 @@ def test_jobs_are_evicted_whether_packed_or_not(is_packed: bool) -> None:
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_restored_jobs_take_as_little_memory_as_before(level: int) -> None:
+def test_jobs_stay_packed_in_memory_after_a_snapshot_is_restored(level: int) -> None:
     lone = LoneStore(level=level)
     worker = lone.worker(slots=1)
     ids = lone.enqueue(NewJob("one"), NewJob("two", b"x", "other"), NewJob("three"))

@@ -340,7 +340,7 @@ def test_counts_by_hour_and_day_expire_and_totals_stay(lone: LoneStore) -> None:
     assert counter(lone, "stats:deleted") == 1
 
 
-def test_leaving_a_final_state_reduces_the_total(lone: LoneStore) -> None:
+def test_requeueing_a_deleted_job_lowers_the_total_of_deleted_jobs(lone: LoneStore) -> None:
     (job_id,) = lone.enqueue()
     lone.do(DeleteJob(job_id))
     lone.do(RequeueJob(job_id))

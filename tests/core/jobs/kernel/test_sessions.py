@@ -291,7 +291,7 @@ def test_pulled_and_fetched_jobs_of_an_expired_session_are_requeued(lone: LoneSt
     assert [grant.job_id for grant in lone.take_grants()] == list(ids)
 
 
-def test_closed_session_returns_its_fetched_jobs(lone: LoneStore) -> None:
+def test_jobs_that_a_session_fetched_are_requeued_when_it_closes(lone: LoneStore) -> None:
     session = lone.open()
     (job_id,) = lone.enqueue()
     lone.do(FetchNext(("default",)), session)
@@ -337,7 +337,7 @@ def test_tasks_of_a_worker_are_known_until_it_stops(lone: LoneStore) -> None:
 # --- renewal ---
 
 
-def test_renewal_reply_says_whether_the_session_holds_anything(lone: LoneStore) -> None:
+def test_keep_alive_reply_says_whether_the_session_has_locks_waits_or_a_subscription(lone: LoneStore) -> None:
     holder, waiter = lone.open("holder"), lone.open("waiter")
     assert lone.reply(KeepAlive(), holder) == NO
     _, ticket = lone.do(AcquireLock("report"), holder)

@@ -67,7 +67,7 @@ def whole(store: JobStore) -> bytes:
     return b"".join(store.snapshot().chunks())
 
 
-def test_test_store_has_snapshot_rows_of_each_kind() -> None:
+def test_example_store_of_these_tests_has_every_kind_of_snapshot_row() -> None:
     assert {row[0] for row in busy_store().snapshot().rows()} >= {
         queues.QUEUE_ROW, queues.ENTRIES_ROW, jobs.PACKED_JOB_ROW, UNIQUE_KEY_ROW, sessions.SESSION_ROW,
         sessions.LEASE_ROW, LOCK_ROW, recurring.RECURRING_ROW, collections.COLLECTION_ROW,
@@ -277,7 +277,7 @@ def test_limits_and_epoch_come_from_the_snapshot() -> None:
     assert (restored.limits.max_jobs, restored.wanted, restored.epoch) == (5, StoreLimits(max_jobs=9), 2)
 
 
-def test_restored_transitions_share_one_object_with_the_current_state() -> None:
+def test_current_state_of_a_restored_job_is_not_stored_twice_in_memory() -> None:
     """The text of an error is stored once, also if it belongs to the current state."""
     lone = LoneStore()
     (job_id,) = lone.enqueue()

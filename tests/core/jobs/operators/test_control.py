@@ -65,7 +65,7 @@ def strict() -> LoneStore:
     return LoneStore(StoreLimits(max_lost_deliveries=1))
 
 
-def test_job_can_reach_every_state(strict: LoneStore, state: str) -> None:
+def test_helper_of_these_tests_can_put_a_job_into_every_state(strict: LoneStore, state: str) -> None:
     assert strict.state(job_in(strict, state)) == state
 
 
@@ -163,7 +163,7 @@ def test_fetched_job_in_state_enqueued_can_be_requeued(lone: LoneStore) -> None:
     assert lone.store.queues["default"].length == 1
 
 
-def test_custom_state_can_be_left(lone: LoneStore) -> None:
+def test_job_in_a_custom_state_can_be_requeued_and_deleted(lone: LoneStore) -> None:
     lone.do(CreateJob("a", "t", b"", "default", (), 1000))
     lone.do(SetJobState("a", "Parked", "", ()))
     assert lone.do(RequeueJob("a", ("Parked",))) is True
@@ -171,7 +171,7 @@ def test_custom_state_can_be_left(lone: LoneStore) -> None:
     assert lone.do(DeleteJob("a")) is True
 
 
-def test_job_without_a_state_can_be_controlled(lone: LoneStore) -> None:
+def test_job_without_a_state_can_be_deleted_requeued_and_rescheduled(lone: LoneStore) -> None:
     for job_id, command in (
         ("a", DeleteJob("a")),
         ("b", RequeueJob("b")),

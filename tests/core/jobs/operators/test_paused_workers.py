@@ -45,7 +45,7 @@ def test_paused_worker_finishes_its_jobs_and_takes_no_new_ones(lone: LoneStore) 
     assert lone.do(SetServerPaused("node-1", False)) is False
 
 
-def test_other_workers_continue(lone: LoneStore) -> None:
+def test_other_workers_get_jobs_while_one_worker_is_paused(lone: LoneStore) -> None:
     lone.worker(name="node-1")
     other = lone.worker(name="node-2")
     lone.do(SetServerPaused("node-1", True))

@@ -118,7 +118,7 @@ def test_restored_job_still_expires_on_time(pair):
     assert pair.do(c.RestoreJob(job_id)) == "not_restorable"
 
 
-def test_jobs_without_a_state_to_return_to_are_refused(pair):
+def test_restore_is_refused_if_the_job_has_no_earlier_state_to_return_to(pair):
     pair.worker(1)
     succeeded, forgotten = pair.jobs(2)
     pair.complete(succeeded)
@@ -139,7 +139,7 @@ def test_job_that_was_deleted_before_the_upgrade_is_restored_after_it():
     assert pair.store.jobs[job_id].due_wt == 5000
 
 
-def test_bulk_delete_skips_other_jobs_and_can_be_undone(pair):
+def test_bulk_delete_skips_jobs_in_other_states_and_can_be_undone(pair):
     scheduled, (enqueued,) = pair.jobs(2, delay_ms=5000), pair.jobs(1)
     assert pair.do(c.DeleteJobs((*scheduled, *scheduled, enqueued, "unknown"), ("Scheduled",))) == 2
     assert pair.store.jobs[enqueued].state == "Enqueued"

@@ -217,7 +217,7 @@ def test_requeued_parent_keeps_its_unresolved_children_waiting() -> None:
     assert lone.store.unresolved == {}
 
 
-def test_parent_that_reuses_an_evicted_unique_job_deletes_its_child(lone: LoneStore) -> None:
+def test_child_is_deleted_if_the_unique_key_of_its_parent_belongs_to_an_evicted_job(lone: LoneStore) -> None:
     spec = NewJob("p", unique_key="k", unique_ms=3 * DAY)
     (first,) = lone.enqueue(spec)
     lone.do(DeleteJob(first))

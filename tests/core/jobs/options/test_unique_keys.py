@@ -45,7 +45,9 @@ def test_older_levels_refuse_the_enqueue_unique_command(level):
 
 
 @pytest.mark.parametrize(("level", "retention_ms", "is_kept"), [(5, 0, True), (5, DAY, False), (4, 0, False)])
-def test_job_stays_while_it_holds_its_key_unless_it_has_its_own_retention(level, retention_ms, is_kept):
+def test_ended_job_is_kept_while_it_holds_its_unique_key_unless_it_has_its_own_retention(
+    level, retention_ms, is_kept
+):
     lone = LoneStore(level=level)
     weekly = A._replace(unique_ms=7 * DAY, retention_ms=retention_ms)
     (job_id,) = lone.enqueue(weekly)

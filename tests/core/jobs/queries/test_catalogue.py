@@ -358,7 +358,7 @@ def test_queries_show_who_holds_and_awaits_a_lock(store: Store) -> None:
     assert store.query("lock", resource="other") is None
 
 
-def test_paused_queue_has_nothing_waiting(store: Store) -> None:
+def test_has_waiting_query_is_false_for_a_paused_queue(store: Store) -> None:
     store.enqueue(NewJob("a"))
     assert store.query("has_waiting", queues=["default"]) is True
     store.apply(SetQueuePaused("default", True, "why", "who"))

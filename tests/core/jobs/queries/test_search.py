@@ -168,7 +168,7 @@ def test_search_needs_all_given_parts_of_the_arguments(store: Store) -> None:
     assert store.found(args_hold=[b"user=3"]) == []
 
 
-def test_matches_are_counted_by_their_values(store: Store) -> None:
+def test_search_counts_its_matches_by_task_state_tag_error_or_queue(store: Store) -> None:
     store.enqueue(NewJob("a", retry=ONCE, tags=("red", "eu")), NewJob("b", tags=("red",)), NewJob("a"))
     store.fail("KeyError", "'name'")
     page = store.search(count_by=["task", "state", "tag", "error"], queue="default", count=1)

@@ -207,7 +207,7 @@ def test_slots_do_not_depend_on_where_counting_starts(
 
 @pytest.mark.parametrize(("zone", "day"), CHANGES)
 @pytest.mark.parametrize("expression", [each for each in FOLLOWING if each != "*/20 2 * * *"])
-def test_wildcard_hours_match_whenever_the_clock_shows_the_time(
+def test_expression_with_wildcard_hours_fires_at_every_matching_local_time(
     zone: str, day: tuple[int, int, int], expression: str
 ) -> None:
     """Compares with the clock at every half minute of three days. cronsim steps by whole

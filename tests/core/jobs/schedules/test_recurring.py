@@ -45,7 +45,7 @@ def test_declared_schedule_is_planned_and_fires_at_its_slots(lone: LoneStore) ->
     assert lone.pass_time(SECOND - 1) == 0, "nothing is written but when something fires"
 
 
-def test_job_of_a_slot_is_the_template_plus_two_headers(lone: LoneStore) -> None:
+def test_recurring_job_is_enqueued_from_its_template_with_two_extra_headers(lone: LoneStore) -> None:
     job = NewJob("t", b"x", "mail", 5, headers=(("own", "1"),), tags=("red",))
     declare(lone, every(job=job))
     lone.pass_time(SECOND)

@@ -46,7 +46,7 @@ def row(lone):
 
 
 @both_kinds
-def test_slots_at_both_dates_fire_and_no_others(when):
+def test_schedule_fires_only_from_its_start_date_to_its_end_date_inclusive(when):
     lone = declared(dated(3000, 5000, **when))
     assert (row(lone)["next_wt"], row(lone)["ended"]) == (FIRST_WT + 3000, False)
     run(lone, 8)

@@ -137,7 +137,7 @@ def test_signals_arrive_once_and_in_order_also_across_a_restart():
     assert flow.store.steps.size() == 0
 
 
-def test_timed_out_receive_stays_timed_out_and_wakes_a_job_that_parks_later():
+def test_signal_that_arrives_after_the_timeout_of_a_receive_stays_unread():
     flow = Flow()
     flow.write("go#1", "receive", signals=("go",), delay_ms=10)
     flow.pass_time(10)
@@ -146,7 +146,7 @@ def test_timed_out_receive_stays_timed_out_and_wakes_a_job_that_parks_later():
     assert (flow.records["go#1"].state, flow.unread) == ("timed_out", [b"late"])
 
 
-def test_job_at_its_limit_of_unread_signals_accepts_only_the_signal_that_it_awaits(monkeypatch):
+def test_job_with_a_full_mailbox_accepts_only_the_signal_that_it_waits_for(monkeypatch):
     monkeypatch.setattr(c, "UNREAD_SIGNALS_MAX", 1)
     flow = Flow()
     flow.wait("go#1", "receive", signals=("go",))
@@ -240,7 +240,7 @@ def test_job_fails_only_after_its_undos_and_a_requeue_resumes_from_its_last_comm
     assert flow.take_grants()[-1].steps == c.StepsGrant(2, 1, 1)
 
 
-def test_a_requeue_retries_only_what_failed_last():
+def test_requeue_retries_only_the_steps_that_failed_last():
     flow = Flow()
     for place in ("gather#1/0/a#1", "b#1", "gather#2/0/a#1", "gather#2/1/a#1"):
         flow.write(place, state="failed", tries=1)
@@ -279,7 +279,7 @@ def test_delete_cancels_the_children_in_chunks_and_a_restore_brings_them_back(le
     assert {*map(flow.state, children)} == {"Enqueued"}
 
 
-def test_a_restored_job_learns_what_ended_while_it_was_deleted():
+def test_restored_job_sees_that_its_child_finished_while_it_was_deleted():
     flow = Flow()
     flow.write(steps.KEEPS_CHILDREN)
     flow.wait("result#1", "job", jobs=flow.spawn(CHILD))
@@ -318,7 +318,7 @@ def test_children_may_use_the_store_reserve_and_only_permanent_refusals_are_reco
     assert [*flow.records] == ["enqueue#1", "signal#1"]
 
 
-def test_a_job_with_too_many_records_can_still_undo(monkeypatch):
+def test_job_at_its_limit_of_step_records_can_still_record_undo_steps(monkeypatch):
     monkeypatch.setattr(steps, "STEP_RECORDS_MAX", 1)
     flow = Flow()
     flow.write("a#1")
@@ -372,7 +372,7 @@ def finish_with_records(flow, count):
     flow.do(c.CompleteJob(*flow.lease))
 
 
-def test_a_full_store_counts_the_records_that_an_eviction_frees():
+def test_full_store_evicts_an_ended_job_to_free_the_bytes_of_its_step_records():
     flow = Flow(StoreLimits(max_state_bytes=1_100_000))
     finish_with_records(flow, 6)
     assert [*flow.enqueue()] == [*flow.store.jobs]
@@ -408,7 +408,7 @@ def test_a_quarantined_job_keeps_its_unique_key_until_it_is_deleted():
     assert flow.id not in flow.enqueue(spec)
 
 
-def test_a_step_has_not_ended_while_its_next_try_is_due():
+def test_step_has_no_end_time_while_its_retry_is_due():
     record = Flow().write("a#1", state="waiting", tries=1, delay_ms=0)
     assert (record.state, record.ended_wt) == ("due", 0)
 

@@ -284,7 +284,7 @@ def one_of_each(tables: Collections) -> None:
     tables.servers.announce(server("s"))
 
 
-def test_keys_expire_at_their_instant(tables: Collections) -> None:
+def test_sets_lists_and_hashes_expire_at_their_expiry_time(tables: Collections) -> None:
     one_of_each(tables)
     assert tables.sets.expire("set", 10)
     assert tables.lists.expire("list", 20)

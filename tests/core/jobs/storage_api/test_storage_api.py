@@ -140,7 +140,7 @@ def test_keys_of_state_data_ignore_case_and_the_last_one_wins(lone: LoneStore) -
     assert lone.job("a").states[0].data == (("queue", "2"), ("other", None))
 
 
-def test_added_state_only_extends_the_transitions(lone: LoneStore) -> None:
+def test_add_job_state_records_a_transition_without_changing_the_current_state(lone: LoneStore) -> None:
     create(lone, "a")
     lone.do(SetJobState("a", "Enqueued", "", ()))
     assert lone.do(AddJobState("a", "Failed", "traversed", ())) is True
@@ -188,7 +188,7 @@ def test_expire_sets_the_expiry_of_a_job_and_persist_clears_it(lone: LoneStore) 
     assert lone.job("a").expires_lt == 0
 
 
-def test_without_a_duration_the_expiry_depends_on_the_state(lone: LoneStore) -> None:
+def test_expire_job_without_a_duration_uses_the_retention_of_the_jobs_state(lone: LoneStore) -> None:
     create(lone, "a")
     for state, kept in (
         ("Deleted", DEFAULT_LIMITS.deleted_ttl_ms),
@@ -220,7 +220,7 @@ def test_eviction_removes_the_queue_entries(lone: LoneStore) -> None:
     assert lone.store.queues == {}
 
 
-def test_current_state_in_the_middle_of_the_transitions_survives_a_restore(lone: LoneStore) -> None:
+def test_snapshot_keeps_a_current_state_that_is_not_the_last_transition(lone: LoneStore) -> None:
     create(lone, "a")
     lone.do(SetJobState("a", "Enqueued", "", ()))
     lone.do(AddJobState("a", "Failed", "", ()))
@@ -399,7 +399,9 @@ def test_expired_job_is_evicted_after_its_acknowledgement(lone: LoneStore) -> No
     assert lone.do(Maintain(MINUTE))[0] == 1
 
 
-def test_reclaimed_expired_job_survives_the_next_maintenance(lone: LoneStore) -> None:
+def test_expired_job_whose_lease_was_reclaimed_is_not_evicted_by_the_next_maintenance(
+    lone: LoneStore,
+) -> None:
     create(lone, "a", 10)
     lone.do(AddToQueue("default", "a"))
     fetch(lone)

@@ -336,7 +336,7 @@ def test_burst_starts_at_once_and_refills(lone: LoneStore) -> None:
     assert starts(lone, worker, 30) == [0, 0, 0, 10]
 
 
-def test_state_of_a_rate_is_dropped_when_it_no_longer_matters(lone: LoneStore) -> None:
+def test_rate_limiter_is_removed_when_its_period_has_passed_and_no_job_uses_it(lone: LoneStore) -> None:
     worker = lone.worker()
     lone.enqueue(limited(rules=StartOptions("k", 0, 1, 1000)))
     finish(lone, lone.take_grant(), worker)
@@ -402,7 +402,7 @@ def test_many_rate_limits_that_end_together_release_all_their_jobs_in_chunks() -
     assert len(lone.take_grants()) == 3
 
 
-def test_job_waiting_for_a_rate_is_due_when_it_may_start(lone: LoneStore) -> None:
+def test_store_is_due_for_maintenance_when_a_rate_limited_job_may_start(lone: LoneStore) -> None:
     lone.worker(slots=5)
     lone.enqueue(*[limited(rules=StartOptions("k", 0, 1, 100))] * 2)
     assert lone.store.next_due()[0] == lone.lt + 100
@@ -427,7 +427,7 @@ def test_job_details_show_the_limit_it_waits_for(lone: LoneStore) -> None:
     assert waits(second) == ("Processing", "k", False)
 
 
-def test_queue_lists_jobs_as_if_there_were_no_limits(lone: LoneStore) -> None:
+def test_queue_listing_shows_limited_and_unlimited_jobs_in_one_order(lone: LoneStore) -> None:
     ids = lone.enqueue(
         limited("a"), NewJob("b"), limited("c", StartOptions("l", 1)), limited("d"), NewJob("e")
     )

@@ -73,7 +73,7 @@ KINDS = {
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize(("large", "small"), [("a", "b"), ("", "b"), ("a", "")])
-def test_small_tenant_is_among_the_next_two_starts(lone, kind, large, small):
+def test_job_of_a_small_tenant_starts_first_or_second_despite_a_large_backlog(lone, kind, large, small):
     lone.enqueue(*[KINDS[kind](large, number) for number in range(5)])
     (wanted,) = lone.enqueue(KINDS[kind](small, 0))
     lone.worker()
@@ -98,7 +98,7 @@ def test_slow_jobs_take_only_their_share_of_slots():
 
 
 @pytest.mark.parametrize("rules", [{}, {"key": "k", "limit": 1}])
-def test_tenant_that_comes_and_goes_starves_no_other(lone, rules):
+def test_tenant_that_keeps_enqueueing_single_jobs_does_not_starve_other_tenants(lone, rules):
     lone.do(c.SetRule("tenant", "a", weight=3))
     lone.enqueue(*[job(**rules)] * 3, job("a", **rules))
     lone.worker()
@@ -136,7 +136,7 @@ def test_concurrency_of_a_tenant_spans_queues_and_keys(lone):
 
 
 @pytest.mark.parametrize("part", ["jobs", "callbacks"])
-def test_quota_counts_a_debounced_job_of_a_batch_because_it_cannot_merge_with_one_outside(lone, part):
+def test_debounced_job_in_a_batch_counts_against_the_quota_of_its_tenant(lone, part):
     debounced = c.NewJob("task", unique_key="key", start=c.StartOptions(tenant="a", debounce=True))
     lone.enqueue(debounced)
     (holder,) = lone.enqueue(c.NewJob("task", unique_key="key"))

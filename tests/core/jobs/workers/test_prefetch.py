@@ -41,7 +41,7 @@ def test_prefetch_request_grants_jobs_to_the_session_only_once(lone):
     assert marks(lone.take_grants()) == [False]
 
 
-def test_free_slots_of_other_workers_come_first(lone):
+def test_free_slots_of_other_workers_are_filled_before_jobs_are_prefetched(lone):
     worker, other = lone.worker(), lone.worker(slots=2, name="other")
     lone.entry((worker, THREE), (0, c.EnqueueJobs((JOB,) * 4)))
     assert [notice.session for notice in lone.notices] == [worker, other, other, worker]
@@ -58,7 +58,7 @@ def test_free_slots_of_other_workers_come_first(lone):
         {"args": bytes(ARGS_BYTES_MAX + 1)},
     ],
 )
-def test_job_that_needs_a_real_slot_is_neither_prefetched_nor_overtaken(lone, options):
+def test_prefetching_stops_at_the_first_job_that_cannot_be_prefetched(lone, options):
     worker = lone.worker("default", "later")
     ids = lone.enqueue(JOB, JOB, JOB._replace(**options), JOB, JOB._replace(queue="later"))
     lone.do(THREE, worker)

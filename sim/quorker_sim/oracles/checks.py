@@ -324,7 +324,7 @@ class Oracles:
         index = self.commit_index
         if index == FIRST:
             return
-        conf_state = self.leading[max(self.leading)].conf_state  # Late votes can elect for an older term.
+        conf_state = self.leading[self.highest_term].conf_state  # Late votes can elect for an older term.
         term = self.committed[-1].term
         if not self._is_on_majorities(conf_state, lambda disk: disk.holds(index, term)):
             raise Violation("durability", f"index {index} is not on a majority of the disks of {conf_state}")

@@ -28,6 +28,7 @@ from quorker_sim.real.application.calls import DURABLE_TASKS, PLAIN_TASKS, Featu
 from quorker_sim.real.application.ledger import position_of
 from quorker_sim.real.application.tasks import declarations
 from quorker_sim.real.application.timeline import name_of
+from quorker_sim.real.application.workflows import Workflow
 from quorker_sim.real.application.workload import AppWorkload
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS
@@ -211,3 +212,15 @@ def test_oracle_predicts_the_states_of_delayed_jobs_across_an_upgrade_from_level
     assert any(job.due_lt and (job.id, job.order) in before for _, _, job in seen)
     for ledger, position, job in seen:
         assert ledger.timeline_of(ledger.facts_until(position)).jobs[job.id].states == job.states
+
+
+def test_workflow_that_only_gathers_branches_without_steps_needs_no_step_records(monkeypatch):
+    on_outcome, outcomes = Workflow.on_outcome, {}
+
+    def remember(workflow, path, outcome):
+        outcomes[path] = outcome
+        on_outcome(workflow, path, outcome)
+
+    monkeypatch.setattr(Workflow, "on_outcome", remember)
+    assert run_case(using("workflow", seed=11244)).violation is None
+    assert outcomes == {"0.0.0.0": "continued", "0.0.0.1": "continued", "0.0": "a branch gave up"}

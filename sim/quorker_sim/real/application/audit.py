@@ -195,9 +195,8 @@ async def _check_details(program: Program, job: Job) -> None:
         asked = call.options.get("priority", 0), call.options.get("tags", [])
         require(labels == asked, RIGHT, f"{job.id} has {labels}, not {asked}")
     if job.state == SUCCEEDED and call.is_durable:
-        places = [step.place for step in await program.app.job(job.id).asteps()]
-        outcomes = timeline.workflows[job.id].outcomes.values()
-        require(places or {*outcomes} <= {"continued"}, RIGHT, f"{job.id} has no step records")
+        steps = await program.app.job(job.id).asteps()
+        require(steps or not timeline.workflows[job.id].has_records, RIGHT, f"{job.id} has no step records")
 
 
 async def check_drained(program: Program) -> None:

@@ -206,6 +206,8 @@ class DrawnBody:
         self._follow(lambda flow: flow.on_reached(path, now))
         outcome = await kind(path, self._draws(f"{path} details"))
         self._follow(lambda flow: flow.on_outcome(path, outcome))
+        if kind not in (self.give_up, self.gather):  # These two write no record of their own.
+            self._follow(lambda flow: flow.on_recorded())
         deadline = self._call.of_body.get("deadline")
         if deadline and self._ledger.intents.is_quiet and not current_job.is_replaying:
             began_after = self._attempt.began_seconds - deadline - LATE_SECONDS

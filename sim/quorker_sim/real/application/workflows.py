@@ -49,6 +49,7 @@ class Workflow:
     job_id: str
     is_first: bool = True
     outcomes: dict[str, str] = field(default_factory=dict[str, str])
+    has_records: bool = False  # whether the body has finished a line that must leave a step record
     published: list[str | None] = field(default_factory=lambda: [None])  # what readers may see, in order
     outdated: int = 0  # how many `published` values have certainly been replaced
     _children: dict[str, str] = field(default_factory=dict[str, str])  # their ids, by path
@@ -98,6 +99,9 @@ class Workflow:
     def on_outcome(self, path: str, outcome: str) -> None:
         known = self.outcomes.setdefault(path, outcome)
         self._require(known == outcome, RECORDED, f"sees {outcome!r} at {path}, and saw {known!r} before")
+
+    def on_recorded(self) -> None:
+        self.has_records = True
 
     def on_waited(self, path: str, ms: int, now: LogMoment) -> None:
         waited_ms = now.clock_ms - self._reached[path].clock_ms + ROUNDING_MS

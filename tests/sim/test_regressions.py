@@ -159,5 +159,5 @@ def test_case_still_shows_its_planted_bug(name: str) -> None:
         assert [run_case(case).violation for case in load(path).cases()] != [None]
 
 
-def test_saved_cases_exist() -> None:
+def test_at_least_eight_regression_cases_are_saved() -> None:
     assert len(FILES) >= 8

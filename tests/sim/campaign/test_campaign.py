@@ -33,7 +33,7 @@ def test_no_seed_breaks_a_guarantee(profile: Profile, seeds: int) -> None:
 
 
 @pytest.mark.slow
-def test_campaign_reaches_all_rare_situations_that_it_must() -> None:
+def test_campaign_reaches_all_required_rare_situations() -> None:
     """All kinds of faults must have an effect, or a clean campaign would prove little."""
     seen = run_seeds(SHORT, range(1000, 1120))
     elsewhere = {kind for kind in FaultKind if kind.startswith(("client-", "line-", "file-", "wall-"))} | {
@@ -49,7 +49,7 @@ def test_campaign_reaches_all_rare_situations_that_it_must() -> None:
 
 
 @pytest.mark.slow
-def test_campaign_on_files_reaches_its_situations() -> None:
+def test_campaign_with_simulated_files_reaches_every_file_fault_and_recovery_path() -> None:
     seen = run_seeds(FILES, range(1000, 1120))
     wanted = {f"fault {kind}" for kind in FaultKind if kind.startswith("file-")}
     wanted |= {"disk damaged", "disk broke", "recovery interrupted", "began anew", "has its say again"}

@@ -21,7 +21,7 @@ ALSO_SUPPORTED: Final = [python for python in interpreters() if python != sys.ex
 
 
 @pytest.mark.slow
-def test_hash_seeds_change_nothing() -> None:
+def test_runs_are_identical_under_different_python_hash_seeds() -> None:
     places = [place for place in everywhere() if place.python == sys.executable]
     assert len(places) == 3
     assert check(CASES, places) == []
@@ -29,7 +29,7 @@ def test_hash_seeds_change_nothing() -> None:
 
 @pytest.mark.slow
 @pytest.mark.skipif(not ALSO_SUPPORTED, reason="no other interpreter from 3.11 on is installed")
-def test_other_interpreters_change_nothing() -> None:
+def test_runs_are_identical_on_all_supported_interpreters() -> None:
     assert check(CASES, [Interpreter(), *(Interpreter(python) for python in ALSO_SUPPORTED)]) == []
 
 

@@ -86,7 +86,7 @@ def test_campaign_resumed_with_more_seeds_repeats_none() -> None:
     ]
 
 
-def test_endless_campaign_continues() -> None:
+def test_campaign_without_a_seed_limit_keeps_producing_chunks_of_seeds() -> None:
     chunks = chunks_of(FuzzPlan(("short",), None), [])
     assert [next(chunks).first for _ in range(3)] == [0, 50, 100]
 
@@ -148,7 +148,7 @@ def test_stopped_chunk_of_seeds_counts_only_its_finished_runs() -> None:
 
 
 @pytest.mark.slow
-def test_campaign_ends_in_time() -> None:
+def test_campaign_stops_at_its_time_limit() -> None:
     for jobs in (1, 2):
         totals = campaign(FuzzPlan(("short",), None, seconds=0.0, jobs=jobs))
         assert totals.runs == 0
@@ -177,14 +177,16 @@ def test_campaign_state_from_another_source_version_is_refused(
 
 
 @pytest.mark.parametrize("text", ["", "{}", "[]", '{"version": 2}', '{"version": 1, "sources": "x"}'])
-def test_invalid_state_is_refused(tmp_path: Path, text: str) -> None:
+def test_invalid_campaign_state_file_is_refused(tmp_path: Path, text: str) -> None:
     path = tmp_path / "state.json"
     path.write_text(text)
     with pytest.raises(InvalidInput, match=r"state.json: not a campaign state"):
         load_state(path)
 
 
-def test_failure_becomes_a_scenario(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failing_run_is_saved_as_a_scenario_that_reproduces_the_failure(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(RaftState, "hold", RaftState.send)
         (failure,) = run_chunk(Chunk("short", 0, 20)).failures
@@ -224,7 +226,9 @@ def test_interrupted_campaign_counts_its_finished_runs(monkeypatch: pytest.Monke
     assert counted(campaign(plan, totals)) == counted(campaign(plan))
 
 
-def test_second_interruption_does_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_second_ctrl_c_stops_a_campaign_without_waiting_for_the_current_run(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The current run may never end."""
     ended = interrupts(monkeypatch, seed=3, times=2)
     with pytest.raises(KeyboardInterrupt):

@@ -123,7 +123,7 @@ def noted(*changes: tuple[int, Role, int], led: tuple[int, ...] = (), is_stalled
     return notes
 
 
-def test_vote_is_split_when_two_campaign_and_nobody_wins() -> None:
+def test_coverage_notes_a_split_vote_when_two_members_campaign_and_neither_wins() -> None:
     rivals = ((1, Role.CANDIDATE, 2), (2, Role.CANDIDATE, 2))
     assert noted(*rivals, (1, Role.PRE_CANDIDATE, 2)) == ["vote split"]
     assert noted(*rivals, (1, Role.CANDIDATE, 3)) == ["vote split"]
@@ -132,7 +132,7 @@ def test_vote_is_split_when_two_campaign_and_nobody_wins() -> None:
     assert noted((1, Role.CANDIDATE, 2), (1, Role.CANDIDATE, 3)) == []
 
 
-def test_leader_steps_down_by_itself_only_in_its_own_term() -> None:
+def test_coverage_notes_why_a_leader_steps_down_without_seeing_a_newer_term() -> None:
     assert noted((1, Role.LEADER, 2), (1, Role.FOLLOWER, 2)) == ["leader stepped down without a quorum"]
     assert noted((1, Role.LEADER, 2), (1, Role.FOLLOWER, 3)) == []
     assert noted((1, Role.LEADER, 2), (1, Role.FOLLOWER, 2), is_stalled=True) == [
@@ -186,7 +186,7 @@ def noted_when(kind: FaultKind) -> dict[str, int]:
 
 
 @pytest.mark.slow
-def test_lease_expires_while_its_holder_is_alive_or_dead() -> None:
+def test_coverage_notes_an_expired_lease_of_an_isolated_holder_but_not_of_a_crashed_one() -> None:
     name = "lease expired while its holder was alive"
     assert name in noted_when(FaultKind.ISOLATE)
     assert name not in noted_when(FaultKind.CRASH)
@@ -206,7 +206,7 @@ def test_simulated_process_can_die_between_a_snapshot_rename_and_the_directory_s
     trouble("fsync_dir", SNAPSHOT_DIRECTORY)
 
 
-def test_operator_may_ask_any_member_for_another_leader() -> None:
+def test_leadership_transfer_can_be_requested_at_any_member() -> None:
     def sent(asked: int) -> set[str]:
         fault = Fault(400 * MS, FaultKind.TRANSFER, 0, Target.ANY, 2, asked)
         case = Case(4, chaos_ns=600 * MS, plan=(fault,), network=NetworkKnobs(duplicate_ppm=MILLION))

@@ -95,7 +95,7 @@ def test_every_kind_of_fault_can_be_read_from_a_scenario_table() -> None:
         assert case.plan[0].kind is kind
 
 
-def test_defaults_are_left_out() -> None:
+def test_table_of_a_case_omits_default_values() -> None:
     assert to_table(Case(seed=4)) == {"seed": 4}
 
 

@@ -37,7 +37,7 @@ def test_every_internal_size_is_lowered_by_some_seeds_and_kept_by_others():
         assert min(values) == 0 < max(values) < min(getattr(module, constant) for module in modules)
 
 
-def test_constants_return_to_their_values_after_an_error():
+def test_patched_size_constants_are_restored_after_an_exception():
     real = ordered.CHUNK_ITEMS_MAX
     with pytest.raises(KeyError, match=r"^2$"), resized(SizeKnobs(chunk_items=2)):
         raise KeyError(ordered.CHUNK_ITEMS_MAX)

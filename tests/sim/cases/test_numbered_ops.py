@@ -96,14 +96,14 @@ def test_every_operation_number_converts_to_names_and_back():
             assert from_table(Op, to_table(op), "op") == op
 
 
-def test_kinds_of_messages_keep_their_names() -> None:
+def test_numeric_codes_of_message_kinds_map_to_stable_names() -> None:
     assert {name: kind_of(kind << 50) for kind, name in FILTERED.items()} == {
         **{name: name for name in NAMES.values()},
         "between members": "a message between members",
     }
 
 
-def test_link_to_itself_is_refused() -> None:
+def test_link_fault_from_a_member_to_itself_is_skipped() -> None:
     def struck(peer: int, amount: int = 0) -> bool:
         fault = Fault(500 * MS, FaultKind.LINK, MS, Target.ANY, 2, amount, peer)
         return "fault link" in run_case(Case(1, chaos_ns=600 * MS, plan=(fault,))).sometimes

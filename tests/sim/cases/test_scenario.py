@@ -37,7 +37,7 @@ ASKED_OF_MEMBER = 'spares=1\n[[ops]]\nat="1ms"\nnode=4\n'
 ASKED = '[jobs]\n[[ops]]\nat="1ms"\nkind="enqueue"\nnode=1\n'
 
 
-def test_file_describes_the_whole_run() -> None:
+def test_scenario_file_sets_the_cluster_network_clocks_and_faults_of_a_run() -> None:
     scenario = parse(
         """
         name = "two faults"
@@ -99,7 +99,7 @@ def test_repeated_item_expands_in_order_of_time() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("profile", PROFILES.values(), ids=lambda profile: profile.name)
-def test_seed_survives_writing_and_reading(profile: Profile) -> None:
+def test_generated_scenario_is_unchanged_after_writing_and_parsing(profile: Profile) -> None:
     for seed in range(20):
         scenario = Scenario(
             f"seed-{seed}",
@@ -231,7 +231,9 @@ def test_job_store_with_default_settings_survives_writing_and_reading() -> None:
         ('name = "x"\nseed = 3\n[seeds]\ncount = 2', r"this scenario tests nothing: "),
     ],
 )  # fmt: skip
-def test_mistake_is_named_with_the_allowed_values(text: str, complaint: str) -> None:
+def test_error_for_an_invalid_scenario_names_the_mistake_and_the_allowed_values(
+    text: str, complaint: str
+) -> None:
     """This includes faults that cannot strike, such as a split with all members on one side.
 
     They were a tenth of all drawn faults, and counted as coverage.
@@ -284,7 +286,7 @@ def test_scenario_reference_lists_every_key_and_describes_every_allowed_value() 
     assert [name for name, meaning in words.items() if not meaning] == []
 
 
-def test_example_of_the_docs_is_a_scenario() -> None:
+def test_example_in_the_docs_is_a_valid_scenario() -> None:
     example = (ROOT / "docs/scenarios.md").read_text().split("```toml\n")[1].split("```")[0]
     assert parse(example).name == "partition-leader"
 

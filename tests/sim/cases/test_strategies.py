@@ -142,7 +142,7 @@ def test_hypothesis_strategy_covers_every_setting_that_seeds_vary(expanded: list
         assert {*table} <= {each.name for each in fields(cls)}
 
 
-def test_every_field_of_a_case_is_drawn() -> None:
+def test_every_field_of_a_case_is_either_generated_or_listed_as_fixed() -> None:
     """A new field must be drawn, or listed here as fixed."""
     assert {each.name for each in fields(Case)} == GROUPS | FLAGS | OTHERS
 
@@ -158,7 +158,7 @@ def test_hypothesis_generates_every_listed_value_of_each_setting(examples: list[
 
 
 @pytest.mark.slow
-def test_every_kind_of_fault_is_drawn(expanded: list[Case]) -> None:
+def test_hypothesis_generates_every_kind_of_fault(expanded: list[Case]) -> None:
     kinds = kinds_of_faults(jobs=True, files=True, spares=0)
     assert {*kinds} == {*FaultKind}, "even those that no seed draws"
     for kind in kinds:
@@ -170,7 +170,7 @@ def test_every_kind_of_fault_is_drawn(expanded: list[Case]) -> None:
 
 
 @pytest.mark.slow
-def test_every_kind_of_operation_is_drawn() -> None:
+def test_hypothesis_generates_every_kind_of_operation() -> None:
     assert {*MEMBER_OP_KINDS, *CHANGES, *CLIENT_OP_KINDS} == {*OpKind} - {OpKind.USE}  # USE needs an App
     for asked, kinds in (
         (member_ops(500, 4, 0), MEMBER_OP_KINDS),
@@ -185,7 +185,7 @@ def test_every_kind_of_operation_is_drawn() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", [kind for kind in OpKind if parts_of(kind)])
-def test_every_detail_of_an_operation_is_drawn(kind: OpKind) -> None:
+def test_hypothesis_generates_every_option_of_an_operation(kind: OpKind) -> None:
     for name, details in details_of(kind, integers(1, 4)).items():
         _, values = parts_of(kind)[name]
         seen = {*drawn(details, 100)}

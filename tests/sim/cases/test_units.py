@@ -38,7 +38,7 @@ def test_invalid_duration_says_how_to_write_one(value: object) -> None:
         duration_ns(value)
 
 
-def test_too_fine_duration_is_refused() -> None:
+def test_duration_finer_than_the_unit_of_its_setting_is_refused() -> None:
     with pytest.raises(BadValue, match=r"finer than the smallest step of 1ms"):
         MILLISECONDS.read("1500us")
     with pytest.raises(BadValue, match=r"finer than the smallest step of 1ns"):

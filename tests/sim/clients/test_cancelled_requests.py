@@ -70,7 +70,7 @@ def asked(kind: OpKind) -> tuple[Thinking, StoreRequests]:
     return client, asks
 
 
-def test_fetch_is_cancelled_and_repeated() -> None:
+def test_client_subscribes_again_after_it_cancels_a_fetch() -> None:
     client, asks = asked(OpKind.CANCEL_FETCH)
     asks.cancel_fetch(Op(0, OpKind.CANCEL_FETCH, 1))  # there is nothing more to cancel
     client.thoughts.pop()()

@@ -39,14 +39,14 @@ def sent():
 
 
 @pytest.mark.slow
-def test_every_option_of_a_job_is_drawn(sent):
+def test_random_requests_use_every_option_of_a_job(sent):
     jobs = [job for command in sent if isinstance(command, c.EnqueueJobs) for job in command.jobs]
     assert {name for job in jobs for name in options_in(job)} == {"args", *job_options(NEWEST)}
     assert {job.task for job in jobs} == {"task", "durable"}
 
 
 @pytest.mark.slow
-def test_every_command_is_drawn_with_each_of_its_options(sent):
+def test_random_requests_include_every_command_with_each_of_its_options(sent):
     drawn = {(type(command), name) for command in sent for name in ("", *options_in(command))}
     declared = {(kind, name) for kind in DRAWN for name in ("", *options_of(kind, NEWEST))}
     assert not ", ".join(f"{kind.__name__} {name}" for kind, name in declared - drawn)

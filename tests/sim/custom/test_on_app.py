@@ -139,6 +139,6 @@ def test_error_of_a_caller_ends_the_run():
     assert "ZeroDivisionError" in str(run.violation)
 
 
-def test_fault_that_real_members_lack_is_refused():
+def test_message_filter_fault_is_refused_in_the_simulation_of_an_app():
     with pytest.raises(InvalidInput, match="TCP cannot lose one kind of message"):
         Simulation(app, Orders, faults=["filter"]).case(0)

@@ -48,7 +48,7 @@ def test_waiting_records_share_one_fsync() -> None:
     assert machine.durable.last == 4
 
 
-def test_records_flush_alone_without_group_commit() -> None:
+def test_each_record_gets_its_own_fsync_without_group_commit() -> None:
     machine = Machine(DiskKnobs(grouped_max=1))
     machine.append(2, 3, 4)
     machine.run()
@@ -136,14 +136,14 @@ def test_snapshot_keeps_only_the_log_that_continues_it() -> None:
         assert durable.state == 99
 
 
-def test_older_snapshot_changes_nothing() -> None:
+def test_installing_an_older_snapshot_changes_nothing() -> None:
     durable = DurableLog(HardState(2, 0, 1), SnapshotMeta(9, 2, ConfState((1,))), 99)
     durable.install(SnapshotMeta(3, 1, ConfState((1,))), 5)
     assert durable.snapshot.index == 9
     assert durable.state == 99
 
 
-def test_unsynced_commit_index_may_be_lost_but_no_vote() -> None:
+def test_crash_may_lose_an_unsynced_commit_index_but_keeps_the_vote() -> None:
     durable = DurableLog(HardState(1, 0, 1), BASE, 0)
     durable.write(Persist(1, HardState(2, 1, 1)), None)
     durable.write(Persist(2, HardState(2, 1, 8), must_sync=False), None)

@@ -216,7 +216,7 @@ def test_stalled_disk_finishes_when_it_resumes() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", [rot, make_stale, misdirect, spoil_snapshot])
-def test_damage_is_noticed_or_harmless(
+def test_file_damage_is_either_detected_at_restart_or_loses_no_entry(
     damage: Callable[[ForgetfulFileSystem, int], str],
 ) -> None:
     noticed = 0
@@ -299,14 +299,14 @@ def test_lost_acknowledged_write_is_a_violation() -> None:
         machine.disk.open()
 
 
-def test_refused_intact_disk_is_a_violation() -> None:
+def test_refusing_to_start_from_an_undamaged_disk_is_a_violation() -> None:
     machine = used()
     rot_the_oldest_segment(machine)
     with pytest.raises(Violation, match="intact disks are read"):
         machine.restart()
 
 
-def test_changed_damaged_disk_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_modifying_damaged_files_during_recovery_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     for help_of_others, method in ((False, "_open_files"), (True, "_believe")):
         machine = used()
         machine.disk.damaged = "by hand"
@@ -325,7 +325,7 @@ def test_changed_damaged_disk_is_a_violation(monkeypatch: pytest.MonkeyPatch) ->
             machine.restart()
 
 
-def test_damaged_member_of_three_starts_anew_and_keeps_its_files() -> None:
+def test_member_with_a_damaged_disk_restarts_empty_and_keeps_the_old_files() -> None:
     machine = used()
     machine.disk.damaged = "by hand"
     machine.disk.trust = Trust(others_help=True)
@@ -403,20 +403,20 @@ def test_unsynced_sectors_are_lost_torn_and_reordered() -> None:
         assert after(two_sectors(), *choices) == {"file": content}
 
 
-def test_unsynced_names_are_lost() -> None:
+def test_power_cut_may_undo_a_rename_that_was_not_synced() -> None:
     for choice, names in ((0, ["a"]), (1, ["b"]), (2, ["a", "b"])):
         fs = ForgetfulFileSystem({"a": b""})
         fs.rename("a", "b")
         assert list(after(fs, choice, 0)) == names
 
 
-def test_kill_keeps_the_page_cache() -> None:
+def test_killing_the_process_keeps_unsynced_writes_in_the_page_cache() -> None:
     fs = two_sectors()
     fs.kill()
     assert fs.image() == {"file": b"b" * 2 * SECTOR_BYTES}
 
 
-def test_everything_is_durable_after_a_power_cut() -> None:
+def test_data_that_survives_a_power_cut_is_durable_afterwards() -> None:
     fs = two_sectors()
     assert fs.at_rest() == {}
     fs.power_cut(lambda count: count - 1)
@@ -432,7 +432,9 @@ def test_simulated_file_system_can_corrupt_durable_data() -> None:
 
 
 @pytest.mark.parametrize("others_help", [False, True])
-def test_oracle_rejects_giving_up_although_a_second_copy_exists(others_help: bool) -> None:
+def test_oracle_rejects_a_recovery_that_fails_although_an_intact_snapshot_should_exist(
+    others_help: bool,
+) -> None:
     """The oracle hears of damage to one snapshot only, so it expects the other one to be used."""
     machine = used()
     disk = machine.disk

@@ -50,7 +50,7 @@ def test_invalid_seed_is_refused(seed: Any) -> None:
         run(CASE, seed=seed)
 
 
-def test_whole_numbers_of_other_libraries_are_seeds() -> None:
+def test_object_with_an_index_method_is_accepted_as_a_seed() -> None:
     class Number:
         def __index__(self) -> int:
             return 7
@@ -59,7 +59,7 @@ def test_whole_numbers_of_other_libraries_are_seeds() -> None:
 
 
 @pytest.mark.slow
-def test_file_scenario_and_case_run_alike(tmp_path: Path) -> None:
+def test_run_accepts_a_path_a_scenario_a_case_or_a_scenario_name(tmp_path: Path) -> None:
     scenario = load("partition-leader")
     path = tmp_path / "mine.toml"
     path.write_text('name = "mine"\nchaos = "200ms"\n')
@@ -96,7 +96,7 @@ def test_inspecting_the_same_instant_twice_shows_the_same_state() -> None:
     assert [node.store for node in first.nodes] == [node.store for node in second.nodes]
 
 
-def test_inspecting_changes_nothing_later() -> None:
+def test_inspected_leader_matches_the_recorded_election_events() -> None:
     """Each instant matches the story of the whole run."""
     r = run(CASE)
     elected = [
@@ -183,7 +183,7 @@ def test_check_raises_if_an_expected_violation_does_not_happen() -> None:
 
 
 @pytest.mark.slow
-def test_tables_are_plain_rows() -> None:
+def test_event_and_state_tables_are_rows_that_can_be_written_as_json() -> None:
     r = run(CASE)
     rows = r.table("crash", EventKind.START)
     assert {row["kind"] for row in rows} == {"crash", "start"}
@@ -194,12 +194,12 @@ def test_tables_are_plain_rows() -> None:
 
 
 @pytest.mark.parametrize("instant", ["soon", "5", "-1s"])
-def test_invalid_instant_is_refused(instant: str) -> None:
+def test_inspecting_a_run_at_an_invalid_time_is_refused(instant: str) -> None:
     with pytest.raises(InvalidInput, match=r"is not a duration|is before the start"):
         run(CASE).at(instant)
 
 
-def test_missing_node_is_refused() -> None:
+def test_unknown_node_or_event_kind_is_refused() -> None:
     with pytest.raises(InvalidInput, match=r"node 9: this cluster has nodes 1 to 3"):
         run(CASE).at("100ms").node(9)
     with pytest.raises(ValueError, match=r"'nonsense' is not a valid EventKind"):

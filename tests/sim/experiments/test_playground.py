@@ -88,7 +88,7 @@ def test_without_a_fault_each_job_succeeds_at_its_first_start():
     assert [(job["state"], job["deliveries"]) for job in playground.view()["jobs"]] == 12 * [("Succeeded", 1)]
 
 
-def test_lease_of_an_isolated_worker_runs_down_until_its_job_moves():
+def test_lease_of_an_isolated_worker_expires_and_its_job_succeeds_elsewhere():
     playground = Playground()
     playground.advance(10_000)
     playground.enqueue(1)
@@ -279,7 +279,7 @@ def test_lesson_without_its_safeguard_breaks_a_guarantee_and_so_does_its_exporte
         assert run(parse(page.export()["text"]).case).violation.oracle == oracle
 
 
-def test_lesson_can_be_rewound_and_left():
+def test_lesson_can_be_rewound_and_a_user_action_ends_its_guided_mode():
     page = PlaygroundPage()
     ask(page, "start_lesson", "clock")
     end = play_to_the_end(page)

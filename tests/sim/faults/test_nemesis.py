@@ -104,7 +104,7 @@ def test_frozen_member_handles_its_inbox_as_one_batch(monkeypatch: pytest.Monkey
     assert [answer.term for answer in answers if answer.granted] == [term + 1, term + 2]
 
 
-def test_slow_node_survives_its_own_crash() -> None:
+def test_crash_of_a_slow_node_breaks_no_guarantee() -> None:
     case = Case(
         seed=4,
         chaos_ns=800 * MS,
@@ -153,7 +153,7 @@ def test_every_crash_point_can_be_reached_with_a_job_store(point: Point) -> None
 
 
 @pytest.mark.slow
-def test_member_can_crash_at_a_received_snapshot() -> None:
+def test_member_can_be_crashed_at_the_moment_it_receives_a_snapshot() -> None:
     cut = Fault(300 * MS, FaultKind.ISOLATE, 700 * MS, Target.FOLLOWER, 2)
     case = expand(11, LONG_JOBS)
     case = replace(
@@ -185,7 +185,7 @@ def test_seeds_draw_every_possible_kind_of_fault(profile: Profile, kinds: set[Fa
 
 
 @pytest.mark.slow
-def test_members_change_while_clients_work() -> None:
+def test_churn_profile_changes_the_membership_in_most_runs_with_jobs() -> None:
     changed = 0
     for seed in range(6):
         case = expand(seed, JOBS_CHURN)

@@ -68,7 +68,7 @@ def test_ring_partition_heals_when_the_fault_ends() -> None:
     assert struck.cut() == set()
 
 
-def test_flapping_member_comes_and_goes() -> None:
+def test_flapping_fault_repeatedly_disconnects_and_reconnects_a_member() -> None:
     struck = Struck(FaultKind.FLAPPING, amount=30)
     seen: list[int] = []
     for at_ms in range(505, 800, 10):

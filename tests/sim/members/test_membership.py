@@ -21,7 +21,7 @@ RUNS_MAX = 10
 
 
 @pytest.mark.slow
-def test_addresses_travel_with_simulated_changes() -> None:
+def test_simulated_membership_changes_carry_the_addresses_of_the_members() -> None:
     changes: list[Entry] = []
     for seed in count():
         cluster = JobsCluster(expand(seed, JOBS_CHURN), Trace())
@@ -33,7 +33,7 @@ def test_addresses_travel_with_simulated_changes() -> None:
 
 
 @pytest.mark.parametrize("row", [("9", "voter h:1"), ("1", "removed")])
-def test_member_row_without_its_membership_change_is_a_violation(row: tuple[str, str]) -> None:
+def test_stored_address_without_a_matching_membership_change_is_a_violation(row: tuple[str, str]) -> None:
     lone = Cluster()
     lone.add(1, start_of(1), config_of(1))
     lone.elect(1)

@@ -44,14 +44,14 @@ def test_stopped_member_leaves_no_session_behind() -> None:
     assert names == {FaultKind.STOP: {"c1", "c2"}, FaultKind.CRASH: {"c1", "c2", "c3"}}
 
 
-def test_stopped_leader_hands_over() -> None:
+def test_leader_transfers_its_leadership_before_a_graceful_stop() -> None:
     cluster = suffered(Fault(600 * MS, FaultKind.STOP, 50 * MS, Target.LEADER))
     assert cluster.world.sometimes["leader handed over before it stopped"] == 1
     assert len(cluster.world.oracles.leaders) == 2
 
 
 @pytest.mark.slow
-def test_learner_gets_its_vote_from_the_leader() -> None:
+def test_leader_promotes_a_new_learner_to_a_voter() -> None:
     case = replace(CASE, spares=1, ops=(Op(500 * MS, OpKind.ADD_MEMBER, 4),))
     leader = leader_of(suffered(case=case).nodes)
     assert leader is not None

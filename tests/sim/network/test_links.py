@@ -64,7 +64,7 @@ def test_link_that_is_cut_twice_stays_cut_after_one_repair() -> None:
     assert not post.network.send(1, 2, 7, "one cut remains")
 
 
-def test_messages_in_flight_outlive_a_cut() -> None:
+def test_messages_in_flight_still_arrive_after_their_link_is_cut() -> None:
     post = Post(NetworkKnobs())
     post.network.send(1, 2, 7, "under way")
     post.network.cut([(1, 2)])
@@ -98,7 +98,7 @@ def test_network_can_lose_or_duplicate_every_message() -> None:
     assert doubling.items_until(SECOND) == ["twice", "twice"]
 
 
-def test_messages_overtake_each_other_unless_in_order() -> None:
+def test_messages_are_reordered_unless_the_in_order_setting_is_on() -> None:
     for in_order in (False, True):
         post = Post(NetworkKnobs(latency="heavy", in_order=in_order))
         for name in range(100):
@@ -180,7 +180,7 @@ def test_slow_link_delays_its_own_direction() -> None:
     assert post.arrived == [(MS, "fast"), (51 * MS, "slow")]
 
 
-def test_reset_loses_messages_in_flight_and_held() -> None:
+def test_connection_reset_loses_both_in_flight_and_held_messages() -> None:
     post = Post(NetworkKnobs())
     post.network.connect()
     post.network.send(1, 2, 1, "under way")

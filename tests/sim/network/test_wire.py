@@ -69,12 +69,12 @@ def test_partly_read_frame_is_rejected(
         wire.tear(wire.write(SAID[0]), 20)
 
 
-def test_chunks_add_up_to_the_message() -> None:
+def test_randomly_split_chunks_join_to_the_original_bytes() -> None:
     for word in range(0, 1 << 62, (1 << 62) // 97):
         assert b"".join(pieces(b"0123456789", word)) == b"0123456789"
 
 
-def test_sizes_grow_with_the_payload() -> None:
+def test_estimated_message_size_is_close_to_the_encoded_size() -> None:
     for item in SAID:
         real = len(Wire().write(item))
         assert real // 3 <= size_of(item) <= 2 * real + 64
@@ -99,7 +99,7 @@ def test_connection_reset_truncates_the_first_message_in_flight_and_loses_all() 
 
 
 @pytest.mark.slow
-def test_run_with_real_encoded_bytes_equals_the_run_without() -> None:
+def test_encoding_messages_as_real_bytes_does_not_change_a_run() -> None:
     """Nothing else in a run depends on the encoded bytes."""
     ops = tuple(Op(at * MS, OpKind.PROPOSE, 0) for at in range(150, 600, 5))
     plan = (Fault(300 * MS, FaultKind.CRASH, 20 * MS),)

@@ -66,11 +66,11 @@ class Datagrams(Connected):
 
 
 @pytest.mark.slow
-def test_connections_keep_the_order_and_end_with_a_process():
+def test_connections_deliver_in_order_and_close_when_a_process_ends():
     assert find(Connected, 20) is None
 
 
-def test_datagrams_overtake_each_other():
+def test_datagrams_can_arrive_out_of_order():
     violation = find(Datagrams, 40).violation
     assert violation.oracle.startswith("test_service.py:")
 
@@ -86,7 +86,7 @@ def test_each_fault_has_its_effect_on_a_service(kind):
 
 
 @pytest.mark.slow
-def test_all_faults_are_drawn():
+def test_seeds_generate_every_kind_of_fault():
     assert {fault.kind for seed in range(200) for fault in drawn(Three, seed).plan} == set(FAULTS)
 
 
@@ -191,7 +191,7 @@ def test_timers_follow_the_clock_of_their_host():
 # ---------------------------------------------------------------------- what is found
 
 
-def test_service_that_stays_broken_is_found():
+def test_service_that_does_not_recover_is_reported_as_a_violation():
     class Deaf(Host):
         def on_message(self, source, message):
             pass
@@ -220,7 +220,7 @@ def test_code_of_the_docs_page_finds_its_bug():
     assert lines
 
 
-def test_token_repeats_the_run():
+def test_replay_token_reproduces_the_same_run():
     case = drawn(Datagrams, 3)
     assert run(Datagrams, token_of(case)).digest == run(Datagrams, case).digest
 

@@ -36,7 +36,9 @@ def look_away(check: Any) -> Any:
     return quiet
 
 
-def test_members_notice_a_difference_without_any_oracle(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_members_detect_diverging_stores_by_themselves_when_the_oracles_are_off(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     for check in ("on_applied", "on_state", "on_snapshot"):
         monkeypatch.setattr(JobOracles, check, look_away(getattr(JobOracles, check)))
     for judge in ("on_entry", "on_read", "compare"):

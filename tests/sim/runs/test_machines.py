@@ -73,7 +73,7 @@ def test_commands_apply_once_and_reads_are_linearizable_under_all_faults():
     assert {"appended", "read", "snapshot saved", "fault crash", "line broken"} <= {*seen}
 
 
-def test_a_run_repeats():
+def test_two_runs_with_the_same_seed_have_the_same_digest():
     assert run(KeyValue, 1).digest == run(KeyValue, 1).digest
 
 

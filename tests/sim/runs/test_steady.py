@@ -93,7 +93,7 @@ def test_steady_state_checks_make_the_run_longer() -> None:
     assert plain.true_ns < steady.true_ns
 
 
-def test_leader_that_one_follower_unseats_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oracle_rejects_a_single_follower_deposing_a_healthy_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(election, "_has_live_leader", always(False))
 
     def hasty(raft: RaftState) -> None:
@@ -103,7 +103,9 @@ def test_leader_that_one_follower_unseats_is_rejected(monkeypatch: pytest.Monkey
     assert "stable leader [A2]" in {oracle_of(run_case(replace(CASE, seed=seed))) for seed in range(6)}
 
 
-def test_leader_with_a_stalled_disk_that_stays_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oracle_rejects_a_leader_with_a_stalled_disk_that_does_not_hand_over(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(core.Raft, "disk_latency", always(None))
     assert oracle_of(run_case(CASE)) == "stalled leader hands over [A1]"
 
@@ -114,6 +116,8 @@ def test_leader_that_stops_without_a_successor_is_rejected(monkeypatch: pytest.M
     assert oracle_of(run_case(replace(JOBS_CASE, seed=2))) == "stopped leader hands over [A1]"
 
 
-def test_deaf_leader_that_stays_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oracle_rejects_a_leader_that_receives_no_messages_and_does_not_step_down(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(election, "_check_quorum", always(True))
     assert oracle_of(run_case(CASE)) == "succession [A1]"

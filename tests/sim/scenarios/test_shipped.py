@@ -34,7 +34,7 @@ def test_scenario_ends_as_expected_and_reaches_its_situations(path: Path) -> Non
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_scenario_is_described_and_says_what_it_is_for(path: Path) -> None:
+def test_scenario_has_a_description_and_states_its_purpose(path: Path) -> None:
     scenario = load(path)
     assert scenario.name == path.stem
     assert bool(scenario.expect.mutant) == (path in WITH_BUG)
@@ -55,7 +55,7 @@ def test_a_scenario_finds_the_planted_bug_that_it_names(path: Path) -> None:
     assert overlooked(scenario, mutant, reports) == ""
 
 
-def test_some_scenarios_name_a_bug() -> None:
+def test_at_least_five_scenarios_name_a_planted_bug() -> None:
     assert len(WITH_BUG) >= 5
 
 

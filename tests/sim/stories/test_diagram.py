@@ -149,7 +149,7 @@ def test_fault_ends_in_time_in_a_run_that_breaks_a_guarantee() -> None:
     assert times == [1 * MS, 2 * MS, story.events[-1].at_ns - 50 * MS, 4 * MS]
 
 
-def test_crashed_member_is_down_to_the_end() -> None:
+def test_member_that_never_restarts_is_drawn_as_down_until_the_end() -> None:
     story = Story()
     run_case(Case(7, dead_in_calm=1), story=story)
     (away,) = spans_named(story, "fault")

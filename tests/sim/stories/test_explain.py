@@ -142,7 +142,9 @@ def test_explanation_of_a_whole_run_keeps_rare_events(broken: Story) -> None:
         (7, 0, "the limit is 0 events"),
     ],
 )
-def test_impossible_explanation_says_why(number: int | None, limit: int, why: str) -> None:
+def test_explain_raises_with_a_reason_if_there_is_nothing_to_explain(
+    number: int | None, limit: int, why: str
+) -> None:
     with pytest.raises(NothingToExplain, match=why):
         list(explain(small(), number, limit))
 
@@ -160,7 +162,9 @@ def test_impossible_explanation_says_why(number: int | None, limit: int, why: st
         ("reply to 7 of session 1048577", "done to 7 of session 1048577", "done to 17 of session 1048577"),
     ],
 )
-def test_life_of_the_named_job_lock_or_command_is_shown(named: str, asked: str, other: str) -> None:
+def test_explanation_shows_the_events_of_the_job_lock_or_command_in_the_violation(
+    named: str, asked: str, other: str
+) -> None:
     story = Story()
     sent = story.enter("c1", EventKind.SEND, f"-> n1 {asked}")
     for _ in range(100):

@@ -261,7 +261,7 @@ def test_client_operations_have_no_cause(stories: list[Story]) -> None:
         assert all(event.causes == () for event in operations)
 
 
-def test_timer_without_effect_is_no_event() -> None:
+def test_timer_that_has_no_effect_is_not_recorded_as_an_event() -> None:
     story = Story()
     story.timer("n1", "its timer goes off")
     story.enter("n1", EventKind.OPERATION, "is asked")

@@ -51,7 +51,7 @@ def batch(*groups: bytes) -> bytes:
     return packed
 
 
-def test_commands_are_named_with_their_session() -> None:
+def test_description_of_a_command_group_names_its_session_and_commands() -> None:
     assert group_words(REPORT) == "session 7: CompleteJob 4, KeepAlive 5"
     assert group_words(group(0, (99, encode(KeepAlive())))) == "a new session: KeepAlive 99"
     assert group_words(group(0, (0, encode(KeepAlive())))) == "the leader: KeepAlive 0"
@@ -68,7 +68,7 @@ def test_unreadable_entries_have_no_description(data: bytes) -> None:
     assert asks("on_submit", (None, data)) in ([], [(1, 3)])
 
 
-def test_entries_are_named_with_their_commands() -> None:
+def test_description_of_a_log_entry_names_its_commands() -> None:
     entries = [Entry(2, 5), Entry(2, 6, batch(REPORT)), Entry(2, 7, b"", EntryKind.CONFIG)]
     assert entries_words(entries) == "entries 5..7 (6: session 7: CompleteJob 4, KeepAlive 5, 7: members)"
     assert entries_words([]) == "no entries"

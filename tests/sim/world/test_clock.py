@@ -29,18 +29,18 @@ def test_changing_the_rate_of_a_clock_causes_no_jump(before: int, after: int, at
     assert clock.monotonic_ms(at) == reading
 
 
-def test_fast_clock_gains() -> None:
+def test_clock_that_is_ten_percent_fast_shows_eleven_seconds_after_ten() -> None:
     assert NodeClock(100_000).monotonic_ms(10 * SECOND) == 11_000
 
 
-def test_wall_clock_jumps_back() -> None:
+def test_wall_clock_can_be_set_back() -> None:
     clock = NodeClock(wall_offset_ms=500)
     assert clock.wall_ms(7 * MS) == EPOCH_MS + 507
     clock.jump_wall(-1000)
     assert clock.wall_ms(7 * MS) == EPOCH_MS - 493
 
 
-def test_slewed_wall_clock_gains_without_a_jump() -> None:
+def test_slewing_speeds_up_the_wall_clock_without_a_jump() -> None:
     clock = NodeClock()
     clock.set_wall_rate(SECOND, 100_000)
     assert clock.wall_ms(SECOND) == EPOCH_MS + 1_000

@@ -57,7 +57,7 @@ def test_error_of_a_process_ends_the_run_before_any_other_event():
     assert not seen
 
 
-def test_process_can_catch_the_error_of_another():
+def test_process_can_catch_the_exception_of_a_child_process():
     kernel = SimKernel()
 
     def parent():
@@ -67,7 +67,7 @@ def test_process_can_catch_the_error_of_another():
     assert kernel.finish(kernel.process(parent()), 100)
 
 
-def test_time_stays_whole_after_a_fractional_timeout():
+def test_simulated_time_stays_an_integer_after_a_fractional_timeout():
     kernel = SimKernel()
     kernel.finish(kernel.process(waiting(kernel, 1.5 * MS)), 100)
     assert type(kernel.now) is int

@@ -19,7 +19,7 @@ def test_fixed_seed_always_gives_the_same_random_numbers() -> None:
     assert mix(1) == 0x910A2DEC89025CC1
 
 
-def test_draws_stay_within_their_limits() -> None:
+def test_random_numbers_stay_within_their_range() -> None:
     draw = Stream(3, "limits")
     for _ in range(2000):
         assert 0 <= draw.below(7) < 7
@@ -27,7 +27,7 @@ def test_draws_stay_within_their_limits() -> None:
         assert 3 <= draw.log_uniform(3, 10_000) <= 10_000
 
 
-def test_draws_reach_both_ends_of_their_range() -> None:
+def test_random_numbers_reach_both_ends_of_their_range() -> None:
     draw = Stream(4, "ends")
     assert {draw.between(0, 3) for _ in range(200)} == {0, 1, 2, 3}
     assert {draw.log_uniform(1, 3) for _ in range(200)} == {1, 2, 3}
@@ -39,7 +39,7 @@ def test_short_times_are_drawn_as_often_as_long_ones() -> None:
     assert 1600 < short < 2400
 
 
-def test_shuffle_keeps_everything() -> None:
+def test_shuffle_keeps_all_items_and_sample_repeats_none() -> None:
     draw = Stream(6, "shuffle")
     items = list(range(20))
     draw.shuffle(items)

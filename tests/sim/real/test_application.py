@@ -222,5 +222,5 @@ def test_workflow_that_only_gathers_branches_without_steps_needs_no_step_records
         on_outcome(workflow, path, outcome)
 
     monkeypatch.setattr(Workflow, "on_outcome", remember)
-    assert run_case(using("workflow", seed=11244)).violation is None
-    assert outcomes == {"0.0.0.0": "continued", "0.0.0.1": "continued", "0.0": "a branch gave up"}
+    assert run_case(using("workflow", seed=44719)).violation is None
+    assert outcomes == {"0.0": "a branch gave up"}

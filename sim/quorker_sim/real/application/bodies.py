@@ -32,7 +32,7 @@ from quorker.jobs import AnyHandle
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, PROCESSING
 from quorker_sim.real.application.calls import SHARED, Parcel, TaskCall, parcel_of
 from quorker_sim.real.application.program import Attempt, Planned, attempt_of
-from quorker_sim.real.application.timeline import ENDED, require
+from quorker_sim.real.application.timeline import ENDED, KEPT, require
 from quorker_sim.real.application.workflows import (
     CANCELLED,
     MATCHED,
@@ -357,16 +357,16 @@ class DrawnBody:
         ).aenqueue()
         self._follow(lambda flow: flow.on_outcome(f"{path} id", job.id))
         self._follow(lambda flow: flow.on_child(path, job.id))
-        match draw.below(5):
-            case 0:
-                await job.acancel()
-            case 1 | 2:
-                await job.asignal(draw.choice(SIGNALS), f"from {self._call.name} {path} {job.id}")
-            case 3:
-                return await self.wait_any(path, draw, job)
-            case _:
-                pass
-        try:
+        try:  # Each of these calls may come after the child has expired, for example after a rewind.
+            match draw.below(5):
+                case 0:
+                    await job.acancel()
+                case 1 | 2:
+                    await job.asignal(draw.choice(SIGNALS), f"from {self._call.name} {path} {job.id}")
+                case 3:
+                    return await self.wait_any(path, draw, job)
+                case _:
+                    pass
             return self._checked(job.id, await (job.aresult() if draw.below(3) else job.aresult(0.1)))
         except (JobFailed, JobCancelled, JobPending, JobNotFound) as error:
             return self._checked(job.id, error)
@@ -399,6 +399,9 @@ class DrawnBody:
             states = [each.name for each in timeline.jobs[job_id].states]
             is_true = (DELETED if isinstance(result, JobCancelled) else FAILED) in states
             self._require(is_true, RECORDED, f"gets {result!r}, but {job_id} has been {states}")
+        if isinstance(result, JobNotFound):
+            is_lost = timeline.must_exist(job_id) and not self._ledger.may_have_gaps
+            self._require(not is_lost, KEPT, f"does not find its child {job_id}")
         if isinstance(result, Exception):
             return type(result).__name__
         is_returned = any(each == job_id and value == result for (each, _), value in timeline.results.items())

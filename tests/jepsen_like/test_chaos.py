@@ -13,7 +13,7 @@ from quorker_sim.linearizability.histories import HistoryLine, LineKind
 from quorker_transport.directory.disk import lock_directory
 
 
-def test_a_seed_repeats_its_faults_and_has_every_kind_of_fault():
+def test_same_seed_draws_the_same_faults_and_they_include_every_kind():
     faults = draw_faults(1, len(ChaosKind))
     assert faults == draw_faults(1, len(ChaosKind)) != draw_faults(2, len(ChaosKind))
     assert {fault.kind for fault in faults} == set(ChaosKind)

@@ -61,7 +61,7 @@ def test_concurrent_read_sees_either_value() -> None:
     assert verdict(Register(), write, op("read", None, 1, 2, 3), op("read", None, None, 4, 6)) is BAD
 
 
-def test_unknown_write_may_happen_later_or_never() -> None:
+def test_write_with_an_unknown_outcome_may_take_effect_later_or_never() -> None:
     lost = op("write", 1, None, 0, None)
     assert verdict(Register(), lost, op("read", None, None, 8, 9)) is GOOD
     assert verdict(Register(), lost, op("read", None, 1, 8, 9)) is GOOD
@@ -85,7 +85,7 @@ def test_lock_has_one_holder_and_growing_tokens() -> None:
     assert verdict(FencedLock(), first, op("release", 5, None, 1, None), second) is GOOD
 
 
-def test_unknown_acquire_may_hold_the_lock() -> None:
+def test_acquire_with_an_unknown_outcome_may_have_taken_the_lock() -> None:
     lost, refused = op("acquire", None, None, 0, None), op("acquire", None, None, 2, 3)
     assert verdict(FencedLock(), lost, refused) is GOOD
     assert verdict(FencedLock(), refused, op("acquire", None, None, 4, None)) is BAD
@@ -97,7 +97,7 @@ def test_unknown_acquire_may_hold_the_lock() -> None:
     assert verdict(FencedLock(), lost, refused, ended, op("acquire", None, 1, 6, 7)) is BAD
 
 
-def test_order_of_the_operations_does_not_matter() -> None:
+def test_verdict_does_not_depend_on_the_order_in_which_operations_are_listed() -> None:
     first, second = op("write", 1, None, 0, None), op("write", 1, None, 10, None)
     read = op("read", None, 1, 3, 5)
     for history in permutations((first, second, read)):
@@ -285,7 +285,7 @@ def test_search_that_backtracks_constantly_gives_the_same_verdicts(subject: Subj
 
 @pytest.mark.parametrize("order", ORDERS)
 @pytest.mark.parametrize("name", THINGS)
-def test_50_clients_need_few_steps_whatever_the_order(name: str, order: str) -> None:
+def test_history_of_50_concurrent_clients_is_checked_within_50000_search_steps(name: str, order: str) -> None:
     thing, model = THINGS[name]
     history = busy_history(thing(), 1, order)
     assert judge(history, model, steps_max=50_000).verdict is GOOD

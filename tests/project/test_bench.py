@@ -100,7 +100,7 @@ def test_exceeded_budget_fails_the_job_cost_check(load: Load, capsys: pytest.Cap
     assert exceeded == [["1", "leader", "fsyncs", "3.0", "2", "2", "EXCEEDED"]]
 
 
-def test_missing_redis_is_reported_with_its_remedy(load, monkeypatch, tmp_path):
+def test_error_for_a_missing_redis_says_how_to_install_it(load, monkeypatch, tmp_path):
     servers = load("servers")
     monkeypatch.setattr(servers, "INSTALLED", tmp_path)
     monkeypatch.setenv("PATH", str(tmp_path))

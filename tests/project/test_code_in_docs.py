@@ -111,9 +111,9 @@ def test_planted_bug_of_the_simulation_page_is_found() -> None:
 
 
 @pytest.mark.parametrize("line", command_lines())
-def test_command_line_parses(line: str) -> None:
+def test_each_command_line_in_the_docs_is_accepted_by_the_parser(line: str) -> None:
     program.parse_args(shlex.split(line, comments=True)[1:], exit_on_error=False, print_error=False)
 
 
-def test_pages_have_command_lines() -> None:
+def test_at_least_20_command_lines_are_found_in_the_docs() -> None:
     assert len(command_lines()) >= 20

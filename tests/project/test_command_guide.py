@@ -238,7 +238,7 @@ def test_every_code_block_of_the_shell_session_is_run(page):
     assert len(BLOCK.findall(guide)) + command_lists == guide.count("\n```") / 2
 
 
-def test_unexpected_output_is_noticed(tmp_path: Path) -> None:
+def test_output_that_differs_from_the_guide_fails_the_check(tmp_path: Path) -> None:
     session = Session(tmp_path)
     session.run("echo 0000ABCDEFGHI 1", "000000000E001 1\n")
     session.run("echo 000000000E001", "000000000E001\n")

@@ -58,7 +58,7 @@ def source_files():
     return [f"/{path.relative_to(ROOT)}" for path in [*files, *ROOT.glob("*.*")]]
 
 
-def test_named_files_exist():
+def test_files_that_the_contributor_docs_mention_exist():
     files = source_files()
     assert [
         (page.name, name)
@@ -88,12 +88,12 @@ def test_each_guarantee_has_tests() -> None:
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
-def test_links_exist(document: Path) -> None:
+def test_relative_links_in_the_docs_point_to_existing_files(document: Path) -> None:
     targets = [target for target in LINK.findall(document.read_text()) if not target.startswith("http")]
     assert [target for target in targets if not (document.parent / target).exists()] == []
 
 
-def test_readme_starts_with_demo_and_test() -> None:
+def test_readme_shows_make_demo_and_make_test_in_its_first_lines() -> None:
     first_screen = "\n".join((ROOT / "README.md").read_text().splitlines()[:25])
     makefile = (ROOT / "Makefile").read_text()
     for command in ("demo", "test"):
@@ -112,7 +112,7 @@ EXTRAS: dict[str, list[str]] = tomllib.loads((ROOT / "pyproject.toml").read_text
 ]
 
 
-def test_named_extras_exist() -> None:
+def test_pip_extras_that_the_docs_mention_exist() -> None:
     pages = {page: re.findall(r"pip install [^`\n]*\[([\w,]+)\]", page.read_text()) for page in DOCUMENTS}
     assert pages[ROOT / "README.md"]
     named = {name for found in pages.values() for each in found for name in each.split(",")}

@@ -79,7 +79,7 @@ def test_feature_is_tested_on_three_members(test):
         ("testing/test_app_under_test.py", "test_delayed_job_waits_for_the_clock"),
     ],
 )
-def test_test_with_fewer_than_three_members_is_noticed(file, test):
+def test_check_recognizes_a_test_that_starts_fewer_than_three_members(file, test):
     path = ROOT / "tests/app" / file
     assert test in definitions(path)
     assert not STARTS_THREE.search(used_by(path, test))

@@ -217,12 +217,12 @@ def shown(paths, find):
     ]
 
 
-def test_named_commands_exist():
+def test_commands_mentioned_in_docs_and_source_exist():
     assert len(commands()) > 50
     assert shown([*SOURCES, *DOCUMENTS, *MATERIAL], unknown_commands) == []
 
 
-def test_named_options_exist():
+def test_command_line_options_mentioned_in_docs_and_source_exist():
     """This checks options that a page names on their own. A line about another program may have
     that program's options."""
     of_celery = {f"app/quorker/cli/celery_words.py: {word}" for word in celery_words._INSTEAD}
@@ -230,7 +230,7 @@ def test_named_options_exist():
     assert shown(DOCUMENTS, lambda text: unknown_options(" ".join(ALONE.findall(text)))) == []
 
 
-def test_named_variables_exist():
+def test_environment_variables_mentioned_in_docs_and_source_exist():
     found = shown(
         [*SOURCES, *DOCUMENTS, *MATERIAL],
         lambda text: [name for name in VARIABLE.findall(text) if name not in variables()],
@@ -238,7 +238,7 @@ def test_named_variables_exist():
     assert found == []
 
 
-def test_named_settings_and_calls_exist():
+def test_settings_and_functions_mentioned_in_docs_and_source_exist():
     messages = [path for path in SOURCES if path.is_relative_to(ROOT / "app")]
     assert shown(messages, unknown_settings) == []
     assert shown([*SOURCES, *DOCUMENTS], unknown_calls) == []
@@ -258,5 +258,5 @@ def test_named_settings_and_calls_exist():
         (unknown_calls, "call app.queue.purge(...)"),
     ],
 )
-def test_wrong_names_are_found(find, text):
+def test_checks_detect_names_that_do_not_exist(find, text):
     assert list(find(text))

@@ -35,7 +35,7 @@ def test_first_failing_command_ends_the_run(tmp_path):
     assert (done.returncode, done.stdout.splitlines()[1:]) == (7, ["2", "exit 7"])
 
 
-def test_unknown_name_is_refused_with_the_list(tmp_path):
+def test_unknown_entry_name_is_refused_with_a_list_of_the_valid_names(tmp_path):
     done = run_listed(tmp_path, "three")
     assert done.returncode == 1
     assert re.search(r"no entry 'three'.*\n +two +Fails", done.stderr)

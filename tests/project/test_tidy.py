@@ -75,7 +75,7 @@ def style_problems(path: Path) -> Iterator[str]:
             yield f"{node.name} nests {depth} deep, at most {NESTING_MAX}"
 
 
-def test_files_are_tidy() -> None:
+def test_files_have_no_leftover_markers_vague_names_or_deep_nesting() -> None:
     files = [path for path in python_files() if path.parent not in AS_RELEASED]
     assert [f"{relative(path)}: {problem}" for path in files for problem in style_problems(path)] == []
 

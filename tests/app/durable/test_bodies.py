@@ -45,7 +45,7 @@ def weigh_wrongly() -> Parcel:
     return "heavy"
 
 
-def test_steps_run_once_around_a_sleep(app, store, note, calls):
+def test_steps_before_and_after_a_sleep_each_run_once(app, store, note, calls):
     @app.task(durable=True)
     def flow():
         current_job.log("begun")
@@ -69,7 +69,7 @@ def test_step_is_an_ordinary_call_outside_of_a_body(note):
         current_job.sleep(1)
 
 
-def test_step_gets_and_returns_copies(app, store):
+def test_step_that_changes_its_argument_does_not_change_the_callers_object(app, store):
     @app.step
     def weigh(parcels: list[Parcel]) -> Parcel:
         return parcels.pop()
@@ -82,7 +82,7 @@ def test_step_gets_and_returns_copies(app, store):
     assert flow.enqueue().result() == 4
 
 
-def test_step_retries_without_a_worker_and_keeps_its_id(app, store, calls):
+def test_job_is_suspended_between_retries_of_a_step_and_the_step_id_stays_the_same(app, store, calls):
     @app.step(retry=Retry(max=2, delays=lambda number: 10 * number))
     def flaky():
         calls.append(current_job.step_id)
@@ -117,7 +117,7 @@ def test_step_fails_at_its_timeout(app, store, loop):
         flow.enqueue().result()
 
 
-def test_signals_are_kept_typed_ordered_and_unique(app, store):
+def test_signals_are_received_in_order_without_duplicates_or_values_of_the_wrong_type(app, store):
     @app.task(durable=True, unique="scale")
     def flow():
         weights = []
@@ -155,7 +155,7 @@ def test_durable_job_that_restarts_itself_keeps_its_unread_signals(app, store):
     assert len(job.steps()) == 1
 
 
-def test_children_are_enqueued_and_filtered_once(app, store, calls):
+def test_replays_do_not_enqueue_child_jobs_again_or_call_their_filters_again(app, store, calls):
     class Watch(Filter):
         def enqueued(self, call):
             calls.append(call.task)
@@ -199,7 +199,7 @@ def test_durable_job_can_signal_and_cancel_children_and_read_its_parents_result(
 
 
 @pytest.mark.slow
-def test_one_slot_runs_deep_and_wide_workflows(app, tmp_path):
+def test_worker_with_one_slot_finishes_workflows_with_200_levels_or_1000_child_jobs(app, tmp_path):
     @app.task(durable=True, runs_in="trio")
     async def nest(depth):
         return depth and 1 + await (await nest.aenqueue(depth - 1)).aresult()
@@ -217,7 +217,9 @@ def test_one_slot_runs_deep_and_wide_workflows(app, tmp_path):
 
 
 @LOOPS
-def test_branches_overlap_and_raise_the_leftmost_error(app, store, loop, calls):
+def test_agather_runs_branches_concurrently_and_raises_the_error_of_the_first_failed_argument(
+    app, store, loop, calls
+):
     @app.step(retry=NO_RETRY)
     async def check(seconds):
         calls.append(seconds)
@@ -245,7 +247,7 @@ def test_branches_overlap_and_raise_the_leftmost_error(app, store, loop, calls):
     assert calls == [0, 1, 2, 20, 30]
 
 
-def test_waits_of_sync_branches_overlap(app, store):
+def test_sleeps_in_the_branches_of_gather_run_concurrently(app, store):
     until = store.now + timedelta(seconds=10)
 
     @app.task(durable=True)
@@ -290,7 +292,7 @@ def test_large_values_of_a_child_are_written_once(tmp_path):
     assert len([*tmp_path.glob("*/arguments=double/*")]) == 1
 
 
-def test_wait_whose_exception_is_swallowed_has_no_effect(app, store, note, calls):
+def test_durable_job_still_waits_if_it_catches_the_exception_that_suspends_it(app, store, note, calls):
     @app.task(durable=True)
     def flow():
         with suppress(BaseException):
@@ -353,7 +355,7 @@ def test_cluster_errors_never_reach_the_body_of_a_durable_job(app, store, note, 
         (lambda app: current_job.restart(1), "cannot be called like this"),
     ],
 )
-def test_mistakes_are_explained(app, store, mistake, message):
+def test_mistake_in_a_durable_task_fails_the_job_with_an_explanation(app, store, mistake, message):
     @app.task(durable=True, retry=NO_RETRY)
     def flow():
         mistake(app)
@@ -363,12 +365,12 @@ def test_mistakes_are_explained(app, store, mistake, message):
 
 
 @pytest.mark.parametrize("options", [{"version": 2}, {"durable": True, "version": 0}, {"durable": "yes"}])
-def test_wrong_options_are_refused(app, options):
+def test_invalid_options_of_a_durable_task_are_refused(app, options):
     with pytest.raises(InvalidInput, match=list(options)[-1]):
         app.task(**options)
 
 
-def test_testing_finds_a_body_that_is_not_deterministic(app, store, note):
+def test_app_testing_detects_a_durable_task_that_is_not_deterministic(app, store, note):
     numbers = count()
 
     @app.task(durable=True)
@@ -448,7 +450,7 @@ def test_worker_that_shuts_down_starts_no_further_step(app, tmp_path, calls):
         assert (job.result(), calls) == (1, [1, 2])
 
 
-def test_pending_job_says_where_it_waits(app, store):
+def test_job_pending_error_names_the_signal_that_the_job_waits_for(app, store):
     @app.task(durable=True)
     def flow():
         current_job.receive("paid")

@@ -49,7 +49,9 @@ def deploy(app, calls, code, version=1):
         ("reserve(1); typed_charge(5)", "result of charge#1 does not fit"),
     ],
 )
-def test_check_predicts_what_a_deploy_does(app, store, calls, tmp_path, monkeypatch, capsys, code, problem):
+def test_job_check_predicts_whether_changed_code_quarantines_a_waiting_job(
+    app, store, calls, tmp_path, monkeypatch, capsys, code, problem
+):
     job = deploy(app, calls, ORIGINAL).enqueue()
     store.drain()
     (saved := tmp_path / "jobs.steps").write_bytes(pack_jobs(run_sync(app, "", read_unfinished(app))))
@@ -100,7 +102,7 @@ def test_job_check_warns_of_code_changes_whose_effect_depends_on_later_calls(
     assert job_check.check("tasks:app", source=saved, strict=True) == bool(warning)
 
 
-def test_check_reports_missing_tasks_and_damaged_files(app, store, calls, tmp_path, monkeypatch, capsys):
+def test_job_check_reports_missing_tasks_and_damaged_files(app, store, calls, tmp_path, monkeypatch, capsys):
     deploy(app, calls, ORIGINAL).enqueue()
     store.drain()
     (saved := tmp_path / "jobs.steps").write_bytes(
@@ -115,7 +117,7 @@ def test_check_reports_missing_tasks_and_damaged_files(app, store, calls, tmp_pa
         job_check.check("empty", source=saved)
 
 
-def test_digest_ignores_order_and_defaults_and_never_changes():
+def test_argument_digest_is_stable_and_ignores_dict_order_set_order_and_default_values():
     old = make_dataclass("Order", ["items"])
     new = make_dataclass("Order", ["items", ("notes", list, field(default_factory=list))])
     first, second = old({"a": {8, 0}, "b": None}), new({"b": None, "a": {0, 8}})

@@ -142,7 +142,7 @@ def play(old, new, with_undo, hours, **options):
 
 
 @pytest.mark.slow
-def test_check_accepts_exactly_the_edits_that_replay():
+def test_job_check_accepts_a_random_code_edit_exactly_if_the_job_can_still_be_replayed():
     seen = Counter()
     for seed in range(250):
         random, sites = Random(seed), count()

@@ -54,7 +54,9 @@ ENDINGS = {
         ({"children": "leave"}, ["charge", "undo charge", "ship"]),
     ],
 )
-def test_children_end_before_the_undos(app, store, note, ship, calls, ending, policy, expected):
+def test_child_jobs_end_before_the_steps_of_their_parent_are_undone(
+    app, store, note, ship, calls, ending, policy, expected
+):
     options, state = ENDINGS[ending]
     filters = {"filters": [DeleteWhenWoken()]} if ending == "filter before the run" else {}
 
@@ -198,7 +200,9 @@ def test_undo_gets_the_result_of_its_step(app, store, calls):
 
 
 @pytest.mark.parametrize("has_undo", [False, True])
-def test_deadline_spans_all_waits_and_a_requeue_renews_it(app, store, note, calls, has_undo):
+def test_job_deadline_includes_the_time_of_all_waits_and_restarts_after_a_requeue(
+    app, store, note, calls, has_undo
+):
     @app.task(durable=True, deadline="1h")
     def flow():
         note("a") if has_undo else app.step(calls.append)("a")
@@ -227,6 +231,6 @@ def test_deadline_spans_all_waits_and_a_requeue_renews_it(app, store, note, call
         {"durable": True, "children": ""},
     ],
 )
-def test_wrong_options_are_refused(app, options):
+def test_invalid_options_of_a_durable_task_are_refused(app, options):
     with pytest.raises(InvalidInput, match=list(options)[-1]):
         app.task(**options)

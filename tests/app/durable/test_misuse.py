@@ -127,7 +127,9 @@ async def moves_on_in_a_step(send):
         ("trio", moves_on_in_a_step, "timeout="),
     ],
 )
-def test_body_cannot_catch_a_misuse(app, store, send, loop, mistake, remedy):
+def test_forbidden_call_quarantines_the_job_even_if_the_task_catches_all_exceptions(
+    app, store, send, loop, mistake, remedy
+):
     @app.task(durable=True, runs_in=loop)
     async def flow():
         with suppress(BaseException):
@@ -139,7 +141,7 @@ def test_body_cannot_catch_a_misuse(app, store, send, loop, mistake, remedy):
     assert remedy in reason(store)
 
 
-def test_blocking_enqueue_in_an_async_body_is_a_misuse(app, store):
+def test_blocking_enqueue_in_an_async_durable_task_quarantines_the_job(app, store):
     @app.task(durable=True, runs_in="asyncio")
     async def flow():
         with suppress(Exception):
@@ -240,7 +242,7 @@ def impatient(monkeypatch):
         in_a_pool_of_multiprocessing,
     ],
 )
-def test_step_in_a_thread_of_the_body_is_a_misuse(app, store, note, calls, runs_in, start):
+def test_calling_a_step_from_another_thread_quarantines_the_job(app, store, note, calls, runs_in, start):
     def flow():
         start(lambda: note("a"))  # here
 
@@ -250,7 +252,7 @@ def test_step_in_a_thread_of_the_body_is_a_misuse(app, store, note, calls, runs_
     assert (reason(store).startswith(marked_line(flow)), calls) == (True, [])
 
 
-def test_step_in_a_thread_is_a_misuse_after_the_body_has_begun_to_wait(app, store, note):
+def test_calling_a_step_from_another_thread_quarantines_a_job_that_has_begun_to_wait(app, store, note):
     @app.task(durable=True, runs_in="thread")
     def flow():
         in_a_forgotten_thread(lambda: note("a"))
@@ -290,7 +292,9 @@ def test_thread_that_outlives_its_job_is_reported(app, store, note, calls, monke
 
 
 @pytest.mark.usefixtures("impatient")
-def test_body_that_waits_for_the_retry_of_a_step_in_a_thread_continues(app, store, calls):
+def test_job_that_is_blocked_on_a_thread_continues_after_the_step_in_that_thread_is_retried(
+    app, store, calls
+):
     @app.step(retry=Retry(delays=[5]))
     def flaky():
         calls.append("try")
@@ -302,7 +306,9 @@ def test_body_that_waits_for_the_retry_of_a_step_in_a_thread_continues(app, stor
 
 
 @pytest.mark.parametrize("keeps_context", [False, True])
-def test_sync_step_in_an_executor_is_a_misuse(app, store, note, calls, keeps_context):
+def test_calling_a_sync_step_through_an_asyncio_executor_quarantines_the_job(
+    app, store, note, calls, keeps_context
+):
     @app.task(durable=True, runs_in="asyncio")
     async def flow():
         with suppress(Exception):
@@ -330,7 +336,9 @@ def test_enqueue_in_a_thread_is_never_repeated(app, store):
 
 
 @pytest.mark.parametrize("runs_in", ["thread", "process"])
-def test_threads_of_a_step_make_ordinary_calls(app, store, note, calls, runs_in):
+def test_thread_started_inside_a_step_may_call_other_steps_as_plain_functions(
+    app, store, note, calls, runs_in
+):
     @app.task(durable=True, runs_in=runs_in)
     def flow():
         app.step(lambda: in_a_pool(lambda: note("a")))()
@@ -339,7 +347,9 @@ def test_threads_of_a_step_make_ordinary_calls(app, store, note, calls, runs_in)
     assert calls == ["a"]
 
 
-def test_other_threads_of_the_program_make_ordinary_calls(app, store, note, calls):
+def test_unrelated_thread_may_call_a_step_as_a_plain_function_while_a_durable_job_runs(
+    app, store, note, calls
+):
     in_body, has_called = threading.Event(), threading.Event()
 
     @app.task(durable=True, runs_in="thread")
@@ -378,7 +388,9 @@ async def cancel_scope(seconds):
         ("trio", cancel_scope),
     ],
 )
-def test_job_stops_when_a_timeout_around_its_wait_would_fire(app, store, loop, limit, in_branch):
+def test_job_is_quarantined_when_an_event_loop_timeout_around_its_wait_would_fire(
+    app, store, loop, limit, in_branch
+):
     async def flow():
         async with limit(60):
             wait = current_job.areceive("answer")
@@ -395,7 +407,7 @@ def test_job_stops_when_a_timeout_around_its_wait_would_fire(app, store, loop, l
     assert "timeout=" in store.jobs()[1].reason
 
 
-def test_timeout_that_fires_only_in_a_replay_stops_the_job(app, store, send, calls, monkeypatch):
+def test_timeout_that_fires_only_in_a_replay_quarantines_the_job(app, store, send, calls, monkeypatch):
     monkeypatch.setattr("quorker.durable.run.CALLS_PER_TURN", 1)
 
     @app.task(durable=True, runs_in="trio")
@@ -409,7 +421,7 @@ def test_timeout_that_fires_only_in_a_replay_stops_the_job(app, store, send, cal
     assert "the body has cancelled send#1" in reason(store)
 
 
-def test_job_stops_in_a_sleep_that_is_longer_than_the_timeout_around_it(app, store):
+def test_job_is_quarantined_if_it_sleeps_longer_than_the_asyncio_timeout_around_the_sleep(app, store):
     @app.task(durable=True, runs_in="asyncio")
     async def flow():
         async with asyncio.timeout(60):
@@ -421,7 +433,7 @@ def test_job_stops_in_a_sleep_that_is_longer_than_the_timeout_around_it(app, sto
 
 
 @pytest.mark.parametrize("slow", ["_seconds_to_timeout", "_alarm"])
-def test_job_stops_when_a_timeout_fires_while_its_wait_begins(app, store, monkeypatch, slow):
+def test_job_is_quarantined_when_a_timeout_fires_just_as_its_wait_begins(app, store, monkeypatch, slow):
     scope = trio.CancelScope()
 
     async def outlast_the_timeout(*_):
@@ -490,7 +502,7 @@ async def listens_on_a_loop():
         ("trio", listens_on_a_loop, listens_on_a_loop),
     ],
 )
-def test_bare_except_in_a_loop_still_waits(app, store, runs_in, body, culprit):
+def test_job_is_suspended_at_a_wait_even_inside_a_loop_with_a_bare_except(app, store, runs_in, body, culprit):
     job, trace = app.task(durable=True, runs_in=runs_in)(body).enqueue(), sys.gettrace()
     store.run("90m")
     assert job.state() == "Awaiting"
@@ -533,7 +545,9 @@ async def first_in_a_nursery(racers):
         ("trio", first_in_a_nursery, [1]),
     ],
 )
-def test_race_has_the_same_winner_in_each_replay(app, store, send, calls, loop, race, finished):
+def test_race_between_concurrent_steps_has_the_same_winner_in_each_replay(
+    app, store, send, calls, loop, race, finished
+):
     winners = []
 
     @app.task(durable=True, runs_in=loop)
@@ -547,7 +561,7 @@ def test_race_has_the_same_winner_in_each_replay(app, store, send, calls, loop, 
     assert (job.state(), winners, calls) == ("Succeeded", [1] * 4, finished)
 
 
-def test_step_that_the_body_does_not_wait_for_gets_its_retries(app, store, calls):
+def test_step_that_the_task_starts_but_never_awaits_is_still_retried(app, store, calls):
     @app.step(retry=Retry(delays=[5]))
     async def flaky():
         calls.append("try")
@@ -562,7 +576,7 @@ def test_step_that_the_body_does_not_wait_for_gets_its_retries(app, store, calls
     assert (job.state(), calls) == ("Succeeded", ["try", "try"])
 
 
-def test_threads_replay_each_step_with_its_own_result(app, store, note, calls):
+def test_steps_with_keys_in_a_thread_pool_each_get_their_own_result_in_a_replay(app, store, note, calls):
     @app.task(durable=True, runs_in="thread")
     def flow():
         with ThreadPoolExecutor(1) as pool:
@@ -576,7 +590,7 @@ def test_threads_replay_each_step_with_its_own_result(app, store, note, calls):
     assert job.result() == calls == ["a", "b", "c"]
 
 
-def test_testing_warns_of_a_result_that_a_replay_changes(app, store, calls):
+def test_app_testing_warns_if_a_replay_returns_a_different_result(app, store, calls):
     @app.task(durable=True)
     def flow():
         calls.append(1)

@@ -72,7 +72,7 @@ def test_any_exception_fails_only_that_try_of_the_step(app, store, loop, fail, k
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "trio"])
-def test_timeout_of_the_task_is_no_failure_of_its_step(app, store, loop):
+def test_job_timeout_during_a_step_is_not_recorded_as_a_failure_of_the_step(app, store, loop):
     @app.task(durable=True, runs_in=loop, timeout=1, retry=Retry(max=0))
     async def flow():
         await app.step(asyncio.sleep if loop == "asyncio" else trio.sleep)(5)
@@ -101,7 +101,7 @@ def test_step_timeout_holds_even_if_the_steps_cleanup_hangs(app, store):
 
 
 @pytest.mark.slow
-def test_step_that_hangs_in_a_driver_or_ends_its_process_is_handled(tmp_path):
+def test_task_can_catch_the_failure_of_a_step_that_hangs_in_c_code_or_crashes_its_process(tmp_path):
     (provider := TracerProvider()).add_span_processor(SimpleSpanProcessor(spans := InMemorySpanExporter()))
     lost_steps.app.add_filter(Tracing(provider))
     cases = [("process", how) for how in ("hang", "give up", "swallow", "crash")] + [("thread", "hang")]

@@ -48,7 +48,7 @@ def test_large_results_arguments_and_published_values_are_stored(tmp_path, calls
 
 
 @pytest.mark.slow
-def test_results_of_many_children_and_steps_go_to_files(tmp_path):
+def test_results_of_child_jobs_and_steps_go_to_files_when_the_step_records_are_nearly_full(tmp_path):
     app = App("large", large_values=tmp_path)
 
     @app.task(retry=NO_RETRY)
@@ -115,7 +115,7 @@ def test_replays_repeat_no_progress_log_line_or_span(app, store, caplog):
     ]
 
 
-def test_branch_that_has_ended_repeats_no_log_line(app, store):
+def test_replay_does_not_repeat_the_log_lines_of_a_finished_gather_branch(app, store):
     def nap(seconds):
         current_job.sleep(seconds)
         current_job.log(f"slept {seconds}")
@@ -129,7 +129,7 @@ def test_branch_that_has_ended_repeats_no_log_line(app, store):
     assert [line.text for line in job.log().lines] == ["slept 1", "slept 2", "slept 3"]
 
 
-def test_time_and_id_are_the_same_in_each_replay(app, store, calls):
+def test_now_and_uuid_return_the_same_values_in_each_replay(app, store, calls):
     @app.task(durable=True)
     def flow():
         calls.append((current_job.now(), current_job.uuid()))

@@ -24,7 +24,7 @@ def test_cancel_undoes_children_and_then_steps_newest_first(app, store, note, ca
     assert (job.state(), calls) == ("Deleted", ["a", "b", "c", "undo c", "undo b", "undo a"])
 
 
-def test_job_that_is_cancelled_in_a_step_starts_no_other(app, store, note, calls):
+def test_job_that_is_cancelled_during_a_step_does_not_start_the_next_step(app, store, note, calls):
     @app.step
     def cancel_job():
         assert app.job(current_job.id).cancel()
@@ -56,7 +56,7 @@ def test_failure_undoes_only_the_steps_that_ran_after_the_last_commit(app, store
     assert (job.state(), calls) == ("Failed", ["a", "b", "undo b"])
 
 
-def test_failed_undo_quarantines_until_a_requeue(app, store, calls):
+def test_failed_undo_quarantines_the_job_and_a_requeue_runs_the_undo_again(app, store, calls):
     @app.step(retry=NO_RETRY)
     def release():
         calls.append(current_job.step_id)
@@ -94,7 +94,9 @@ def test_job_is_quarantined_if_its_replay_fails_before_reaching_the_steps_to_und
     assert (job.state(), calls) == ("Quarantined", ["a"])
 
 
-def test_requeue_keeps_step_ids_except_for_steps_that_from_step_repeats(app, store, calls):
+def test_requeue_keeps_step_ids_but_requeue_with_from_step_gives_the_repeated_step_a_new_id(
+    app, store, calls
+):
     @app.step(retry=NO_RETRY)
     def work():
         calls.append(current_job.step_id)

@@ -95,7 +95,7 @@ def test_delayed_job_waits_for_the_clock(app: App, quorker: AppUnderTest) -> Non
     assert quorker.jobs(state="failed") == []
 
 
-def test_start_sets_the_clock(app: App) -> None:
+def test_start_argument_sets_the_initial_time_of_the_test_clock(app: App) -> None:
     @app.task
     def noop() -> None: ...
 
@@ -215,7 +215,7 @@ def test_task_without_arguments_is_accepted_in_place_of_a_call(app: App, quorker
     assert [row.id for row in app.schedules.list()] == ["ones"]
 
 
-def test_tasks_enqueue_further_jobs(app: App, quorker: AppUnderTest) -> None:
+def test_drain_also_runs_the_jobs_that_tasks_enqueue(app: App, quorker: AppUnderTest) -> None:
     @app.task
     async def leaf(x: int) -> int:
         return x
@@ -267,7 +267,7 @@ def test_sync_task_cannot_wait_for_another_job(app: App, quorker: AppUnderTest) 
         job.result()
 
 
-def test_task_cannot_drain(app: App, quorker: AppUnderTest) -> None:
+def test_calling_drain_inside_a_task_fails_the_job(app: App, quorker: AppUnderTest) -> None:
     @app.task(retry=NO_RETRY)
     def drain() -> None:
         quorker.drain()
@@ -346,7 +346,9 @@ def test_async_task_is_stopped_at_its_timeout(app: App, quorker: AppUnderTest) -
 
 
 @pytest.mark.slow
-def test_run_makes_a_year_of_daily_jobs(app: App, quorker: AppUnderTest) -> None:
+def test_job_that_enqueues_itself_for_the_next_day_runs_daily_for_a_simulated_year(
+    app: App, quorker: AppUnderTest
+) -> None:
     days: list[datetime] = []
 
     @app.task
@@ -390,7 +392,7 @@ def test_removed_recurring_job_does_not_come_back(app: App) -> None:
         assert quorker.run(hours=2) == 2
 
 
-def test_endless_enqueueing_is_stopped(app: App, quorker: AppUnderTest) -> None:
+def test_drain_raises_if_a_task_enqueues_itself_forever(app: App, quorker: AppUnderTest) -> None:
     @app.task
     def again() -> None:
         again.enqueue()
@@ -411,7 +413,7 @@ def test_endless_enqueueing_is_stopped(app: App, quorker: AppUnderTest) -> None:
         quorker.drain(limit=50)
 
 
-def test_job_that_waits_forever_is_named(app: App, quorker: AppUnderTest) -> None:
+def test_drain_raises_an_error_that_names_a_job_that_waits_forever(app: App, quorker: AppUnderTest) -> None:
     @app.task
     async def wait() -> None:
         await trio.sleep_forever()
@@ -461,7 +463,7 @@ def test_locks_are_exclusive_and_are_released(app: App, quorker: AppUnderTest) -
         lock.__exit__(None, None, None)
 
 
-def test_jobs_queue_for_a_lock(app: App, quorker: AppUnderTest) -> None:
+def test_jobs_that_need_the_same_lock_wait_their_turn_or_time_out(app: App, quorker: AppUnderTest) -> None:
     order: list[str] = []
 
     @app.task(retry=NO_RETRY)
@@ -568,7 +570,7 @@ async def test_two_jobs_can_wait_for_results_at_once(app: App, quorker: AppUnder
 # ---------------------------------------------------------------------- mistakes
 
 
-def test_closed_app_testing_is_refused(app: App) -> None:
+def test_app_testing_cannot_be_used_outside_its_with_statement_or_entered_twice(app: App) -> None:
     @app.task
     def noop() -> None: ...
 
@@ -581,7 +583,7 @@ def test_closed_app_testing_is_refused(app: App) -> None:
         noop.enqueue()
 
 
-def test_bad_options_are_named(app: App, quorker: AppUnderTest) -> None:
+def test_invalid_arguments_raise_errors_that_name_the_problem(app: App, quorker: AppUnderTest) -> None:
     with pytest.raises(InvalidInput, match=r"there is no state 'done': write Enqueued, "):
         quorker.jobs(state="done")
     with pytest.raises(InvalidInput, match="the time to pass"):

@@ -40,7 +40,7 @@ def test_timeout_ends_the_wait_for_a_thread(app, quorker):
     assert hang.enqueue().result() is True
 
 
-def test_thread_enqueues_the_job_that_it_waits_for(app, quorker):
+def test_thread_of_a_job_can_enqueue_another_job_and_wait_until_it_has_run(app, quorker):
     """The store is changed in the event loop, where it can wake other tasks."""
     ran = threading.Event()
 

@@ -87,7 +87,7 @@ def test_worker_process_loads_everything_that_built_the_app(tmp_path):
 
 
 @pytest.mark.slow
-def test_handlers_that_only_the_worker_has_get_the_records_of_tasks(tmp_path):
+def test_log_records_of_a_worker_process_reach_handlers_configured_only_in_the_worker(tmp_path):
     files = {
         "main.py": """
             import json, logging
@@ -177,7 +177,7 @@ def test_django_is_set_up_after_an_app_whose_module_prepares_it(tmp_path):
 
 
 @pytest.mark.slow
-def test_hook_that_no_import_registers_is_reported(tmp_path):
+def test_hook_registered_only_under_main_is_reported_as_missing_in_the_worker_process(tmp_path):
     files = {
         "main.py": """
             import json
@@ -209,7 +209,7 @@ def test_hook_that_no_import_registers_is_reported(tmp_path):
 
 
 @pytest.mark.slow
-def test_tasks_run_without_a_module_that_opens_the_node_when_it_is_imported(tmp_path):
+def test_worker_process_skips_a_module_that_opens_a_node_on_import_and_still_runs_tasks(tmp_path):
     files = {
         "work.py": "def add(a, b): return a + b",
         "wsgi.py": """
@@ -227,7 +227,7 @@ def test_tasks_run_without_a_module_that_opens_the_node_when_it_is_imported(tmp_
 
 
 @pytest.mark.slow
-def test_tasks_run_without_a_module_that_was_loaded_from_a_file(tmp_path):
+def test_worker_process_skips_a_module_that_is_not_on_sys_path_and_still_runs_tasks(tmp_path):
     files = {
         "work.py": "def add(a, b): return a + b",
         "plugins/jobs.py": "import quorker, work; app = quorker.App('shop'); add = app.task(work.add)",
@@ -294,7 +294,7 @@ def add_task_that_reads_the_hook(app, runs_in):
 
 
 @pytest.mark.parametrize("runs_in", ["process", "thread", "trio", "asyncio"])
-def test_hook_wraps_every_kind_of_task_in_tests(app, quorker, runs_in):
+def test_around_job_hook_wraps_every_kind_of_task_in_app_testing(app, quorker, runs_in):
     job = add_task_that_reads_the_hook(app, runs_in).enqueue()
     assert job.result() == job.id
 

@@ -154,7 +154,7 @@ async def test_asyncio_task_that_blocks_its_loop_is_abandoned(
     release.set()
 
 
-def test_runs_in_is_checked_for_asyncio(app: App) -> None:
+def test_runs_in_refuses_asyncio_for_a_sync_function_and_thread_for_an_async_function(app: App) -> None:
     def plain() -> None: ...
 
     async def coroutine() -> None: ...

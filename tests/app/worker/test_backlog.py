@@ -124,7 +124,9 @@ async def test_worker_never_runs_more_jobs_than_it_has_slots(app, tmp_path):
 
 
 @pytest.mark.slow
-async def test_sync_jobs_run_once_although_others_die_or_are_cancelled(tmp_path, monkeypatch):
+async def test_each_sync_job_starts_once_even_if_other_jobs_crash_their_process_or_are_cancelled(
+    tmp_path, monkeypatch
+):
     monkeypatch.syspath_prepend(Path(__file__).parent)
     short, starts = importlib.import_module("short_functions"), tmp_path / "starts"
     actions = {50: "die", 51: "die", 90: "hang", 150: "die"}

@@ -97,7 +97,7 @@ async def test_worker_process_returns_results_and_is_reused() -> None:
 
 
 @pytest.mark.slow
-async def test_job_does_not_see_what_an_earlier_one_changed(tmp_path: Path) -> None:
+async def test_process_settings_that_a_job_changed_are_restored_before_the_next_job(tmp_path: Path) -> None:
     async with open_child_pool(1) as pool:
         before = await result(pool, call("surroundings"))
         changed = await result(pool, call("change_surroundings", str(tmp_path)))
@@ -132,7 +132,7 @@ async def test_process_that_a_job_changed_permanently_is_replaced(
         assert await result(pool, call("process_id")) != changed
 
 
-async def test_alarm_of_a_job_does_not_end_the_next_one() -> None:
+async def test_alarm_timer_that_a_job_set_is_cancelled_before_the_next_job() -> None:
     async with open_child_pool(1) as pool:
         await result(pool, call("set_alarm", 100))
         assert await result(pool, call("set_alarm", 0)) == 0
@@ -147,7 +147,7 @@ async def test_info_lines_of_tasks_reach_the_log_with_their_job(
     assert "INFO shop: order 7 is paid [job J1 t]" in capfd.readouterr().err
 
 
-async def test_exceptions_are_failures_with_their_types() -> None:
+async def test_exception_of_a_task_is_returned_as_a_failure_with_its_types_and_traceback() -> None:
     async with open_child_pool(2) as pool:
         failed = await failure(pool, call("fail", "gone"))
         assert failed.error_types[:3] == ("ConnectionResetError", "ConnectionError", "OSError")
@@ -169,7 +169,7 @@ async def test_results_that_cannot_be_stored_are_failures() -> None:
         assert "the result is" in failed.message
 
 
-async def test_missing_function_is_a_failure() -> None:
+async def test_job_fails_if_its_function_or_module_does_not_exist() -> None:
     async with open_child_pool(2) as pool:
         assert "finds no 'nothing'" in (await failure(pool, call("nothing"))).message
         lost = call("add")._replace(module_name="no_such_module", module_file="")
@@ -189,7 +189,7 @@ async def test_death_of_the_process_is_a_failure_with_its_cause() -> None:
         assert pool.ended == {"died": 3}
 
 
-async def test_programs_end_with_their_worker_process(alive: Alive) -> None:
+async def test_subprocesses_of_a_task_are_killed_when_its_worker_process_dies(alive: Alive) -> None:
     async with open_child_pool(2) as pool, trio.open_nursery() as nursery:
         nursery.start_soon(alive.wait_started)
         assert (
@@ -211,7 +211,9 @@ async def test_prints_go_to_stderr_and_stdin_is_empty(capfd: pytest.CaptureFixtu
 
 @pytest.mark.slow
 @pytest.mark.parametrize("function", ["hang", "hang_with_a_program"])
-async def test_cancelling_kills_the_function_and_its_programs(alive: Alive, function: str) -> None:
+async def test_cancelling_a_job_kills_its_worker_process_and_the_subprocesses_of_the_task(
+    alive: Alive, function: str
+) -> None:
     async with open_child_pool(2) as pool:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(pool.run, call(function, alive.path), no_requests, notes.append)
@@ -335,7 +337,9 @@ async def test_processes_that_cannot_start_fail_the_job(
         assert await result(pool, call("add", 1, 1)) == 2
 
 
-async def test_output_while_starting_fails_the_job(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+async def test_job_fails_if_its_worker_process_prints_to_stdout_during_startup(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     (tmp_path / "sitecustomize.py").write_text("print('hello', flush=True)")
     async with open_child_pool(1) as pool:
         with monkeypatch.context() as patched:
@@ -423,7 +427,7 @@ async def test_thread_that_outlives_its_job_does_not_take_messages_meant_for_the
 
 
 @pytest.mark.slow
-async def test_waiting_thread_does_not_delay_its_job() -> None:
+async def test_job_finishes_even_if_a_thread_that_it_started_still_waits_for_a_reply() -> None:
     asked = trio.Event()
 
     async def answer(ask: Any) -> Any:
@@ -534,7 +538,7 @@ def start_without_a_node() -> subprocess.CompletedProcess[bytes]:
         os.close(write_end)
 
 
-async def test_worker_process_ends_silently_without_its_node() -> None:
+async def test_worker_process_exits_without_a_traceback_if_its_node_is_gone() -> None:
     ended = start_without_a_node()
     assert ended.stderr == b""
     assert ended.returncode != 0

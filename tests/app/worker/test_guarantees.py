@@ -73,7 +73,7 @@ class Until:
 
 
 @pytest.mark.parametrize("where", ["trio", "asyncio", "thread", "process"])
-async def test_stopping_worker_returns_its_job_without_an_attempt(
+async def test_worker_that_shuts_down_requeues_its_job_without_counting_a_failed_attempt(
     app: App, serve: Serve, sync_functions: Any, where: str
 ) -> None:
     until = Until(app, sync_functions)
@@ -90,7 +90,7 @@ async def test_stopping_worker_returns_its_job_without_an_attempt(
     assert (found["state"], found["failures"], found["deliveries"]) == ("Enqueued", 0, 1)
 
 
-async def test_job_that_loses_its_workers_is_quarantined(app: App) -> None:
+async def test_job_is_quarantined_after_its_workers_have_died_too_often(app: App) -> None:
     @app.task
     async def deadly() -> int:
         return 1

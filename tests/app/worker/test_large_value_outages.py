@@ -65,7 +65,7 @@ def signal_of(monkeypatch, owner, name):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("runs_in", "kind"), [("process", "down"), ("thread", "frozen")])
-def test_job_is_postponed_without_an_attempt_while_its_argument_file_is_unreadable(
+def test_job_is_postponed_without_counting_an_attempt_while_its_argument_file_is_unreadable(
     app, tmp_path, monkeypatch, runs_in, kind
 ):
     monkeypatch.setattr(large_values, "CALL_SECONDS", 0.5 if kind == "frozen" else 30)
@@ -128,7 +128,7 @@ def test_callers_get_quorker_errors_instead_of_driver_errors(app, tmp_path, kind
         assert job.result() == LARGE
 
 
-def test_enqueue_timeout_covers_the_write(app, monkeypatch):
+def test_enqueue_timeout_also_limits_the_write_of_a_large_argument(app, monkeypatch):
     thawed = threading.Event()
     monkeypatch.setattr(folders, "write", lambda *_: thawed.wait())
     task = app.task(measure).using(enqueue_timeout=0.25)
@@ -137,7 +137,7 @@ def test_enqueue_timeout_covers_the_write(app, monkeypatch):
     thawed.set()
 
 
-def test_short_timeout_does_not_wait_as_long_as_a_transfer_would(app, tmp_path, monkeypatch):
+def test_result_with_a_short_timeout_gives_up_quickly_when_the_file_storage_hangs(app, tmp_path, monkeypatch):
     monkeypatch.setattr(large_values, "BYTES_PER_SECOND_MIN", 1000)
     task = app.task(make)
     with app.testing() as jobs:

@@ -123,7 +123,7 @@ def test_files_stay_for_a_requeue_and_are_removed_a_grace_period_after_their_job
     assert files(folder) == []
 
 
-def test_a_result_stays_while_a_durable_job_has_recorded_it(app, task, folder):
+def test_result_file_is_kept_while_a_durable_job_that_has_read_it_exists(app, task, folder):
     @app.task(durable=True, retention=60)
     def flow():
         size = len(task.enqueue(LARGE).result())
@@ -144,7 +144,7 @@ def test_a_result_stays_while_a_durable_job_has_recorded_it(app, task, folder):
     assert files(folder) == []
 
 
-def test_a_step_result_stays_until_its_job_restarts(app, jobs, folder):
+def test_file_of_a_step_result_is_kept_until_its_job_restarts(app, jobs, folder):
     @app.task(durable=True)
     def flow():
         app.step(lambda: LARGE)()
@@ -180,7 +180,7 @@ def test_a_debounced_job_keeps_only_its_last_arguments(app, task, jobs, folder):
     assert app.results(made) == [(LARGE + b"2") * 2] * 2
 
 
-def test_another_cluster_leaves_the_files_alone(task, jobs, folder):
+def test_cleanup_does_not_remove_the_files_of_another_cluster_in_the_same_folder(task, jobs, folder):
     task.enqueue(LARGE)
     other = App("large", large_values=folder)
     with other.testing():
@@ -264,7 +264,7 @@ def test_large_value_is_displayed_as_its_size_and_cannot_be_edited(app, task, jo
     assert json_fields(row)["result"].startswith("<200,005 bytes in ")
 
 
-def test_bad_input_is_refused(app, task):
+def test_invalid_large_values_and_invalid_folder_settings_are_refused(app, task):
     with pytest.raises(BadPayload, match="recurring job"):
         app.recurring("* * * * *", args=[LARGE])(task)
     with pytest.raises(BadPayload, match="even a large value"):

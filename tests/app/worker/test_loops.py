@@ -36,7 +36,7 @@ def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
     return [record.getMessage() for record in caplog.records if record.name == "quorker.worker"]
 
 
-async def test_blocking_task_is_logged(
+async def test_async_task_that_blocks_the_event_loop_causes_a_warning(
     app: App, serve: Serve, clock: Clock, caplog: pytest.LogCaptureFixture
 ) -> None:
     @app.task(retry=NO_RETRY)
@@ -56,7 +56,9 @@ async def test_blocking_task_is_logged(
     assert warnings(caplog).count(told) == 2
 
 
-async def test_waiting_task_is_not_logged(clock: Clock, caplog: pytest.LogCaptureFixture) -> None:
+async def test_async_task_that_only_awaits_causes_no_warning_about_blocking(
+    clock: Clock, caplog: pytest.LogCaptureFixture
+) -> None:
     async def waits() -> int:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(others_pass_time)
@@ -69,7 +71,7 @@ async def test_waiting_task_is_not_logged(clock: Clock, caplog: pytest.LogCaptur
     assert warnings(caplog) == []
 
 
-async def test_cancelled_task_cleans_up() -> None:
+async def test_cancelled_task_runs_its_finally_block() -> None:
     ended: list[str] = []
 
     async def waits() -> None:

@@ -13,7 +13,9 @@ from tests.app.worker.test_app_loading import run_project
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "trio"])
-def test_hooks_share_a_task_and_jobs_see_their_variables(app, tmp_path, loop, caplog):
+def test_start_and_stop_hooks_run_in_one_async_task_and_jobs_see_their_context_variables(
+    app, tmp_path, loop, caplog
+):
     database, cache, stack, kept = ContextVar("database"), ContextVar("cache"), AsyncExitStack(), {}
 
     @app.on_worker_start
@@ -105,7 +107,7 @@ def test_sigterm_ends_a_worker_whose_task_has_left_threads(app, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("preload", [False, True])
-def test_job_runs_the_function_that_was_registered(tmp_path, preload):
+def test_worker_process_runs_the_registered_function_even_if_another_one_has_the_same_name(tmp_path, preload):
     files = {
         "library.py": """
             import functools

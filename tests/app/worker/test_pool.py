@@ -83,7 +83,9 @@ async def test_long_job_delays_neither_earlier_outcomes_nor_later_jobs(tmp_path)
     assert (slot.started, pool.ended) == ([0, 1], {"stopped": 1})
 
 
-async def test_timeout_ends_only_the_job_that_runs(tmp_path, monkeypatch):
+async def test_timeout_fails_only_the_running_job_and_not_the_jobs_sent_to_the_process_with_it(
+    tmp_path, monkeypatch
+):
     monkeypatch.setattr("quorker.worker.pool.RUN_TIMEOUT_SECONDS_MIN", 0)
     slot = Slot(tmp_path, ["hang", "", ""])
     async with open_child_pool(1) as pool:

@@ -72,7 +72,9 @@ async def test_thread_sees_that_its_job_was_deleted(app: App, serve: Serve, stub
         assert await happens(stubborn.ended)
 
 
-async def test_thread_sees_its_timeout(app: App, serve: Serve, stubborn: Stubborn) -> None:
+async def test_thread_task_is_told_to_stop_when_its_job_times_out(
+    app: App, serve: Serve, stubborn: Stubborn
+) -> None:
     async with serve(app):
         job = await start(app, stubborn, timeout=0.05, retry=NO_RETRY)
         with pytest.raises(JobFailed, match="a thread cannot be killed"):
@@ -91,7 +93,9 @@ async def test_thread_that_stops_at_its_timeout_has_not_succeeded(
             await job.aresult()
 
 
-async def test_error_of_a_job_whose_time_is_up_is_kept(app: App, serve: Serve) -> None:
+async def test_exception_raised_after_the_timeout_is_reported_instead_of_the_timeout(
+    app: App, serve: Serve
+) -> None:
     @app.task(timeout=0.2, retry=NO_RETRY)
     async def work() -> None:
         time.sleep(0.3)  # noqa: ASYNC251  # the event loop cannot cancel it
@@ -113,13 +117,17 @@ async def test_process_that_stops_at_its_timeout_has_not_succeeded(
             await job.aresult()
 
 
-async def test_thread_sees_the_end_of_its_worker(app: App, serve: Serve, stubborn: Stubborn) -> None:
+async def test_thread_task_is_told_to_stop_when_its_worker_shuts_down(
+    app: App, serve: Serve, stubborn: Stubborn
+) -> None:
     async with serve(app, grace=0.0):
         await start(app, stubborn)
     assert await happens(stubborn.ended)
 
 
-async def test_thread_sees_the_cancellation_of_its_worker(app: App, serve: Serve, stubborn: Stubborn) -> None:
+async def test_thread_task_is_told_to_stop_when_its_worker_is_cancelled(
+    app: App, serve: Serve, stubborn: Stubborn
+) -> None:
     with trio.CancelScope() as scope:
         async with serve(app):
             await start(app, stubborn)
@@ -190,7 +198,9 @@ async def test_job_can_release_itself_at_shutdown(app: App, serve: Serve) -> Non
     assert (details["state"], details["failures"]) == ("Enqueued", 0)
 
 
-async def test_app_testing_never_stops_jobs(app: App, quorker: AppUnderTest) -> None:
+async def test_is_cancelled_and_is_shutting_down_are_false_in_app_testing(
+    app: App, quorker: AppUnderTest
+) -> None:
     @app.task
     def ask() -> list[bool]:
         return [current_job.is_cancelled, current_job.is_shutting_down]

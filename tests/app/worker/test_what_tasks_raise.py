@@ -105,7 +105,7 @@ async def test_subtask_cannot_end_the_asyncio_loop(app: App, serve: Serve) -> No
 
 
 @pytest.mark.parametrize("hook", ["performed", "electing", "applied"])
-async def test_exit_in_a_hook_is_logged(
+async def test_system_exit_in_a_filter_hook_is_logged_and_the_worker_continues(
     app: App, serve: Serve, hook: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     class Leaving(Filter):

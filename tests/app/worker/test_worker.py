@@ -114,7 +114,7 @@ async def test_concurrent_jobs_have_their_own_context(app: App, serve: Serve) ->
         assert await second.aresult() == second.id
 
 
-async def test_no_more_jobs_at_once_than_slots(app: App, serve: Serve) -> None:
+async def test_worker_runs_no_more_jobs_at_once_than_it_has_slots(app: App, serve: Serve) -> None:
     running, most = 0, 0
 
     @app.task
@@ -131,7 +131,9 @@ async def test_no_more_jobs_at_once_than_slots(app: App, serve: Serve) -> None:
     assert most == 3
 
 
-async def test_failure_is_retried_and_then_final(app: App, serve: Serve, memory: MemoryStore) -> None:
+async def test_failing_job_is_retried_and_fails_permanently_after_its_last_retry(
+    app: App, serve: Serve, memory: MemoryStore
+) -> None:
     attempts: list[int] = []
 
     @app.task(retry=Retry(max=2, delays=[1, 5]))
@@ -154,7 +156,7 @@ async def test_failure_is_retried_and_then_final(app: App, serve: Serve, memory:
     assert "raise ConnectionError" in caught.value.trace
 
 
-async def test_retry_can_succeed(app: App, serve: Serve, memory: MemoryStore) -> None:
+async def test_job_that_fails_once_succeeds_in_its_retry(app: App, serve: Serve, memory: MemoryStore) -> None:
     @app.task(retry=Retry(max=1, delays=[60]))
     async def second_time_lucky() -> int:
         if current_job.attempt == 1:
@@ -177,7 +179,7 @@ async def test_retry_can_succeed(app: App, serve: Serve, memory: MemoryStore) ->
         (NO_RETRY, "Failed"),
     ],
 )
-async def test_only_the_wanted_exceptions_are_retried(
+async def test_job_is_retried_only_for_the_exception_types_that_its_retry_option_allows(
     app: App, serve: Serve, retry: Retry, state: str
 ) -> None:
     @app.task(retry=retry)
@@ -387,7 +389,7 @@ class Detached:
         (b"x" * 70_000, r"\(bytes of 70000 bytes\) .* 70005 bytes, at most"),
     ],
 )
-async def test_work_is_not_repeated_because_its_result_cannot_be_stored(
+async def test_job_whose_result_cannot_be_stored_fails_without_a_retry(
     app: App, serve: Serve, returned: object, why: str
 ) -> None:
     ran: list[int] = []
@@ -403,7 +405,9 @@ async def test_work_is_not_repeated_because_its_result_cannot_be_stored(
     assert ran == [7]
 
 
-async def test_work_is_not_repeated_because_its_result_raises(app: App, serve: Serve) -> None:
+async def test_job_whose_result_raises_while_it_is_encoded_fails_without_a_retry(
+    app: App, serve: Serve
+) -> None:
     ran: list[int] = []
 
     @app.task
@@ -436,7 +440,9 @@ async def test_result_of_an_unfinished_or_unknown_job_raises_an_error(
             await app.job("0000000000000").acancel()
 
 
-async def test_options_reach_the_store(app: App, serve: Serve, memory: MemoryStore) -> None:
+async def test_task_and_enqueue_options_are_stored_with_the_job(
+    app: App, serve: Serve, memory: MemoryStore
+) -> None:
     @app.task(queue="mail", priority=3, timeout=9, retry=Retry(max=7, base=2, cap=60))
     async def send(to: str) -> str:
         return to
@@ -563,7 +569,9 @@ async def test_every_kind_of_task_can_enqueue(app: App, serve: Serve, sync_funct
     assert refused == ["not_found", "there is no job 0000000000000"]
 
 
-async def test_blocking_call_in_async_code_says_what_to_write(app: App, serve: Serve) -> None:
+async def test_blocking_call_in_async_code_raises_an_error_that_names_the_async_method(
+    app: App, serve: Serve
+) -> None:
     @app.task
     async def noop() -> None: ...
 

@@ -61,7 +61,7 @@ async def test_django_connection_is_closed_when_dead_or_too_old(tmp_path, monkey
 
 @pytest.mark.slow
 @pytest.mark.parametrize("leaves_thread", [False, True])
-async def test_exit_handlers_finish(tmp_path, leaves_thread):
+async def test_atexit_handlers_run_before_a_worker_process_ends(tmp_path, leaves_thread):
     async with open_child_pool(1) as pool:
         await result(pool, call("register_exit_handler", str(tmp_path / "file"), leaves_thread))
     assert (tmp_path / "file").read_text() == "flushed"
@@ -75,7 +75,7 @@ async def test_exit_handler_that_hangs_is_killed_with_a_warning(monkeypatch, cap
 
 
 @pytest.mark.slow
-async def test_idle_process_ends_without_another_job(monkeypatch):
+async def test_idle_worker_process_is_ended_after_the_idle_time_limit(monkeypatch):
     monkeypatch.setattr("quorker.worker.pool.IDLE_SECONDS_MAX", 0.05)
     async with open_child_pool(1) as pool:
         first = await result(pool, call("process_id"))
@@ -85,7 +85,7 @@ async def test_idle_process_ends_without_another_job(monkeypatch):
 
 @pytest.mark.slow
 @needs_proc
-async def test_memory_limit_that_no_process_meets_is_reported_once(caplog):
+async def test_memory_limit_that_is_too_low_for_a_single_job_causes_only_one_warning(caplog):
     async with open_child_pool(1, limits=ProcessLimits(memory_mib=1)) as pool:
         for _ in range(2):
             await result(pool, call("process_id"))
@@ -93,7 +93,7 @@ async def test_memory_limit_that_no_process_meets_is_reported_once(caplog):
     assert "--max-memory-per-process is 1." in warning
 
 
-async def test_nested_fork_keeps_the_files_and_signals_of_the_task(tmp_path):
+async def test_forking_twice_in_a_task_closes_none_of_its_files_and_blocks_no_signals(tmp_path):
     async with open_child_pool(1) as pool:
         await result(pool, call("fork_twice", str(tmp_path / "file")))
     assert (tmp_path / "file").read_text() == "blocked: 0"

@@ -41,7 +41,7 @@ async def test_each_job_has_its_own_context_and_outcome(app, serve):
 
 
 @pytest.mark.parametrize("returns_anyway", [False, True])
-async def test_stopping_a_job_stops_no_other(app, serve, returns_anyway):
+async def test_cancelling_a_job_does_not_cancel_the_next_job_in_the_same_slot(app, serve, returns_anyway):
     stopped = []
 
     @app.task
@@ -65,7 +65,7 @@ async def test_stopping_a_job_stops_no_other(app, serve, returns_anyway):
     assert stopped == [hanging.id]
 
 
-async def test_job_that_is_returned_after_its_attempt_does_not_cancel_the_next_one(app, serve):
+async def test_job_that_is_requeued_after_losing_its_lease_does_not_cancel_the_next_attempt(app, serve):
     errors = [LeaseOver("the lease has ended")]
 
     @app.task(retry=NO_RETRY)
@@ -96,7 +96,7 @@ async def test_thread_that_outlives_its_job_leaves_no_job_log_open(app, serve):
         assert connection._worker._job_logs._open == {}
 
 
-async def test_copies_of_a_task_are_reused_only_for_the_same_options(app):
+async def test_using_returns_a_cached_copy_of_the_task_only_for_the_same_options(app):
     @app.task
     async def work() -> None: ...
 

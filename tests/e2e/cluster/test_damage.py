@@ -131,7 +131,7 @@ async def test_member_with_damaged_log_and_snapshots_recovers_and_votes(damaged:
 
 
 @pytest.mark.slow
-async def test_damaged_member_has_no_vote_while_another_is_missing(damaged: Damaged) -> None:
+async def test_damaged_member_does_not_vote_while_another_member_is_down(damaged: Damaged) -> None:
     """The damaged member needs both other members, even after a restart."""
     cluster = damaged.cluster
     await cluster.stop(2, 3)
@@ -234,7 +234,7 @@ async def test_outdated_directory_is_refused_until_an_operator_accepts_it(
 
 
 @pytest.mark.slow
-async def test_refusal_names_the_outdated_directory(
+async def test_log_names_the_member_whose_directory_was_replaced_by_an_older_copy(
     damaged: Damaged, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A copy of a running member's directory has the same incarnation as the original."""
@@ -267,7 +267,7 @@ async def test_damaged_single_member_refuses_to_start_and_changes_no_file(tmp_pa
         assert not damaged.files(1, "*/*.damaged-*")
 
 
-async def test_damaged_member_of_two_refuses_to_start(tmp_path: Path) -> None:
+async def test_damaged_member_of_a_two_member_cluster_refuses_to_start(tmp_path: Path) -> None:
     async with local_cluster(tmp_path, 2, **SETTINGS) as cluster:
         damaged = Damaged(cluster)
         await damaged.fill()

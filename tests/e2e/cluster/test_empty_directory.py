@@ -28,7 +28,7 @@ async def wait_logged(caplog, text):
 
 
 @pytest.mark.parametrize("given", ["members", "another address", "its own address", "join and rejoin"])
-async def test_member_rejoins_by_itself(tmp_path, given):
+async def test_member_that_lost_its_data_rejoins_automatically(tmp_path, given):
     async with local_cluster(tmp_path) as cluster:
         await cluster.elect(1)
         jobs, addresses = await enqueue(cluster[1]), cluster.configs[3].members
@@ -56,7 +56,7 @@ async def test_member_rejoins_by_itself(tmp_path, given):
         assert set(jobs) <= set(cluster[3].replica.store.jobs)
 
 
-async def test_first_member_of_a_grown_cluster_rejoins(tmp_path):
+async def test_member_that_founded_the_cluster_alone_rejoins_after_losing_its_data(tmp_path):
     """All members get the same options, as the pods of a StatefulSet do."""
     async with local_cluster(tmp_path, start=False, rejoin_if_empty=True) as cluster:
         addresses = cluster.configs[1].members
@@ -104,7 +104,7 @@ async def test_two_empty_members_do_not_outvote_the_one_with_data(tmp_path):
         assert set(jobs) <= set(cluster[1].replica.store.jobs)
 
 
-async def test_second_process_with_an_id_does_not_replace_the_first(tmp_path, caplog):
+async def test_second_process_with_the_same_node_id_does_not_replace_the_running_member(tmp_path, caplog):
     async def run(config):
         async with open_node(config):
             pytest.fail("the second process has started")
@@ -118,7 +118,7 @@ async def test_second_process_with_an_id_does_not_replace_the_first(tmp_path, ca
         nursery.cancel_scope.cancel()
 
 
-async def test_unknown_node_started_with_members_is_told_to_join_instead(tmp_path):
+async def test_node_that_the_cluster_does_not_know_is_told_to_use_join_instead_of_members(tmp_path):
     async with local_cluster(tmp_path) as cluster:
         await cluster.elect(1)
         members = {**cluster.configs[1].members, 4: "127.0.0.1:1"}

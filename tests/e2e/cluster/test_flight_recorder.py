@@ -209,7 +209,7 @@ def test_causes_of_an_election_include_the_votes_of_other_members(story: Story) 
     assert any(event.text.endswith(": votes for you") and event.lane != leader.lane for event in why)
 
 
-def test_clocks_of_members_are_aligned(recorded: Recorded) -> None:
+def test_merging_recordings_corrects_the_clock_offsets_between_members(recorded: Recorded) -> None:
     """Member 2 has a clock an hour ahead; its messages still take milliseconds."""
     recordings = recorded.recordings
     for number, recording in enumerate(recordings):
@@ -245,7 +245,7 @@ def test_command_replays_recordings_and_draws_a_diagram(
     assert [(row["recording"], row["outcome"]) for row in rows] == [(file, "the same") for file in files]
 
 
-def test_command_names_the_first_difference(
+def test_replay_command_names_the_first_input_that_differs_from_the_recording(
     recorded: Recorded, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Raft, "step", do_nothing)
@@ -354,7 +354,7 @@ def part_of(node_id: int, *events: tuple[int, str, int]) -> MemberStory:
     return part
 
 
-def test_equal_messages_are_matched_in_order_without_lost_ones() -> None:
+def test_identical_messages_are_matched_in_order_and_lost_messages_are_skipped() -> None:
     second = 10**9
     sender = part_of(1, *[(at * second, "sent", 2) for at in (0, 1, 2, 10, 11)])
     receiver = part_of(2, *[(at * second + 5, "heard", 1) for at in (0, 10, 11)])
@@ -367,7 +367,7 @@ def test_equal_messages_are_matched_in_order_without_lost_ones() -> None:
     assert pairs == [(0, 0), (10, 10), (11, 11)]
 
 
-def test_message_is_not_matched_with_two_runs_of_a_member() -> None:
+def test_sent_message_is_not_matched_both_before_and_after_a_restart_of_its_receiver() -> None:
     """A member may receive an equal message after a restart."""
     second = 10**9
     sender = part_of(1, (0, "sent", 2), (second, "sent", 2))

@@ -29,7 +29,7 @@ async def enqueue_and_stop(cluster: LocalCluster, number: int, connection: Conne
 
 
 @pytest.mark.slow
-async def test_followed_jobs_are_complete_although_members_stop(
+async def test_following_job_changes_shows_every_job_once_although_members_stop(
     cluster: LocalCluster, nursery: trio.Nursery
 ) -> None:
     shown: list[str] = []

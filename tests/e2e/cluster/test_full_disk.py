@@ -97,7 +97,9 @@ async def one_round(
 
 
 @pytest.mark.slow
-async def test_full_disk_refuses_new_jobs_completes_others_and_recovers(small_disk: Path) -> None:
+async def test_member_with_a_full_disk_refuses_new_jobs_finishes_running_jobs_and_recovers(
+    small_disk: Path,
+) -> None:
     ended: list[str] = []
     deleted: list[str] = []
     async with local_cluster(small_disk, 1, **SMALL) as cluster:
@@ -115,7 +117,9 @@ async def test_full_disk_refuses_new_jobs_completes_others_and_recovers(small_di
 
 
 @pytest.mark.slow
-async def test_snapshot_uses_the_reserve_and_frees_space(small_disk: Path) -> None:
+async def test_snapshot_on_a_nearly_full_disk_uses_the_reserved_space_and_shortens_the_log(
+    small_disk: Path,
+) -> None:
     """Many small changes fill the log, and a snapshot makes it shorter."""
     settings: dict[str, Any] = {**SMALL, "snapshot_after_bytes": 8 << 20}
     async with local_cluster(small_disk, 1, **settings) as cluster:
@@ -147,7 +151,9 @@ async def test_leader_hands_over_if_only_its_disk_is_full(tmp_path: Path, small_
 
 
 @pytest.mark.parametrize("code", [errno.EOPNOTSUPP, errno.EINVAL])
-async def test_file_system_without_preallocation_gets_a_written_reserve(tmp_path, monkeypatch, code):
+async def test_reserve_file_is_written_in_full_if_the_file_system_cannot_preallocate(
+    tmp_path, monkeypatch, code
+):
     def unsupported(*_):
         raise OSError(code, os.strerror(code))
 

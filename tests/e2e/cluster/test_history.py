@@ -22,7 +22,7 @@ async def events(node: Node, kind: str) -> list[dict[str, Any]]:
     return [event for event in found["events"] if event["kind"] == kind]
 
 
-async def test_new_leader_remembers_why_the_former_one_is_gone(cluster: LocalCluster) -> None:
+async def test_event_history_of_a_new_leader_says_why_the_leadership_changed(cluster: LocalCluster) -> None:
     await cluster.stop(1)
     leader = await cluster.wait_leader(1)
     last = (await events(leader, "leader"))[-1]
@@ -41,7 +41,9 @@ async def test_any_member_can_transfer_the_leadership_to_another(cluster: LocalC
     assert cluster[2].is_leader
 
 
-async def test_only_a_connected_voter_can_take_over(cluster: LocalCluster) -> None:
+async def test_leadership_cannot_be_transferred_to_an_unknown_or_unreachable_member(
+    cluster: LocalCluster,
+) -> None:
     with pytest.raises(Rejected, match="node 9 is not among the members"):
         await cluster[1].change_member(MemberChange(Action.LEAD, 9))
     await cluster.stop(3)

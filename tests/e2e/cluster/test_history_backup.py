@@ -95,7 +95,7 @@ async def test_job_that_returns_to_memory_during_a_backup_is_not_lost_silently(
         assert (await node.query("state_counts", {})).value["Deleted"] == 300 - len(lost)
 
 
-async def test_history_file_of_another_cluster_or_moment_is_noticed(tmp_path, capsys):
+async def test_restore_detects_a_history_file_of_another_cluster_or_another_backup(tmp_path, capsys):
     async with local_cluster(tmp_path / "other", 1, cluster="other") as other:
         await fill(other)
         await backup(tmp_path / "unused", history=tmp_path / "foreign", client=options(other))

@@ -173,7 +173,7 @@ async def test_expired_jobs_leave_the_files_of_an_idle_member(tmp_path, monkeypa
         assert is_in_history_files(node, b"stays")
 
 
-async def test_member_opens_after_it_has_replayed_its_log(tmp_path):
+async def test_restarted_member_is_ready_only_after_it_has_replayed_its_log(tmp_path):
     async with local_cluster(tmp_path, 1) as cluster:
         for _ in range(20):
             await cluster[1].submit(c.EnqueueJobs((c.NewJob("task", bytes(200_000)),)))
@@ -181,7 +181,7 @@ async def test_member_opens_after_it_has_replayed_its_log(tmp_path):
         assert len(cluster[1].replica.store.jobs) == 20
 
 
-async def test_handles_and_commands_work_on_jobs_on_disk(tmp_path, capsys):
+async def test_job_handles_and_cli_commands_work_on_jobs_that_were_moved_to_disk(tmp_path, capsys):
     app, runs = App("shop", runs_in="trio"), []
 
     @app.task(name="double")

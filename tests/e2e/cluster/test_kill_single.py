@@ -31,14 +31,14 @@ def test_checker_accepts_one_job_for_each_acknowledged_call() -> None:
     assert judge_calls(CallOutcomes({"A": 1}, unknown={2}, refused={3}), {"A": record("1")}) == (0, 0)
 
 
-def test_second_job_of_one_call_is_reported() -> None:
+def test_checker_reports_an_enqueue_call_that_created_two_jobs() -> None:
     assert judge_calls(CallOutcomes({"A": 1}), {"A": record("1"), "B": record("1")}) == (1, 0)
 
 
-def test_job_of_a_refused_or_unknown_call_is_reported() -> None:
+def test_checker_reports_a_job_whose_enqueue_call_was_refused_or_never_made() -> None:
     assert judge_calls(CallOutcomes(refused={3}), {"A": record("3")}) == (0, 1)
     assert judge_calls(CallOutcomes(), {"A": record("9")}) == (0, 1)
 
 
-def test_reply_with_the_job_of_another_call_is_reported() -> None:
+def test_checker_reports_an_enqueue_call_that_got_the_job_id_of_another_call() -> None:
     assert judge_calls(CallOutcomes({"A": 1, "B": 2}), {"A": record("2"), "B": record("1")}) == (0, 2)

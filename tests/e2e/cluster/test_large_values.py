@@ -60,7 +60,7 @@ async def test_many_large_commands_grants_and_answers_break_no_connection(tmp_pa
         assert client.route.connections == 1
 
 
-async def test_level_3_refuses_large_values_and_repeats_no_work(tmp_path):
+async def test_cluster_at_level_3_refuses_large_values_and_does_not_retry_a_job_with_a_large_result(tmp_path):
     hint = "the cluster is at a level without this: `quorker upgrade status`"
     async with local_cluster(tmp_path, 1, supports=3, **PATIENT) as cluster:
         await cluster.wait_leader()

@@ -111,7 +111,7 @@ async def test_new_member_logs_the_command_that_adds_it(
     await wait_until(lambda: wanted in caplog.text, "node 2 says it")
 
 
-async def test_learner_stays_without_a_vote_if_asked(lone: LocalCluster) -> None:
+async def test_member_added_with_stays_learner_does_not_vote_until_it_is_promoted(lone: LocalCluster) -> None:
     address = await join(lone, 2)
     await lone[1].change_member(MemberChange(Action.ADD, 2, address, stays_learner=True))
     await lone.wait_equal()
@@ -179,7 +179,9 @@ async def test_member_on_an_unexpected_port_logs_a_warning(
     await lone.wait_equal()
 
 
-async def test_used_node_id_is_refused_to_another_directory(lone: LocalCluster, tmp_path: Path) -> None:
+async def test_member_with_a_new_directory_cannot_use_the_node_id_of_an_existing_member(
+    lone: LocalCluster, tmp_path: Path
+) -> None:
     await grow(lone, 2)
     lone.configs[2] = replace(lone.configs[2], data_dir=tmp_path / "other", listen="127.0.0.1:0")
     await lone.start(2)

@@ -75,7 +75,7 @@ async def test_minority_refuses_linearizable_reads(cluster: LocalCluster) -> Non
     assert (await cluster[3].status()).leader == 0
 
 
-async def test_calls_wait_for_a_majority(tmp_path: Path) -> None:
+async def test_calls_to_a_member_that_started_alone_wait_until_a_majority_has_started(tmp_path: Path) -> None:
     """A member may start before the others; it holds the calls until then."""
     async with local_cluster(tmp_path, start=False) as cluster:
         await cluster.start(2)

@@ -39,7 +39,9 @@ async def book(account, number):
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.trio
-async def test_keys_keep_their_order_through_failures_and_a_killed_leader(tmp_path, monkeypatch):
+async def test_jobs_with_an_ordered_key_stay_in_order_despite_failures_and_a_killed_leader(
+    tmp_path, monkeypatch
+):
     (tmp_path / "bank.py").write_text(TASKS)
     (runs := tmp_path / "runs").touch()
     monkeypatch.chdir(tmp_path)

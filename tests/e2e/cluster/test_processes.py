@@ -133,7 +133,7 @@ async def test_members_end_when_the_process_that_started_them_is_killed(tmp_path
 
 
 @pytest.mark.slow
-async def test_members_end_when_the_block_raises(tmp_path: Path) -> None:
+async def test_member_processes_are_stopped_when_the_with_block_raises(tmp_path: Path) -> None:
     addresses: list[str] = []
 
     async def fail() -> None:

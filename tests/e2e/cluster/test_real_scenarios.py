@@ -158,7 +158,7 @@ def test_times_are_scaled_to_the_real_election_timeout() -> None:
     assert pace_of(replace(case, chaos_ns=20 * SECOND), 10).stretch == 0.5
 
 
-def test_impossible_faults_are_named_before_any_start() -> None:
+def test_scenario_that_real_processes_cannot_run_is_refused_with_all_its_unsupported_parts() -> None:
     plan = tuple(Fault(0, kind, 1) for kind in (FaultKind.WALL_JUMP, FaultKind.FSYNC_ERROR, FaultKind.CRASH))
     case = Case(
         0, spares=1, clocks=(ClockKnobs(),) * 4, plan=(*plan, plan[0]), raft=RaftKnobs(pre_vote=False)
@@ -331,7 +331,7 @@ def test_locks_of_killed_clients_are_checked_too() -> None:
 
 
 @pytest.mark.parametrize(("missing", "code"), [(0, EXIT_OK), (1, EXIT_REFUSED)])
-def test_exit_code_shows_the_verdict(
+def test_exit_code_says_whether_a_guarantee_was_broken(
     missing: int, code: int, monkeypatch: pytest.MonkeyPatch, tmp_path, capsys
 ) -> None:
     async def ended(*_: object) -> real_run.RealRun:

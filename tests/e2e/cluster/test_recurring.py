@@ -121,7 +121,9 @@ async def test_edited_schedule_replaces_the_declared_one(apps: tuple[dict[int, A
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_trigger_runs_a_job_at_once_and_keeps_the_plan(apps: tuple[dict[int, App], list[Any]]) -> None:
+async def test_triggering_a_schedule_runs_a_job_at_once_and_does_not_change_its_next_run(
+    apps: tuple[dict[int, App], list[Any]],
+) -> None:
     members, _ = apps
     planned = await until(members[1], "rare", lambda known: known.next_slot)
     job = await members[2].schedules.atrigger("rare")
@@ -250,7 +252,7 @@ def test_checker_accepts_one_job_for_each_slot() -> None:
         ({"1": job(11_000), "2": job(12_000, "Enqueued")}, "unfinished"),
     ],
 )
-def test_wrong_jobs_of_a_slot_are_reported(jobs: dict[str, Any], wrong: str) -> None:
+def test_checker_reports_a_schedule_slot_with_wrong_jobs(jobs: dict[str, Any], wrong: str) -> None:
     verdict = judge_slots(SPANS, jobs, list(jobs), 0)
     assert not verdict.is_good
     assert getattr(verdict, wrong) == 1

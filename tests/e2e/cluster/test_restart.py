@@ -54,7 +54,7 @@ async def test_single_member_survives_repeated_restarts(tmp_path: Path) -> None:
             assert set(ids) <= set(cluster[1].replica.store.jobs)
 
 
-async def test_tokens_increase_across_restarts(tmp_path: Path) -> None:
+async def test_fencing_tokens_increase_across_restarts(tmp_path: Path) -> None:
     async with local_cluster(tmp_path, 1, **SMALL_LOG) as cluster:
         tokens: list[int] = []
         for _ in range(3):
@@ -109,7 +109,7 @@ async def test_member_behind_the_compacted_log_gets_a_snapshot(tmp_path: Path) -
 
 
 @pytest.mark.slow
-async def test_large_snapshot_arrives_during_writes(tmp_path: Path) -> None:
+async def test_new_member_receives_a_large_snapshot_while_writes_continue(tmp_path: Path) -> None:
     """The snapshot is larger than the window of unacknowledged bytes, so flow control has to
     work."""
     settings: dict[str, Any] = SMALL_LOG | {"segment_bytes": 1 << 20}

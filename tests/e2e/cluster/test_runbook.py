@@ -112,7 +112,7 @@ def working(connection, slots=1, **options):
     return connection.worker(("default",), slots, ignore_cancel, **options)
 
 
-async def test_each_finding_has_a_section_an_alert_and_a_test():
+async def test_each_kind_of_health_finding_has_a_runbook_section_an_alert_and_a_test():
     assert set(re.findall(r"^### (\w+)$", (ROOT / "docs/runbook.md").read_text(), re.MULTILINE)) == set(KINDS)
     assert set(re.findall(r"\w+", (ROOT / "deploy/alerts.yml").read_text())) >= set(KINDS)
     for step in ("sees", "sees_end"):
@@ -120,7 +120,9 @@ async def test_each_finding_has_a_section_an_alert_and_a_test():
 
 
 @pytest.mark.parametrize("limit", ["--max-jobs 100", "--max-mib 1"])
-async def test_busy_store_that_is_full_of_succeeded_jobs_has_no_finding(operator, node, limit, monkeypatch):
+async def test_store_that_is_full_of_succeeded_jobs_is_reported_as_healthy(
+    operator, node, limit, monkeypatch
+):
     monkeypatch.setattr(disk_trouble, "WINDOW_MS", -(10**9))  # the disk of this machine may be slow
     await operator.run(f"store set {limit}")
     async with working(node, 20) as worker:
@@ -164,7 +166,9 @@ async def test_member_whose_packets_are_dropped_is_unreachable(operator, three, 
 
 
 @pytest.mark.slow
-async def test_lost_majority_is_restored_paused_from_the_survivors_directory(operator, three, tmp_path):
+async def test_cluster_that_lost_its_majority_is_restored_from_the_last_member_with_paused_queues(
+    operator, three, tmp_path
+):
     (waiting,) = await enqueue(three[1])
     await three[1].submit(c.EnqueueJobs((c.NewJob("t", queue="later", delay_ms=10**9),)))
     await three[1].submit(c.SetRecurring("tick", c.NewJob("t", queue="ticks"), every_ms=10**9))
@@ -394,7 +398,9 @@ async def test_time_zone_that_the_leader_does_not_know_is_reported(operator, nod
     await operator.sees_end("schedule_broken")
 
 
-async def test_bug_in_a_check_is_logged_once_and_ends_no_member(operator, node, monkeypatch, caplog):
+async def test_exception_in_a_health_check_is_logged_once_and_the_member_keeps_running(
+    operator, node, monkeypatch, caplog
+):
     monkeypatch.setattr(store_health, "_queues", lambda *_: 1 / 0)
     for _ in range(2):
         await operator.run("status")

@@ -64,7 +64,7 @@ class Lossy:
 
 
 @pytest.mark.slow
-async def test_next_leader_restarts_the_transfer(
+async def test_new_leader_restarts_an_interrupted_snapshot_transfer(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lossy = Lossy(cluster[1], monkeypatch)

@@ -37,7 +37,7 @@ async def test_acknowledged_jobs_survive_on_the_disk_of_the_last_leader(tmp_path
 
 
 @pytest.mark.trio
-async def test_member_without_data_is_refused(tmp_path):
+async def test_stale_backup_of_a_member_without_data_is_refused(tmp_path):
     async with local_cluster(tmp_path, start=False) as cluster:
         await cluster.start(1)
         with pytest.raises(Rejected, match="member 1 has not received any data yet"):
@@ -46,7 +46,9 @@ async def test_member_without_data_is_refused(tmp_path):
 
 
 @pytest.mark.trio
-async def test_only_an_older_member_may_omit_its_log_tail(tmp_path, monkeypatch, capsys):
+async def test_stale_backup_omits_the_log_tail_only_if_the_member_is_too_old_to_send_it(
+    tmp_path, monkeypatch, capsys
+):
     async def refuse(self):
         raise Rejected(reason, "")
         yield

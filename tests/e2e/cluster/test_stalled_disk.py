@@ -116,7 +116,9 @@ async def test_leader_with_a_stalled_disk_steps_down_and_the_others_continue(tmp
 
 
 @pytest.mark.slow
-async def test_member_that_stops_waits_for_the_write(tmp_path, monkeypatch):
+async def test_stopping_member_keeps_its_directory_locked_until_a_stalled_write_has_ended(
+    tmp_path, monkeypatch
+):
     monkeypatch.setattr(disk_thread, "COPY_WRITTEN_MS", 3_600_000)
     async with local_cluster(tmp_path, 1) as cluster, trio.open_nursery() as nursery:
         node = await cluster.wait_leader()
@@ -191,7 +193,9 @@ async def test_calls_end_in_time_while_the_next_segment_is_allocated(tmp_path, m
             go.set()
 
 
-async def test_receiver_holds_a_bounded_part_of_a_snapshot(tmp_path, monkeypatch):
+async def test_receiver_with_a_stalled_disk_aborts_a_snapshot_transfer_when_its_buffer_is_full(
+    tmp_path, monkeypatch
+):
     async with local_cluster(tmp_path, 1) as cluster:
         node, said = await cluster.wait_leader(), []
         monkeypatch.setattr(node.links, "send_now", lambda _, record: said.append(record))

@@ -71,7 +71,7 @@ async def test_cancelled_member_releases_its_jobs(cluster: LocalCluster, tmp_pat
     assert (job.state, job.lost) == ("Enqueued", 0)
 
 
-async def test_error_of_the_block_is_raised_unwrapped(tmp_path: Path) -> None:
+async def test_exception_inside_open_node_is_raised_without_an_exception_group(tmp_path: Path) -> None:
     async def use() -> None:
         async with open_node(replace(QUICK, data_dir=tmp_path / "alone")) as node:
             await enqueue(node)

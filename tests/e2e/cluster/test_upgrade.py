@@ -46,7 +46,7 @@ async def test_new_cluster_begins_at_the_newest_level(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_level_rises_while_the_cluster_works(tmp_path: Path) -> None:
+async def test_feature_level_rises_after_a_rolling_upgrade_while_writes_continue(tmp_path: Path) -> None:
     async with old_cluster(tmp_path, raise_after_ms=500) as cluster:
         await cluster.wait_leader()
         await count_up(cluster[1])
@@ -127,7 +127,7 @@ async def test_member_without_data_learns_the_level_from_a_snapshot(tmp_path: Pa
         assert caught.group_contains(ConfigurationError, match="at level 4")
 
 
-async def test_new_member_of_an_older_version_is_refused_by_name(
+async def test_member_of_an_older_version_is_refused_with_the_version_that_it_needs(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.ERROR)

@@ -35,7 +35,7 @@ def test_example_runs(name, ending):
 
 
 @pytest.mark.parametrize(("cents", "end"), [(500, "Succeeded"), (25_000, "Failed")])
-def test_order_is_shipped_or_undone(cents, end):
+def test_order_saga_example_either_ships_an_order_or_undoes_all_its_steps(cents, end):
     saga, ends = import_module("order_saga"), set()
 
     def scenario(world):
@@ -64,7 +64,7 @@ def test_approval_sends_one_reminder():
     try_faults(approval.app, scenario, runs=1)
 
 
-def test_agent_searches_each_question_once(monkeypatch):
+def test_agent_example_enqueues_one_search_for_each_question_despite_faults(monkeypatch):
     example = import_module("agent_loop")
     monkeypatch.setattr(example, "ROUNDS_BEFORE_RESTART", 1)
 

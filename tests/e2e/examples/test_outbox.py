@@ -123,7 +123,7 @@ def test_tenant_over_its_quota_keeps_its_order_and_delays_no_other(run):
     assert ran.stdout == "a 0,b 3,a 1,a 2,", ran.stderr
 
 
-def test_each_order_has_one_job_wherever_its_process_was_killed(address, run, tmp_path):
+def test_each_order_gets_exactly_one_job_no_matter_when_its_process_is_killed(address, run, tmp_path):
     with (app := App("shop")).node(tmp_path / "n1", listen=address, workers=0):
         ran = run(KILL_AT_EACH_STEP)
         jobs = app.monitoring.jobs(task="fulfil")

@@ -28,7 +28,7 @@ def worker(name, folder, addresses):
 
 
 @pytest.mark.slow
-def test_tenants_are_spread_moved_and_isolated(tmp_path):
+def test_sharding_example_spreads_tenants_moves_them_and_survives_the_loss_of_one_cluster(tmp_path):
     (code,) = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
     (tmp_path / "tasks.py").write_text(code)
     page = runpy.run_path(tmp_path / "tasks.py")

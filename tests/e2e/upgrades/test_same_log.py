@@ -303,7 +303,9 @@ CHANGES = {
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_comparison_notices_changed_behavior(change, logs, released, tmp_path):
+def test_comparison_with_the_released_code_detects_a_deliberate_change_of_behavior(
+    change, logs, released, tmp_path
+):
     """The change affects only the outcome of jobs."""
     shutil.copytree(Path(quorker_core.__file__).parent, tmp_path / "quorker_core")
     was, changed = CHANGES[change]

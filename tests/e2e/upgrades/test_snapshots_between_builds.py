@@ -123,7 +123,9 @@ async def check_shown_upgrade(address, capsys):
     assert f"the cluster stays at level 3: waits for node {leader}, the leader" in shown.err
 
 
-async def test_snapshots_of_both_levels_reach_a_member_of_0_1_0(cluster, released_python):
+async def test_member_catches_up_from_snapshots_before_and_after_its_upgrade_from_0_1_0(
+    cluster, released_python
+):
     first, second, third = cluster.configs.values()
     await cluster.start(1, 2)
     await fill(cluster[1], first, second)

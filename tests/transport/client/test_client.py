@@ -123,13 +123,13 @@ async def test_commands_submitted_together_are_sent_in_one_request() -> None:
         assert jobs_in(members) == 100
 
 
-async def test_rejection_reaches_the_caller() -> None:
+async def test_command_that_the_store_refuses_raises_rejected() -> None:
     async with cluster(1) as members, attached(members) as client:
         with pytest.raises(Rejected):
             await client.submit(DeleteJob("0000000000000", ("Succeeded",)))
 
 
-async def test_closing_ends_the_session() -> None:
+async def test_closing_the_client_ends_its_session() -> None:
     async with cluster(1) as members:
         async with attached(members) as client:
             session = client.session_id
@@ -188,7 +188,7 @@ async def test_command_whose_member_dies_is_applied_once(mood: Mood) -> None:
     assert [list(ids) for ids in submitted] == [list(members.store.jobs)]
 
 
-async def test_session_survives_its_member() -> None:
+async def test_client_keeps_its_session_when_its_member_stops() -> None:
     async with cluster() as members, attached(members) as client:
         session = client.session_id
         for _ in range(2):
@@ -287,7 +287,7 @@ async def test_unknown_messages_of_a_later_version_are_ignored() -> None:
         assert client.route.connections == 1
 
 
-async def test_error_of_a_callback_ends_one_connection() -> None:
+async def test_exception_in_a_callback_closes_the_connection_and_the_client_reconnects() -> None:
     """Such as a user's function that raises when a job is cancelled."""
 
     def fail(token: int, reason: str) -> None:
@@ -305,7 +305,7 @@ async def test_error_of_a_callback_ends_one_connection() -> None:
         assert client.route.connections == 2
 
 
-async def test_group_refused_as_a_whole_is_sent_again() -> None:
+async def test_commands_are_sent_again_when_their_whole_request_fails_and_are_applied_once() -> None:
     async with cluster(1) as members, attached(members) as client, trio.open_nursery() as nursery:
         member = members.all[0]
         member.mood = Mood.DEAF
@@ -388,7 +388,9 @@ async def test_expired_session_is_replaced() -> None:
         (FailureKind.BUSY, Busy),
     ],
 )
-async def test_failed_read_raises_its_reason(failure: FailureKind, error: type[Exception]) -> None:
+async def test_failed_read_raises_an_error_with_the_reason_that_the_member_gave(
+    failure: FailureKind, error: type[Exception]
+) -> None:
     async with cluster(1) as members, attached(members) as client:
         member = members.all[0]
         member.mood = Mood.DEAF
@@ -443,7 +445,7 @@ async def test_worker_gets_jobs_and_reports_them() -> None:
             await worker.receive()
 
 
-async def test_lost_grant_is_repeated() -> None:
+async def test_worker_still_gets_a_granted_job_if_its_member_dies_before_delivering_it() -> None:
     """The member dies between the grant and its notice."""
     async with (
         cluster() as members,
@@ -510,7 +512,7 @@ async def receive_another(worker: Any, grant: JobGrant) -> list[JobGrant]:
 # ---------------------------------------------------------------------- waiting for a job
 
 
-async def test_waiting_survives_a_member() -> None:
+async def test_wait_for_a_job_continues_at_another_member_when_the_first_member_stops() -> None:
     async with cluster() as members, attached(members) as client, trio.open_nursery() as nursery:
         (job_id,) = await client.submit(ENQUEUE)
         first = reached(members, client)
@@ -543,13 +545,13 @@ async def clean_up_after_cancellation(members: Members, mood: Mood, timeout: flo
                 await client.submit(ENQUEUE, timeout=timeout)
 
 
-async def test_cancelled_block_still_gets_the_answer_to_a_shielded_command() -> None:
+async def test_shielded_command_gets_its_answer_although_the_clients_with_block_is_cancelled() -> None:
     async with cluster(1) as members:
         await clean_up_after_cancellation(members, Mood.SERVE, 30)
         assert jobs_in(members) == 1
 
 
-async def test_shielded_command_of_a_cancelled_block_ends_at_its_timeout() -> None:
+async def test_shielded_command_still_times_out_after_the_clients_with_block_is_cancelled() -> None:
     async with cluster(1) as members:
         with pytest.raises((Unknown, NotApplied)):
             await clean_up_after_cancellation(members, Mood.DEAF, 0.05)
@@ -600,7 +602,7 @@ async def test_refusal_by_all_members_is_raised(
                 pytest.fail("it got in")
 
 
-async def test_nothing_listening_raises_not_applied() -> None:
+async def test_connecting_raises_not_applied_if_no_member_is_listening() -> None:
     async with cluster(2) as members:
         for member in members.all:
             await member.stop()
@@ -610,7 +612,7 @@ async def test_nothing_listening_raises_not_applied() -> None:
 
 
 @pytest.mark.parametrize("addresses", [[], ["nowhere"], ["db1:0"], ["unix:"]])
-async def test_addresses_are_checked_first(addresses: list[str]) -> None:
+async def test_invalid_addresses_are_refused_before_connecting(addresses: list[str]) -> None:
     with pytest.raises(InvalidInput):
         async with open_client(addresses):
             pytest.fail("it got in")
@@ -629,7 +631,7 @@ async def test_other_service_at_the_address_is_reported(nursery: trio.Nursery) -
             pytest.fail("it got in")
 
 
-async def test_error_of_the_block_is_raised_unchanged() -> None:
+async def test_exception_inside_the_clients_with_block_is_raised_unchanged() -> None:
     async with cluster(1) as members:
         with pytest.raises(ZeroDivisionError):
             async with attached(members):
@@ -637,7 +639,7 @@ async def test_error_of_the_block_is_raised_unchanged() -> None:
         assert members.store.sessions, "nothing was said about its end: the session expires"
 
 
-async def test_answer_may_exceed_the_limit_of_requests() -> None:
+async def test_answer_may_be_larger_than_the_size_limit_for_requests() -> None:
     async with cluster(1) as members, attached(members) as client:
         member, page = members.all[0], b"x" * (8 << 20)
         member.mood = Mood.DEAF

@@ -14,7 +14,7 @@ from tests.transport.client.test_client import attached, cluster, on_cancel
 pytestmark = pytest.mark.trio
 
 
-async def test_job_never_reads_a_state_before_its_grant() -> None:
+async def test_job_never_reads_a_state_older_than_the_log_entry_that_granted_the_job() -> None:
     """The job's parent must appear finished at each member that answers."""
     async with (
         cluster(1) as members,

@@ -228,7 +228,7 @@ async def test_completions_share_a_command_that_later_commands_do_not_overtake()
     assert ([*map(type, line.sent)], refused) == ([CompleteJobs, CompleteJob, CompleteJobs, KeepAlive], {})
 
 
-async def test_a_stale_completion_is_refused_alone_and_with_its_reason():
+async def test_completion_of_a_deleted_job_is_refused_without_affecting_other_completions():
     line = Line()
     ids, refused = await complete(line, [b""] * 3, deleted=[1])
     assert [*map(line.lone.state, ids)] == ["Succeeded", "Deleted", "Succeeded"]

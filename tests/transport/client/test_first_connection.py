@@ -18,7 +18,7 @@ async def test_client_gives_up_early_if_nothing_listens_at_any_address() -> None
             pytest.fail("it got in")
 
 
-async def test_listening_member_gets_the_full_timeout() -> None:
+async def test_client_waits_the_full_timeout_if_a_member_listens_but_does_not_answer() -> None:
     (silent,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     async with silent:
         addresses = [*free_addresses(1), f"127.0.0.1:{silent.socket.getsockname()[1]}"]

@@ -47,11 +47,13 @@ async def receive(monkeypatch, at, *others):
     return times
 
 
-async def test_job_stops_at_the_local_deadline(monkeypatch, autojump_clock):
+async def test_job_is_stopped_when_its_lease_ends_by_the_workers_own_clock(monkeypatch, autojump_clock):
     assert await receive(monkeypatch, 0.1) == pytest.approx([0.1, 0.8], abs=0.002)
 
 
-async def test_job_that_arrives_after_the_local_deadline_does_not_start(monkeypatch, autojump_clock):
+async def test_job_that_arrives_after_its_lease_has_ended_by_the_workers_clock_does_not_start(
+    monkeypatch, autojump_clock
+):
     assert await receive(monkeypatch, 0.9) == []
 
 

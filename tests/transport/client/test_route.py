@@ -85,7 +85,9 @@ async def test_client_with_tls_at_a_plaintext_member_gets_a_hint(
             pytest.fail("it got in")
 
 
-async def test_certificate_error_is_final_if_all_members_agree(nursery: trio.Nursery, tmp_path: Path) -> None:
+async def test_client_gives_up_at_once_only_if_the_certificates_of_all_members_are_refused(
+    nursery: trio.Nursery, tmp_path: Path
+) -> None:
     """The certificate of only one member may have expired."""
     ca, foreign = trustme.CA(), trustme.CA()
     address = await member_that_hangs_up(nursery, Tls(paths_of(foreign, ca, tmp_path / "member")))

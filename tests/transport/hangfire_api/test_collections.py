@@ -48,7 +48,7 @@ async def test_set_is_ordered_by_score_then_value(storage: StorageConnection) ->
     assert await storage.get_all_items_from_set("k") == {"a", "b", "c", "d"}
 
 
-async def test_set_add_moves_the_score(storage: StorageConnection) -> None:
+async def test_adding_an_existing_value_to_a_set_updates_its_score(storage: StorageConnection) -> None:
     await scored(storage, a=1.0, b=2.0)
     assert await write(storage, lambda tx: tx.add_to_set("k", "a", 3.0)) == [False]
     assert await storage.get_range_from_set("k", 0, 9) == ["b", "a"]
@@ -60,13 +60,15 @@ async def test_set_score_is_zero_by_default(storage: StorageConnection) -> None:
     assert await storage.get_first_by_lowest_score_from_set("k", 0.0, 0.0) == "a"
 
 
-async def test_set_range_add_sets_scores_to_zero(storage: StorageConnection) -> None:
+async def test_add_range_to_set_gives_all_its_values_the_score_zero(storage: StorageConnection) -> None:
     await scored(storage, a=5.0)
     assert await write(storage, lambda tx: tx.add_range_to_set("k", ["a", "b"])) == [1]
     assert await storage.get_lowest_scores_from_set("k", 0.0, 0.0, 9) == ["a", "b"]
 
 
-async def test_set_lowest_score_is_inclusive_and_capped(storage: StorageConnection) -> None:
+async def test_lowest_score_queries_include_both_bounds_and_obey_the_limit(
+    storage: StorageConnection,
+) -> None:
     await scored(storage, disabled=-1.0, a=0.0, b=1.0, c=2.0)
     assert await storage.get_first_by_lowest_score_from_set("k", 0.0, 2.0) == "a"
     assert await storage.get_lowest_scores_from_set("k", 0.0, 2.0, 2) == ["a", "b"]
@@ -76,7 +78,7 @@ async def test_set_lowest_score_is_inclusive_and_capped(storage: StorageConnecti
     assert await storage.get_lowest_scores_from_set("nothing", 0.0, 4.0, 9) == []
 
 
-async def test_set_lowest_score_refuses_wrong_ranges(storage: StorageConnection) -> None:
+async def test_lowest_score_queries_refuse_invalid_ranges_and_limits(storage: StorageConnection) -> None:
     with pytest.raises(InvalidInput, match="low"):
         await storage.get_first_by_lowest_score_from_set("k", 2.0, 1.0)
     with pytest.raises(InvalidInput, match="limit"):
@@ -210,7 +212,7 @@ async def test_missing_hash_reads_as_none(storage: StorageConnection) -> None:
     assert await storage.get_hash_count("nothing") == 0
 
 
-async def test_merging_nothing_creates_no_hash(storage: StorageConnection) -> None:
+async def test_writing_no_fields_does_not_create_a_hash(storage: StorageConnection) -> None:
     await storage.set_range_in_hash("k", {})
     assert await storage.get_all_entries_from_hash("k") is None
 
@@ -271,7 +273,7 @@ async def test_expired_counter_starts_at_zero(storage: StorageConnection, advanc
     assert await storage.get_counter("k") == 1
 
 
-async def test_counter_with_expiry_stays_at_zero_and_expires(
+async def test_counter_with_an_expiry_is_kept_at_zero_until_it_expires(
     storage: StorageConnection, advance: Advance
 ) -> None:
     hour_ms = 3_600_000

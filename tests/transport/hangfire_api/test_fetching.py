@@ -66,7 +66,9 @@ async def test_id_queued_twice_is_fetched_twice(storage: StorageConnection, new_
     assert first.token < second.token
 
 
-async def test_tokens_increase(storage: StorageConnection, new_job: NewJob) -> None:
+async def test_job_that_is_fetched_again_gets_a_larger_fencing_token(
+    storage: StorageConnection, new_job: NewJob
+) -> None:
     await new_job(queue="default")
     first = await storage.fetch_next_job(["default"])
     await first.requeue()
@@ -134,7 +136,7 @@ async def test_fetch_cancelled_before_it_starts_takes_no_job(
     assert await storage.monitoring.fetched_count("default") == 0
 
 
-async def test_fetch_cancelled_on_the_way_returns_its_job(
+async def test_fetch_that_is_cancelled_after_it_was_sent_puts_the_job_back_in_its_queue(
     storage: StorageConnection, new_job: NewJob
 ) -> None:
     job_id = await new_job(queue="default")
@@ -192,14 +194,16 @@ async def test_requeued_job_returns_to_the_head(storage: StorageConnection, new_
     assert order == [first, second]
 
 
-async def test_leaving_the_block_requeues_the_job(storage: StorageConnection, new_job: NewJob) -> None:
+async def test_leaving_the_with_block_of_a_fetched_job_requeues_the_job(
+    storage: StorageConnection, new_job: NewJob
+) -> None:
     job_id = await new_job(queue="default")
     async with await storage.fetch_next_job(["default"]):
         assert await storage.monitoring.enqueued_count("default") == 0
     assert (await storage.fetch_next_job(["default"])).job_id == job_id
 
 
-async def test_leaving_the_block_after_an_acknowledgement_requeues_nothing(
+async def test_leaving_the_with_block_of_an_acknowledged_job_does_not_requeue_it(
     storage: StorageConnection, new_job: NewJob
 ) -> None:
     await new_job(queue="default")
@@ -208,7 +212,9 @@ async def test_leaving_the_block_after_an_acknowledgement_requeues_nothing(
     assert await storage.try_fetch_next_job(["default"]) is None
 
 
-async def test_cancelled_block_requeues_the_job(storage: StorageConnection, new_job: NewJob) -> None:
+async def test_cancelling_the_with_block_of_a_fetched_job_requeues_the_job(
+    storage: StorageConnection, new_job: NewJob
+) -> None:
     await new_job(queue="default")
     with trio.CancelScope() as scope:
         async with await storage.fetch_next_job(["default"]):

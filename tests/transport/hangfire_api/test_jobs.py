@@ -96,7 +96,9 @@ async def test_keys_of_state_data_ignore_case_and_the_last_one_wins(
     assert len(found.data) == 1
 
 
-async def test_added_state_only_extends_the_transitions(storage: StorageConnection, new_job: NewJob) -> None:
+async def test_add_job_state_extends_the_history_without_changing_the_current_state(
+    storage: StorageConnection, new_job: NewJob
+) -> None:
     job_id = await new_job(state="Enqueued")
     transaction = storage.create_write_transaction()
     transaction.add_job_state(job_id, State("Failed", "on the way"))

@@ -39,7 +39,9 @@ async def test_released_lock_can_be_acquired_at_once(
         assert second.token > first.token
 
 
-async def test_zero_timeout_tries_once(storage: StorageConnection, other: StorageConnection) -> None:
+async def test_acquiring_a_held_lock_with_a_timeout_of_zero_fails_at_once(
+    storage: StorageConnection, other: StorageConnection
+) -> None:
     async with await storage.acquire_distributed_lock("jobs", 0):
         with pytest.raises(DistributedLockTimeout):
             await other.acquire_distributed_lock("jobs", 0)
@@ -101,7 +103,7 @@ async def test_acquisition_cancelled_before_it_starts_holds_nothing(
         pass
 
 
-async def test_cancelled_block_releases_the_lock(
+async def test_cancelling_the_with_block_of_a_lock_releases_the_lock(
     storage: StorageConnection, other: StorageConnection
 ) -> None:
     with trio.CancelScope() as scope:
@@ -179,7 +181,9 @@ async def test_invalid_acquisitions_are_refused(storage: StorageConnection) -> N
 # Leased locks of named owners ---------------------------------------------------------------------
 
 
-async def test_same_owner_renews_its_lease(storage: StorageConnection, other: StorageConnection) -> None:
+async def test_try_lock_by_the_current_owner_succeeds_with_the_same_token(
+    storage: StorageConnection, other: StorageConnection
+) -> None:
     token = await storage.try_lock("jobs", "a", LEASE_MS)
     assert token > 0
     assert await other.try_lock("jobs", "b", LEASE_MS) == 0
@@ -222,7 +226,7 @@ async def test_maintenance_drops_expired_locks(storage: StorageConnection, advan
     assert (await storage.connection.query("lock", {"resource": "jobs"})).value is None
 
 
-async def test_expired_lease_goes_to_a_waiter(
+async def test_lock_whose_lease_has_expired_is_granted_to_a_waiting_caller(
     storage: StorageConnection, other: StorageConnection, advance: Advance
 ) -> None:
     await storage.try_lock("jobs", "a", LEASE_MS)

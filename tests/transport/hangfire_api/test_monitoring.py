@@ -281,7 +281,7 @@ async def test_details_show_transitions_parameters_and_expiry(
     assert (details["lease"], details["parent"]) == (None, None)
 
 
-async def test_details_show_the_current_state_even_if_it_is_not_the_last(
+async def test_details_show_the_current_state_even_if_the_history_has_a_newer_entry(
     storage: StorageConnection, new_job: MakeJob, restart: Callable[[], Awaitable[None]]
 ) -> None:
     job_id = await new_job(state="Enqueued")

@@ -52,7 +52,7 @@ async def test_second_commit_is_refused(storage: StorageConnection) -> None:
     assert await storage.get_counter("k") == 1
 
 
-async def test_leaving_the_block_closes_the_transaction(storage: StorageConnection) -> None:
+async def test_leaving_the_with_block_discards_an_uncommitted_transaction(storage: StorageConnection) -> None:
     async with storage.create_write_transaction() as transaction:
         transaction.increment_counter("k")
     with pytest.raises(TransactionClosed):

@@ -129,7 +129,7 @@ async def test_stopped_worker_gets_no_jobs(memory: MemoryStore) -> None:
             await worker.receive()
 
 
-async def test_leaving_the_block_ends_the_subscription(memory: MemoryStore) -> None:
+async def test_leaving_the_with_block_of_a_worker_ends_its_subscription(memory: MemoryStore) -> None:
     connection = memory.connect()
     async with connection.worker(["default"], 1, ignore):
         with pytest.raises(ConfigurationError):
@@ -227,7 +227,7 @@ async def test_restart_keeps_jobs_and_running_workers(memory: MemoryStore) -> No
     assert await state_of(connection, job_id) == "Succeeded"
 
 
-async def test_refusals_and_limits_reach_the_caller() -> None:
+async def test_full_store_and_invalid_query_raise_errors_in_the_caller() -> None:
     memory = MemoryStore(StoreLimits(max_jobs=1))
     connection = memory.connect()
     await enqueue(connection)

@@ -12,7 +12,9 @@ from quorker_transport.member.start import open_node
 pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 
-async def test_replay_that_refuses_an_acknowledged_job_raises_an_alarm(tmp_path, monkeypatch, caplog):
+async def test_member_reports_an_error_if_replaying_its_log_refuses_a_job_that_it_had_accepted(
+    tmp_path, monkeypatch, caplog
+):
     config = NodeConfig(
         data_dir=tmp_path / "data", listen="127.0.0.1:0", segment_bytes=1 << 20, reserve_bytes=0
     )

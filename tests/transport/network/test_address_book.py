@@ -18,7 +18,7 @@ TABLE = MemberTable(
 )
 
 
-def test_configured_address_counts_until_the_log_has_one(tmp_path: Path) -> None:
+def test_configured_address_is_used_until_the_log_has_an_address_for_that_member(tmp_path: Path) -> None:
     book = AddressBook(tmp_path, {2: "told:2", 4: "told:4"})
     book.learn(2, "heard:2", as_of=9)
     assert book.where(2, as_of=5) == "told:2"

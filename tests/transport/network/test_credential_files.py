@@ -17,7 +17,7 @@ def file(tmp_path):
     return path
 
 
-def test_next_secret_is_valid_beside_the_former_one(file):
+def test_old_and_new_secret_are_both_valid_during_a_rotation(file):
     secrets, successor = open_secrets(file), file.with_name("key.next")
     assert secrets.value == (OLD,)
     successor.write_bytes(NEW)

@@ -79,7 +79,7 @@ def test_invalid_addresses_are_refused(text: str, words: str) -> None:
     assert words in str(raised.value)
 
 
-def test_one_text_may_have_several_addresses() -> None:
+def test_string_may_list_several_addresses_separated_by_commas() -> None:
     """QUORKER_MEMBERS has this form. The path of a unix socket may contain commas itself."""
     db1, db2, db3 = (Endpoint(f"db{number}", 7701) for number in (1, 2, 3))
     assert parse_addresses(["db1:7701,db2:7701", "db3:7701"]) == [db1, db2, db3]
@@ -97,7 +97,7 @@ def test_only_a_listener_may_use_port_0() -> None:
 
 
 @given(st.text(max_size=40))
-def test_any_text_is_an_address_or_invalid(text: str) -> None:
+def test_parsing_any_string_returns_an_address_or_raises_invalid_input(text: str) -> None:
     try:
         endpoint = parse_endpoint(text, listening=True)
     except InvalidInput:

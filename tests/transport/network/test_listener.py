@@ -106,7 +106,9 @@ async def test_second_connection_of_a_member_replaces_the_first(server: Listenin
     assert server.listener.counts.peers == 1
 
 
-async def test_unknown_kind_is_answered_and_the_rest_is_handled(server: ListeningNode) -> None:
+async def test_unknown_message_kind_is_answered_as_unsupported_and_later_messages_are_handled(
+    server: ListeningNode,
+) -> None:
     client = await server.connect(CLIENT, SECRET)
     await client.send((200, b"whatever"), encode(Unsupported(77)), encode(Submit(1, GROUP)))
     assert await answer_of(client) == Unsupported(200)
@@ -162,7 +164,7 @@ async def test_second_directory_of_a_member_is_refused_with_an_alarm(server: Lis
     assert len(server.alarms) == 1
 
 
-async def test_unix_socket_is_for_clients_without_a_secret(nursery: trio.Nursery) -> None:
+async def test_unix_socket_admits_clients_without_a_secret_but_refuses_members(nursery: trio.Nursery) -> None:
     server = ListeningNode(SECRET, private=True)
     await server.open(nursery)
     assert (await server.connect(CLIENT)).machine.established is not None
@@ -246,7 +248,7 @@ async def test_request_numbers_must_increase(
 
 @pytest.mark.parametrize("error", [RuntimeError("our bug"), ProtocolError("so it says"), OSError(5, "no")])
 @pytest.mark.parametrize(("hello", "record"), [(CLIENT, Submit(1, GROUP)), (hello_of(2), BEAT)])
-async def test_error_of_a_handler_ends_one_connection(
+async def test_exception_in_a_handler_closes_only_the_connection_that_caused_it(
     server: ListeningNode, hello: Hello, record: WireRecord, error: Exception
 ) -> None:
     other = await server.connect(OBSERVER, SECRET)

@@ -73,7 +73,7 @@ def test_addresses_without_open_connections_are_forgotten() -> None:
     assert not counts.unauthenticated
 
 
-def test_clients_cannot_use_the_reserve_for_members() -> None:
+def test_clients_cannot_use_the_connections_that_are_reserved_for_members() -> None:
     counts = ConnectionCounts(LIMITS)
     for clients in range(960):
         assert counts.has_capacity_for(DiallerRole.CLIENT), clients

@@ -24,7 +24,7 @@ async def test_clients_connect_to_the_socket(config, tmp_path):
     assert not (tmp_path / "door").exists()
 
 
-async def test_taken_path_is_refused(config, tmp_path):
+async def test_listening_is_refused_if_another_process_or_a_file_has_the_socket_path(config, tmp_path):
     async with open_node(config):
         other = NodeConfig(data_dir=tmp_path / "other", listen="unix:door")
         with pytest.raises(ConfigurationError, match=f"{tmp_path}/door: another process listens there"):
@@ -45,7 +45,7 @@ async def test_socket_of_a_killed_member_is_replaced(config, tmp_path):
 
 
 @pytest.mark.parametrize("others", [{"members": {1: "a:1", 2: "b:1"}}, {"join": ["b:1"]}])
-async def test_several_members_need_ports(tmp_path, others):
+async def test_member_with_peers_cannot_listen_only_on_a_unix_socket(tmp_path, others):
     config = NodeConfig(data_dir=tmp_path, listen="unix:door", **others)
     with pytest.raises(ConfigurationError, match="no other member can reach unix:door: listen on host:port"):
         async with open_node(config):

@@ -235,7 +235,7 @@ async def test_names_are_resolved_at_each_attempt(nursery: trio.Nursery) -> None
     await doors[1].recorder.wait_named("connected")
 
 
-async def test_member_that_connects_is_dialled_at_once(
+async def test_member_that_has_connected_to_this_node_is_dialled_back_without_a_delay(
     nursery: trio.Nursery, mock_clock: trio.testing.MockClock
 ) -> None:
     dialling, server = Dialling(), ListeningNode()

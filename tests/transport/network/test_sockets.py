@@ -107,7 +107,9 @@ async def test_socket_path_of_up_to_107_bytes_is_used(tmp_path: Path, spare: int
 
 
 @pytest.mark.parametrize("spare", [3, 0, -1, -50])
-async def test_long_path_uses_a_private_directory(tmp_path: Path, spare: int) -> None:
+async def test_socket_is_created_in_a_private_directory_if_the_data_path_is_too_long(
+    tmp_path: Path, spare: int
+) -> None:
     data_dir = deep(tmp_path, UNIX_PATH_MAX - spare)
     with unix_socket_path(data_dir) as path:
         assert path.parent != data_dir

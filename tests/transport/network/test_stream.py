@@ -93,7 +93,9 @@ async def test_frames_sent_together_are_delivered_together(nursery: trio.Nursery
 
 
 @KEYS
-async def test_blocked_frames_follow_in_order(nursery: trio.Nursery, key: bytes | None) -> None:
+async def test_frames_queued_while_the_socket_is_full_arrive_in_order(
+    nursery: trio.Nursery, key: bytes | None
+) -> None:
     frames = [(20, bytes([number]) * 50_000) for number in range(100)]
     async with socket_pair(send_buffer=4096) as (near, far):
         sender, receiver, got = framed(near, key), framed(far, key), Collector()
@@ -160,7 +162,7 @@ async def test_newest_heartbeat_overtakes_the_queue(nursery: trio.Nursery) -> No
     receiver.close()
 
 
-async def test_silence_ends_a_connection(mock_clock: trio.testing.MockClock) -> None:
+async def test_connection_is_lost_after_15_seconds_without_data(mock_clock: trio.testing.MockClock) -> None:
     near, far = trio.testing.memory_stream_pair()
     receiver, lost = framed(near), trio.Event()
 
@@ -236,7 +238,7 @@ async def test_pings_are_answered_and_not_delivered(nursery: trio.Nursery) -> No
 
 
 @pytest.mark.parametrize("error", [ValueError("a handler's mistake"), ProtocolError("bad")])
-async def test_error_of_a_handler_is_raised_without_a_group(error: Exception) -> None:
+async def test_exception_in_a_handler_is_raised_without_an_exception_group(error: Exception) -> None:
     near, far = trio.testing.memory_stream_pair()
     receiver = framed(far, pings=True)
 
@@ -256,7 +258,7 @@ async def test_damaged_bytes_end_a_connection() -> None:
         await framed(far).run(ignore)
 
 
-async def test_close_by_the_other_side_is_no_error() -> None:
+async def test_stream_ends_without_an_error_when_the_other_side_closes_it() -> None:
     near, far = trio.testing.memory_stream_pair()
     await near.aclose()
     stream = framed(far)
@@ -265,7 +267,7 @@ async def test_close_by_the_other_side_is_no_error() -> None:
     assert not await stream.wait_capacity()
 
 
-async def test_closing_from_outside_is_no_error(nursery: trio.Nursery) -> None:
+async def test_closing_a_running_stream_from_another_task_raises_no_error(nursery: trio.Nursery) -> None:
     _, far = trio.testing.memory_stream_pair()
     stream = framed(far)
     nursery.start_soon(stream.run, ignore)
@@ -311,7 +313,7 @@ async def test_frames_sent_with_the_handshake_are_delivered(nursery: trio.Nurser
     stream.close()
 
 
-async def test_only_a_silent_connection_ends(
+async def test_idle_timeout_of_a_connection_counts_from_the_last_received_bytes(
     nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
 ) -> None:
     """The idle time counts from the last received bytes."""
@@ -333,7 +335,9 @@ async def test_only_a_silent_connection_ends(
 
 
 @KEYS
-async def test_frames_that_are_read_early_keep_their_order(nursery: trio.Nursery, key: bytes | None) -> None:
+async def test_frames_that_read_now_delivers_stay_in_order_with_later_frames(
+    nursery: trio.Nursery, key: bytes | None
+) -> None:
     async with socket_pair() as (near, far):
         sender, receiver, got = framed(near, key), framed(far, key), Collector()
         nursery.start_soon(receiver.run, got)

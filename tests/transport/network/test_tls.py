@@ -124,7 +124,7 @@ async def test_client_may_use_any_certificate_of_the_authority(
 
 
 @pytest.mark.trio
-async def test_messages_travel_in_both_directions_of_dialling(
+async def test_member_dials_a_peer_over_tls_and_its_messages_arrive_in_order(
     server: ListeningNode, authority: Authority, nursery: trio.Nursery
 ) -> None:
     recorder = Recorder()
@@ -281,7 +281,7 @@ async def test_certificate_must_name_the_dialled_host(
 
 
 @pytest.mark.trio
-async def test_listener_of_another_authority_is_refused(
+async def test_server_whose_certificate_is_from_another_authority_is_refused(
     authority: Authority, foreign: Authority, nursery: trio.Nursery
 ) -> None:
     server = ListeningNode(tls=foreign.tls(host_of_node(1), authority=authority.path))

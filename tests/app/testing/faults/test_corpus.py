@@ -27,7 +27,7 @@ def name_of(code):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("scenario", "bug", "twin", "fault"), PAIRS, ids=name_of)
-def test_bug_is_found_within_its_runs(scenario, bug, twin, fault):
+def test_each_example_bug_is_found_within_the_limit_of_runs(scenario, bug, twin, fault):
     with pytest.raises(AssertionError) as caught:
         try_faults(app, lambda world: scenario(world, bug))
     (report,) = caught.value.__notes__
@@ -53,7 +53,7 @@ def test_bug_that_needs_two_faults_is_found():
     assert report.count("  X ") == 2
 
 
-def test_bug_is_missed_without_its_faults(monkeypatch):
+def test_bug_is_not_found_when_the_faults_that_trigger_it_are_disabled(monkeypatch):
     """The corpus would notice if a kind of fault stopped working."""
     for fault in FAULTS.keys() - {"is slow"}:
         monkeypatch.setitem(FAULTS, fault, set())

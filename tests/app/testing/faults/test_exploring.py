@@ -39,7 +39,7 @@ def payroll(pay_row):
     return app, scenario
 
 
-def test_faults_hit_each_line_of_a_loop_whatever_the_budget():
+def test_faults_are_injected_at_each_line_of_a_loop_even_with_a_limit_of_zero_runs():
     def pay_row(bank, row):
         if row == 2:
             bank.pay(row, False)

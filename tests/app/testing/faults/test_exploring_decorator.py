@@ -93,7 +93,7 @@ def test_hypothesis_can_supply_the_arguments_of_a_fault_test(names, world):
 
 
 @pytest.mark.slow
-def test_hypothesis_finds_the_smallest_input():
+def test_hypothesis_shrinks_the_input_of_a_failing_fault_test():
     @settings(deadline=None, max_examples=5, database=None, phases=[Phase.generate, Phase.shrink])
     @given(names=st.lists(st.sampled_from(["ann", "bob"]), max_size=3))
     @survives(app, runs=0)
@@ -111,7 +111,7 @@ def test_hypothesis_finds_the_smallest_input():
     assert "ann" not in caught.value.__notes__[0]
 
 
-def test_misuse_is_explained():
+def test_survives_refuses_an_async_test_and_a_test_without_the_world_parameter():
     with pytest.raises(ConfigurationError, match="write def instead of async def"):
 
         @survives(app)
@@ -126,7 +126,7 @@ def test_misuse_is_explained():
 
 
 @pytest.mark.slow
-def test_missing_package_is_named():
+def test_importing_world_without_greenback_says_which_extra_to_install():
     code = "import sys; sys.modules['greenback'] = None; from quorker.testing import AppUnderTest, World"
     ran = subprocess.run(
         [sys.executable, "-c", code], capture_output=True, text=True, check=False, timeout=60

@@ -80,7 +80,7 @@ def test_every_kind_of_task_waits_in_virtual_time(app):
     assert try_faults(app, scenario).singles > 20
 
 
-def test_faults_hit_the_tasks_of_a_nursery(app):
+def test_faults_are_also_injected_into_the_trio_subtasks_of_a_job(app):
     @app.task
     async def charge_both():
         async with trio.open_nursery() as nursery:
@@ -101,7 +101,7 @@ def test_faults_hit_the_tasks_of_a_nursery(app):
     assert "X dies after bank.pay(" in caught.value.__notes__[0]
 
 
-def test_clocks_are_virtual(app):
+def test_time_module_follows_the_simulated_clock_inside_a_job(app):
     @app.task
     def measure():
         since = time.monotonic(), time.time()
@@ -119,7 +119,7 @@ def test_clocks_are_virtual(app):
 
 
 @pytest.mark.slow
-def test_fastapi_and_flask_enqueue(app):
+def test_fastapi_and_flask_requests_can_enqueue_jobs_in_a_fault_test(app):
     flask, fastapi = Flask("shop"), FastAPI()
 
     @app.task
@@ -231,7 +231,7 @@ def test_each_process_has_its_own_globals(app):
     assert "X dies" in caught.value.__notes__[0]
 
 
-def test_worker_survives_the_process_of_a_sync_task(app):
+def test_worker_reports_a_failure_when_a_fault_kills_the_process_of_a_sync_task(app):
     @app.task(retry=NO_RETRY)
     def write():
         away.log.note("written")
@@ -350,7 +350,7 @@ def test_list_assertion_helpers_name_the_offending_items(check, message):
         check()
 
 
-def test_scenario_that_fails_without_faults_says_so():
+def test_report_says_when_a_scenario_fails_without_any_fault():
     with pytest.raises(AssertionError) as caught:
         try_faults(corpus, lambda world: pytest.fail("no") if world.run() else charged_twice(world))
     assert caught.value.__notes__[0].startswith("It fails without any fault (run 1):\n")
@@ -361,7 +361,7 @@ def charged_twice(world):
     assert bank.paid
 
 
-def test_replay_fails_again_and_passes_after_the_fix():
+def test_replay_value_from_a_report_reproduces_the_failure_and_passes_after_the_fix():
     with pytest.raises(AssertionError) as caught:
         try_faults(corpus, lambda world: charged_once(world, charge))
     replay = eval(caught.value.__notes__[0].partition("Again: replay=")[2])
@@ -371,7 +371,7 @@ def test_replay_fails_again_and_passes_after_the_fix():
     assert try_faults(corpus, lambda world: charged_once(world, charge_with_key), replay=cured).runs == 1
 
 
-def test_fault_that_never_happens_is_reported():
+def test_replay_value_that_is_malformed_or_names_an_unreached_fault_is_refused():
     with pytest.raises(ConfigurationError, match="did not get to"):
         try_faults(corpus, lambda world: charged_once(world, charge), replay="pack(7): at the end | dies")
     with pytest.raises(InvalidInput, match="copy it from the report"):
@@ -426,12 +426,12 @@ def test_try_faults_refuses_a_fake_service_object_that_an_earlier_run_already_us
         (lambda world: None, "no job or request has run"),
     ],
 )
-def test_misuse_is_explained(act, message):
+def test_wrong_use_of_world_raises_an_error_with_an_explanation(act, message):
     with pytest.raises((InvalidInput, ConfigurationError), match=message):
         try_faults(corpus, act)
 
 
-def test_what_cannot_be_simulated_is_refused(app):
+def test_job_that_uses_a_thread_or_waits_forever_stops_a_fault_test_with_an_explanation(app):
     @app.task(retry=NO_RETRY)
     def elsewhere():
         with ThreadPoolExecutor(1) as pool:
@@ -462,7 +462,7 @@ def test_what_cannot_be_simulated_is_refused(app):
         run(forever)
 
 
-def test_client_with_threads_does_not_hang(app):
+def test_fastapi_test_client_is_refused_with_an_explanation_instead_of_hanging(app):
     fastapi = FastAPI()
 
     @app.task
@@ -481,7 +481,7 @@ def test_client_with_threads_does_not_hang(app):
         try_faults(app, scenario)
 
 
-def test_failed_request_fails_the_run_without_faults(app):
+def test_exception_of_a_web_request_fails_the_test_if_no_fault_was_injected(app):
     def scenario(world):
         world.request(lambda: 1 / 0)
         world.run()

@@ -82,10 +82,10 @@ def test_command_line_reads_workers_and_queues() -> None:
 
 
 def test_workers_and_queues_are_described() -> None:
-    assert work_text(8, ("mail", "default")) == "8 workers on mail, default"
-    assert work_text(0, ("mail",)) == "no workers"
-    assert work_text(8, {"mail": 3, "default": 1}) == "8 workers on mail (3), default (1)"
-    assert work_text({"mail": 4, "default": 16}, ("x",)) == "workers: 4 on mail, 16 on default"
+    assert work_text(8, ("mail", "default")) == "8 slots on mail, default"
+    assert work_text(0, ("mail",)) == "no slots"
+    assert work_text(8, {"mail": 3, "default": 1}) == "8 slots on mail (3), default (1)"
+    assert work_text({"mail": 4, "default": 16}, ("x",)) == "slots: 4 on mail, 16 on default"
 
 
 # --- at work ---

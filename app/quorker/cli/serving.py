@@ -153,14 +153,14 @@ def load_working_app(target: str, workers: str | None) -> App:
 
 
 def work_text(workers: WorkerSlots | None, queues: QueueChoice | Sequence[str]) -> str:
-    """Describe what a worker runs: `8 workers on mail, default`."""
+    """Describe the slots and queues of a worker: `8 slots on mail, default`."""
     if isinstance(workers, Mapping):
-        return "workers: " + ", ".join(f"{count} on {name}" for name, count in workers.items())
+        return "slots: " + ", ".join(f"{count} on {name}" for name, count in workers.items())
     slots = WorkerSettings.default_slots() if workers is None else workers
     if not slots:
-        return "no workers"
+        return "no slots"
     named = [f"{name} ({queues[name]})" for name in queues] if isinstance(queues, Mapping) else queues
-    return f"{slots} workers on {', '.join(named)}"
+    return f"{count_text(slots, 'slot')} on {', '.join(named)}"
 
 
 # The duties of a container's first process ------------------------------------------------------

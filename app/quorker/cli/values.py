@@ -148,7 +148,7 @@ def read_workers(given: str | None) -> WorkerSlots | None:
         return None
     if given.strip().removeprefix("-").isdecimal():
         return int(given)
-    return _pairs("--workers", given.split(","), "8, or mail=4,default=16 for workers of each queue")
+    return _pairs("--workers", given.split(","), "8, or mail=4,default=16 for the slots of each queue")
 
 
 def read_queues(given: Sequence[str]) -> QueueChoice | None:

@@ -66,7 +66,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Generator[str]:
     assert process.stdout is not None
     line = process.stdout.readline()
     found = re.fullmatch(
-        r"node 1 is up: cluster shop, (127\.0\.0\.1:\d+), data \.quorker/n1, 2 workers on mail, default \(Ctrl-C stops\)\n",
+        r"node 1 is up: cluster shop, (127\.0\.0\.1:\d+), data \.quorker/n1, 2 slots on mail, default \(Ctrl-C stops\)\n",
         line,
     )
     assert found, line

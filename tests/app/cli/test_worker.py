@@ -100,7 +100,7 @@ def test_worker_waits_for_the_cluster_and_releases_what_it_cannot_finish(run, ap
     assert "connection refused" in worker.stderr.readline()
     assert any("waiting for the cluster: " in line and "start one with" in line for line in worker.stderr)
     member = run("node", "--cluster", "shop", "--listen", address)
-    assert member.stdout.readline().endswith("no workers (Ctrl-C stops)\n")
+    assert member.stdout.readline().endswith("no slots (Ctrl-C stops)\n")
     assert worker.stdout.readline().startswith(f"the worker is up: cluster shop at {address}, 127.0.0.1:1, ")
     with app.connect(address):
         job = app.tasks["wait_for"].enqueue("the end")

@@ -106,7 +106,7 @@ def run_node(data, *options):
 def test_member_serves_the_dashboard(tmp_path):
     (tmp_path / "token").write_text("a token of the shop")
     with run_node(tmp_path / "n1", "--dashboard", "127.0.0.1:0") as process:
-        (address,) = re.findall(r"no workers, dashboard (http://\S+) \(Ctrl-C", process.stdout.readline())
+        (address,) = re.findall(r"no slots, dashboard (http://\S+) \(Ctrl-C", process.stdout.readline())
         with urllib.request.urlopen(f"{address}/cluster", timeout=60) as answer:
             assert "Survives no loss" in answer.read().decode()
         token = ("--dashboard-token-file", tmp_path / "token")

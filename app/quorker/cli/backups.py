@@ -25,12 +25,7 @@ from quorker_core.history.archive import Archive
 from quorker_core.history.ranges import union
 from quorker_core.jobs.queries.monitoring import state_counts, statistics
 from quorker_core.member.backup import PIECE_BYTES, Backup, BackupEncoder
-from quorker_core.member.restore import (
-    clock_position,
-    first_position,
-    pause_all,
-    placeholder_for,
-)
+from quorker_core.member.restore import clock_position, first_position, pause_all, placeholder_for
 from quorker_transport.clock import wall_ms
 from quorker_transport.history.backup import new_database, read_history_file
 from quorker_transport.member.backup import Write, open_stopped_member, write_directory
@@ -94,7 +89,7 @@ def _lack_text(missing: int) -> str:
 
 def _copy_directory(data: Path, cluster: str | None, write: Write, history: bool | Archive) -> Saved:
     """Back up a stopped member. `history` is either a bool that says whether the backup includes
-    the history, or a function that gets the history's jobs instead."""
+    the history, or the archive that gets the history's jobs instead."""
     with open_stopped_member(data, cluster) as source:
         store, size = source.store, 0
         is_included = history is True and store.history.last > 0

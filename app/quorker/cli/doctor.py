@@ -22,12 +22,7 @@ import trio
 from quorker.admin.members import findings_of
 from quorker.cli.check_results import CheckResult, judged, print_results
 from quorker.cli.machine_checks import GIB, check_machine
-from quorker.cli.options import (
-    DEFAULT_ADDRESS,
-    ClientOptions,
-    DoctorOptions,
-    client_program,
-)
+from quorker.cli.options import DEFAULT_ADDRESS, ClientOptions, DoctorOptions, client_program
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, NotApplied, QuorkerError
 from quorker_core.member.findings import MEMBER_UNREACHABLE, Finding, merge_findings
 from quorker_transport.client.route import START_ONE
@@ -149,7 +144,6 @@ async def _probe(client: ClientOptions, node: int, address: str) -> Probe:
         node=node,
         address=address,
         status=status,
-        why="",
         hosts=hosts,
         round_trip_ms=usual_ms,
         ahead_ms=ahead_ms if status.wall_ms else None,
@@ -287,10 +281,10 @@ def _versions(reported: Mapping[int, Status]) -> Iterator[CheckResult]:
 
 def _by_value(values: Mapping[int, str]) -> str:
     """Group members by value, as in `0.1.0 at 1; 0.2.0 at 2, 3`."""
-    each = [
-        (value, [node for node in values if values[node] == value]) for value in sorted(set(values.values()))
-    ]
-    return "; ".join(f"{value} at {_listed(nodes)}" for value, nodes in each)
+    nodes_of: dict[str, list[int]] = {}
+    for node, value in values.items():
+        nodes_of.setdefault(value, []).append(node)
+    return "; ".join(f"{value} at {_listed(nodes_of[value])}" for value in sorted(nodes_of))
 
 
 def _clocks(ahead_ms: Mapping[int, float]) -> CheckResult:

@@ -222,12 +222,13 @@ async def print_log(
         await note_staleness(connection)
         while True:
             found = await run(connection, reads.job_log(job_id, after))
-            if found.dropped and output != "json":
-                print_note(f"{found.dropped} older lines are gone")
             if output == "json":
                 print_json(found)
-            for line in found.lines if output != "json" else ():
-                print_result(output, line, _line_text(line))
+            else:
+                if found.dropped:
+                    print_note(f"{found.dropped} older lines are gone")
+                for line in found.lines:
+                    print_result(output, line, _line_text(line))
             sys.stdout.flush()
             if not follow or found.state in ENDED:
                 return

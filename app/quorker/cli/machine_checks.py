@@ -99,12 +99,9 @@ def sync_times(directory: Path) -> list[float]:
 
 def judge_syncs(seconds: list[float], directory: Path) -> CheckResult:
     p50_ms, p99_ms = (1000 * seconds[len(seconds) * share // 100 - 1] for share in (50, 99))
-    return judged(
-        "fsync",
-        f"{len(seconds)} writes in {directory}: p50 {p50_ms:.1f} ms, p99 {p99_ms:.1f} ms",
-        *(p99_ms, 10, 100),
-        "use a faster disk, or one that nothing else writes to",
-    )
+    text = f"{len(seconds)} writes in {directory}: p50 {p50_ms:.1f} ms, p99 {p99_ms:.1f} ms"
+    remedy = "use a faster disk, or one that nothing else writes to"
+    return judged("fsync", text, p99_ms, 10, 100, remedy)
 
 
 def check_files(process: int | None) -> CheckResult:

@@ -8,21 +8,10 @@ import trio
 
 from quorker.admin.members import DONE, MemberRow, change_member, leaders_view, member_rows
 from quorker.cli.options import ClientOptions, command_group
-from quorker.cli.output import (
-    Columns,
-    print_note,
-    print_result,
-    print_rows,
-)
+from quorker.cli.output import Columns, print_note, print_result, print_rows
 from quorker.cli.resources import read_back
 from quorker.cli.values import AS_DURATION, option, read_members, waiting_time
-from quorker_core.errors import (
-    EXIT_OK,
-    EXIT_REFUSED,
-    EXIT_TIMEOUT,
-    InvalidInput,
-    Rejected,
-)
+from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_TIMEOUT, InvalidInput, Rejected
 from quorker_core.member.changes import Action, MemberChange
 from quorker_transport.connection import Connection, Status
 from quorker_transport.member.membership import check_change
@@ -71,7 +60,9 @@ async def add(
     Start it before or after with `quorker node ... --id ID --join ADDRESS` and an empty data
     directory.
     """
-    return await _change(MemberChange(Action.ADD, *_placed(member), stays_learner=learner), client, wait)
+    return await _change(
+        MemberChange(Action.ADD, *_id_and_address(member), stays_learner=learner), client, wait
+    )
 
 
 @member_program.command
@@ -100,10 +91,10 @@ async def lead(member: int, *, client: ClientOptions = ClientOptions()) -> int:
 @member_program.command
 async def update(member: str, *, client: ClientOptions = ClientOptions()) -> int:
     """Change the address of MEMBER (ID=HOST:PORT)."""
-    return await _change(MemberChange(Action.UPDATE, *_placed(member)), client)
+    return await _change(MemberChange(Action.UPDATE, *_id_and_address(member)), client)
 
 
-def _placed(member: str) -> tuple[int, str]:
+def _id_and_address(member: str) -> tuple[int, str]:
     (first, *more) = read_members((member,)).items()
     if more:
         raise InvalidInput(f"{member!r} names {1 + len(more)} members: change one at a time")

@@ -42,7 +42,7 @@ def print_table(heads: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
         print("  ".join(aligned).rstrip())
 
 
-def print_fields(fields: Mapping[str, object]) -> None:
+def print_fields(fields: Fields) -> None:
     """Print one name and value on each line, and skip empty values."""
     shown = {name: value for name, value in fields.items() if value != ""}
     width = max(map(len, shown))

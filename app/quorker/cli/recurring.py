@@ -197,8 +197,11 @@ async def _slots_of_stored(recurring_id: str, count: int, client: ClientOptions)
     row = await read(client, reads.recurring_job(recurring_id))
     if found := coming_slots(row, count, wall_ms()):
         return found
-    why = f"has an error: {row.error}" if row.error else "is paused"
-    if not row.error and not row.paused:
+    if row.error:
+        why = f"has an error: {row.error}"
+    elif row.paused:
+        why = "is paused"
+    else:
         why = f"has no slot left before its end date, {zoned_text(row, row.end_wt)}"
     raise QuorkerError(f"{recurring_id} does not fire: it {why}")
 

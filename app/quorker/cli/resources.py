@@ -130,14 +130,16 @@ async def show_each(
             with suppress(resource.kind.missing):
                 found[name] = await run(connection, read_one(name))
     rows = list(found.values())
-    if client.output == "json" and len(names) == 1:
+    if client.output == "table":
+        for number, row in enumerate(rows):
+            if number:
+                print()
+            print_details(row)
+    elif client.output == "json" and len(names) == 1:
         for row in rows:
             print_json(row)
-    elif client.output != "table":
+    else:
         resource.print(rows, client.output)
-    for number, row in enumerate(rows if client.output == "table" else ()):
-        print("\n" * (number > 0), end="")
-        print_details(row)
     if len(rows) < len(names):
         raise resource.kind.not_found(name for name in names if name not in found)
 
@@ -232,7 +234,7 @@ async def change_and_report(
     """Make changes and print their outcomes. If a filter selected the objects, the table lists only
     the objects that were not changed.
 
-    Raises `QuorkerError` if a change failed, or if a thing that the user named was skipped.
+    Raises `QuorkerError` if a change failed, or if an object that the user named was skipped.
     """
     results: dict[str, ChangeResult] = {}
     unprinted = list(reversed(ids)) if client.output == "jsonl" else []

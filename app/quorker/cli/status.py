@@ -13,18 +13,9 @@ from quorker.admin.reads import run
 from quorker.admin.rows import QueueView
 from quorker.admin.text import age_text
 from quorker.cli.options import ClientOptions, client_program
-from quorker.cli.output import (
-    Columns,
-    print_fields,
-    print_json,
-    print_rows,
-)
+from quorker.cli.output import Columns, print_fields, print_json, print_rows
 from quorker.values.printable import printable
-from quorker_core.errors import (
-    EXIT_NO_QUORUM,
-    EXIT_OK,
-    NotApplied,
-)
+from quorker_core.errors import EXIT_NO_QUORUM, EXIT_OK, NotApplied
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.findings import MEMBER_REJOINING, MEMBER_UNREACHABLE, NO_LEADER, Finding
 from quorker_core.member.restore import PLACEHOLDER_INDEX
@@ -69,7 +60,7 @@ async def status(*, client: ClientOptions = ClientOptions()) -> int:
             "jobs": counts,
             "queues": [dict(row) for row in queues],
             "untaken_tasks": untaken,
-            "stored_jobs": {name: stored.get(name.capitalize(), 0) for name in COUNTS_SHOWN},
+            "stored_jobs": _counts_shown(stored),
             "findings": [asdict(each) for each in findings],
         }
         print_json(document, client.output)
@@ -90,8 +81,11 @@ def _require_restored_state(found: Status) -> None:
 
 def jobs_text(stored: Mapping[str, int]) -> str:
     """Describe how many jobs are stored in each state, given the answer to `state_counts`."""
-    counts = {name: stored.get(name.capitalize(), 0) for name in COUNTS_SHOWN}
-    return ", ".join(f"{count} {name}" for name, count in counts.items() if count) or "none"
+    return ", ".join(f"{count} {name}" for name, count in _counts_shown(stored).items() if count) or "none"
+
+
+def _counts_shown(stored: Mapping[str, int]) -> dict[str, int]:
+    return {name: stored.get(name.capitalize(), 0) for name in COUNTS_SHOWN}
 
 
 def raise_text(found: Status) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
@@ -162,17 +162,10 @@ class ProgressLine:
     """Shows progress on stderr. A terminal gets one line that is redrawn, and a file gets a new
     line every 10 s."""
 
-    def __init__(
-        self,
-        is_terminal: bool,
-        plan: FuzzPlan,
-        done_before: int,
-        write: Callable[[str], object] | None = None,
-    ) -> None:
+    def __init__(self, is_terminal: bool, plan: FuzzPlan, done_before: int) -> None:
         self._is_terminal = is_terminal
         self._wanted = None if plan.seeds is None else plan.seeds * len(plan.profiles)
         self._before = done_before
-        self._write = write or sys.stderr.write
         self._begun = self._shown = time.monotonic()
         self._drawn = False
 
@@ -184,11 +177,11 @@ class ProgressLine:
         rate = (totals.runs - self._before) / max(now - self._begun, 1e-9)
         of_all = "" if self._wanted is None else f" of {self._wanted}"
         text = f"{totals.runs}{of_all} runs, {rate:.0f} runs/s, {len(totals.failures)} violations"
-        self._write(f"\r{text}\x1b[K" if self._is_terminal else f"{text}\n")
+        sys.stderr.write(f"\r{text}\x1b[K" if self._is_terminal else f"{text}\n")
 
     def end(self) -> None:
         if self._is_terminal and self._drawn:
-            self._write("\r\x1b[K")
+            sys.stderr.write("\r\x1b[K")
 
 
 def _document(plan: FuzzPlan, totals: Totals, missing: dict[str, str]) -> dict[str, object]:

@@ -70,9 +70,10 @@ def run(
     if output != "table":
         print_documents(runs, {"scenario": scenario.name, "unreached": missed}, output)
     else:
-        print(
-            scenario.name, scenario.description.strip(), sep="\n" if scenario.description else "", end="\n\n"
-        )
+        print(scenario.name)
+        if scenario.description:
+            print(scenario.description.strip())
+        print()
         print_runs(runs)
         print_sometimes(runs)
         for what in missed:

@@ -415,7 +415,8 @@ def replay_recording(
         print_json({"recordings": named, "events": events, "file": "" if to is None else str(to)}, output)
     else:
         print_table([column.replace("_", " ").upper() for column in COLUMNS], rows)
-        print(f"{to}: {events} events" if to else "", end="\n" if to else "")
+        if to is not None:
+            print(f"{to}: {events} events")
     return EXIT_REFUSED if any(replayed.difference for replayed in parts) else EXIT_OK
 
 

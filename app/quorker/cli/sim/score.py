@@ -109,11 +109,13 @@ def lines(
             [{**asdict(each), "percent": each.percent, "goal": GOALS[each.package]} for each in measured],
             output,
         )
-    for each in measured if output == "table" else ():
-        counts = f"{each.executed:,} of {each.statements:,} lines"
-        print(f"{each.package}: {each.percent:.1f} % ({counts}; the goal is {GOALS[each.package]} %)")
-        for file, numbers in each.missed.items() if missed else ():
-            print(f"  {file}: {', '.join(map(str, numbers))}")
+    else:
+        for each in measured:
+            counts = f"{each.executed:,} of {each.statements:,} lines"
+            print(f"{each.package}: {each.percent:.1f} % ({counts}; the goal is {GOALS[each.package]} %)")
+            if missed:
+                for file, numbers in each.missed.items():
+                    print(f"  {file}: {', '.join(map(str, numbers))}")
     return EXIT_OK if all(each.percent >= GOALS[each.package] for each in measured) else EXIT_REFUSED
 
 

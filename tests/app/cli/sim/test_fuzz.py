@@ -6,6 +6,7 @@ import errno
 import json
 import re
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -193,7 +194,8 @@ def progress(monkeypatch: pytest.MonkeyPatch, times: list[float], *, is_terminal
     clock = iter([0.0, *times])
     monkeypatch.setattr("quorker.cli.sim.fuzz.time.monotonic", lambda: next(clock))
     said: list[str] = []
-    shown = ProgressLine(is_terminal, FuzzPlan(("short",), 100), 0, said.append)
+    monkeypatch.setattr("sys.stderr", SimpleNamespace(write=said.append))
+    shown = ProgressLine(is_terminal, FuzzPlan(("short",), 100), 0)
     for _ in times:
         shown.show(Totals(runs=30))
     shown.end()

@@ -50,9 +50,8 @@ class PerProcessConnection:
         if async_library() is None:
             self._open_once()
             return
-        with ThreadPoolExecutor(
-            1
-        ) as thread:  # A connection cannot be opened from sync code in an event loop.
+        # Use another thread, because sync code cannot open a connection inside an event loop.
+        with ThreadPoolExecutor(1) as thread:
             thread.submit(self._open_once).result()
 
     def _open_once(self) -> None:

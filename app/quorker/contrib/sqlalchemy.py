@@ -64,9 +64,8 @@ def enqueue_on_commit(
     if follows_session:
         jobs.add(found, committed.count_one)
     for connection in joined:
-        found.connection(
-            bind_arguments={"bind": connection}
-        )  # This makes the session create its savepoints now.
+        # Ask for the connection, so that the session creates its savepoints now.
+        found.connection(bind_arguments={"bind": connection})
         _ConnectionJobs.of(connection).callbacks.append(committed.count_one)
 
 

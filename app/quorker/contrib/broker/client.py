@@ -98,8 +98,7 @@ class ClusterClient:
 
     def wait_connected(self) -> None:
         """Block until a member is connected. Raises the same errors as `open_client`."""
-        connecting = partial(self.connection.wait_connected, "this process", NO_LISTENER_SECONDS)
-        self.gateway.request_blocking(RunThere(connecting))
+        self.call(partial(self.connection.wait_connected, "this process", NO_LISTENER_SECONDS))
 
     def call(self, function: Callable[[], Awaitable[T]]) -> T:
         """Run an async function in the thread of the connection, and return its result."""
@@ -171,12 +170,12 @@ class ClusterClient:
 
     def broadcast(self, topic: str, data: bytes) -> None:
         """Send data to the clients that listen to a topic now. The data is not stored."""
-        self.gateway.request_blocking(RunThere(partial(self.connection.broadcast, topic, data)))
+        self.call(partial(self.connection.broadcast, topic, data))
 
     def listen(self, callback: Callable[[str, bytes], None], prefixes: Sequence[str]) -> None:
         """Call `callback`, in the connection's thread, for each broadcast whose topic has one of
         the prefixes."""
-        self.gateway.request_blocking(RunThere(partial(self.connection.listen, callback, prefixes)))
+        self.call(partial(self.connection.listen, callback, prefixes))
 
     def run(self, operation: Operation[T]) -> T:
         return run_operation_sync(operation, self.gateway)

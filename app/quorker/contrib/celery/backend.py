@@ -23,11 +23,7 @@ from quorker.contrib.celery.options import check_backend_settings, refuse_pools
 from quorker.contrib.celery.results import ResultConsumer
 from quorker_core.errors import NotApplied, Unknown
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.catalogue import (
-    ExpireHash,
-    PersistHash,
-    RemoveHash,
-)
+from quorker_core.jobs.commands.catalogue import ExpireHash, PersistHash, RemoveHash
 
 _base: Untyped = celery.backends.base
 _asynchronous: Untyped = celery.backends.asynchronous

@@ -9,13 +9,14 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
+from typing import Final, NamedTuple, NoReturn
 
 import celery._state  # type: ignore[import-untyped]
 import kombu.exceptions
 import kombu.transport.base
 import kombu.transport.virtual
 
+from quorker.contrib.broker.client import ClusterClient
 from quorker.contrib.broker.messages import failed, stored_queue
 from quorker.contrib.broker.reader import JobLease, Prefetch, QueueReader
 from quorker.contrib.celery import Envelope, Untyped, deliveries, messages
@@ -32,18 +33,10 @@ from quorker.contrib.celery.routing import (
 from quorker.values.failure import Failure
 from quorker_core.errors import OperationError
 from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX, SESSION_SLOTS_MAX
-from quorker_core.jobs.commands.catalogue import (
-    Command,
-    FetchJobs,
-    NewJob,
-    ReleaseJob,
-)
+from quorker_core.jobs.commands.catalogue import Command, FetchJobs, NewJob, ReleaseJob
 from quorker_core.jobs.commands.new_job import grant_from_wire
 from quorker_core.jobs.records.lifecycle import ENQUEUED
 from quorker_core.packing import Decoded
-
-if TYPE_CHECKING:
-    from quorker.contrib.broker.client import ClusterClient
 
 _virtual: Untyped = kombu.transport.virtual
 OperationalError: Final[Untyped] = kombu.exceptions.OperationalError
@@ -202,12 +195,12 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
     ) -> None:
         """Bind a queue to an exchange. A mailbox (a temporary queue for broadcasts) starts to
         receive at once, because a reply can arrive before its consumer starts."""
-        kind = self._type_of(exchange)
+        kind, is_control = self._type_of(exchange), exchange.endswith(REMOTE_CONTROL_SUFFIX)
         is_temporary = queue in self._auto_delete and (kind == "fanout" or not self._auto_delete[queue])
-        if exchange.endswith(REMOTE_CONTROL_SUFFIX) or (is_temporary and kind != "direct"):
+        if is_control or (is_temporary and kind != "direct"):
             self._mailboxes = self._mailboxes or self._open_mailboxes()
             self._mailboxes.bind(queue, binding_of(self._prefix + exchange, kind, routing_key))
-            if kind == "fanout" and not exchange.endswith(REMOTE_CONTROL_SUFFIX):
+            if kind == "fanout" and not is_control:
                 self._bindings.add_fanout(exchange)
         else:
             super().queue_bind(queue, exchange, routing_key, arguments, **kwargs)

@@ -279,9 +279,8 @@ def _failure(error: BaseException, info: Untyped) -> Failure:
 def _on_task_received(sender: Untyped, request: Untyped, **_: object) -> None:
     message = request.message
     if isinstance(message, Message) and (delivery := message.delivery) and delivery.lease:
-        _by_task[str(request.id), delivery.grant.token] = (
-            delivery  # Celery's message protocol 1 has no id header.
-        )
+        # Register the delivery here too, because Celery's message protocol 1 has no id header.
+        _by_task[str(request.id), delivery.grant.token] = delivery
         _RequestObserver(request, sender.pool, delivery, delivery.lease)
 
 

@@ -32,9 +32,8 @@ REMOTE_CONTROL_SUFFIX: Final = ".pidbox"  # The names of the exchanges for remot
 CACHE_SECONDS: Final = 1.0
 CHUNKED: Final = "chunked\n"  # The topic of a broadcast that is sent in chunks begins with this.
 INCOMPLETE_MAX: Final = 16  # A channel collects the chunks of at most this many broadcasts at a time.
-_CHUNK_HEADER: Final = struct.Struct(
-    "!16sII"
-)  # The broadcast's id, the chunk's position, and the chunk count.
+# The header of a chunk has the broadcast's id, the chunk's position, and the number of chunks.
+_CHUNK_HEADER: Final = struct.Struct("!16sII")
 _ANY_MAILBOX: Final = ("fanout", "", "")  # This binding has no queue. It only records the exchange's type.
 _WILDCARDS: Final = {"*": r"[^.]+", "#": ".*"}
 

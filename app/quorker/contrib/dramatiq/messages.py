@@ -29,14 +29,7 @@ from quorker.values.failure import describe
 from quorker.values.payload import decode_call
 from quorker_core.errors import OperationError, Rejected
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.catalogue import (
-    Command,
-    CompleteJob,
-    EditJob,
-    JobGrant,
-    NewJob,
-    ReleaseJob,
-)
+from quorker_core.jobs.commands.catalogue import Command, CompleteJob, EditJob, JobGrant, NewJob, ReleaseJob
 from quorker_core.jobs.queries.rows import StateRow
 from quorker_core.jobs.records.lifecycle import FAILED
 from quorker_core.packing import UserValue
@@ -156,26 +149,20 @@ class HeldMessage(MessageProxy):
             return failed(grant, describe(error), RUN_AGAIN_MS if _is_temporary(error) else self._retry_ms)
         if self._exception is not None:
             failure = describe(self._exception)
-            return (
-                discarded(grant, "retried as a new job", failure)
-                if self._is_replaced
-                else failed(grant, failure, self._retry_ms)
-            )
+            if self._is_replaced:
+                return discarded(grant, "retried as a new job", failure)
+            return failed(grant, failure, self._retry_ms)
         if is_dead:
             return failed(grant, REJECTED)
-        return (
-            discarded(grant, "skipped by middleware")
-            if self.is_skipped
-            else CompleteJob(grant.job_id, grant.token)
-        )
+        if self.is_skipped:
+            return discarded(grant, "skipped by middleware")
+        return CompleteJob(grant.job_id, grant.token)
 
 
 def _is_temporary(error: Exception) -> bool:
-    return (
-        error.reason in ("store_full", "session_expired")
-        if isinstance(error, Rejected)
-        else isinstance(error, OperationError)
-    )
+    if isinstance(error, Rejected):
+        return error.reason in ("store_full", "session_expired")
+    return isinstance(error, OperationError)
 
 
 finishing: Final[ContextVar[HeldMessage | None]] = ContextVar("finishing", default=None)

@@ -106,11 +106,10 @@ class SyncDashboard:
     def answer(self, request: object, incoming: SyncRequest) -> tuple[int, dict[str, str], SyncBody | bytes]:
         """Return the status, headers and body of the response. `request` is passed to `allow`."""
         scope = incoming.scope()
-        refusal = (
-            refuse_strangers(scope)
-            if self._allow is None
-            else admit(scope, self._allow(request), incoming.user)
-        )
+        if self._allow is None:
+            refusal = refuse_strangers(scope)
+        else:
+            refusal = admit(scope, self._allow(request), incoming.user)
         if refusal is None:
             try:
                 gateway, site = self._sites.current()

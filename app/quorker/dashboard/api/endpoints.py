@@ -272,11 +272,10 @@ def make_api(sources: Sources) -> Starlette:
 async def _respond(endpoint: ApiRoute, request: SiteRequest) -> Response:
     warning = _check_parameters(endpoint, request)
     result = await endpoint.handler(request)
-    response = (
-        result
-        if isinstance(result, Response)
-        else await request.sources.compute(partial(json_response, result, endpoint.status))
-    )
+    if isinstance(result, Response):
+        response = result
+    else:
+        response = await request.sources.compute(partial(json_response, result, endpoint.status))
     if request.method == "GET" and (why := reads.staleness(await request.sources.status.get(None))):
         response.headers[STALE_HEADER] = why
     if warning:
@@ -328,12 +327,10 @@ def _advice(endpoint: ApiRoute) -> str:
     if endpoint.body:
         _, example = endpoint.body
         return f"write all values in the body, as in {to_json(example)}"
-    search = (
-        "; write the search in the parameter q, as in ?q=state:failed"
-        if SEARCH in endpoint.parameters
-        else ""
-    )
-    return f"it takes {', '.join(endpoint.query_names) or 'none'}{search}"
+    advice = f"it takes {', '.join(endpoint.query_names) or 'none'}"
+    if SEARCH in endpoint.parameters:
+        advice += "; write the search in the parameter q, as in ?q=state:failed"
+    return advice
 
 
 async def _respond_to_error(request: Request, error: Exception) -> Response:

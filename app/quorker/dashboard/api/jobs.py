@@ -182,10 +182,8 @@ async def result(request: SiteRequest) -> object:
 
 
 async def edit(request: SiteRequest) -> object:
-    fields, job_id = (
-        await read_object(request, schemas.NEW_ARGUMENTS, "a call"),
-        request.path_params["job_id"],
-    )
+    fields = await read_object(request, schemas.NEW_ARGUMENTS, "a call")
+    job_id = request.path_params["job_id"]
     args = field_value(fields, "args", list, "a list") if "args" in fields else None
     kwargs = field_value(fields, "kwargs", dict, "an object") if "kwargs" in fields else None
     await request.sources.run_in_thread(edit_job(request.actor, job_id, args, kwargs))

@@ -219,16 +219,17 @@ def phases_of(states: Sequence[StateRow], deliveries: int) -> list[Phase]:
 def _attempt(entry: StateRow, after: StateRow | None, number: int, lasted_ms: int | None) -> Phase:
     ending = after if after is not None and after.name in ENDINGS else None
     data = {name: str(value or "") for name, value in ending.data.items()} if ending else {}
-    is_error = bool(data.get("error_type"))
+    if data.get("error_type"):
+        about = error_line(data["error_type"], data.get("message", ""))
+    else:
+        about = (after or entry).reason
     return Phase(
         state=ending.name if ending else PROCESSING,
         at_wt=entry.at_wt,
         lasted_ms=lasted_ms,
         attempt=number,
         worker=str(entry.data.get("worker") or ""),
-        about=error_line(data["error_type"], data.get("message", ""))
-        if is_error
-        else (after or entry).reason,
+        about=about,
         trace=data.get("trace", ""),
     )
 

@@ -25,7 +25,7 @@ TEXT_CHARS_MAX: Final = 300
 ROWS_MAX: Final = 4
 ROW_HEIGHT: Final = 20
 TICKS: Final = 6
-ROLES: Final = {"leader": "leader", "follower": "follower"}
+SPAN_TEXTS: Final = {"down": "down", "frozen": "does not run"}
 NOTABLE: Final = RARE - {EventKind.RESUME, EventKind.PHASE}
 MARKED: Final = (EventKind.SNAPSHOT, EventKind.DISK_FAILED, EventKind.NOTE)
 _MEMBER: Final = re.compile(r"\b([nc])(\d+)\b")
@@ -155,13 +155,10 @@ def _joined(spans: Iterable[StorySpan]) -> list[StorySpan]:
     for span in spans:
         before = last.get(span.lane)
         if span.kind == "life":
-            last[span.lane] = span
-            is_same = (
-                before is not None and before.text == span.text == "follower" and before.to_ns == span.from_ns
-            )
-            if is_same and before is not None:
-                before.to_ns, before.term, last[span.lane] = span.to_ns, span.term, before
+            if before is not None and before.text == span.text == "follower" and before.to_ns == span.from_ns:
+                before.to_ns, before.term = span.to_ns, span.term
                 continue
+            last[span.lane] = span
         done.append(span)
     return done
 
@@ -184,10 +181,12 @@ def _row(span: StorySpan, busy: list[int]) -> int:
 def _bar(span: StorySpan, scale: _Scale, row: int) -> Bar:
     start, end = scale.position(span.from_ns), scale.position(span.to_ns)
     lasted = duration_text((span.to_ns - span.from_ns) // 1_000_000)
-    kind = ROLES.get(span.text, "candidate") if span.kind == "life" else span.kind
-    text = {"life": span.text, "down": "down", "frozen": "does not run"}.get(
-        span.kind, named(shortened(span.text, TEXT_CHARS_MAX))
-    )
+    if span.kind == "life":
+        kind = span.text if span.text in ("leader", "follower") else "candidate"
+        text = span.text
+    else:
+        kind = span.kind
+        text = SPAN_TEXTS.get(kind) or named(shortened(span.text, TEXT_CHARS_MAX))
     if kind == "leader":
         text += f", term {span.term}"
     return Bar(kind, start, max(0.15, end - start), row, text, f"{text}, {lasted}")

@@ -26,16 +26,20 @@ from quorker.demo.verdict import DemoResult, JobRecord, Kill, judge
 from quorker.members.local_members import LocalMembers
 from quorker_core.errors import NotApplied, QuorkerError, Unknown
 from quorker_core.jobs.records.lifecycle import UNFINISHED
+from quorker_core.raft.messages import NOBODY
 from quorker_transport.connection import Connection
 
+MEMBERS: Final = 3
+SLOTS: Final = 8  # Each member runs this many jobs at a time.
 CLIENTS: Final = 4
 CALLS_PER_CLIENT: Final = 4  # Each client enqueues this many jobs concurrently.
 SETTLE_SECONDS: Final = 60.0
 READS_AT_ONCE: Final = 16
-_NOBODY: Final = 0
 _POLL_SECONDS: Final = 0.05
 _LEADER_SECONDS: Final = 20.0
 _BUSY_SECONDS: Final = 20.0
+_DOWN_SECONDS: Final = 1.0  # A killed member is started again after this time.
+_LAST_JOBS_SECONDS: Final = 25.0  # The last jobs get this long to finish.
 _PROGRESS_SECONDS: Final = 2.0
 _RETRY_SECONDS: Final = 0.1
 _UNIQUE_SECONDS: Final = 3600
@@ -52,25 +56,20 @@ jobs run long enough to be interrupted by a kill."""
 
 @dataclass(frozen=True, slots=True)
 class Script:
-    """The settings of the demo. Clients enqueue for `seconds`, and the last jobs get
-    `settle_seconds` to finish."""
+    """The settings of the demo. Clients enqueue for `seconds`."""
 
     jobs: int = 2000
     kills: int = 2
     blackout: bool = True
-    members: int = 3
-    workers: int = 8
     seconds: float = 18.0
-    down_seconds: float = 1.0
-    settle_seconds: float = 25.0
 
 
 class DemoMembers(LocalMembers):
     """Runs the demo's members, whose jobs write to the ledger, and records when each member is
     started and killed. Times are wall times in seconds."""
 
-    def __init__(self, directory: Path, count: int, workers: int) -> None:
-        super().__init__(directory, count, "quorker.demo.tasks:app", options=("--workers", str(workers)))
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory, MEMBERS, "quorker.demo.tasks:app", options=("--workers", str(SLOTS)))
         self.ledger = directory / "ledger"
         self.ledger.mkdir()
         self.kills: list[Kill] = []
@@ -173,7 +172,7 @@ class Demo:
     async def run(self) -> DemoResult:
         """Run the demo in a temporary directory, and return its verdict."""
         with tempfile.TemporaryDirectory(prefix="quorker-demo-") as directory:
-            members = DemoMembers(Path(directory), self.script.members, self.script.workers)
+            members = DemoMembers(Path(directory))
             try:
                 return await self._run(members)
             except Exception:
@@ -184,10 +183,10 @@ class Demo:
 
     async def _run(self, members: DemoMembers) -> DemoResult:
         script = self.script
-        self.say(f"starting {script.members} members on {', '.join(members.addresses.values())}")
+        self.say(f"starting {MEMBERS} members on {', '.join(members.addresses.values())}")
         await members.start_all()
         async with self._app.connect(*members.addresses.values()) as watch:
-            leader = await self._wait_leader(watch, _NOBODY)
+            leader = await self._wait_leader(watch)
             self.say(f"node {leader} leads; {CLIENTS} clients enqueue {script.jobs} jobs")
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._report_progress, watch)
@@ -195,7 +194,7 @@ class Demo:
                     self._start_clients(clients, list(members.addresses.values()))
                     await self._break_things(members, watch)
                 self.say(f"all {script.jobs} jobs are acknowledged; waiting until they finish")
-                await wait_settled(watch.connection, script.settle_seconds)
+                await wait_settled(watch.connection, _LAST_JOBS_SECONDS)
                 nursery.cancel_scope.cancel()
             self.say("comparing every acknowledged job with the cluster and the ledger")
             records = await read_jobs(watch.connection, self.workload.acknowledged)
@@ -229,9 +228,9 @@ class Demo:
         await members.kill(leader)
         killed_at = trio.current_time()
         self.say(f"killed node {leader}, the leader, with SIGKILL while it ran {count_text(running, 'job')}")
-        successor = await self._wait_leader(watch, _NOBODY, leader)
+        successor = await self._wait_leader(watch, other_than=leader)
         self.say(f"node {successor} leads, {trio.current_time() - killed_at:.1f} s later")
-        await trio.sleep(self.script.down_seconds)
+        await trio.sleep(_DOWN_SECONDS)
         await members.start(leader)
         self.say(f"node {leader} is back")
 
@@ -242,21 +241,19 @@ class Demo:
         self.say(
             f"killed all members at once while they ran {count_text(running, 'job')}; {acknowledged} acknowledged"
         )
-        await trio.sleep(self.script.down_seconds)
+        await trio.sleep(_DOWN_SECONDS)
         await members.start_all()
-        leader = await self._wait_leader(watch, _NOBODY)
+        leader = await self._wait_leader(watch)
         self.say(f"all members are back; node {leader} leads")
 
-    async def _wait_leader(self, watch: OpenConnection, *unwanted: int) -> int:
-        """Wait until a member names a leader that is not in `unwanted`, and return that leader."""
+    async def _wait_leader(self, watch: OpenConnection, other_than: int = NOBODY) -> int:
+        """Wait until a member names a leader other than `other_than`, and return that leader."""
         with trio.fail_after(_LEADER_SECONDS):
             while True:
-                try:
+                with suppress(QuorkerError):
                     leader = (await watch.astatus()).leader
-                except QuorkerError:
-                    leader = _NOBODY
-                if leader not in unwanted:
-                    return leader
+                    if leader not in (NOBODY, other_than):
+                        return leader
                 await trio.sleep(_POLL_SECONDS)
 
     async def _freeze_busy(
@@ -270,7 +267,7 @@ class Demo:
         """
         with trio.move_on_after(_BUSY_SECONDS):
             while True:
-                leader = await self._wait_leader(watch, _NOBODY)
+                leader = await self._wait_leader(watch)
                 frozen = members.running if everybody else [leader]
                 for node in frozen:
                     members[node].pause()

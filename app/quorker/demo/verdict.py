@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple, TypeAlias, cast
 
 from quorker.demo.ledger import Execution
 from quorker_core.jobs.queries.rows import JobDetailRow
+from quorker_core.jobs.records.lifecycle import ENDED, SUCCEEDED
 
 NO_REASON: Final = "for no visible reason"
 
@@ -96,7 +97,7 @@ def judge(
     repeated = [set(found) for found in reasons.values() if found]
     return DemoResult(
         acknowledged=len(ids),
-        succeeded=sum(_state(records.get(job_id)) == "Succeeded" for job_id in ids),
+        succeeded=sum(_state(records.get(job_id)) == SUCCEEDED for job_id in ids),
         retried=sum(any(run.attempt > 1 for run in by_job[job_id]) for job_id in ids),
         repeated=len(repeated),
         repeats=dict(Counter(reason for found in repeated for reason in sorted(found)).most_common()),
@@ -111,21 +112,19 @@ def is_lost(record: JobRecord | None, runs: Sequence[Execution]) -> bool:
     no finished run."""
     if record is None:
         return True
-    if _state(record) != "Succeeded":
+    if record.state != SUCCEEDED:
         return False
     finished = {run.fence for run in runs if run.ending == "finished"}
-    return not any(
-        entry.data.get("token") in finished for entry in record.history if entry.name == "Succeeded"
-    )
+    return not any(entry.data.get("token") in finished for entry in record.history if entry.name == SUCCEEDED)
 
 
 def is_stuck(record: JobRecord | None) -> bool:
-    return record is not None and _state(record) not in ("Succeeded", "Failed", "Deleted", "Quarantined")
+    return record is not None and record.state not in ENDED
 
 
 def completions(record: JobRecord | None) -> int:
     """Return how many completions of this job the store accepted."""
-    return 0 if record is None else sum(entry.name == "Succeeded" for entry in record.history)
+    return 0 if record is None else sum(entry.name == SUCCEEDED for entry in record.history)
 
 
 def repeat_reasons(runs: Sequence[Execution], kills: Sequence[Kill]) -> list[str]:

@@ -189,7 +189,7 @@ def test_progress_is_reported_as_on_redis(compare):
         return [(each["status"], each["result"]) for each in seen]
 
 
-def test_results_are_forgotten_and_expire(compare):
+def test_results_can_be_forgotten_and_expire_as_on_redis(compare):
     @compare.same
     def program(app):
         first, second = app.send_task("echo", (1,)), app.send_task("echo", (2,))
@@ -215,7 +215,7 @@ def test_revoking_by_id_by_stamp_and_with_terminate_works_as_on_redis(compare):
         return [outcome(each) for each in (delayed, running, stamped.delay())]
 
 
-def test_new_worker_learns_revocations(compare):
+def test_new_worker_learns_which_tasks_were_revoked_before_it_started(compare):
     @compare.same
     def program(app):
         app.control.revoke("sent-later", reply=True, limit=1, timeout=SECONDS)

@@ -209,7 +209,7 @@ def test_there_are_no_delay_queues(compare):
         return side.act.send_with_options(args=("return",), delay=1).queue_name
 
 
-def test_broker_priority_has_an_effect(compare):
+def test_message_with_a_higher_broker_priority_comes_first_unlike_on_redis(compare):
     @compare.differs("dramatiq.md", "`broker_priority`", redis=(0,), quorker=(9,))
     def program(side):
         for priority in (0, 9):

@@ -196,7 +196,7 @@ def test_first_start_waits_for_all_members_and_a_member_with_a_lost_volume_rejoi
     cluster.check_no_crashes()
 
 
-def test_empty_member_waits_while_the_others_are_down(cluster):
+def test_member_with_a_lost_volume_waits_until_the_other_members_are_back(cluster):
     cluster.apply("three")
     cluster.wait_rolled_out()
     with cluster.load(enqueue_timeout=PATIENCE_SECONDS):
@@ -243,7 +243,7 @@ def test_two_lost_volumes_need_a_restore_after_which_members_rejoin_again(cluste
     cluster.check_no_crashes()
 
 
-def test_members_of_a_grown_cluster_rejoin(cluster):
+def test_members_rejoin_with_lost_volumes_after_the_cluster_grew_to_three(cluster):
     cluster.apply("one")
     cluster.wait_rolled_out()
     with cluster.load():

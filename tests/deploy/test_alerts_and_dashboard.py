@@ -64,7 +64,7 @@ def grouping_of(query):
 @pytest.mark.parametrize(
     ("query", "in_text"), [each[1:] for each in QUERIES], ids=[name for name, *_ in QUERIES]
 )
-def test_query_names_exported_metrics_and_labels(query, in_text):
+def test_query_uses_only_metrics_and_labels_that_are_exported(query, in_text):
     known = set(OF_PROMETHEUS)
     for metric, matchers in metrics_in(query):
         labels = {*metric.labels, *OF_PROMETHEUS}
@@ -80,12 +80,12 @@ def test_unknown_metric_and_label_names_are_noticed():
     with pytest.raises(KeyError):
         metric_of("quorker_queue_waiting")
     with pytest.raises(AssertionError):
-        test_query_names_exported_metrics_and_labels('quorker_jobs{queue="mail"}', set())
+        test_query_uses_only_metrics_and_labels_that_are_exported('quorker_jobs{queue="mail"}', set())
     with pytest.raises(AssertionError):
-        test_query_names_exported_metrics_and_labels("sum by (queue) (quorker_jobs)", set())
+        test_query_uses_only_metrics_and_labels_that_are_exported("sum by (queue) (quorker_jobs)", set())
 
 
-def test_every_metric_is_shown():
+def test_every_metric_appears_in_a_grafana_panel():
     queries = [target["expr"] for panel in PANELS for target in panel["targets"]]
     assert {metric.name for query in queries for metric, _ in metrics_in(query)} == METRICS.keys()
 

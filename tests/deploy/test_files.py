@@ -131,11 +131,11 @@ def test_systemd_unit_is_valid(unit, tmp_path):
 
 
 @pytest.mark.parametrize("path", [*DOCKERFILES, *COMPOSE, *MANIFESTS, *UNITS], ids=name)
-def test_variables_are_options_of_quorker(path):
+def test_every_environment_variable_in_a_deploy_file_is_a_quorker_option(path):
     assert set(re.findall(r"\bQUORKER_[A-Z_]+", path.read_text())) - OPTIONS == set()
 
 
-def test_members_and_workers_have_time_to_stop():
+def test_grace_periods_are_30_seconds_longer_than_the_shutdown_timeout():
     """Jobs get `shutdown_timeout` to end, and after that leadership and sessions are handed
     over."""
     grace = NodeOptions().shutdown_timeout + 30

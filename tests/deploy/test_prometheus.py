@@ -151,7 +151,7 @@ def test_alert_rules_are_valid():
     subprocess.run(["promtool", "test", "rules", "alerts_test.yml"], cwd=DEPLOY, check=True)
 
 
-def test_each_panel_finds_series(cluster):
+def test_query_of_each_grafana_panel_returns_data(cluster):
     panels = json.loads((DEPLOY / "dashboard.json").read_text())["panels"]
     queries = [
         target["expr"].replace("$job", "quorker").replace("$__rate_interval", "1m")

@@ -89,12 +89,12 @@ def project(tmp_path):
     network.close()
 
 
-def test_shop_ships_an_order(project):
+def test_example_shop_is_deployed_and_ships_an_order(project):
     project.up(project.folder / "examples/shop/compose.yaml")
     order_tea(project.containers["web"].address)
 
 
-def test_member_begins_with_a_backup(project):
+def test_member_is_restored_from_a_backup(project):
     project.up(project.folder / "examples/shop/compose.yaml")
     order_tea(project.containers["web"].address)
     member = project.containers["member"]

@@ -82,7 +82,7 @@ def test_frozen_member_is_killed_after_its_grace_period(cluster, notes):
         assert frozen.container.killed
 
 
-def test_all_members_return_at_new_addresses(cluster, notes):
+def test_cluster_recovers_after_all_members_restart_at_new_addresses(cluster, notes):
     """This happens after a failure of all nodes. Some storage ignores OnRootMismatch."""
     cluster.apply(KUBERNETES / "three")
     cluster.wait_ready()
@@ -108,7 +108,7 @@ def test_cluster_grows_from_one_to_three(cluster, notes):
     assert "3 vote" in cluster.of("quorker")[0].container.execute("quorker", "status")
 
 
-def test_shop_ships_an_order(cluster):
+def test_example_shop_is_deployed_and_ships_an_order(cluster):
     cluster.images = {name: image(name) for name in ("quorker", "shop", "postgres:17")}
     cluster.code = cluster.shared = {}
     cluster.apply(ROOT / "examples/shop/kubernetes")
@@ -116,7 +116,7 @@ def test_shop_ships_an_order(cluster):
     order_tea(cluster.of("web")[0].container.address)
 
 
-def test_members_begin_with_a_backup(cluster, notes):
+def test_members_are_restored_from_a_backup(cluster, notes):
     cluster.apply(KUBERNETES / "three")
     cluster.wait_ready()
     with load(cluster, notes):

@@ -61,7 +61,7 @@ async def test_dash_means_standard_output_and_standard_input(back_up, tmp_path, 
     assert not (tmp_path / "-").exists()
 
 
-async def test_links_are_followed_and_kept(back_up, tmp_path):
+async def test_backup_writes_through_a_symbolic_link_without_replacing_the_link(back_up, tmp_path):
     """This matters because /dev/stdout is a symbolic link."""
     with (tmp_path / "out").open("w") as out, redirect_stdout(out):
         (tmp_path / "stdout").symlink_to(f"/dev/fd/{out.fileno()}")
@@ -128,7 +128,7 @@ async def test_misspelt_option_is_not_a_file_name(back_up, tmp_path, capsys):
 @pytest.mark.parametrize(
     ("data", "told"), [(b"", "is empty"), (gzip.compress(b"", mtime=0), "decompress it")]
 )
-async def test_input_that_is_no_backup_is_explained(data, told, tmp_path, monkeypatch, capsys):
+async def test_restore_explains_why_its_input_is_not_a_backup(data, told, tmp_path, monkeypatch, capsys):
     give_input(monkeypatch, data)
     assert await run("restore", "-", str(tmp_path / "new")) == EXIT_USAGE
     assert told in capsys.readouterr().err

@@ -45,7 +45,7 @@ def test_damaged_file_is_refused_with_its_location(file, tmp_path, capsys):
         (("--id", "0"), "node id 0"),
     ],
 )
-def test_wrong_options_leave_no_directory(options, told, file, tmp_path, capsys):
+def test_restore_with_invalid_options_creates_no_data_directory(options, told, file, tmp_path, capsys):
     assert main(["restore", str(file), str(tmp_path / "n1"), *options]) == EXIT_USAGE
     assert told in capsys.readouterr().err
     assert not (tmp_path / "n1").exists()
@@ -81,7 +81,7 @@ def stopped(tmp_path):
     return tmp_path / "n1"
 
 
-def test_stopped_member_is_backed_up_without_a_change(stopped, tmp_path, capsys):
+def test_backup_of_a_stopped_member_does_not_change_its_data_directory(stopped, tmp_path, capsys):
     def contents():
         return {path: path.read_bytes() for path in stopped.rglob("*") if path.is_file()}
 
@@ -119,7 +119,7 @@ with new_file(pathlib.Path(sys.argv[1])) as write:
 
 
 @pytest.mark.parametrize(("number", "left"), [(signal.SIGTERM, 0), (signal.SIGKILL, 1)])
-def test_partial_file_is_removed_unless_its_backup_still_runs(tmp_path, number, left):
+def test_partial_backup_file_is_removed_unless_it_is_still_being_written(tmp_path, number, left):
     ran = subprocess.run(
         [sys.executable, "-c", INTERRUPTED, tmp_path / "monday", str(int(number))], check=False
     )

@@ -112,7 +112,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[ProcessCluster]:
 # ---------------------------------------------------------------------- ports and directories
 
 
-async def test_port_in_use_is_named(tmp_path: Path) -> None:
+async def test_member_reports_that_its_port_is_already_in_use(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         ran = await node("--listen", address, "--data", str(tmp_path / "data"))
@@ -148,7 +148,7 @@ async def test_unwritable_data_directory_is_refused(open_path: Path) -> None:
     assert f"{theirs}/below: Permission denied" in ran.err
 
 
-async def test_file_left_by_root_is_refused(open_path: Path) -> None:
+async def test_member_refuses_a_log_file_that_belongs_to_root_and_suggests_chown(open_path: Path) -> None:
     if os.geteuid() != ROOT:
         pytest.skip("only root can become another user")
     data = open_path / "data"
@@ -162,7 +162,7 @@ async def test_file_left_by_root_is_refused(open_path: Path) -> None:
     assert f"{segment}: Permission denied: it belongs to user 0, not to {NOBODY}: chown -R " in ran.err
 
 
-async def test_unreadable_working_directory_has_no_configuration_file(
+async def test_unreadable_working_directory_counts_as_having_no_config_file(
     open_path: Path,
 ) -> None:
     """This happens, for example, to a service that was started in root's home directory."""
@@ -219,7 +219,7 @@ async def test_member_of_another_cluster_is_refused(cluster: ProcessCluster, tmp
         assert "the cluster's name in App(\"...\") or --cluster (here: node 2 of cluster 'other')" in ran.err
 
 
-async def test_wiped_directory_is_refused(cluster: ProcessCluster) -> None:
+async def test_member_whose_data_directory_was_wiped_is_told_to_use_rejoin(cluster: ProcessCluster) -> None:
     await cluster.kill(3)
     shutil.rmtree(cluster.data_path(3))
     ran = await node(*member_options(cluster, 3, cluster.data_path(3)))
@@ -228,14 +228,16 @@ async def test_wiped_directory_is_refused(cluster: ProcessCluster) -> None:
     assert "start this member once with --members and --rejoin (in code, rejoin=True)" in ran.err
 
 
-async def test_directory_of_another_id_is_refused(cluster: ProcessCluster) -> None:
+async def test_member_refuses_the_data_directory_of_another_member(cluster: ProcessCluster) -> None:
     await cluster.kill(2, 3)
     ran = await node(*member_options(cluster, 2, cluster.data_path(3)))
     assert ran.is_refusal(EXIT_REFUSED), ran
     assert "belongs to node 3, but this is node 2: a directory is never moved to another node id" in ran.err
 
 
-async def test_copied_directory_is_refused(cluster: ProcessCluster, tmp_path: Path) -> None:
+async def test_member_with_a_copy_of_a_running_members_directory_is_refused(
+    cluster: ProcessCluster, tmp_path: Path
+) -> None:
     copy = tmp_path / "copy"
     await cluster.kill(3)
     shutil.copytree(cluster.data_path(3), copy, ignore=shutil.ignore_patterns("*.sock"))

@@ -20,7 +20,7 @@ from quorker_core.errors import EXIT_OK
         (("--wait-for-task", "0s"), "--wait-for-task is 0: give at least 1ms"),
     ],
 )
-def test_impossible_limits_are_refused(
+def test_store_set_refuses_invalid_limits(
     arguments: tuple[str, ...], why: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(("store", "set", *arguments)) != EXIT_OK

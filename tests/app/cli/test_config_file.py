@@ -87,7 +87,7 @@ def test_setting_that_cannot_be_used_is_refused(options_from, lines, message):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_file_can_be_saved_as_windows_saves_it(options_from, encoding):
+def test_file_with_windows_encodings_and_line_endings_is_read(options_from, encoding):
     assert options_from("node", 'cluster = "café"\r', encoding).cluster == "café"
 
 

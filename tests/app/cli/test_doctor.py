@@ -211,13 +211,13 @@ def test_problems_of_a_real_cluster_are_found(doctor, members, capsys):
     assert "member remove" not in str(found), "that command needs a majority"
 
 
-def test_missing_cluster_is_an_error(doctor):
+def test_doctor_reports_an_error_if_no_member_answers(doctor):
     (address,) = free_addresses(1)
     code, found = doctor("--address", address)
     assert (code, found["members"][0][0]) == (EXIT_REFUSED, "error")
 
 
-def test_wrong_directory_is_refused(capsys):
+def test_doctor_refuses_a_data_directory_that_it_cannot_write_to(capsys):
     assert main(["doctor", "--data", "/proc/self/n1"]) == EXIT_USAGE
     assert "cannot write in /proc/self/n1: run this as the user of the member" in capsys.readouterr().err
 

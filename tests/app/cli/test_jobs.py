@@ -146,7 +146,7 @@ def test_jobs_are_listed_as_table_and_json(quorker: Quorker) -> None:
     assert json.loads(ok(quorker("job", "ls", "--tag", "forms", "-o", "json"))) == rows
 
 
-def test_next_page_is_named_on_stderr(quorker: Quorker) -> None:
+def test_job_ls_prints_the_option_for_the_next_page_on_stderr(quorker: Quorker) -> None:
     ids = waiting(quorker, "pages")
     first = quorker("job", "ls", "--tag", "pages", "--limit", "2", "-o", "jsonl")
     assert [json.loads(line)["id"] for line in first.out.splitlines()] == [ids[2], ids[1]]
@@ -192,7 +192,7 @@ def test_finished_job_cannot_be_cancelled(quorker: Quorker) -> None:
     assert states(quorker, job_id) == ["Failed"]
 
 
-def test_one_failure_among_many_is_exit_code_1(quorker: Quorker) -> None:
+def test_deleting_several_jobs_exits_with_1_if_one_job_is_unknown(quorker: Quorker) -> None:
     ids = failed(quorker, "partly")
     ran = quorker("job", "delete", ids[0], NOBODY, ids[1], "-o", "json")
     assert ran.code == EXIT_REFUSED
@@ -204,7 +204,7 @@ def test_one_failure_among_many_is_exit_code_1(quorker: Quorker) -> None:
     assert quorker("job", "delete", NOBODY).code == EXIT_CORRUPT
 
 
-def test_job_in_another_state_is_skipped(quorker: Quorker) -> None:
+def test_requeue_skips_a_job_that_is_not_in_the_given_state(quorker: Quorker) -> None:
     (failing,) = failed(quorker, "either", 1)
     (later,) = waiting(quorker, "either", 1)
     ran = quorker("job", "requeue", failing, later, "--state", "failed", "-o", "jsonl")
@@ -349,7 +349,7 @@ def test_paused_queue_keeps_its_jobs(quorker: Quorker) -> None:
     assert ok(quorker("queue", "resume", "mail")) == "QUEUE  OUTCOME\nmail   unchanged: it was not paused\n"
 
 
-def test_pausing_an_unused_queue_is_noted(quorker: Quorker) -> None:
+def test_pausing_a_queue_without_jobs_prints_a_note(quorker: Quorker) -> None:
     note = "no job is in this queue"
     assert ok(quorker("queue", "resume", "mial")).endswith(f"mial   unchanged: it was not paused; {note}\n")
     assert ok(quorker("queue", "pause", "mial")).endswith(f"mial   paused: {note}\n")
@@ -360,7 +360,7 @@ def test_pausing_an_unused_queue_is_noted(quorker: Quorker) -> None:
 
 
 @pytest.mark.slow
-def test_jobs_that_run_for_long_are_listed(quorker: Quorker) -> None:
+def test_longer_option_lists_only_jobs_that_have_run_for_that_long(quorker: Quorker) -> None:
     long = enqueue(quorker, "hold", "long")
     until(lambda: states(quorker, long) == ["Processing"])
     running = ("job", "ls", "--state", "processing", "-o", "jsonl", "--longer")
@@ -400,7 +400,7 @@ def test_purge_refuses_states_in_which_jobs_do_not_wait(quorker: Quorker) -> Non
 
 
 @pytest.mark.slow
-def test_enqueueing_to_an_unserved_queue_is_noted(quorker: Quorker) -> None:
+def test_enqueueing_to_a_queue_without_workers_prints_a_note(quorker: Quorker) -> None:
     ran = quorker("job", "enqueue", "send", "1", "--queue", "mial")
     assert "quorker: no worker takes jobs from queue 'mial': the job waits until one does\n" in ran.err
     assert queue_row(quorker, "mial")["servers"] == 0
@@ -447,7 +447,7 @@ def test_locks_are_listed_with_their_holders(quorker: Quorker, node: Node) -> No
 
 
 @pytest.mark.slow
-def test_tail_ends_after_count_changes(quorker: Quorker) -> None:
+def test_tail_exits_after_the_requested_number_of_changes(quorker: Quorker) -> None:
     process = subprocess.Popen(
         [*COMMAND, "tail", "--state", "scheduled", "--count", "2", "-o", "jsonl"],
         stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
@@ -520,7 +520,7 @@ def test_bash_completes_commands_options_and_choices(quorker: Quorker, tmp_path:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("shell", ["zsh", "fish"])
-def test_other_shells_have_a_completion_script(quorker: Quorker, shell: str) -> None:
+def test_zsh_and_fish_have_a_completion_script(quorker: Quorker, shell: str) -> None:
     shown = ok(quorker("completion", shell))
     assert all(word in shown for word in ("requeue", "dry-run", "quorker", "enqueued scheduled processing"))
 

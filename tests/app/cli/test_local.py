@@ -52,7 +52,7 @@ def test_wal_names_the_damaged_file(data: Path, capsys: Capture) -> None:
         identity.write_bytes(whole)
 
 
-def test_wal_refuses_other_directories(tmp_path: Path, capsys: Capture) -> None:
+def test_wal_refuses_a_directory_that_is_not_a_data_directory(tmp_path: Path, capsys: Capture) -> None:
     assert main(["wal", str(tmp_path)]) == EXIT_USAGE
     assert "is not a data directory" in capsys.readouterr().err
     assert list(tmp_path.iterdir()) == []

@@ -109,7 +109,9 @@ async def test_members_are_added_removed_and_replaced_under_load(
     assert [(row["id"], row["connected"]) for row in json.loads(shown)] == [(2, True), (4, True)]
 
 
-async def test_refused_member_changes_are_one_line(cluster: GrowingCluster, member: Command) -> None:
+async def test_refused_membership_change_prints_a_one_line_error(
+    cluster: GrowingCluster, member: Command
+) -> None:
     own = cluster.addresses[1]
     (free,) = free_addresses(1)
     expected = {
@@ -134,7 +136,9 @@ async def test_refused_member_changes_are_one_line(cluster: GrowingCluster, memb
     ]
 
 
-async def test_learner_is_listed_until_it_votes(cluster: GrowingCluster, member: Command) -> None:
+async def test_added_member_that_is_not_running_is_listed_as_a_learner(
+    cluster: GrowingCluster, member: Command
+) -> None:
     (nobody,) = free_addresses(1)
     code, shown = await member("add", f"2={nobody}")
     assert (code, shown) == (EXIT_OK, f"2  added: at {nobody}, votes once it has caught up\n")

@@ -52,6 +52,6 @@ def test_info_line_of_a_task_reaches_the_log(node):
     assert f"order 7 is paid [job {job.id} pay]" in node.stdout.read()
 
 
-def test_jobs_succeed_after_the_reader_has_ended(node):
+def test_jobs_still_succeed_after_the_members_stdout_pipe_is_closed(node):
     node.stdout.close()
     assert pay.enqueue(7).result(timeout=60) == 7

@@ -137,7 +137,7 @@ def test_enqueue_with_wait_prints_the_result(quorker: Quorker) -> None:
 
 
 @pytest.mark.slow
-def test_arguments_are_json_or_text(quorker: Quorker) -> None:
+def test_enqueue_parses_each_argument_as_json_or_else_as_text(quorker: Quorker) -> None:
     ran = quorker("job", "enqueue", "thumbnails", "/a b.png", "[64, 128]", "--wait", "30", "-o", "json")
     found = json.loads(ok(ran))
     assert found["result"] == 2
@@ -245,7 +245,7 @@ def stop_answers_after_a_write(monkeypatch: pytest.MonkeyPatch, *, is_silent: bo
 
 
 @pytest.mark.parametrize(("is_silent", "why"), [(False, "no member answered"), (True, "no answer within")])
-def test_stored_job_is_never_reported_as_a_failure(
+def test_enqueue_succeeds_even_if_reading_the_new_job_back_fails(
     quorker: Quorker, monkeypatch: pytest.MonkeyPatch, is_silent: bool, why: str
 ) -> None:
     """The command reads the new job back. When that failed, it exited with an error and without
@@ -277,13 +277,13 @@ def test_store_set_succeeds_even_if_reading_the_new_limits_back_fails(
     assert ran.err.startswith("quorker: the limits are changed, but reading it back failed: ")
 
 
-def test_result_that_comes_too_late_is_a_timeout(quorker: Quorker) -> None:
+def test_enqueue_with_wait_times_out_if_the_job_does_not_finish(quorker: Quorker) -> None:
     ran = quorker("job", "enqueue", "send", "9", "--delay", "1h", "--wait", "0.1")
     assert ran.code == EXIT_TIMEOUT
     assert "did not finish within 0.1 s" in ran.err
 
 
-def test_enqueue_with_app_checks_the_call(quorker: Quorker) -> None:
+def test_enqueue_with_app_refuses_unknown_tasks_and_wrong_arguments(quorker: Quorker) -> None:
     ran = quorker("job", "enqueue", "send", "1", "2", "--app", "shop:app")
     assert ran.code == EXIT_USAGE
     assert ran.err.startswith(
@@ -432,7 +432,7 @@ def test_worker_is_paused_and_resumed(quorker: Quorker) -> None:
         (("job", "enqueue", "send", "--tag", "x" * 100), "tags="),
     ],
 )
-def test_mistakes_are_one_line_and_exit_code_2(
+def test_usage_errors_print_one_line_and_exit_with_2(
     quorker: Quorker, arguments: tuple[str, ...], said: str
 ) -> None:
     ran = quorker(*arguments)
@@ -481,7 +481,7 @@ def test_command_fails_early_if_nothing_listens_at_the_address(
     assert quorker(*nowhere, "--timeout", "0.3").err == f"quorker: no member answered within 0.3 s {why}\n"
 
 
-def test_another_cluster_is_refused(quorker: Quorker) -> None:
+def test_command_refuses_a_cluster_with_a_different_name(quorker: Quorker) -> None:
     ran = quorker("status", "--cluster", "other", "--timeout", "2")
     assert ran.code == EXIT_REFUSED
     assert "the name in App(\"...\") or --cluster (here: cluster 'other')" in ran.err
@@ -516,7 +516,9 @@ def test_directory_in_use_is_refused(quorker: Quorker, node: str, tmp_path: Path
     assert first.returncode == EXIT_OK
 
 
-def test_missing_extra_is_named(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_line_without_its_extra_says_what_to_install(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setitem(sys.modules, "cyclopts", None)
     assert main(["status"]) == EXIT_USAGE
     assert capsys.readouterr().err == 'quorker: the command line needs an extra: pip install "quorker[cli]"\n'

@@ -9,7 +9,7 @@ from quorker.cli import main
 
 
 @pytest.mark.slow
-def test_rules_are_set_listed_and_reset(app, tmp_path, capsys, monkeypatch):
+def test_tenant_and_limit_rules_can_be_set_listed_and_reset(app, tmp_path, capsys, monkeypatch):
     monkeypatch.setattr("quorker.cli.enqueueing.SERVED_PAUSES", ())
 
     def run(line, code=0):

@@ -49,7 +49,7 @@ def test_command_list_shows_the_summary_from_the_help_of_each_command(name):
 
 
 @pytest.mark.slow
-def test_package_runs_as_the_command():
+def test_python_dash_m_quorker_runs_the_command_line():
     done = python("-m", "quorker", "flower")
     assert (done.returncode, "write `quorker dashboard`" in done.stderr) == (2, True)
 

@@ -102,7 +102,7 @@ def test_argument_that_is_nested_too_deeply_is_refused():
         read_call(["[" * 100_000], [], None)
 
 
-def test_every_kind_of_parameter_has_its_annotation():
+def test_annotations_convert_positional_keyword_and_variadic_arguments():
     def task(first: "int", /, *rest: str, unknown: "Missing", flag: bool, **others: str): ...  # noqa: F821
 
     found = read_call(["1", "2"], ["unknown=3", "flag=True", "more=4"], task)

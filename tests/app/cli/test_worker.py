@@ -93,7 +93,7 @@ def app():
 
 
 @pytest.mark.slow
-def test_worker_waits_for_the_cluster_and_releases_what_it_cannot_finish(run, app, tmp_path):
+def test_worker_waits_for_the_cluster_and_releases_unfinished_jobs_at_exit(run, app, tmp_path):
     (address,) = free_addresses(1)
     worker = run("worker", "shop:app", "--address", f"{address},127.0.0.1:1", "--shutdown-timeout", "0")
     assert "trio runs end, wait_for, because the module shop imports trio" in worker.stderr.readline()
@@ -115,7 +115,7 @@ def test_worker_waits_for_the_cluster_and_releases_what_it_cannot_finish(run, ap
 
 
 @pytest.mark.slow
-def test_functions_run_when_workers_and_their_processes_start_and_stop(run, app, tmp_path):
+def test_hooks_run_when_workers_and_their_processes_start_and_stop(run, app, tmp_path):
     member = run("node", "--cluster", "shop", "--listen", "127.0.0.1:0")
     address = member.stdout.readline().split(", ")[1]
     worker = run("worker", "shop:app", "--address", address, "--max-jobs-per-process", "1")

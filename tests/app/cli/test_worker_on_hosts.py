@@ -102,7 +102,7 @@ def test_sighup_stays_ignored_under_nohup(app, start_worker):
 
 
 @pytest.mark.slow
-def test_sigterm_to_all_processes_spends_no_attempt(app, start_worker, tmp_path):
+def test_sigterm_to_all_worker_processes_does_not_count_as_a_failed_attempt(app, start_worker, tmp_path):
     worker, names = start_worker("--shutdown-timeout", "60"), ("in_process", "in_thread")
     jobs = [app.tasks[name].enqueue() for name in names]
     processes = set()
@@ -133,7 +133,7 @@ def test_worker_exits_when_its_queues_are_empty(app, start_worker):
 
 
 @pytest.mark.slow
-def test_process_of_a_web_server_takes_over_the_metrics_port(app, tmp_path, caplog):
+def test_web_server_process_serves_metrics_once_the_port_becomes_free(app, tmp_path, caplog):
     (http,) = free_addresses(1)
     host, port = http.split(":")
     web = App("shop")

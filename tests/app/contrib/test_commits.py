@@ -34,7 +34,7 @@ def test_chain_is_enqueued_by_the_commit_and_not_after_a_rollback(quorker, sessi
     assert [(job.args, job.state) for job in quorker.jobs()] == [((1,), "Enqueued"), ((2,), "Awaiting")]
 
 
-def test_mistakes_are_refused_before_the_commit(quorker, session, echo):
+def test_enqueue_on_commit_refuses_invalid_calls_before_the_commit(quorker, session, echo):
     with pytest.raises(InvalidInput, match="has its arguments already"):
         enqueue_on_commit(session, echo.call(1), 2)
     with pytest.raises(InvalidInput, match="is not a task"):

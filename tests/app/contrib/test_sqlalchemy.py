@@ -165,7 +165,7 @@ def test_enqueue_failure_after_the_commit_is_reported(app, send, session):
         assert enqueued(quorker) == [2]
 
 
-def test_database_is_free_while_the_job_is_enqueued(app, engine, quorker):
+def test_database_connection_is_released_before_the_job_is_enqueued(app, engine, quorker):
     """A slow cluster must not use up the connections of the database."""
     used = []
 

@@ -62,7 +62,7 @@ async def test_backup_that_is_refused_or_incomplete_does_not_look_like_a_success
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_lost_majority_is_recovered_from_a_download(
+async def test_cluster_without_a_majority_is_restored_from_a_downloaded_backup(
     tmp_path, open_dashboard_of, monkeypatch, caplog, see, press
 ):
     monkeypatch.setattr(sources, "MAJORITY_WAIT_SECONDS", 0)

@@ -155,7 +155,9 @@ async def test_keyboard_shortcuts_are_listed_and_move_through_the_jobs(shop, ope
 
 
 @pytest.mark.trio
-async def test_long_search_continues_by_itself(shop, open_dashboard, open_chromium, monkeypatch):
+async def test_browser_continues_a_long_search_without_a_click(
+    shop, open_dashboard, open_chromium, monkeypatch
+):
     monkeypatch.setattr(job_pages, "SEARCH_SECONDS", 0)
     async with open_dashboard(workers=0) as browser, open_chromium() as page:
         calls = [shop.tasks["welcome"].call(number) for number in range(1000)]

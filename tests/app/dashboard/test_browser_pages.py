@@ -131,7 +131,7 @@ async def test_every_page_is_accessible_and_fits_a_phone(shop, open_dashboard, o
 @pytest.mark.slow
 @pytest.mark.trio
 @pytest.mark.parametrize(("path", "row"), [("jobs?q=state:deleted", ".sides aside"), ("cluster", "nav")])
-async def test_phone_shows_the_current_item_of_a_row_that_scrolls(open_dashboard, open_chromium, path, row):
+async def test_menus_on_a_phone_are_scrolled_to_their_current_item(open_dashboard, open_chromium, path, row):
     async with open_dashboard() as browser, open_chromium() as page:
         await page.show(width=390)
         await page.visit(f"{browser.base_url}/{path}")

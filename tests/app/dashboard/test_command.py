@@ -119,7 +119,7 @@ def test_member_serves_the_dashboard(tmp_path):
     assert process.returncode == 0
 
 
-def test_member_refuses_a_dashboard_that_others_can_use(tmp_path, capsys):
+def test_member_refuses_to_serve_a_public_dashboard_without_a_token(tmp_path, capsys):
     assert main(["node", "--cluster", "shop", "--data", str(tmp_path), "--dashboard", "0.0.0.0:0"]) == 2
     assert "--dashboard 0.0.0.0:0 lets other machines change your jobs" in capsys.readouterr().err
     assert not list(tmp_path.iterdir())

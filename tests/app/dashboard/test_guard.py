@@ -17,7 +17,7 @@ TOKEN = "a token of the shop"
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_pages_load_nothing_from_elsewhere(open_dashboard, see):
+async def test_pages_load_no_resources_from_other_sites(open_dashboard, see):
     async with open_dashboard() as browser:
         answer = await browser.get("/")
         policy = answer.headers["content-security-policy"]
@@ -117,7 +117,7 @@ def test_short_or_missing_token_is_refused(tmp_path):
         read_token(file)
 
 
-def test_other_machines_need_a_token(capsys):
+def test_dashboard_refuses_to_listen_on_a_public_address_without_a_token(capsys):
     (nobody,) = free_addresses(1)  # an unused address, so that even a broken check reaches no cluster
     assert main(["dashboard", "--listen", "0.0.0.0:0", "--address", nobody]) == 2
     assert "--token-file" in capsys.readouterr().err

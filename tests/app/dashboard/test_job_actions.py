@@ -125,7 +125,7 @@ async def test_purge_in_python_changes_only_jobs_that_monitoring_lists(shop, tmp
             assert await changed_since(shop, before) <= {job.id for job in listed}
 
 
-async def test_purge_spares_jobs_that_arrive_while_it_asks(shop, tmp_path, monkeypatch):
+async def test_purge_keeps_jobs_that_arrive_during_the_confirmation_prompt(shop, tmp_path, monkeypatch):
     class Terminal(io.StringIO):
         def isatty(self):
             return True
@@ -172,7 +172,7 @@ async def test_searches_refuse_parameters_that_they_would_ignore(open_dashboard)
                 assert (await browser.get(f"/api/v1/{path}{query}")).status_code == status, (path, query)
 
 
-async def test_web_app_may_have_parameters_of_its_own(shop, tmp_path):
+async def test_api_accepts_query_parameters_that_are_meant_for_the_allow_function(shop, tmp_path):
     site = asgi(shop, allow=lambda request: "read" if request.query_params.get("key") == "k" else None)
     browser = httpx2.AsyncClient(transport=httpx2.ASGITransport(site), base_url="http://shop.example")
     async with shop.node(tmp_path, profile="fast", workers=0), browser:

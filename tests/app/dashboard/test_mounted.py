@@ -58,7 +58,7 @@ def test_pages_use_the_connection_of_the_app(shop, mount, see, backend):
         assert "Survives no loss" in see(browser.get("/jobs-of-shop/cluster").text).text
 
 
-def test_app_decides_who_may_read_and_act(shop, mount, see):
+def test_allow_function_decides_who_may_read_and_who_may_change_jobs(shop, mount, see):
     async def allow(request):
         return request.headers.get("x-role")
 

@@ -181,7 +181,9 @@ async def test_dashboard_works_behind_nginx_with_tls_and_a_prefix(open_dashboard
 
 
 @pytest.mark.trio
-async def test_wrong_prefixes_are_explained(shop, tmp_path, open_dashboard_of):
+async def test_request_with_a_wrong_path_prefix_gets_an_error_with_the_remedy(
+    shop, tmp_path, open_dashboard_of
+):
     async with shop.node(tmp_path, listen="127.0.0.1:0", profile="fast", workers=0) as node:
         async with open_dashboard_of(node.address, token=TOKEN) as browser:
             for wrong in ("jobs", "//shop.example", "/a; Domain=example", "/..", "/\\a"):

@@ -68,7 +68,7 @@ async def test_every_value_that_the_store_accepts_is_displayed(open_embedded):
 
 
 @pytest.mark.trio
-async def test_acknowledged_transition_from_a_broker_does_not_hide_the_traceback(open_embedded):
+async def test_job_page_shows_the_traceback_despite_an_acknowledged_record(open_embedded):
     async with open_embedded() as (browser, connection):
         job_id = await connection.submit(CreateJob("", "add", b"", "default", (), 600_000))
         await connection.submit(SetJobState(job_id, "Processing", "", ()))
@@ -80,7 +80,7 @@ async def test_acknowledged_transition_from_a_broker_does_not_hide_the_traceback
 
 
 @pytest.mark.trio
-async def test_unusual_requests_get_proper_responses(open_embedded):
+async def test_non_ascii_prefixes_wrong_methods_and_odd_parameters_are_handled(open_embedded):
     async with open_embedded(root="/задачи") as (browser, _):
         created = await browser.post("/api/v1/jobs", json={"task": "welcome", "args": [1]})
         assert created.headers["location"] == quote(f"/задачи/api/v1/jobs/{created.json()['id']}")

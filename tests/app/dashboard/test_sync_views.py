@@ -112,7 +112,7 @@ def is_up(url, server, log):
 
 
 @pytest.mark.slow
-def test_pages_and_api_work_inside_the_framework(browser, see):
+def test_pages_and_api_work_when_mounted_in_flask_or_django(browser, see):
     assert browser.get("/quorker/").status_code == 403
     browser.headers |= {"X-User": "ada", "Sec-Fetch-Site": "same-origin"}
     overview = browser.get("/quorker/")
@@ -138,7 +138,7 @@ def test_pages_and_api_work_inside_the_framework(browser, see):
     assert "ada" in audit
 
 
-def test_request_ends_although_its_body_is_never_read(shop, tmp_path):
+def test_head_request_ends_although_the_response_body_is_never_read(shop, tmp_path):
     web, bodies = Flask(__name__), []
     web.register_blueprint(dashboard(shop), url_prefix="/quorker")
     web.after_request(lambda response: bodies.append(response.response) or response)

@@ -36,7 +36,7 @@ def verdict_of(
     return judged.succeeded, judged.lost, judged.stuck, judged.completed_twice, judged.is_good
 
 
-def test_job_that_ran_once_passes() -> None:
+def test_job_that_ran_once_and_succeeded_passes_the_demo() -> None:
     assert verdict_of(record("Succeeded", 5), [run(5)]) == (1, 0, 0, 0, True)
 
 
@@ -55,7 +55,7 @@ def test_unfinished_job_counts_as_stuck(state: str) -> None:
     assert verdict_of(record(state), []) == (0, 0, 1, 0, False)
 
 
-def test_failed_job_does_not_pass() -> None:
+def test_failed_job_fails_the_demo() -> None:
     assert verdict_of(record("Failed"), []) == (0, 0, 0, 0, False)
 
 
@@ -82,7 +82,7 @@ def test_demo_gives_a_reason_for_each_job_that_ran_twice() -> None:
     }
 
 
-def test_retry_after_a_failure_is_not_a_repeat() -> None:
+def test_retry_after_a_failure_is_not_counted_as_running_twice() -> None:
     judged = judge(["J"], {"J": record("Succeeded", 9)}, [run(5, ending="failed"), run(9, attempt=2)], [])
     assert (judged.retried, judged.repeated, judged.repeats) == (1, 0, {})
 

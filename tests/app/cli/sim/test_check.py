@@ -15,6 +15,6 @@ from quorker.cli import main
         ("--elections 0", 2, "--elections is 0: give a number from 1 to 7"),
     ],
 )
-def test_outcome_of_a_check_is_printed(capsys, options, code, text):
+def test_sim_check_prints_its_outcome_and_sets_the_exit_code(capsys, options, code, text):
     assert main(["sim", "check", *options.split()]) == code
     assert text in "".join(capsys.readouterr())

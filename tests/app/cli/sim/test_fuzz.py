@@ -43,7 +43,7 @@ def test_clean_campaign_prints_speed_and_coverage(capsys: Capture, elsewhere: Pa
     assert list(elsewhere.iterdir()) == []
 
 
-def test_failing_campaign_prints_commands_that_repeat_it(
+def test_failing_campaign_prints_commands_that_replay_the_failure(
     capsys: Capture, elsewhere: Path, hasty: None
 ) -> None:
     del hasty
@@ -71,7 +71,7 @@ def test_campaign_prints_json(capsys: Capture, hasty: None) -> None:
     assert document["failures"][0]["replay"].startswith("quorker sim replay 'rs1:")
 
 
-def test_missing_coverage_fails_only_when_required(capsys: Capture) -> None:
+def test_missing_coverage_fails_the_campaign_only_with_require_coverage(capsys: Capture) -> None:
     assert main(["sim", "fuzz", "--jobs", "1", "--seeds", "2"]) == EXIT_OK
     assert (
         "never came up: fsync failed: a disk fails an fsync, and the process ends\n"
@@ -80,7 +80,9 @@ def test_missing_coverage_fails_only_when_required(capsys: Capture) -> None:
     assert main(["sim", "fuzz", "--jobs", "1", "--seeds", "2", "--require-coverage"]) == EXIT_REFUSED
 
 
-def test_campaign_continues_from_its_state(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_campaign_with_a_state_file_skips_the_seeds_that_already_ran(
+    capsys: Capture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     line = ["sim", "fuzz", "--jobs", "1", "--state", "night.json"]
     assert main([*line, "--seeds", "50"]) == EXIT_OK
     assert capsys.readouterr().out.startswith("50 runs, ")

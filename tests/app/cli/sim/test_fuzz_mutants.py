@@ -25,13 +25,13 @@ def test_results_table_names_the_oracle_that_found_a_planted_bug(capsys: Capture
     assert told.splitlines()[-1].startswith("1 of 1 found, 1 of them within 1,000 ordinary runs")
 
 
-def test_matrix_is_printed_as_json(capsys: Capture) -> None:
+def test_results_for_planted_bugs_are_printed_as_json(capsys: Capture) -> None:
     assert mutants("--only", "commit-quorum-too-small", "-o", "json") == EXIT_OK
     (row,) = json.loads(capsys.readouterr().out)
     assert (row["verdict"], row["found_by"]) == ("found", "commit on durable majority")
 
 
-def test_matrix_is_printed_as_json_lines(capsys: Capture) -> None:
+def test_results_for_planted_bugs_are_printed_as_json_lines(capsys: Capture) -> None:
     assert mutants("--only", "commit-quorum-too-small", "-o", "jsonl") == EXIT_OK
     (line,) = capsys.readouterr().out.splitlines()
     assert json.loads(line)["name"] == "commit-quorum-too-small"

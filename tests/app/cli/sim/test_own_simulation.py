@@ -56,7 +56,7 @@ def test_shrunk_scenario_and_its_token_repeat_the_failure(capsys, monkeypatch):
     assert "echo_sim" not in sys.modules
 
 
-def test_seed_of_a_simulation_is_explained(capsys):
+def test_sim_explain_accepts_a_seed_of_a_users_own_simulation(capsys):
     assert main(["sim", "explain", "--simulation", NAME, "--seed", "1"]) == EXIT_REFUSED
     assert "submits 'hello'" in capsys.readouterr().out
 
@@ -69,6 +69,6 @@ def test_seed_of_a_simulation_is_explained(capsys):
         ("sims/echo_sim.py:Echo", "must be a quorker_sim.Simulation"),
     ],
 )
-def test_wrong_reference_is_refused(name, problem, capsys):
+def test_sim_test_refuses_a_name_that_does_not_lead_to_a_simulation(name, problem, capsys):
     assert main(["sim", "test", name]) == EXIT_USAGE
     assert problem in capsys.readouterr().err

@@ -118,7 +118,7 @@ def test_expected_violation_is_exit_code_0(capsys: Capture, small: str, hasty: N
     assert "as expected" in capsys.readouterr().out
 
 
-def test_scenario_fails_if_its_situation_is_never_reached(capsys: Capture, small: str) -> None:
+def test_scenario_fails_if_a_situation_that_it_requires_never_occurs(capsys: Capture, small: str) -> None:
     Path(small).write_text('sometimes = ["fault crash"]\n' + SMALL)
     assert main(["sim", "run", small]) == EXIT_REFUSED
     assert "never came up, though the scenario is for it: fault crash\n" in capsys.readouterr().out
@@ -240,7 +240,7 @@ def test_bugs_scenarios_and_oracles_are_listed(capsys: Capture) -> None:
     assert document["mutants"] == {name: mutant.wrong for name, mutant in MUTANTS.items()}
 
 
-def test_unknown_bug_names_the_command_that_lists_them(capsys: Capture) -> None:
+def test_error_for_an_unknown_bug_names_the_command_that_lists_all_bugs(capsys: Capture) -> None:
     assert main(["sim", "replay", "--seed", "3", "--mutant", "moth"]) == EXIT_USAGE
     found = re.search(r"there is no planted bug 'moth'; `quorker (.+)` lists them$", capsys.readouterr().err)
     assert found
@@ -256,7 +256,7 @@ def test_help_lists_every_subcommand(capsys: Capture) -> None:
         assert f" {verb.__name__.replace('_', '-')} " in told
 
 
-def test_missing_simulator_extra_is_named(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sim_without_its_extra_says_what_to_install(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
     from cyclopts import App as Program
 
     from quorker.cli import sim

@@ -25,7 +25,7 @@ def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RaftState, "hold", RaftState.send)
 
 
-def test_violation_is_explained_by_seed_and_by_token(capsys: Capture, hasty: None) -> None:
+def test_explain_prints_the_same_for_a_seed_and_for_its_replay_token(capsys: Capture, hasty: None) -> None:
     del hasty
     assert main(["sim", "explain", "--seed", "3"]) == EXIT_REFUSED
     by_seed = capsys.readouterr().out

@@ -12,7 +12,7 @@ from quorker_sim.score.mutations import generate
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
-def test_mutants_of_the_real_core_are_found(capsys, monkeypatch):
+def test_sim_score_detects_generated_bugs_in_the_raft_log(capsys, monkeypatch):
     monkeypatch.setattr("quorker_sim.score.measure.RAFT_RUNS", 2)
     names = [
         each.name

@@ -33,7 +33,7 @@ def send(channel, queue, body, **options):
     channel.Producer().publish(body, routing_key=queue, **options)
 
 
-def test_most_urgent_message_comes_first_and_none_before_its_eta(channel):
+def test_messages_arrive_by_priority_and_never_before_their_eta(channel):
     soon = datetime.now(UTC) + timedelta(days=2)
     send(channel, "order", "later", headers={"eta": soon.isoformat()}, priority=9)
     for priority in (0, 9, 5):
@@ -52,7 +52,7 @@ def test_queue_length_is_read_as_on_redis(channel):
         channel.client.lrange("Counted Mail", 0, -1)
 
 
-def test_returned_message_is_marked_as_redelivered(channel):
+def test_requeued_message_is_marked_as_redelivered(channel):
     send(channel, "Returned.Mail", b"\xff\0", content_type="application/data", content_encoding="binary")
     first = channel.basic_get("Returned.Mail")
     assert not first.delivery_info.get("redelivered")
@@ -77,7 +77,7 @@ def test_rejected_message_is_kept_as_a_failed_job(channel):
     assert (job["state"], job["error"]) == ("Failed", ["Rejected", "the worker rejected this message"])
 
 
-def test_closing_returns_messages_without_acknowledgement(url, channel):
+def test_closing_a_consumer_requeues_its_unacknowledged_messages(url, channel):
     send(channel, "held", "a")
     with Connection(url) as connection:
         received = []
@@ -89,7 +89,7 @@ def test_closing_returns_messages_without_acknowledgement(url, channel):
 
 
 @pytest.mark.parametrize(("prefetch", "entries"), [(2, 6), (8, 2)])
-def test_acknowledgements_share_log_entries(url, channel, monkeypatch, prefetch, entries):
+def test_acknowledgements_are_sent_in_batches(url, channel, monkeypatch, prefetch, entries):
     """With 8 slots, four acknowledgements are sent together, and the last two when the channel
     closes."""
     monkeypatch.setattr(reader, "COALESCE_SECONDS", math.inf)
@@ -171,7 +171,7 @@ def test_auto_delete_queue_gets_only_messages_that_match_its_topic_pattern(chann
     message.reject()  # harmless, because no lease holds a broadcast
 
 
-def test_mailbox_that_is_not_drained_stays_bounded(channel, monkeypatch):
+def test_broadcasts_beyond_the_limit_are_dropped_while_nobody_reads_them(channel, monkeypatch):
     monkeypatch.setattr(transport, "OFFERS_MAX", 3)
     news = Exchange("flood", type="fanout")
     received = []
@@ -218,7 +218,7 @@ def test_too_large_message_is_refused(channel):
         send(channel, "large", "a" * 1_200_000, headers={"task": "shop.add"})
 
 
-def test_job_of_another_program_is_kept_as_failed(address, channel):
+def test_job_that_celery_did_not_send_is_marked_as_failed(address, channel):
     app = App("shop")
 
     @app.task(queue="mixed")
@@ -243,7 +243,7 @@ def test_sending_without_members_fails_with_a_short_error(tmp_path, monkeypatch)
         send(channel, "lost", 2)
 
 
-def test_urls_name_members_and_files(monkeypatch):
+def test_broker_url_sets_the_addresses_the_cluster_and_the_secret_file(monkeypatch):
     monkeypatch.setenv("QUORKER_ADDRESS", "env:7701")
     assert read_urls(["quorker://"]).addresses == ("env:7701",)
     found = read_urls(["quorker://a:7701,b:7701/?cluster=shop&secret_file=/run/secret", "c:7701"])
@@ -266,7 +266,7 @@ def test_bad_urls_are_refused(url, why):
     assert "hidden" not in without_secret(url)
 
 
-def test_queue_names_become_valid_and_stay_different():
+def test_different_celery_queue_names_get_different_names_in_the_store():
     names = {stored_queue(name) for name in ("Shop Mail", "shop mail", "shop-mail", "é", "x" * 201)}
     assert len(names) == 5
     assert {name[:10] for name in names} >= {"shop-mail-", "shop-mail"}
@@ -286,7 +286,7 @@ def test_requeued_message_goes_to_the_end_of_its_queue(channel):
     assert [channel.basic_get("turns", no_ack=True).decode() for _ in "ab"] == ["b", "a"]
 
 
-def test_closing_returns_fetched_messages(url, channel):
+def test_closing_a_connection_requeues_the_messages_from_basic_get(url, channel):
     send(channel, "fetched", "a")
     with Connection(url) as other:
         assert other.default_channel.basic_get("fetched")
@@ -338,7 +338,7 @@ def test_consumer_reads_more_queues_than_one_session_can(channel):
     assert sorted(each.decode() for each in received) == [0, 63, 64]
 
 
-def test_refused_subscription_is_retried_within_the_limit(channel, store_limits):
+def test_refused_subscription_is_retried_with_the_stores_limit_of_leases(channel, store_limits):
     store_limits(max_session_leases=4)
     send(channel, "limited", "a")
     assert consume(channel, ["limited"], 1)[0].decode() == "a"

@@ -57,7 +57,7 @@ def test_countdown_of_two_days_runs_once(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-def test_long_task_runs_once(app, monkeypatch):
+def test_task_that_outlasts_several_leases_runs_only_once(app, monkeypatch):
     """The task outlasts several leases, as a task of two hours would."""
     monkeypatch.setattr(client, "open_client", partial(client.open_client, session_ttl=LEASE_SECONDS))
     starts = []

@@ -43,7 +43,7 @@ def test_projects_with_different_prefixes_have_their_own_broadcasts(url):
     assert received == ["ping"]
 
 
-def test_settings_without_effect_are_named_once(url, caplog):
+def test_each_setting_without_effect_causes_one_warning(url, caplog):
     options._warn_once.cache_clear()
     with Celery("shop", broker=url, backend=url, set_as_current=False) as app:
         app.conf.broker_transport_options = {"visibility_timeout": 60, "max_retries": 3}

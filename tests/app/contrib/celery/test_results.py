@@ -37,13 +37,13 @@ def test_results_expire(app):
     assert app.AsyncResult("passing").state == "PENDING"
 
 
-def test_pickled_results_are_bytes(app):
+def test_results_can_use_the_pickle_serializer(app):
     app.conf.update(result_serializer="pickle", accept_content=["pickle"])
     app.backend.store_result("pickled", {1, 2}, "SUCCESS")
     assert app.AsyncResult("pickled").get(SECONDS) == {1, 2}
 
 
-def test_pickled_handle_finds_its_result(app):
+def test_result_backend_still_reads_results_after_it_was_pickled(app):
     app.backend.store_result("travelling", 5, "SUCCESS")
     backend = pickle.loads(pickle.dumps(app.backend))
     assert backend.get_result("travelling") == 5
@@ -96,7 +96,7 @@ def test_end_of_a_chord_costs_few_log_entries(app):
     assert app.backend.client.query("hash_ttl", key=app.backend.get_key_for_task("part-0")) > 0
 
 
-def test_chord_that_is_applied_again_calls_back_again(app):
+def test_chord_that_is_applied_twice_sends_its_callback_twice(app):
     callback = app.signature("shop.total", queue="again")
     parts = [app.AsyncResult(part) for part in ("one", "two")]
 
@@ -112,7 +112,7 @@ def test_chord_that_is_applied_again_calls_back_again(app):
 
 
 @pytest.mark.slow
-def test_reads_of_a_chord_part_do_not_grow_with_the_chord(app, monkeypatch):
+def test_finishing_one_task_of_a_large_chord_reads_little_data(app, monkeypatch):
     """If each part read the whole header, a chord of a thousand parts would take minutes."""
     callback, size = app.signature("shop.total", queue="wide"), chords.ROWS_MAX + 1
     app.backend.apply_chord(("wide", [app.AsyncResult(f"wide-{number}") for number in range(size)]), callback)

@@ -21,7 +21,7 @@ SECONDS = 120
 
 
 @pytest.mark.slow
-def test_unchanged_project_runs(app, start_worker):
+def test_tasks_chains_groups_and_chords_of_an_unchanged_celery_project_run(app, start_worker):
     start_worker("--queues", "celery,Shop.Mail")
     add, total = (app.signature(f"shop_tasks.{name}") for name in ("add", "total"))
 
@@ -81,7 +81,7 @@ def test_beat_sends_periodic_tasks(app, start_worker, tmp_path, monkeypatch):
     ("patcher", "question"),
     [("gevent.monkey", "is_module_patched"), ("eventlet.patcher", "is_monkey_patched")],
 )
-def test_green_pools_are_refused(app, monkeypatch, patcher, question):
+def test_gevent_and_eventlet_pools_are_refused(app, monkeypatch, patcher, question):
     monkeypatch.setitem(sys.modules, patcher, SimpleNamespace(**{question: lambda name: True}))
     with pytest.raises(ConfigurationError, match=r"gevent or eventlet .* the pool `threads`"):
         app.connection().connect()

@@ -80,7 +80,7 @@ def test_development_server_runs_a_task(tmp_path, only_manage_py, run):
     assert ran.stdout.endswith("succeeded: 5\n"), ran.stderr
 
 
-def test_mistakes_get_one_line_and_an_exit_code(run):
+def test_wrong_settings_and_options_print_a_short_error_and_set_the_exit_code(run):
     mistakes = [
         (
             run("quorker", "worker", "store.tasks:app", DJANGO_SETTINGS_MODULE=""),
@@ -132,7 +132,7 @@ print(double.enqueue(21).id)
 """
 
 
-def test_project_that_changes_only_the_setting_tasks_runs_its_tasks(tmp_path, run):
+def test_project_needs_only_the_tasks_setting_to_run_its_tasks(tmp_path, run):
     (tmp_path / "plain").mkdir()
     for name, text in {"__init__": "", "settings": PLAIN_SETTINGS, "tasks": PLAIN_TASKS}.items():
         (tmp_path / f"plain/{name}.py").write_text(text)

@@ -129,7 +129,7 @@ def test_most_urgent_message_comes_first(broker):
     broker.flush("urgent")
 
 
-def test_missing_and_late_results_raise_different_errors(broker):
+def test_missing_result_raises_result_missing_or_result_timeout_if_blocking(broker):
     message = Message("default", "never", (), {}, {})
     with pytest.raises(ResultMissing):
         message.get_result()
@@ -233,7 +233,7 @@ def run_all(broker, working, actor):
     return [job["state"] for job in jobs_of(broker, actor.actor_name)]
 
 
-def test_retry_takes_any_number_as_its_delay(broker, working):
+def test_retry_accepts_fractional_and_negative_delays(broker, working):
     @dramatiq.actor(queue_name="odd")
     def call_partner(delay):
         if not CurrentMessage.get_current_message().options.get("retries"):
@@ -275,7 +275,7 @@ def test_skipped_message_is_a_deleted_job(broker, working):
     assert run_all(broker, working, skipped) == ["Deleted"]
 
 
-def test_step_whose_next_message_is_too_large_fails(broker, working):
+def test_pipeline_step_fails_if_the_next_message_is_too_large(broker, working):
     grow = dramatiq.actor(lambda: "a" * 1_200_000, actor_name="inflate", queue_name="inflate")
     (grow.message() | grow.message()).run()
     assert run_all(broker, working, grow) == ["Failed"]

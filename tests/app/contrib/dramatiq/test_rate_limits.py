@@ -52,7 +52,7 @@ def test_barrier_wakes_waiting_callers(backend):
         assert first.result()
 
 
-def test_group_calls_back_once(broker, backend, working):
+def test_completion_callback_of_a_group_runs_once(broker, backend, working):
     broker.add_middleware(GroupCallbacks(backend))
     finished = threading.Semaphore(0)
     part = dramatiq.actor(lambda: None, actor_name="part")
@@ -66,6 +66,6 @@ def test_group_calls_back_once(broker, backend, working):
     assert not finished.acquire(blocking=False)
 
 
-def test_long_window_is_read_in_few_requests(backend, queries):
+def test_rate_limiter_with_a_window_of_an_hour_needs_few_queries(backend, queries):
     with WindowRateLimiter(backend, "hour", limit=3, window=3600).acquire():
         assert len(queries) <= 3

@@ -44,7 +44,7 @@ async def test_javascript_enqueues_and_awaits_a_job(open_dashboard, tmp_path):
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
 @pytest.mark.trio
-async def test_curl_enqueues_and_reads(open_dashboard):
+async def test_documented_curl_commands_enqueue_a_job_and_list_jobs_and_queues(open_dashboard):
     async with open_dashboard() as browser:
         script = (
             code("sh").replace(ADDRESS, str(browser.base_url).rstrip("/")).replace("\ncurl", "\necho; curl")

@@ -47,7 +47,7 @@ async def test_api_returns_the_result_of_an_enqueued_job(open_dashboard):
 
 
 @pytest.mark.trio
-async def test_repeated_key_returns_the_first_job_after_it_has_finished(open_dashboard):
+async def test_repeated_idempotency_key_returns_the_first_job_even_if_finished(open_dashboard):
     async with open_dashboard() as browser:
         first = await enqueued(browser, key="order-42", args=[42])
         await outcome(browser, first)
@@ -165,7 +165,7 @@ async def test_wrong_requests_are_explained(open_dashboard):
 
 
 @pytest.mark.trio
-async def test_many_jobs_are_enqueued_once_or_not_at_all(shop, open_embedded):
+async def test_bulk_enqueue_stores_all_jobs_once_or_stores_none(shop, open_embedded):
     jobs = [{"task": "welcome", "args": [number], "headers": {"tenant": "eu"}} for number in range(3)]
     async with open_embedded() as (browser, _):
 

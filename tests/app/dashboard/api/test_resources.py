@@ -45,7 +45,7 @@ async def test_recurring_job_is_triggered_and_removed(shop, open_dashboard):
 
 
 @pytest.mark.trio
-async def test_batch_limits_and_locks_are_read(shop, open_dashboard):
+async def test_api_returns_batches_limits_and_locks(shop, open_dashboard):
     @shop.task(queue="slow", concurrency=1)
     async def export():
         """A task that stays waiting, because no worker takes jobs from a paused queue."""

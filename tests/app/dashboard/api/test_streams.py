@@ -56,7 +56,7 @@ async def read(program, count, last_id="", on_start=nothing, query=""):
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_stream_resumes_at_another_member(tmp_path, open_dashboard_of):
+async def test_event_stream_resumes_at_another_member_without_missing_events(tmp_path, open_dashboard_of):
     async with local_cluster(tmp_path) as cluster:
         leader, (asked, other) = await cluster.wait_followers()
         ids = []

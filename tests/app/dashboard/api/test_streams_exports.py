@@ -54,7 +54,7 @@ async def test_all_matches_are_exported(shop, open_dashboard):
 
 
 @pytest.mark.trio
-async def test_empty_and_invalid_searches_are_handled(open_dashboard):
+async def test_export_without_matches_is_empty_and_an_invalid_search_is_refused(open_dashboard):
     async with open_dashboard(workers=0) as browser:
         assert len((await browser.get(f"{API}/jobs.csv")).text.splitlines()) == 1
         assert (await browser.get(f"{API}/jobs.jsonl")).text == ""

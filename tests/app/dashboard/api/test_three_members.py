@@ -10,7 +10,7 @@ JOBS = "/api/v1/jobs"
 
 
 @pytest.mark.trio
-async def test_repeated_call_reaches_the_first_job_through_another_member(tmp_path, open_dashboard_of):
+async def test_idempotency_key_still_works_after_a_switch_to_another_member(tmp_path, open_dashboard_of):
     async with local_cluster(tmp_path) as cluster:
         leader, (asked, other) = await cluster.wait_followers()
         async with open_dashboard_of(*(node.address for node in (asked, other, leader))) as program:

@@ -27,7 +27,7 @@ BETWEEN = "\nDuring handling of the above exception, another exception occurred:
         ([""], [0]),
     ],
 )
-def test_library_frames_are_folded_beside_the_users_frames(chunks, folded):
+def test_library_frames_of_a_traceback_are_folded_if_it_has_user_frames(chunks, folded):
     parts = parts_of("".join(chunks))
     assert [part.text for part in parts] == chunks
     assert [part.frames for part in parts] == folded

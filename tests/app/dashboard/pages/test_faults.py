@@ -68,7 +68,7 @@ async def test_timeline_shows_who_led_and_who_was_down(tmp_path, open_dashboard_
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_simulated_run_is_opened(open_dashboard, see):
+async def test_uploaded_simulator_run_is_shown_as_a_timeline(open_dashboard, see):
     async with open_dashboard(workers=0) as browser:
         answer = await upload(browser, run=page_of(small_story(), "a run").encode())
         shown = see(answer.text)
@@ -126,7 +126,7 @@ def test_events_of_a_run_are_read_back_from_its_html_page():
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_recording_is_dropped_onto_the_page(open_dashboard, open_chromium):
+async def test_recording_that_is_dropped_onto_the_page_is_opened(open_dashboard, open_chromium):
     async with open_dashboard(workers=0) as browser, open_chromium() as page:
         await page.visit(f"{browser.base_url}/timeline")
         text = json.dumps(page_of(small_story(), "a run"))

@@ -34,7 +34,7 @@ async def test_cancelling_and_deleting_ask_first(shop, open_dashboard, see, pres
 
 
 @pytest.mark.trio
-async def test_wrong_changes_are_explained(shop, open_dashboard, see):
+async def test_invalid_requests_to_change_a_job_or_queue_get_an_error_page(shop, open_dashboard, see):
     async with open_dashboard(workers=0) as browser:
         for path, fields, status, text in (
             ("/jobs/nothing/requeue", {}, 404, "there is no job nothing"),

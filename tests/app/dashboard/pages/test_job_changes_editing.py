@@ -40,7 +40,7 @@ async def test_edited_job_gets_other_arguments_and_keeps_everything_else(shop, o
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_job_that_starts_meanwhile_keeps_its_arguments(shop, open_dashboard):
+async def test_edit_that_races_with_a_worker_applies_fully_or_is_refused(shop, open_dashboard):
     """Edits race with workers: each job runs once, with the old or with the new arguments."""
     async with open_dashboard() as browser:
         jobs = await shop.aenqueue_many([shop.tasks["welcome"].call(1, name="old") for _ in range(30)])
@@ -65,7 +65,7 @@ async def test_job_that_starts_meanwhile_keeps_its_arguments(shop, open_dashboar
 
 
 @pytest.mark.trio
-async def test_job_that_has_ended_is_refused(shop, open_dashboard, see):
+async def test_deleted_job_cannot_be_edited(shop, open_dashboard, see):
     async with open_dashboard(workers=0) as browser:
         job = await shop.tasks["welcome"].aenqueue(1)
         await job.acancel()

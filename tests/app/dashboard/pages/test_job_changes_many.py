@@ -113,7 +113,7 @@ async def test_wrong_requests_change_nothing(open_dashboard):
 
 
 @pytest.mark.trio
-async def test_mass_cancel_is_undone(shop, open_embedded, see):
+async def test_jobs_that_were_cancelled_in_bulk_can_be_restored(shop, open_embedded, see):
     async with open_embedded() as (browser, _):
         welcome = shop.tasks["welcome"]
         jobs = [await welcome.aenqueue(1), await welcome.using(delay=3600).aenqueue(2)]

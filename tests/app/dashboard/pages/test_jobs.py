@@ -19,7 +19,7 @@ async def finished(job):
 
 
 @pytest.mark.trio
-async def test_empty_cluster_says_that_there_is_nothing(open_dashboard, see):
+async def test_pages_of_an_empty_cluster_say_that_there_are_no_jobs_or_queues(open_dashboard, see):
     async with open_dashboard(workers=0) as browser:
         overview = see((await browser.get("/")).text).text
         assert "Nothing needs attention." in overview
@@ -31,7 +31,7 @@ async def test_empty_cluster_says_that_there_is_nothing(open_dashboard, see):
 
 
 @pytest.mark.trio
-async def test_failed_job_is_reached_from_the_overview(shop, open_dashboard, see):
+async def test_links_lead_from_the_overview_to_a_failed_job_and_its_traceback(shop, open_dashboard, see):
     async with open_dashboard() as browser:
         job = await shop.tasks["receipt"].aenqueue(7, to="nobody")
         await finished(job)
@@ -81,7 +81,7 @@ async def test_job_links_to_other_jobs_with_its_error(shop, open_dashboard, see)
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_words_of_an_error_link_to_its_jobs(shop, open_dashboard, see):
+async def test_search_for_an_error_text_offers_a_link_to_jobs_with_that_error(shop, open_dashboard, see):
     async with open_dashboard() as browser:
         await finished(await shop.tasks["receipt"].aenqueue(7, to="nobody"))
         for words in ("ValueError", "no address: nobody"):
@@ -129,7 +129,7 @@ async def test_jobs_are_read_in_pages(shop, open_dashboard, see):
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_wrong_addresses_are_explained(open_dashboard, see):
+async def test_invalid_urls_get_an_error_page_with_the_reason(open_dashboard, see):
     async with open_dashboard() as browser:
         for path, status, text in (
             ("/jobs/nothing", 404, "no job nothing in this cluster"),

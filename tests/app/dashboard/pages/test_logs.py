@@ -45,7 +45,7 @@ async def test_log_is_read_in_pages(shop, open_dashboard, see):
 
 @pytest.mark.parametrize("wrong", [{"before": "x"}, {"count": -1}, {"before": 1.5}, {"log": 1}])
 @pytest.mark.trio
-async def test_member_refuses_wrong_reads_of_its_log(tmp_path, wrong):
+async def test_member_refuses_a_log_query_with_invalid_arguments(tmp_path, wrong):
     async with local_cluster(tmp_path, 1) as cluster, open_client([cluster[1].address]) as client:
         with pytest.raises(Rejected, match="give two whole numbers"):
             await client.query("log_entries", wrong)

@@ -10,7 +10,7 @@ OWN = {"Sec-Fetch-Site": "same-origin"}
 
 
 @pytest.mark.trio
-async def test_each_action_leaves_an_entry(shop, open_dashboard, see):
+async def test_each_action_adds_an_entry_to_the_audit_trail(shop, open_dashboard, see):
     async with open_dashboard(workers=0) as browser:
         assert "No actions in the last 90 days." in see((await browser.get("/audit")).text).text
         job = await shop.tasks["welcome"].aenqueue(1)
@@ -26,7 +26,7 @@ async def test_each_action_leaves_an_entry(shop, open_dashboard, see):
 
 
 @pytest.mark.trio
-async def test_edits_and_changes_of_many_jobs_leave_entries(shop, open_dashboard, see):
+async def test_edits_and_bulk_changes_add_entries_to_the_audit_trail(shop, open_dashboard, see):
     async with open_dashboard(workers=0) as browser:
         job = await shop.tasks["welcome"].aenqueue(1)
         async with shop.batch("letters") as batch:
@@ -40,7 +40,7 @@ async def test_edits_and_changes_of_many_jobs_leave_entries(shop, open_dashboard
 
 
 @pytest.mark.trio
-async def test_old_entries_are_forgotten(shop, open_dashboard, see, monkeypatch):
+async def test_audit_trail_drops_its_oldest_entries_at_its_limit(shop, open_dashboard, see, monkeypatch):
     monkeypatch.setattr("quorker_core.jobs.operators.audit.AUDIT_ENTRIES_MAX", 3)
     monkeypatch.setattr(logs, "AUDIT_ENTRIES", 2)
     async with open_dashboard(workers=0) as browser:

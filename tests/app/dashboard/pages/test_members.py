@@ -36,14 +36,14 @@ async def test_members_page_says_who_led_and_why_it_changed(tmp_path, open_dashb
             await poll(is_shown, "the page tells the change")
 
 
-def test_missing_leader_is_not_called_a_missing_majority():
+def test_status_text_distinguishes_no_leader_from_no_majority():
     leaderless = Status(1, "shop", "follower", 5, 0, (1, 2, 3), 9, 9, 9, None, None, "", connected=(2,))
     assert survives(leaderless) == "No leader: nothing is accepted"
     assert survives(replace(leaderless, connected=())) == "No majority: nothing is accepted"
 
 
 @pytest.mark.trio
-async def test_single_member_is_shown_with_its_disk(open_dashboard, see):
+async def test_members_page_describes_a_cluster_of_one_member(open_dashboard, see):
     async with open_dashboard() as browser:
         shown = see((await browser.get("/cluster")).text).text
         for text in ("Survives no loss", "member 1", "Leader", "reference", "No snapshots since"):

@@ -7,7 +7,7 @@ import trio
 
 
 @pytest.mark.trio
-async def test_limit_shows_who_runs_and_who_waits(shop, open_dashboard, see):
+async def test_page_of_a_limit_lists_its_running_and_waiting_jobs(shop, open_dashboard, see):
     started, stop = trio.Event(), trio.Event()
 
     @shop.task(concurrency=1, rate="100/s")

@@ -124,7 +124,7 @@ def test_async_django_task_runs_in_a_test(quorker):
     assert async_echo.get_result(result.id).return_value == 5
 
 
-def test_decorator_may_supply_arguments(quorker):
+def test_task_can_be_enqueued_without_arguments_that_its_decorator_supplies(quorker):
     result = price.enqueue(5)
     quorker.drain()
     result.refresh()
@@ -134,7 +134,7 @@ def test_decorator_may_supply_arguments(quorker):
 @pytest.mark.parametrize(
     ("args", "error"), [((b"\x89PNG",), ValueError), ((object(),), BadPayload), ((), BadPayload)]
 )
-def test_refused_call_stores_no_job(quorker, args, error):
+def test_enqueue_with_invalid_arguments_stores_no_job(quorker, args, error):
     with pytest.raises(error):
         echo.enqueue(*args)
     with pytest.raises(error):
@@ -325,7 +325,7 @@ def test_job_gets_the_arguments_as_they_were_at_the_call(quorker, either):
 
 
 @both_kinds
-def test_job_follows_the_database_that_has_a_transaction(quorker, either):
+def test_job_waits_for_the_commit_of_a_database_that_is_not_the_default(quorker, either):
     with suppress(KeyError), transaction.atomic(using="orders"):
         enqueue_on_commit(either, "rolled back")
         raise KeyError
@@ -353,7 +353,7 @@ def test_job_waits_for_all_open_transactions(quorker, outer, inner):
     assert arguments(quorker) == ["both committed"]
 
 
-def test_job_can_follow_one_named_database(quorker):
+def test_enqueue_on_commit_of_waits_only_for_the_named_database(quorker):
     with suppress(KeyError), transaction.atomic():
         with transaction.atomic(using="orders"):
             enqueue_on_commit_of("orders", app_echo, 1)
@@ -440,7 +440,7 @@ def test_enqueue_on_commit_option_must_be_a_boolean():
 class TestInsideDjangosTestCase(TestCase):
     databases = frozenset(connections)
 
-    def test_job_leaves_the_transaction_of_the_test_open(self):
+    def test_running_a_job_does_not_close_the_database_connection_of_the_test(self):
         with app.testing() as quorker:
             echo.enqueue(1)
             quorker.drain()

@@ -137,7 +137,7 @@ def job_context(
 
 _running: ContextVar[JobContext | Callable[[], JobContext]] = ContextVar("quorker_current_job")
 in_job: Final[Callable[[], object]] = partial(_running.get, None)
-"""Returns a true value inside a job. Every enqueue asks, so this is cheaper than `current_job`."""
+"""Returns a true value inside a job. Every enqueue calls it, because `current_job` is slower."""
 
 
 def enter_job(job: JobContext | Callable[[], JobContext]) -> None:

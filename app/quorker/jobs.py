@@ -362,7 +362,8 @@ def _journal(job_id: str, after: int = 0) -> Operation[JobLogRow]:
 
 
 def change_job(command: Change) -> Operation[bool]:
-    """Return whether the job changed, False in an unexpected state. Raises `JobNotFound`."""
+    """Apply a command to a job, and return whether the job changed. Returns False if the state of
+    the job does not allow the change. Raises `JobNotFound`."""
     return bool((yield from _reply_to(command)))
 
 
@@ -469,7 +470,7 @@ def _refuse_own_line(job_id: str, running_id: str) -> Operation[None]:
 
 
 def _wait(job_id: str, timeout: float) -> Operation[Fields]:
-    """Return the job after the wait, or raise `JobPending`."""
+    """Wait for a job to finish, and return its fields. Raises `JobPending` after `timeout`."""
     try:
         yield wait_finished(job_id, timeout)
         return (yield from read_job(job_id))

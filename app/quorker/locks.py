@@ -160,8 +160,8 @@ class Lock:
 
 
 class LockWatch:
-    """Calls `on_lost` when the time to live is over, unless the block has ended. For worker
-    processes, where no event loop watches the lock."""
+    """Calls `on_lost` when the time to live is over, unless the block has ended. Worker processes
+    need this class, because no event loop watches their locks."""
 
     def __init__(self, resource: str, held: GrantedLock, on_lost: OnLost | None) -> None:
         self._resource = resource

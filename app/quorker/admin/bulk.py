@@ -250,7 +250,7 @@ def rounds(verb: JobVerb, ids: Sequence[str], keys: Mapping[str, str]) -> list[l
     return [*by_place, [each for each in ids if each not in keys]]
 
 
-# In steps ---------------------------------------------------------------------------------------
+# Changing jobs in steps -------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -327,7 +327,7 @@ async def change_step(
         await _record_results(connection, actor, verb, results, search.text)
 
 
-# All at once ------------------------------------------------------------------------------------
+# Changing all matching jobs at once -------------------------------------------------------------
 
 
 def waiting_search(queue: str, state: str | Sequence[str], task: str, what: str = "state") -> JobSearch:

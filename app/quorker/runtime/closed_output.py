@@ -30,8 +30,8 @@ def ignore_closed_output() -> None:
 
 
 def _open_ended(stream: Any) -> Any:
-    """Return a stream that ignores a closed reader. A stream that the program has replaced
-    stays."""
+    """Return a stream that ignores a closed reader. If the program has installed a stream of its
+    own, return that stream unchanged."""
     if type(stream) is not io.TextIOWrapper or not isinstance(stream.buffer, io.BufferedWriter | io.FileIO):  # pyright: ignore[reportUnknownMemberType]  # the buffer's type is unknown
         return stream
     text: Any = stream

@@ -15,14 +15,16 @@ from typing import Any
 
 
 def exit_despite_threads(end: Callable[[], object], threads_seconds: float, seconds_max: float) -> None:
-    """Call `end` if the interpreter, once it exits, waits `threads_seconds` for threads, or takes
-    `seconds_max` in all."""
+    """Call `end` if the exit of the interpreter hangs: after `threads_seconds` if it still waits
+    for threads, and after `seconds_max` in any case."""
     is_exiting, running_handlers = threading.Event(), threading.RLock()
-    python: Any = threading, atexit  # Neither module has public functions for this.
+    # Neither module has a public function for what is needed here.
+    private_threading: Any = threading
+    private_atexit: Any = atexit
 
     def end_after_handlers() -> None:
         if running_handlers.acquire(blocking=False):
-            python[1]._run_exitfuncs()
+            private_atexit._run_exitfuncs()
             end()
 
     def after(seconds: float, function: Callable[[], object]) -> None:
@@ -34,5 +36,5 @@ def exit_despite_threads(end: Callable[[], object], threads_seconds: float, seco
     for timer in ((threads_seconds, end_after_handlers), (seconds_max, end)):
         threading.Thread(target=after, args=timer, name="quorker-exit", daemon=True).start()
     # In both lists, the function that is registered last runs first.
-    python[0]._register_atexit(is_exiting.set)
+    private_threading._register_atexit(is_exiting.set)
     atexit.register(running_handlers.acquire)

@@ -140,8 +140,8 @@ def require_module(target: str) -> None:
 
 
 def import_or_explain(module_name: object) -> ModuleType:
-    """Import a module. Raises `ConfigurationError` if one is missing; errors of the module itself
-    come through."""
+    """Import a module. Raises `ConfigurationError` if it or a module that it imports is missing.
+    Other errors of the module are raised unchanged."""
     module_name = ".".join(_parts_of(module_name))
     try:
         return importlib.import_module(module_name)
@@ -190,7 +190,7 @@ def is_same_function(one: UserFunction, other: UserFunction) -> bool:
 
 
 def require_same_function(task_name: str, known: UserFunction, other: UserFunction) -> None:
-    """Raises `ConfigurationError` if a second function takes the name of a task."""
+    """Raise `ConfigurationError` if a second function takes the name of a task."""
     if is_same_function(known, other):
         return
     if _is_imported_twice(known, other):
@@ -205,7 +205,7 @@ def require_same_function(task_name: str, known: UserFunction, other: UserFuncti
 
 
 def _is_imported_twice(one: UserFunction, other: UserFunction) -> bool:
-    """Return whether these are one function, whose module has two names."""
+    """Return whether both functions come from one definition in a file with two module names."""
     places = [
         (each.__code__.co_filename, each.__code__.co_firstlineno)
         for each in map(inspect.unwrap, (one, other))

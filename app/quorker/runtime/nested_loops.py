@@ -26,7 +26,7 @@ _STARTS: Final = frozenset({"asyncio.run", "asyncio.Runner", "asgiref.sync.async
 _PREPARES: Final = frozenset({"asyncio.new_event_loop", "asyncio.set_event_loop"})
 _NEEDS_ASYNCIO: Final = ("asyncio.", "asgiref.sync.sync_to_async")
 _NEVER_ENTERED: Final = sys.stdlib_module_names | {"anyio", "asgiref", "django", "quorker", "trio"}
-_METHODS_FOR_AnyLOOP: Final = frozenset({"aenqueue", "aenqueue_many", "aresult"})
+_METHODS_FOR_ANY_LOOP: Final = frozenset({"aenqueue", "aenqueue_many", "aresult"})
 _BRANCHES: Final = (ast.If, ast.IfExp, ast.BoolOp, ast.Match, ast.Try, ast.While)
 _DEFINITIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda, ast.ClassDef)
 
@@ -50,7 +50,7 @@ def starts_asyncio_loop(function: Callable[..., object]) -> bool:
 
 
 def _may_need_asyncio(call: _NamedCall) -> bool:
-    is_for_any_loop = call.name.startswith("anyio.") or call.name.rpartition(".")[2] in _METHODS_FOR_AnyLOOP
+    is_for_any_loop = call.name.startswith("anyio.") or call.name.rpartition(".")[2] in _METHODS_FOR_ANY_LOOP
     return call.is_awaited and not is_for_any_loop
 
 

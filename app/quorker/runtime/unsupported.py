@@ -24,7 +24,7 @@ def is_patcher_imported() -> bool:
 
 
 def refuse_green_threads() -> None:
-    """Raises `ConfigurationError` if gevent or eventlet has patched the modules of Python."""
+    """Raise `ConfigurationError` if gevent or eventlet has patched the modules of Python."""
     for library, (module, question) in _PATCHERS.items():
         patcher = sys.modules.get(module)
         if patcher is not None and any(map(getattr(patcher, question), _NEEDED)):
@@ -35,7 +35,7 @@ def refuse_green_threads() -> None:
 
 
 def refuse_system() -> None:
-    """Raises `ConfigurationError` where jobs cannot run, and warns where that is not tested."""
+    """Raise `ConfigurationError` on a system that cannot run jobs, and warn on an untested one."""
     import platform  # Imported here, because importing it is slow.
 
     if platform.system() == "Windows":

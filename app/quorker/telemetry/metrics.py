@@ -1,7 +1,7 @@
 """Defines the names of all metrics, and how their values are handed to exporters.
 
-No value of a label is the name of a job, host or session, or the text of an error, and each label
-has at most `LABELS_MAX` values.
+To keep the number of time series bounded, each label has at most `LABELS_MAX` values. A label never
+contains the name of a job, host or session, or the text of an error.
 """
 
 from __future__ import annotations

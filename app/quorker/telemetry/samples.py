@@ -124,9 +124,8 @@ def _queue_group(tables: Tables, label: str, names: Sequence[str]) -> Iterator[S
     waiting, running, is_paused = 0, 0, False
     for name in names:
         yield None
-        if (
-            queue := tables.queues.get(name)
-        ) is not None:  # The queue may have been dropped during this scrape.
+        queue = tables.queues.get(name)
+        if queue is not None:  # The queue may have been dropped during this scrape.
             since_wt = min(since_wt, waiting_since_wt(tables, queue) or now_wt)
             waiting += queue.length
             running += len(queue.fetched)

@@ -72,7 +72,6 @@ from quorker.tasks import (
     TaskDecorator,
     own_name,
     refuse_method,
-    task_class,
     where_it_runs,
 )
 from quorker.values.aliases import Args, CoroutineOf, Kwargs, UserFunction
@@ -187,8 +186,8 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
 
     @property
     def task_queues(self) -> tuple[str, ...]:
-        """Return the queues of all tasks in the order of registration, then those of recurring
-        jobs; "default" comes last."""
+        """Return the queues of all tasks in the order of registration, then the queues of recurring
+        jobs. The queue "default" comes last."""
         named = [task.options.queue for task in self._tasks.values()]
         named += [each.command.job.queue for each in self._declared.values()]
         return tuple(dict.fromkeys([*(name for name in named if name != "default"), "default"]))
@@ -460,7 +459,8 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         name = checked_option("task name", name or own, bounds.TASK)
         runs_in = where_it_runs(function, name, where, self._runs_in)
         refuse_method(function, name, runs_in)
-        kind, signature = task_class(runs_in), inspect.signature(function)
+        kind: type[RegisteredTask] = SyncTask if runs_in in BESIDE_LOOPS else AsyncTask
+        signature = inspect.signature(function)
         task = kind(self, name, function, runs_in, options, signature=signature, filters=tuple(filters))
         if name in self._tasks:
             require_same_function(name, self._tasks[name].function, function)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import fields, replace
 from datetime import datetime
@@ -12,7 +12,7 @@ from typing import Final, NoReturn, Self, TypeAlias, TypeVar, cast
 
 from quorker.body_scope import current_body
 from quorker.client.audit import audited_by_app
-from quorker.client.enqueueing import fits_one_command, through_filters
+from quorker.client.enqueueing import FiltersFor, fits_one_command, through_filters
 from quorker.client.gateway import QueryRequest, SubmitOne, refuse_blocking
 from quorker.client.large_batches import GATE_TASK, EnqueuedIds, submit_batch, submit_large_batch
 from quorker.client.large_values import store_arguments
@@ -26,7 +26,6 @@ from quorker.client.operations import (
     run_sync,
 )
 from quorker.errors import BatchNotFound, BatchPending, JobNotFound, JobPending
-from quorker.filters import FilterChain
 from quorker.jobs import WAIT_SECONDS, AnyHandle, Callback, JobHandle, call_of, jobs_of, wait_finished
 from quorker.options import After
 from quorker.records import instant
@@ -339,7 +338,7 @@ def _waiting(given: Callbacks, on: After, host: OperationHost) -> Iterable[NewJo
 # ---------------------------------------- requests to the store
 
 
-def make_batch(command: EnqueueBatch, filters_for: Callable[[str], FilterChain]) -> Operation[EnqueuedIds]:
+def make_batch(command: EnqueueBatch, filters_for: FiltersFor) -> Operation[EnqueuedIds]:
     """Enqueue the batch. Each job passes the filters of its task."""
     batch_id = ""
     size = len(command.jobs)
@@ -378,7 +377,7 @@ def batch_info(row: BatchRow) -> BatchInfo:
 
 def read_members(batch_id: str, wanted: JobState | Sequence[JobState]) -> Operation[list[str]]:
     """Return the ids of the batch's stored jobs in the order in which they were enqueued. Unless
-    `states` is empty, return only jobs in these states."""
+    `wanted` is empty, return only jobs in these states."""
     states = checked_states("state", wanted)
     yield from read_counts(batch_id)
     members = yield from _read_members(batch_id)

@@ -115,13 +115,12 @@ class WorkerHooks(TracedApp):
 
     @asynccontextmanager
     async def during_worker(
-        self, run_on_asyncio: RunOnAsyncio | None = None, run_on_trio: RunOnAsyncio | None = None
+        self, run_on_asyncio: RunOnAsyncio, run_on_trio: RunOnAsyncio
     ) -> AsyncGenerator[None]:
         """Call the start hooks before the block, and the stop hooks after it. The block and later
         hooks see the context variables that a hook sets.
 
-        `run_on_asyncio` and `run_on_trio` run an async hook on the respective event loop. Without
-        them, the hook runs in the caller's task.
+        `run_on_asyncio` and `run_on_trio` run an async hook on the respective event loop.
         """
         of_sync_hooks = Context()
 
@@ -131,12 +130,12 @@ class WorkerHooks(TracedApp):
                 before = of_sync_hooks.copy()
                 await trio.to_thread.run_sync(of_sync_hooks.run, function)
                 adopt_variables(of_sync_hooks, since=before)
-            elif run_on_asyncio is not None and (runs_in or self._loops.loop_of(function)) == "asyncio":
+            elif (runs_in or self._loops.loop_of(function)) == "asyncio":
                 await run_on_asyncio(
                     partial(with_own_connections, f"the hook {hook_name(function)}", function)
                 )
             else:
-                await (function() if run_on_trio is None else run_on_trio(function))
+                await run_on_trio(function)
 
         self._loops.log_choices()
         with app_may_configure_logging():

@@ -150,7 +150,7 @@ def read_limit(value: Limit | int) -> Limit:
 
 
 def _check_names(key: object, group: str | None, what: str) -> None:
-    if key is not None and not callable(key) and (not isinstance(key, str) or not key):
+    if key is not None and not callable(key) and not _is_text(key):
         raise InvalidInput(f"{what}(key={key!r}): give a format string such as '{{customer}}' or a function")
     if group is not None:
         checked_option(f"{what}(group)", group, bounds.TASK)

@@ -257,10 +257,7 @@ def _read_mutex(value: object) -> Options:
 def _read_expires(value: Duration | datetime) -> Options:
     if isinstance(value, datetime):
         return {"expires_ms": 0, "expires_wt": max(1, instant_ms(value, "expires"))}
-    ms = milliseconds(value, "expires")
-    if not ms:
-        raise InvalidInput(f"expires is {value!r}: give at least a millisecond")
-    return {"expires_ms": ms, "expires_wt": 0}
+    return {"expires_ms": _positive_ms(value, "expires"), "expires_wt": 0}
 
 
 def _read_retry(value: object) -> Options:
@@ -332,20 +329,20 @@ def _read_timeout(value: Duration) -> Options:
 
 def read_waiting_time(value: Duration, name: str) -> float:
     """Return a positive duration in seconds. Raises `InvalidInput`."""
+    return _positive_ms(value, name) / 1000
+
+
+def _positive_ms(value: Duration, name: str) -> int:
     ms = milliseconds(value, name)
     if not ms:
         raise InvalidInput(f"{name} is {value!r}: give at least a millisecond")
-    return ms / 1000
+    return ms
 
 
 def _read_unique_while(value: UniqueWhile) -> Options:
     if value not in tuple(_WINDOWS):  # A dict lookup would raise `TypeError` for a list.
         raise InvalidInput(f"unique_while is {value!r}: write {' or '.join(_WINDOWS)}")
     return {"unique_ms": _WINDOWS[value]}
-
-
-def _read_priority(value: int) -> Options:
-    return {"priority": checked_option("priority", value, _PRIORITY)}
 
 
 _PRIORITY: Final = bounds.whole("priority", -bounds.PRIORITY_MAX, bounds.PRIORITY_MAX)
@@ -357,7 +354,7 @@ _HIDDEN: Final = bounds.many("hide", bounds.text("name", 1, 100), 0, 32)
 _ENDS: Final = ("Succeeded", "Deleted", "Failed")
 _READERS: Final[dict[str, Callable[[UserValue], Options]]] = {
     "queue": lambda value: {"queue": checked_option("queue", value, bounds.SIMPLE_QUEUE)},
-    "priority": _read_priority,
+    "priority": lambda value: {"priority": checked_option("priority", value, _PRIORITY)},
     "timeout": _read_timeout,
     "retry": _read_retry,
     "delay": lambda value: {"delay_ms": milliseconds(value, "delay"), "at_wt": None},

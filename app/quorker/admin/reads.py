@@ -427,16 +427,17 @@ def task_stats(task: str, sample: int = SAMPLE_MAX) -> Operation[TaskStatsRow]:
     return TaskStatsRow.of((yield QueryRequest("task_figures", {"task": task, "sample": sample})))
 
 
-def untaken_tasks(sample: int = SAMPLE_MAX) -> Operation[dict[str, int]]:
-    """Return the tasks that no worker has, each with the number of its newest `sample` jobs that
-    are unfinished or quarantined. The result is empty unless the tasks of all workers are known."""
+def untaken_tasks() -> Operation[dict[str, int]]:
+    """Return the tasks that no worker has, each with the number of its newest `SAMPLE_MAX` jobs
+    that are unfinished or quarantined. The result is empty unless the tasks of all workers are
+    known."""
     announced = [worker.tasks for worker in (yield from workers())]
     if not announced or not all(announced):
         return {}
     known, untaken = {name for names in announced for name in names}, dict[str, int]()
     for row in (yield from tasks()):
         if row.task not in known:
-            states = (yield from task_stats(row.task, sample)).states
+            states = (yield from task_stats(row.task)).states
             untaken[row.task] = sum(states.get(name, 0) for name in (*UNFINISHED, QUARANTINED))
     return {task: count for task, count in untaken.items() if count}
 

@@ -78,10 +78,10 @@ async def current_moment(connection: Connection, consistency: Consistency = "loc
     return SearchMoment(max(wall_ms(), stored_wt), stored_wt)
 
 
-async def current_search(connection: Connection, text: str, zone: tzinfo = UTC) -> JobSearch:
+async def current_search(connection: Connection, text: str) -> JobSearch:
     """Parse a search whose relative times count back from `current_moment`, as they do in bulk
     changes. Raises `InvalidInput`."""
-    return read_search(text, (await current_moment(connection)).now_wt, zone)
+    return read_search(text, (await current_moment(connection)).now_wt)
 
 
 def read_search(text: str, now_wt: int, zone: tzinfo = UTC) -> JobSearch:

@@ -16,7 +16,7 @@ from quorker.client.gateway import QueryRequest
 from quorker.client.operations import PAGE_ROWS, Operation, read_anywhere
 from quorker.client.step_records import checked_place, failure_of, has_value, new_signal, stored_record
 from quorker.records import Page, result_value
-from quorker.values.failure import error_line
+from quorker.values.failure import one_line
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import RequeueJob
 from quorker_core.jobs.queries.rows import CountedPage, ReplyRow, SignalRow, StepPage
@@ -144,7 +144,7 @@ def _step_row(step: StepRecord, abandoned: Sequence[str]) -> StepRow:
         signals=step.signals,
         state="abandoned" if step.place in abandoned else step.state,
         value=result_value(step.value) if has_value(step) else None,
-        error=error_line(failure.kind, failure.message) if failure else "",
+        error=one_line(failure) if failure else "",
         trace=failure.trace if failure else "",
     )
 

@@ -124,16 +124,14 @@ def read_anywhere(query: str, args: dict[str, object]) -> Operation[Decoded]:
     return None
 
 
-def all_rows(
-    of: Callable[[Fields], T], query: str, rows: int = PAGE_ROWS, **args: object
-) -> Operation[list[T]]:
-    """Return every row of a query, `rows` at a time. If rows are added or removed between two
-    pages, another row may be skipped."""
+def all_rows(of: Callable[[Fields], T], query: str, **args: object) -> Operation[list[T]]:
+    """Return every row of a query, page by page. If rows are added or removed between two pages,
+    another row may be skipped."""
     found: list[T] = []
     while True:
-        page = yield QueryRequest(query, {**args, "start": len(found), "count": rows})
+        page = yield QueryRequest(query, {**args, "start": len(found), "count": PAGE_ROWS})
         found += map(of, page)
-        if len(page) < rows:
+        if len(page) < PAGE_ROWS:
             return found
 
 

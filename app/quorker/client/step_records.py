@@ -62,9 +62,9 @@ def step_info(step: StepRecord) -> Operation[StepInfo]:
         value=value,
         failure=failure_of(step),
         jobs=step.jobs,
-        started=instant(step.started_wt or None),
-        ended=instant(step.ended_wt or None),
-        due=instant(step.due_wt or None),
+        started=instant(step.started_wt),
+        ended=instant(step.ended_wt),
+        due=instant(step.due_wt),
     )
 
 

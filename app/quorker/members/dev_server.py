@@ -127,7 +127,7 @@ class DevServer:
     # ------------------------------------------------------------------ the code
 
     async def _serve(self, nursery: trio.Nursery) -> None:
-        """Restarts the members with each version of the code that can be imported."""
+        """Restart the members with each version of the code that can be imported."""
         has_greeted = False
         while True:
             if await self._can_import():
@@ -265,10 +265,7 @@ async def polled_changes(root: Path) -> AsyncGenerator[set[str]]:
 
 def source_state(root: Path) -> State:
     """Return the modification time and size of each Python file below `root`."""
-    return dict(_states(str(root)))
-
-
-def _states(root: str) -> Iterator[tuple[str, tuple[int, int]]]:
+    state: State = {}
     for directory, below, names in os.walk(root):
         below[:] = [name for name in below if _is_project(name)]
         for path in (os.path.join(directory, name) for name in names if name.endswith(".py")):
@@ -276,7 +273,8 @@ def _states(root: str) -> Iterator[tuple[str, tuple[int, int]]]:
                 found = os.stat(path)
             except FileNotFoundError:  # The file has just been removed.
                 continue
-            yield os.path.relpath(path, root), (found.st_mtime_ns, found.st_size)
+            state[os.path.relpath(path, root)] = found.st_mtime_ns, found.st_size
+    return state
 
 
 def _is_source(path: str) -> bool:

@@ -56,11 +56,7 @@ class MemberProcess:
 
     @classmethod
     async def start(
-        cls,
-        arguments: Sequence[str],
-        log: Path,
-        environment: Mapping[str, str] | None = None,
-        program: Sequence[str] = _PROGRAM,
+        cls, arguments: Sequence[str], log: Path, environment: Mapping[str, str], program: Sequence[str]
     ) -> MemberProcess:
         """Run `quorker node` in a new process, and return when the member listens. Its log is
         appended to `log`. Raises `MemberNotStarted`.
@@ -69,7 +65,7 @@ class MemberProcess:
         dies with the calling thread. `program` is a command that calls `run_member`.
         """
         command = [*program, str(os.getpid()), "node", *arguments, "--stop-at-eof"]
-        process = _popen(command, log, environment or {})
+        process = _popen(command, log, environment)
         member = cls(process, log)
         try:
             await member._wait_ready()

@@ -109,7 +109,6 @@ class Monitor:
 
     def watch_client(self, client: Client) -> None:
         self._why_not_ready = partial(why_client_not_ready, client)
-        self._errors = list
         self.registry.sources["connection"] = partial(client_samples, client)
 
     def watch_worker(self, counts: WorkerCounts, slots: int, busy: Callable[[], int]) -> None:

@@ -19,7 +19,7 @@ from typing import Final, Literal, TypeAlias
 
 from quorker.context import JobLogHandler, current_job
 from quorker.telemetry import sentry
-from quorker.values.failure import Failure, error_line, exception_of
+from quorker.values.failure import Failure, exception_of, one_line
 from quorker.values.printable import printable_lines
 from quorker_core.jobs.commands.new_job import JobGrant
 
@@ -92,7 +92,7 @@ def log_failure(grant: JobGrant, failure: Failure, level: int, what: str) -> Non
         logger.log(
             level,
             "job %s (%s) failed in attempt %d %s: %s",
-            *(grant.job_id, grant.task, grant.attempt, what, error_line(failure.kind, failure.message)),
+            *(grant.job_id, grant.task, grant.attempt, what, one_line(failure)),
             exc_info=exception_of(failure) if failure.trace else None,
             extra=about(grant),
         )

@@ -15,6 +15,7 @@ from functools import lru_cache
 from types import FunctionType, TracebackType
 from typing import Final, NamedTuple, cast
 
+from quorker.values.printable import without_surrogates
 from quorker_core.packing import Decoded
 
 EXCEPTIONS_MAX: Final = 20
@@ -78,7 +79,7 @@ def _message_and_members(error: BaseException) -> tuple[object, Sequence[BaseExc
 
 def _text(value: object) -> str:
     with suppress(Exception):  # User code runs in `__str__`.
-        return str(value)[:TEXT_CHARS_MAX].encode(errors="backslashreplace").decode()
+        return without_surrogates(str(value)[:TEXT_CHARS_MAX])
     return "<it cannot be shown>"
 
 

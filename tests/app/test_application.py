@@ -32,7 +32,7 @@ def plain_sample(x: int, y: int = 0) -> int:
     return x + y
 
 
-def test_task_has_name_kind_and_defaults(app: App) -> None:
+def test_registered_task_has_a_name_a_sync_or_async_class_and_default_options(app: App) -> None:
     one, two = app.task(sample), app.task(name="other", runs_in="thread")(plain_sample)
     assert isinstance(one, AsyncTask)
     assert isinstance(two, SyncTask)
@@ -53,7 +53,7 @@ def test_app_lists_the_queues_of_its_tasks_with_the_default_queue_last(app: App)
     assert app.task_queues == ("urgent", "mail", "default")
 
 
-def test_queues_of_recurring_jobs_are_served_too(app: App) -> None:
+def test_task_queues_include_the_queues_of_recurring_jobs(app: App) -> None:
     task = app.task(queue="mail")(sample)
     app.recurring(every=60, id="nightly", queue="reports", args=[1])(task)
     assert app.task_queues == ("mail", "reports", "default")
@@ -67,7 +67,7 @@ def test_using_returns_a_copy_and_leaves_the_task_unchanged(app: App) -> None:
     assert app.tasks["sample"] is task
 
 
-def test_task_name_is_unique_but_modules_can_reload(app: App) -> None:
+def test_two_functions_cannot_share_a_task_name_but_one_can_be_registered_twice(app: App) -> None:
     app.task(sample)
     app.task(sample)
     with pytest.raises(
@@ -151,7 +151,7 @@ def test_attributes_of_a_celery_app_name_their_replacement(app: App) -> None:
         celery.jub("1")
 
 
-def test_options_are_checked_where_they_are_written(app: App) -> None:
+def test_invalid_task_options_are_refused_by_the_decorator(app: App) -> None:
     with pytest.raises(InvalidInput, match="queue='Mail'"):
         app.task(queue="Mail")
     with pytest.raises(InvalidInput, match="either base"):
@@ -179,7 +179,7 @@ def test_payload_bytes_max_limits_arguments() -> None:
         App("large", payload_bytes_max=2**30)
 
 
-def test_imports_register_tasks(sync_functions: ModuleType) -> None:
+def test_load_imports_succeeds_if_all_modules_exist(sync_functions: ModuleType) -> None:
     app = App("test", imports=["sync_functions"])
     app.load_imports()
 
@@ -229,7 +229,7 @@ print(*sys.modules)
     assert [name for name in loaded.split() if name.startswith(not_needed)] == []
 
 
-def test_import_loads_only_what_every_process_needs():
+def test_importing_quorker_does_not_load_the_cli_worker_or_simulator():
     """Worker processes import quorker too; fewer modules make them start faster."""
     code = "import sys; from quorker import App; print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True).stdout
@@ -245,7 +245,7 @@ def test_import_loads_only_what_every_process_needs():
     assert packages & not_needed == set()
 
 
-def test_fast_path_for_a_new_job_fills_every_field(app: App) -> None:
+def test_new_job_returns_a_record_with_all_fields_set(app: App) -> None:
     """A fast path creates the record without checks."""
 
     @app.task

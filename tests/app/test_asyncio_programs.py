@@ -18,7 +18,7 @@ from quorker.testing import TestingStopped
 from quorker.worker import loops
 
 
-def test_hooks_and_tasks_share_a_loop(app, tmp_path):
+def test_worker_hooks_and_tasks_run_on_the_same_asyncio_loop(app, tmp_path):
     seen = []
 
     async def note():
@@ -137,7 +137,7 @@ def test_async_hooks_of_filters_run_on_the_loop_of_the_task(app, tmp_path, caplo
     assert "Audit.electing raised; it is ignored" in caplog.text
 
 
-def test_sleeping_moves_the_clock_of_a_test(app, quorker):
+def test_asyncio_sleep_in_a_task_advances_the_clock_of_app_testing(app, quorker):
     @app.task
     async def wait():
         await asyncio.gather(asyncio.sleep(3600), anyio.sleep(1800))
@@ -149,7 +149,7 @@ def test_sleeping_moves_the_clock_of_a_test(app, quorker):
     assert timedelta(hours=2) <= quorker.now - start < timedelta(hours=2, seconds=1)
 
 
-def test_timeout_cancels_the_task_in_a_test(app, quorker):
+def test_timeout_cancels_an_asyncio_task_in_app_testing(app, quorker):
     cleaned = []
 
     @app.task(timeout=600, retry=NO_RETRY)
@@ -165,7 +165,7 @@ def test_timeout_cancels_the_task_in_a_test(app, quorker):
     assert cleaned
 
 
-def test_jobs_wait_for_each_other_and_for_locks_in_a_test(app, quorker):
+def test_asyncio_jobs_can_wait_for_other_jobs_and_for_locks_in_app_testing(app, quorker):
     steps = []
 
     @app.task
@@ -210,7 +210,7 @@ def test_clock_of_a_test_does_not_jump_while_a_task_waits_for_a_thread_or_socket
 
 
 @pytest.mark.slow
-def test_endless_task_stops_the_test(app, quorker):
+def test_drain_raises_testing_stopped_if_a_task_never_ends(app, quorker):
     @app.task
     async def poll():
         for _ in itertools.count():

@@ -95,7 +95,7 @@ def known_jobs() -> int:
 
 
 @pytest.mark.slow
-def test_end_of_the_block_enqueues_jobs_and_callbacks(working: None) -> None:
+def test_batch_enqueues_its_jobs_and_callbacks_when_the_with_block_ends(working: None) -> None:
     with app.batch("import", then=report) as batch:
         jobs = [double.using(batch=batch).enqueue(x) for x in range(3)]
         jobs.append(double_in_a_process.using(batch=batch).enqueue(3))
@@ -144,7 +144,7 @@ def test_nothing_is_enqueued_when_the_block_raises(idle: None) -> None:
         raise AssertionError
 
 
-def test_empty_batch_calls_back_at_once(working: None) -> None:
+def test_empty_batch_runs_its_success_callback_at_once(working: None) -> None:
     with app.batch("empty", then=report, on_failure=fail) as batch:
         pass
     then, failed = batch.callbacks
@@ -178,7 +178,7 @@ def test_handle_of_a_batch_job_cannot_be_used_before_the_with_block_ends(idle: N
     assert job.state() == "Enqueued"
 
 
-def test_jobs_of_a_block_may_wait_for_each_other(working: None) -> None:
+def test_job_in_a_batch_can_wait_for_another_job_of_the_same_batch(working: None) -> None:
     with app.batch("import") as batch:
         first = double.using(batch=batch).enqueue(1)
         second = double.using(batch=batch, after=first).enqueue(2)
@@ -189,7 +189,7 @@ def test_jobs_of_a_block_may_wait_for_each_other(working: None) -> None:
     assert third.state() == "Deleted"
 
 
-def test_job_of_another_open_batch_cannot_be_awaited(idle: None) -> None:
+def test_job_cannot_wait_for_a_job_of_another_batch_that_is_not_enqueued_yet(idle: None) -> None:
     with app.batch("one") as one, app.batch("two") as two:
         job = double.using(batch=one).enqueue(1)
         with pytest.raises(InvalidInput, match="a job of batch 'two' waits for a job of another batch"):
@@ -198,7 +198,7 @@ def test_job_of_another_open_batch_cannot_be_awaited(idle: None) -> None:
             double.using(batch=two, after=one)
 
 
-def test_job_outside_the_batch_cannot_wait_for_collected_job(idle: None) -> None:
+def test_job_outside_a_batch_cannot_wait_for_a_batch_job_that_is_not_enqueued_yet(idle: None) -> None:
     told = r"waits for does not exist yet.*at the end of the block\. Add this one with using\(batch=...\) too, or"
     with app.batch("one") as one:
         member = double.using(batch=one).enqueue(1)
@@ -240,7 +240,7 @@ def test_batch_collects_more_than_1000_jobs(idle: None) -> None:
     assert batch.counts().total == JOBS_PER_COMMAND_MAX + 1
 
 
-def test_batch_collects_more_bytes_than_one_command_takes(idle: None) -> None:
+def test_batch_can_be_larger_than_the_size_limit_of_one_command(idle: None) -> None:
     with app.batch("heavy") as batch:
         for _ in range(13):
             report.using(batch=batch).enqueue("x" * 65_000)
@@ -367,7 +367,7 @@ def test_running_job_can_add_jobs_to_its_batch(working: None, task: Any) -> None
     assert batch.callbacks[0].result(timeout=30) == "report of all"
 
 
-def test_jobs_join_a_batch_until_it_has_ended(idle: None) -> None:
+def test_jobs_can_be_added_to_a_batch_until_it_has_ended(idle: None) -> None:
     with app.batch("import") as batch:
         double.using(batch=batch).enqueue(0)
     double.using(batch=batch).enqueue(1)
@@ -389,7 +389,7 @@ async def current_batch() -> str | None:
     return current_job.batch_id
 
 
-def test_job_waits_for_a_batch(working: None) -> None:
+def test_job_enqueued_with_after_batch_runs_when_the_batch_has_ended(working: None) -> None:
     with app.batch("import") as batch:
         double.using(batch=batch).enqueue(1)
     late: JobHandle[str] = report.using(after=batch, on="any").enqueue("batch")
@@ -459,7 +459,7 @@ class Stamp(Filter):
         self.made.append(call.job_id)
 
 
-def test_batch_jobs_and_callbacks_pass_the_filters(tmp_path: Path) -> None:
+def test_filters_are_called_for_the_jobs_and_callbacks_of_a_batch(tmp_path: Path) -> None:
     stamped, stamp = App("stamped"), Stamp()
     stamped.add_filter(stamp)
 

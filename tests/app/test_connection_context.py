@@ -62,7 +62,7 @@ def make_tasks(app: App) -> Any:
     return double
 
 
-def test_sync_code_enqueues_and_waits(app: App) -> None:
+def test_sync_code_can_enqueue_a_job_and_wait_for_its_result(app: App) -> None:
     double = make_tasks(app)
     with connection(app) as node:
         assert (node.address, node.node_id) == ("somewhere:1", 7)
@@ -91,13 +91,13 @@ def test_threads_share_one_connection(app: App) -> None:
     assert sorted(results) == [2 * x for x in range(16)]
 
 
-def test_waiting_sync_call_times_out(app: App) -> None:
+def test_sync_result_call_raises_job_pending_at_its_timeout(app: App) -> None:
     double = make_tasks(app)
     with connection(app, workers=0), pytest.raises(JobPending):
         double.enqueue(1).result(timeout=0.01)
 
 
-def test_asyncio_code_enqueues_and_waits(app: App) -> None:
+def test_asyncio_code_can_enqueue_a_job_and_wait_for_its_result(app: App) -> None:
     double = make_tasks(app)
 
     async def main() -> None:
@@ -185,7 +185,7 @@ def test_sync_calls_work_while_another_thread_imports_asyncio(app: App, monkeypa
         assert double.enqueue(4).result(timeout=10) == 8
 
 
-def test_second_trio_loop_uses_the_connection(app: App) -> None:
+def test_connection_opened_in_sync_code_can_be_used_from_a_trio_loop(app: App) -> None:
     double = make_tasks(app)
 
     async def main() -> None:
@@ -219,13 +219,13 @@ async def test_sync_with_is_refused_in_async_code(app: App) -> None:
 
 
 @pytest.mark.trio
-async def test_error_of_the_body_is_raised_unchanged(app: App) -> None:
+async def test_exception_in_the_async_with_block_of_a_connection_is_raised_unchanged(app: App) -> None:
     with pytest.raises(KeyError):
         async with connection(app):
             raise KeyError("mine")
 
 
-def test_error_of_a_sync_body_is_raised_unchanged(app: App) -> None:
+def test_exception_in_the_with_block_of_a_connection_is_raised_unchanged(app: App) -> None:
     with pytest.raises(KeyError), connection(app):
         raise KeyError("mine")
 
@@ -243,7 +243,7 @@ def failing_door(at: str, error: Exception) -> ConnectionContext:
 
 
 @pytest.mark.parametrize("at", ["start", "end"])
-def test_errors_of_opening_and_closing_are_not_grouped(at: str) -> None:
+def test_errors_while_opening_or_closing_are_not_wrapped_in_an_exception_group(at: str) -> None:
     error = StorageFailed("the disk is gone")
     with pytest.raises(StorageFailed, match="the disk is gone"), failing_door(at, error):
         pass

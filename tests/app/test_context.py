@@ -90,7 +90,7 @@ def test_long_and_excess_lines_are_cut_and_counted(writer: JobLogWriter) -> None
     assert notes.dropped == 100 - len(notes.lines)
 
 
-def test_kept_log_lines_have_no_gap(writer: JobLogWriter) -> None:
+def test_log_writer_drops_older_lines_too_when_later_lines_were_dropped(writer: JobLogWriter) -> None:
     writer.add(Notes(None, ("a", "b"), 0))
     writer.add(Notes(None, ("z",), 10))
     assert writer.take() == Notes(None, ("z",), 12)
@@ -189,7 +189,7 @@ async def test_progress_and_log_of_a_running_job_can_be_read(app: App, serve: Se
 
 
 @pytest.mark.trio
-async def test_log_of_a_chatty_job_is_stored_once_a_second(
+async def test_frequent_progress_reports_are_stored_only_once_a_second(
     app: App, serve: Serve, written: list[WriteJournal], autojump_clock: trio.abc.Clock
 ) -> None:
     @app.task

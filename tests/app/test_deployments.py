@@ -53,7 +53,9 @@ async def test_new_task_runs_on_the_worker_that_has_it(serve: Serve, memory: Mem
     assert await history(memory, jobs[0]) == ["Succeeded", "Processing", "Enqueued"]
 
 
-async def test_new_task_waits_for_its_busy_worker(serve: Serve, memory: MemoryStore) -> None:
+async def test_job_of_a_new_task_waits_while_the_only_worker_with_that_task_is_busy(
+    serve: Serve, memory: MemoryStore
+) -> None:
     release = Release()
     async with serve(release.old), serve(release.new, workers=1):
         first = await release.added.aenqueue(wait=True)
@@ -111,7 +113,7 @@ async def test_job_without_a_worker_is_quarantined_until_it_is_requeued(
             assert await job.aresult() == "added"
 
 
-async def test_workers_that_declare_no_tasks_postpone_a_job_for_a_day(
+async def test_job_of_an_unknown_task_is_postponed_and_then_fails_if_workers_announce_no_tasks(
     serve: Serve, memory: MemoryStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(worker_module, "_task_names", lambda _: ())

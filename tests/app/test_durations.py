@@ -76,19 +76,19 @@ def test_options_take_durations_as_text(options):
 
 
 @pytest.mark.parametrize("ms", [350, 12_000, 240_000, 3 * 3_600_000, 2 * 86_400_000])
-def test_displayed_duration_can_be_typed_again(ms):
+def test_duration_that_quorker_prints_is_accepted_as_input(ms):
     for text in (duration_text(ms), exact_duration_text(ms)):
         assert milliseconds(text, "delay") == ms
         assert read_rate(f"5/{text}") == Rate(5, per=ms / 1000)
         assert duration_ns(text) == ms * 10**6
 
 
-def test_single_string_is_not_taken_for_a_list_of_waits():
+def test_single_string_is_refused_as_a_list_of_retry_delays():
     with pytest.raises(InvalidInput, match=r"give a list of waits, \['10'\]"):
         Retry(delays="10").policy()
 
 
-def test_shutdown_timeout_becomes_seconds():
+def test_shutdown_timeout_can_be_given_as_text_or_as_a_timedelta():
     assert [
         read_worker_settings(1, None, span).shutdown_seconds for span in ("2m", timedelta(minutes=2))
     ] == [
@@ -127,7 +127,7 @@ def test_http_body_command_line_and_file_accept_durations_as_text(tmp_path, monk
     assert program([]) == (None, None, 60)
 
 
-def test_clock_of_a_test_takes_a_duration(app, quorker):
+def test_clock_of_app_testing_can_be_advanced_by_a_duration(app, quorker):
     @app.task
     def noop(): ...
 

@@ -23,7 +23,7 @@ def saved(path, text, encoding):
 
 
 @pytest.mark.parametrize("encoding", ENCODINGS)
-def test_files_are_read_in_every_encoding(tmp_path, encoding):
+def test_secret_token_and_scenario_files_are_read_in_every_supported_text_encoding(tmp_path, encoding):
     secret = saved(tmp_path / "secret", SECRET, encoding)
     assert open_secrets(secret).value == (secret.read_bytes().strip(), SECRET.encode())
     assert read_token(secret) == SECRET
@@ -38,7 +38,7 @@ def test_binary_secret_that_begins_like_a_byte_order_mark_is_accepted_unchanged(
     assert open_secrets(secret)[0] == secret
 
 
-def test_member_with_utf16_secrets_accepts_text_and_bytes_while_they_change(tmp_path, caplog):
+def test_member_with_utf16_secret_files_accepts_the_current_and_the_next_secret(tmp_path, caplog):
     key = saved(tmp_path / "key", SECRET, "utf-16")
     following = saved(tmp_path / "key.next", SECRET.upper(), "utf-16")
     app = App("shop")

@@ -131,7 +131,7 @@ def test_filter_hooks_are_called_in_the_order_of_the_jobs_life_cycle(app: App, q
     ]
 
 
-def test_hooks_after_an_event_run_in_reverse_order(app: App, quorker: AppUnderTest) -> None:
+def test_filter_hooks_that_follow_an_event_run_in_reverse_order(app: App, quorker: AppUnderTest) -> None:
     seen: list[str] = []
 
     @app.task(filters=[Recorder(seen, "task "), Recorder(seen, "early ", order=-1)])
@@ -294,7 +294,7 @@ def test_retry_options_survive_a_change_of_headers(app: App, quorker: AppUnderTe
         assert again.state() == "Scheduled"
 
 
-def test_bad_changes_are_refused(app: App, quorker: AppUnderTest) -> None:
+def test_enqueue_fails_if_a_filter_sets_an_invalid_option(app: App, quorker: AppUnderTest) -> None:
     class Bad(Filter):
         def enqueuing(self, call: Enqueuing) -> None:
             call.change(priority=1000)
@@ -317,7 +317,7 @@ def test_filter_can_drop_timeout_and_unique_key() -> None:
     assert call.job == NewJob("noop")
 
 
-def test_filter_changes_or_refuses_every_option() -> None:
+def test_every_option_that_a_filter_sets_either_changes_the_job_or_raises() -> None:
     values: dict[str, Any] = {"at": datetime(2027, 1, 1, tzinfo=UTC), "retry": NO_RETRY, "on": "any"}
     values |= {"queue": "q", "unique": "u", "tags": ["t"], "headers": {"a": "b"}, "after": "0000000000000"}
     for name in UsingOptions.__optional_keys__:
@@ -349,7 +349,7 @@ def test_error_in_an_enqueuing_hook_refuses_all_jobs_of_the_command(app: App, qu
     assert seen == ["enqueuing noop"] * 2 + ["enqueued noop PermissionError"] * 2
 
 
-def test_refusal_of_the_store_reaches_the_filter(app: App, quorker: AppUnderTest) -> None:
+def test_enqueued_hook_gets_the_error_when_the_store_refuses_a_job(app: App, quorker: AppUnderTest) -> None:
     seen: list[str] = []
 
     @app.task(filters=[Recorder(seen)])
@@ -389,7 +389,7 @@ def test_filter_can_cancel_a_job(app: App, quorker: AppUnderTest) -> None:
     assert quorker.jobs(state="deleted") == []
 
 
-def test_context_variables_reach_the_task(app: App, quorker: AppUnderTest) -> None:
+def test_context_variables_set_by_a_filter_are_visible_in_the_task(app: App, quorker: AppUnderTest) -> None:
     class Restore(Filter):
         def performing(self, attempt: Performing) -> None:
             tenant.set(attempt.job.headers["tenant"])
@@ -409,7 +409,9 @@ def test_context_variables_reach_the_task(app: App, quorker: AppUnderTest) -> No
     assert in_a_thread.using(headers={"tenant": "b"}).enqueue().result() == "b"
 
 
-def test_recurring_jobs_pass_only_worker_hooks(app: App, quorker: AppUnderTest) -> None:
+def test_recurring_jobs_call_the_worker_hooks_of_filters_but_not_the_enqueue_hooks(
+    app: App, quorker: AppUnderTest
+) -> None:
     seen: list[str] = []
     app.add_filter(Recorder(seen))
 
@@ -445,7 +447,7 @@ def test_error_in_a_performing_hook_fails_the_attempt(app: App, quorker: AppUnde
         job.result()
 
 
-def test_errors_in_later_hooks_are_logged(
+def test_errors_in_enqueued_performed_electing_and_applied_hooks_are_only_logged(
     app: App, quorker: AppUnderTest, caplog: pytest.LogCaptureFixture
 ) -> None:
     class Careless(Filter):
@@ -488,7 +490,7 @@ async def test_filters_run_around_worker_processes(app: App, serve: Serve, sync_
 
 
 @pytest.mark.trio
-async def test_stopped_job_is_released_without_calling_the_outcome_hook(
+async def test_job_stopped_by_a_shutdown_is_requeued_without_calling_the_electing_hook(
     app: App, serve: Serve, autojump_clock: trio.abc.Clock
 ) -> None:
     stopped: list[str] = []
@@ -545,7 +547,7 @@ async def test_performed_hook_runs_when_the_worker_is_cancelled(app: App, serve:
 
 
 @pytest.mark.trio
-async def test_timeout_includes_performing_hooks(
+async def test_time_spent_in_a_performing_hook_counts_toward_the_job_timeout(
     app: App, serve: Serve, memory: MemoryStore, autojump_clock: trio.abc.Clock
 ) -> None:
     class Slow(Filter):
@@ -563,7 +565,7 @@ async def test_timeout_includes_performing_hooks(
 # ---------------------------------------------------------------------- mistakes
 
 
-def test_object_that_is_no_filter_is_refused(app: App) -> None:
+def test_object_that_is_not_a_filter_is_refused(app: App) -> None:
     with pytest.raises(ConfigurationError, match=r"add_filter got .*: make an instance"):
         app.add_filter(Recorder)  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]  # wrong on purpose
     with pytest.raises(ConfigurationError, match="filters got"):

@@ -91,19 +91,23 @@ def test_job_deleted_by_a_filter_has_the_usual_retention(
     assert details.expires == details.summary.changed + timedelta(seconds=kept)
 
 
-def test_job_deleted_by_a_filter_is_counted(app: App, quorker: AppUnderTest) -> None:
+def test_job_deleted_by_a_filter_is_counted_as_deleted_in_the_statistics(
+    app: App, quorker: AppUnderTest
+) -> None:
     job = decided(quorker, app, lambda election: election.delete("unwanted"))
     assert app.monitoring.statistics()["deleted"] == 1
     assert job.requeue()
     assert app.monitoring.statistics()["deleted"] == 0
 
 
-def test_later_filter_overrules_the_retry_rule(app: App, quorker: AppUnderTest) -> None:
+def test_filter_with_a_higher_order_can_retry_an_error_that_the_retry_option_excludes(
+    app: App, quorker: AppUnderTest
+) -> None:
     assert decided(quorker, app, lambda election: election.fail(retry=True)).state() == "Failed"
     assert decided(quorker, app, lambda election: election.fail(retry=True), 21).state() == "Scheduled"
 
 
-def test_filter_can_refuse_a_success(app: App, quorker: AppUnderTest) -> None:
+def test_filter_can_fail_a_job_whose_task_succeeded(app: App, quorker: AppUnderTest) -> None:
     def refuse(election: Election) -> None:
         if isinstance(election.outcome, Succeed) and election.outcome.result == 5:
             election.fail(retry=False, message="five is right out")
@@ -116,7 +120,9 @@ def test_filter_can_refuse_a_success(app: App, quorker: AppUnderTest) -> None:
         five.enqueue().result()
 
 
-def test_filter_can_release_the_job(app: App, quorker: AppUnderTest) -> None:
+def test_filter_can_give_a_job_back_to_its_queue_without_using_an_attempt(
+    app: App, quorker: AppUnderTest
+) -> None:
     gave_back: list[int] = []
 
     def once(election: Election) -> None:
@@ -135,7 +141,9 @@ def test_filter_can_release_the_job(app: App, quorker: AppUnderTest) -> None:
 
 
 @pytest.mark.parametrize("app", [App("test", runs_in="trio")], ids=["trio"])
-def test_filter_outcome_of_a_lost_lease_is_refused(app: App, quorker: AppUnderTest) -> None:
+def test_filter_cannot_delete_a_job_after_the_worker_has_lost_its_lease(
+    app: App, quorker: AppUnderTest
+) -> None:
     """The outcome has the token of its attempt, which the store checks. On asyncio, the limit would
     stop the drain before the last hook has returned."""
     answers: list[Applied] = []
@@ -164,7 +172,7 @@ def test_filter_outcome_of_a_lost_lease_is_refused(app: App, quorker: AppUnderTe
     assert "Deleted" not in quorker.jobs()[0].history
 
 
-def test_unknown_tasks_pass_the_filters_of_the_app(app: App, quorker: AppUnderTest) -> None:
+def test_filters_of_the_app_also_run_for_jobs_of_unknown_tasks(app: App, quorker: AppUnderTest) -> None:
     other = App("other")
 
     @other.task

@@ -67,7 +67,9 @@ def test_forked_process_opens_its_own_node(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_forked_child_does_not_keep_the_data_directory(tmp_path: Path) -> None:
+async def test_forked_child_does_not_keep_the_data_directory_or_port_of_its_parent_in_use(
+    tmp_path: Path,
+) -> None:
     """Copies of the sockets would keep the port in use and connections open."""
     (address,) = free_addresses(1)
     command = [sys.executable, "-c", BEFORE_THE_FORK + CHILD_STAYS, str(tmp_path), address]
@@ -84,7 +86,7 @@ async def test_forked_child_does_not_keep_the_data_directory(tmp_path: Path) -> 
         await process.wait()
 
 
-def test_forked_process_leaves_the_block_of_its_parent(tmp_path: Path) -> None:
+def test_forked_child_can_exit_from_inside_the_with_block_of_its_parents_node(tmp_path: Path) -> None:
     """Servers that fork end their children by `sys.exit`, which runs what follows the block."""
     (address,) = free_addresses(1)
     script = """

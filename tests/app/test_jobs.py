@@ -122,7 +122,7 @@ def test_call_cannot_be_listed_twice_or_have_two_parents(idle: None) -> None:
 # ------------------------------------------------------------------ continuations
 
 
-def test_enqueue_many_takes_a_tree_of_calls(working: None) -> None:
+def test_enqueue_many_accepts_several_continuations_of_one_call(working: None) -> None:
     root = fail.call()
     calls: list[Call[Any]] = [
         root,
@@ -153,7 +153,7 @@ def test_then_method_enqueues_a_continuation(idle: None) -> None:
 
 
 @pytest.mark.slow
-def test_headers_reach_the_task(working: None) -> None:
+def test_task_can_read_the_headers_of_its_job(working: None) -> None:
     given = {"trace": "00-ab", "tenant": "7"}
     assert headers.using(headers=given).enqueue().result(timeout=30) == given
     assert headers_in_a_process.using(headers=given).enqueue().result(timeout=60) == given
@@ -177,7 +177,7 @@ def test_headers_and_retry_options_do_not_collide() -> None:
 # ------------------------------------------------------------------ job handles
 
 
-def test_delete_removes_a_job_in_expected_states(idle: None) -> None:
+def test_delete_changes_a_job_only_if_it_is_in_an_expected_state(idle: None) -> None:
     job = double.enqueue(1)
     assert job.delete(expected="Failed") is False
     assert job.state() == "Enqueued"
@@ -195,7 +195,7 @@ def test_requeue_makes_a_deleted_job_run(working: None) -> None:
     assert job.result(timeout=30) == 8
 
 
-def test_reschedule_moves_the_start(idle: None) -> None:
+def test_reschedule_changes_when_a_job_starts(idle: None) -> None:
     job = double.enqueue(1)
     assert job.requeue() is False
     assert job.reschedule(delay=timedelta(hours=1))
@@ -212,7 +212,7 @@ def test_reschedule_moves_the_start(idle: None) -> None:
         job.reschedule(at=datetime(2999, 1, 1))  # wrong on purpose
 
 
-def test_unknown_state_is_named(idle: None) -> None:
+def test_unknown_expected_state_is_refused_with_a_list_of_valid_states(idle: None) -> None:
     job = double.enqueue(1)
     with pytest.raises(InvalidInput, match="expected: there is no state 'waiting': write Enqueued, "):
         job.delete(expected="waiting")  # type: ignore[arg-type]  # wrong on purpose

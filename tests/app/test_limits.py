@@ -26,7 +26,7 @@ def rules_of(task: Any, *args: Any, **kwargs: Any) -> StartOptions | None:
 # How they are written -----------------------------------------------------------------------------
 
 
-def test_task_without_limits_makes_jobs_without_options(app: App) -> None:
+def test_job_of_a_task_without_limits_has_no_start_options(app: App) -> None:
     @app.task
     def plain(x: int) -> int:
         return x
@@ -43,7 +43,7 @@ def test_mutex_is_a_concurrency_of_one(app: App) -> None:
     assert rules_of(sweep.using(concurrency=3)) == StartOptions("sweep", 3)
 
 
-def test_key_is_made_of_the_arguments(app: App) -> None:
+def test_limit_key_is_formatted_with_the_arguments_of_the_call(app: App) -> None:
     @app.task(concurrency=Limit(2, key="{customer}/{kind}"))
     def send(customer: int, *, kind: str = "mail") -> None: ...
 
@@ -63,7 +63,7 @@ def test_key_may_be_a_function_of_the_arguments(app: App) -> None:
     assert rules_of(greet, "ada", twice=True) == StartOptions("greet/a", 1)
 
 
-def test_key_can_name_extra_keyword_arguments(app: App) -> None:
+def test_limit_key_can_use_an_argument_that_kwargs_collects(app: App) -> None:
     @app.task(mutex=True, rate=Rate(1, key="{tenant}"))
     def fetch(**words: str) -> None: ...
 
@@ -130,7 +130,9 @@ def test_expires_takes_a_duration_or_an_instant(app: App) -> None:
         ({"mutex": "yes"}, r"mutex='yes': write True or False"),
     ],
 )
-def test_wrong_limits_are_refused_at_definition(app: App, options: dict[str, Any], why: str) -> None:
+def test_invalid_limits_are_refused_when_the_task_is_defined(
+    app: App, options: dict[str, Any], why: str
+) -> None:
     def t(x: int) -> int:
         return x
 
@@ -218,7 +220,7 @@ def limited_app(ledger: Ledger) -> App:
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_limits_hold_across_three_members(members: Members) -> None:
+async def test_limits_are_enforced_across_three_members(members: Members) -> None:
     """Two clients have more slots than any limit allows."""
     ledger = Ledger()
     addresses = dict(enumerate(free_addresses(3), 1))

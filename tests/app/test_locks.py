@@ -104,13 +104,13 @@ def test_timed_out_waiter_leaves_the_queue(app: App, node: OpenConnection) -> No
         assert locks_of(app)[0]["waiting"] == 0
 
 
-def test_error_of_the_block_frees_the_lock(app: App, node: OpenConnection) -> None:
+def test_lock_is_released_when_its_with_block_raises(app: App, node: OpenConnection) -> None:
     with pytest.raises(KeyError), app.lock("a"):
         raise KeyError("mine")
     assert locks_of(app) == []
 
 
-def test_threads_of_sync_code_exclude_each_other(app: App, node: OpenConnection) -> None:
+def test_only_one_thread_holds_the_lock_at_a_time(app: App, node: OpenConnection) -> None:
     counted = 0
 
     def count() -> None:
@@ -174,7 +174,7 @@ async def test_waiters_are_served_in_order(app: App, tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_cancelled_block_frees_the_lock(app: App, tmp_path: Path) -> None:
+async def test_lock_is_released_when_its_with_block_is_cancelled(app: App, tmp_path: Path) -> None:
     async with app.node(tmp_path, profile="fast", workers=0):
         with trio.CancelScope() as scope:
             async with app.lock("a"):
@@ -204,7 +204,7 @@ async def test_lock_is_lost_when_its_ttl_ends(app: App, tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_lost_lock_hides_no_error_of_the_block(app: App, tmp_path: Path) -> None:
+async def test_exception_of_the_with_block_is_raised_instead_of_lock_lost(app: App, tmp_path: Path) -> None:
     async def hold_too_long() -> None:
         async with app.lock("a", ttl=0.01) as held:
             await until(lambda: held.is_lost)
@@ -268,7 +268,7 @@ async def test_holder_learns_of_the_loss_before_the_next_holder_gets_the_lock(
     assert said == ["its session could not be renewed in time"]
 
 
-def test_closing_the_node_loses_the_lock(app: App, tmp_path: Path) -> None:
+def test_lock_is_lost_when_the_node_is_closed(app: App, tmp_path: Path) -> None:
     lock = app.lock("a")
     with app.node(tmp_path, profile="fast", workers=0):
         held = lock.__enter__()
@@ -340,7 +340,7 @@ def test_bad_lock_options_are_refused(app: App, wrong: dict[str, Any]) -> None:
         app.lock(**wrong)
 
 
-def test_lock_object_serves_one_block_at_a_time(app: App, node: OpenConnection) -> None:
+def test_lock_object_cannot_be_entered_while_it_is_in_use(app: App, node: OpenConnection) -> None:
     lock = app.lock("a")
     with lock, pytest.raises(InvalidInput, match="this lock of a is in use"), lock:
         pass

@@ -81,7 +81,7 @@ def test_example_runs_on_three_processes_and_survives_a_kill(tmp_path):
 
 
 @pytest.mark.trio
-async def test_state_returns_from_snapshot_and_log(tmp_path):
+async def test_state_is_restored_from_the_snapshot_and_the_log_after_a_restart(tmp_path):
     large = b"x" * 200_000
     async with open_member(KeyValue, tmp_path, **OFTEN) as member:
         await member.submit(("put", "large", {1: (large, float("inf"))}))
@@ -110,7 +110,7 @@ async def test_new_member_gets_the_state_as_a_snapshot(tmp_path):
 
 
 @pytest.mark.trio
-async def test_clients_keep_their_sessions_and_get_large_results(tmp_path):
+async def test_two_clients_can_submit_many_concurrent_commands_with_large_results(tmp_path):
     (address,), large = free_addresses(1), "x" * 250_000
     async with (
         open_member(KeyValue, tmp_path, listen=address, **SMALL) as member,
@@ -146,7 +146,7 @@ async def test_failures_of_apply_reach_the_caller_and_stop_no_member(tmp_path, c
 
 
 @pytest.mark.trio
-async def test_state_that_cannot_be_saved_stays_in_the_log(tmp_path, caplog):
+async def test_state_that_cannot_be_saved_as_a_snapshot_is_recovered_from_the_log(tmp_path, caplog):
     async with open_member(Careless, tmp_path, **OFTEN) as member:
         await member.submit("keep a set")
         for number in range(12):
@@ -157,7 +157,7 @@ async def test_state_that_cannot_be_saved_stays_in_the_log(tmp_path, caplog):
 
 
 @pytest.mark.trio
-async def test_failing_restore_is_not_mistaken_for_damage(tmp_path):
+async def test_exception_in_restore_raises_machine_error_and_leaves_the_data_usable(tmp_path):
     class Broken(KeyValue):
         name = "KeyValue"
 
@@ -176,7 +176,7 @@ async def test_failing_restore_is_not_mistaken_for_damage(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_member_whose_results_differ_stops(tmp_path):
+async def test_member_stops_if_its_results_differ_from_the_results_of_the_majority(tmp_path):
     class Odd(KeyValue):
         name = "KeyValue"
 

@@ -107,7 +107,9 @@ def test_errors_for_wrong_recurring_options_show_the_right_form(
         (lambda app: app.task(say).using(after=[app.job("a"), app.job("b")]), "write after=batch"),
     ],
 )
-def test_errors_for_habits_from_other_queues_show_the_right_form(app: App, wrong: Any, said: str) -> None:
+def test_errors_for_the_syntax_of_other_task_queues_show_what_to_write_instead(
+    app: App, wrong: Any, said: str
+) -> None:
     with pytest.raises((AttributeError, BadPayload, InvalidInput, TypeError)) as caught:
         wrong(app)
     assert said in str(caught.value)
@@ -130,7 +132,7 @@ def test_method_cannot_be_a_task(app: App) -> None:
     app.task(Mailer().asend)  # allowed, because its object is in this process
 
 
-def test_module_with_two_names_is_refused(app: App, tmp_path: Path) -> None:
+def test_task_file_that_is_imported_under_two_module_names_is_refused(app: App, tmp_path: Path) -> None:
     file = tmp_path / "mail.py"
     file.write_text("async def send(): ...")
     first, second = (runpy.run_path(str(file), run_name=name)["send"] for name in ("mail", "shop.mail"))
@@ -139,7 +141,7 @@ def test_module_with_two_names_is_refused(app: App, tmp_path: Path) -> None:
         app.task(second)
 
 
-def test_text_is_refused_where_a_list_belongs(app: App) -> None:
+def test_string_is_refused_for_an_option_that_takes_a_list(app: App) -> None:
     text: Any = "mail"
     for give in (
         lambda: read_worker_settings(1, text, 1.0),
@@ -179,7 +181,7 @@ def test_task_that_needs_arguments_is_refused_where_a_call_is_expected(
             app.enqueue_many(alone)
 
 
-def test_name_is_refused_where_a_function_belongs(app: App) -> None:
+def test_task_decorator_refuses_a_string_instead_of_a_function(app: App) -> None:
     name: Any = "say"
     with pytest.raises(ConfigurationError, match="'say' is no function"):
         app.task(name)

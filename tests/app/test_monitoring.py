@@ -55,7 +55,7 @@ def test_search_tells_int_float_and_bool_apart(shop: AppUnderTest) -> None:
     assert [ids(app.monitoring.jobs(where={"user": value})) for value in values] == [[job.id] for job in jobs]
 
 
-def test_search_finds_tuples(shop: AppUnderTest) -> None:
+def test_search_finds_a_tuple_argument_by_a_tuple_or_a_list(shop: AppUnderTest) -> None:
     job = app.tasks["count"].enqueue((1, 2))
     assert ids(app.monitoring.jobs(where={"items": (1, 2)})) == [job.id]
     assert ids(app.monitoring.jobs(where={"items": [1, 2]})) == [job.id]
@@ -108,7 +108,7 @@ def test_job_summary_and_details_agree(shop: AppUnderTest) -> None:
     assert details.worker == ""
 
 
-def test_job_details_show_result_and_rules(shop: AppUnderTest) -> None:
+def test_job_details_show_the_result_the_timeout_and_the_retry_policy(shop: AppUnderTest) -> None:
     """The result is None until there is one. Exception types are shown by name."""
     rules = (
         Retry(max=2, delays=(5.0, 0.5), on=("KeyError", "OSError"), jitter=False),
@@ -126,7 +126,7 @@ def test_job_details_show_result_and_rules(shop: AppUnderTest) -> None:
     assert (details.result, details.timeout) == (3, None)
 
 
-def test_waiting_is_measured_from_the_moment_a_job_could_start(shop: AppUnderTest) -> None:
+def test_waiting_time_of_a_delayed_job_does_not_include_its_delay(shop: AppUnderTest) -> None:
     at_once, delayed = send.enqueue(0), send.using(delay=60).enqueue(1)
     shop.advance(seconds=90)
     waiting = partial(app.monitoring.jobs, state="Enqueued")
@@ -208,12 +208,14 @@ def test_details_of_an_unknown_job_raise_job_not_found(shop: AppUnderTest) -> No
         ({"after": "here"}, "no page begins after"),
     ],
 )
-def test_bad_search_options_are_named(shop: AppUnderTest, asked: dict[str, Any], word: str) -> None:
+def test_error_for_an_invalid_search_names_the_wrong_option(
+    shop: AppUnderTest, asked: dict[str, Any], word: str
+) -> None:
     with pytest.raises(InvalidInput, match=word):
         app.monitoring.jobs(**asked)
 
 
-def test_history_counts_days_and_hours(shop: AppUnderTest) -> None:
+def test_history_counts_the_succeeded_jobs_of_each_hour_and_day(shop: AppUnderTest) -> None:
     send.enqueue(1)
     shop.drain()
     hours = app.monitoring.history("succeeded")

@@ -93,7 +93,7 @@ async def test_node_that_cannot_start_says_why(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_connecting_to_nothing_names_the_address() -> None:
+async def test_connect_raises_not_applied_if_no_member_answers() -> None:
     (address,) = free_addresses(1)
     with pytest.raises(NotApplied, match=r"no member answered within 0.2 s"):
         async with make_app().connect(address, timeout=0.2):
@@ -101,7 +101,7 @@ async def test_connecting_to_nothing_names_the_address() -> None:
 
 
 @pytest.mark.parametrize("given", [["127.0.0.1:7701"], [], ("127.0.0.1", 7701), 7701, None, Path("data")])
-def test_address_that_is_no_string_is_refused(given) -> None:
+def test_address_that_is_not_a_string_is_refused(given) -> None:
     with pytest.raises(InvalidInput, match=r"app.connect\(\*addresses\)"):
         make_app().connect(given)
 

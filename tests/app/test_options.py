@@ -23,7 +23,7 @@ def test_durations_are_seconds_or_timedeltas() -> None:
 
 
 @pytest.mark.parametrize("value", [-1, float("nan"), float("inf"), True, "ten", 2**40])
-def test_other_durations_are_refused(value: Any) -> None:
+def test_invalid_durations_are_refused(value: Any) -> None:
     with pytest.raises(InvalidInput, match="delay"):
         milliseconds(value, "delay")
 
@@ -59,7 +59,7 @@ def test_instant_needs_a_time_zone() -> None:
         instant_ms(datetime(2027, 1, 1), "at")
 
 
-def test_retry_becomes_a_policy() -> None:
+def test_retry_option_is_converted_to_the_retry_policy_of_the_store() -> None:
     assert Retry().policy() == RetryPolicy()
     assert NO_RETRY.policy() == RetryPolicy(0)
     hour = timedelta(hours=1)
@@ -144,7 +144,7 @@ def test_timeout_of_zero_is_refused(app: App, timeout: Any) -> None:
             give(timeout=timeout)
 
 
-def test_missing_options_change_nothing() -> None:
+def test_queue_and_delay_of_none_change_no_setting() -> None:
     assert read_options({"queue": None, "delay": None}) == {}
 
 
@@ -170,7 +170,7 @@ def test_delay_option_clears_the_at_option_and_the_reverse() -> None:
     assert read_options({"at": datetime(1970, 1, 1, 0, 0, 1, tzinfo=UTC)}) == {"at_wt": 1000, "delay_ms": 0}
 
 
-def test_unique_for_and_unique_while_set_the_window() -> None:
+def test_unique_for_and_unique_while_set_how_long_the_key_is_held() -> None:
     assert read_options({"unique_for": 2}) == {"unique_ms": 2000}
     assert read_options({"unique_while": "queued"}) == {"unique_ms": UNTIL_START}
     assert read_options({"unique_while": "incomplete"}) == {"unique_ms": 0}
@@ -197,7 +197,7 @@ def test_unique_for_and_unique_while_set_the_window() -> None:
         ("retention", {"Quarantined": 5}),
     ],
 )
-def test_options_out_of_bounds_are_named(option: str, value: Any) -> None:
+def test_error_for_a_value_out_of_range_names_the_option(option: str, value: Any) -> None:
     with pytest.raises(InvalidInput, match=option):
         read_options({option: value})
 

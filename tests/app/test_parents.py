@@ -135,7 +135,7 @@ def test_failed_parent_raises_its_failure(tasks: App, quorker: AppUnderTest, tas
     )
 
 
-def test_continuation_reads_a_parent_past_its_retention_but_fails_if_the_parent_is_pending_again(
+def test_parent_result_works_after_the_parents_retention_but_not_after_it_is_rescheduled(
     tasks: App, quorker: AppUnderTest
 ) -> None:
     give, follow = tasks.tasks["give"], tasks.tasks["on_trio"].using(retry=NO_RETRY)
@@ -159,7 +159,9 @@ def test_blocking_read_is_refused_in_async_code(tasks: App, quorker: AppUnderTes
     assert "`await current_job.aparent_result()`" in message
 
 
-def test_batch_callback_reads_the_results_of_members(tasks: App, quorker: AppUnderTest) -> None:
+def test_batch_callback_can_read_the_results_of_the_jobs_in_the_batch(
+    tasks: App, quorker: AppUnderTest
+) -> None:
     @tasks.task
     async def report() -> list[Any]:
         assert (current_job.parent_id, current_job.batch_id) == (None, None)
@@ -185,7 +187,9 @@ def test_batch_callback_reads_the_results_of_members(tasks: App, quorker: AppUnd
     assert audited.result() == [job.id for job in batch.jobs]
 
 
-def test_members_of_a_large_batch_come_in_order(tasks: App, quorker: AppUnderTest) -> None:
+def test_jobs_of_a_large_batch_are_listed_in_the_order_of_enqueueing(
+    tasks: App, quorker: AppUnderTest
+) -> None:
     """The batch has more members than one query returns."""
     with tasks.batch("large") as batch:
         jobs = [tasks.tasks["give"].using(batch=batch).enqueue() for _ in range(450)]

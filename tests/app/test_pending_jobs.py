@@ -42,7 +42,7 @@ async def test_job_pending_names_the_state_and_the_blockers(
 
 
 @pytest.mark.trio
-async def test_job_of_the_storage_api_is_pending_while_it_exists(
+async def test_result_raises_job_pending_for_an_unfinished_job_of_the_storage_api(
     app: App, serve: Serve, autojump_clock: trio.abc.Clock
 ) -> None:
     async with serve(app) as attached:

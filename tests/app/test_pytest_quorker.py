@@ -56,7 +56,7 @@ def test_pytest_fixture_is_available_wherever_the_package_is_installed(tmp_path:
     assert (ran.returncode, "3 passed" in ran.stdout) == (0, True), ran.stdout + ran.stderr
 
 
-def test_fixture_needs_an_app(tmp_path: Path) -> None:
+def test_fixture_explains_how_to_configure_an_app_if_there_is_none(tmp_path: Path) -> None:
     both = """
 import pytest
 
@@ -82,7 +82,7 @@ def test_nothing_is_known(quorker):
     assert 'add quorker_app = "tasks:app" to [tool.pytest.ini_options]' in ran.stdout
 
 
-def test_missing_app_is_named(tmp_path: Path) -> None:
+def test_error_names_the_app_if_the_quorker_app_setting_points_to_none(tmp_path: Path) -> None:
     ran = run_pytest(tmp_path, TESTS, OPTION.replace("tasks:app", "tasks:shop"))
     assert "quorker_app: module 'tasks'" in ran.stdout
     assert "has no 'shop'" in ran.stdout

@@ -42,7 +42,7 @@ Serve = Callable[..., AbstractAsyncContextManager[OpenConnection]]
         ),
     ],
 )
-def test_workers_and_queues_are_read(
+def test_workers_and_queues_options_are_converted_to_worker_settings(
     workers: Workers, queues: QueueChoice | None, plan: WorkerSettings
 ) -> None:
     assert read_worker_settings(workers, queues, 1.0) == plan
@@ -62,12 +62,12 @@ def test_workers_and_queues_are_read(
         (1, [], "must have 1 to 64 items"),
     ],
 )
-def test_bad_workers_and_queues_are_refused(workers: Any, queues: Any, said: str) -> None:
+def test_invalid_workers_and_queues_options_are_refused(workers: Any, queues: Any, said: str) -> None:
     with pytest.raises(InvalidInput, match=said):
         read_worker_settings(workers, queues, 1.0)
 
 
-def test_command_line_reads_workers_and_queues() -> None:
+def test_command_line_parses_the_workers_and_queues_options() -> None:
     assert read_workers(None) is None
     assert read_workers("8") == 8
     assert read_workers("mail=4, default=16") == {"mail": 4, "default": 16}
@@ -81,7 +81,7 @@ def test_command_line_reads_workers_and_queues() -> None:
         read_queues(("mail=3", "default"))
 
 
-def test_workers_and_queues_are_described() -> None:
+def test_workers_and_queues_options_are_formatted_as_readable_text() -> None:
     assert work_text(8, ("mail", "default")) == "8 slots on mail, default"
     assert work_text(0, ("mail",)) == "no slots"
     assert work_text(8, {"mail": 3, "default": 1}) == "8 slots on mail (3), default (1)"
@@ -92,7 +92,7 @@ def test_workers_and_queues_are_described() -> None:
 
 
 @pytest.mark.trio
-async def test_queue_has_its_own_slots(app: App, memory: MemoryStore) -> None:
+async def test_each_queue_can_have_its_own_number_of_concurrent_jobs(app: App, memory: MemoryStore) -> None:
     running: Counter[str] = Counter()
     most: dict[str, int] = {}
 
@@ -157,7 +157,7 @@ async def test_paused_worker_takes_no_new_jobs(app: App, memory: MemoryStore) ->
 
 
 @pytest.mark.trio
-async def test_paused_queue_keeps_its_jobs(app: App, memory: MemoryStore) -> None:
+async def test_jobs_of_a_paused_queue_wait_until_it_is_resumed(app: App, memory: MemoryStore) -> None:
     @app.task(queue="mail")
     async def send() -> None:
         pass
@@ -187,7 +187,7 @@ def test_queues_are_paused_in_sync_code(app: App) -> None:
             app.queues.pause("no such name")
 
 
-def test_purge_takes_a_large_queue_in_steps(app: App) -> None:
+def test_purge_deletes_more_jobs_than_fit_in_one_page(app: App) -> None:
     @app.task(queue="mail")
     def send(number: int) -> None:
         pass

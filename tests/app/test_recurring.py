@@ -57,7 +57,7 @@ def test_clock_of_the_test_store_starts_at_midnight() -> None:
     assert datetime.fromtimestamp(FIRST_WT / 1000, UTC) == at(0)
 
 
-def test_function_becomes_a_task_that_recurs(app: App) -> None:
+def test_recurring_decorator_registers_a_function_as_a_task_with_a_schedule(app: App) -> None:
     @app.recurring(
         "0 3 * * *", tz="Europe/Berlin", queue="reports", timeout=9, tags=["night"], unique="nightly"
     )
@@ -79,7 +79,7 @@ def test_function_becomes_a_task_that_recurs(app: App) -> None:
     assert command.job.headers == (("quorker-managed", "test"),)
 
 
-def test_task_can_recur_several_times(app: App) -> None:
+def test_one_task_can_have_several_schedules(app: App) -> None:
     @app.recurring("@daily", id="report-eu", args=["eu"], queue="slow")
     @app.recurring(
         every=timedelta(minutes=5),
@@ -134,7 +134,7 @@ def test_bad_declarations_are_refused(
         app.recurring(*given, **named)
 
 
-def test_bad_call_is_refused_at_declaration(app: App) -> None:
+def test_recurring_decorator_refuses_missing_arguments_an_invalid_id_and_a_new_task_name(app: App) -> None:
     def report(region: str) -> None: ...
 
     with pytest.raises(InvalidInput, match="missing a required argument: 'region'"):
@@ -146,7 +146,7 @@ def test_bad_call_is_refused_at_declaration(app: App) -> None:
     assert dict(app.declared) == {}
 
 
-def test_recurring_id_is_unique_but_modules_can_reload(app: App) -> None:
+def test_recurring_id_can_be_declared_again_only_by_a_reloaded_module(app: App) -> None:
     def load() -> Any:
         def nightly() -> None: ...
 
@@ -177,7 +177,9 @@ def test_recurring_job_has_a_lower_limit_on_the_number_of_headers(app: App) -> N
 
 
 @pytest.mark.trio
-async def test_declared_job_fires_at_its_slots(app: App, memory: MemoryStore, serve: Serve) -> None:
+async def test_declared_recurring_job_runs_at_its_scheduled_times(
+    app: App, memory: MemoryStore, serve: Serve
+) -> None:
     note, seen = note_in(app)
     app.recurring("0 3 * * *", tz="Europe/Berlin")(note)
     async with serve(app) as attached, declaring(app, attached.connection):
@@ -188,7 +190,7 @@ async def test_declared_job_fires_at_its_slots(app: App, memory: MemoryStore, se
 
 
 @pytest.mark.trio
-async def test_worker_process_knows_the_slot(
+async def test_task_in_a_worker_process_can_read_the_scheduled_time_of_its_recurring_job(
     app: App, memory: MemoryStore, serve: Serve, sync_functions: Any
 ) -> None:
     app.recurring(every=60, headers={"tenant": "7"})(sync_functions.which_slot)
@@ -202,7 +204,7 @@ async def test_worker_process_knows_the_slot(
 
 
 @pytest.mark.trio
-async def test_ordinary_jobs_have_no_slot(app: App, serve: Serve) -> None:
+async def test_current_job_slot_is_none_for_a_job_that_is_not_recurring(app: App, serve: Serve) -> None:
     note, seen = note_in(app)
     async with serve(app):
         await (await note.aenqueue()).aresult()
@@ -210,7 +212,9 @@ async def test_ordinary_jobs_have_no_slot(app: App, serve: Serve) -> None:
 
 
 @pytest.mark.trio
-async def test_taken_unique_key_skips_a_slot(app: App, memory: MemoryStore, serve: Serve) -> None:
+async def test_scheduled_run_is_skipped_while_the_previous_job_holds_the_unique_key(
+    app: App, memory: MemoryStore, serve: Serve
+) -> None:
     """The unique key allows one unfinished job at a time."""
     may_end = trio.Event()
     slots: list[datetime | None] = []
@@ -240,7 +244,9 @@ async def declare(app: App, connection: Connection) -> None:
 
 
 @pytest.mark.trio
-async def test_same_declaration_changes_nothing(memory: MemoryStore, serve: Serve) -> None:
+async def test_declaring_the_same_recurring_job_again_changes_nothing(
+    memory: MemoryStore, serve: Serve
+) -> None:
     one, two = App("shop"), App("shop")
     for each in (one, two):
         each.recurring(every=60, id="tick")(note_in(each)[0])
@@ -338,7 +344,9 @@ async def test_refused_declaration_is_logged(
 
 
 @pytest.mark.trio
-async def test_schedules_set_edit_and_remove(app: App, memory: MemoryStore, serve: Serve) -> None:
+async def test_recurring_job_can_be_created_changed_and_removed_at_run_time(
+    app: App, memory: MemoryStore, serve: Serve
+) -> None:
     note, seen = note_in(app)
     schedules = app.schedules
     async with serve(app):
@@ -363,7 +371,9 @@ async def test_schedules_set_edit_and_remove(app: App, memory: MemoryStore, serv
 
 
 @pytest.mark.trio
-async def test_pause_skips_slots_and_trigger_runs_now(app: App, memory: MemoryStore, serve: Serve) -> None:
+async def test_paused_recurring_job_skips_its_scheduled_runs_but_can_be_triggered(
+    app: App, memory: MemoryStore, serve: Serve
+) -> None:
     note, seen = note_in(app)
     schedules = app.schedules
     async with serve(app):
@@ -413,7 +423,7 @@ async def test_list_reads_all_pages(app: App, serve: Serve) -> None:
 
 
 @pytest.mark.trio
-async def test_unknown_recurring_job_is_reported(app: App, serve: Serve) -> None:
+async def test_unknown_recurring_id_raises_recurring_not_found(app: App, serve: Serve) -> None:
     schedules = app.schedules
     async with serve(app):
         for ask in (schedules.aget, schedules.anext, schedules.atrigger, schedules.apause, schedules.aresume):
@@ -435,7 +445,7 @@ async def test_declared_job_can_be_used_before_it_is_stored(app: App, serve: Ser
 
 
 @pytest.mark.trio
-async def test_delayed_calls_cannot_recur(app: App, serve: Serve) -> None:
+async def test_call_with_a_delay_cannot_be_a_recurring_job(app: App, serve: Serve) -> None:
     note, _ = note_in(app)
     async with serve(app):
         for call in (
@@ -473,7 +483,7 @@ async def test_blocking_calls_in_async_code_name_their_async_versions(app: App, 
 
 
 @pytest.mark.trio
-async def test_recurring_job_of_another_program_is_readable(
+async def test_recurring_job_with_invalid_arguments_cron_and_zone_can_still_be_read(
     app: App, memory: MemoryStore, serve: Serve
 ) -> None:
     async with serve(app) as attached:

@@ -34,7 +34,7 @@ def waits(quorker: AppUnderTest, app: App, retry: Retry, filters: list[Filter] |
     return found
 
 
-def test_function_sets_the_wait_of_each_retry(app: App, quorker: AppUnderTest) -> None:
+def test_delay_function_sets_the_delay_of_each_retry(app: App, quorker: AppUnderTest) -> None:
     asked: list[int] = []
 
     def delays(retry: int) -> float:
@@ -45,7 +45,7 @@ def test_function_sets_the_wait_of_each_retry(app: App, quorker: AppUnderTest) -
     assert asked == [1, 2, 3]
 
 
-def test_function_with_two_parameters_gets_the_failure(app: App, quorker: AppUnderTest) -> None:
+def test_delay_function_with_two_parameters_gets_the_failure(app: App, quorker: AppUnderTest) -> None:
     told: list[Failure] = []
 
     def delays(retry: int, failure: Failure) -> timedelta:
@@ -81,7 +81,7 @@ def test_bad_return_value_of_a_delay_function_is_logged(
     assert "gave no delay for retry 1" in record.getMessage()
 
 
-def test_delay_function_that_raises_costs_no_attempt(
+def test_default_retry_delay_is_used_if_the_delay_function_raises(
     app: App, quorker: AppUnderTest, caplog: pytest.LogCaptureFixture
 ) -> None:
     found = waits(quorker, app, Retry(max=2, delays=lambda retry: 5 // (retry - 1)))
@@ -90,7 +90,7 @@ def test_delay_function_that_raises_costs_no_attempt(
     assert "ZeroDivisionError" in caplog.text
 
 
-def test_delay_function_can_return_none(
+def test_backoff_is_used_if_the_delay_function_returns_none(
     app: App, quorker: AppUnderTest, caplog: pytest.LogCaptureFixture
 ) -> None:
     retry = Retry(max=3, delays=lambda retry: 1 if retry == 2 else None, base=10, jitter=False)
@@ -177,7 +177,7 @@ def test_filter_sets_the_wait_of_a_retry(app: App, quorker: AppUnderTest, order:
     assert waits(quorker, app, Retry(max=2, delays=lambda _: 1), [decide]) == [3600, 3600]
 
 
-def test_filter_cannot_delay_without_a_retry(
+def test_filter_cannot_combine_retry_in_with_retry_false(
     app: App, quorker: AppUnderTest, caplog: pytest.LogCaptureFixture
 ) -> None:
     decide = Decide(lambda election: election.fail(retry=False, retry_in=5))

@@ -54,7 +54,9 @@ def test_changed_weight_applies_to_jobs_that_already_wait(app, work, ran, quorke
 
 
 @pytest.mark.parametrize("options", [{}, {"rate": "10/s"}, {"ordered": "{key}{number}"}])
-def test_small_tenant_is_among_the_next_two_starts(app, work, ran, quorker, options):
+def test_tenant_with_one_job_does_not_wait_behind_the_backlog_of_another_tenant(
+    app, work, ran, quorker, options
+):
     task = work.using(tenant="{key}", **options)
     app.enqueue_many([task.call(key, number) for number, key in enumerate("aaaaab")])
     quorker.run("1s")
@@ -91,7 +93,7 @@ def test_filter_sets_the_tenant(app):
         assert list(job.result()) == ["acme", {}]
 
 
-def test_quota_refuses_only_its_tenant_and_set_keeps_other_settings(app, work, quorker):
+def test_quota_applies_to_one_tenant_and_stays_when_another_setting_is_changed(app, work, quorker):
     export = work.using(tenant="{key}")
     app.tenants.set("*", concurrency=5)
     app.tenants.set("a", waiting_max=1)
@@ -152,7 +154,7 @@ def test_frequent_debounced_calls_run_once_a_minute_with_the_last_arguments(work
     assert numbers(ran) == [5, 11, 17]
 
 
-def test_call_with_its_own_unique_window_is_not_debounced(work, ran, quorker):
+def test_call_with_unique_for_is_not_debounced(work, ran, quorker):
     once = work.using(unique="{key}", debounce=5).using(unique="row 1", unique_for="1d")
     for number in (1, 2):
         once.enqueue(number=number)
@@ -208,7 +210,7 @@ def test_wrong_options_are_refused(work, options, message):
         work.using(**options).call()
 
 
-def test_wrong_order_and_debounce_are_refused():
+def test_ordered_and_debounce_refuse_invalid_arguments():
     with pytest.raises(InvalidInput, match="hold"):
         Ordered(on_failure="skip")
     with pytest.raises(InvalidInput, match="no shorter"):
@@ -218,7 +220,7 @@ def test_wrong_order_and_debounce_are_refused():
 # Rules of limits ----------------------------------------------------------------------------------
 
 
-def test_rate_and_pause_apply_to_the_backlog(app, work, quorker):
+def test_new_rate_or_pause_of_a_limit_applies_to_jobs_that_already_wait(app, work, quorker):
     app.enqueue_many([work.using(concurrency=Limit(9, key="{key}")).call(key) for key in "aaabbb"])
     app.limits.set("work", rate=Rate(1, per=90, burst=2))
     app.limits.set("work/b", paused=True)
@@ -230,7 +232,7 @@ def test_rate_and_pause_apply_to_the_backlog(app, work, quorker):
     assert quorker.run() == 3
 
 
-def test_key_that_was_resumed_follows_a_later_pause_of_its_group(app, work, quorker):
+def test_pausing_a_limit_group_also_pauses_a_key_that_was_resumed_earlier(app, work, quorker):
     app.limits.set("work/a", paused=True)
     app.limits.set("work/a", paused=False)
     app.limits.set("work", paused=True)
@@ -256,7 +258,7 @@ def test_key_that_was_resumed_follows_a_later_pause_of_its_group(app, work, quor
         ("limits", "*", {"paused": True}, "pattern"),
     ],
 )
-def test_wrong_rules_are_refused(app, quorker, which, name, settings, message):
+def test_invalid_tenant_and_limit_settings_are_refused(app, quorker, which, name, settings, message):
     with pytest.raises(InvalidInput, match=message):
         getattr(app, which).set(name, **settings)
     assert not list(app.monitoring.audit())

@@ -113,7 +113,9 @@ async def wait_until_running(app: App, job_id: str) -> None:
         ({"shared": False}, "in use by process"),
     ],
 )
-async def test_different_settings_are_refused(tmp_path: Path, other: dict[str, Any], said: str) -> None:
+async def test_second_node_in_a_data_directory_is_refused_if_its_settings_differ(
+    tmp_path: Path, other: dict[str, Any], said: str
+) -> None:
     settings: dict[str, Any] = {"profile": "fast", "workers": 0}
     async with make_app().node(tmp_path, **settings):
         with pytest.raises(ConfigurationError, match=f"in use by process {os.getpid()} ") as raised:
@@ -122,7 +124,7 @@ async def test_different_settings_are_refused(tmp_path: Path, other: dict[str, A
     assert said in str(raised.value)
 
 
-async def test_different_address_or_members_are_refused(tmp_path: Path) -> None:
+async def test_second_node_in_a_data_directory_is_refused_if_its_addresses_differ(tmp_path: Path) -> None:
     one, two = free_addresses(2)
     async with make_app().node(tmp_path, listen=one, members={1: one}, workers=0):
         with pytest.raises(ConfigurationError) as raised:

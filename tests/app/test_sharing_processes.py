@@ -72,7 +72,7 @@ def member_pid(directory: Path) -> int:
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_killed_member_is_replaced_while_others_enqueue(tmp_path: Path) -> None:
+async def test_another_process_takes_over_a_killed_member_and_no_job_is_lost(tmp_path: Path) -> None:
     directory = tmp_path / "data"
     with trio.fail_after(PATIENCE):
         async with sharers(directory, 4) as processes:

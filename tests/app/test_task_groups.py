@@ -47,13 +47,13 @@ def test_prefixes_keep_tasks_of_the_same_name_apart(app, quorker):
     ]
 
 
-def test_name_that_is_taken_is_refused(app):
+def test_including_a_group_fails_if_the_app_already_has_a_task_of_the_same_name(app):
     app.task(name="users.cleanup")(lambda: None)
     with pytest.raises(ConfigurationError, match=r"two tasks are called 'users\.cleanup'"):
         app.include(group_with_cleanup("users")[0])
 
 
-def test_later_tasks_get_the_defaults_and_filters_of_the_app():
+def test_task_added_to_a_group_after_include_gets_the_defaults_and_filters_of_the_app():
     class Tagging(Filter):
         def enqueuing(self, call):
             seen.append(call.task)
@@ -101,7 +101,7 @@ def test_group_uses_the_app_that_is_connected():
             assert (group.app, len(quorker.jobs())) == (app, 1)
 
 
-def test_mistakes_are_refused_where_they_are_made(app):
+def test_task_group_and_include_refuse_invalid_arguments_at_once(app):
     with pytest.raises(InvalidInput, match="prefix"):
         TaskGroup("my tasks")
     with pytest.raises(InvalidInput, match="timeout is 'soon'"):
@@ -112,7 +112,7 @@ def test_mistakes_are_refused_where_they_are_made(app):
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_worker_process_enqueues_although_no_import_makes_the_app(members):
+async def test_worker_process_can_enqueue_a_group_task_if_a_factory_created_the_app(members):
     app, addresses = App("made by a factory"), dict(enumerate(free_addresses(3), 1))
     app.include(reports)
     apps = {node_id: App(app.name) for node_id in addresses}

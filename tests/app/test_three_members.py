@@ -225,7 +225,7 @@ def test_tasks_of_every_kind_run_in_one_cluster() -> None:
 
 
 @pytest.mark.slow
-def test_objects_arrive_as_objects_in_another_process() -> None:
+def test_object_arguments_and_results_keep_their_class_in_a_worker_process() -> None:
     sync_functions = importlib.import_module("sync_functions")
     visit = sync_functions.Visit("ann", datetime(2027, 1, 1, tzinfo=UTC))
     assert app.tasks["postpone"].enqueue(visit, 2).result() == sync_functions.Visit(
@@ -242,7 +242,7 @@ def test_sync_trio_and_asyncio_code_enqueue_and_wait() -> None:
     assert asyncio.run(call(3)) == 6
 
 
-def test_web_apps_are_clients() -> None:
+def test_starlette_and_flask_apps_can_enqueue_jobs_as_clients() -> None:
     async def view(request: Request) -> JSONResponse:
         return JSONResponse(await (await web.tasks["double"].aenqueue(4)).aresult())
 
@@ -269,7 +269,7 @@ def test_failed_job_is_retried_until_it_succeeds() -> None:
     assert states == ["Enqueued", *again, *again, "Processing", "Succeeded"]
 
 
-def test_every_member_shows_the_same_history() -> None:
+def test_every_member_shows_the_same_state_history_of_a_job() -> None:
     """Each state is shown with its reason, time and log index."""
     job = succeed_at.enqueue(2)
     told: list[tuple[StateEntry, ...]] = []
@@ -292,7 +292,7 @@ def test_function_of_the_task_sets_the_wait_of_retries() -> None:
 
 
 @pytest.mark.trio
-async def test_retries_are_spread() -> None:
+async def test_jobs_that_fail_together_get_different_retry_delays() -> None:
     """The first retry follows Hangfire's formula: 15 seconds, plus up to 29 that depend on the
     job."""
     jobs = await app.aenqueue_many([fail_for_long.call() for _ in range(8)])
@@ -369,7 +369,7 @@ def test_job_that_does_not_start_in_time_expires() -> None:
         job.result()
 
 
-def test_unique_key_makes_one_job() -> None:
+def test_calls_with_the_same_unique_key_create_one_job() -> None:
     once = double.using(unique="double:1", delay=3600)
     first = once.enqueue(1)
     assert once.enqueue(1) == first
@@ -407,7 +407,7 @@ def test_delayed_jobs_run_when_they_are_due() -> None:
 
 
 @pytest.mark.trio
-async def test_schedule_has_a_time_zone() -> None:
+async def test_next_run_of_a_cron_schedule_is_in_its_time_zone() -> None:
     await app.schedules.aset("new-year", double.call(1), cron="0 6 1 1 *", tz="Asia/Tokyo")
 
     async def planned() -> datetime | None:
@@ -435,7 +435,7 @@ def test_enqueue_many_is_atomic() -> None:
 
 
 @pytest.mark.trio
-async def test_job_of_one_member_is_controlled_on_the_others() -> None:
+async def test_job_enqueued_through_one_member_can_be_changed_through_any_member() -> None:
     """Its continuation is enqueued through another member."""
     clients = {node_id: App("shop") for node_id in ADDRESSES}
     async with AsyncExitStack() as stack:
@@ -532,7 +532,7 @@ def fence_of_next(name: str) -> int:
 # ------------------------------------------------------------------ operation
 
 
-def test_holders_of_jobs_locks_and_limits_are_shown() -> None:
+def test_monitoring_shows_running_jobs_held_locks_and_limits_in_use() -> None:
     job = hold.using(concurrency=Limit(1, key="press")).enqueue()
     assert hear() == ["started"]
     with app.lock("press") as lock:
@@ -589,7 +589,7 @@ def test_command_line_refuses_a_task_that_no_member_has(
     assert "was not checked" not in capsys.readouterr().err, "the name was looked up"
 
 
-def test_job_costs_two_entries_of_the_log(member: OpenConnection) -> None:
+def test_enqueueing_and_running_a_job_writes_two_raft_log_entries(member: OpenConnection) -> None:
     """The first entry enqueues the job and grants it to a worker, and the second reports the
     result."""
     node = member.connection

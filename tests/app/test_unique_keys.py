@@ -100,7 +100,7 @@ def test_key_with_an_unknown_argument_is_refused(app: App, name: str) -> None:
 
 
 @pytest.mark.parametrize("field", ["{user_id:99999}", "{user_id:99999}{user_id}", "{user_id.__class__}"])
-def test_dangerous_format_specs_are_refused(app: App, field: str) -> None:
+def test_unique_key_refuses_dunder_attributes_and_huge_widths(app: App, field: str) -> None:
     @app.task
     def sync(user_id: int) -> None: ...
 
@@ -108,7 +108,7 @@ def test_dangerous_format_specs_are_refused(app: App, field: str) -> None:
         sync.using(unique=f"of {field}")
 
 
-def test_recurring_job_has_the_key_of_its_call(app: App) -> None:
+def test_unique_key_of_a_recurring_job_is_formatted_with_its_arguments(app: App) -> None:
     @app.recurring(every=60, args=[7], unique="remind:{user_id}")
     @app.task(unique="{user_id}")
     def remind(user_id: int) -> None: ...

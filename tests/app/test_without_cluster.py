@@ -88,7 +88,7 @@ def test_web_page_that_enqueues_nothing_works_while_the_cluster_is_down(address,
 
 
 @pytest.mark.slow
-def test_failed_calls_need_no_garbage_collector(address, app):
+def test_failed_enqueue_calls_leave_no_reference_cycles(address, app):
     """A garbage collection would pause a web server whose pages all wait for the cluster."""
     send = app.tasks["send"].using(enqueue_timeout=0.01)
 

@@ -44,7 +44,9 @@ def follow():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
-def test_no_job_waits_for_a_time_that_only_the_wrong_clock_showed(tmp_path, monkeypatch, restarts):
+def test_delayed_jobs_and_retries_run_on_time_after_a_fast_clock_is_corrected(
+    tmp_path, monkeypatch, restarts
+):
     monkeypatch.setattr(time, "time_ns", lambda: real() + HOUR_NS)
     with app.node(tmp_path, workers=2):
         follow()

@@ -142,7 +142,7 @@ async def test_changes_through_handles_and_schedules_are_audited_as_routine_entr
         ]
 
 
-async def test_pages_merge_both_kinds_of_entries_by_time(connection, monkeypatch):
+async def test_audit_pages_merge_operator_entries_and_routine_entries_by_time(connection, monkeypatch):
     monkeypatch.setattr("quorker.client.audit.wall_ms", iter(range(1, 99)).__next__)
     for what in "aBCdefGHI":
         await run(connection, write("ann", what, routine=what.islower()))

@@ -39,7 +39,7 @@ def test_every_blocker_has_a_summary_and_a_remedy_whose_commands_exist(code):
         assert len(found) == (1 if command.startswith("worker ") else 2)
 
 
-def test_remedy_for_a_failed_job_is_not_to_wait():
+def test_remedy_for_a_job_behind_a_failed_job_is_to_requeue_the_failed_job():
     blocker = blockers._in_words(
         JOB, BlockerRow(code="ordered", subject="J0", state="Failed", detail="account/7")
     )
@@ -70,7 +70,7 @@ async def test_blockers_come_from_the_job_details_on_an_older_member(memory, mon
 
 
 @pytest.mark.trio
-async def test_blocker_of_a_newer_member_is_unknown(memory, monkeypatch):
+async def test_blocker_code_that_only_a_newer_member_knows_is_shown_as_unknown(memory, monkeypatch):
     newer = [{"code": "moon_phase", "phase": 3}]
     monkeypatch.setitem(QUERIES, "job_blockers", QUERIES["job_blockers"]._replace(answer=lambda *_: newer))
     connection = memory.connect()

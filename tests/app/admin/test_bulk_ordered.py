@@ -58,7 +58,7 @@ async def test_no_job_starts_while_the_jobs_of_its_ordered_key_are_deleted(memor
     assert {(job.state, job.deliveries) for job in memory.store.jobs.values()} == {("Deleted", 0)}
 
 
-async def test_failure_stops_the_later_jobs_of_its_key(memory, monkeypatch):
+async def test_bulk_change_skips_the_later_jobs_of_an_ordered_key_after_a_failure(memory, monkeypatch):
     connection = memory.connect()
     ids = await enqueue(connection, "aab")
     await connection.submit(c.DeleteJobs(ids))

@@ -83,7 +83,7 @@ async def test_rollback_takes_effect_at_once_if_no_new_process_runs(memory, auto
         assert stored(memory) == {"report": cron}
 
 
-async def test_new_code_counts_as_running_after_its_first_process_has_stopped(memory, autojump_clock):
+async def test_new_schedule_stays_while_any_process_with_the_new_code_is_running(memory, autojump_clock):
     async with process(memory, code(report=OLD)), trio.open_nursery() as nursery:
         may_stop = trio.Event()
 
@@ -121,7 +121,9 @@ async def test_schedule_overwritten_by_a_process_without_version_tracking_is_set
     assert caplog.messages == ["recurring job report was set to the definition in the code of this process"]
 
 
-async def test_changes_at_run_time_stay_while_the_process_runs(memory, autojump_clock):
+async def test_schedules_edited_or_removed_at_run_time_are_not_reset_while_the_process_runs(
+    memory, autojump_clock
+):
     async with process(memory, code(edited=NEW, removed=NEW)) as connection:
         await connection.submit(SetRecurring("edited", NewJob("report"), "@hourly"))
         await connection.submit(RemoveRecurring("removed"))

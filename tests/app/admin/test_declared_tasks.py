@@ -60,7 +60,7 @@ async def test_enqueue_by_name_omits_options_whose_keys_need_the_code_of_the_tas
     assert (await run(connection, find_task("charge"))).unknown == ("unique", "concurrency", "rate")
 
 
-async def test_call_for_a_newer_version_of_the_task_is_enqueued(app, memory):
+async def test_job_is_enqueued_by_name_even_if_its_arguments_do_not_fit_the_known_signature(app, memory):
     _, connection = await published(app, memory, queue="payments", unique="{cents}", hide=["customer"])
     with pytest.raises(InvalidInput, match=r"missing a required argument: 'cents'"):
         await run(connection, check_arguments("charge", ["ann"], {}))
@@ -74,7 +74,7 @@ async def test_request_cannot_reveal_arguments_that_the_task_hides(app, memory):
     assert set(dict(job.headers)[HIDDEN_HEADER].split()) == {"customer", "0", "cents", "1"}
 
 
-async def test_search_names_positional_arguments_but_not_hidden_ones(app, memory):
+async def test_search_finds_positional_arguments_by_name_unless_they_are_hidden(app, memory):
     task, connection = await published(app, memory, hide=["cents"])
     ann, _ = await connection.submit(EnqueueJobs((task.new_job("ann", 5), task.new_job("bob", 5))))
     for text, ids in {"args.customer:ann": [ann], "args.cents:5": []}.items():

@@ -43,7 +43,7 @@ def test_unknown_task_is_refused_with_a_suggestion(task: str, hint: str) -> None
         is_among(task, [SEND, BOTH])
 
 
-def test_long_list_of_tasks_is_cut() -> None:
+def test_error_for_an_unknown_task_lists_only_the_first_known_tasks() -> None:
     with pytest.raises(InvalidInput, match=r"Known: t0, t1, t10, .* and 20 more"):
         is_among("nope", [[f"t{number}" for number in range(30)]])
 
@@ -80,7 +80,9 @@ async def test_worker_with_too_many_tasks_announces_none(app: App, memory: Memor
         assert await job.aresult() is None
 
 
-def test_unknown_task_fails_with_similar_names(app: App, quorker: AppUnderTest) -> None:
+def test_job_of_an_unknown_task_fails_with_an_error_that_suggests_similar_names(
+    app: App, quorker: AppUnderTest
+) -> None:
     """In a test, the job fails at once, because no other worker can come that has the task."""
 
     @app.task

@@ -93,7 +93,7 @@ async def some_jobs(memory: MemoryStore, connection: MemoryConnection) -> list[s
 
 
 @pytest.mark.parametrize("limit", [1, 2, 7, 20, 100])
-async def test_pages_hold_every_job_once(memory: MemoryStore, limit: int) -> None:
+async def test_paging_through_a_search_returns_every_job_once(memory: MemoryStore, limit: int) -> None:
     connection = memory.connect()
     changed = await some_jobs(memory, connection)
     pages = await ids_by_page(connection, JobSearch(), limit)
@@ -139,7 +139,7 @@ def fits(row: JobSummaryRow, given: dict[str, Any]) -> bool:
     )
 
 
-async def test_jobs_deleted_between_pages_hide_no_others(memory: MemoryStore) -> None:
+async def test_paging_skips_no_job_when_other_jobs_are_deleted_between_pages(memory: MemoryStore) -> None:
     connection = memory.connect()
     ids = await enqueue(memory, connection, *[NewJob("send", b"")] * 10)
     search = wanted(state=("enqueued",))
@@ -186,7 +186,7 @@ def call(*args: object, **kwargs: object) -> bytes:
     return encode_call(args, kwargs, bytes_max=1 << 16)
 
 
-async def test_arguments_are_compared_as_values(memory: MemoryStore) -> None:
+async def test_search_matches_arguments_by_path_value_and_type(memory: MemoryStore) -> None:
     connection = memory.connect()
     order = {"id": 7, "lines": [{"sku": "x1"}, {"sku": "y2"}]}
     jobs = [
@@ -250,7 +250,7 @@ async def test_bad_filters_are_refused(given: dict[str, Any], word: str) -> None
 # Changes ------------------------------------------------------------------------------------------
 
 
-async def test_job_that_left_its_state_is_skipped(memory: MemoryStore) -> None:
+async def test_change_is_skipped_if_the_job_is_not_in_the_expected_state(memory: MemoryStore) -> None:
     connection = memory.connect()
     (job_id,) = await enqueue(memory, connection, NewJob("send", b"", delay_ms=LATER_MS))
 
@@ -276,7 +276,9 @@ class SoonSilent(MemoryConnection):
         return await super().submit(command, timeout=timeout)
 
 
-async def test_every_job_is_reported_when_the_cluster_stops_answering(memory: MemoryStore) -> None:
+async def test_bulk_change_reports_an_outcome_for_every_job_if_the_cluster_stops_answering(
+    memory: MemoryStore,
+) -> None:
     connection = memory.connect()
     ids = await enqueue(memory, connection, *[NewJob("send", b"")] * 200)
     silent = SoonSilent(memory, "test", LATER_MS)
@@ -410,7 +412,9 @@ async def test_retry_policy_is_described_in_words(rule: Retry, text: str) -> Non
         ("-tag:t", lambda row: False),
     ],
 )
-async def test_lists_and_exclusions_are_paged_and_counted(memory, text, is_wanted, limit):
+async def test_search_with_several_values_or_negated_terms_is_paged_and_counted_correctly(
+    memory, text, is_wanted, limit
+):
     connection, search = memory.connect(), read_search(text, NOW)
     await some_jobs(memory, connection)
     expected = [row.id for row in await everything(connection, JobSearch()) if is_wanted(row)]

@@ -49,7 +49,7 @@ def test_matches_are_counted_by_state_task_tag_and_error(store, is_old):
     }
 
 
-def test_arguments_are_compared_as_values(store):
+def test_count_includes_only_jobs_whose_argument_has_the_searched_value(store):
     search = JobSearch(task="send", where=(condition("args[0]", 3),))
     assert counted(store, count_jobs(search, lambda: False)).total == 50
 

@@ -12,7 +12,7 @@ from quorker_core.errors import InvalidInput
 NOW = 10_000_000
 
 
-def test_terms_become_a_search():
+def test_search_terms_are_parsed_into_the_fields_of_a_job_search():
     search = read_search(
         'state:failed,deleted task:send_* queue:mail tag:eu error:"timed out" since:10s', NOW
     )
@@ -45,7 +45,7 @@ def test_argument_terms_can_have_a_path():
         ("2026-12-01T10:00+02:00", "2026-12-01T08:00"),
     ],
 )
-def test_times_are_ages_or_instants_in_utc(value, at):
+def test_time_in_a_search_can_be_an_age_or_a_utc_time(value, at):
     def ms(text):
         return datetime.fromisoformat(f"{text}+00:00").timestamp() * 1000
 

@@ -28,7 +28,7 @@ ODD_VALUES = {
 
 @pytest.mark.trio
 @pytest.mark.parametrize("packed", ODD_VALUES.values(), ids=ODD_VALUES)
-async def test_odd_arguments_results_and_times_are_printed(memory, capsys, packed):
+async def test_job_with_unusual_arguments_results_and_times_can_be_printed(memory, capsys, packed):
     connection = memory.connect()
     headers = (RECURRING_HEADER, "nightly"), (SLOT_HEADER, "9" * 400)
     job = NewJob("send", b"\x92\x91" + packed + b"\x80", at_wt=bounds.INSTANT_MAX, headers=headers)

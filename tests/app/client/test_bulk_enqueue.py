@@ -266,7 +266,9 @@ def test_batch_within_the_limits_is_one_command(requests):
     assert len(requests) == 1
 
 
-def test_large_batch_starts_when_it_is_stored_and_calls_back_once(quorker, requests, small_commands):
+def test_large_batch_starts_after_all_its_jobs_are_stored_and_runs_its_callbacks_once(
+    quorker, requests, small_commands
+):
     def run_what_can(ask):
         if len(requests.commands(Transaction)) == 1:
             assert quorker.drain() == 0
@@ -313,7 +315,7 @@ def test_batch_that_fails_midway_is_deleted_and_can_be_repeated(
     assert len(fill_batch(25, unique).results()) == 25
 
 
-def test_batch_that_took_too_long_does_not_start(quorker, requests, small_commands):
+def test_large_batch_runs_no_job_if_enqueueing_it_takes_over_ten_minutes(quorker, requests, small_commands):
     def stall(ask):
         if len(requests.commands(Transaction)) == 2:
             quorker.advance(minutes=GATE_MINUTES + 1)
@@ -368,7 +370,7 @@ def test_results_need_few_requests_even_if_they_are_large(requests):
     assert len(requests) < 10
 
 
-def test_results_come_from_members_without_the_bulk_query(requests):
+def test_results_can_be_read_from_an_older_member_that_lacks_the_bulk_query(requests):
     def refuse(ask):
         if isinstance(ask, QueryRequest) and ask.name == "job_results":
             raise Rejected("query", "query: 'job_results' is not known here")
@@ -378,7 +380,7 @@ def test_results_come_from_members_without_the_bulk_query(requests):
     assert (found[0], found[1].message, type(found[2])) == (2, "no way", JobNotFound)
 
 
-def test_results_of_a_batch_are_never_silently_incomplete(quorker):
+def test_batch_results_raises_job_not_found_if_one_of_its_jobs_has_expired(quorker):
     with app.batch("short") as batch:
         batch.add(double.using(retention="1m").call(1))
         kept = batch.add(double.call(2))
@@ -398,7 +400,7 @@ def test_drain_allows_more_attempts_when_many_jobs_are_enqueued_together(quorker
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_sync_task_fans_out_from_its_worker_process_through_a_client(members):
+async def test_sync_task_in_a_worker_process_can_enqueue_many_jobs_and_read_their_results(members):
     addresses = dict(enumerate(free_addresses(3), 1))
     apps = {node_id: App("fan-out") for node_id in addresses}
     async with members(apps, addresses), app.connect(*addresses.values(), workers=20):

@@ -142,7 +142,7 @@ def test_threads_and_several_event_loops_share_a_connection(client):
 
 
 @pytest.mark.trio
-async def test_client_starts_at_the_leader_if_it_was_given_its_address(tmp_path, monkeypatch):
+async def test_client_connects_to_the_leader_if_the_leader_is_among_its_addresses(tmp_path, monkeypatch):
     monkeypatch.setattr(following, "FIRST_MOVE_SECONDS", 60)
     monkeypatch.setattr("quorker_transport.client.route._in_order_of_trial", lambda given, _: list(given))
     async with local_cluster(tmp_path) as cluster:

@@ -62,7 +62,7 @@ def test_job_that_enqueues_its_own_key_gets_a_warning(app, quorker, caplog, uniq
     assert sum('give the task unique_while="queued"' in each for each in caplog.messages) == warnings
 
 
-def test_job_that_holds_its_key_for_a_week_can_be_read_that_long(app, quorker):
+def test_finished_job_is_kept_for_as_long_as_it_holds_its_unique_key(app, quorker):
     @app.task(unique="digest", unique_for=7 * 86400)
     async def digest():
         return "sent"
@@ -74,7 +74,7 @@ def test_job_that_holds_its_key_for_a_week_can_be_read_that_long(app, quorker):
     assert (again.existed, again.result()) == (True, "sent")
 
 
-def test_unique_window_without_a_key_causes_one_warning(app, quorker, caplog):
+def test_unique_for_without_a_unique_key_causes_one_warning(app, quorker, caplog):
     warn_about_missing_key.cache_clear()
 
     @app.task(unique_for=60)

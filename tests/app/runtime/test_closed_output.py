@@ -21,7 +21,7 @@ open(sys.argv[1], "w").write("continues")
 
 
 @pytest.mark.parametrize("options", [[], ["-u"]], ids=["buffered", "unbuffered"])
-def test_output_without_a_reader_is_dropped(tmp_path, options):
+def test_program_keeps_running_when_the_pipe_of_its_output_is_closed(tmp_path, options):
     reader, writer = os.pipe()
     command = [sys.executable, *options, "-c", SCRIPT, str(tmp_path / "said")]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=writer, stderr=writer) as program:

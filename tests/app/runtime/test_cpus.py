@@ -33,6 +33,6 @@ def test_quota_of_a_cgroup_limits_the_cpus(tmp_path, monkeypatch, cgroups, files
     assert usable_cpus(str(tmp_path)) == cpus
 
 
-def test_default_workers_follow_the_affinity(monkeypatch):
+def test_default_number_of_workers_depends_on_the_cpu_affinity(monkeypatch):
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: {3}, raising=False)
     assert WorkerSettings.default_slots() == 5

@@ -29,13 +29,13 @@ def test_client_takes_the_cluster_from_the_environment(cluster, monkeypatch):
         pass  # the argument takes precedence over the environment
 
 
-def test_missing_address_is_named(monkeypatch):
+def test_connect_without_an_address_says_to_set_quorker_address(monkeypatch):
     monkeypatch.delenv("QUORKER_ADDRESS", raising=False)
     with pytest.raises(ConfigurationError, match="or set QUORKER_ADDRESS"):
         App("shop").connect()
 
 
-def test_unreadable_secret_is_named(monkeypatch, tmp_path):
+def test_error_names_the_secret_file_that_cannot_be_read(monkeypatch, tmp_path):
     monkeypatch.setenv("QUORKER_ADDRESS", "127.0.0.1:7701")
     monkeypatch.setenv("QUORKER_SECRET_FILE", str(tmp_path / "none"))
     with pytest.raises(ConfigurationError, match=r"cannot read the secret file.*none"):

@@ -66,7 +66,9 @@ async def test_member_without_a_majority_is_live_but_not_ready(tmp_path: Path) -
 
 
 @pytest.mark.trio
-async def test_member_answers_while_it_reads_its_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_member_is_live_but_not_ready_while_it_reads_its_log_at_startup(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (http_address,) = free_addresses(1)
     seen: list[tuple[int, str]] = []
     read = start._read
@@ -141,7 +143,7 @@ with App("shop").node("data", http="127.0.0.1:0"): pass
 
 
 @pytest.mark.slow
-def test_without_its_packages_the_error_says_what_to_install(tmp_path: Path) -> None:
+def test_http_option_says_what_to_install_if_the_metrics_packages_are_missing(tmp_path: Path) -> None:
     ended = subprocess.run(
         [sys.executable, "-c", WITHOUT_PACKAGES], cwd=tmp_path, capture_output=True, text=True, check=False
     )

@@ -45,7 +45,7 @@ async def exchange(port: int, request: bytes) -> str:
         (f"GET /{'a' * 20_000} HTTP/1.1", "431"),
     ],
 )
-async def test_each_request_gets_an_answer(request_line: str, status: str) -> None:
+async def test_each_kind_of_http_request_gets_the_right_status_code(request_line: str, status: str) -> None:
     async with server() as port:
         answer = await exchange(port, f"{request_line}\r\nHost: x\r\n\r\n".encode())
     assert answer.startswith(f"HTTP/1.1 {status} ")

@@ -35,7 +35,9 @@ def count():
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_lines_have_job_task_and_trace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_json_log_lines_include_the_job_id_the_task_and_the_trace_id(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (tmp_path / "shop.py").write_text(SHOP)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     members = LocalMembers(tmp_path, 1, "shop:app", options=("--log-format", "json"), log_level="info")

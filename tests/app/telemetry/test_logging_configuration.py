@@ -74,7 +74,7 @@ USUAL = "INFO quorker.worker: news"
         ("logging.config.fileConfig('log.ini')", "INFO", "text", ["own news"]),
     ],
 )
-def test_configuration_of_the_app_is_respected(tmp_path, configure, level, log_format, expected):
+def test_logging_configuration_of_the_app_is_respected(tmp_path, configure, level, log_format, expected):
     (tmp_path / "log.ini").write_text(INI)
     command = [sys.executable, "-c", COMMAND, configure, str(getattr(logging, level)), log_format]
     lines = subprocess.run(

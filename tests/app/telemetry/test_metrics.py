@@ -56,7 +56,9 @@ async def run_all(app: App) -> None:
 
 
 @pytest.mark.trio
-async def test_jobs_are_counted(tmp_path: Path, scrape: Scraping) -> None:
+async def test_metrics_count_enqueued_jobs_finished_jobs_and_failed_attempts(
+    tmp_path: Path, scrape: Scraping
+) -> None:
     (address,) = free_addresses(1)
     app = shop()
     async with app.node(tmp_path, profile="fast", workers=2, http=address):
@@ -77,7 +79,9 @@ async def test_jobs_are_counted(tmp_path: Path, scrape: Scraping) -> None:
 
 
 @pytest.mark.trio
-async def test_late_and_paused_queues_are_visible(tmp_path: Path, scrape: Scraping) -> None:
+async def test_metrics_show_whether_a_queue_is_paused_and_how_long_its_oldest_job_has_waited(
+    tmp_path: Path, scrape: Scraping
+) -> None:
     (address,) = free_addresses(1)
     app = shop()
     async with app.node(tmp_path, profile="fast", workers=0, http=address):
@@ -109,7 +113,7 @@ async def test_restarted_member_does_not_count_earlier_jobs_again(tmp_path: Path
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_only_the_leader_shows_jobs(tmp_path: Path, scrape: Scraping) -> None:
+async def test_only_the_leader_exports_the_numbers_of_stored_jobs(tmp_path: Path, scrape: Scraping) -> None:
     listening, http = free_addresses(3), free_addresses(3)
     members = dict(enumerate(listening, 1))
     app = shop()
@@ -139,7 +143,7 @@ async def test_only_the_leader_shows_jobs(tmp_path: Path, scrape: Scraping) -> N
 
 
 @pytest.mark.trio
-async def test_worker_that_is_no_member_reports_its_work(tmp_path: Path, scrape: Scraping) -> None:
+async def test_worker_that_is_not_a_member_exports_its_own_metrics(tmp_path: Path, scrape: Scraping) -> None:
     (address,) = free_addresses(1)
     app = shop()
     async with (

@@ -106,7 +106,7 @@ def frames_of(event):
 
 
 @pytest.mark.parametrize("log_events", [False, True])
-def test_each_failure_is_one_event_with_only_its_own_data(tmp_path, log_events):
+def test_each_failed_attempt_becomes_one_sentry_event_without_data_of_other_jobs(tmp_path, log_events):
     events = events_of(tmp_path, at_import=f"tracking.start(log_events={log_events})")
     for place in ("process", "thread", "asyncio", "trio"):
         event = events[place]
@@ -125,6 +125,6 @@ def test_each_failure_is_one_event_with_only_its_own_data(tmp_path, log_events):
     assert len({event["contexts"]["trace"]["trace_id"] for event in events.values()}) == len(events)
 
 
-def test_worker_reports_for_worker_processes_without_sentry(tmp_path):
+def test_worker_sends_the_sentry_event_if_its_worker_process_has_no_sentry_client(tmp_path):
     events = events_of(tmp_path, in_main="tracking.start()")
     assert not frames_of(events["process"])[1]["vars"]

@@ -12,7 +12,7 @@ from quorker.telemetry.task_logging import JobFormatter
 from quorker.testing import AppUnderTest
 
 
-def test_retried_failure_is_a_warning_final_failure_an_error(
+def test_retried_failure_is_logged_as_a_warning_and_a_final_failure_as_an_error(
     app: App, quorker: AppUnderTest, caplog: pytest.LogCaptureFixture
 ) -> None:
     @app.task(retry=Retry(max=1, delays=[60]))
@@ -28,7 +28,7 @@ def test_retried_failure_is_a_warning_final_failure_an_error(
     ]
 
 
-def test_trace_is_logged_at_debug_level(
+def test_traceback_of_a_failed_job_is_logged_at_debug_level(
     app: App, quorker: AppUnderTest, caplog: pytest.LogCaptureFixture
 ) -> None:
     @app.task(retry=NO_RETRY)

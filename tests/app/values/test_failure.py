@@ -62,7 +62,7 @@ def test_exception_group_of_two_stays_a_group() -> None:
     assert describe(ExceptionGroup("g", [ValueError(), KeyError()])).kind == "ExceptionGroup"
 
 
-def test_failure_text_has_limits() -> None:
+def test_long_message_trace_and_class_name_of_a_failure_are_truncated() -> None:
     failure = describe(raised(ValueError("ü" * 100_000)))
     assert len(failure.message) == MESSAGE_CHARS_MAX
     assert len(failure.trace.encode()) <= TRACE_BYTES_MAX
@@ -122,7 +122,7 @@ def test_trio_code_in_an_asyncio_task_gets_a_hint() -> None:
     )
 
 
-def test_other_errors_get_no_such_hint() -> None:
+def test_unrelated_errors_get_no_hint_about_event_loops() -> None:
     assert describe(RuntimeError("no way")).message == "no way"
     assert describe(ValueError("no running event loop")).message == "no running event loop"
 
@@ -137,7 +137,7 @@ def test_other_errors_get_no_such_hint() -> None:
         ("\x9b31m", r"\x9b31m"),
     ],
 )
-def test_text_of_jobs_is_escaped(text: str, shown: str) -> None:
+def test_unprintable_characters_in_an_error_message_are_escaped(text: str, shown: str) -> None:
     assert printable(text) == shown
     assert error_line("ValueError", text).isprintable()
 

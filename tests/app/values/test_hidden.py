@@ -28,7 +28,7 @@ def app():
 
 
 @pytest.mark.trio
-async def test_workers_get_the_arguments_that_are_hidden_from_people(app, tmp_path):
+async def test_task_gets_the_real_values_of_hidden_arguments(app, tmp_path):
     async with app.node(tmp_path, profile="fast"):
         job = await app.tasks["charge"].aenqueue(1, SECRET)
         assert await job.aresult(timeout=20) == SECRET
@@ -72,7 +72,7 @@ def test_recurring_jobs_hide_their_arguments_too(tmp_path, capsys):
             assert (SECRET in printed, "<hidden>" in printed) == (False, True)
 
 
-def test_names_that_the_task_does_not_have_are_refused():
+def test_hide_option_refuses_a_name_that_is_not_a_parameter_of_the_task():
     app = App("shop")
     with pytest.raises(InvalidInput, match=r"no argument 'tokn'\. It has: token"):
 

@@ -61,5 +61,5 @@ def test_order_of_keyword_arguments_and_mixed_keys_does_not_count(items):
 @pytest.mark.parametrize(
     "value", [7, "a", [2, 1], (1,), {"a": 1, "b": [2]}, {2: 0, 10: 0}, {1, 2}, set(), OrderedDict(b=1, a=2)]
 )
-def test_keys_of_earlier_releases_still_match(value):
+def test_unique_keys_have_the_same_text_as_in_earlier_releases(value):
     assert task_with(unique="search:{what}").new_job(value).unique_key == f"search:{value}"

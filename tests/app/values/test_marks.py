@@ -288,7 +288,7 @@ def test_excluded_and_masked_fields_stay_out_of_the_store():
     assert b"secret" not in stored(Masked(token="secret"), Masked)
 
 
-def test_receiver_that_lacks_the_class_takes_a_base_class_or_refuses(caplog):
+def test_value_of_an_unknown_class_arrives_as_a_fitting_class_unless_several_fit(caplog):
     def received(value, sent_as, wanted):
         return typed_result(returning(wanted), decode_result(stored(value, sent_as)))
 
@@ -336,6 +336,6 @@ def test_editing_a_job_keeps_the_classes_of_its_arguments():
         assert job.result() == "Refunded(order=1) new"
 
 
-def test_signal_of_plain_data_that_fits_two_classes_is_reported(caplog):
+def test_warning_is_logged_if_the_data_of_a_signal_fits_two_classes_of_a_union(caplog):
     assert signalled({"steps": 1}, Left | Right) == Left(1)
     assert "fits Left and Right" in caplog.text

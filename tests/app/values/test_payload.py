@@ -98,7 +98,7 @@ def test_refusal_names_the_location_and_an_alternative(value: object, expected: 
     assert refusal(1, when=value) == f"when: {expected}"
 
 
-def test_key_that_is_no_text_is_named() -> None:
+def test_error_names_a_dict_key_that_contains_a_lone_surrogate() -> None:
     assert refusal({"\udfff": 1}) == (
         "key '\\udfff' of args[0]: a lone surrogate at index 0 is not valid text; pass bytes"
     )
@@ -131,12 +131,12 @@ def test_large_result_is_refused() -> None:
         encode_result("x" * 100, bytes_max=10)
 
 
-def test_result_that_cannot_be_encoded_is_named() -> None:
+def test_error_says_which_part_of_a_result_cannot_be_encoded() -> None:
     with pytest.raises(BadPayload, match=r"result\['a'\]: set is not encodable"):
         encode_result({"a": {1}}, bytes_max=100)
 
 
-def test_subclasses_become_their_base_type() -> None:
+def test_dict_subclass_is_decoded_as_a_plain_dict() -> None:
     assert decode_call(encode(OrderedDict([("a", 1)])))[0] == [{"a": 1}]
 
 
@@ -147,7 +147,7 @@ def test_empty_result_bytes_mean_none() -> None:
 @pytest.mark.parametrize(
     "data", [b"", b"\xc1", b"\x90", b"\x92\x90", b"\x92\x90\x81\x01\x02", b"\x00", b"\x92\x80\x80"]
 )
-def test_bytes_of_other_programs_are_refused(data: bytes) -> None:
+def test_decode_call_refuses_bytes_that_are_not_an_encoded_call(data: bytes) -> None:
     with pytest.raises(BadPayload):
         decode_call(data)
 

@@ -58,7 +58,7 @@ def test_remote_error_prints_like_the_original_exception():
         assert lines(sent(error)) == lines(error)
 
 
-def test_strange_exceptions_can_be_sent():
+def test_circular_unprintable_and_huge_exceptions_can_be_sent_to_the_worker():
     class UnprintableError(Exception):
         def __str__(self):
             raise ValueError

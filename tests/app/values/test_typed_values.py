@@ -77,7 +77,7 @@ def plain(number: int, words: list[str]) -> list[str]:
     return words * number
 
 
-def test_objects_arrive_as_objects_and_results_too() -> None:
+def test_arguments_and_results_are_converted_back_to_their_annotated_classes() -> None:
     app = App("shop")
     task = app.task(join)
     with app.testing() as quorker:
@@ -180,7 +180,9 @@ def test_primitive_tuples_need_no_msgspec(monkeypatch: pytest.MonkeyPatch) -> No
         (Point("x"), Point, r"args\[0\] is no Point: Expected `int`, got `str`"),  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]  # wrong on purpose
     ],
 )
-def test_unreadable_arguments_are_refused_when_enqueueing(value: Any, wanted: Any, said: str) -> None:
+def test_arguments_that_the_worker_could_not_convert_are_refused_when_enqueueing(
+    value: Any, wanted: Any, said: str
+) -> None:
     with pytest.raises(BadPayload, match=said):
         carried(value, wanted)
 
@@ -217,7 +219,7 @@ def test_functions_of_primitive_data_are_not_converted() -> None:
     assert typed_result(plain, args) is args
 
 
-def test_unsupported_object_is_named() -> None:
+def test_error_names_the_argument_that_contains_an_unsupported_object() -> None:
     bad = Customer(object(), SINCE)  # type: ignore[arg-type]
     with pytest.raises(BadPayload, match=r"args\[1\]: Customer is not encodable: object is no dataclass"):
         App("shop").task(join).new_job(Order(customer=1, lines=[]), bad)

@@ -1,6 +1,7 @@
 """How many log entries jobs and idle members write. Each costs a message and an fsync per member.
 
-What a job costs alone: `tests/app/test_three_members.py::test_job_costs_two_entries_of_the_log`.
+The cost of a single job is tested in `tests/app/test_three_members.py`, by
+`test_enqueueing_and_running_a_job_writes_two_raft_log_entries`.
 """
 
 from __future__ import annotations

@@ -350,13 +350,18 @@ def _proven_end(scan: Scan, header: SegmentHeader, slot: Slot) -> WalOffset:
     return last.start
 
 
+def lacks_promise(found: HardState, promised: HardState) -> bool:
+    """Return whether `found` has an older term than `promised`, or lacks its vote in that term."""
+    forgot_vote = found.term == promised.term and promised.voted_for not in (NOBODY, found.voted_for)
+    return found.term < promised.term or forgot_vote
+
+
 def _check_hard_state(log: RecoveredLog, slot: Slot) -> None:
     """Raise CorruptionError if the log has lost a term or vote that the state slot records.
     Otherwise copy two values from the slot into the log's hard state: the commit index, if it is
     higher, and `forgotten`, which says what data this member may have lost."""
     found, copy = log.hard_state, slot.hard_state
-    forgot_vote = found.term == copy.term and copy.voted_for not in (NOBODY, found.voted_for)
-    if found.term < copy.term or forgot_vote:
+    if lacks_promise(found, copy):
         newest = log.headers[-1]
         path = f"{WAL_DIRECTORY}/{wal.segment_name(newest.segment, newest.next_index)}"
         why = f"ends in term {found.term}, but this node had promised term {copy.term}, vote {copy.voted_for}"

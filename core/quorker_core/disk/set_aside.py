@@ -12,13 +12,13 @@ from typing import Final
 from quorker_core.disk import wal
 from quorker_core.disk.filesystem import SECTOR_BYTES, GuardedFileSystem
 from quorker_core.disk.identity import IDENT, Identity
-from quorker_core.disk.recovery import WAL_DIRECTORY, judge_end, segment_header
+from quorker_core.disk.recovery import WAL_DIRECTORY, judge_end, lacks_promise, segment_header
 from quorker_core.disk.segments import SegmentWriter
 from quorker_core.disk.snapshot_files import SNAPSHOT_DIRECTORY, SUFFIX
-from quorker_core.disk.state_slots import SLOT_NAMES, Slot, StateSlots
+from quorker_core.disk.state_slots import SLOT_NAMES, Slot, StateSlots, read_file
 from quorker_core.disk.wal import first_nonzero, scan_segment
 from quorker_core.errors import CorruptionError
-from quorker_core.raft.messages import NOBODY, DataLoss, HardState
+from quorker_core.raft.messages import DataLoss, HardState
 
 ASIDE: Final = ".damaged"
 _DIRECTORIES: Final = (WAL_DIRECTORY, SNAPSHOT_DIRECTORY)
@@ -84,10 +84,7 @@ def surviving_hard_state(fs: GuardedFileSystem, owner: Identity, slot: Slot) -> 
     """
     found = _newest_hard_state(fs, owner, slot)
     copy = slot.hard_state
-    forgot_vote = (
-        found is not None and found.term == copy.term and copy.voted_for not in (NOBODY, found.voted_for)
-    )
-    if found is None or found.term < copy.term or forgot_vote:
+    if found is None or lacks_promise(found, copy):
         return HardState(copy.term, copy.voted_for, 0, DataLoss.HARD_STATE)
     mark = max(DataLoss.ENTRIES, copy.forgotten)
     return HardState(found.term, found.voted_for, 0, mark)
@@ -103,7 +100,7 @@ def _newest_hard_state(fs: GuardedFileSystem, owner: Identity, slot: Slot) -> Ha
         return None
     (number, _), name = segments[-1]
     path = f"{WAL_DIRECTORY}/{name}"
-    data = _contents(fs, path)
+    data = read_file(fs, path)
     try:
         header = segment_header(name, data, owner, path)
         seed = wal.segment_seed(header.segment, owner.dir_uuid)
@@ -132,14 +129,6 @@ def _is_end_of_log(data: bytes, owner: Identity, slot: Slot) -> bool:
         if header is not None and wal.record_end(header, offset) == end:
             return True
     return False
-
-
-def _contents(fs: GuardedFileSystem, path: str) -> bytes:
-    handle = fs.open(path)
-    try:
-        return fs.pread(handle, fs.size(handle), 0)
-    finally:
-        fs.close(handle)
 
 
 def rename_files(fs: GuardedFileSystem, number: int) -> None:

@@ -147,10 +147,11 @@ def read_slot(fs: GuardedFileSystem, name: str) -> bytes:
     return read_file(fs, name, SLOT_BYTES + 1) if name in fs.listdir("") else b""
 
 
-def read_file(fs: GuardedFileSystem, path: str, size_max: int) -> bytes:
+def read_file(fs: GuardedFileSystem, path: str, size_max: int | None = None) -> bytes:
+    """Return the contents of a file, or only its first `size_max` bytes."""
     handle = fs.open(path)
     try:
-        return fs.pread(handle, size_max, 0)
+        return fs.pread(handle, fs.size(handle) if size_max is None else size_max, 0)
     finally:
         fs.close(handle)
 

@@ -209,11 +209,7 @@ def read_directory(fs: GuardedFileSystem, expected: Identity) -> DirectoryConten
 def _segments(fs: GuardedFileSystem) -> Iterator[tuple[str, bytes]]:
     named = [(wal.parse_segment_name(name), name) for name in fs.listdir(WAL_DIRECTORY)]
     for _, name in sorted((parsed, name) for parsed, name in named if parsed is not None):
-        handle = fs.open(f"{WAL_DIRECTORY}/{name}")
-        try:
-            yield name, fs.pread(handle, fs.size(handle), 0)
-        finally:
-            fs.close(handle)
+        yield name, read_file(fs, f"{WAL_DIRECTORY}/{name}")
 
 
 def _choose_snapshot(

@@ -39,9 +39,8 @@ SEAL_BYTES: Final = RECORD_HEADER_BYTES
 ALIGNMENT: Final = 8
 
 ENTRY: Final = 1  # flags: kind of the entry; payload: term, data
-COMMIT: Final = (
-    2  # index: where its batch begins in the file; payload: record count, last log index, hard state
-)
+# index: where its batch begins in the file; payload: record count, last log index, hard state
+COMMIT: Final = 2
 SEAL: Final = 3  # the batch of this number is durable; no payload
 TRUNCATE: Final = 4  # every entry from `index` on is gone
 # `flags` is 1 if the snapshot replaced the log. The payload describes the snapshot.

@@ -78,16 +78,14 @@ class Disk(LogStorage):
         settings: StorageSettings | None = None,
         *,
         create: bool = True,
-        trust: Trust | None = None,
-        terms: str = "",
     ) -> Disk:
         """Lock the directory, then create or recover it. A new one gets a dir_uuid if it has none.
 
         Raises DirectoryInUse, ConfigurationError (not writable, unsafe mode, no space),
         IdentityMismatch, CorruptionError, StorageFailed.
         """
-        files = lock_directory(os.fspath(data_dir), terms)
-        return cls.read(files, identity, settings, create=create, trust=trust)
+        files = lock_directory(os.fspath(data_dir))
+        return cls.read(files, identity, settings, create=create)
 
     @classmethod
     def read(

@@ -10,10 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from quorker_core.jobs.commands.batch import encode_group
-from quorker_core.jobs.commands.catalogue import SuspendSessions, encode
+from quorker_core.jobs.commands.catalogue import SuspendSessions
 from quorker_core.member.reads import NEVER
-from quorker_core.member.replica import Replica
+from quorker_core.member.replica import Replica, submit_own
 from quorker_core.raft.messages import NodeId
 
 SESSIONS_MAX: Final = 1000  # the most sessions that one `SuspendSessions` command may name
@@ -35,8 +34,7 @@ class Absences:
             if each in store.sessions and store.sessions[each].slots:
                 taking.append(each)
         if taking and SuspendSessions.OP in store.at_level.commands:
-            command = encode(SuspendSessions(tuple(taking[:SESSIONS_MAX])))
-            self._replica.submit(encode_group(0, 0, [(0, command)]), self._replica.node_id)
+            submit_own(self._replica, SuspendSessions(tuple(taking[:SESSIONS_MAX])))
             # Check again later, because nothing else resends the command if the leader refuses it.
             self._check_later()
 

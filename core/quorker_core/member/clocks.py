@@ -10,12 +10,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from quorker_core.jobs.commands.batch import encode_group
-from quorker_core.jobs.commands.catalogue import SetRangeInHash, encode
+from quorker_core.jobs.commands.catalogue import SetRangeInHash
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.jobs.kernel.clocks import CLOCK_ERROR_MS
 from quorker_core.jobs.tables import Tables
-from quorker_core.member.replica import Replica
+from quorker_core.member.replica import Replica, submit_own
 from quorker_core.raft.messages import NodeId
 from quorker_core.wire.records import group_names
 
@@ -80,6 +79,5 @@ class ClockWatch:
             self._record(ahead_ms)
 
     def _record(self, ahead_ms: int) -> None:
-        node_id = self._replica.node_id
-        command = SetRangeInHash(CLOCKS_KEY, ((f"{node_id}", f"{ahead_ms or ''}"),))
-        self._replica.submit(encode_group(0, 0, [(0, encode(command))]), node_id)
+        row = f"{self._replica.node_id}", f"{ahead_ms or ''}"
+        submit_own(self._replica, SetRangeInHash(CLOCKS_KEY, (row,)))

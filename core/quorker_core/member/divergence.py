@@ -13,7 +13,7 @@ from typing import Final
 
 from quorker_core.jobs.commands.outcome import DigestClaim
 from quorker_core.raft.messages import NodeId
-from quorker_core.raft.quorum import JointVoters
+from quorker_core.raft.quorum import JointVoters, VoteResult, joint_vote_result
 
 REMEMBERED: Final = 512  # how many recent digests are kept; claims about older entries are ignored
 DISPUTES_MAX: Final = 16  # how many log indexes with differing digests are remembered
@@ -119,5 +119,4 @@ def _judge(index: int, own: bytes, claims: dict[NodeId, bytes], voters: JointVot
 
 
 def _has_majority(nodes: list[NodeId], voters: JointVoters) -> bool:
-    halves = [half for half in (voters.incoming, voters.outgoing) if half]
-    return all(2 * sum(node in nodes for node in half) > len(half) for half in halves)
+    return joint_vote_result(voters, dict.fromkeys(nodes, True)) is VoteResult.WON

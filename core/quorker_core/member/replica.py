@@ -12,8 +12,9 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from quorker_core import packing
+from quorker_core.jobs.commands.batch import encode_group
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
-from quorker_core.jobs.commands.catalogue import ClaimDigest, encode
+from quorker_core.jobs.commands.catalogue import ClaimDigest, Command, encode
 from quorker_core.jobs.commands.outcome import DigestClaim
 from quorker_core.jobs.commands.urgency import fits_full_disk, is_urgent
 from quorker_core.jobs.store import JobStore
@@ -61,7 +62,7 @@ from quorker_core.raft.messages import LEVEL, NOBODY, Entry, Message, NodeId, Sn
 from quorker_core.raft.roles import Leader
 from quorker_core.wire.records import session_of
 
-__all__ = ["Replica", "ReplicaConfig"]
+__all__ = ["Replica", "ReplicaConfig", "submit_own"]
 
 WALL_CHECK_MS: Final = 1_000  # how often a leader reads its wall clock again, since it can be changed
 # Ended sessions are removed from `connected_through` when its size exceeds twice the number of live
@@ -593,3 +594,9 @@ class Replica:
         self.saving = meta
         self.snapshots.on_begun(index)
         self._effects.append(SaveSnapshot(meta, self.store.snapshot()))
+
+
+def submit_own(replica: Replica, command: Command) -> None:
+    """Submit a command of the member itself. The command belongs to no session, so it gets no reply
+    and is not repeated."""
+    replica.submit(encode_group(0, 0, [(0, encode(command))]), replica.node_id)

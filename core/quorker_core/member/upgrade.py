@@ -103,7 +103,7 @@ class Upgrade:
         return raft.log.term_at(FIRST_ENTRY) == raft.term
 
     def _field(self, name: str) -> str:
-        return (self._replica.store.collections.hashes.entries(LEVEL_KEY) or {}).get(name) or ""
+        return self._replica.store.collections.hashes.field(LEVEL_KEY, name) or ""
 
     @property
     def is_pending(self) -> bool:

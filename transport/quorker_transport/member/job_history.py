@@ -35,15 +35,14 @@ from quorker_core.history.queries import (
 )
 from quorker_core.history.ranges import Ranges, count_of, union, without
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.batch import encode_group
-from quorker_core.jobs.commands.catalogue import Command, ConfigureHistory, ExpireRecords, encode
+from quorker_core.jobs.commands.catalogue import Command, ConfigureHistory, ExpireRecords
 from quorker_core.jobs.history.commands import PAUSE_LEVEL
 from quorker_core.jobs.history.table import HistoryState
 from quorker_core.jobs.queries import catalogue
 from quorker_core.jobs.queries.rows import HistoryStatusRow, RetentionRow
 from quorker_core.jobs.records.finished import Record
 from quorker_core.member.findings import HISTORY_GAP, Finding
-from quorker_core.member.replica import Replica
+from quorker_core.member.replica import Replica, submit_own
 from quorker_core.packing import Decoded
 from quorker_core.wire.records import pack
 from quorker_transport.client.client import Client, open_client
@@ -367,7 +366,7 @@ class HistoryService:
         while True:
             await self._sleep_until(self._due_command)
             if command := self._due_command():
-                self._replica.submit(encode_group(0, 0, [(0, encode(command))]), self._config.node_id)
+                submit_own(self._replica, command)
                 wake_driver()
 
     def _due_command(self) -> Command | None:

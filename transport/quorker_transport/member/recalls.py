@@ -12,10 +12,9 @@ from typing import Final
 import trio
 
 from quorker_core.history.recalls import Recall, failed_recall
-from quorker_core.jobs.commands.batch import encode_group
-from quorker_core.jobs.commands.catalogue import RecallJobs, encode
+from quorker_core.jobs.commands.catalogue import RecallJobs
 from quorker_core.jobs.commands.outcome import Deferred
-from quorker_core.member.replica import Replica
+from quorker_core.member.replica import Replica, submit_own
 from quorker_transport.member.job_history import HistoryService
 
 JOBS_AT_ONCE: Final = 64
@@ -74,5 +73,5 @@ class RecallService:
         # While a snapshot loads, it is unknown which records the history lacks. The command is then
         # dropped, and the client sends it again.
         if self._replica.loading is None:
-            self._replica.submit(encode_group(0, 0, [(0, encode(command))]), node)
+            submit_own(self._replica, command)
             self._wake()

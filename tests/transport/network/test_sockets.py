@@ -58,17 +58,6 @@ async def test_error_names_a_port_in_use() -> None:
     await close(listeners)
 
 
-async def test_local_address_can_be_chosen() -> None:
-    """Members on one machine are told apart by their loopback addresses."""
-    bound, listeners = await open_tcp(Endpoint("127.0.0.1", 0))
-    stream = await dial_tcp(bound, source="127.0.0.7")
-    accepted = await listeners[0].accept()
-    assert accepted.socket.getpeername()[0] == "127.0.0.7"
-    await stream.aclose()
-    await accepted.aclose()
-    await close(listeners)
-
-
 async def exchange(path: Path) -> None:
     listener = await open_unix(path)
     assert mode(path) == 0o600

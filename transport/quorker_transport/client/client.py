@@ -87,7 +87,6 @@ REASON_SECONDS: Final = 0.5  # how long to wait for a member to say which member
 IDLE_SECONDS: Final = 30.0
 # If a request is open and the member is silent for this long, the client tries another member.
 STUCK_MS: Final = 3_000
-VALUE_ELEMENTS_MAX: Final = requests.REPLY_ELEMENTS_MAX
 
 OnBroadcast: TypeAlias = Callable[[str, bytes], None]
 """Gets the topic and the data of a broadcast. It must not block."""
@@ -182,7 +181,7 @@ class Client:
             return Query(number, name, packed, linearizable, self.seen_index, int(seconds * MEMBER_SHARE_MS))
 
         answer = await self._read(query, seconds)
-        value = unpack(answer.value, elements_max=VALUE_ELEMENTS_MAX, finite=False)
+        value = unpack(answer.value, elements_max=requests.REPLY_ELEMENTS_MAX, finite=False)
         age_ms = UNKNOWN if answer.age_ms == AGE_UNKNOWN else answer.age_ms
         return QueryResult(value, answer.applied_index, age_ms)
 

@@ -55,8 +55,8 @@ class SnapshotMover:
         on_state_replaced: Callable[[], None],
         on_saved: Callable[[SnapshotMeta, int, int], None],
         *,
-        follows_size: bool = False,
-        sync_history: Callable[[], Awaitable[None]] | None = None,
+        follows_size: bool,
+        sync_history: Callable[[], Awaitable[None]],
     ) -> None:
         """Set up the sender and the receiver. `on_saved` is called with each saved snapshot, its
         size in bytes and the milliseconds that it took. `follows_size` enables `space_out`."""
@@ -106,8 +106,7 @@ class SnapshotMover:
         began = monotonic_ms()
         # Make the history durable first. A restart replays only the log after the snapshot, so it
         # could not write the earlier history records again.
-        if self._sync_history is not None:
-            await self._sync_history()
+        await self._sync_history()
         try:
             with log_if_slow("node %s: saving a snapshot", self._replica.node_id):
                 size = await self._write_out(effect)

@@ -20,7 +20,6 @@ from quorker_transport.network.credential_files import open_secrets
 from quorker_transport.network.tls import TlsPaths
 
 Profile: TypeAlias = Literal["default", "fast"]
-NODE_ID_MAX: Final = MEMBER_ID_MAX
 LOW_BYTES: Final = 128 << 20
 RECORD_BYTES_MIN: Final = 1 << 20
 
@@ -151,9 +150,9 @@ class NodeConfig:
 
     def validate(self) -> None:
         """Raise `ConfigurationError` for the first invalid value, with its limit and advice."""
-        if not 1 <= self.node_id <= NODE_ID_MAX:
+        if not 1 <= self.node_id <= MEMBER_ID_MAX:
             raise ConfigurationError(
-                f"node id {self.node_id} is outside 1..{NODE_ID_MAX}: give each member its own"
+                f"node id {self.node_id} is outside 1..{MEMBER_ID_MAX}: give each member its own"
             )
         if self.profile not in TIMINGS:
             raise ConfigurationError(f"profile {self.profile!r} is unknown: use one of {', '.join(TIMINGS)}")

@@ -16,6 +16,7 @@ import trio
 
 from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
 from quorker_core.member.changes import (
+    MEMBER_ID_MAX,
     Action,
     ClusterView,
     MemberChange,
@@ -28,8 +29,9 @@ from quorker_core.member.reads import Wait
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_core.wire.records import INT_MAX
 from quorker_core.wire.roster import Roster
+from quorker_transport.client.client import open_client
 from quorker_transport.clock import monotonic_ms, wall_ms
-from quorker_transport.member.config import NODE_ID_MAX, NodeConfig
+from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.driver import Driver
 from quorker_transport.network.address_book import AddressBook
 from quorker_transport.network.endpoint import Endpoint, parse_address, parse_endpoint
@@ -44,8 +46,8 @@ UNDER_WAY_SECONDS: Final = 1.0  # how long to wait for another membership change
 
 def check_change(asked: MemberChange) -> None:
     """Raise `InvalidInput` for a change that is invalid in any cluster."""
-    if not 1 <= asked.node_id <= NODE_ID_MAX:
-        raise InvalidInput(f"node id {asked.node_id} is outside 1..{NODE_ID_MAX}: give each member its own")
+    if not 1 <= asked.node_id <= MEMBER_ID_MAX:
+        raise InvalidInput(f"node id {asked.node_id} is outside 1..{MEMBER_ID_MAX}: give each member its own")
     if asked.action in (Action.ADD, Action.UPDATE):
         parse_endpoint(asked.address, what=f"address of node {asked.node_id}")
 
@@ -193,22 +195,22 @@ class Membership:
             await self._answered.wait()
 
     async def _change(self, asked: MemberChange, seconds: float) -> None:
-        is_out = trio.Event()  # set once the change is proposed, after which it may take effect
+        proposed = trio.Event()  # set once the change is proposed, after which it may take effect
         with trio.move_on_after(seconds) as scope:
             await self._wait_leader()
             if self._driver.replica.is_leader and self._is_own_removal(asked):
                 await self._hand_over()
             if not self._driver.replica.is_leader:
-                await self._pass_on(asked, scope.deadline - trio.current_time(), is_out)
+                await self._pass_on(asked, scope.deadline - trio.current_time(), proposed)
             elif asked.action is Action.LEAD:
-                await self._make_leader(asked.node_id, is_out)
+                await self._make_leader(asked.node_id, proposed)
             else:
-                await self._decide(asked, is_out)
+                await self._decide(asked, proposed)
             # Wait until this member knows the new leader too, so that the caller sees the change.
             if asked.action is Action.LEAD:
                 await self._wait_leader(asked.node_id)
             return
-        if is_out.is_set():
+        if proposed.is_set():
             raise Unknown(f"no answer within {seconds:g} s: check `quorker member ls` before you repeat it")
         raise NotApplied(f"no leader with a majority was found within {seconds:g} s")
 
@@ -218,11 +220,11 @@ class Membership:
             raise Rejected("cannot_hand_over", why)
         await self._wait_leader()
 
-    async def _make_leader(self, node: NodeId, is_out: trio.Event) -> None:
+    async def _make_leader(self, node: NodeId, proposed: trio.Event) -> None:
         if node == self._own:
             return
         check_successor(self._view(), node)
-        is_out.set()
+        proposed.set()
         recent = self._driver.recent
         recent.handed_over = f"an operator made member {node} the leader"
         if not await self._driver.hand_over(node):
@@ -245,7 +247,7 @@ class Membership:
         is_own = asked.action is Action.REMOVE and asked.node_id == self._own
         return is_own and bool(plan(self._view(), asked))
 
-    async def _decide(self, asked: MemberChange, is_out: trio.Event) -> None:
+    async def _decide(self, asked: MemberChange, proposed: trio.Event) -> None:
         """Check a change and append it, without an await in between, so that the check stays
         valid."""
         driver, replica = self._driver, self._driver.replica
@@ -258,7 +260,7 @@ class Membership:
         made = plan(self._view(), asked)
         if asked.action is Action.ADD:
             self._check_reach(asked.address)
-        is_out.set()
+        proposed.set()
         replica.tick(monotonic_ms(), wall_ms())  # so that the entry gets the current time
         index, term = replica.change_members(made.change, made.group), self._raft.term
         driver.wake()
@@ -287,11 +289,8 @@ class Membership:
                     "own machine: give both an address that others reach (--listen, or `quorker member update`)",
                 )
 
-    async def _pass_on(self, asked: MemberChange, seconds: float, is_out: trio.Event) -> None:
+    async def _pass_on(self, asked: MemberChange, seconds: float, proposed: trio.Event) -> None:
         """Forward the change to the leader, as its client."""
-        # imported here, because few members need it
-        from quorker_transport.client.client import open_client
-
         config = self._config
         async with open_client(
             [self.address_of(self._raft.leader)],
@@ -301,7 +300,7 @@ class Membership:
             name=f"node-{self._own}-member-changes",
             default_timeout=seconds,
         ) as client:
-            is_out.set()
+            proposed.set()
             await client.change_member(asked, timeout=seconds)
             if asked.node_id != self._own:  # the caller should see the change at this member
                 with trio.move_on_after(UNDER_WAY_SECONDS):

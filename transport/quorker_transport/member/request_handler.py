@@ -59,7 +59,7 @@ from quorker_core.wire.requests import (
     SubmitLater,
 )
 from quorker_transport.clock import monotonic_ms
-from quorker_transport.directory.snapshots import BOOTSTRAP_INDEX, SnapshotMover
+from quorker_transport.directory.snapshots import BOOTSTRAP_INDEX
 from quorker_transport.member.broadcasts import Broadcasts
 from quorker_transport.member.job_history import HistoryDownload, HistoryNotRead
 from quorker_transport.member.node import Node
@@ -77,7 +77,7 @@ Copy = tuple[int, Iterator[bytes]]  # a log index, and the chunks that were not 
 
 
 class RequestHandler:
-    """Handles the events of all connections of a node. `mover` is set before anything runs."""
+    """Handles the events of all connections of a node."""
 
     def __init__(
         self,
@@ -86,7 +86,6 @@ class RequestHandler:
         on_refused: Callable[[NodeId, Refusal], None],
         on_accepted: Callable[[NodeId], None],
     ) -> None:
-        self.mover: SnapshotMover
         self._node = node
         self._start = start
         self._on_refused = on_refused
@@ -106,7 +105,7 @@ class RequestHandler:
     def on_peer_down(self, peer: NodeId) -> None:
         self._node.member.peer_unreachable(peer)
         self._node.driver.recent.add("lost", node=peer)
-        self.mover.sender.on_peer_down(peer)
+        self._node.snapshots.sender.on_peer_down(peer)
         self._node.wake()
 
     def on_peer_refused(self, peer: NodeId, refusal: Refusal) -> None:
@@ -134,11 +133,11 @@ class RequestHandler:
                 case ProposeRefused():
                     self._node.member.on_refused(message)
                 case SnapshotBegin():
-                    self.mover.receiver.on_begin(peer, message)
+                    self._node.snapshots.receiver.on_begin(peer, message)
                 case SnapshotChunk() | SnapshotEnd():
-                    self.mover.receiver.on_chunk(peer, message)
+                    self._node.snapshots.receiver.on_chunk(peer, message)
                 case SnapshotResult():
-                    self.mover.sender.on_result(message)
+                    self._node.snapshots.sender.on_result(message)
                 case ForwardRead():
                     self._node.driver.eager_followers.add(peer)
                     replica.receive(message)
@@ -196,7 +195,7 @@ class ConnectedClient:
 
     # ------------------------------------------------------------------ requests
 
-    def on_request(self, request: ClientRequest, *, is_alone: bool = False) -> None:
+    def on_request(self, request: ClientRequest, *, is_alone: bool) -> None:
         match request:
             case Submit():  # frequent requests are matched without unpacking their fields, which is slow
                 self._last_submit = request.request

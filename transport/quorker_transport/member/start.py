@@ -341,7 +341,7 @@ class _Prepared:
         self.handler = RequestHandler(node, self.start, self.on_refused, self.refusals.on_up)
         self.links = node.links = PeerLinks(self.party, self.credentials, self.roster, self.handler)
         node.disk = self.disk
-        self.handler.mover = node.snapshots = SnapshotMover(
+        node.snapshots = SnapshotMover(
             replica,
             self.disk,
             self.links,
@@ -352,7 +352,7 @@ class _Prepared:
             follows_size=config.snapshots_follow_size,
             sync_history=node.job_history.sync,
         )
-        node.driver = Driver(node.member, self.disk, self.links, self.handler.mover, node)
+        node.driver = Driver(node.member, self.disk, self.links, node.snapshots, node)
         node.own.wake, node.own.on_alone = node.driver.wake, partial(node.driver.pump_for, node)
         node.on_vote_restored = self.on_vote_restored
         node.on_level_needed = self.on_level_needed

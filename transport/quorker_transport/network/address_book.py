@@ -19,11 +19,12 @@ from quorker_core.member.changes import MemberEntry, MemberTable
 from quorker_core.raft.messages import NodeId
 from quorker_transport.machine import this_machine
 
+log = logging.getLogger("quorker.transport.node")
+
 PEERS: Final = "PEERS"
 _HEAD: Final = (
     "# Where the members of this cluster were last known to be. Written by quorker; not to be edited.\n"
 )
-_SOURCES: Final = {"log": True, "told": False}
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,13 +53,10 @@ def decode_addresses(data: bytes) -> dict[NodeId, MemberAddress]:
             case [node, ("log" | "told") as source, ("voter" | "learner") as role, address] if (
                 node.isdecimal()
             ):
-                found[int(node)] = MemberAddress(address, _SOURCES[source], role == "voter")
+                found[int(node)] = MemberAddress(address, source == "log", role == "voter")
             case _:
                 pass
     return found
-
-
-log = logging.getLogger("quorker.transport.node")
 
 
 class AddressBook:

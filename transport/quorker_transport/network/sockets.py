@@ -177,12 +177,9 @@ async def dial_unix(path: Path) -> trio.SocketStream:
     return await trio.open_unix_socket(path)
 
 
-async def dial_tcp(endpoint: Endpoint, source: str | None = None) -> trio.abc.Stream:
-    """Resolve the name, and connect to the first address that answers. Raises OSError.
-
-    `source`: the local address, which tells several members on one machine apart.
-    """
+async def dial_tcp(endpoint: Endpoint) -> trio.abc.Stream:
+    """Resolve the name, and connect to the first address that answers. Raises OSError."""
     if devices := this_machine().devices:
         return await devices.dial(endpoint.port)
     look_up_in_own_threads()
-    return await trio.open_tcp_stream(endpoint.host, endpoint.port, local_address=source)
+    return await trio.open_tcp_stream(endpoint.host, endpoint.port)

@@ -393,18 +393,16 @@ class FrameStream:
 
     def _take(self) -> bytes:
         """Return the next chunk for the writer task, heartbeats first."""
-        if self._rest:
-            data, self._rest = self._rest[:WRITE_BYTES], self._rest[WRITE_BYTES:]
-            return data
-        frames = list(self._latest.values())
-        self._latest.clear()
-        size = 0
-        while self._queue and size < WRITE_BYTES:
-            frame = self._queue.popleft()
-            frames.append(frame)
-            size += len(frame[1])
-        self._queued_bytes -= size
-        self._rest = self._pipe.encode(self._writer.join(frames))
+        if not self._rest:
+            frames = list(self._latest.values())
+            self._latest.clear()
+            size = 0
+            while self._queue and size < WRITE_BYTES:
+                frame = self._queue.popleft()
+                frames.append(frame)
+                size += len(frame[1])
+            self._queued_bytes -= size
+            self._rest = self._pipe.encode(self._writer.join(frames))
         data, self._rest = self._rest[:WRITE_BYTES], self._rest[WRITE_BYTES:]
         return data
 

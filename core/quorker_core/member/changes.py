@@ -112,11 +112,11 @@ def table_in(store: JobStore) -> MemberTable:
     """Return the member table that is in the store, without malformed rows."""
     places, removed = dict[NodeId, MemberEntry](), set[NodeId]()
     for name, value in (store.collections.hashes.entries(ADDRESSES_KEY) or {}).items():
-        aim, _, address = (value or "").partition(" ")
-        if is_member_id(name) and aim == _REMOVED:
+        role, _, address = (value or "").partition(" ")
+        if is_member_id(name) and role == _REMOVED:
             removed.add(int(name))
-        elif is_member_id(name) and address and aim in (_VOTER, _LEARNER):
-            places[int(name)] = MemberEntry(address, aim == _VOTER)
+        elif is_member_id(name) and address and role in (_VOTER, _LEARNER):
+            places[int(name)] = MemberEntry(address, role == _VOTER)
     return MemberTable(places, frozenset(removed))
 
 

@@ -1,4 +1,4 @@
-"""Cuts a stream of bytes into frames of a known kind and a bounded size, and joins them.
+"""Encodes and decodes frames, which divide a stream of bytes into messages of a bounded size.
 
 A frame is `length u32 | kind u8 | crc32 u32 | payload | tag`, little endian. `length` counts
 payload and tag; the checksum covers all other fields. Frames carry a tag after a handshake with a

@@ -192,7 +192,7 @@ class Framer:
         return FRAME.pack(len(payload), head, self._crc) + payload
 
 
-# ---------------------------------------------------------------------- prints
+# ---------------------------------------------------------------- fingerprints
 
 
 def state_fingerprint(raft: Raft, store_index: int) -> int:

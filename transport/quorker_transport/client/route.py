@@ -122,7 +122,7 @@ class Route:
             await self._stream.wait_capacity()
 
     def give_up(self) -> None:
-        """Leave a member that does not answer, if there is another one."""
+        """Disconnect from a member that does not answer, if there is another address to dial."""
         if self._stream is not None and len(self.addresses) > 1:
             self._stream.close()
 

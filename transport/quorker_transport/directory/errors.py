@@ -1,7 +1,7 @@
 """Builds the errors for a data directory that cannot be opened, with its full path and advice.
 
-Mistakes of the operator become a ConfigurationError, errors of the device a StorageFailed. Only for
-the start: a running member handles a full disk itself.
+Mistakes of the operator become a `ConfigurationError`, and errors of the device a `StorageFailed`.
+These errors are used only during the start, because a running member handles a full disk itself.
 """
 
 from __future__ import annotations

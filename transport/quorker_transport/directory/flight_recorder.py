@@ -35,7 +35,7 @@ from quorker_core.wire.recording import (
 
 log = logging.getLogger("quorker.transport.recorder")
 
-LIVES_MAX: Final = 10_000
+RECORDINGS_MAX: Final = 10_000  # each start of a member records to a new, numbered file
 
 
 def store_bytes(store: JobStore) -> bytes:
@@ -60,10 +60,10 @@ class Recorder:
     def begin(self, beginning: Beginning) -> None:
         self._append(encode_beginning(beginning))
 
-    def add(self, kind: InputKind, arguments: Sequence[object], looks: int) -> None:
+    def add(self, kind: InputKind, arguments: Sequence[object], fingerprint: int) -> None:
         if self._file is None:
             return
-        self._append(encode_input(kind, time.monotonic_ns(), time.time_ns(), arguments, looks))
+        self._append(encode_input(kind, time.monotonic_ns(), time.time_ns(), arguments, fingerprint))
 
     def flush(self) -> None:
         """Hand the data to the system, so that it survives a crash of this process."""
@@ -104,8 +104,8 @@ class Recorder:
 
 
 def _create(path: Path) -> tuple[Path, BinaryIO | None]:
-    for life in range(1, LIVES_MAX):
-        free = path if life == 1 else path.with_name(f"{path.name}.{life}")
+    for number in range(1, RECORDINGS_MAX):
+        free = path if number == 1 else path.with_name(f"{path.name}.{number}")
         try:
             return free, free.open("xb", buffering=1 << 16)
         except FileExistsError:
@@ -114,7 +114,7 @@ def _create(path: Path) -> tuple[Path, BinaryIO | None]:
             raise ConfigurationError(
                 f"recording {free} cannot be written: {error.strerror}: name another file"
             ) from None
-    raise ConfigurationError(f"there are {LIVES_MAX} recordings named {path}: move some of them away")
+    raise ConfigurationError(f"there are {RECORDINGS_MAX} recordings named {path}: move some of them away")
 
 
 class RecordedReplica(Replica):

@@ -433,7 +433,7 @@ class HistoryService:
             )
 
     async def _copy_part(self, source: Client) -> bool:
-        """Copy a part of the gaps from another member, and return whether it had anything."""
+        """Copy some missing records from another member, and return whether that member had any."""
         copy = Copy.from_wire((await source.query(COPY_QUERY, {"ranges": self.gaps[:GAPS_MAX]})).value)
         await self._perform(partial(Archive.store, copy=copy))
         return bool(copy.covered)

@@ -237,7 +237,8 @@ class Membership:
             await self._driver.changed.wait()
 
     def _can_reach_leader(self) -> bool:
-        """A follower may still name a leader that has just been removed, and has no address."""
+        """Return whether there is a leader with a known address. A follower may still name a leader
+        that has just been removed, and has no address."""
         leader = self._raft.leader
         return leader == self._own or (leader != NOBODY and bool(self.address_of(leader)))
 

@@ -27,7 +27,7 @@ _FORM: Final = 'write it as "name:7701", "192.0.2.1:7701" or "[2001:db8::1]:7701
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """A valid host and port. Port 0, for a listener only, takes a free one."""
+    """Holds a valid host and port. Only a listener may use port 0, which picks a free port."""
 
     host: str
     port: int
@@ -45,7 +45,7 @@ class Endpoint:
 
     @property
     def is_loopback(self) -> bool:
-        """Return whether only this machine can reach it."""
+        """Return whether only this machine can reach the endpoint."""
         ip = self.ip
         return self.host.lower() == LOCALHOST if ip is None else ip.is_loopback
 

@@ -129,6 +129,7 @@ class SnapshotPlan:
 
     def on_loaded(self, index: int) -> None:
         self._last_record = self._replica.store.history.last
+        self._last_order = self._replica.store.order
         self.index, self._bytes = index, 0
         self._store_bytes.append(self._replica.store.state_bytes)
 

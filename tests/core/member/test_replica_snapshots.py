@@ -216,3 +216,17 @@ def test_small_log_that_is_slow_to_replay_gets_a_snapshot(cluster, monkeypatch):
         cluster.submit(1, EnqueueJobs((NewJob("t"),) * 300))  # 600 changes
         indexes.append(cluster.replicas[1].snapshots.index)
     assert indexes[0] < indexes[1] == indexes[2] < indexes[3] == indexes[4]
+
+
+def test_changes_in_a_received_snapshot_do_not_count_toward_the_next_snapshot(small, monkeypatch):
+    monkeypatch.setattr("quorker_core.member.snapshot_plan.CHANGES_MAX", 1000)
+    small.cut = {3}
+    small.submit(1, EnqueueJobs((NewJob("t"),) * 600))
+    without_third(small, 60)
+    third = small.replicas[3]
+    third.config = replace(third.config, snapshot_after_entries=10_000)
+    small.save_snapshots = False
+    small.advance(3_000)
+    small.submit(1, IncrementCounter("c", 1))
+    assert third.store.digest() == small.replicas[1].store.digest()
+    assert third.saving is None

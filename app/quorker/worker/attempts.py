@@ -46,11 +46,10 @@ from quorker.worker.executor import RunsAttempts, load_arguments
 from quorker.worker.large_values import store_result
 from quorker.worker.loops import ReusedScope
 from quorker.worker.reloaders import WorkerGateway
-from quorker.worker.reports import POSTPONE_MS
+from quorker.worker.reports import POSTPONE_MS, is_closing
 from quorker.worker.watchdog import LeaseOver
 from quorker_core.errors import abridged
 from quorker_core.jobs.commands.catalogue import JobGrant
-from quorker_transport.machine import this_machine
 
 logger = logging.getLogger("quorker.worker")
 
@@ -62,7 +61,8 @@ announce their tasks, the store handles such jobs instead."""
 _DEATH_BY_STOP_SIGNAL: Final = re.compile(r"(died with <Signals\.|was killed by )SIG(TERM|HUP|INT)\b")
 """Matches the messages of `subprocess.CalledProcessError` and of `WorkerProcessDied`."""
 Ended: TypeAlias = Done | Failure | Delete | GiveBack
-"""How the call of a task has ended. Filters may delete a job first, and unknown tasks wait."""
+"""How the call of a task has ended. `Delete` means that a filter deleted the job before the call,
+and `GiveBack` that this worker does not have the task."""
 
 
 class Attempts:
@@ -109,7 +109,7 @@ class Attempts:
             # may reuse the scope.
             job.scope = None
             if filtered is not None and part_for_worker(error) is not None:
-                await filtered.follow_at_shutdown("the worker is shutting down")
+                await filtered.follow_at_shutdown()
             ended = self._failure(job, error)
         job.scope = None
         # The task may have noticed its timeout before trio did.
@@ -160,9 +160,7 @@ class Attempts:
         url = self._app.large_values
         if not url or not isinstance(outcome, Succeed) or len(outcome.packed) <= self._app.payload_bytes_max:
             return outcome
-        return await store_result(
-            self._gateway, url, job, outcome.packed, this_machine().job_clock.monotonic()
-        )
+        return await store_result(self._gateway, url, job, outcome.packed)
 
 
 def stop_running(job: GrantedJob, reason: str) -> None:
@@ -205,8 +203,8 @@ def _fail(failure: Failure) -> Fail:
 async def _elect(
     chain: FilterChain, grant: JobGrant, job: JobContext, ended: Done | Failure | Delete, bytes_max: int
 ) -> Outcome:
-    """Return the outcome of the attempt, as the filters decide. A hook that raises does not
-    count."""
+    """Return the outcome of the attempt, as the filters decide. If a hook raises, its change
+    of the outcome is discarded."""
     if isinstance(ended, Done):
         election = Election(grant, job, Succeed(ended.result), bytes_max)
     else:
@@ -243,7 +241,7 @@ class FilteredAttempt:
                 await call_hook(before, performing)
             if after is not None:
                 self._to_follow.insert(0, after)
-            if performing.cancelled is not None and not _is_closing(self._grant):
+            if performing.cancelled is not None and not is_closing(self._grant):
                 return Delete(performing.cancelled)
         return None
 
@@ -259,16 +257,11 @@ class FilteredAttempt:
         performed = Performed(self._job, seconds, packed, failure, stopped=stopped, is_suspended=is_suspended)
         await call_hooks(CallHooks(tuple(self._to_follow), performed, is_after=True))
 
-    async def follow_at_shutdown(self, stopped: str) -> None:
+    async def follow_at_shutdown(self) -> None:
         """Call the `performed` hooks while the worker is being cancelled. Async hooks get a
         second."""
         with trio.move_on_after(AFTER_SECONDS, shield=True):
-            await self.follow(None, stopped)
-
-
-def _is_closing(grant: JobGrant) -> bool:
-    """Return whether this run only undoes a durable job that was cancelled or has failed."""
-    return grant.steps is not None and bool(grant.steps.closing)
+            await self.follow(None, "the worker is shutting down")
 
 
 def part_for_worker(error: BaseException) -> BaseException | None:

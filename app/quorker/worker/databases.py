@@ -29,7 +29,8 @@ from quorker.runtime.django_connections import open_django_connections
 _users: Final[WeakKeyDictionary[Any, threading.Thread]] = WeakKeyDictionary()
 """The thread that last used each session and each connection of SQLAlchemy."""
 _OPEN_POOLS: Final = (("psycopg_pool", "ConnectionPool"), ("psycopg_pool", "AsyncConnectionPool"))
-"""Their threads may connect at any time, so they count even without a connection."""
+"""The threads of these pools may connect at any time, so an open pool prevents the fork even if it
+has no connection."""
 
 # ---------------------------------------- between jobs
 

@@ -61,8 +61,8 @@ class Executor:
         asyncio_loop: AsyncioLoop,
         answer_request: AnswerRequest,
         result_bytes_max: int,
-        large_values: str = "",
-        gateway: Gateway | None = None,
+        large_values: str,
+        gateway: Gateway,
     ) -> None:
         self._gateway = gateway
         self._pool = pool
@@ -124,7 +124,7 @@ class Executor:
         self, task: RegisteredTask, grant: JobGrant, packed: bytes, watch: StepWatch, lost: Lost
     ) -> object:
         code = code_of(task)._replace(lost=lost, observer=noting(watch.note_of_thread), abandon=watch.abandon)
-        function = body_function(task.host, code, grant, self._gateway or task.host.gateway())
+        function = body_function(task.host, code, grant, self._gateway)
         args, kwargs = typed_arguments(task.function, *decode_call(packed))  # Each run gets fresh arguments.
         return await self._run_in_thread(partial(function, *args, **kwargs))
 

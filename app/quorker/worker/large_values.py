@@ -37,6 +37,7 @@ from quorker.worker.backlog import GrantedJob
 from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected
 from quorker_core.history.queries import AT_MEMBER_QUERY, STATUS_QUERY
 from quorker_core.jobs.restore_keys import LARGE_VALUES_KEY
+from quorker_transport.machine import this_machine
 
 logger = logging.getLogger("quorker.worker")
 
@@ -60,12 +61,13 @@ class _Markers(NamedTuple):
 
 
 async def store_result(
-    gateway: Gateway, url: str, job: GrantedJob, packed: bytes, now: float
+    gateway: Gateway, url: str, job: GrantedJob, packed: bytes
 ) -> Succeed | Fail | GiveBack:
     """Write a result to a file, and return the outcome to report. The job has done its work, so
     only the write is retried. During an outage, that goes on until the job is stopped, or until the
     store is about to count the attempt as timed out."""
     timeout = timeout_seconds(job.grant) or math.inf
+    now = this_machine().job_clock.monotonic()
     with trio.move_on_after(max(0.0, job.arrived + timeout + OVERTIME_SECONDS - now)):
         return await _write_result(gateway, url, job, packed)
     return GiveBack(0)

@@ -34,6 +34,7 @@ from quorker.worker.backlog import PrefetchRun
 from quorker.worker.child_protocol import ChildCall, pack_frame
 from quorker.worker.children import AnswerRequest, Child, ChildOrder, Done, NoOutcome, OnNotes
 from quorker.worker.databases import SharedConnections
+from quorker.worker.step_watch import PROCESS_DIED
 from quorker.worker.watchdog import Watchdog
 from quorker.worker.watchdog_process import now
 from quorker_core.frozen import record
@@ -52,7 +53,7 @@ IDLE_SECONDS_MAX: Final = 300.0
 INTERRUPTIONS_MAX: Final = 5
 """A job returns to its queue at most this often because of a stop signal. The limit is needed
 because the task itself may send the signal."""
-SPREAD: Final = 0.1
+SPREAD: Final = 0.1  # The job limit of each process is lowered by a random share of up to this much.
 NO_LIMITS: Final = ProcessLimits()
 
 
@@ -401,7 +402,7 @@ def _cannot_start(error: OSError) -> Failure:
     why = f"no worker process can be started: {error}"
     if is_exhausted(error):
         raise Postponed(why) from None
-    return Failure(("WorkerProcessDied",), why, "")
+    return Failure((PROCESS_DIED,), why, "")
 
 
 def _postpone_if_interrupted(call: ChildCall, failure: Failure) -> None:

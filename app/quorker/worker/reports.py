@@ -175,14 +175,18 @@ async def undo_before_deletion(gateway: WorkerGateway, grant: JobGrant, deletion
             return command_of(deletion, grant)
         is_cancelled, _ = await gateway.request(SubmitOne(cancel))
     except QuorkerError as error:
-        is_closing = grant.steps is not None and bool(grant.steps.closing)
         # If the outcome is unclear, treat the job as cancelled: it is released, and its next run
         # decides.
-        is_cancelled = not is_closing or not isinstance(error, Rejected)
+        is_cancelled = not is_closing(grant) or not isinstance(error, Rejected)
     if is_cancelled:
         return ReleaseJob(grant.job_id, grant.token)
     failure = deletion.after or Failure(("JobCancelled",), f"a filter deleted the job: {deletion.reason}", "")
     return command_of(Fail(failure, may_retry=False), grant)
+
+
+def is_closing(grant: JobGrant) -> bool:
+    """Return whether this run only undoes a durable job that was cancelled or has failed."""
+    return grant.steps is not None and bool(grant.steps.closing)
 
 
 async def _may_need_undo(gateway: WorkerGateway, grant: JobGrant, deletion: Delete) -> bool:

@@ -18,7 +18,7 @@ from typing import Final
 import trio
 
 from quorker.context import JobContext, JobLogSender, job_context
-from quorker.filters import Delete, Fail, FilterChain, GiveBack, Outcome, Succeed
+from quorker.filters import Delete, Fail, FilterChain, GiveBack, Outcome
 from quorker.jobs import Parent
 from quorker.options import WorkerSettings
 from quorker.runtime.importing import ModuleLocation
@@ -407,23 +407,17 @@ class Worker:
 
     def _count(self, job: GrantedJob, outcome: Outcome, began: float) -> None:
         """Add the attempt to the metrics, and send a failure to Sentry."""
-        grant, counts, now, failure = job.grant, self.counts, self._clock.monotonic(), None
-        if isinstance(outcome, Succeed):
-            counts.succeeded += 1
-        elif isinstance(outcome, Fail):
-            counts.failed += 1
+        grant, now, failure = job.grant, self._clock.monotonic(), None
+        if isinstance(outcome, Fail):
             sentry.report(failure := outcome.failure)
         elif isinstance(outcome, Delete):
-            counts.deleted += 1
             logger.info(
                 "a filter deleted job %s (%s): %s",
                 grant.job_id,
                 grant.task,
                 printable(abridged(outcome.reason)),
             )
-        else:
-            counts.given_back += 1
-        counts.add_attempt(grant.queue, now - began, failure)
+        self.counts.add_attempt(grant.queue, now - began, failure)
         if not isinstance(outcome, GiveBack):
             self._recent.add(grant.task, job.arrived, began, now)
 

@@ -37,7 +37,8 @@ async def test_each_job_has_its_own_context_and_outcome(app, serve):
                 assert await job.aresult() == [None, number, job.id]
                 assert [line.text for line in (await job.alog()).lines] == [f"line {number}"]
         counts = connection._worker.counts
-        assert (counts.started, counts.succeeded, counts.failed) == (20, 15, 5)
+        succeeded, failed = counts.seconds["default"], counts.failed_seconds["ValueError"]["default"]
+        assert (counts.started, sum(succeeded.counts), sum(failed.counts)) == (20, 15, 5)
 
 
 @pytest.mark.parametrize("returns_anyway", [False, True])

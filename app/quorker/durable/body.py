@@ -50,8 +50,9 @@ from quorker_transport.machine import this_machine
 T = TypeVar("T")
 AHEAD_JOBS: Final = 100
 AHEAD_MS: Final = 10_000
-"""Each job that ends a wait costs a replay. So in a long list, a body first waits for `AHEAD_JOBS`
-jobs together. It waits only this long, because the first one may have failed."""
+"""Each job that ends a wait costs a replay. So a body that reads the results of many jobs first
+waits for `AHEAD_JOBS` of them together. That wait lasts at most `AHEAD_MS`, because the first job
+may have failed, and its error should not wait for the other jobs."""
 
 
 async def _wait(branch: Branch, new: StepRecord) -> StepRecord:
@@ -183,12 +184,9 @@ class Body:
         return uuid.UUID(await self._once("uuid", draw))
 
     async def publish(self, name: str, value: object) -> None:
-        def encode() -> bytes:
-            plain = primitive_value(value, f"publish({name!r})")
-            return encode_result(plain, bytes_max=self._run.code.value_bytes_max)
-
         # Encode the value in a replay too, so that it raises the same errors as the first run.
-        packed = encode()
+        plain = primitive_value(value, f"publish({name!r})")
+        packed = encode_result(plain, bytes_max=self._run.code.value_bytes_max)
         await self._once(published_name(name), lambda: packed, packed)
 
     async def read_once(self, name: str, operation: Operation[object]) -> Decoded:

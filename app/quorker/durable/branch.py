@@ -94,7 +94,7 @@ class Branch:
     def reach(self, name: str, digest: bytes = b"") -> str:
         """Count a recorded call, and return its place: the name of its step record, such as
         `charge#2`."""
-        is_foreign = caller(self.run.code.is_async) != self._owner
+        is_foreign = not self.is_called_by_owner
         if not is_foreign or self.run.closing or (self.run.report and not self.run.is_over):
             self.require_running()
         if is_foreign:

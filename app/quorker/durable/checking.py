@@ -59,7 +59,7 @@ _REMOVED: Final = "{} was removed: a later call with its name and arguments woul
 _CHANGED: Final = "{} has moved, or has another time or value: if you have removed this call, an equal later call gets its record"
 GUESSES_MAX: Final = 200
 _SIGNAL_VALUES: Final[tuple[object, ...]] = (1, "1", True, [], {}, None)
-"""A `receive` skips the values that do not fit its type, so it gets these in turn."""
+"""A guessed signal gets these values in turn, because `receive` skips values of the wrong type."""
 
 
 class SavedJob(NamedTuple):

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 BRANCH_ENTRY: Final = "run_branch"
-"""This function calls the code of a branch."""
+"""This is the name of the function in `body.py` that calls the code of a branch."""
 _LIBRARIES: Final = frozenset(
     {"anyio", "asyncio", "concurrent", "contextlib", "quorker", "threading", "trio"}
 )

@@ -39,7 +39,8 @@ Rank: TypeAlias = tuple[int, ...]
 
 
 def _was_written_once(record: StepRecord) -> bool:
-    """A requeue resets the tries of a failed step, but keeps the start time of its first write."""
+    """Return whether a step ended in its first try. The number of tries alone does not show that,
+    because a requeue resets it. But a requeue keeps the start time of the first write."""
     return record.tries <= 1 and record.started_wt + record.ran_ms == record.ended_wt
 
 

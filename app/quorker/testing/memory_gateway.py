@@ -105,9 +105,8 @@ class MemoryGateway:
         if not isinstance(request, WaitFinished):
             if self._drains.is_draining and _is_thread_of_trio():  # Only the event loop may use the store.
                 return trio.from_thread.run_sync(self._answer, request)
-            if (
-                loop := stepped_loop.get()
-            ) is not None and loop.is_stepped:  # An asyncio job started this thread.
+            loop = stepped_loop.get()
+            if loop is not None and loop.is_stepped:  # An asyncio job started this thread.
                 return trio.from_thread.run_sync(self._answer, request, trio_token=loop.token)
             return self._answer(request)
         # A drain cannot start inside a running trio loop, as when a sync task of another App is the

@@ -47,6 +47,7 @@ from quorker.values.payload import decode_call
 from quorker.values.typed_values import packed_result, typed_arguments
 from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done
+from quorker.worker.step_watch import PROCESS_DIED
 from quorker_core.packing import Decoded
 from quorker_transport.member.memory import MemoryConnection
 
@@ -186,7 +187,7 @@ class Caller:
         if self.is_dead:
             raise ProcessDied
 
-    # ------------------------------------------------------------------ what it waits for
+    # ------------------------------------------------------------------ requests and sleeps
 
     async def perform(self, request: Request) -> Decoded:
         """Carry out a request, once the store can be reached."""
@@ -211,7 +212,7 @@ class Caller:
         """Sleep in simulated time. This method replaces `time.sleep` in user code."""
         self.wait(partial(trio.sleep, seconds))
 
-    # ------------------------------------------------------------------ running it
+    # ------------------------------------------------------------------ calling the function
 
     async def call(self, function: UserFunction, runs_in: str, args: Args, kwargs: Kwargs) -> object:
         """Call the user's function, and return its result or raise its exception. If the simulated
@@ -317,5 +318,5 @@ class GreenletExecutor:
                 result = await caller.call(function, task.runs_in, args, kwargs)
                 return Done(packed_result(task.function, result, self._result_bytes_max))
         except LostProcess:
-            return Failure(("WorkerProcessDied",), f"the worker process of task {task.name} died", "")
+            return Failure((PROCESS_DIED,), f"the worker process of task {task.name} died", "")
         return timed_out(task.name, timeout)

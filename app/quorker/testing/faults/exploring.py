@@ -105,7 +105,7 @@ class Explorer:
         until = time.process_time() + seconds
         faultless = self.run({})
         self.require(faultless)
-        if not faultless.simulation.points:
+        if not faultless.simulation.later:
             raise ConfigurationError(
                 "no job or request has run: enqueue one in the test, then call world.run()"
             )

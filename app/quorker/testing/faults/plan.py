@@ -82,10 +82,6 @@ class FaultPoint(NamedTuple):
         return self.place in FAULTS[fault] and is_possible.get(fault, True)
 
 
-def place_of(when: When, subject: Subject | None) -> str:
-    return when if subject is None else f"{when} {subject}"
-
-
 def to_replay(plan: Plan) -> str | list[str]:
     """Return the value of `replay=` that repeats the faults of this plan."""
     steps = [f"{point} | {fault}" for point, fault in plan.items()]
@@ -108,7 +104,7 @@ def from_replay(replay: str | Sequence[str]) -> Plan:
 _CHANGING: Final = re.compile(
     r"\b(?P<job>0000[0-9A-Z]{9})\b| at 0x[0-9a-f]+|[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f-]{22}"
 )
-TEXT_CHARS_MAX: Final = 60
+VALUE_CHARS_MAX: Final = 30
 
 
 def call_text(name: str, args: Sequence[object], kwargs: Mapping[str, object]) -> str:
@@ -120,4 +116,4 @@ def call_text(name: str, args: Sequence[object], kwargs: Mapping[str, object]) -
 
 def short(value: object) -> str:
     text = _CHANGING.sub(lambda found: "<job id>" if found["job"] else "", repr(value)).replace("\n", " ")
-    return text if len(text) <= TEXT_CHARS_MAX // 2 else f"{text[: TEXT_CHARS_MAX // 2 - 3]}..."
+    return text if len(text) <= VALUE_CHARS_MAX else f"{text[: VALUE_CHARS_MAX - 3]}..."

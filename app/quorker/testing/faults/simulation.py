@@ -12,20 +12,20 @@ from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 from contextvars import Context
 from dataclasses import dataclass
+from functools import partial
 from itertools import count
 from typing import Any, Final, NoReturn
 
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from quorker.client.gateway import sync_code
 from quorker.options import WorkerSettings
 from quorker.runtime.loop_choice import enter_internal_loop
 from quorker.tasks import AppHost
-from quorker.testing.draining import TestingStopped
+from quorker.testing.draining import DAY_MS, TestingStopped
 from quorker.testing.faults.caller import Caller, GreenletExecutor, ProcessDied, SimulatedProcess, here
-from quorker.testing.faults.event_loops import NO_LOOP, replaced, seeming, virtual_time
-from quorker.testing.faults.plan import LEASE_SECONDS, FaultPoint, Plan, Subject, When, call_text, place_of
+from quorker.testing.faults.event_loops import call_without_loop, replaced, virtual_time
+from quorker.testing.faults.plan import LEASE_SECONDS, FaultPoint, Plan, Subject, When, call_text
 from quorker.testing.faults.story import RunStory, is_called_by_user, user_line
 from quorker.testing.memory_gateway import MemoryGateway
 from quorker.values.aliases import Args, Kwargs, UserFunction
@@ -36,7 +36,6 @@ from quorker_core.packing import UserValue
 from quorker_transport.member.memory import MemoryStore
 
 RESTART_SECONDS: Final = 5.0
-DAY_MS: Final = 24 * 3600 * 1000
 IDLE_MS_MAX: Final = 3600 * 1000
 ARGUMENTS: Final = re.compile(r"\(.*|\[.*\]|(?<= = ).*")
 
@@ -85,12 +84,11 @@ class FaultSimulation:
     def __init__(self, app: AppHost, plan: Plan, workers: int) -> None:
         self.memory = MemoryStore()
         self.story = RunStory(lambda: self._ms)
-        self.points: list[FaultPoint] = []
         self.later: list[FaultPoint] = []  # The points that were reached after the last fault.
         self.unstruck = dict(plan)
         self.checks: list[Callable[[], object]] = []
         self.any_time_calls: list[Request] = []
-        self._is_idle = not plan
+        self._has_faults = bool(plan)
         self._app = app
         self._workers = workers
         self._times_seen = Counter[str]()
@@ -109,14 +107,12 @@ class FaultSimulation:
         self._times_seen[name] += 1
         name += f" #{self._times_seen[name]}" if self._times_seen[name] > 1 else ""
         group = f"{caller.task}: {when} {ARGUMENTS.sub('', what)} {user_line()}"
-        self.points.append(
-            FaultPoint(name, group, place_of(when, subject), caller.has_process, bool(self.any_time_calls))
-        )
-        if name not in self.unstruck:
-            self.later.append(self.points[-1])
-            return ""
-        self.later.clear()
-        return self.unstruck.pop(name)
+        if name in self.unstruck:
+            self.later.clear()
+            return self.unstruck.pop(name)
+        place = when if subject is None else f"{when} {subject}"
+        self.later.append(FaultPoint(name, group, place, caller.has_process, bool(self.any_time_calls)))
+        return ""
 
     def heal_later(self, process: SimulatedProcess, seconds: float) -> None:
         """Reconnect a process to the store just after `seconds` have passed. The extra millisecond
@@ -134,13 +130,10 @@ class FaultSimulation:
         If the function raises, the run ends."""
         request = self.any_time_calls.pop(0)
 
-        def call() -> None:
-            with sync_code(), seeming(NO_LOOP):
-                request.answer = request.function(*request.args, **request.kwargs)
-            request.answered = True
-
+        call = partial(request.function, *request.args, **request.kwargs)
         try:
-            Context().run(call)
+            request.answer = Context().run(call_without_loop, call)
+            request.answered = True
         except BaseException as error:  # noqa: BLE001  # raised again by `run`
             self._stop(error)
             raise ProcessDied from None
@@ -183,7 +176,7 @@ class FaultSimulation:
         if self._refusal is not None:
             raise self._refusal
         for request in requests:
-            if request.error is not None and self._is_idle:
+            if request.error is not None and not self._has_faults:
                 raise request.error
 
     async def _run(self, requests: Sequence[Request], least_ms: int, clock: MockClock) -> None:

@@ -36,7 +36,7 @@ class World:
         app: AppHost,
         simulation: FaultSimulation,
         connection: MemoryConnection,
-        places: ExitStack,
+        patches: ExitStack,
         seen: list[object],
     ) -> None:
         self._app = app
@@ -44,7 +44,7 @@ class World:
         self._simulation = simulation
         self._memory = simulation.memory
         self._connection = connection
-        self._places = places
+        self._patches = patches
         self._seen = seen
         self._requests: list[Request] = []
 
@@ -71,7 +71,7 @@ class World:
                 f"let it make a new one"
             )
         self._seen.append(fake)
-        self._places.enter_context(replaced([(owner, name, WatchedProxy(fake, name))]))
+        self._patches.enter_context(replaced([(owner, name, WatchedProxy(fake, name))]))
         return fake
 
     def per_process(self, owner: object, name: str, make: Callable[[], object]) -> None:
@@ -83,7 +83,7 @@ class World:
             name: The name of the variable.
             make: A class or function that creates the value for one process.
         """
-        self._places.enter_context(replaced([(owner, name, PerProcess(make))]))
+        self._patches.enter_context(replaced([(owner, name, PerProcess(make))]))
 
     def watch(self, target: T, name: str) -> T:
         """Return a proxy that injects faults into the calls to `target`. Use it for an object that
@@ -162,10 +162,10 @@ def open_world(
     simulation = FaultSimulation(app, plan, workers)
     connection = simulation.memory.connect("test")
     app.load_imports()
-    with ExitStack() as positions:
-        world = World(app, simulation, connection, positions, seen)
+    with ExitStack() as patches:
+        world = World(app, simulation, connection, patches, seen)
         of_test = MemoryGateway(simulation.memory, connection, RunsJobs(False, world.run))
         gateway = WorldGateway(of_test)
         app.add_gateway(gateway)
-        positions.callback(app.remove_gateway, gateway)
+        patches.callback(app.remove_gateway, gateway)
         yield world, simulation

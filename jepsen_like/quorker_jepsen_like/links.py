@@ -9,7 +9,6 @@ from __future__ import annotations
 import socket
 import struct
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 from functools import partial
 from typing import Final, TypeAlias
 
@@ -26,21 +25,13 @@ HOST: Final = "127.0.0.1"
 _ABORT: Final = struct.pack("ii", 1, 0)  # linger 0: closing resets the connection
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class _Carried:
-    """Describes one connection through a link."""
-
-    near: trio.SocketStream
-    scope: trio.CancelScope
-
-
 class Proxy:
     """Forwards TCP connections to `target`. No bytes pass while the link is cut or clogged."""
 
     def __init__(self, target: str) -> None:
         self.address = ""
         self._target = parse_endpoint(target, what="target of a link")
-        self._carried: list[_Carried] = []
+        self._connections: dict[trio.SocketStream, trio.CancelScope] = {}
         self._cuts = self._clogs = 0
         self._opened = trio.Event()
 
@@ -70,10 +61,10 @@ class Proxy:
         self._wake()
 
     def reset(self) -> None:
-        """Breaks all connections, with the bytes on them."""
-        for carried in self._carried:
-            carried.near.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _ABORT)
-            carried.scope.cancel()
+        """Reset all connections. Bytes that they have not yet delivered are lost."""
+        for near, scope in self._connections.items():
+            near.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _ABORT)
+            scope.cancel()
 
     def free(self) -> None:
         """Ends all faults of this link."""
@@ -95,14 +86,13 @@ class Proxy:
 
     async def _serve(self, near: trio.SocketStream) -> None:
         with trio.CancelScope() as scope:
-            carried = _Carried(near, scope)
-            self._carried.append(carried)
+            self._connections[near] = scope
             try:
                 await self._forward(near)
             except (OSError, trio.BrokenResourceError):
                 pass  # the member is down: the other side sees a broken connection
             finally:
-                self._carried.remove(carried)
+                del self._connections[near]
 
     async def _forward(self, near: trio.SocketStream) -> None:
         async with near:

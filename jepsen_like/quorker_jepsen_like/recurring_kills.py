@@ -144,11 +144,7 @@ async def _caught_up(app: App, until: float) -> None:
 
     async def ask() -> bool | None:
         known = await app.schedules.alist()
-        return (
-            True
-            if all(each.last_slot and each.last_slot.timestamp() >= until - 1 for each in known)
-            else None
-        )
+        return all(each.last_slot and each.last_slot.timestamp() >= until - 1 for each in known) or None
 
     await poll(ask, "every slot has fired", CATCH_UP_SECONDS)
 

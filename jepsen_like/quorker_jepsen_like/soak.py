@@ -114,10 +114,10 @@ class SoakVerdict(DemoResult):
 
 
 class SoakCluster(ProcessCluster):
-    """Runs members with wall clocks that can be set."""
+    """Runs three members with wall clocks that can be set."""
 
-    def __init__(self, directory: Path, count: int, *, options: Sequence[str] = ()) -> None:
-        super().__init__(directory, count, options=options)
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory, 3, options=OPTIONS)
         self.clocks = {node: WallClock(directory / f"n{node}.clock") for node in self.addresses}
 
     def program(self, node: int) -> Sequence[str]:
@@ -138,7 +138,7 @@ class SoakPlan:
     use."""
 
     def __init__(self, directory: Path, seconds: float, rate: float, seed: int, say: Say) -> None:
-        self.cluster = SoakCluster(directory, 3, options=OPTIONS)
+        self.cluster = SoakCluster(directory)
         self._seconds = seconds
         self._rate = rate
         self._draw = Random(f"{seed} soak")

@@ -15,7 +15,7 @@ import pytest
 ROOT: Final = Path(__file__).parents[2]
 FEATURES: Final[dict[str, dict[str, str]]] = tomllib.loads((ROOT / "tests/features.toml").read_text())
 STARTS_THREE: Final = re.compile(
-    r"free_addresses\(3\)|process_cluster\(|linked_cluster\(|run_real\(|recurring_kills\(|main\(\['demo'"
+    r"free_addresses\(3\)|process_cluster\(|LinkedCluster\(|run_real\(|recurring_kills\(|main\(\['demo'"
     r"|\b(Local)?Members\(\w+, 3,|GrowingCluster\(|MixedCluster\(|'--nodes', '3'|local_cluster\((?!\w+, 1\b)"
     r"|examples/celery_shop/demo.py"
 )

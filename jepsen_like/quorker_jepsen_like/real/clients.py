@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count
 from typing import Final
 
@@ -177,10 +178,7 @@ class ScenarioWorkload:
         await trio.sleep_until(started + self._pace.seconds(op.at_ns))
         client = self.clients[op.node]
 
-        async def ask(connection: Connection) -> None:
-            await self._ask(op, client, connection)
-
-        await client.ask(ask)
+        await client.ask(partial(self._ask, op, client))
 
     async def _ask(self, op: Op, client: ScenarioClient, connection: Connection) -> None:
         match op.kind:

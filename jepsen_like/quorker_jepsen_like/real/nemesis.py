@@ -5,30 +5,23 @@ It makes the same random choices as the simulator, so a fault affects the same l
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final
 
 import trio
 
-from quorker.demo.verdict import Kill
 from quorker_jepsen_like.links import Proxies, Proxy
-from quorker_jepsen_like.processes import ProcessCluster, running
+from quorker_jepsen_like.processes import ProcessCluster
 from quorker_jepsen_like.real.case import TimeScale
+from quorker_jepsen_like.real.clients import ScenarioClient
 from quorker_sim.cases.case import QUEUES, Case, Fault, FaultKind, Target
 from quorker_sim.faults.network import PARTITIONS, links_cut_by, swizzled
 from quorker_sim.world.kernel import MS
 
 OPTIONS: Final = ("--workers", "8", "--queues", ",".join(QUEUES))
-
-
-class Crashable(Protocol):
-    """Describes a client that can crash."""
-
-    def crash(self, seconds: float) -> None: ...
 
 
 class LinkedCluster(ProcessCluster):
@@ -37,7 +30,6 @@ class LinkedCluster(ProcessCluster):
     def __init__(self, directory: Path, count: int) -> None:
         super().__init__(directory, count, options=OPTIONS)
         self.links = Proxies(self.addresses)
-        self.kills: list[Kill] = []
         self._held: Counter[int] = Counter()
         self._starting: dict[int, trio.CancelScope] = {}
         self._locks = {node: trio.Lock() for node in self.addresses}
@@ -48,7 +40,6 @@ class LinkedCluster(ProcessCluster):
     async def crash(self, node: int, seconds: float) -> None:
         """Kills a member, and restarts it when all its overlapping crashes are over."""
         self._held[node] += 1
-        self.kills.append(Kill(node, time.time()))
         if node in self._starting:
             self._starting[node].cancel()
         async with self._locks[node]:
@@ -92,19 +83,11 @@ class LinkedCluster(ProcessCluster):
         return max(found)[1] if found else None
 
 
-@asynccontextmanager
-async def linked_cluster(directory: Path, count: int) -> AsyncGenerator[LinkedCluster]:
-    """Start members with links between them, and stop both when the block ends."""
-    cluster = LinkedCluster(directory, count)
-    async with cluster.network(), running(cluster):
-        yield cluster
-
-
 class RealNemesis:
     """Injects the faults of a plan. Cancelling `run` leaves the current ones in place."""
 
     def __init__(
-        self, cluster: LinkedCluster, clients: Mapping[int, Crashable], case: Case, pace: TimeScale
+        self, cluster: LinkedCluster, clients: Mapping[int, ScenarioClient], case: Case, pace: TimeScale
     ) -> None:
         self.struck: Counter[str] = Counter()
         self._cluster = cluster

@@ -121,7 +121,6 @@ class RealRun:
     """Holds the result of a run. `struck` counts faults by kind, and `applied` is the index that
     all members reached."""
 
-    scenario: str
     struck: dict[str, int]
     applied: int
     verdict: RealVerdict
@@ -178,7 +177,7 @@ async def run_real(
     """Run the whole scenario in `directory`."""
     plan = ScenarioPlan(directory, scenario, seed, chaos_seconds_max)
     verdict = await run_plan(plan)
-    return RealRun(scenario.name, plan.struck, plan.applied, verdict)
+    return RealRun(plan.struck, plan.applied, verdict)
 
 
 async def judge_cluster(cluster: LinkedCluster, workload: ScenarioWorkload) -> RealVerdict:

@@ -17,11 +17,11 @@ from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE, InvalidInput,
 from quorker_core.jobs.commands.catalogue import AcquireLock
 from quorker_core.jobs.queries.rows import JobDetailRow
 from quorker_jepsen_like.links import Proxies, Proxy
-from quorker_jepsen_like.processes import ProcessCluster
+from quorker_jepsen_like.processes import ProcessCluster, running
 from quorker_jepsen_like.real import run as real_run
 from quorker_jepsen_like.real.case import OPS, TimeScale, pace_of, require_possible
 from quorker_jepsen_like.real.clients import CallLog, ScenarioWorkload
-from quorker_jepsen_like.real.nemesis import linked_cluster
+from quorker_jepsen_like.real.nemesis import LinkedCluster
 from quorker_jepsen_like.real.run import judge, run_real
 from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, JobsKnobs, Op, OpKind, RaftKnobs
 from quorker_sim.cases.data import slots_of_op
@@ -61,7 +61,8 @@ async def test_guarantees_hold_on_real_processes(name: str, kind: FaultKind, tmp
 @pytest.mark.trio
 async def test_leader_behind_cut_links_is_replaced(tmp_path: Path) -> None:
     """Shows that members use the links that scenarios cut."""
-    async with linked_cluster(tmp_path, 3) as cluster:
+    cluster = LinkedCluster(tmp_path, 3)
+    async with cluster.network(), running(cluster):
         first = await cluster.wait_leader()
         for link in cluster.links.of(cluster.links.around(first)):
             link.cut()
@@ -337,7 +338,7 @@ def test_exit_code_says_whether_a_guarantee_was_broken(
     async def ended(*_: object) -> real_run.RealRun:
         await trio.lowlevel.checkpoint()
         records = {} if missing else {JOB: GOOD_RECORD}
-        return real_run.RealRun("partition-leader", {}, 1, judge(record_of(), records, [GOOD_RUN]))
+        return real_run.RealRun({}, 1, judge(record_of(), records, [GOOD_RUN]))
 
     monkeypatch.setattr(real_run, "run_real", ended)
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))

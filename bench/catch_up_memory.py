@@ -9,14 +9,13 @@ its start it has the old store and receives a snapshot of the new one. Needs Lin
 from __future__ import annotations
 
 import os
-import re
 import subprocess
 import sys
 import tempfile
 from contextlib import ExitStack, suppress
-from pathlib import Path
 
 import trio
+from machine import peak_mib
 
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import Rejected
@@ -41,10 +40,6 @@ async def fill(addresses: list[str], size: int) -> int:
 async def wait_caught_up(address: str) -> None:
     async with open_client([address], default_timeout=WAIT_SECONDS, observer=True) as client:
         await client.query("clock", {}, consistency="linearizable")
-
-
-def peak_mib(pid: int) -> int:
-    return int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) >> 10
 
 
 def main(store_mib: int = 256, size: int = 1000) -> None:
@@ -74,7 +69,7 @@ def main(store_mib: int = 256, size: int = 1000) -> None:
         trio.run(wait_caught_up, addresses[2])
         print(
             f"a store of {store_mib} MiB with {jobs:,} jobs of {size:,} bytes: the member that caught up "
-            f"needed {peak_mib(third.pid)} MiB, the others {max(peak_mib(each.pid) for each in others)} MiB"
+            f"needed {peak_mib(third.pid):.0f} MiB, the others {max(peak_mib(each.pid) for each in others):.0f} MiB"
         )
 
 

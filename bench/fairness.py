@@ -22,8 +22,6 @@ from rounds import parser_of
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import INT64_MAX, JOBS_PER_COMMAND_MAX
-from quorker_core.jobs.levels import NEWEST
-from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tenants.handlers import SWEPT_MAX
 from quorker_transport.memory_pauses import tune_gc
 
@@ -39,11 +37,10 @@ def filled(rules: Iterator[c.StartOptions]) -> Feeder:
     """Return a store without limits of size that has one waiting job for each item."""
     gc.unfreeze()
     gc.collect()  # frees the previous store
-    feeder = Feeder(JobStore(level=NEWEST))
+    feeder = Feeder(session_ttl_ms=600_000)
     gc.callbacks.remove(feeder.on_collection)  # It would keep the store alive.
     limits = replace(feeder.store.limits, max_jobs=INT64_MAX, max_state_bytes=INT64_MAX)
-    feeder.feed([c.SetLimits(limits.values()), c.OpenSession("bench", 600_000)])
-    (feeder.session,) = feeder.store.sessions
+    feeder.feed([c.SetLimits(limits.values())])
     while some := tuple(c.NewJob("shop.send", start=each) for each in islice(rules, JOBS_PER_COMMAND_MAX)):
         feeder.feed([c.EnqueueJobs(some)])
         gc.freeze()  # The collector would visit the growing store again and again.

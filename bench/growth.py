@@ -20,11 +20,9 @@ from rounds import in_turns, parser_of
 from quorker.admin.search import JobSearch, search_page
 from quorker.client.operations import Operation
 from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX
-from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, OpenSession, Subscribe
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, Subscribe
 from quorker_core.jobs.commands.new_job import JobGrant, StartOptions
-from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.lifecycle import ENQUEUED
-from quorker_core.jobs.store import JobStore
 from quorker_transport.memory_pauses import tune_gc
 
 ROUNDS: Final = 15
@@ -45,9 +43,7 @@ class Store:
     """A job store with waiting jobs, and a worker that holds some."""
 
     def __init__(self, jobs: int, job_of: Callable[[int], NewJob]) -> None:
-        self._feeder = Feeder(JobStore(level=NEWEST))
-        self._feeder.feed([OpenSession("bench", 600_000)])
-        (self._feeder.session,) = self._feeder.store.sessions
+        self._feeder = Feeder(session_ttl_ms=600_000)
         self._job_of = job_of
         self._held: list[JobGrant] = []
         coming = map(job_of, range(jobs))

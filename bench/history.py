@@ -26,6 +26,7 @@ from typing import Any, Final, NamedTuple
 
 import psutil
 import trio
+from machine import peak_mib
 
 from quorker import App
 from quorker_core.history.archive import Archive, Copy
@@ -216,11 +217,6 @@ async def run_until_snapshot(client: Client, data: Path, at_once: int) -> None:
         await run_jobs(client, at_once, at_once)
 
 
-def peak_mib(process: psutil.Process) -> int:
-    """Return the peak memory of a process, which only Linux reports."""
-    return int(Path(f"/proc/{process.pid}/status").read_text().partition("VmHWM:")[2].split()[0]) >> 10
-
-
 def snapshots_in(data: Path) -> set[Path]:
     return {*data.glob("snap/*.snap")}
 
@@ -242,7 +238,7 @@ async def measure(folder: Path, stored: int, jobs: int) -> None:
         await trio.sleep(2)  # wait until the snapshot is saved
         saved = snapshots_in(data)
         await run_until_snapshot(served.client, data, 1)  # Single jobs take the longest to replay.
-        print(f"peak memory (goal 200 MiB): {peak_mib(served.member)} MiB")
+        print(f"peak memory (goal 200 MiB): {peak_mib(served.member.pid):.0f} MiB")
         served.member.kill()
     assert snapshots_in(data) <= saved, "the worst moment has passed: run this again"
     with member_on(data) as member:
@@ -250,7 +246,7 @@ async def measure(folder: Path, stored: int, jobs: int) -> None:
             await client.submit(c.EnqueueJobs((work.call(1, TEXT).job,)))
             print(f"start after kill -9 during a snapshot (goal 5 s): {cpu_seconds(member):.1f} s of CPU")
             print(f"gaps after that start: {(await client.query('history_status', {})).value['gaps']}")
-            print(f"peak memory of that start (goal 200 MiB): {peak_mib(member)} MiB")
+            print(f"peak memory of that start (goal 200 MiB): {peak_mib(member.pid):.0f} MiB")
 
 
 def main() -> None:

@@ -40,17 +40,19 @@ WT = 1_700_000_000_000
 
 
 class Feeder:
-    """Applies commands to a store. `spent` has the microseconds for a command, in the store and in
-    the garbage collector."""
+    """Applies commands to a new store, in one session. `spent` has the microseconds for a command,
+    in the store and in the garbage collector."""
 
-    def __init__(self, store: JobStore) -> None:
-        self.store = store
+    def __init__(self, session_ttl_ms: int) -> None:
+        self.store = JobStore(level=NEWEST)
         self.index = 0
         self.seq = 0
         self.spent: dict[str, list[tuple[float, float]]] = {}
         self.collecting = 0.0
         self.session = 0
         gc.callbacks.append(self.on_collection)
+        self.feed([OpenSession("bench", session_ttl_ms)])
+        (self.session,) = self.store.sessions
 
     def on_collection(self, phase: str, _: dict[str, int]) -> None:
         self.collecting += time.thread_time() * (-1 if phase == "start" else 1)
@@ -88,9 +90,7 @@ def completions(held: Sequence[JobGrant]) -> list[Command]:
 
 
 def run_jobs(jobs: int) -> JobStore:
-    feeder = Feeder(JobStore(level=NEWEST))
-    feeder.feed([OpenSession("bench", 60_000)])
-    (feeder.session,) = feeder.store.sessions
+    feeder = Feeder(session_ttl_ms=60_000)
     job = NewJob("tasks.send", b"x" * 200)
     enqueues, half = [EnqueueJobs((job,) * BATCH)], [EnqueueJobs((job,) * (BATCH // 2))]
     rounds = range(jobs // BATCH)

@@ -1,4 +1,4 @@
-"""Measures the limits of the machine: fdatasync and loopback."""
+"""Measures the limits of the machine (fdatasync and loopback), and the memory of a process."""
 
 from __future__ import annotations
 
@@ -58,6 +58,11 @@ def _receive(connection: socket.socket) -> bytes:
     while len(data) < PING_BYTES:
         data += connection.recv(PING_BYTES - len(data))
     return data
+
+
+def peak_mib(pid: int) -> float:
+    """Return the peak resident memory of a process, which only Linux reports."""
+    return int(Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")[2].split()[0]) / 2**10
 
 
 def summary(times: list[float], seconds: float) -> dict[str, float]:

@@ -9,9 +9,7 @@ from typing import Final
 
 from jobs_apply import BATCH, Feeder, completions
 
-from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, OpenSession, RetryPolicy, Subscribe
-from quorker_core.jobs.levels import NEWEST
-from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, RetryPolicy, Subscribe
 
 BARE: Final = NewJob("tasks.send", b"x" * 200)
 JOBS: Final = {
@@ -24,15 +22,13 @@ JOBS: Final = {
 
 def measure(job: NewJob, count: int) -> dict[str, float]:
     """Return the bytes of a waiting job, and the CPU time to enqueue, dispatch and complete one."""
-    store = JobStore(level=NEWEST)
-    feeder, entries, enqueues = Feeder(store), max(2, count // BATCH), [EnqueueJobs((job,) * BATCH)]
-    feeder.feed([OpenSession("bench", 60_000)])
-    (feeder.session,) = store.sessions
+    feeder = Feeder(session_ttl_ms=60_000)
+    entries, enqueues = max(2, count // BATCH), [EnqueueJobs((job,) * BATCH)]
     tracemalloc.start()
     for _ in range(entries):
         feeder.feed(enqueues)
     gc.collect()
-    allocated, counted = tracemalloc.get_traced_memory()[0], store.state_bytes
+    allocated, counted = tracemalloc.get_traced_memory()[0], feeder.store.state_bytes
     tracemalloc.stop()
     held = feeder.feed([Subscribe(("default",), BATCH)])
     for _ in range(entries):

@@ -92,11 +92,11 @@ def measure(members: list[Member], quick: bool) -> dict[str, Figures]:
     before = cpu_seconds(members)
     found["fill"] = leader.ask("fill", count=stored)
     used = cpu_seconds(members)
-    found[f"cpu to store {stored} jobs"] = named(members, "s", differences(before, used))
-    found[f"rss with {stored} jobs"] = named(
-        members, "mib", [member.ask("memory")["rss_mib"] for member in members]
+    found[f"cpu to store {stored} jobs"] = by_member("s", differences(before, used))
+    found[f"rss with {stored} jobs"] = by_member(
+        "mib", [member.ask("memory")["rss_mib"] for member in members]
     )
-    found[f"cpu idle, {stored} jobs"] = named(members, "percent", measure_idle(members))
+    found[f"cpu idle, {stored} jobs"] = by_member("percent", measure_idle(members))
     leader, follower = find_leader(members)
     found["failover"] = measure_failover(leader, follower)
     return found
@@ -110,10 +110,8 @@ def differences(before: list[float], after: list[float]) -> list[float]:
     return [late - early for early, late in zip(before, after, strict=True)]
 
 
-def named(members: list[Member], unit: str, values: list[float]) -> Figures:
-    return {
-        f"n{number}_{unit}": value for (number, _), value in zip(enumerate(members, 1), values, strict=True)
-    }
+def by_member(unit: str, values: list[float]) -> Figures:
+    return {f"n{number}_{unit}": value for number, value in enumerate(values, 1)}
 
 
 def measure_idle(members: list[Member]) -> list[float]:
@@ -146,8 +144,8 @@ def measure_round(folder: Path, quick: bool) -> dict[str, dict[str, Figures]]:
 
 
 def ratios(rounds: list[dict[str, Any]]) -> list[str]:
-    """The goals of the project. Ratios to the fdatasync rate are for disks of at most 5,000 a
-    second: with a faster one, Python is the limit."""
+    """Return a line for each goal of the project. The ratios to the fdatasync rate apply to disks
+    with at most 5,000 syncs a second. With a faster disk, Python is the limit."""
     sync = [each["machine"]["append 4 KiB + fdatasync"] for each in rounds]
     quorker = [each["quorker"] for each in rounds]
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import ctypes
 import json
+import os
 import sys
 import time
 from dataclasses import dataclass, field, replace
@@ -17,6 +18,7 @@ from typing import Any, cast
 
 import psutil
 import trio
+from machine import peak_mib
 from member_protocol import commands
 
 from quorker import App
@@ -61,11 +63,6 @@ class Sampler:
         return {"late_p99_ms": p99, "late_max_ms": late[-1], "busy_max_ms": busy[-1], **calls}
 
 
-def peak_mib() -> float:
-    """Return the most resident memory of this process since `reset_peak`."""
-    return int(Path("/proc/self/status").read_text().split("VmHWM:")[1].split()[0]) / 2**10
-
-
 def reset_peak() -> None:
     """Reset the peak of resident memory. Freed memory goes back to the system first, because its
     reuse would not raise the peak."""
@@ -102,9 +99,9 @@ class Bench:
                 return self.sampler.take()
             case "reset_peak":
                 reset_peak()
-                return {"mib": peak_mib()}
+                return {"mib": peak_mib(os.getpid())}
             case "peak":
-                return {"mib": peak_mib()}
+                return {"mib": peak_mib(os.getpid())}
             case other:
                 return {"error": f"unknown command {other}"}
 
@@ -112,12 +109,10 @@ class Bench:
         replica = self.node.replica
         snapshots = self.node.disk.snapshots
         return {
-            "node": self.node.node_id,
             "leader": replica.raft.leader,
             "level": replica.store.level,
             "jobs": len(replica.store.jobs),
             "lag": replica.raft.last_index - replica.store_index,
-            "snapshot_index": snapshots[-1].meta.index,
             "snapshot_mib": snapshots[-1].size / 2**20,
             "rss_mib": psutil.Process().memory_info().rss / 2**20,
         }

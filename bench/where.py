@@ -12,18 +12,18 @@ from pathlib import Path
 
 from member_protocol import Member
 from rounds import parser_of
-from run import find_leader, quorker_cluster
+from run import cpu_seconds, differences, find_leader, quorker_cluster
 
 
 def measure(members: list[Member], what: str, concurrency: int, count: int, kinds: list[str]) -> None:
     leader, _ = find_leader(members)
     leader.ask(what, concurrency=concurrency, count=max(1, count // 10))
-    before = [member.ask("cpu")["cpu"] for member in members]
+    before = cpu_seconds(members)
     for member in members:
         member.ask("sample")
     figures = leader.ask(what, concurrency=concurrency, count=count)
     samples = [member.ask("sampled") for member in members]
-    spent = [member.ask("cpu")["cpu"] - at for member, at in zip(members, before, strict=True)]
+    spent = differences(before, cpu_seconds(members))
     print(f"{what} C={concurrency}: {figures['per_second']:,.0f} per second, ", end="")
     print(f"p50 {figures['p50_ms']:.2f} ms, p99 {figures['p99_ms']:.2f} ms")
     for member, used, found in zip(members, spent, samples, strict=True):

@@ -23,22 +23,20 @@ from quorker_sim.cases.case import (
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.numbered_ops import parts_of
-from quorker_sim.cases.strategies import (
+from quorker_sim.cases.strategies import bounds_of, faults, kinds_of_faults
+from quorker_sim.disks.disk import DurableLog
+from quorker_sim.runs.cluster import run_case
+from tests.support.case_strategies import (
     CHANGES,
     CHOICES,
     CLIENT_OP_KINDS,
     MEMBER_OP_KINDS,
-    bounds_of,
     client_ops,
     details_of,
-    faults,
     jobs_cases,
-    kinds_of_faults,
     member_ops,
     raft_cases,
 )
-from quorker_sim.disks.disk import DurableLog
-from quorker_sim.runs.cluster import run_case
 
 SLOW = (HealthCheck.too_slow, HealthCheck.data_too_large)
 

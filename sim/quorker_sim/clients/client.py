@@ -22,7 +22,6 @@ from quorker_core.session import SessionState
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import QUEUES, Op, OpKind
 from quorker_sim.clients.aimed_requests import AimedRequests
-from quorker_sim.clients.drawn_requests import DrawnRequests
 from quorker_sim.clients.job_requests import JobRequests
 from quorker_sim.clients.ordering import PLAIN, POISON, OrderingClient
 from quorker_sim.clients.requests import OUTCOME_MS, StoreRequests, handler_of
@@ -68,13 +67,12 @@ class SimClient(SessionClient, OrderingClient):
         self.takes_jobs = False
         self.declares_tasks = False
         self.store_requests = StoreRequests(self, world.case)
-        self.drawn_requests = DrawnRequests(self, world.case)
+        self.drawn_requests = AimedRequests(self, world.case)  # a subclass of `DrawnRequests`
         self._requests = (
             self.store_requests,
             JobRequests(self, world.case),
             StorageApiRequests(self, world.case),
             self.drawn_requests,
-            AimedRequests(self, world.case),
         )
         self._beliefs = beliefs
         self._work_key = key(world.case.seed, "work", number)

@@ -41,9 +41,9 @@ class DurableClient(SimClient):
 
     def start(self) -> None:
         super().start()
-        for _ in (
-            range(self.id - 1, self._knobs.durable_jobs, self._knobs.clients) if not self.incarnation else ()
-        ):
+        if self.incarnation:  # Only the first process enqueues durable jobs.
+            return
+        for _ in range(self.id - 1, self._knobs.durable_jobs, self._knobs.clients):
             self.later(self._draw.between(0, self._world.case.chaos_ns // MS // 2), self._enqueue_durable)
 
     def _enqueue_durable(self) -> None:

@@ -36,7 +36,7 @@ class LogDamage(Faults):
 
     def __init__(self, world: SimWorld, nodes: Mapping[NodeId, MemberHost]) -> None:
         super().__init__(world, nodes)
-        self._empty = next(iter(nodes.values())).disk.durable.state if nodes else None
+        self._empty = next(iter(nodes.values())).disk.durable.state
 
     def lose_suffix(self, node: MemberHost, fault: Fault) -> End | None:
         def lose(durable: DurableLog) -> None:

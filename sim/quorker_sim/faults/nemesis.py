@@ -38,10 +38,7 @@ class Nemesis:
     chaos phase."""
 
     def __init__(
-        self,
-        world: SimWorld,
-        nodes: Mapping[NodeId, MemberHost],
-        others: Mapping[FaultKind, Strike] | None = None,
+        self, world: SimWorld, nodes: Mapping[NodeId, MemberHost], others: Mapping[FaultKind, Strike]
     ) -> None:
         """Prepare the faults. `others` has the functions for faults whose target is not a
         member."""
@@ -50,7 +47,7 @@ class Nemesis:
         damage = FileFaults if world.case.disk.files else LogDamage
         self._faults = [kind(world, nodes) for kind in (NetworkFaults, HostFaults, damage)]
         self._strikes: dict[FaultKind, Strike] = {}
-        for strikes in (*(faults.strikes() for faults in self._faults), others or {}):
+        for strikes in (*(faults.strikes() for faults in self._faults), others):
             self._strikes.update(strikes)
 
     def start(self) -> None:

@@ -23,6 +23,7 @@ from quorker_sim.disks.disk import SimDisk, SnapshotState
 from quorker_sim.members.observer import Observer
 from quorker_sim.members.world import SimWorld
 from quorker_sim.network.links import Delivery
+from quorker_sim.network.recording import inbox_for
 from quorker_sim.stories.story import EventKind
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, Callback, ignore
@@ -57,13 +58,10 @@ class MemberHost(ABC):
         self.apply_ns = world.case.machine.apply_ns  # the time that applying one batch takes
         self.on_read: Callable[[NodeId, int], None] = ignore
         self.now_ms = 0  # the time that was last passed to the core
-        self.inbox = self.observer.inbox()  # what arrived while the process was frozen
-        self._received: dict[
-            SnapshotMeta, SnapshotState
-        ] = {}  # received snapshots that are not written to disk yet
-        self.loadable: dict[
-            SnapshotMeta, SnapshotState
-        ] = {}  # snapshots that are on disk, but not loaded into the state machine yet
+        self.inbox = inbox_for(world.trace.story)  # what arrived while the process was frozen
+        # A snapshot from the leader is first received, then written to disk, and then loaded.
+        self._received: dict[SnapshotMeta, SnapshotState] = {}  # not written yet
+        self.loadable: dict[SnapshotMeta, SnapshotState] = {}  # written, but not loaded yet
         self._timer_ms = NO_TIMER
         self._timers = 0  # counts the timers that were set; only the last one fires
         self._armed = world.traps.armed

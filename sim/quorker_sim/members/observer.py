@@ -14,7 +14,6 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import DataLoss, Message, NodeId
 from quorker_sim.disks.disk import SimDisk
 from quorker_sim.members.world import SimWorld
-from quorker_sim.network.recording import inbox_for
 from quorker_sim.oracles.bookkeeping import check_windows
 from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import What
@@ -66,11 +65,6 @@ class Observer:
             self._world.note("restarted within 5 ms")
         if self._story is not None:
             self._story.crashed(self._lane, f"crashes; {survived} unacknowledged writes survive")
-
-    def inbox(self) -> list[Callable[[], None]]:
-        """Return an empty list for the inputs that arrive while the process is frozen. If a story
-        is recorded, the list also remembers the event that caused each input."""
-        return inbox_for(self._story)
 
     def on_inbox_read(self) -> None:
         """Make everything in the inbox a cause of the next events, until `on_caught_up`."""

@@ -82,7 +82,7 @@ class Network:
         self._deliver = deliver
         self.size_of: Callable[[Any], int] = size_of
         self._links: dict[tuple[int, int], Link] = {}
-        self.lost = self.duplicated = self.torn = 0
+        self.lost = self.torn = 0
         self.on_duplicated: Callable[[int], None] = ignore  # gets the name of each duplicated message
         self.set_knobs(knobs)
 
@@ -128,10 +128,7 @@ class Network:
             link.held.append((delay, payload))
             return True
         if self._misbehaves:
-            duplicated = self.duplicated
-            delay = self._misbehave(link, mix(word), delay, payload, once)
-            if self.duplicated != duplicated:
-                self.on_duplicated(name)
+            delay = self._misbehave(link, name, mix(word), delay, payload, once)
         if self._is_plain:
             self._kernel.after(delay, self._deliver, payload, 1 + (word >> 40 & 7))
         else:
@@ -215,11 +212,12 @@ class Network:
         return wait_ns + hardship.slow_ns if wait_ns >= 0 else -1
 
     def _misbehave(
-        self, link: Link, word: int, delay: int, payload: tuple[int, int, object], once: bool
+        self, link: Link, name: int, word: int, delay: int, payload: tuple[int, int, object], once: bool
     ) -> int:
+        """Perhaps duplicate the message, and perhaps make it late. Return its delay."""
         knobs = self.knobs
         if not once and (word & 0xFFFFF) * MILLION >> 20 < knobs.duplicate_ppm:
-            self.duplicated += 1
+            self.on_duplicated(name)
             again = latency_ns(self._table, 4 * knobs.median_ns, word >> 48)
             self._schedule(link, again, payload, word >> 20 & 7)
         if (word >> 24 & 0xFFFFF) * MILLION >> 20 < knobs.late_ppm:

@@ -144,23 +144,9 @@ class RecordingInbox(list[Callable[[], None]]):
         super().append(take_in)
 
 
-def kernel_for(story: Story | None) -> SimKernel:
-    return SimKernel() if story is None else RecordingKernel(story)
-
-
-def network_for(
-    story: Story | None,
-    kernel: SimKernel,
-    seed: int,
-    knobs: NetworkKnobs,
-    deliver: Callable[[Callback], None],
-) -> Network:
-    if story is None:
-        return Network(kernel, seed, knobs, deliver)
-    return RecordingNetwork(story, kernel, seed, knobs, deliver)
-
-
 def inbox_for(story: Story | None) -> list[Callable[[], None]]:
+    """Return an empty list for the inputs that arrive while a process is frozen. If a story is
+    recorded, the list also remembers the event that caused each input."""
     return [] if story is None else RecordingInbox(story)
 
 

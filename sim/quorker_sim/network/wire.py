@@ -89,7 +89,7 @@ class Wire:
 
     def tear(self, data: bytes, word: int) -> None:
         """Check that no message is decoded if the connection ends within these bytes."""
-        whole = len(self._whole_frames(data))
+        whole = len(FrameReader(LIMITS.frame_peer_bytes).feed(data))
         torn = data[: word % len(data)]
         if len(self._reader.feed(torn)) >= whole:
             raise Violation(ORACLE, f"{len(torn)} of {len(data)} bytes pass for all of it")
@@ -99,9 +99,6 @@ class Wire:
         except ProtocolError:
             return
         raise Violation(ORACLE, "a frame was completed by bytes of another connection")
-
-    def _whole_frames(self, data: bytes) -> list[Frame]:
-        return FrameReader(LIMITS.frame_peer_bytes).feed(data)
 
 
 def pieces(data: bytes, word: int) -> Iterator[bytes]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Container, Mapping
-from typing import Generic, TypeVar, cast
+from typing import Final, Generic, TypeVar, cast
 
 from simpy.events import ProcessGenerator
 
@@ -20,6 +20,8 @@ from quorker_sim.members.membership import CHANGES, planned
 from quorker_sim.runs.phases import Phases
 from quorker_sim.stories.story import EventKind
 from quorker_sim.world.clock import NodeClock
+
+FIRST_PROBE: Final = 100  # clients that only test the recovery have numbers above this
 
 NodeT = TypeVar("NodeT", bound=MemberNode)
 ClientT = TypeVar("ClientT", bound=SessionClient)
@@ -157,6 +159,10 @@ class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
         client.resume()
         if not client.alive and client.home is None:
             client.start()
+
+    def hire_probe(self, node: NodeT) -> ClientT:
+        """Start a client in a member's process, to test that the member serves clients."""
+        return self._hire(FIRST_PROBE + node.id, node)
 
     def settle_members(self, leader: NodeT, core: Collection[NodeT]) -> list[NodeT]:
         """Finish a pending membership change, and return the nodes of `core` that are running

@@ -19,11 +19,10 @@ from quorker_core.errors import InvalidInput
 from quorker_core.jobs.kernel.snapshot import BadSnapshot
 from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.messages import NodeId
-from quorker_sim.cases.case import Case, FaultKind, RunReport
+from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.simulation_files import import_variable
 from quorker_sim.clients.workload import RaftWorkload
 from quorker_sim.disks.disk import SimDisk
-from quorker_sim.faults.network import Strike
 from quorker_sim.members.host import leader_of
 from quorker_sim.members.node import SimNode
 from quorker_sim.members.world import SimWorld
@@ -61,14 +60,8 @@ class Cluster(Phases[SimNode]):
 
     empty_state = 0
 
-    def prepare(self) -> None:
-        pass
-
     def node(self, node_id: NodeId, clock: NodeClock, disk: SimDisk) -> SimNode:
         return SimNode(self.world, node_id, clock, disk)
-
-    def strikes(self) -> Mapping[FaultKind, Strike]:
-        return {}
 
     def begin(self) -> None:
         self.workload = RaftWorkload(self.world, self.nodes)

@@ -34,8 +34,7 @@ from quorker_sim.oracles.lease_times import fastest_ppm, pace_of
 from quorker_sim.oracles.memory import weigh_at_rest, weigh_client
 from quorker_sim.runs.client_cluster import ClientCluster
 from quorker_sim.runs.phases import Recovery
-from quorker_sim.runs.upgrades import Builds, UpgradableNode, has_upgrades, owed_raise
-from quorker_sim.runs.upgrades import strikes as strikes_of_upgrades
+from quorker_sim.runs.upgrades import Builds, UpgradableNode, has_upgrades, install_version, owed_raise
 from quorker_sim.world.clock import EPOCH_MS, NodeClock
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
@@ -91,7 +90,7 @@ class JobsCluster(ClientCluster[ReplicaNode, SimClient]):
     # ------------------------------------------------------------------ faults
 
     def strikes(self) -> Mapping[FaultKind, Strike]:
-        return {**super().strikes(), **strikes_of_upgrades()}
+        return {**super().strikes(), FaultKind.UPGRADE: install_version, FaultKind.DOWNGRADE: install_version}
 
     def _jump(self, clock: NodeClock, by_ms: int) -> None:
         if by_ms < 0 and self.jobs.are_running:
@@ -102,7 +101,7 @@ class JobsCluster(ClientCluster[ReplicaNode, SimClient]):
 
     def recovery(self, core: list[NodeId]) -> Recovery:
         if self.judges_lateness:
-            self._correct_walls()
+            self._set_walls_to(EPOCH_MS + self.world.kernel.now // MS)
         else:
             self.set_walls()
         self.lift_limits()
@@ -120,10 +119,9 @@ class JobsCluster(ClientCluster[ReplicaNode, SimClient]):
         """Return whether all wall clocks are right when the recovery phase begins."""
         return any(fault.kind is FaultKind.CLOCK_WRONG_FOR_GOOD for fault in self.case.plan)
 
-    def _correct_walls(self) -> None:
-        now = self.world.kernel.now
+    def _set_walls_to(self, wall_ms: int) -> None:
         for node in self.nodes.values():
-            node.clock.jump_wall(EPOCH_MS + now // MS - node.clock.wall_ms(now))
+            node.clock.jump_wall(wall_ms - node.clock.wall_ms(self.world.kernel.now))
 
     def set_walls(self) -> None:
         """Sets all wall clocks to the latest time that anybody waits for, so that all jobs end."""
@@ -140,13 +138,7 @@ class JobsCluster(ClientCluster[ReplicaNode, SimClient]):
                 ),
             ]
         )
-        for node in self.nodes.values():
-            node.clock.jump_wall(latest - node.clock.wall_ms(now))
-
-    def hire_probe(self, node: ReplicaNode) -> SimClient:
-        """Return a client in a member's process, which tests whether the member serves it."""
-        client = self.clients[100 + node.id] = self._hire(100 + node.id, node)
-        return client
+        self._set_walls_to(latest)
 
     def scan(self) -> None:
         """Check the disks: after a power cut, the disks alone must return every acknowledged job
@@ -348,6 +340,7 @@ class JobsRecovery:
         if client is None:
             client = self._clients[node.id] = self._cluster.hire_probe(node)
             client.calm = True
+            self._cluster.clients[client.id] = client
         # A restarted client has lost its probe request, so each incarnation sends its own.
         process = node.id, client.incarnation
         order = self._probes.get(process)

@@ -29,7 +29,6 @@ from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS
 
 POLL_NS: Final = 50 * MS
-FIRST_PROBE: Final = 100  # clients that only test the recovery have numbers above this
 
 
 class MachineCluster(ClientCluster[MachineNode, MachineClient]):
@@ -64,11 +63,6 @@ class MachineCluster(ClientCluster[MachineNode, MachineClient]):
 
     def client(self, number: int, clock: NodeClock, home: MachineNode | None) -> MachineClient:
         return MachineClient(number, clock, self._dialer, home)
-
-    def hire_probe(self, node: MachineNode) -> MachineClient:
-        """Return a new client inside the member's process, to test that the member opens
-        sessions."""
-        return self._hire(FIRST_PROBE + node.id, node)
 
     def recovery(self, core: list[NodeId]) -> Recovery:
         self.lift_limits()

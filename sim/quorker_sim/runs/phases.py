@@ -24,13 +24,14 @@ from quorker_sim.faults.nemesis import Nemesis
 from quorker_sim.faults.network import Strike
 from quorker_sim.members.host import HostT
 from quorker_sim.members.world import SimWorld, Traps
-from quorker_sim.network.recording import kernel_for, network_for
+from quorker_sim.network.links import Network
+from quorker_sim.network.recording import RecordingKernel, RecordingNetwork
 from quorker_sim.oracles.checks import FIRST, Oracles, Violation
 from quorker_sim.runs.steady import Steadiness
 from quorker_sim.stories.story import NEMESIS, RUN, EventKind
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import US, Callback
+from quorker_sim.world.kernel import US, Callback, SimKernel
 from quorker_sim.world.randomness import Stream
 
 DELIVERED: Final = int(What.DELIVERED)
@@ -60,10 +61,14 @@ class Phases(ABC, Generic[HostT]):
 
     def __init__(self, case: Case, trace: Trace) -> None:
         self.case = case
-        kernel = kernel_for(trace.story)
         self._first = ConfState(voters=tuple(range(1, case.voters + 1)))
         durables = {node_id: self._formatted(node_id) for node_id in case.nodes}
-        network = network_for(trace.story, kernel, case.seed, case.network, self._deliver)
+        if trace.story is None:
+            kernel = SimKernel()
+            network = Network(kernel, case.seed, case.network, self._deliver)
+        else:
+            kernel = RecordingKernel(trace.story)
+            network = RecordingNetwork(trace.story, kernel, case.seed, case.network, self._deliver)
         if any(fault.kind in OF_CONNECTIONS for fault in case.plan):
             network.connect()
         self.world = SimWorld(case, kernel, trace, network, Oracles(durables), Traps(case.traps, trace.story))
@@ -75,17 +80,16 @@ class Phases(ABC, Generic[HostT]):
 
     # ------------------------------------------------------------------ for subclasses
 
-    @abstractmethod
     def prepare(self) -> None:
         """Create the objects that all nodes share, before the nodes are built."""
 
     @abstractmethod
     def node(self, node_id: NodeId, clock: NodeClock, disk: SimDisk) -> HostT: ...
 
-    @abstractmethod
     def strikes(self) -> Mapping[FaultKind, Strike]:
         """Return the functions that inject faults into targets other than members, by kind of
         fault."""
+        return {}
 
     @abstractmethod
     def begin(self) -> None:
@@ -195,7 +199,7 @@ class Phases(ABC, Generic[HostT]):
         world.traps.armed.clear()
         world.network.heal(replace(self.healthy_network, wire_bytes=case.network.wire_bytes))
         for node in self.nodes.values():
-            node.disk.knobs = replace(HEALTHY_DISK)
+            node.disk.knobs = HEALTHY_DISK
         self.nemesis.end_all()
         draw = Stream(case.seed, "calm")
         lost = draw.sample(list(self.nodes), case.dead_in_calm)

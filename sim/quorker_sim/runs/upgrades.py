@@ -26,7 +26,7 @@ from quorker_core.wire.handshake import PeerIdentity
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import Case, Fault, FaultKind
 from quorker_sim.disks.disk import SimDisk
-from quorker_sim.faults.network import End, Strike, missed
+from quorker_sim.faults.network import End, missed
 from quorker_sim.members.host import MemberHost, Performers
 from quorker_sim.members.replica_node import ReplicaNode
 from quorker_sim.members.world import SimWorld
@@ -220,15 +220,11 @@ class UpgradableNode(ReplicaNode):
 # ---------------------------------------------------------------------- operators
 
 
-def strikes() -> dict[FaultKind, Strike]:
-    """Return the faults that install another version on a member."""
-
-    def install(host: MemberHost, fault: Fault) -> End | None:
-        node = cast("UpgradableNode", host)
-        supports = node.newest if fault.kind is FaultKind.UPGRADE else node.oldest
-        return None if node.install(supports, crash=fault.amount > 0) else missed
-
-    return {FaultKind.UPGRADE: install, FaultKind.DOWNGRADE: install}
+def install_version(host: MemberHost, fault: Fault) -> End | None:
+    """Perform an `upgrade` or `downgrade` fault, which installs another version on a member."""
+    node = cast("UpgradableNode", host)
+    supports = node.newest if fault.kind is FaultKind.UPGRADE else node.oldest
+    return None if node.install(supports, crash=fault.amount > 0) else missed
 
 
 def owed_raise(leader: ReplicaNode) -> str:

@@ -152,12 +152,7 @@ def _can_run(python: str, code: str = PROBE) -> bool:
 def _environment(hash_seed: str) -> dict[str, str]:
     """Return environment variables with which another interpreter can import the core, the
     simulator, simpy and the pure Python part of msgpack."""
-    roots: list[str] = []
-    for name in NEEDED:
-        file = Path(import_module(name).__file__ or "")
-        root = str(file.parents[1])
-        if root not in roots:
-            roots.append(root)
+    roots = dict.fromkeys(str(Path(import_module(name).__file__ or "").parents[1]) for name in NEEDED)
     return {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": os.pathsep.join(roots)}
 
 
@@ -207,17 +202,17 @@ def _left_behind(case: Case) -> dict[str, object]:
 def _first_difference(
     case: tuple[str, str], places: tuple[Interpreter, Interpreter], runs: tuple[Decoded, Decoded]
 ) -> Divergence:
-    pairs = zip(runs[0]["checkpoints"], runs[1]["checkpoints"], strict=False)
-    equal = 0
-    for one, other in pairs:
-        if one != other:
-            break
-        equal += 1
-    first = equal * CHECKPOINT_EVENTS
+    first = CHECKPOINT_EVENTS * _common_length(runs[0]["checkpoints"], runs[1]["checkpoints"])
     question = {"case": case[1], "stretch": [first, first + 2 * CHECKPOINT_EVENTS]}
     answers = [ask(interpreter, question) for interpreter in places]
-    at = 0
-    while at < min(map(len, answers)) and answers[0][at] == answers[1][at]:
-        at += 1
+    at = _common_length(answers[0], answers[1])
     events = [events[at] if at < len(events) else "(the run is over)" for events in answers]
     return Divergence(case[0], (places[0].name, places[1].name), first + at, (events[0], events[1]))
+
+
+def _common_length(one: Sequence[str], other: Sequence[str]) -> int:
+    """Return how many items at the start of both lists are equal."""
+    length = 0
+    while length < min(len(one), len(other)) and one[length] == other[length]:
+        length += 1
+    return length

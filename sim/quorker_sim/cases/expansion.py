@@ -26,6 +26,7 @@ from quorker_sim.cases.case import (
     RaftKnobs,
     Trap,
     by_time,
+    with_ops,
 )
 from quorker_sim.cases.expansion_bursts import in_bursts
 from quorker_sim.cases.expansion_clients import (
@@ -307,7 +308,7 @@ def _with_new_members(case: Case) -> Case:
         return case
     joining = draw.sample(case.nodes[case.voters :], draw.between(1, case.spares))
     ops = [Op(draw.below(case.chaos_ns), OpKind.ADD_MEMBER, node) for node in joining]
-    return replace(case, ops=by_time((*case.ops, *ops)))
+    return with_ops(case, ops)
 
 
 def _churn(draw: Stream, profile: Profile, case: Case) -> list[Op]:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any, Final, SupportsIndex
 
+from quorker_core.disk.filesystem import SECTOR_BYTES
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.steps.commands import WriteStep
 from quorker_core.member.snapshot_plan import MARKS_KEPT
@@ -30,11 +31,9 @@ from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.cases.units import FRACTION, duration_text
 from quorker_sim.world.kernel import MS
 
-SECTOR_BYTES: Final = 512
 ELECTIONS_IN_RECOVERY: Final = 5  # votes can split, and members have to catch up
 AFTER_CHAOS_NS: Final = 50 * MS  # seeds may draw a duplicate job this long after the chaos
 OF_BARE_MEMBERS: Final = frozenset({OpKind.PROPOSE, OpKind.READ})
-K = OpKind
 
 
 def checked_seed(seed: SupportsIndex, where: str) -> int:

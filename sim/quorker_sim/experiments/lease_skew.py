@@ -9,7 +9,7 @@ the lease after its last renewal.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
@@ -90,10 +90,15 @@ def measure(lease_time: LeaseTime, skews_ms: Iterable[int], seeds: Iterable[int]
 
 def measure_one(lease_time: LeaseTime, skew_ms: int, seed: int) -> Overlap:
     case = holder_cut_off(skew_ms, seed)
-    if lease_time is LeaseTime.LOG:
-        return _run(case, lease_time, skew_ms)
-    with submitter_time():
-        return _run(case, lease_time, skew_ms)
+    expiry_rule = nullcontext() if lease_time is LeaseTime.LOG else submitter_time()
+    with expiry_rule, collection_paused():
+        cluster = JobsCluster(case, Trace())
+        cluster.jobs.judges_time = False  # these checks assume log time, which this experiment replaces
+        cluster.jobs.model = cluster.jobs.late_ends = None
+        beliefs = cluster.beliefs = MeasuredBeliefs(cluster.world)
+        cluster.jobs.on_revoked = beliefs.revoke
+        cluster.suffer()
+    return Overlap(lease_time, skew_ms, seed, beliefs.longest_ns / MS, beliefs.handovers)
 
 
 def holder_cut_off(skew_ms: int, seed: int) -> Case:
@@ -116,17 +121,6 @@ def holder_cut_off(skew_ms: int, seed: int) -> Case:
         ops=jobs,
         jobs=JobsKnobs(clients=3, colocated=3, ttl_ms=LEASE_MS, slots=4, work_ms=400),
     )
-
-
-def _run(case: Case, lease_time: LeaseTime, skew_ms: int) -> Overlap:
-    with collection_paused():
-        cluster = JobsCluster(case, Trace())
-        cluster.jobs.judges_time = False  # these checks assume log time, which this experiment replaces
-        cluster.jobs.model = cluster.jobs.late_ends = None
-        beliefs = cluster.beliefs = MeasuredBeliefs(cluster.world)
-        cluster.jobs.on_revoked = beliefs.revoke
-        cluster.suffer()
-    return Overlap(lease_time, skew_ms, case.seed, beliefs.longest_ns / MS, beliefs.handovers)
 
 
 class MeasuredBeliefs(Beliefs):

@@ -25,6 +25,7 @@ from quorker_core.wire.recording import (
     from_primitive,
     state_fingerprint,
 )
+from quorker_sim.stories.words import shortened
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,7 +106,8 @@ def perform(replica: Replica, each: Input) -> Sequence[ReplicaEffect]:
 def _compare(replica: Replica, each: Input, effects: Sequence[ReplicaEffect]) -> str:
     if each.kind is InputKind.DRAIN:
         if effects_fingerprint(effects) != each.fingerprint:
-            return f"it gave other effects than these {len(effects)}: {shown(effects)}"
+            names = [type(effect).__name__ for effect in effects]
+            return f"it gave other effects than these {len(effects)}: {shortened(names, 8)}"
     elif state_fingerprint(replica.raft, replica.store_index) != each.fingerprint:
         raft = replica.raft
         return (
@@ -113,8 +115,3 @@ def _compare(replica: Replica, each: Input, effects: Sequence[ReplicaEffect]) ->
             f"committed to {raft.commit_index}, applied to {replica.store_index}"
         )
     return ""
-
-
-def shown(effects: Sequence[object], most: int = 8) -> str:
-    names = [type(effect).__name__ for effect in effects[:most]]
-    return ", ".join(names) + (f" and {len(effects) - most} more" if len(effects) > most else "")

@@ -86,7 +86,8 @@ class _EventRecorder:
     def _delivered(self, each: Input) -> None:
         match each.kind:
             case InputKind.RECEIVE:
-                self._received(each.arguments[0])
+                message = raft_codec.decode(each.arguments[0])
+                self._received(message.sender, each.arguments[0], message)
             case InputKind.SUBMIT:
                 self._submitted(*each.arguments)
             case InputKind.PERSISTED:
@@ -95,22 +96,17 @@ class _EventRecorder:
                 words = each.kind.name.lower().replace("_", " ")
                 self._story.begin(self._lane, EventKind.NOTE, f"gets: {words}")
 
-    def _received(self, data: bytes) -> None:
-        message = raft_codec.decode(data)
-        text = f"<- n{message.sender} {message_words(message)}"
+    def _received(self, sender: int, data: bytes, message: object) -> None:
+        text = f"<- n{sender} {message_words(message)}"
         number = self._story.begin(self._lane, EventKind.DELIVER, text, **message_details(message))
-        self.told.heard.setdefault((message.sender, message.to, data), []).append(number)
+        self.told.heard.setdefault((sender, self.told.node_id, data), []).append(number)
 
     def _submitted(self, group: bytes, origin: int) -> None:
         if origin == self.told.node_id:
-            self._story.begin(
-                self._lane, EventKind.OPERATION, f"is asked by its clients: {group_words(group)}"
-            )
-            return
-        message = Forwarded(origin, group)
-        text = f"<- n{origin} {message_words(message)}"
-        number = self._story.begin(self._lane, EventKind.DELIVER, text, **message_details(message))
-        self.told.heard.setdefault((origin, self.told.node_id, group), []).append(number)
+            text = f"is asked by its clients: {group_words(group)}"
+            self._story.begin(self._lane, EventKind.OPERATION, text)
+        else:
+            self._received(origin, group, Forwarded(origin, group))
 
     def _persisted(self, seq: int) -> None:
         for each in [each for each in self._waiting if each <= seq]:

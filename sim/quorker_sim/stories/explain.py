@@ -158,13 +158,10 @@ def explain(story: Story, number: int | None = None, limit: int = EVENTS_MAX) ->
     yield f"{len(shown)} of the {whole} events that led to it, of {len(story.events)} in the run:"
     yield ""
     width = len(str(event.number))
-    before = causal_past(story, event.number)
-    position = 0
+    positions = {each: position for position, each in enumerate(causal_past(story, event.number))}
+    previous = -1
     for each in shown:
-        left_out = 0
-        while before[position] != each:
-            left_out, position = left_out + 1, position + 1
-        position += 1
+        left_out, previous = positions[each] - previous - 1, positions[each]
         if left_out:
             yield f"{'':{width + 1}}  … {left_out} more"
         yield _line(story[each], width)

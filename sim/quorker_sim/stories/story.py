@@ -86,13 +86,13 @@ class Story:
     once, `taken` collects the inputs, and `also` then holds them as further causes.
     """
 
-    def __init__(self, sink: Callable[[str], None] | None = None) -> None:
+    def __init__(self) -> None:
         self.events: list[StoryEvent] = []
         self.cause = NOTHING
         self.also: tuple[int, ...] = ()
         self.taken: tuple[int, ...] = ()
         self.now: Callable[[], int] = lambda: 0
-        self.sink = sink
+        self.sink: Callable[[str], None] | None = None
         self._pending: tuple[str, str] | None = None
         self._commits: dict[str, int] = {}
         self._terms: dict[str, int] = {}

@@ -20,16 +20,13 @@ class What(IntEnum):
     """Lists the kinds of records. Their numbers are part of the digest."""
 
     DELIVERED = 1
-    LOST = 2
     DURABLE = 3
-    TIMER = 4
     FAULT = 5
     CRASHED = 6
     STARTED = 7
     ROLE = 8
     APPLIED = 9
     OPERATION = 10
-    INSTALLED = 11
     CLIENT = 12
     PHASE = 13
 

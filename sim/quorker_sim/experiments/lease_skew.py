@@ -12,6 +12,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass
 from enum import StrEnum
+from itertools import product
 from typing import Final
 
 from quorker_core.jobs.kernel.store import KernelStore
@@ -83,9 +84,8 @@ def bound_ms(lease_time: LeaseTime, skew_ms: int, lease_ms: int = LEASE_MS) -> f
 
 def measure(lease_time: LeaseTime, skews_ms: Iterable[int], seeds: Iterable[int]) -> Iterator[Overlap]:
     """Run each skew with each seed, and yield the overlap of each run."""
-    for skew_ms in skews_ms:
-        for seed in seeds:
-            yield measure_one(lease_time, skew_ms, seed)
+    for skew_ms, seed in product(skews_ms, seeds):
+        yield measure_one(lease_time, skew_ms, seed)
 
 
 def measure_one(lease_time: LeaseTime, skew_ms: int, seed: int) -> Overlap:

@@ -35,6 +35,13 @@ def test_submitter_time_lets_leases_overlap_as_the_formula_predicts(skew_ms: int
     assert max(overlaps) >= bound * 0.7
 
 
+def test_every_skew_runs_with_every_seed_if_the_seeds_are_an_iterator(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("quorker_sim.experiments.lease_skew.measure_one", lambda _, skew, seed: (skew, seed))
+    assert list(measure(LeaseTime.LOG, [0, 500], iter([1, 2]))) == [(0, 1), (0, 2), (500, 1), (500, 2)]
+
+
 def test_formula_predicts_no_overlap_within_the_safety_margin() -> None:
     margin = LEASE_MS * (1 - LEASE_SHARE)
     assert bound_ms(LeaseTime.SUBMITTER, int(margin)) == pytest.approx(0)

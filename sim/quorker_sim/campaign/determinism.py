@@ -108,7 +108,7 @@ def check(cases: Mapping[str, Case], places: Sequence[Interpreter]) -> list[Dive
     return differences
 
 
-# ---------------------------------------------------------------------- places
+# ---------------------------------------------------------------------- interpreters
 
 
 def interpreters() -> list[str]:

@@ -1,4 +1,4 @@
-"""Expands a seed into a case. Each run has a few of the things that can go wrong (swarm testing).
+"""Expands a seed into a case. Each run has only a few kinds of faults (swarm testing).
 
 Each purpose draws from its own stream, so additions never change earlier draws. Therefore new kinds
 of faults and operations need their own stream, not a place in the tuples here.

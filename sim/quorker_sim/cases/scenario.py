@@ -30,7 +30,7 @@ from quorker_sim.cases.units import BadValue, duration_ns, duration_text, is_lis
 SUFFIX: Final = ".toml"
 REPEATED: Final = ("plan", "ops", "custom")
 SAYS_NOTHING: Final = frozenset({"name", "description", "seed", "seeds"})
-"""Keys that do not change a run. A file with only these is a mistake."""
+"""These keys describe no fault, operation or setting, so a file with only these keys is refused."""
 REPEATS_MAX: Final = 10_000
 COPIES_MAX: Final = 100_000  # the most items that `times` may add to one list
 SHIPPED: Final = Path(__file__).parents[1] / "scenarios"
@@ -131,8 +131,8 @@ def _moved(scenario: Scenario, source: Path, target: Path) -> Scenario:
 
 
 def parse(text: str, where: str = "scenario", name: str = "unnamed") -> Scenario:
-    """Return the scenario in a text. `where` starts each message. `name`: used if the text has
-    none."""
+    """Return the scenario in a TOML text. Each error message starts with `where`. The scenario gets
+    `name` if the text has no name."""
     try:
         table = tomllib.loads(text)
     except ValueError as error:  # also for a number with thousands of digits

@@ -1,7 +1,7 @@
 """Replaces size constants of the core during a run, as the table `[sizes]` of its case says.
 
 The core splits a chunk at 512 items, and packs its jobs after 512 changes. A run has too few jobs
-to get there, so it lowers these constants instead. None of them decides the reply to a command that
+to reach these sizes, so it lowers the constants. None of them decides the reply to a command that
 a correct client sends, so the reference model need not know them.
 
 The constants belong to the process. Do not run a case with `[sizes]` while another thread of the

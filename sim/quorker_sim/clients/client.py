@@ -1,8 +1,7 @@
 """Simulates a client process of the job store, with the real session and the real worker.
 
-Some of
-its jobs report after they were stopped, as those of a frozen process would. It reports the jobs and
-locks that it believes to hold to the oracle `Beliefs`.
+Some of its jobs report an outcome after they were stopped, as the jobs of a frozen process would.
+The client tells the oracle `Beliefs` which jobs and locks it believes that it holds.
 """
 
 from __future__ import annotations

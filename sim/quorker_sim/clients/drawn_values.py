@@ -54,7 +54,8 @@ POOLS: Final[Mapping[str, Sequence[object]]] = {
     "states": STATES,
     "expected_states": STATES,
 }
-"""Has the values of a field, or of the items of a tuple, by `Record.field` or by `field`."""
+"""Maps `Record.field` or `field` to the values that the field can get. For a field that is a tuple,
+these are the values of its items."""
 _BY_TYPE: Final[Mapping[type, Sequence[object]]] = {
     bool: (False, True),
     int: (1, 1, 2, 3),

@@ -257,7 +257,7 @@ class StoreRequests(Requests):
             self.client.oracles.real_time.on_read(index, floor, linearizable=query.linearizable)
             self.client.seen = max(self.client.seen, index)
 
-    # ------------------------------------------------------------------ its work
+    # ------------------------------------------------------------------ the client as a worker
 
     def journal(self, op: Op) -> None:
         """Write progress and log lines for a job that this client runs or ran."""

@@ -129,7 +129,7 @@ class Director:
             yield from _as_process(step.name, part.strike, draw)
 
     def owed(self) -> str:
-        """Return a request that has not ended, or ""."""
+        """Return a message about the first request that has not ended, or "" if all have ended."""
         steps = (step for process, step in self._requests.items() if process.is_alive)
         return next((f"a request of {step.name} at c{step.client} does not end" for step in steps), "")
 

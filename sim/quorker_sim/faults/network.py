@@ -99,7 +99,7 @@ class NetworkFaults(Faults):
 
         return self._repeat(flip, heal)
 
-    # ------------------------------------------------------------------ what is held
+    # ------------------------------------------------------------------ held messages
 
     def clog(self, node: MemberHost, _: Fault) -> End:
         pairs = self._around(node)
@@ -122,7 +122,7 @@ class NetworkFaults(Faults):
         if not self._world.calm:
             self._world.network.unclog(pairs)
 
-    # ------------------------------------------------------------------ hardships
+    # ------------------------------------------------------------------ degraded links
 
     def filter(self, node: MemberHost, fault: Fault) -> End:
         """Loses one kind of message on all links of the target."""

@@ -125,7 +125,7 @@ def write_history(path: Path, timed: Iterable[tuple[float, HistoryLine]], began:
     path.write_text("".join(json.dumps(row) + "\n" for row in rows))
 
 
-# Histories of others ----------------------------------------------------------------------------
+# Histories of other test harnesses --------------------------------------------------------------
 
 REGISTER_LINE: Final = re.compile(r"INFO\s+jepsen\.util - (\d+)\s+:(\w+)\s+:(\w+)\s+(.*)")
 MAP_LINE: Final = re.compile(

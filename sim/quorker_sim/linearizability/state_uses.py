@@ -121,7 +121,7 @@ class StateUses:
             early = [number for number in numbers if _return_of(operations[number]) < first_call]
             if early and state != self._start:
                 return early
-        latest = Stretch(-inf, -inf, ())  # the operation so far that returns last
+        latest = Stretch(-inf, -inf, ())  # the stretch with the latest call so far
         stretches = sorted(self._stretches())
         for stretch in stretches:
             if stretch.first_return < latest.last_call and latest.first_return < stretch.last_call:

@@ -102,7 +102,7 @@ class MemberHost(ABC):
 
     @abstractmethod
     def boot(self) -> Raft:
-        """Creates a member from the disk."""
+        """Build the member's core from the data on its disk, and return the core."""
 
     @abstractmethod
     def forget(self) -> None:

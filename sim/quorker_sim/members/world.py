@@ -44,6 +44,8 @@ class Traps:
 
 @dataclass(slots=True)
 class SimWorld:
+    """Holds what all nodes of a run share, and counts the rare situations that the run reaches."""
+
     case: Case
     kernel: SimKernel
     trace: Trace

@@ -1,7 +1,7 @@
 """Encodes messages between members as bytes of the real protocol.
 
 In runs with `wire_bytes` the sender encodes and frames each message. It arrives in chunks, and the
-decoded message must equal the sent one. `network` decides which messages arrive.
+decoded message must equal the sent one. `links` decides which messages arrive.
 """
 
 from __future__ import annotations

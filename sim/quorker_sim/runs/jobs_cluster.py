@@ -324,8 +324,8 @@ class JobsRecovery:
         return f"recurring jobs {left} to be removed" if left else ""
 
     def _open_queues(self, leader: ReplicaNode) -> None:
-        """Resume what is paused. This is repeated, because a late copy of an old
-        command may pause them again."""
+        """Resume all paused queues, workers and limits. This is repeated, because a late copy of an
+        old command may pause them again."""
         client = next(iter(self._clients.values()))
         for queue in leader.replica.store.queues.values():
             if queue.paused:

@@ -104,7 +104,7 @@ class Phases(ABC, Generic[HostT]):
     def scan(self) -> None:
         """Checks what the disks return after a power cut."""
 
-    # ------------------------------------------------------------------ the course
+    # ------------------------------------------------------------------ the phases
 
     def run(self) -> None:
         """Runs all phases and checks the disks. Raises Violation."""

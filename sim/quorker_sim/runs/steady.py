@@ -96,7 +96,7 @@ class Steadiness:
             raise Violation("stable leader [A2]", f"one follower ended {self._leadership}: {leadership}")
         self._world.note("stable leader kept")
 
-    # ------------------------------------------------------------------ the leader has to go
+    # ------------------------------------------------------------------ the leader must be replaced
 
     def _stall(self) -> ProcessGenerator:
         leader = self._nodes[self._leadership.leader]
@@ -149,7 +149,7 @@ class Steadiness:
         self._nodes[self._leadership.leader].crash(None)
         yield from self._expect_successor(SUCCESSION, "succession [A1]", SUCCEEDED)
 
-    # ------------------------------------------------------------------ how
+    # ------------------------------------------------------------------ waiting for a leader
 
     def _current_leader(self) -> TermLeader:
         """Return the leader now, in the latest term."""

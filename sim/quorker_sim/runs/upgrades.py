@@ -1,8 +1,8 @@
 """Simulates members of different versions in one cluster, and upgrades and downgrades them during
 the run.
 
-All run the same code. A build is the highest level that it supports, and an oracle checks that no
-member gets anything above its level. Members connect by the real rule,
+All members run the same code, so a build differs only in the highest level that it supports. An
+oracle checks that no member gets anything above its level. Members connect by the real rule,
 `PeerIdentity.can_share_log`. Twin of `quorker_transport.member.start`.
 """
 

@@ -98,7 +98,7 @@ class Story:
         self._terms: dict[str, int] = {}
         self._issued: dict[tuple[int, int], int] = {}
         self._last_decision = NOTHING
-        self._undated: list[int] = []  # decisions of the entry being applied, which have no time yet
+        self._undated: list[int] = []  # decisions of the entry being applied, whose index is not known yet
         self._decided: dict[int, list[int]] = {}
         self._first_appliers: dict[int, str] = {}  # by log index
         self._requests: dict[tuple[int, int], int] = {}

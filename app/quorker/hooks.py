@@ -115,12 +115,13 @@ class WorkerHooks(TracedApp):
 
     @asynccontextmanager
     async def during_worker(
-        self, run_on_asyncio: RunOnAsyncio, run_on_trio: RunOnAsyncio
+        self, run_on_asyncio: RunOnAsyncio | None = None, run_on_trio: RunOnAsyncio | None = None
     ) -> AsyncGenerator[None]:
         """Call the start hooks before the block, and the stop hooks after it. The block and later
         hooks see the context variables that a hook sets.
 
-        `run_on_asyncio` and `run_on_trio` run an async hook on the respective event loop.
+        `run_on_asyncio` and `run_on_trio` run an async hook on the respective event loop. Without
+        them, the hook runs in the caller's task.
         """
         of_sync_hooks = Context()
 
@@ -130,12 +131,12 @@ class WorkerHooks(TracedApp):
                 before = of_sync_hooks.copy()
                 await trio.to_thread.run_sync(of_sync_hooks.run, function)
                 adopt_variables(of_sync_hooks, since=before)
-            elif (runs_in or self._loops.loop_of(function)) == "asyncio":
+            elif run_on_asyncio is not None and (runs_in or self._loops.loop_of(function)) == "asyncio":
                 await run_on_asyncio(
                     partial(with_own_connections, f"the hook {hook_name(function)}", function)
                 )
             else:
-                await run_on_trio(function)
+                await (function() if run_on_trio is None else run_on_trio(function))
 
         self._loops.log_choices()
         with app_may_configure_logging():

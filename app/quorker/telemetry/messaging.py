@@ -38,10 +38,6 @@ class WorkerCounts:
     queue. `failed_seconds` has those of failed attempts, by error type and queue."""
 
     started: int = 0
-    succeeded: int = 0
-    failed: int = 0
-    given_back: int = 0
-    deleted: int = 0
     seconds: Histograms = field(default_factory=lambda: Histograms(SLOW))
     processes_ended: Counter[str] = field(default_factory=Counter[str])
     failed_seconds: dict[str, Histograms] = field(default_factory=dict[str, Histograms])

@@ -6,7 +6,6 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from functools import partial
 from random import Random
 from typing import Any
 
@@ -351,7 +350,7 @@ async def test_messages_arrive_in_order_over_real_loopback_sockets(nursery: trio
     server = ListeningNode(SECRET)
     bound, listeners = await open_tcp(Endpoint("127.0.0.1", 0))
     await server.open(nursery, *listeners)
-    dialling = Dialling(SECRET, dial=partial(dial_tcp, source="127.0.0.2"))
+    dialling = Dialling(SECRET, dial=dial_tcp)
     await dialling.start(nursery, n1=bound)
     await dialling.recorder.wait_named("up")
     for commit in range(1000):

@@ -90,8 +90,11 @@ async def _job(storage: StorageConnection, queue: str, draw: Stream) -> list[obj
             len(await monitoring.fetched_jobs(queue, 0, 5)),
             await monitoring.job_details(job_id) is None,
         )
-        answers.append(await (fetched.requeue() if draw.below(2) else fetched.remove_from_queue()))
-    again = await storage.try_fetch_next_job([queue])
+        requeues = draw.below(2)
+        answers.append(await (fetched.requeue() if requeues else fetched.remove_from_queue()))
+    # Wait for a requeued job, because this process fetches nothing while an operator has paused it.
+    fetch = storage.fetch_next_job if requeues and answers[-1] else storage.try_fetch_next_job
+    again = await fetch([queue])
     async with storage.create_write_transaction() as write:
         if again is not None:
             write.remove_from_queue(again)

@@ -98,7 +98,8 @@ class Monitor:
 
     @asynccontextmanager
     async def observe(self) -> AsyncGenerator[Callable[[Node], None]]:
-        """Serve the pages like `serve`, in the form that `NodeConfig.observe` expects."""
+        """Serve the health checks and metrics like `serve`, in the form that `NodeConfig.observe`
+        expects."""
         async with self.serve():
             yield self.watch_member
 

@@ -104,8 +104,8 @@ class _Reader:
                 trio.lowlevel.spawn_system_task(run_in_turns, self._collect())
 
     def _collect(self) -> Work[None]:
-        """Read the registry on the event loop that changes the counts. Errors are only logged,
-        because an exception would end that loop."""
+        """Collect the metrics. This runs on the event loop that updates them. Errors are only
+        logged, because an exception would end that loop."""
         try:
             self._found = yield from self._registry.collect()
         except Exception:

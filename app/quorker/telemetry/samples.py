@@ -29,19 +29,21 @@ from quorker_transport.clock import wall_ms
 from quorker_transport.member.node import VERSION, Node
 
 ALARMS = {"contradiction": "members_disagree", "rejoining": "member_rejoining", "low_disk": "disk_full"}
-"""Maps each label value of the metric `quorker_member_alarm` to the code of the finding that sets
-it."""
+"""Maps each label value of the metric `quorker_member_alarm` to the code of the health finding that
+raises this alarm."""
 CODES_WITH_SUBJECT = (
     "queue_late", "queue_paused", "store_nearly_full", "store_full", "member_behind", "clock_skew",
 )  # fmt: skip
-"""Alerts about these findings have a label for the subject. Other subjects, such as limit keys, are
-made from the arguments of jobs, and must not become labels."""
+"""For health findings with these codes, the subject (such as a queue or a member) is exported as a
+metric label. The subjects of other findings, such as limit keys, are made from the arguments of
+jobs, and must not become labels."""
 REFUSALS = {
     "too many unauthenticated": "too_many",
     "ConnectionRefused": "refused",
     "ProtocolError": "protocol",
 }
-"""Maps the names under which the listener counts refusals to the values of the label."""
+"""Maps the listener's name for each kind of refused connection to its label value in the
+metrics."""
 
 PROCESS_ENDS = ("died", "timeout", "stopped", "renewed", "idle")
 """These are the reasons why a worker process ends. Each reason is exported from the start, because

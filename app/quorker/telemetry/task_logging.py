@@ -38,7 +38,8 @@ class JobFormatter(logging.Formatter):
     """Appends the running job's id and task to each log message: `order 7 is paid [job
     000000000E001 charge]`.
 
-    Control characters are escaped, and further lines are indented, so no text can forge a line.
+    Control characters are escaped, and further lines are indented, so a message cannot fake another
+    log record.
     """
 
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802  # `logging` defines this name.
@@ -194,7 +195,8 @@ def _complete_configuration() -> None:
 
 @contextmanager
 def app_may_configure_logging() -> Generator[None]:
-    """Run code of the app that may configure logging, such as its imports or start hooks."""
+    """Let the app configure logging in this block, for example in its imports or start hooks.
+    Afterwards, add the parts of quorker's logging setup that are missing."""
     last_resort = logging.lastResort
     if _level:
         _remove_default_handlers()
@@ -217,6 +219,6 @@ def enable_own_loggers() -> None:
 
 
 def task_log_options() -> tuple[int, LogFormat]:
-    """Return the arguments for `log_tasks` in worker processes. Level 0 means that they do not call
-    it."""
+    """Return the log level and format that worker processes pass to `log_tasks`. If the level is 0,
+    they do not call `log_tasks`."""
     return _level, _format

@@ -97,9 +97,9 @@ class AppUnderTest:
     def drain(self, *, limit: int | None = None) -> int:
         """Run jobs until no more can run. Returns the number of attempts.
 
-        Retries need time to pass. A task that sleeps moves the clock. More than `limit` attempts
-        without a change of the clock raise `TestingStopped`. The default is 10,000, plus one for
-        each job that is stored at the start.
+        A delayed retry runs only after you let time pass. A task that sleeps moves the clock. More
+        than `limit` attempts without a change of the clock raise `TestingStopped`. The default
+        limit is 10,000, plus one for each job that is stored at the start.
         """
         refuse_blocking("await quorker.adrain()")
         return self._drain_here(limit)

@@ -216,8 +216,8 @@ class InlineExecutor:
         self._attempts: Counter[str] = Counter()
 
     def start_anew(self) -> None:
-        """Reset the count of attempts after the clock has moved. Only attempts at one instant
-        indicate an endless loop."""
+        """Reset the count of attempts after the clock has moved. Many attempts indicate an endless
+        loop only if the clock stands still."""
         self._attempts.clear()
 
     async def run(self, task: RegisteredTask, job: GrantedJob, _run: PrefetchRun | None) -> Done:

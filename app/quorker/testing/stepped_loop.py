@@ -31,8 +31,8 @@ from quorker.worker.loops import AsyncioLoop, Start
 T = TypeVar("T")
 
 stepped_loop: Final[ContextVar[SteppedLoop | None]] = ContextVar("quorker_stepped_loop", default=None)
-"""This variable holds the stepped event loop in asyncio jobs, and in the threads to which they hand
-work."""
+"""Holds the `SteppedLoop` that runs the current asyncio job. It is also set in the threads to which
+the job hands work."""
 
 
 @contextmanager

@@ -10,12 +10,12 @@ T = TypeVar("T")
 UserFunction: TypeAlias = Callable[..., Any]
 """A function of the user, such as a task, a step or a hook. It may be an `async def`."""
 Args: TypeAlias = Sequence[Any]
-"""The positional arguments of a call of such a function."""
+"""The positional arguments of a call to a `UserFunction`."""
 Kwargs: TypeAlias = Mapping[str, Any]
-"""The keyword arguments of a call of such a function."""
+"""The keyword arguments of a call to a `UserFunction`."""
 Annotation: TypeAlias = Any
 """A class or another type annotation in the user's code, such as `Order` or `list[int] | None`."""
 CoroutineOf: TypeAlias = Coroutine[Any, Any, T]
-"""What an `async def` that returns a `T` gives when it is called, for any event loop."""
+"""A coroutine that returns a `T`, on any event loop."""
 Options: TypeAlias = dict[str, Any]
 """Keyword options by name, such as those of `@app.task`. Each name has a type of its own."""

@@ -28,7 +28,8 @@ SPELLINGS_MS: Final = {
     "min": UNIT_MS["m"],
     **{word + plural: UNIT_MS[unit] for word, unit in _WORDS.items() for plural in ("", "s")},
 }
-"""Maps every way to write a unit to its length. It includes all that quorker prints."""
+"""Maps each spelling of a time unit to its length in milliseconds. Every spelling that quorker
+prints is included."""
 UNIT_PATTERN: Final = "|".join(sorted(SPELLINGS_MS, key=len, reverse=True))
 _PART: Final = re.compile(rf"([1-9][0-9]{{0,2}}(?:,[0-9]{{3}})+|[0-9]+(?:\.[0-9]+)?) ?({UNIT_PATTERN}) ?")
 _PARTS: Final = re.compile(f"(?:{_PART.pattern})+")
@@ -129,8 +130,8 @@ def checked_states(what: str, given: str | Sequence[str]) -> tuple[str, ...]:
 
 
 def checked_option(what: str, value: object, check: bounds.Check[T]) -> T:
-    """Return `value` if it is within the bounds of a command. `what` names the option in the
-    error."""
+    """Return `value` if it passes `check`, one of the store's checks for command fields. Otherwise
+    raise `InvalidInput`, in which `what` names the option."""
     try:
         return check(value)
     except BadCommand as error:

@@ -72,8 +72,8 @@ def to_type(data: Decoded, wanted: Annotation, where: str) -> UserValue:
 
 
 def to_field(data: Decoded, hint: Annotation, where: str) -> UserValue:
-    """Return the data of a field as its value. Primitive data is not checked, because a validator
-    may have given it another type."""
+    """Convert the stored data of a field to the field's type, `hint`. If that type is primitive,
+    the data is not checked, because a validator may have given the field another type."""
     has_objects = any(is_object(leaf) for each in members(hint) for leaf in leaves(each))
     return to_type(data, hint, where) if has_objects else with_tuples(data, hint)
 
@@ -82,7 +82,7 @@ def to_field(data: Decoded, hint: Annotation, where: str) -> UserValue:
 
 
 def _to_one_of(data: Decoded, wanted: Annotation, where: str, choices: Sequence[Annotation]) -> UserValue:
-    """Convert to the member of a union that fits best."""
+    """Convert the data to the type in a union that fits it best."""
     for part in sorted(choices, key=lambda part: _misfit(data, part)):
         with suppress(BadPayload):
             return to_type(data, part, where)

@@ -18,8 +18,9 @@ TRACE_BYTES_MAX: Final = 16 * 1024
 TYPES_MAX: Final = 8
 LINE_CHARS_MAX: Final = 300
 RECORDED: Final = "quorker_recorded"
-"""Marks an error that comes from a step record, so that a retry would raise it again. It is an
-attribute of the exception, and the last of its `error_types`."""
+"""Marks an error that is replayed from a durable job's step record, and that a retry would
+therefore raise again. This name is set as an attribute of the exception, and is the last item of
+`Failure.error_types`."""
 _NO_ASYNCIO: Final = (
     "no running event loop",
     "There is no current event loop",
@@ -180,8 +181,8 @@ def _user_traceback(error: BaseException) -> TracebackType | None:
 
 
 def _trace_of(error: BaseException) -> str:
-    """Return the traceback from the user's code on. If it is too long, most of its end is kept,
-    which says what was raised and where."""
+    """Return the traceback, starting at the user's code. If it is too long, the middle is cut out.
+    More of the end is kept, because the end says what was raised and where."""
     text = without_surrogates("".join(traceback.format_exception(type(error), error, _user_traceback(error))))
     data = text.encode()
     if len(data) <= TRACE_BYTES_MAX:

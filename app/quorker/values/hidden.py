@@ -36,8 +36,8 @@ SHOWN: Final = _Shown("<hidden>")
 
 
 def header_words(names: Sequence[str], signature: inspect.Signature) -> tuple[str, ...]:
-    """Return the words of the job header that lists hidden arguments, for the parameters `names`.
-    Raises `InvalidInput` for a name that the task cannot take."""
+    """Return the words to put in a job's header to hide the parameters `names` from display. Raises
+    `InvalidInput` for a name that the task cannot take."""
     parameters = signature.parameters
     takes_any = any(each.kind is each.VAR_KEYWORD for each in parameters.values())
     for name in names:
@@ -49,8 +49,8 @@ def header_words(names: Sequence[str], signature: inspect.Signature) -> tuple[st
 
 
 def words_for(name: str, signature: inspect.Signature) -> tuple[str, ...]:
-    """Return the header words that hide one parameter, whether it is passed by position or by
-    keyword."""
+    """Return the words to put in a job's header to hide one parameter, whether it is passed by
+    position or by keyword."""
     parameter, by_position = signature.parameters.get(name), positional(signature)
     if parameter is None or parameter.kind is parameter.KEYWORD_ONLY:
         return (name,)
@@ -65,7 +65,7 @@ def words_for(name: str, signature: inspect.Signature) -> tuple[str, ...]:
 
 
 def hidden_in(row: Fields) -> frozenset[str]:
-    """Return the names and positions of the hidden arguments in a row of the store."""
+    """Return the names and positions of the hidden arguments in a job's row of a query result."""
     headers: Mapping[str, str] = row.get("headers", {})
     return frozenset(row.get("hidden", headers.get(HIDDEN_HEADER, "")).split())
 
@@ -73,7 +73,8 @@ def hidden_in(row: Fields) -> frozenset[str]:
 def without_hidden(
     args: Args, kwargs: Kwargs, hidden: frozenset[str]
 ) -> tuple[list[UserValue], dict[str, UserValue]]:
-    """Return the arguments with `SHOWN` in place of each value that the words `hidden` name."""
+    """Return the arguments with each hidden value replaced by the placeholder `SHOWN`. `hidden` has
+    the names and positions to hide."""
     rest = next((position for position in range(len(args)) if f"*{position}" in hidden), len(args))
     visible = kwargs.keys() - hidden
     for word in hidden:
@@ -89,6 +90,6 @@ def without_hidden(
 
 
 def shown_values(row: Fields) -> tuple[list[UserValue] | None, dict[str, UserValue] | None]:
-    """Return the arguments in a row of the store, with hidden values replaced."""
+    """Return a job's arguments from its row in a query result, with hidden values replaced."""
     args, kwargs = call_values(row)
     return (args, kwargs) if args is None or kwargs is None else without_hidden(args, kwargs, hidden_in(row))

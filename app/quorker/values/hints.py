@@ -54,7 +54,7 @@ def leaves(hint: Annotation) -> Generator[Annotation]:
 
 
 def split(wanted: Any) -> tuple[Annotation, tuple[Annotation, ...]]:
-    """Return `list` and `(int,)` for `list[int]`."""
+    """Split an annotation into its class and type arguments: `list[int]` gives `list, (int,)`."""
     if get_origin(wanted) is Annotated:
         wanted = get_args(wanted)[0]
     return get_origin(wanted) or wanted, get_args(wanted)
@@ -78,7 +78,8 @@ def object_classes(wanted: Annotation) -> dict[type, Annotation]:
 
 
 def item_types(parts: tuple[Annotation, ...], count: int) -> tuple[Annotation, ...]:
-    """Return the types of `count` items of `tuple[parts]`; `Any` for items without one."""
+    """Return the type of each of the first `count` items of a tuple whose annotation is
+    `tuple[parts]`. An item for which the annotation has no type gets `Any`."""
     if parts[1:] == (Ellipsis,):
         return parts[:1] * count
     return (*parts, *(Any,) * count)[:count]
@@ -116,7 +117,8 @@ def with_tuples(value: Decoded, wanted: Annotation) -> UserValue:
 
 
 def _part_for(value: object, parts: tuple[Annotation, ...]) -> Annotation:
-    """Return the part of a union that fits. A list stays a list if the union has lists."""
+    """Return the type in a union that fits the value. For a list, a list type is preferred to a
+    tuple type."""
     kinds = {split(part)[0]: part for part in parts if part is not NoneType}
     return next(iter(kinds.values())) if len(kinds) == 1 else kinds.get(type(value), kinds.get(tuple))
 

@@ -69,8 +69,8 @@ def _in_order_of(data: Decoded, marked: list[object]) -> list[object]:
 
 
 def _require_clear_keys(value: UserValue, data: Decoded, wanted: Annotation, where: str) -> None:
-    """Raise `BadPayload` if a key of a dict would arrive as another class, because keys cannot
-    carry a `Mark`."""
+    """Raise `BadPayload` if the receiver would rebuild a dict key as another class. Unlike values,
+    keys cannot carry a `Mark` that names their class."""
     hints = [each.__args__[0] for each in members(wanted) if len(getattr(each, "__args__", ())) == 2]
     if len(hints) != 1 or len(object_classes(hints[0])) < 2:
         return
@@ -145,8 +145,9 @@ def _has_same_entry(one: Decoded, other: Decoded, key: str) -> bool:
 
 
 def _require_same_state(value: UserValue, arrived: UserValue, wanted: Annotation, where: str) -> None:
-    """Raise `BadPayload` if an attribute that is not a field would arrive with another value. That
-    happens if the constructor changes a field again and computes the attribute from it."""
+    """Raise `BadPayload` if the receiver's copy of the object would differ in an attribute that is
+    not a field. That happens if the constructor changes a field each time it runs, and computes the
+    attribute from that field."""
     sent, got = _attributes(value), _attributes(arrived)
     fields = {*[each.name for each in fields_of(wanted)], *getattr(value.__class__, "model_fields", ())}
     for name in (sent.keys() & got.keys()) - fields:

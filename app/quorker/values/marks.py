@@ -25,9 +25,10 @@ class Mark(NamedTuple):
     same object."""
 
     classes: Sequence[str]
-    """The `module:qualname` of its class, and then of its base classes."""
+    """The `module:qualname` of the object's class, and then of its base classes."""
     fields: Mapping[str, Decoded]
-    """The data of the fields that its constructor gets wrong. They are set afterwards."""
+    """The data of the fields whose values the object's constructor would change. The receiver sets
+    these fields after it has constructed the object."""
 
 
 class Marked(dict[Decoded, Decoded]):
@@ -100,8 +101,9 @@ def named_class(mark: Mark, known: Sequence[type]) -> type | None:
     """Return the most specific class that the mark names and that is in `known` or is a subclass of
     a class in `known`. Return None if there is none.
 
-    Nothing is imported, so data cannot choose code. The module only decides between classes of the
-    same name, because classes move, and a script has another name in a worker process.
+    Nothing is imported, so stored data cannot choose which code is loaded. The module name in the
+    mark is used only to choose between classes of the same name, because classes move between
+    modules, and a script has another module name in a worker process.
     """
     family = list(known)
     for kind in family:

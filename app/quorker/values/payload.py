@@ -28,7 +28,7 @@ from quorker_core.packing import (
 
 PAYLOAD_BYTES_MAX: Final = 64 * 1024
 DEPTH_MAX: Final = 100
-_LEVELS_MAX: Final = DEPTH_MAX + 3  # The call itself adds levels around the arguments.
+_LEVELS_MAX: Final = DEPTH_MAX + 3  # An encoded call wraps its arguments in more containers.
 EXPANDED_BYTES_MAX: Final = 2 * WIDE_PAYLOAD_MAX
 NO_RESULT: Final = packb(None)
 _packer: Final = new_packer()  # Threads may share this packer, because it packs only scalars.
@@ -100,8 +100,9 @@ def readable_call(data: bytes) -> tuple[list[UserValue], dict[str, UserValue]]:
 
 
 def call_values(row: Fields) -> tuple[list[UserValue] | None, dict[str, UserValue] | None]:
-    """Return the arguments in a row of the store. Both are None if they were cut, or written by
-    another program. Large arguments appear as one text with the size and path of their file."""
+    """Return a job's (args, kwargs) from its row in a query result. Both are None if the arguments
+    were truncated, or written by another program. Large arguments appear as one text with the size
+    and path of their file."""
     if reference := reference_in(row["args"]):
         return [str(reference)], {}
     if row["args_size"] > len(row["args"]):

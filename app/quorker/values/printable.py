@@ -32,7 +32,7 @@ def printable(text: str, escape: Callable[[str], str] = ascii) -> str:
 
 def printable_lines(text: str) -> str:
     """Escape text of several lines like `printable`. All lines but the first are indented, so that
-    none can be forged."""
+    none can pass for a separate line of output."""
     return "\n    ".join(map(printable, text.expandtabs().split("\n")))
 
 

@@ -38,11 +38,11 @@ def reference_in(packed: bytes | None) -> Reference | None:
 
 
 class LargeValue(bytes):
-    """Holds the bytes of a reference, together with the encoded value as `data`.
+    """Holds the bytes of a reference to a large value's file, and the encoded value as `data`.
 
     Code that sends or measures a job sees the short reference, and code that decodes it sees the
     value. `url` is the folder to which the value must be written before its job is enqueued, and
-    `seconds` is how long the App lets that take.
+    `seconds` is the App's timeout for that write.
     """
 
     data: bytes

@@ -56,7 +56,8 @@ _NO_OBJECTS: Final = _Types((), None, {}, None, None)
 
 
 def takes_objects(function: UserFunction) -> bool:
-    """Return whether an annotation names more than primitive data."""
+    """Return whether a parameter is annotated with a class that needs conversion, such as a
+    dataclass."""
     types = _types_of(function)
     return any(not isinstance(each, (_Tuples, NoneType)) for each in types.names.values())
 
@@ -220,8 +221,9 @@ def _types_of(function: UserFunction) -> _Types:
 
 
 def _wanted(hint: Annotation) -> Annotation:
-    """Return the annotation if it names objects, a `_Tuples` if only tuples need converting, and
-    None for primitive data."""
+    """Return the type to which values with this annotation must be converted: the annotation itself
+    if it contains classes such as dataclasses, a `_Tuples` if only tuples need converting, and None
+    for primitive data."""
     found = list(leaves(hint))
     if any(map(is_object, found)):
         return hint
@@ -231,7 +233,8 @@ def _wanted(hint: Annotation) -> Annotation:
 def _to_primitive(value: object, wanted: Annotation, where: str, bytes_max: int = 0) -> object:
     if wanted is None or value is None or isinstance(wanted, _Tuples):
         return value
-    # Check first, because the conversion copies a shared part once for each use.
+    # Check the size first, because the conversion copies a shared part of the value each time that
+    # the part occurs.
     measure_depth(value, where, bytes_max)
     return marked_data(value, wanted, where)
 

@@ -119,8 +119,8 @@ def _set_up_django() -> None:
 
 
 def require_hooks(setup: AppSetup) -> WorkerHooks | None:
-    """In a worker process: return the loaded App, after a check that it has the hooks that it has
-    in the worker. Returns None if no import makes the App."""
+    """In a worker process: return the loaded App, after checking that it has all the hooks of the
+    worker's App. Returns None if importing the modules does not create the App."""
     found = find_app(AppIdentity(*setup.identity))
     app = found if isinstance(found, WorkerHooks) else None
     for name in _missing(setup.process_hooks, app.process_hooks if app else ()):
@@ -189,8 +189,9 @@ def _function_of(found: UserValue) -> UserValue:
 
 
 def find_task(call: ChildCall, name: str, app: UserValue) -> tuple[UserFunction, ReadResult]:
-    """In a worker process: return the function, and the converter for results of its app. The
-    worker chose the task; payloads name no code. `app` is None if no import makes the App."""
+    """In a worker process: return the task's function, and its app's function that converts job
+    results. The worker has chosen the task, so a job's payload cannot choose which code runs. `app`
+    is None if importing the modules does not create the App."""
     module = import_located(ModuleLocation(call.module_name, call.module_file))
     where = call.module_file or call.module_name
     found = (

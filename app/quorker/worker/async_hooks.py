@@ -72,8 +72,8 @@ class _HookCall:
 
 
 class _Turn(Future["tuple[_HookCall, _Turn] | None"]):
-    """A future through which the asyncio task of the hooks gets its next call, together with the
-    future for the call after that. The result None ends the task."""
+    """A future that passes the next hook call to the asyncio task that runs hooks. Its result is
+    that call and the future for the following call, or None to end the task."""
 
 
 class HookTasks:

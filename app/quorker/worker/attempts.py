@@ -56,8 +56,8 @@ logger = logging.getLogger("quorker.worker")
 AFTER_SECONDS: Final = 1.0
 POSTPONE_MS_MAX: Final = 30_000
 POSTPONEMENTS_MAX: Final = 24 * 3600 * 1000 // POSTPONE_MS_MAX
-"""A job whose task this worker lacks is postponed this often, which takes a day. If all workers
-announce their tasks, the store handles such jobs instead."""
+"""A job whose task this worker lacks is postponed up to this many times, which takes a day, and
+then fails. If all workers announce their tasks, the store handles such jobs instead."""
 _DEATH_BY_STOP_SIGNAL: Final = re.compile(r"(died with <Signals\.|was killed by )SIG(TERM|HUP|INT)\b")
 """Matches the messages of `subprocess.CalledProcessError` and of `WorkerProcessDied`."""
 Ended: TypeAlias = Done | Failure | Delete | GiveBack
@@ -85,7 +85,8 @@ class Attempts:
         scope: ReusedScope,
         run: PrefetchRun | None,
     ) -> Ended:
-        """Run the task within its timeout. A stopped job ends as a failure too, see `decide`.
+        """Run the task within its timeout. If the worker stops the job, the result is a failure
+        too, but `decide` then returns the job to its queue.
 
         The pool applies the timeout of a sync task itself, after the process has imported the task.
         """
@@ -104,7 +105,7 @@ class Attempts:
                 ended = ended or await self._executor.run(task, job, run)
         except RunEnded as suspended:
             ended = Done(b"", suspended.report)
-        except BaseException as error:  # noqa: BLE001  # `_failure` raises those errors again that must end the worker
+        except BaseException as error:  # noqa: BLE001  # `_failure` re-raises what must end the worker
             # Clear the cancel scope, so that stopping this job cannot cancel the next job, which
             # may reuse the scope.
             job.scope = None

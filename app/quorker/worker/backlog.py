@@ -131,8 +131,9 @@ def _is_similar(one: JobGrant, other: JobGrant) -> bool:
 
 
 class PrefetchRun:
-    """The jobs that follow the current job in its slot, because its worker process has received
-    them in the same message. The pool extends a run and cuts it short."""
+    """Holds the prefetched jobs that were sent to a worker process in the same message as the
+    current job, and that run after it in the same slot. The pool adds these jobs, and may return
+    them to the backlog."""
 
     def __init__(self, backlog: Backlog, on_put_back: Callable[[], None]) -> None:
         self.following: deque[GrantedJob] = deque()
@@ -153,7 +154,7 @@ class PrefetchRun:
 
 
 class RecentJobs:
-    """Derives from the jobs that have just ended what the worker should prefetch."""
+    """Tracks the jobs that ended recently, to decide which jobs the worker should prefetch."""
 
     def __init__(self) -> None:
         self.forget()

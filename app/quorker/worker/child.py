@@ -126,8 +126,8 @@ class WorkerPipe:
         return self._arrived.get()
 
     def request(self, request: Sequence[object]) -> object:
-        """Return the worker's reply. Leftover threads of earlier tasks send requests too, so each
-        reply goes to the thread that sent the request."""
+        """Send a request to the worker, and return its reply. Leftover threads of earlier tasks
+        send requests too, so each reply goes to the thread that sent the request."""
         if self._write_fd == _LEFT:
             raise NotConnected(
                 "a process that a task has forked cannot reach the store: call it in the task itself"
@@ -422,7 +422,8 @@ def _take_over_stdio() -> tuple[int, int]:
 
 
 def main(log_level: int = 0, log_format: LogFormat = "text") -> None:
-    """Serve calls until the worker closes the pipe. For the log, see `task_log_options`."""
+    """Serve calls until the worker closes the pipe. The arguments come from the worker's
+    `task_log_options`."""
     pipe = WorkerPipe(*_take_over_stdio())
     if log_level:
         log_tasks(log_level, log_format)
@@ -489,8 +490,8 @@ def _send_outcome(pipe: WorkerPipe, stop_signals: StopSignals, outcome: Frame) -
 
 
 class StopSignals:
-    """Notes SIGTERM and SIGHUP, which some hosts send to all processes. Only the worker acts on
-    them.
+    """Records that SIGTERM or SIGHUP has arrived, without ending this worker process. Some hosts
+    send these signals to all processes, but only the worker should act on them.
 
     If the signals were ignored instead, the programs that tasks start would ignore them too.
     """
@@ -527,7 +528,8 @@ class Forks:
         )
 
     def fork_worker_process(self) -> int:
-        """Call `os.fork` for the fork server, whose forks do remain worker processes."""
+        """Call `os.fork` in the fork server. Unlike a process that a task forks, the new process is
+        not detached from the worker."""
         self._is_for_worker = True
         try:
             return os.fork()

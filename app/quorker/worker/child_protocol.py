@@ -69,10 +69,11 @@ class ChildCall(NamedTuple):
     result_bytes_max: int
     timeout: float | None  # seconds, counted after the import of its module
     grant: Sequence[Decoded]  # the fields of a `JobGrant`
-    large_values: str = ""  # the folder of the App
+    large_values: str = ""  # the App's folder for large arguments and results
     step_bytes_max: int = 0  # limits the result of a step, and is 0 unless the task is durable
     durable: Sequence[Decoded] = ()  # the fields of `DurableOptions`
-    # The record name, try number and failure of each try of a step whose process was lost.
+    # The tries of steps that crashed or hung an earlier worker process, each as the name of the
+    # step record, the try number and the failure.
     lost: Sequence[Decoded] = ()
 
 

@@ -36,7 +36,8 @@ has no connection."""
 
 
 def watch_transactions() -> None:
-    """Start to note which thread uses what in SQLAlchemy. Call this after each import."""
+    """Start to note which thread uses each SQLAlchemy session and connection. Call this after each
+    import."""
     engine = _loaded("sqlalchemy.engine", "Engine")
     session = _loaded("sqlalchemy.orm", "Session")
     _listen(engine, ("begin", "before_cursor_execute"), _note_user)
@@ -62,7 +63,8 @@ def _note_user_of_session(state: Any) -> None:
 def end_transactions(*, of_all_threads: bool = False) -> None:
     """Roll back the open transactions of this thread, and of threads that have ended. Raises what
     the libraries raise, for example for a session that belongs to an event loop."""
-    # Lists of references are copied in one step, while other threads may add to the dicts.
+    # `valuerefs` and `keyrefs` copy a weak dict in one step, which is safe even if other threads
+    # add to the dict.
     sessions = _loaded("sqlalchemy.orm.session", "_sessions")
     for session in _alive(sessions.valuerefs() if sessions else []):
         if session.in_transaction() and (of_all_threads or _is_left_behind(session)):
@@ -113,7 +115,7 @@ def _loaded(module: str, name: str) -> Any:
 
 
 class SharedConnections(Exception):
-    """The forks of this process would share a connection."""
+    """Raised if the forks of this process would share an open connection."""
 
 
 def prepare_fork() -> None:

@@ -50,7 +50,8 @@ _FILE: Final = re.compile(rf"({PATH})(?:\.unused-(\d+)|{re.escape(folders.READ_B
 
 
 class _Markers(NamedTuple):
-    """Lists when a file was found unused, and which durable jobs have read it."""
+    """Lists the log times at which sweeps found a large value's file unused, and the durable jobs
+    that have read the file."""
 
     unused_lts: list[int]
     readers: list[str]
@@ -196,8 +197,9 @@ def _paths_in_use(owner: str, files: dict[str, _Markers], member: int | None) ->
 
 
 def _step_values(job_id: str, member: int | None) -> Operation[list[bytes]]:
-    """Return the values in the step records of a job. If records are dropped between two pages,
-    others may be skipped. A file is removed only if the next sweep misses it too."""
+    """Return the values in the step records of a job. The records are read in pages, so some may be
+    missed if others are deleted meanwhile. A file that is missed in this way is removed only if the
+    next sweep misses it too."""
     values: list[bytes] = []
     while page := (yield _ask(member, "job_steps", {"job_id": job_id, "start": len(values)})):
         values += [stored_record(row).value for row in page["rows"]]
@@ -207,8 +209,9 @@ def _step_values(job_id: str, member: int | None) -> Operation[list[bytes]]:
 
 
 def _large_arguments(task: str, member: int | None) -> Operation[list[bytes]]:
-    """Return the references in the jobs of a task. A search by task walks the jobs in the order of
-    their creation, so it misses no job that changes its state between two pages."""
+    """Return the references to large arguments in the jobs of a task. A search by task walks the
+    jobs in the order of their creation, so it misses no job that changes its state between two
+    pages."""
     search: dict[str, object] = {"task": task, "args_hold": [PREFIX], "count": PAGE_ROWS}
     values: list[bytes] = []
     while True:

@@ -57,7 +57,8 @@ def follow_loggers(loggers: Sequence[Sequence[Decoded]], send: Callable[[str, st
 
 def write_forwarded(name: str, fields: str) -> None:
     """In the worker: give a record to the handlers of one logger. The worker process has already
-    applied the levels of loggers, and it forwards the record separately for each ancestor."""
+    applied the levels of loggers, and it forwards the record separately for each ancestor
+    logger."""
     record = logging.makeLogRecord(json.loads(fields))
     for handler in _writers(logging.getLogger(name)):
         if record.levelno >= handler.level:

@@ -178,8 +178,8 @@ class _Crossing:
 def _serve(loop: asyncio.AbstractEventLoop) -> None:
     """Run the loop until it is stopped, then cancel its remaining tasks.
 
-    KeyboardInterrupt and SystemExit of subtasks leave the event loop too. The code that awaits
-    these subtasks also gets them.
+    If a job's subtask raises KeyboardInterrupt or SystemExit, asyncio stops the loop, so this
+    function starts it again. The code that awaits the subtask still gets the exception.
     """
     with asyncio.Runner(loop_factory=lambda: loop) as runner:
         while True:
@@ -327,7 +327,8 @@ def watch_steps(
     perform: UserFunction = operator.call,
     before_wait: Callable[[], None] = lambda: None,
 ) -> Generator[object, object, T]:
-    """Await the attempt, and log a warning for each step that blocks the event loop.
+    """Await the attempt, and log a warning whenever its code between two awaits (a step) blocks the
+    event loop.
 
     A blocked worker cannot renew its leases, and the warning names the task that is to blame. There
     is no warning if `task` is "". Subtasks of the attempt are not watched.

@@ -57,8 +57,8 @@ class RequestRouter:
         return await answer_request(self._gateway, wire)
 
     async def _find_cluster(self, identity: AppIdentity, tasks: Mapping[str, str]) -> str:
-        """Return the name of the App's cluster, or "" if this worker does not know it. `tasks` has
-        the function of each task of the App."""
+        """Return the name of the App's cluster, or "" if this worker does not know it. `tasks` maps
+        each task name of the App to the `module.qualname` of its function."""
         if self._gateway_of(identity) is None and await self._belongs_here(identity, tasks):
             self._in_this_cluster.add(identity)
         gateway = self._gateway_of(identity)
@@ -89,8 +89,9 @@ class RequestRouter:
         return bool(distinctive & own.keys()) or await run_operation(_knows_any(distinctive), self._gateway)
 
     def _stands_in(self, identity: AppIdentity) -> bool:
-        """Return whether the App was made in a module that defines tasks of this worker, but not
-        the worker's App. With an app factory, that App is how these tasks reach their cluster."""
+        """Return whether the App `identity` was created in a module that defines tasks of this
+        worker, and that is not the module of the worker's own App. With an app factory, these tasks
+        use the App of their module to reach the worker's cluster."""
         functions = [inspect.unwrap(task.function) for task in self._app.tasks.values()]
         files = {each.__code__.co_filename for each in functions if inspect.isfunction(each)}
         return identity.file != self._app.identity.file and identity.file in map(os.path.realpath, files)

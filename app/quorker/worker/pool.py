@@ -47,7 +47,8 @@ logger = logging.getLogger("quorker.worker")
 RUN_SECONDS: Final = 0.02
 RUN_JOBS_MAX: Final = 64
 RUN_TIMEOUT_SECONDS_MIN: Final = 1.0
-"""A job with a shorter timeout runs alone, because a run can add `RUN_SECONDS` to a timeout."""
+"""A job with a shorter timeout is sent to its worker process alone, because sending jobs together
+can lengthen a timeout by `RUN_SECONDS`."""
 PRELOAD_SECONDS_MAX: Final = 120.0
 IDLE_SECONDS_MAX: Final = 300.0
 INTERRUPTIONS_MAX: Final = 5
@@ -60,7 +61,7 @@ NO_LIMITS: Final = ProcessLimits()
 @record
 class Preload:
     """Names the task modules that the fork server imports, and the function that answers the
-    requests which they make during the import."""
+    requests which these modules make while they are imported."""
 
     modules: Sequence[ModuleLocation]
     answer_request: AnswerRequest

@@ -36,7 +36,8 @@ class WorkerGateway(Gateway, Protocol):
 
 
 def only_restarts_the_app() -> bool:
-    """Return whether the main thread waits for changes of the code."""
+    """Return whether this process is the parent process of a reloader, whose main thread only waits
+    to restart the app when the code changes."""
     if sys.modules.keys().isdisjoint(_MODULES):
         return False
     frames = frames_of_thread(threading.main_thread().ident or 0)

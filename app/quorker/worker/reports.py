@@ -98,7 +98,7 @@ class Reports:
             self._nursery.start_soon(self._send_successes_later)
 
     def suspend(self, grant: JobGrant, report: Command) -> None:
-        """Report the run of a durable job that has neither succeeded nor failed."""
+        """Report that a durable job has stopped running for now, without success or failure."""
         self._job_logs.close(grant)
         self._handle.report_nowait(grant, report, partial(self._on_suspended, grant))
 
@@ -175,8 +175,8 @@ async def undo_before_deletion(gateway: WorkerGateway, grant: JobGrant, deletion
             return command_of(deletion, grant)
         is_cancelled, _ = await gateway.request(SubmitOne(cancel))
     except QuorkerError as error:
-        # If the outcome is unclear, treat the job as cancelled: it is released, and its next run
-        # decides.
+        # If it is unclear whether the job was cancelled, assume that it was. The job then returns
+        # to its queue, and its next run decides how it ends.
         is_cancelled = not is_closing(grant) or not isinstance(error, Rejected)
     if is_cancelled:
         return ReleaseJob(grant.job_id, grant.token)
@@ -185,12 +185,13 @@ async def undo_before_deletion(gateway: WorkerGateway, grant: JobGrant, deletion
 
 
 def is_closing(grant: JobGrant) -> bool:
-    """Return whether this run only undoes a durable job that was cancelled or has failed."""
+    """Return whether a durable job was cancelled or has failed, and runs only to undo its steps."""
     return grant.steps is not None and bool(grant.steps.closing)
 
 
 async def _may_need_undo(gateway: WorkerGateway, grant: JobGrant, deletion: Delete) -> bool:
-    """Return whether a job has undos or children, or may have begun a step without recording it."""
+    """Return whether a durable job has steps to undo or child jobs, or may have begun a step
+    without recording it."""
     if grant.deliveries > 1 or (deletion.after and deletion.after.kind in ("JobTimeout", PROCESS_DIED)):
         return True
     stored = await run_operation(read_steps(grant.job_id), gateway)
@@ -240,8 +241,8 @@ class ReportReply:
             self.arrived.set()
 
     def _fail_if_too_large(self, error: QuorkerError) -> bool:
-        """Fail the job permanently if the cluster's level refuses its result, and return whether it
-        does. The job has done its work, so it must not run again."""
+        """Fail the job permanently if the cluster's format level is too low for its result, and
+        return whether the job was failed. The job has done its work, so it must not run again."""
         grant = self._grant
         if not needs_higher_level(command_of(self._outcome, grant), error):
             return False

@@ -25,7 +25,8 @@ from quorker_core.jobs.commands.catalogue import Command
 
 T = TypeVar("T")
 GRACE_SECONDS: Final = 1.0
-"""A step gets this long after its timeout to end by itself, which saves its process."""
+"""A step gets this long after its timeout to end by itself, so that its process need not be
+killed."""
 PROCESS_DIED: Final = "WorkerProcessDied"
 Lost: TypeAlias = Mapping[tuple[str, int], Failure]
 
@@ -61,8 +62,8 @@ class _Running(NamedTuple):
 
 
 class StepWatch:
-    """Follows the steps of a body in one process or thread. `scope` is cancelled when a step
-    exceeds its timeout."""
+    """Tracks the steps of a durable task that runs in one process or thread. `scope` is cancelled
+    when a step exceeds its timeout."""
 
     def __init__(self) -> None:
         self.scope = trio.CancelScope()
@@ -80,8 +81,8 @@ class StepWatch:
                 running.context.run(running.observers.enter_context, observe(note.step))
 
     def note_of_thread(self, note: StepNote) -> None:
-        """Handle the start or end of a step, in the thread of the body. Raises `Abandoned` if the
-        job has continued in another thread."""
+        """Handle the start or end of a step, in the thread that runs the durable task. Raises
+        `Abandoned` if the job has continued in another thread."""
         if self._is_abandoned:
             raise Abandoned
         if note.step.timeout is not None:
@@ -89,7 +90,8 @@ class StepWatch:
                 self._loop.run_sync_soon(self._take, note)
 
     def abandon(self, report: Command) -> None:
-        """Give up the thread of a body, and let the worker send this report. It is thread-safe."""
+        """Stop waiting for the thread that runs the durable task, and let the worker send `report`
+        to the store. This method is thread-safe."""
         self.report = report
         with suppress(trio.RunFinishedError):
             self._loop.run_sync_soon(self.scope.cancel)
@@ -112,9 +114,9 @@ class StepWatch:
             )
 
     def give_up(self, death: Failure | None) -> Lost:
-        """End all running tries, and return those that count as failed. If the process died,
-        `death` is given and all tries fail. Otherwise only the overdue tries fail, and the others
-        run again."""
+        """End all running tries of steps, and return those that count as failed. If the process
+        died, `death` is given and all tries fail. Otherwise only the overdue tries fail, and the
+        others run again."""
         lost: dict[tuple[str, int], Failure] = {}
         self._is_abandoned = self.scope.cancelled_caught
         for step, running in [*self._running.items()]:
@@ -126,8 +128,8 @@ class StepWatch:
 
 
 async def run_watched(start: Callable[[StepWatch, Lost], Awaitable[T]], job: StopState) -> T:
-    """Run a sync body with `start`, and return its outcome. Run it again whenever a step has
-    crashed its process or is stuck past its timeout."""
+    """Run a sync durable task by calling `start`, and return its outcome. Run it again whenever a
+    step has crashed its process or is stuck past its timeout."""
     lost: Lost = {}
     while True:
         watch, outcome, death = StepWatch(), None, None

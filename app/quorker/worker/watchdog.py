@@ -79,7 +79,8 @@ class Watchdog:
     def watch(self, group: int, timeout: float) -> None:
         """Have this process group killed after `timeout` seconds or when the lease ends.
 
-        Call `unwatch` before waiting for the leader of the group, as its number could be reused.
+        Call `unwatch` before waiting for the leader of the group, as its process id could then be
+        reused.
         """
         end = self._ends[group] = now() + timeout + WORKER_FIRST_SECONDS
         self._verdicts.pop(group, None)

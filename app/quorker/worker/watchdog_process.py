@@ -90,8 +90,8 @@ def kill_with_descendants(leader: int) -> None:
     Linux the descendants are looked up in /proc. Each is stopped when it is found, so that it
     cannot start another program, and its children keep their parent until all are known.
 
-    This also works after the leader has exited: the remaining processes keep its number in use, and
-    a free number is not reused at once, because numbers are assigned in turn.
+    This also works after the leader has exited: the remaining processes keep its process id in use,
+    and a free id is not reused at once, because ids are assigned in sequence.
     """
     if leader != os.getpid():
         _signal(-leader, signal.SIGSTOP)

@@ -299,8 +299,8 @@ class Worker:
             self._release_held()
 
     def _release_held(self) -> None:
-        """Return the prefetched jobs that have not started to their queues. The newest goes first,
-        so that they keep their order."""
+        """Give the prefetched jobs that have not started back to their queues. The newest goes
+        first, so that they keep their order."""
         while self._backlog.held:
             grant = self._backlog.held.pop().grant
             self._forget(grant)

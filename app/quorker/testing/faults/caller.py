@@ -101,7 +101,8 @@ here: Final[ContextVar[Caller]] = ContextVar("quorker_simulated_caller")
 
 class Caller:
     """Runs the user code of one attempt or one web request, and injects faults into it. `label`
-    shows the call, such as `charge(7, 20)`. `job` is the id of the job, or "" for a web request."""
+    describes the call in reports, such as `charge(7, 20)`. `job` is the id of the job, or "" for a
+    web request."""
 
     def __init__(self, run: Strikes, process: SimulatedProcess, label: str, task: str, job: str = "") -> None:
         self.run = run
@@ -190,7 +191,7 @@ class Caller:
     # ------------------------------------------------------------------ requests and sleeps
 
     async def perform(self, request: Request) -> Decoded:
-        """Carry out a request, once the store can be reached."""
+        """Send a request to the store, after waiting until the store is reachable."""
         await self.process.connection.wait_healed()
         return await self.process.gateway.request_among_jobs(request)
 

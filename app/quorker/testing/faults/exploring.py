@@ -127,7 +127,8 @@ class Explorer:
         return Tried(self._runs, singles, skipped)
 
     def _try_each(self, plans: Iterable[Plan]) -> list[Plan]:
-        """Run each plan, and return the plans that add one more fault to them."""
+        """Run the scenario with each plan of faults. Return the plans to try next, each of which
+        adds one fault to a plan that was run."""
         __tracebackhide__ = True
         further: list[Plan] = []
         for plan in plans:
@@ -197,7 +198,8 @@ def report(ran: RunResult, number: int, *, is_steady: bool) -> str:
 
 
 def one_more_fault(ran: RunResult, points: Sequence[FaultPoint]) -> list[Plan]:
-    """Return the plans that add a fault at one of these points to the run, the simplest first."""
+    """Return the plans that extend the plan of `ran` by one fault at one of `points`. The simplest
+    faults come first."""
     return [{**ran.plan, point.name: fault} for fault in FAULTS for point in points if point.allows(fault)]
 
 

@@ -9,8 +9,8 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 from quorker_core.errors import InvalidInput, Unknown
 
 Subject: TypeAlias = Literal["call", "enqueue", "request", "clock"]
-"""Says what happens at a point: a call to the outside, an enqueue, another request to the store, or
-a read of the wall clock."""
+"""Says what user code does at a point where a fault can be injected: a call to an external service,
+an enqueue, another request to the store, or a read of the wall clock."""
 When: TypeAlias = Literal["at the start", "before", "after", "at the end"]
 Plan: TypeAlias = Mapping[str, str]
 """A plan maps the name of a point in user code to the fault that is injected there."""
@@ -19,9 +19,10 @@ SLOW_SECONDS: Final = 1.0
 LEASE_SECONDS: Final = 10.0
 FROZEN_SECONDS: Final = 15.0  # This is longer than a lease, so a frozen worker loses its job.
 LOST_PROCESS: Final = "loses its process"
-"""This fault kills a worker process, so it can strike only sync tasks."""
+"""This fault kills a worker process, so it applies only to sync tasks."""
 OVERTAKEN: Final = "is overtaken by the test"
-"""This fault makes the next call that the test has passed to `World.at_any_time`."""
+"""This fault interrupts user code to call the next function that the test has passed to
+`World.at_any_time`."""
 CLOCK_JUMPS: Final = {
     "has a clock that jumps an hour ahead": 3600_000,
     "has a clock that jumps an hour back": -3600_000,
@@ -77,7 +78,7 @@ class FaultPoint(NamedTuple):
     can_be_overtaken: bool = False
 
     def allows(self, fault: str) -> bool:
-        """Return whether the fault can strike at this point."""
+        """Return whether the fault can be injected at this point."""
         is_possible = {LOST_PROCESS: self.has_process, OVERTAKEN: self.can_be_overtaken}
         return self.place in FAULTS[fault] and is_possible.get(fault, True)
 

@@ -102,7 +102,7 @@ class FaultSimulation:
     # ------------------------------------------------------------------ faults
 
     def fault_at(self, caller: Caller, when: When, what: str, subject: Subject | None) -> str:
-        """Return the fault that strikes at this point, or ""."""
+        """Return the fault to inject at this point in user code, or "" if there is none."""
         name = f"{caller.label}: {when} {what}".rstrip()
         self._times_seen[name] += 1
         name += f" #{self._times_seen[name]}" if self._times_seen[name] > 1 else ""
@@ -196,7 +196,7 @@ class FaultSimulation:
             await self._processes.pop().connection.close()
 
     async def _let_time_pass(self, clock: MockClock, least_ms: int) -> None:
-        """Advance the clock to `least_ms`, and then until no job can run."""
+        """Advance the clock to at least `least_ms`, and keep advancing it until no job can run."""
         since_ms = self._ms
         while True:
             await wait_all_tasks_blocked()

@@ -113,7 +113,7 @@ REPEAT: Final = "make each step safe to repeat, and mark the work as done last."
 
 
 def usual_cure(events: Sequence[StoryLine]) -> str:
-    """Return the most specific advice that fits these events."""
+    """Return advice on how to fix the failure, as specific as the events of the run allow."""
     last = [event for event in events if event.kind == "fault"][-1]
     if "clock" in last.text:
         return CLOCK
@@ -137,7 +137,7 @@ def is_write(event: StoryLine) -> bool:
 
 
 def repeated(events: Sequence[StoryLine]) -> Iterator[StoryLine]:
-    """Yield the events that repeat what the same job or request has done before."""
+    """Yield the events in which a job or web request repeats a write that it has made before."""
     seen: set[tuple[str, str]] = set()
     for event in filter(is_write, events):
         if (event.who.job, event.text) in seen:

@@ -51,7 +51,7 @@ class World:
     def outside(self, owner: object, name: str, make: Callable[[], T]) -> T:
         """Replace an external service with a fake, as in `outside(shop, "bank", FakeBank)`.
 
-        Faults strike before and after each call to the fake. Returns the fake.
+        Faults are injected before and after each call to the fake. Returns the fake.
 
         Args:
             owner: The module or object that has the real service as an attribute.
@@ -97,8 +97,8 @@ class World:
         self._simulation.checks.append(check)
 
     def request(self, function: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> Request:
-        """Return a web request, which the next `run` serves in a process of its own. It is never
-        repeated.
+        """Return a simulated web request, which the next `run` serves in a process of its own. The
+        request is never retried.
 
         `async def` functions run on asyncio.
         """
@@ -106,7 +106,7 @@ class World:
         return self._requests[-1]
 
     def at_any_time(self, function: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> Request:
-        """Try a sync call, such as `job.cancel`, at each point where a fault can strike.
+        """Try a sync call, such as `job.cancel`, at each point where a fault can be injected.
 
         Each run of the scenario makes the call at one point, or not at all. The field `answered` of
         the returned request says whether the call was made. Several calls are made in the order in
@@ -120,7 +120,7 @@ class World:
     def run(self, duration: Duration = 0, **span: Unpack[Span]) -> None:
         """Run jobs and requests until none can run, within a day of virtual time.
 
-        With `run(days=7)`, this time passes first, and the recurring jobs of the code run in it.
+        With `run(days=7)`, seven days pass first, during which the app's recurring jobs run.
         """
         refuse_blocking("def instead of async def for this test: await world.run()")
         requests, self._requests = self._requests, []

@@ -104,7 +104,7 @@ class Rejected(OperationError):
     def __str__(self) -> str:
         text = abridged(f"{self.reason}: {self.detail}") if self.detail else self.reason
         # The remedy is added here and not in the job store, whose replies must stay the same within
-        # a level.
+        # a format level.
         if self.reason == "store_full":
             return f"{text}; `quorker status` shows how to free it or raise the limit"
         return text

@@ -26,8 +26,8 @@ class Identity:
     """Identifies a data directory and its owner. `incarnation` counts how often the directory was
     opened; the state slots store it.
 
-    `restore_epoch` (0 to 255) counts restores from a backup, so that a restored cluster gives
-    larger tokens than before.
+    `restore_epoch` (0 to 255) counts restores from a backup, so that a restored cluster issues
+    larger fencing tokens than before.
     """
 
     cluster_id: bytes

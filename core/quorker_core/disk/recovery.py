@@ -310,7 +310,8 @@ def _replay_newest(
 
 def judge_end(data: bytes, seed: int, segment: int, scan: Scan, slot: Slot, path: str) -> Torn | None:
     """Return the torn write at the end of the newest segment, or None if the segment ends cleanly.
-    Raises CorruptionError for damage. The module's docstring has the three rules."""
+    Raises CorruptionError for damage. The module's docstring has the three rules that tell damage
+    from a torn write."""
     last, bad = scan.last_batch, scan.bad_offset
     if last is None:
         raise CorruptionError(
@@ -351,7 +352,8 @@ def _proven_end(scan: Scan, header: SegmentHeader, slot: Slot) -> WalOffset:
 
 
 def lacks_promise(found: HardState, promised: HardState) -> bool:
-    """Return whether `found` has an older term than `promised`, or lacks its vote in that term."""
+    """Return whether `found` has an older term than `promised`, or has the same term but lacks the
+    vote that `promised` records."""
     forgot_vote = found.term == promised.term and promised.voted_for not in (NOBODY, found.voted_for)
     return found.term < promised.term or forgot_vote
 

@@ -35,7 +35,7 @@ class Slot:
     """Holds the contents of a state slot. The `sealed_*` fields locate the last batch that was
     durable when the slot was written.
 
-    `state_machine` is the level that the directory's log and snapshots need, or 0 for none.
+    `state_machine` is the format level that the directory's log and snapshots need, or 0 for none.
     `version` is the first version of quorker that supports that level. 0.1.0 neither writes nor
     reads `version`. `applied` is the index and the chain digest of an entry that the member has
     applied. Versions before 0.4.0 ignore it, and write zeros.

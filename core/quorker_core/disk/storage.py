@@ -32,12 +32,12 @@ SEGMENT_BYTES_MIN: Final = 1 << 10
 
 @dataclass(frozen=True, slots=True)
 class StorageSettings:
-    """Holds the size and level settings of a data directory.
+    """Holds the size settings and format levels of a data directory.
 
     `reserve_bytes` is the space that is set aside for when the disk is full. The disk counts as
-    nearly full with less than `low_bytes` free. `level` is the level that a new directory needs.
-    `supports` is the highest level that the running version can apply, and a directory that needs a
-    higher level is refused.
+    nearly full with less than `low_bytes` free. `level` is the format level that a new directory
+    needs. `supports` is the highest level that the running version can apply, and a directory that
+    needs a higher level is refused.
     """
 
     segment_bytes: int = 16 << 20
@@ -113,8 +113,8 @@ class LogStorage:
         self._begin(found)
 
     def _begin(self, found: storage_open.DirectoryContents) -> None:
-        """Prepare for writing: rewrite the data that may not be durable, and raise the incarnation
-        number."""
+        """Prepare for writing: rewrite the data that may not be durable, and increment the
+        incarnation number, which counts how often the directory was opened."""
         log = found.log
         storage_open.remove_leftovers(self._fs)
         self._reserve.adopt()
@@ -289,12 +289,12 @@ class LogStorage:
 
     @property
     def level(self) -> int:
-        """Return the level that a version must support to open this directory."""
+        """Return the format level that a version of quorker must support to open this directory."""
         return self._level
 
     def need_level(self, level: int) -> None:
-        """Record on disk that the directory needs `level`, unless it already needs a higher level.
-        Call this method before writing the first record that needs the level."""
+        """Record on disk that the directory needs this format level, unless it already needs a
+        higher level. Call this method before writing the first record that needs the level."""
         if level > self._claimed:
             self._level = self._claimed = level
             self._write_slots()
@@ -434,6 +434,6 @@ def _newest_index(snapshots: Sequence[SnapshotRecord]) -> int:
 
 
 def _mentions(snapshots: Sequence[SnapshotRecord]) -> Iterator[SnapshotRecord]:
-    """Return log records that name these snapshots, for a segment that must not depend on older
-    segments."""
+    """Return log records that name these snapshots. They are repeated in a new segment, so that
+    older segments can be deleted."""
     return (replace(record, installed=False) for record in snapshots)

@@ -110,7 +110,7 @@ def open_directory(
 
 
 def require_known_level(fs: GuardedFileSystem, supported: int) -> None:
-    """Raise ConfigurationError if the directory's data needs a level above `supported`."""
+    """Raise ConfigurationError if the directory's data needs a format level above `supported`."""
     slots = [decode_slot(read_slot(fs, name), None) for name in SLOT_NAMES]
     needed = max((slot for slot in slots if slot), key=lambda slot: slot.state_machine, default=None)
     if needed is not None and needed.state_machine > supported:

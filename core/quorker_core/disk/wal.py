@@ -118,7 +118,8 @@ def parse_segment_name(name: str) -> tuple[int, int] | None:
 
 
 def segment_seed(segment: int, dir_uuid: bytes) -> int:
-    """Return the seed of the record headers of one segment of one directory."""
+    """Return the initial value for the checksums of the record headers in a segment. It depends on
+    the segment's number and on the data directory."""
     return crc32(segment.to_bytes(8, "little"), crc32(dir_uuid))
 
 
@@ -142,9 +143,10 @@ def encode_segment_header(header: SegmentHeader, owner: Identity) -> bytes:
 
 
 def first_chain(header: bytes) -> int:
-    """Return the chain value before the first record of a segment.
+    """Return the value with which a segment's chained checksum starts, before the first record.
 
-    It leaves out the stored checksum: the CRC of data that ends with its own CRC is constant.
+    It covers the segment header without the header's own checksum: the CRC of data that ends with
+    its own CRC is constant.
     """
     return crc32(header[:-4])
 
@@ -177,7 +179,7 @@ def encode_batch(
     last_index: int,
     hard_state: HardState,
 ) -> tuple[bytes, int]:
-    """Return the bytes of a batch at `offset`, and the chain value after it."""
+    """Return the bytes of a batch at `offset`, and the chained checksum after the batch."""
     pieces: list[bytes] = []
     place = offset
     for record in records:
@@ -209,7 +211,7 @@ def _rare_record(record: Truncate | SnapshotRecord) -> tuple[int, int, int, byte
 
 
 def encode_seal(seed: int, chain: int, offset: int, batch: int, last_index: int) -> tuple[bytes, int]:
-    """Return the bytes of the SEAL of `batch`, and the chain value after it."""
+    """Return the bytes of the SEAL of `batch`, and the chained checksum after the SEAL."""
     body = _RECORD.pack(0, SEAL, _VERSION, 0, batch, last_index, crc32(b"", chain))
     chain = crc32(body, seed + offset & _MASK)
     return body + _CRC.pack(chain), chain

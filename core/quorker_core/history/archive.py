@@ -31,8 +31,8 @@ REMOVED_MAX: Final = 5000  # records that one transaction removes
 
 
 class Copy(NamedTuple):
-    """Carries records to another member. Numbers in `covered` that have no record have been removed
-    on purpose."""
+    """Carries history records to another member. Record numbers in `covered` that have no record
+    have been removed on purpose."""
 
     records: Sequence[Record]
     covered: Ranges
@@ -99,7 +99,7 @@ class Archive:
 
     def add(self, records: Sequence[Record]) -> None:
         """Queue the records of one log entry. If too many bytes already wait to be written, the
-        records are dropped and become a gap."""
+        records are dropped, and must later be copied from another member."""
         if self._added_bytes - self._taken_bytes > UNWRITTEN_BYTES_MAX:
             self.trouble = "the disk was too slow"
             return
@@ -113,8 +113,8 @@ class Archive:
         return self._is_stuck or self._added_bytes - self._taken_bytes > UNWRITTEN_BYTES_MAX // 3
 
     def gaps(self, forgotten: int, last: int) -> Ranges:
-        """Return the numbers after `forgotten` and up to `last` that this member lacks. Queued
-        records count as missing while they cannot be written."""
+        """Return the record numbers after `forgotten` and up to `last` that this member lacks.
+        Queued records count as missing while they cannot be written."""
         queued = () if self._is_stuck else _numbers_in(records for records, _ in self._unwritten.copy())
         return without(((forgotten + 1, last + 1),), union([*queued, *self.covered]))
 
@@ -124,8 +124,8 @@ class Archive:
         caller looked there, and `work` must still find that job. The records up to number `deleted`
         are removed first, so that no call sees them.
 
-        Raises `HistoryUnavailable`. A damaged database is replaced, which turns all of it into a
-        gap.
+        Raises `HistoryUnavailable`. A damaged database is replaced by an empty one, so all its
+        records count as missing.
         """
         try:
             self._prepare(deleted)
@@ -169,7 +169,7 @@ class Archive:
         try:
             while batches:
                 self._write_first(batches)
-            if self._is_stuck:  # A snapshot may have replaced the log entries of these records.
+            if self._is_stuck:  # Sync, because a snapshot may have replaced the log entries of these records.
                 self.sync()
         except HistoryDamaged:
             raise
@@ -181,7 +181,8 @@ class Archive:
         }
 
     def _write_first(self, batches: deque[tuple[Sequence[Record], int]]) -> None:
-        """Write the first batches in one transaction, and take them from the queue."""
+        """Write the oldest queued records, about `WRITE_BYTES` at most, in one transaction, and
+        remove them from the queue."""
         first, total = list[Sequence[Record]](), 0
         for records, size in batches:
             first.append(records)

@@ -21,9 +21,9 @@ from quorker_core.jobs.tables import Tables
 
 
 class HistoryCopy:
-    """Reads the history in parts, as it was when `last` was the newest record, and the records up
-    to `deleted` had been deleted. While the history changes, `watch` must be one of the archive's
-    watchers."""
+    """Reads a copy of the job history in parts. The copy shows the history at one moment: when
+    record number `last` was the newest, and the records up to `deleted` had been deleted. If the
+    history can change meanwhile, add `watch` to `Archive.watchers`."""
 
     def __init__(self, last: int = INT64_MAX - 1, deleted: int = 0) -> None:
         self._last = last
@@ -72,11 +72,11 @@ def parts_of(archive: Archive) -> Iterator[Copy]:
 
 
 def store_up_to(archive: Archive, parts: Iterable[Copy], last: int) -> None:
-    """Store the records up to number `last`. The jobs of later records are still in the restored
-    store, which will use these numbers again.
+    """Restore the history records of a backup, up to number `last`. The jobs of later records are
+    still in the restored store, which will use these numbers again.
 
-    If the parts were copied later than the store, they lack the jobs that returned to memory in
-    between. The records of those jobs become a gap.
+    If the history was backed up later than the store, `parts` lacks the jobs that moved from the
+    history back to memory in between. The records of those jobs are marked as missing.
     """
     returned = list[int]()
     for part in parts:

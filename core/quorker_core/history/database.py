@@ -32,8 +32,9 @@ class Group(NamedTuple):
 
 
 class RecordScan(NamedTuple):
-    """Selects up to `limit` records, sorted by the field `by`, which is between `above` and
-    `below` (both exclusive). `groups` has ids of groups, or is None for all."""
+    """Selects up to `limit` records, sorted by the field that `by` names. That field must be
+    between `above` and `below` (both exclusive). `groups` has the id of each `Group` to search, or
+    is None to search all records."""
 
     by: str
     limit: int

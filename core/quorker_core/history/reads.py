@@ -149,10 +149,11 @@ def _groups(archive: Archive) -> list[Group]:
 def _newest_hits(archive: Archive, scan: RecordScan) -> list[Hit]:
     """Run a scan, and return only the newest record at each position.
 
-    A requeued job has two records if the tombstone of the first one is in a gap. Both have the same
-    number of creation. If both counted towards the limit, a page would be short, like the last one.
+    A requeued job has two records if this member lacks the tombstone that deletes the first one.
+    Both have the same position in the order of creation. If both counted towards the limit, the
+    page would be short, and would be mistaken for the last page.
     """
-    limit = scan.limit + 1  # One more shows whether the last position has a second record.
+    limit = scan.limit + 1  # One extra hit shows whether the last position has a second record.
     while True:
         hits = archive.database.scan(scan._replace(limit=limit))
         newest = {hit.position: hit for hit in sorted(hits)}

@@ -17,8 +17,9 @@ RECALL_BYTES_MAX: Final = 3 << 20  # A recall must fit into one network message 
 
 
 class Recall:
-    """Notes which jobs of a deferred command are still not in memory. Look for `job_ids` in the
-    history as it is at this moment, and pass the results to `command`."""
+    """Brings the jobs that a deferred command needs from the history back into memory. `job_ids`
+    lists the jobs that are still not in memory. The caller looks them up in the history as it is at
+    this moment, and passes the results to `command`."""
 
     def __init__(self, tables: Tables, deferred: Deferred) -> None:
         self.job_ids = [job_id for job_id in deferred.job_ids if job_id not in tables.jobs]

@@ -28,7 +28,8 @@ from quorker_core.jobs.storage_api.table import EXPIRY_BYTES
 from quorker_core.jobs.tables import Tables
 
 SETTINGS_KEY: Final = "quorker:store"
-"""The key of the hash with the operator's settings. Every level can change a hash."""
+"""The key of the hash with the operator's settings. They are kept in a hash because every format
+level has commands that change hashes."""
 ADDRESSES_KEY: Final = "quorker:addresses"
 MEMBERS_KEY: Final = "quorker:members"
 LEVEL_KEY: Final = "quorker:level"
@@ -36,7 +37,7 @@ CLUSTER_KEYS: Final = (ADDRESSES_KEY, MEMBERS_KEY, LEVEL_KEY)
 """These hashes hold the members' addresses, their directories, and the control of upgrades."""
 LEAST_RETENTION: Final = "least_retention_ms"
 DIGITS: Final = re.compile("[0-9]{1,15}")
-AGES: Final = 16  # samples of the running number that are taken per minimum retention period
+AGES: Final = 16  # `note_age` takes this many samples per minimum retention period
 PASSED_OVER_MAX: Final = 1000  # eviction skips at most this many jobs that must be kept
 SURPLUS_MAX: Final = 1000  # jobs that one log entry may evict beyond the number that it creates
 FAILED_EVICTED: Final = "stats:failed-evicted"
@@ -144,7 +145,8 @@ def _candidates(
 def _results(
     tables: Tables, needed: Collection[str], wants_bytes: Callable[[], bool], *, old: bool
 ) -> Iterator[_Result]:
-    """Yield the old or the recent results whose minimum retention is over, oldest first."""
+    """Yield the stored results whose minimum retention is over, oldest first. If `old` is true,
+    yield those that are at least `OLD_RESULT_MS` old, and otherwise the younger ones."""
     hashes = tables.collections.hashes
     for stored_lt, key in hashes.evictable if tables.at_level.evicts_results else ():
         age_ms = tables.lt - stored_lt
@@ -155,8 +157,8 @@ def _results(
 
 
 def _removable(tables: Tables, rows: Iterable[Expiry], needed: Collection[str]) -> Iterator[Job]:
-    """Yield the jobs of these rows whose minimum retention is over, unless they are in `needed` or
-    a queue entry or a waiting job still refers to them."""
+    """Yield the ended jobs in `rows` whose minimum retention is over, unless they are in `needed`
+    or a queue entry or a waiting job still refers to them."""
     for _, _, job_id in rows:
         if job_id in tables.continuations.children or job_id in tables.unresolved or job_id in needed:
             continue
@@ -210,9 +212,9 @@ def least_retention_ms(tables: Tables) -> int:
 
 
 def note_age(tables: Tables, lt: int, former_lt: int) -> None:
-    """Add a sample of (log time, running number) to `ages` if one is due, and drop outdated
-    samples. Once the first sample is older than the minimum retention, the jobs that ended up to
-    its running number may be evicted."""
+    """Add a sample to `tables.ages` if one is due, and drop outdated samples. A sample pairs a log
+    time with the store's counter of changes, `order`. Once the first sample is older than the
+    minimum retention, the jobs that ended at or before its `order` may be evicted."""
     least_ms, ages = least_retention_ms(tables), tables.ages
     if not least_ms:
         tables.ages = []
@@ -224,8 +226,8 @@ def note_age(tables: Tables, lt: int, former_lt: int) -> None:
 
 
 def begin_ages(tables: Tables) -> None:
-    """Restart the minimum retention of all ended jobs when the store leaves level 3, which did not
-    record how old they are."""
+    """Restart the minimum retention of all ended jobs when the store leaves format level 3, which
+    did not record how old they are."""
     if least_retention_ms(tables):
         tables.ages.append((tables.lt, 0))
 

@@ -28,7 +28,7 @@ def _callback(wire: object) -> NewJob:
 
 @declare(89, makes_tokens=True)
 class EnqueueBatch(Command):
-    """Create a batch atomically, with its members and the callbacks that wait for its end.
+    """Create a batch atomically, with its jobs (members) and the callbacks that wait for its end.
 
     Return (batch id, ids of the members, ids of the callbacks). A batch without members has
     succeeded. `EnqueueJobs` can add members until the batch has ended. An ended batch is kept for
@@ -47,9 +47,10 @@ class EnqueueBatch(Command):
 
 @declare(90, urgency=Urgency.CLEANUP)
 class CancelBatch(Command):
-    """Delete the next chunk of a batch's unfinished members, in order of creation.
+    """Delete the next chunk of a batch's unfinished jobs, in order of creation.
 
-    Return how many were deleted, and `after` for the next chunk or None. `after` starts at 0.
+    Return how many were deleted, and the value of `after` for the next chunk, or None if there is
+    no next chunk. For the first chunk, `after` is 0.
     """
 
     batch_id: BatchId

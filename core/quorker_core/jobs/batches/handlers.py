@@ -27,8 +27,7 @@ NEW_BATCH: Final = "new"  # stands for the id of a batch that does not exist yet
 
 @handles(EnqueueBatch)
 def enqueue_batch(tables: Tables, command: EnqueueBatch) -> Reply:
-    """Create a whole batch or nothing. Reply with its id and the ids of its members and
-    callbacks."""
+    """Create a whole batch or nothing. Reply with its id and the ids of its jobs and callbacks."""
     refusal = _check_new_batch(tables, command)
     if refusal is not None:
         return refusal
@@ -57,7 +56,8 @@ def _waiting(spec: NewJob, batch: JobBatch) -> NewJob:
 def _check_new_batch(tables: Tables, command: EnqueueBatch) -> Reply | None:
     jobs = (*command.jobs, *command.callbacks)
     if tables.at_level.has_exact_quotas:
-        # A debounced job of this batch cannot merge with a job outside, so quotas must count it.
+        # A debounced job of this batch cannot merge with a job outside the batch, so quotas must
+        # count it.
         jobs = tuple([spec._replace(batch_id=NEW_BATCH) for spec in jobs])
     refusal = check_batch_capacity(tables, map(parent_of, jobs)) or check_capacity(
         tables, len(jobs), map(parent_of, jobs)
@@ -68,8 +68,8 @@ def _check_new_batch(tables: Tables, command: EnqueueBatch) -> Reply | None:
 def check_batch_keys(
     tables: Tables, members: tuple[NewJob, ...], callbacks: tuple[NewJob, ...]
 ) -> Reply | None:
-    """Return a refusal if a job outside a new batch holds the unique key of a member. Members may
-    share a key, but a callback needs its own."""
+    """Return a refusal if an existing job holds the unique key of a job in a new batch. The batch's
+    jobs (`members`) may share a key, but each callback needs its own."""
     taken = dict.fromkeys(spec.unique_key for spec in members if spec.unique_key)
     for key in taken:
         if is_taken(tables, key):
@@ -88,8 +88,8 @@ def check_batch_keys(
 
 @handles(CancelBatch)
 def cancel_batch(tables: Tables, command: CancelBatch) -> Reply:
-    """Cancel some unfinished members of a batch. Reply with their number, and with the cursor for
-    the next command or None."""
+    """Cancel some unfinished jobs of a batch. Reply with their number, and with the cursor for the
+    next command or None."""
     if command.batch_id not in tables.batches:
         return rejected("not_found", f"there is no batch {command.batch_id}")
     members = tables.index.batches.get(command.batch_id, OrderedIds())

@@ -11,13 +11,13 @@ from quorker_core.jobs.tables import Tables
 
 
 def join_batch(tables: Tables, batch_id: str, count: int) -> None:
-    """Count new members of a batch that exists and has not ended."""
+    """Add `count` new jobs to the pending count of a batch, which must exist and not have ended."""
     batch = tables.batches[batch_id]
     tables.batches.change(batch, batch._replace(pending=batch.pending + count))
 
 
 def recount(tables: Tables, batch_id: str, before: str, after: str) -> None:
-    """Update the counts of a batch after a member has changed its state."""
+    """Update the counts of a batch after one of its jobs has changed its state."""
     was, now = MEMBER_COUNTS.get(before, "pending"), MEMBER_COUNTS.get(after, "pending")
     batch = tables.batches.get(batch_id)
     if batch is not None and was != now:

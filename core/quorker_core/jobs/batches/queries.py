@@ -71,8 +71,9 @@ def jobs_by_batch(tables: Tables, batch_id: AnyBatchId, page: PageChoice) -> Job
 def batch_graph(
     tables: Tables, batch_id: AnyBatchId, count: Annotated[int, bounds.whole("count", 1, 1000)] = 100
 ) -> list[BatchJobRow]:
-    """Return the first `count` members in order of creation, then at most as many jobs that wait
-    for one of them, then the callbacks: each with its `parent_id` and its `part` in the graph."""
+    """Return the jobs for a batch's dependency graph: the batch's first `count` jobs in order of
+    creation, then up to `count` jobs that wait for one of them, then the callbacks. Each row has
+    the job's `parent_id`, and a `part` that says which of the three kinds it is."""
     members = PageChoice(count=count, newest_first=False).ids_in(
         tables.index.batches.get(batch_id) or OrderedIds()
     )

@@ -107,7 +107,8 @@ class Batches(dict[str, JobBatch], Table):
         self.add(batch)
 
     def problems(self) -> Iterator[str]:
-        """Compare the counts with the members. Evicted members still count, but not as pending."""
+        """Yield a message for each batch whose counts disagree with its stored jobs. Evicted jobs
+        still count, but not as pending."""
         jobs = self._jobs.values() if self else ()
         found = Counter((job.spec.batch_id, MEMBER_COUNTS.get(job.state, "pending")) for job in jobs)
         for batch in self.values():

@@ -32,9 +32,9 @@ SESSION_TTL_MAX_MS: Final = 24 * 3600 * 1000
 class OpenSession(Command):
     """Open a session and return its id.
 
-    It is sent in session 0 with a random sequence number, by which a retry finds the same session.
-    A copy that arrives after the session has ended opens an unused one, so opening a session must
-    not affect other sessions.
+    The command is sent with session id 0 and a random sequence number, by which a retry finds the
+    same session. A duplicate that arrives after the session has ended opens a session that nobody
+    uses, so opening a session must not affect other sessions.
     """
 
     name: Name
@@ -89,7 +89,7 @@ class Subscribe(Command):
 
     @property
     def abilities(self) -> tuple[tuple[str, ...], tuple[tuple[str, int], ...]]:
-        """Return the worker's tasks, and the versions of those that have one."""
+        """Return the worker's task names, and the name and version of each durable task."""
         return self.tasks, self.durable
 
 

@@ -23,7 +23,8 @@ class BadEntry(ValueError):
 
 
 class CommandBatch(NamedTuple):
-    """Holds the log time, the wall time and the still encoded groups of one entry."""
+    """Holds one log entry: its log time, its wall time, and its groups of commands, which are still
+    encoded."""
 
     lt: int
     wt: int
@@ -31,7 +32,8 @@ class CommandBatch(NamedTuple):
 
 
 class CommandGroup(NamedTuple):
-    """Holds the numbered commands of one session, which has all replies below `acked_below`."""
+    """Holds the numbered commands of one session. The session has received the replies to all
+    commands with a sequence number below `acked_below`."""
 
     session: int
     acked_below: int
@@ -61,7 +63,8 @@ def _numbers_and_array(data: bytes, what: str) -> tuple[int, int, list[Decoded]]
 
 
 def decode_entry(data: bytes) -> CommandBatch:
-    """Decode a log entry into its two times and its still encoded groups, or raise `BadEntry`."""
+    """Decode a log entry into a `CommandBatch`, whose groups of commands stay encoded, or raise
+    `BadEntry`."""
     lt, wt, groups = _numbers_and_array(data, "[lt, wt, groups]")
     if not (0 <= lt <= INSTANT_MAX and 0 <= wt <= INSTANT_MAX):
         raise BadEntry("times out of bounds")
@@ -90,7 +93,7 @@ def decode_command(data: bytes) -> Decoded:
 
 
 def decode_numbered(commands: list[Decoded]) -> list[Decoded]:
-    """Return the checked [sequence, wire form] pairs of a group."""
+    """Check that each command is a pair of sequence number and wire form, and return the pairs."""
     item: Decoded
     for item in commands:
         if type(item) is not list or len(item) != 2:  # pyright: ignore[reportUnknownArgumentType]  # the element type is unknown

@@ -58,7 +58,8 @@ WIDE_QUEUE_CHARS_MAX: Final = 200
 
 FIRST_LEVEL: Final = 3
 decoding_level: Final = ContextVar("decoding_level", default=INT64_MAX)
-"""Holds the level of the store that is decoding a command. By default, the newest level applies."""
+"""Holds the format level of the store that is decoding a command. By default, the newest level
+applies."""
 
 
 class BadCommand(ValueError):
@@ -162,7 +163,7 @@ def binary(what: str, high: int) -> Check[bytes]:
 
 
 def widened(narrow: Check[T], wide: Check[T]) -> Check[T]:
-    """Return a check that uses `narrow` at the first level, and `wide` at later levels."""
+    """Return a check that uses `narrow` at the first format level, and `wide` at later levels."""
     return lambda value: narrow(value) if decoding_level.get() == FIRST_LEVEL else wide(value)
 
 
@@ -205,7 +206,7 @@ def pair(what: str, check_name: Check[str], check_value: Check[T]) -> Check[tupl
 
 
 def word(what: str, kind: object) -> Check[Any]:
-    """Return a check for one of the words of a `Literal`."""
+    """Return a check that accepts only the strings of the `Literal` type `kind`."""
     known: tuple[str, ...] = get_args(kind)
     why = f"must be {', '.join(known[:-1])} or {known[-1]}"
 

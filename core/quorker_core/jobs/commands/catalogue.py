@@ -41,7 +41,7 @@ def decode(wire: object, known: Mapping[int, type[Command]] = COMMANDS) -> Comma
 
 
 def decode_at(level: int, wire: object, known: Mapping[int, type[Command]]) -> Command:
-    """Decode a command with the bounds and the fields of a level."""
+    """Decode a command with the bounds and the fields that this format level allows."""
     before = bounds.decoding_level.set(level)
     try:
         return decode(wire, known)
@@ -50,5 +50,5 @@ def decode_at(level: int, wire: object, known: Mapping[int, type[Command]]) -> C
 
 
 def commands_at(level: int) -> dict[int, type[Command]]:
-    """Return the commands that a level accepts, by wire number."""
+    """Return the commands that this format level accepts, by wire number."""
     return {op: each for op, each in COMMANDS.items() if level >= each.LEVEL}

@@ -21,7 +21,8 @@ from quorker_core.jobs.commands import bounds
 
 
 class Urgency(IntEnum):
-    """Says when a member still accepts a command. Each value includes the ones before it.
+    """Says whether a member accepts a command despite overload or a nearly full disk. A command
+    with a higher value is accepted wherever one with a lower value is.
 
     Refusing a completion or a renewal would make jobs run twice, while refusing a new job only
     makes its caller wait.
@@ -63,9 +64,10 @@ def declare(
 ) -> Callable[[type[CommandT]], type[CommandT]]:
     """Make a class a frozen record, and register it as a command.
 
-    `number` identifies the command in the log and never changes. `level` is the first level that
-    accepts it. Set `makes_tokens` if it creates ids or fencing tokens: it is then refused with
-    `entry_full` when its log entry has nearly run out of them.
+    `number` identifies the command in the log and never changes. `level` is the first format level
+    that accepts the command. Set `makes_tokens` if the command creates ids or fencing tokens. A log
+    entry can create only a limited number of those, so the command is refused with `entry_full`
+    when few are left.
     """
 
     def register(cls: type[CommandT]) -> type[CommandT]:

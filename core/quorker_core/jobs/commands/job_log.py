@@ -39,8 +39,8 @@ class JournalLine(NamedTuple):
 
 
 class Journal(NamedTuple):
-    """Holds a job's progress and newest log lines, oldest first. `dropped` counts the lines before
-    them, and `chars` is their total length."""
+    """Holds a job's progress and newest log lines, oldest first. `dropped` counts the older lines
+    that were discarded, and `chars` is the total length of the kept lines."""
 
     progress: JobProgress | None = None
     lines: tuple[JournalLine, ...] = ()
@@ -49,7 +49,7 @@ class Journal(NamedTuple):
 
     @property
     def size(self) -> int:
-        """Return the bytes that count against the limits."""
+        """Return the bytes that this log counts against the store's memory limit."""
         return JOURNAL_BYTES + LINE_BYTES * len(self.lines) + self.chars
 
 
@@ -64,8 +64,8 @@ def written(
     attempt: int,
     wt: int,
 ) -> Journal:
-    """Return the log with new progress and lines. The worker skipped `dropped` lines before
-    them."""
+    """Return a copy of a job's log with new progress and lines added. `dropped` counts the lines
+    that the worker skipped before `texts`."""
     progress = journal.progress if report is None else JobProgress(*report, attempt, wt)
     if not texts and not dropped:
         return journal._replace(progress=progress)

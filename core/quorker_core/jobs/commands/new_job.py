@@ -43,7 +43,7 @@ BATCH_REFERENCE: Final = "batch#"
 HIDDEN_HEADER: Final = "quorker-hidden"
 """This header names the arguments of a job that are hidden when the job is displayed."""
 TENANT_HEADER: Final = "quorker-tenant"
-"""The store adds this header to the grant of a job with a tenant. Older workers can decode a
+"""The store adds this header to the `JobGrant` of a job with a tenant. Older workers can decode a
 header, but would refuse a new field."""
 
 
@@ -85,10 +85,11 @@ class StartOptions(NamedTuple):
     The job is deleted if it has not started `within_ms` after its earliest possible start, or by
     the wall time `by_wt`.
 
-    The job takes turns with the jobs of other tenants. If it is `ordered`, it starts only after the
-    earlier ordered jobs of its key have ended, and with "hold" its final failure stops the later
-    ones. With `debounce`, it replaces the arguments and the start time of the waiting job that
-    holds its unique key, but delays that job to at most `debounce_max_ms` after its creation.
+    A job with a `tenant` takes turns with the jobs of other tenants. If `ordered` is set, the job
+    starts only after the earlier ordered jobs of its key have ended. If `ordered` is "hold", the
+    job's final failure also stops the later jobs. With `debounce`, the job replaces the arguments
+    and the start time of the waiting job that holds its unique key, but delays that job to at most
+    `debounce_max_ms` after its creation.
     """
 
     key: Annotated[str, bounds.text("limit key", 0, bounds.KEY_CHARS_MAX)] = ""
@@ -177,9 +178,10 @@ _GRANT_HEADERS: Final = bounds.many("headers", bounds.HEADER, 0, bounds.HEADERS_
 
 
 class JobGrant(NamedTuple):
-    """Describes a job that is granted to a worker, whose reports must carry `token`. `attempt`
-    counts from 1, without lost or released deliveries, while `deliveries` counts every grant.
-    `parent_id` names the job or batch that this job waited for."""
+    """Describes a job that is granted to a worker, whose reports must carry `token`. `deliveries`
+    counts every time that the job was granted. `attempt` counts from 1, and leaves out the
+    deliveries that were lost or released. `parent_id` names the job or batch that this job waited
+    for."""
 
     job_id: JobId
     token: Token
@@ -203,7 +205,7 @@ class JobGrant(NamedTuple):
 
     @property
     def steps(self) -> StepsGrant | None:
-        """Return what the run of a durable job needs to know, or None for any other job."""
+        """Return what a worker needs to know to run a durable job, or None for any other job."""
         return steps_in(self.headers)
 
 

@@ -48,7 +48,7 @@ class Notice(NamedTuple):
 
 
 class DigestClaim(NamedTuple):
-    """Holds the digest that member `node` had after the entry `at`."""
+    """Holds the digest of the store that member `node` had after it applied log index `at`."""
 
     at: int
     node: int
@@ -56,8 +56,8 @@ class DigestClaim(NamedTuple):
 
 
 class Deferred(NamedTuple):
-    """Holds a command, in wire form, that was not applied because `job_ids` may be in the
-    history."""
+    """Holds a command, in wire form, that was not applied because the jobs `job_ids` are not in
+    memory and may be in the history on disk."""
 
     session: int
     sequence: int

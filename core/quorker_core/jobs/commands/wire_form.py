@@ -32,13 +32,13 @@ _FORMER_NAMES: Final = {
 
 
 def stored_name(record_type: type) -> str:
-    """Return the name of a class in refusals and flight recordings. Refusals are part of the
-    digest, so a renamed class must keep its former name there."""
+    """Return the name under which a class appears in refusals and flight recordings. Refusals are
+    part of the digest that members compare, so a renamed class must keep its former name there."""
     return _FORMER_NAMES.get(record_type.__name__, record_type.__name__)
 
 
 class FromLevel(NamedTuple):
-    """Marks a field that lower levels refuse: `Annotated[type, check, FromLevel(5)]`.
+    """Marks a field that lower format levels refuse: `Annotated[type, check, FromLevel(5)]`.
 
     A default value is not sent, so every level accepts a record that does not use the field.
     """
@@ -55,7 +55,7 @@ class Shape(NamedTuple):
     required: int
     values: Callable[[Any], tuple[object, ...]]
     numbers: tuple[int, ...]
-    levels: tuple[int, ...]  # for each field added after the first level, the level that added it
+    levels: tuple[int, ...]  # for each field added after the first format level, the level that added it
 
 
 _shapes: Final[dict[type, Shape]] = {}
@@ -98,7 +98,7 @@ def _level_of(hint: Any) -> int:
 
 
 def field_count(record_type: type, level: int) -> int:
-    """Return how many fields of a record a level knows."""
+    """Return how many fields a record type has at this format level."""
     shape = _shape_of(record_type)
     return len(shape.checks) - len(shape.levels) + bisect_right(shape.levels, level)
 
@@ -163,7 +163,8 @@ def from_numbered(what: str, wire: object, known: Mapping[int, type[RecordT]]) -
 
 
 def to_wire(record: object) -> Wire:
-    """Return the number of a record, if it has one, and its fields, without trailing defaults."""
+    """Encode a record as a list: the wire number of its type, if there is one, and then its fields
+    without trailing defaults."""
     shape = _shape_of(type(record))
     return [*shape.numbers, *fields_to_wire(shape.values(record), shape.defaults)]
 

@@ -39,7 +39,8 @@ class Absences:
             self._check_later()
 
     def on_member_gone(self, peer: NodeId) -> None:
-        """Suspend the sessions of a disconnected member until they return through another one."""
+        """Suspend the sessions that were connected through a member that has disconnected, until
+        they reconnect through another member."""
         received = self._replica.connected_through
         self.on_gone([session_id for session_id, through in received.items() if through == peer])
 

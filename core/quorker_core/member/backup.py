@@ -64,7 +64,7 @@ class Backup:
 
     `saved` yields the parts of the history, or is None if the backup has no history. `saved_last`
     is the number of the last record that belongs in these parts. `replayed` has the history records
-    that were made by applying the log tail.
+    that were made by applying the log entries in the backup (its log tail).
     """
 
     origin: Origin
@@ -94,8 +94,8 @@ class Backup:
         return count_of(without(((history.forgotten + 1, history.last + 1),), covered))
 
     def begin_anew(self, first: Position) -> None:
-        """Turn the backup's store into the first state of the founder, the member that begins the
-        restored cluster. Call `restore_history` afterwards."""
+        """Turn the backup's store into the first state of the member that starts the restored
+        cluster. Call `restore_history` afterwards."""
         if self.saved is None:
             self.store.history.forgotten = max(self.store.history.forgotten, self.saved_last)
         begin_anew(self.store, first)
@@ -139,7 +139,8 @@ class BackupEncoder:
 
 
 def log_tail_chunks(entries: Iterable[Entry]) -> Iterator[bytes]:
-    """Encode what these entries do to the job store, as rows of (index, level, batch)."""
+    """Encode what these entries do to the job store, as rows of (index, format level, batch of
+    commands)."""
     buffer = bytearray()
     for entry in entries:
         buffer += pack((entry.index, level_in(entry), batch_in(entry)))

@@ -164,7 +164,8 @@ def awaiting_vote(learners: Iterable[NodeId], places: Mapping[NodeId, MemberEntr
 
 
 def due_promotion(view: ClusterView) -> MemberPlan | None:
-    """Return the promotion of a learner that has caught up, unless that would leave no majority."""
+    """Return the plan to promote a learner that has caught up, or None. A learner is not promoted
+    if the reachable voters would then not be a majority."""
     for node in awaiting_vote(view.configuration.learners, view.table.places):
         is_ready = node in view.connected and view.lacks.get(node, CAUGHT_UP_ENTRIES + 1) <= CAUGHT_UP_ENTRIES
         if is_ready and _has_majority(view, (*view.voters, node)):
@@ -252,8 +253,9 @@ def _has_majority(view: ClusterView, voters: Collection[NodeId]) -> bool:
 
 
 def _planned(view: ClusterView, kind: ChangeKind, node: NodeId, place: MemberEntry | None) -> MemberPlan:
-    """Return the plan for a change of `node`, whose new row is `place`, or None for a removal. The
-    plan also adds rows for the members that the member table lacks."""
+    """Return the plan for a membership change of `node`. `place` is its new row in the member
+    table, or None if it is removed. The plan also adds rows for the members that the table
+    lacks."""
     rows: dict[NodeId, MemberEntry | None] = {node: place}
     for member in view.configuration.members():
         if member not in view.table.places and member not in rows:

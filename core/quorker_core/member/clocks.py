@@ -38,7 +38,8 @@ def _is_number(text: str) -> bool:
 
 
 class ClockWatch:
-    """Measures the difference to the leader's clock with one command at a time."""
+    """Measures how far this member's clock differs from the leader's, by timing one submitted
+    command at a time."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica

@@ -31,7 +31,8 @@ class ReplicaConfig:
     busy_retry_ms: int = 50
     claim_every_entries: int = 64
     full_disk_retry_ms: int = 500
-    keep_bytes: int = 1 << 62  # bytes of applied entries kept in memory (not in recordings of 0.1.0)
+    # Bytes of applied entries kept in memory (recordings made by 0.1.0 lack this field).
+    keep_bytes: int = 1 << 62
 
     @property
     def leader_silent_ms(self) -> int:

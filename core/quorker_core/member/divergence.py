@@ -15,7 +15,7 @@ from quorker_core.jobs.commands.outcome import DigestClaim
 from quorker_core.raft.messages import NodeId
 from quorker_core.raft.quorum import JointVoters, VoteResult, joint_vote_result
 
-REMEMBERED: Final = 512  # how many recent digests are kept; claims about older entries are ignored
+REMEMBERED: Final = 512  # how many recent digests are kept; digests of older entries are not compared
 DISPUTES_MAX: Final = 16  # how many log indexes with differing digests are remembered
 
 
@@ -74,7 +74,8 @@ class DivergenceDetector:
             own.popitem(last=False)  # in a plain dict, finding the oldest key gets slow after many removals
 
     def begin_anew(self, index: int, digest: bytes) -> None:
-        """Forget all digests and claims, because a snapshot has replaced the state."""
+        """Forget this member's digests and those that others have published, because a snapshot has
+        replaced the state."""
         self._own, self._claims = OrderedDict({index: digest}), {}
 
     def hear(self, claim: DigestClaim, voters: JointVoters) -> ClaimResult:

@@ -35,7 +35,8 @@ class Forward:
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """A group was not and will not be appended. Its session resends it after `retry_after_ms`."""
+    """A group of commands was not and will not be appended. Its session resends it after
+    `retry_after_ms`."""
 
     group: bytes
     origin: NodeId
@@ -45,7 +46,8 @@ class Refused:
 
 @record
 class EntryApplied:
-    """One batch was applied. `outcome` holds the replies and notices for clients of this node."""
+    """One batch of commands was applied. `outcome` holds the replies and notices for clients of
+    this node."""
 
     index: int
     outcome: ApplyResult
@@ -53,7 +55,8 @@ class EntryApplied:
 
 @dataclass(frozen=True, slots=True)
 class SaveSnapshot:
-    """Write this view to disk under `meta`, in chunks, then call `snapshot_saved(meta)`."""
+    """Write `view`, a copy of the store, to disk under `meta`, in chunks, then call
+    `snapshot_saved(meta)`."""
 
     meta: SnapshotMeta
     view: SnapshotView
@@ -72,8 +75,8 @@ class LoadSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class LevelNeeded:
-    """Tells the driver that the log is about to need `level`. The driver must first store and
-    announce the level, and disconnect the members that do not support it."""
+    """Tells the driver that the log is about to need the format level `level`. The driver must
+    first store and announce the level, and disconnect the members that do not support it."""
 
     level: int
 

@@ -25,9 +25,9 @@ class Finding:
     """Describes one problem that needs an operator.
 
     `code` is the stable name of its kind. `subject` is the member id, queue, task, schedule or
-    limit that it concerns, or "" for the whole cluster. `summary` and `remedy` are for people.
-    A member names only the first few subjects of a kind. The last finding of that kind counts the
-    others in `unlisted`.
+    limit that it concerns, or "" for the whole cluster. `summary` and `remedy` are for people. A
+    member reports only the first few findings of each kind. The last finding of that kind counts
+    the others in `unlisted`.
     """
 
     code: str
@@ -39,7 +39,8 @@ class Finding:
 
     @property
     def key(self) -> tuple[str, str]:
-        """Identify the problem, whichever member reports it and however its numbers change."""
+        """Return a key that identifies the problem. It is the same whichever member reports the
+        problem, and when the figures in its summary change."""
         return self.code, self.subject
 
     @property

@@ -26,8 +26,8 @@ ABOUT: Final = ("job_id", "batch_id", "recurring_id", "queue", "resource", "key"
 
 
 def log_rows(log: RaftLog, asked: Mapping[str, object]) -> list[LogEntryRow]:
-    """Describe the `count` entries `before` an index (0 for the end) that a client requests, newest
-    first.
+    """Describe log entries for a client, newest first. `asked` has their `count`, and the index
+    `before` which they end (0 for the end of the log).
 
     `at_wt` is 0 where it is unknown. Raises `InvalidInput`.
     """

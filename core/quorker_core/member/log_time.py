@@ -44,7 +44,7 @@ def batch_in(entry: Entry) -> bytes:
 
 
 def level_in(entry: Entry) -> int:
-    """Return the level to which this entry raises the state machine; 0 for any other entry."""
+    """Return the format level that this entry switches to, or 0 if it does not change the level."""
     return entry.data[0] if entry.kind is LEVEL and entry.data else 0
 
 

@@ -41,7 +41,8 @@ ROW_BYTES: Final = 64 << 10
 TEXT_CHARS_MAX: Final = 1_000
 METHODS: Final = ("apply", "read", "snapshot", "restore")
 SHARED_OPS: Final = frozenset(each.OP for each in (CloseSession, KeepAlive, ReplaceSessions, SetRangeInHash))
-"""The commands that the sessions of any store send. Members record themselves in hashes."""
+"""The job store's commands that sessions also send to a store with a custom state machine.
+`SetRangeInHash` is among them because members record themselves in hashes."""
 
 
 class HostedMachine(Table):
@@ -92,7 +93,7 @@ class HostedMachine(Table):
             raise self._failure("snapshot", error) from error
 
     def load(self, saved: bytes) -> None:
-        """Give the new machine a state that `save` returned, or raise `MachineError`."""
+        """Give the new state machine a state that `save` returned, or raise `MachineError`."""
         self.machine.now_ms, state = unpack_value(saved)
         try:
             self.machine.restore(state)
@@ -122,14 +123,15 @@ class HostedMachine(Table):
         return {MACHINE_ROW: self._pieces.append}
 
     def load_rows(self) -> None:
-        """Restore the machine from the rows that were read. `finish_restore` must not do that,
-        because an exception there means that the snapshot is damaged."""
+        """Restore the state machine from the snapshot rows that were read. `finish_restore` must
+        not do that, because an exception there means that the snapshot is damaged."""
         saved, self._pieces = b"".join(self._pieces), []
         self.load(saved)
 
 
 class MachineStore(JobStore):
-    """Applies log entries to a state machine. `store_type` returns the subclass for one machine."""
+    """Applies log entries to a state machine. `store_type` returns the subclass for one state
+    machine."""
 
     @staticmethod
     def host() -> HostedMachine:
@@ -153,8 +155,8 @@ class MachineStore(JobStore):
                 return super().perform(seq, wire)
 
     def query(self, name: str, args: dict[str, Decoded]) -> object:
-        """Answer `READ_QUERY` with a reply. The queries of the job store remain, because `quorker
-        status` and `quorker member` use them."""
+        """Answer `READ_QUERY` by calling the state machine's `read`. The job store's queries still
+        work, because `quorker status` and `quorker member` use them."""
         if name != READ_QUERY:
             return super().query(name, args)
         match args:
@@ -174,7 +176,7 @@ class MachineStore(JobStore):
 
 
 def store_type(make_host: Callable[[], HostedMachine]) -> type[MachineStore]:
-    """Return the class of stores whose machine `make_host` creates."""
+    """Return a `MachineStore` subclass that gets its state machine from `make_host`."""
 
     class Store(MachineStore):
         @staticmethod

@@ -72,7 +72,7 @@ class SendToClient(Generic[ClientT]):
 
 @record
 class RefuseForwarded:
-    """Notify a member that a group which it forwarded was not appended."""
+    """Notify a member that a group of commands which it forwarded was not appended."""
 
     to: NodeId
     refused: ProposeRefused
@@ -98,7 +98,7 @@ class Member(Generic[ClientT]):
     """
 
     def __init__(self, replica: Replica, upgrade: Upgrade | None = None) -> None:
-        """Create a member. Without `upgrade`, it never raises the level."""
+        """Create a member. Without `upgrade`, it never raises the format level."""
         self.replica = replica
         self.waits = Waits(replica)
         self.upgrade = upgrade or Upgrade(replica)
@@ -162,7 +162,8 @@ class Member(Generic[ClientT]):
     # ------------------------------------------------------------------ other members
 
     def on_refused(self, refused: ProposeRefused) -> None:
-        """Notify the client whose group the leader, or our own replica, did not append.
+        """Notify a client that the leader, or our own replica, did not append its group of
+        commands.
 
         A leader whose disk is full or slow offers the leadership with a refusal that names no
         group. This member accepts if its own disk is better.
@@ -195,7 +196,7 @@ class Member(Generic[ClientT]):
             self._offer_leadership(DISK_SLOW)
 
     def peer_connected(self, peer: NodeId, supports: int) -> None:
-        """Record that a member has connected, and the highest level that it `supports`."""
+        """Record that a member has connected, and the highest format level that it `supports`."""
         self.upgrade.on_connected(peer, supports)
 
     def peer_unreachable(self, peer: NodeId) -> None:
@@ -248,8 +249,8 @@ class Member(Generic[ClientT]):
         return ClusterView(raft.configuration, table, addresses, reachable, self.lacks, refuses_rows(store))
 
     def promote_if_due(self, view: ClusterView) -> bool:
-        """Propose to promote a learner that awaits a vote and has caught up. Return whether a
-        promotion was appended to the log."""
+        """Propose to promote a learner that is meant to become a voter and has caught up. Return
+        whether a promotion was appended to the log."""
         due = None if self.replica.is_changing_members else due_promotion(view)
         return due is not None and self.replica.change_members(due.change, due.group) > 0
 

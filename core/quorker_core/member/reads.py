@@ -77,7 +77,8 @@ def _do_nothing() -> None: ...
 
 @dataclass(slots=True, eq=False)
 class Wait:
-    """Waits until `index` is applied, then until job `job_id`, if given, is finished or unknown.
+    """Describes one caller's wait. It lasts until `index` is applied, then until job `job_id`, if
+    given, is finished or unknown.
 
     With `is_linearizable`, it also waits until this member has applied everything that was
     acknowledged before the call. The driver calls `done` at the end. `refused` says why Raft did
@@ -149,7 +150,7 @@ class Waits:
             self.request_at_ms = 0
 
     def ask(self) -> None:
-        """Request one read from Raft for all waits that need one."""
+        """Request one linearizable read from Raft for all waiting callers that need one."""
         self._reads += 1
         self.request_at_ms = NEVER
         if self._unasked:

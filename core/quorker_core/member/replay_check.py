@@ -15,8 +15,9 @@ from quorker_core.jobs.store import JobStore
 
 @dataclass(slots=True)
 class ReplayCheck:
-    """Compares the replay of the log up to `last_index` with the `digest` that the member had at
-    `index`. `index` is 0 if an older version wrote the data. `alarm` describes a difference."""
+    """Checks that replaying the log up to `last_index` after a restart rebuilds the same state.
+    `digest` is the digest that the member had at `index` before the restart. `index` is 0 if an
+    older version wrote the data. `alarm` describes a difference."""
 
     index: int = 0
     digest: bytes = b""
@@ -34,6 +35,7 @@ class ReplayCheck:
             self.doubtful_refusals += sum(reply[:2] == (1, "over_quota") for _, _, reply in outcome.replies)
 
     def _is_doubtful(self, store: JobStore) -> bool:
-        """Return whether 0.3.0 may have acknowledged an enqueue that a quota refuses in this
-        replay. That version could miscount, and stored no digest to compare with."""
+        """Return whether an enqueue that a quota refuses in this replay may have been accepted
+        originally, by version 0.3.0. That version could miscount quotas, and stored no digest to
+        compare with."""
         return not self.index and not store.at_level.has_exact_quotas

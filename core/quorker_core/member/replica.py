@@ -95,7 +95,8 @@ class Replica:
     """The leader records here which member forwarded the last commands of each session in this
     term."""
     has_space: bool = True  # whether this node's disk has space for new work
-    level: int = FIRST_LEVEL  # the level that this member's log or snapshot needs; at least the store's
+    # The format level that this member's log or snapshot needs; at least the store's.
+    level: int = FIRST_LEVEL
     job_counts: JobCounts = field(default_factory=JobCounts)
     replay_check: ReplayCheck = field(default_factory=ReplayCheck)
     leader_changes: int = 0  # how many changes of the leader this member has seen
@@ -201,8 +202,8 @@ class Replica:
         return self.raft.last_index if self.raft.last_index > before else 0
 
     def raise_level(self, level: int) -> bool:
-        """Append an entry that raises the level for all later entries. Return False if nothing was
-        appended, for example because this member is not the leader."""
+        """Append an entry that raises the format level for all later entries. Return False if
+        nothing was appended, for example because this member is not the leader."""
         leader, before = self.raft.acting_as, self.raft.last_index
         if isinstance(leader, Leader) and leader.transfer_to == NOBODY:
             self._need_level(level)
@@ -211,7 +212,7 @@ class Replica:
         return self.raft.last_index > before
 
     def need_level(self, level: int) -> None:
-        """Record that the snapshot that is being received needs this level."""
+        """Record that the snapshot that is being received needs this format level."""
         self._need_level(level)
 
     def _need_level(self, level: int) -> None:
@@ -412,8 +413,8 @@ class Replica:
 
     @property
     def has_applied_own_term(self) -> bool:
-        """Return whether an entry of this term is applied, and with it all that earlier terms
-        decided."""
+        """Return whether an entry of the current term is applied, which implies that all committed
+        entries of earlier terms are applied too."""
         return self.raft.log.term_at(self.store_index) == self.raft.term
 
     # ------------------------------------------------------------------ Raft's effects
@@ -502,7 +503,7 @@ class Replica:
 
     @property
     def store_index(self) -> int:
-        """Return the last index that the job store contains."""
+        """Return the index of the last log entry that is reflected in the job store."""
         return max(self.store.applied_index, self.raft.applied_index)
 
     def _apply_postponed(self) -> bool:

@@ -12,7 +12,8 @@ from quorker_core.jobs.kernel.state import Kernel
 from quorker_core.jobs.records.jobs import StateData
 
 CLOCK_ERROR_MS: Final = 1000
-"""The clocks of two leaders often differ by less than this, which changes no plan."""
+"""The clocks of two leaders often differ slightly. A difference up to this size is not treated as a
+change of the clock, so no due time is adjusted."""
 
 
 def due_data(kernel: Kernel, due_wt: int, delay_ms: int | None) -> StateData:

@@ -191,8 +191,9 @@ def _pop_job(kernel: Kernel, queue: Queue) -> Job | None:
     """Remove the next entry of a queue, and return its job if there is one."""
     job_id = kernel.queues.pop_next(queue)
     if job_id == NO_ENTRY:
-        # No entry was removed, because a changed rule had to be applied first. Use up some of this
-        # log entry's tokens, to limit how often that can happen in one log entry.
+        # No queue entry was removed, because a changed tenant or limit rule had to be applied
+        # first. Use up some of the limited number of tokens that this log entry may issue, so that
+        # this cannot happen too often in one log entry.
         kernel.next_tokens(min(TOKENS_PER_EMPTY_POP, kernel.tokens_left))
         return None
     kernel.takes_left -= 1
@@ -236,8 +237,8 @@ def _start(
 
 
 def held_grants(kernel: Kernel, session: Session) -> list[JobGrant]:
-    """Return the jobs dispatched to this session, oldest first: for a client that may have missed
-    some."""
+    """Return the grants of the jobs dispatched to this session, oldest first, so that they can be
+    resent to a client that may have missed some."""
     leases = [kernel.leases[token] for token in sorted(session.leases)]
     busy = [lease for lease in leases if lease.kind in BUSY_KINDS]
     return _describe(kernel, [kernel.jobs[lease.job_id] for lease in busy], busy)

@@ -27,8 +27,8 @@ def enqueue_jobs(kernel: Kernel, command: EnqueueJobs) -> Reply:
 
 
 def create_all(kernel: Kernel, specs: tuple[NewJob, ...]) -> tuple[str, ...]:
-    """Create admitted jobs, and return their ids. Consecutive jobs with the same placement (the
-    fields in `placement_of`) are created together."""
+    """Create jobs that have passed the `admit` check, and return their ids. Consecutive jobs with
+    the same placement (the fields in `placement_of`) are created together."""
     ids: list[str] = []
     for _, neighbours in groupby(specs, placement_of):
         alike = [*neighbours]
@@ -39,7 +39,8 @@ def create_all(kernel: Kernel, specs: tuple[NewJob, ...]) -> tuple[str, ...]:
 
 
 def place(kernel: Kernel, ids: Sequence[str], specs: Sequence[NewJob]) -> list[Job]:
-    """Create jobs with the same placement, in their queue or in the schedule."""
+    """Create jobs that have the same `placement_of`. They are enqueued, or scheduled if they must
+    start later."""
     if due_wt := start_of(kernel, specs[0]):
         return create(kernel, ids, specs, SCHEDULED, start_data(kernel, specs[0], due_wt), due_wt)
     return create(kernel, ids, specs, ENQUEUED)

@@ -21,8 +21,8 @@ from quorker_core.jobs.records.retention import Expiry
 
 @handles(ExpireSessions)
 def expire_sessions(kernel: Kernel, command: ExpireSessions) -> Reply:
-    """End the named sessions unless they were renewed since the proposal. Reply with how many
-    ended."""
+    """End the named sessions, except those that were renewed after the leader proposed this
+    command. Reply with how many ended."""
     ended = 0
     for session_id in command.session_ids:
         session = kernel.sessions.get(session_id)
@@ -52,7 +52,7 @@ def time_out(kernel: Kernel, token: int) -> None:
 
 
 def enqueue_due(kernel: Kernel, limit: int) -> int:
-    """Enqueue the scheduled jobs whose time has come by either clock, and return how many."""
+    """Enqueue the scheduled jobs that are due by wall time or by log time, and return how many."""
     rows = kernel.index.schedule.page(0, limit)
     due = {job_id: None for due_wt, _, job_id in rows if due_wt <= kernel.wt}
     for due_lt, _, job_id in kernel.index.delays.page(0, limit - len(due)):

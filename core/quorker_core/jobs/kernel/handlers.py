@@ -15,11 +15,12 @@ from quorker_core.jobs.commands.outcome import Reply
 Handler: TypeAlias = Callable[..., Reply]
 HandlerT = TypeVar("HandlerT", bound=Handler)
 
-_registered: Final[dict[tuple[int, int], Handler]] = {}  # by first level and wire number
+_registered: Final[dict[tuple[int, int], Handler]] = {}  # by first format level and wire number
 
 
 def handles(*commands: type[Command], from_level: int = 0) -> Callable[[HandlerT], HandlerT]:
-    """Register a function as the handler of commands, from the level that declares them.
+    """Register a function as the handler of commands, from the format level that introduces each
+    command.
 
     With `from_level`, the function replaces the earlier handler at that level and above.
     """
@@ -35,5 +36,6 @@ def handles(*commands: type[Command], from_level: int = 0) -> Callable[[HandlerT
 
 
 def handlers_at(level: int) -> dict[int, Handler]:
-    """Return the handlers of a level by wire number, from the modules that have been imported."""
+    """Return the command handlers of a format level, by the command's wire number. Only handlers in
+    modules that have been imported are found."""
     return {op: handler for (first, op), handler in sorted(_registered.items()) if first <= level}

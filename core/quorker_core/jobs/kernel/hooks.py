@@ -20,11 +20,11 @@ from quorker_core.jobs.records.sessions import Lease, Session
 
 
 class Hooks:
-    """Has one method for each point at which features join the kernel, in the order in which a job
-    passes these points."""
+    """Declares the methods through which features, such as limits and durable steps, extend the
+    kernel (the core of the job store). They are in the order in which a job reaches them."""
 
     watched: Container[str] = ()
-    """The ids of the jobs whose grants and ends a feature must see."""
+    """The ids of the jobs for which the kernel must call the hooks when they are granted or end."""
 
     # --- a log entry ---
 
@@ -38,7 +38,7 @@ class Hooks:
 
     def after_dispatch(self, former_order: int) -> None:
         """Do the last work of a log entry, such as prefetching and moving finished jobs to disk.
-        `former_order` is the value that the running number `order` had before the entry."""
+        `former_order` is the value that the store's change counter `order` had before the entry."""
 
     # --- enqueue ---
 
@@ -59,12 +59,13 @@ class Hooks:
         return True
 
     def route(self, job: Job, queue: Queue, first_in_line: Session) -> Session | None:
-        """Return the ready session that gets a job, or put the job aside and return None."""
+        """Return the ready session that should get the job. If no session should, postpone the job
+        and return None."""
         return first_in_line
 
     def on_start(self, job: Job, lease: Lease) -> tuple[Job, Lease]:
         """Return the job and the lease as they are to be granted. This is called if the job has
-        start options or a unique window, or if the worker has declared versions."""
+        start options or a `unique_ms`, or if the worker has declared versions of durable tasks."""
         return job, lease
 
     def grant_headers(self, job: Job) -> Headers:

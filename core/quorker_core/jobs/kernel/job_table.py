@@ -30,7 +30,7 @@ _SIZE: Final = attrgetter("size")
 
 class Jobs(JobMap, Table):
     """Holds the jobs by id, and their `index`. `row_names` names the optional kinds of snapshot
-    rows that the store's level supports."""
+    rows that the store's format level supports."""
 
     def __init__(self, queues: QueueTable[Queue], index_type: type[JobIndex] | None = None) -> None:
         super().__init__()
@@ -103,7 +103,8 @@ class Jobs(JobMap, Table):
         return first[0] if first else None
 
     def cache_rows(self) -> None:
-        """Keep each job's snapshot row from now on, for tests that digest after every entry."""
+        """Keep each job's snapshot row from now on, to speed up tests that compute the store's
+        digest after every log entry."""
         self._row_cache = self._row_cache or {}
 
     def freeze(self) -> FrozenRows:
@@ -195,14 +196,15 @@ _REMOVE: Final = OrderedRows[DueRow].remove
 
 
 class JobIndex:
-    """Sorts the jobs that wait for a time. The index follows from the jobs, so it has no rows.
+    """Sorts jobs by when they are due or expire. The index can be rebuilt from the jobs, so
+    snapshots do not store it.
 
     `schedule` has (due_wt, order, job id) of the scheduled jobs, and `retries` has those that have
     failed before. `delays` has (due_lt, order, job id) of those that wait for a delay. `retention`
     and `failed_retention` have the jobs that expire, except leased and pinned ones.
 
-    `changed` has the jobs that have changed since the last `update`, as they were then, or None for
-    a new job.
+    `changed` has the jobs that have changed since the last `update`, each in its version at that
+    `update`, or None for a new job.
     """
 
     def __init__(self, jobs: JobMap) -> None:

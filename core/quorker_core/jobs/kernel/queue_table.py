@@ -64,9 +64,10 @@ class PriorityLevel:
 class Queue:
     """Holds one queue of job ids.
 
-    `levels` has its entries by priority, and `priorities` lists these, most urgent first. `fetched`
-    has its leased jobs by token, and `ready` the sessions with a free slot, in turn. `length`
-    includes the `limited` entries, which a subclass keeps outside the levels.
+    `levels` has its entries by priority, and `priorities` lists those priorities, most urgent
+    first. `fetched` has its leased jobs by token, and `ready` the sessions with a free slot, in the
+    order in which they are served. `length` includes the `limited` entries, which a subclass keeps
+    outside `levels`.
     """
 
     __slots__ = (
@@ -140,7 +141,8 @@ class QueueTable(dict[str, QueueT], Table):
         return queue
 
     def unused(self, needed: Collection[str] = ()) -> list[str]:
-        """Return the queues without entries, leases, ready sessions and pause."""
+        """Return the queues that have no entries, leases or ready sessions, are not paused, and are
+        not in `needed`."""
         return [
             name
             for name, queue in self.items()

@@ -45,7 +45,8 @@ def open_session(kernel: Kernel, command: OpenSession) -> Reply:
 
 @handles(ReplaceSessions)
 def replace_sessions(kernel: Kernel, command: ReplaceSessions) -> Reply:
-    """End the older sessions with the caller's name, and reply with their number."""
+    """End the older sessions that have the same name as the caller's, and reply with how many
+    ended."""
     own = kernel.session
     if own is None:
         return NEEDS_SESSION

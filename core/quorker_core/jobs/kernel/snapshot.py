@@ -68,7 +68,8 @@ class SnapshotView(NamedTuple):
             yield bytes(buffer[start : start + limit_bytes])
 
     def digest(self) -> bytes:
-        """Return the SHA-256 of the canonical bytes before the footer, which repeats it."""
+        """Return the SHA-256 of the snapshot's bytes without the footer. The footer stores this
+        hash."""
         pack, seen = packing.new_packer().pack, sha256()
         for row in self.rows():
             seen.update(pack(row))
@@ -123,7 +124,7 @@ def _restore_head(kernel: Kernel, level: int, fields: Row) -> None:
 
 
 def read_head(found: Decoded, levels: Mapping[int, Level]) -> tuple[int, Row]:
-    """Return the level of a snapshot and the remaining fields of its first row."""
+    """Return the format level of a snapshot and the remaining fields of its first row."""
     row: Row = found if type(found) is tuple else ()  # pyright: ignore[reportUnknownVariableType]  # the element type is unknown
     if row[:1] != (FORMAT,):
         raise BadSnapshot("it does not begin as a snapshot of the job store")

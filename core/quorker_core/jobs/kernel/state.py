@@ -17,7 +17,8 @@ from quorker_core.jobs.records.limits import DEFAULT_LIMITS
 from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.records.table import Table
 
-# A token has 8 bits of epoch, 39 bits of log index, and 16 bits that count within the entry.
+# A token is a unique, increasing number that identifies a lease, for example. It has 8 bits of
+# restore epoch, 39 bits of log index, and a 16-bit ordinal that counts within the log entry.
 EPOCH_MAX: Final = 255
 INDEX_MAX: Final = 2**39 - 1
 ORDINALS_MAX: Final = 2**16 - 1
@@ -36,7 +37,7 @@ class Kernel(Hooks):
         self.applied_index = 0
         self.chain = b""  # the digest of all applied entries
         self.lt = self.wt = 0
-        self.order = 0  # the running number, which sorts changes, queue entries and turns
+        self.order = 0  # a counter that gives changes, queue entries and sessions' turns their order
         self.ages: list[tuple[int, int]] = []  # samples of (log time, `order`), to tell how old a job is
 
         self.all_tables: list[Table] = []

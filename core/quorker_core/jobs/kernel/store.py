@@ -34,7 +34,7 @@ _packer: packing.Packer = packing.new_packer(unicode_errors="surrogatepass")
 _reply_of: Callable[[tuple[int, int, Reply]], Reply] = itemgetter(2)
 CHAIN_BYTES: Final = 16
 WINDOW: Final = 4096
-"""A session may have this many commands whose replies it has not acknowledged."""
+"""A session may have at most this many commands whose replies it has not acknowledged."""
 DEFERRED: Final = rejected("deferred")  # marks a deferred command; it is neither stored nor sent
 
 
@@ -157,8 +157,8 @@ class KernelStore(Kernel):
 
     def link(self, data: bytes) -> bytes:
         """Return the running digest after this entry: a hash of the previous digest, the entry's
-        bytes, its outcome, and the sizes of the tables. It omits the texts of faults, which may
-        differ between versions of Python."""
+        bytes, its outcome, and the sizes of the tables. It omits the texts of unexpected exceptions
+        (`faults`), which may differ between versions of Python."""
         outcome = self.outcome
         position = self.chain, self.applied_index, crc32(data), self.lt, self.wt, self.order
         replies = list(map(_reply_of, outcome.replies))

@@ -70,7 +70,7 @@ def create(
     kernel.jobs.add(jobs, is_named=is_named)
     kernel.made_in += [specs[0].queue] * len(jobs)
     if name == ENQUEUED:
-        kernel.next_order()  # A queue entry takes the running number that follows its job's number.
+        kernel.next_order()  # Each queue entry uses the `order` value after that of its job.
         kernel.queues.add_new(jobs)
     return jobs
 
@@ -123,10 +123,11 @@ def enter_all(
     failures: int = KEEP,
     lost: int = KEEP,
 ) -> list[Job]:
-    """Take jobs to a state by legal transitions, and return the changed jobs.
+    """Move jobs to the state `name`, which must be a legal transition for each, and return the
+    changed jobs.
 
     `data`, `orders`, `tokens` and `results` have one item for each job. The jobs' data may differ
-    only in numbers. A token counts as a delivery.
+    only in numbers. A job that is given a token counts one more delivery.
     """
     has_ended, states_max, record_size = name in ENDED, kernel.limits.states_max, 0
     changed: list[Job] = []
@@ -164,7 +165,7 @@ def enter_all(
 
 
 def with_state(kernel: Kernel, job: Job, record: StateRecord) -> tuple[States, int]:
-    """Return a job's states with one more record, and the size of the job with them."""
+    """Return a job's `states` with `record` appended, and the job's resulting size."""
     return _newest(kernel, (*job.states, record), job.size + state_size(kernel.jobs.weights, record))
 
 

@@ -6,10 +6,12 @@ from typing import NamedTuple
 
 
 class Record(NamedTuple):
-    """Holds one finished job. Records are numbered from 1, with the same numbers on all members.
+    """Holds one finished job in the history. Records are numbered from 1, with the same numbers on
+    all members.
 
     `data` has the snapshot rows of the job and of all that belongs to it. The other fields repeat
-    what the history indexes. `created` and `changed` are running numbers of the store.
+    what the history indexes. `created` and `changed` are the values of the store's counter `order`
+    at the job's creation and last change.
 
     A record with `replaces` is a tombstone. It has no job, and removes the record with that number.
     """

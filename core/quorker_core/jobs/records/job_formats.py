@@ -34,7 +34,8 @@ LAST_TRANSITION: Final = -1
 
 
 def spec_row(spec: NewJob, last_required: str) -> Row:
-    """Return the fields of a `NewJob` up to `last_required`, and the later ones that are in use."""
+    """Return the fields of a `NewJob` up to `last_required`, followed by the later fields without
+    trailing defaults."""
     if spec.start is not None:
         stored: Any = without_defaults(spec.start, "tenant")
         spec = spec._replace(start=stored)
@@ -77,7 +78,8 @@ def _picker(names: Iterable[str], among: tuple[str, ...]) -> Callable[[Row], Row
 
 
 _OWN: Final = ("args", "delay_ms", "at_wt", "unique_key", "parent_id", "headers", "tags", "batch_id", "start")
-"""The fields of `NewJob` that often differ between the jobs of a task. All others are shared."""
+"""The fields of `NewJob` that often differ between the jobs of a task. The other fields are stored
+once, and shared by the jobs that have the same values."""
 _SHARED: Final = tuple(name for name in NewJob._fields if name not in _OWN)
 _JOB_FIELDS: Final = tuple(each.name for each in fields(Job))
 _IN_BODY: Final = tuple(
@@ -126,7 +128,7 @@ def pack_bodies(jobs: Iterable[Job]) -> list[bytes]:
     last: Job | None = None
     encoded: Row = ()
     for job in jobs:
-        # Jobs that were enqueued together share their states until they start.
+        # Jobs that were enqueued together share their `states` tuple until they start.
         if last is None or job.current is not last.current or job.states is not last.states:
             last, encoded = job, _encode_states(job)
         bodies.append(pack((_own_options(job.spec), _body_fields(job), encoded[0], encoded[1])))
@@ -176,8 +178,9 @@ def from_full_row(row: Row) -> Job:
 
 
 class _ShortRow(NamedTuple):
-    """Encodes a job without options that waits, runs for the first time, or succeeded at that
-    attempt. The row ends before `order` while the job waits, and before `ended_wt` while it runs.
+    """The compact snapshot row of a job that has no options, and whose first attempt is still to
+    come, is running or has succeeded. The row ends before `order` while the job waits, and before
+    `ended_wt` while it runs.
     """
 
     number: int
@@ -195,7 +198,7 @@ class _ShortRow(NamedTuple):
 
 
 def short_row(job: Job) -> Row | None:
-    """Return the short row of a job, or None if the job could not be restored from one."""
+    """Return a job as a `_ShortRow`, or None if that format would lose some of its data."""
     states, spec, number = job.states, job.spec, number_of(job.id)
     call = spec.task, spec.args, spec.queue
     if not number or not 0 < len(states) <= 3 or job.current is not states[-1] or spec != NewJob(*call):

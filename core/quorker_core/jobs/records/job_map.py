@@ -55,9 +55,10 @@ def as_packed(stored: Job | PackedJob) -> PackedJob:
 class JobMap(MutableMapping[str, Job]):
     """Maps ids to jobs, in order of creation.
 
-    A job in `recent` hides its packed version. An id that the store generated encodes a number that
-    grows with each job, so `_numbered` needs no hash table. `_named` has the ids that callers
-    chose, with empty bytes until the job is packed.
+    `recent` has jobs as objects, and takes precedence over a packed (encoded) version of the same
+    job. An id that the store generated encodes a number that grows with each job, so `_numbered`
+    needs no hash table. `_named` has the ids that callers chose, with empty bytes until the job is
+    packed.
     """
 
     def __init__(self) -> None:

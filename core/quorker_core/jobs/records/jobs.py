@@ -20,20 +20,22 @@ from quorker_core.jobs.records.table import FIRST_WEIGHTS, Weights
 StateData: TypeAlias = tuple[tuple[str, str | int | None], ...]
 
 PARKED: Final = "waits"
-"""A durable job that is Awaiting between two runs has the number of its waits under this key."""
+"""In the state data of a durable job that is Awaiting between two runs, this key holds how many
+things the job waits for."""
 WOKEN: Final[StateData] = (("woken", 1),)
-"""A durable job that is Enqueued after a wait has this data. The storage API cannot set numbers."""
+"""A durable job that is Enqueued after a wait has this state data. The storage API cannot forge it,
+because that API cannot store numbers in state data."""
 
 
 class StateRecord(NamedTuple):
     """Records a state that a job entered at the log entry `log_index`.
 
     The keys of `data` depend on the state. Enqueued has none. Scheduled has `due_wt`, and from
-    level 4 on also `due_lt` if the job waits for a delay. Processing has `worker` (the session's
-    name) and `token`. Failed has `error_type`, `message`, `trace`, `token` and `attempt`. Awaiting
-    has `parent_id` and `on`. Succeeded has `latency_ms`, `duration_ms` and `token`. The latency
-    ends when the job starts. It counts from the job's creation at level 3, and from when the job
-    could start at later levels.
+    format level 4 on also `due_lt` if the job waits for a delay. Processing has `worker` (the
+    session's name) and `token`. Failed has `error_type`, `message`, `trace`, `token` and `attempt`.
+    Awaiting has `parent_id` and `on`. Succeeded has `latency_ms`, `duration_ms` and `token`. The
+    latency ends when the job starts. It counts from the job's creation at level 3, and from when
+    the job could start at later levels.
     """
 
     name: str
@@ -133,7 +135,7 @@ class Job:
     @property
     def due_lt(self) -> int:
         """Return the log time at which the job's delay ends; 0 if it has no delay, or was scheduled
-        below level 4."""
+        below format level 4."""
         data = self.current.data if self.current and self.due_wt else ()
         name, due_lt = data[1] if len(data) > 1 else ("", 0)
         return due_lt if name == "due_lt" and isinstance(due_lt, int) else 0
@@ -146,7 +148,7 @@ _DIGITS: Final = bytes(b"0123456789abcdefghijklmnopqrstuv?"[ALPHABET.find(chr(co
 
 
 def job_id_of(token: int) -> str:
-    """Return the id of the job created under this token (0 <= token < 2**65)."""
+    """Return the job id that encodes this token (0 <= token < 2**65)."""
     return _head(token >> 15) + ALPHABET[token >> 10 & 31] + _PAIRS[token & 1023]
 
 
@@ -188,9 +190,9 @@ STARTED: Final = -2
 
 
 def could_start_wt(job: Job, at: int = STILL_WAITING) -> int:
-    """Return the wall time at which a job became ready to start. Time spent postponed because no
-    worker had its task counts as ready. `at` is the index of the state in which it waits
-    (STILL_WAITING) or has waited (STARTED)."""
+    """Return the wall time at which a job became ready to start. A job that was postponed because
+    no worker had its task counts as ready during that time. `at` is the index in `job.states` of
+    the waiting state: STILL_WAITING, or STARTED for a job that has left it."""
     states = job.states
     behind = len(states) + at
     if behind < 0:

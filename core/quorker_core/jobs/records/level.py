@@ -16,7 +16,8 @@ Decode: TypeAlias = Callable[[object, Mapping[int, type[Command]]], Command]
 
 @dataclass(frozen=True, slots=True)
 class Level:
-    """Describes one level. Fields with a default are the differences from level 3."""
+    """Describes one format level: a version of the log and snapshot formats, and of the store's
+    behaviour. The fields with a default say how the level differs from level 3, the first one."""
 
     level: int
     since: str  # the first version of quorker that supports the level
@@ -27,7 +28,7 @@ class Level:
     untaken_ms: int = 0  # the default of `StoreLimits.untaken_ms`
     rows: frozenset[str] = frozenset()  # the kinds of snapshot rows that were added after level 3
     weights: Weights = FIRST_WEIGHTS  # the estimated sizes of records
-    follows_clock: bool = False  # wall time goes back with the leader's clock
+    follows_clock: bool = False  # the store's wall time goes back if the leader's clock is set back
     makes_room: bool = False  # a full store evicts ended jobs for new ones
     knows_waits: bool = False  # latency counts from when a job could start
     keeps_unique_jobs: bool = False  # a job is kept for as long as it holds its unique key
@@ -36,10 +37,11 @@ class Level:
     # Failed jobs are evicted last, and only while they fill more than half of the store.
     evicts_failed_last: bool = False
     isolates_suspects: bool = False  # jobs that often lost their worker run on different workers
-    records_deleted_deadlines: bool = False  # a deleted job keeps its start deadline for a restore
+    records_deleted_deadlines: bool = False  # a deleted job keeps its start deadline, in case it is restored
     # Neither a durable job that wakes up nor a batch lets a tenant enqueue more than its quota.
     has_exact_quotas: bool = False
-    accepts_member_rows: bool = False  # a store that has used up its reserve still records changes of members
+    # A store that has used up its memory reserve still records membership changes.
+    accepts_member_rows: bool = False
     # A debounced enqueue merges into its own tenant's debounced job, whichever job holds the unique
     # key. It does not overtake jobs of an ordered key, and it renews the job's start deadline.
     separates_debounces: bool = False

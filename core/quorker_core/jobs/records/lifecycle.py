@@ -21,14 +21,14 @@ NO_STATE: Final = ""
 STATES: Final = (ENQUEUED, SCHEDULED, PROCESSING, SUCCEEDED, FAILED, DELETED, AWAITING, QUARANTINED)
 
 FINAL: Final = frozenset({SUCCEEDED, DELETED})
-"""Only a command takes a job out of these states. Otherwise the job expires."""
+"""A job stays in one of these states until it expires, unless a command changes its state."""
 
 ENDED: Final = frozenset({SUCCEEDED, DELETED, FAILED, QUARANTINED})
-"""Nothing more happens without a command. Failed and quarantined jobs may be retried, so
-continuations that wait for their success keep waiting."""
+"""A job in one of these states does not continue without a command. Failed and quarantined jobs may
+be retried, so continuations that wait for their success keep waiting."""
 
 FINISHED: Final = ENDED - {QUARANTINED}
-"""A job in one of these states takes no signals, and the waits of durable jobs for it are over."""
+"""A job in one of these states accepts no signals, and durable jobs stop waiting for it."""
 
 FAILURES: Final = (FAILED, QUARANTINED)
 """A job in one of these states waits for an operator to requeue or delete it."""

@@ -24,8 +24,8 @@ class StoreLimits:
 
     Work that finishes jobs may use `reserve_percent` of `max_state_bytes`. A worker may report a
     job until `timeout_grace_ms` after its timeout. One maintenance command handles `piece` records.
-    A job whose task no worker has is quarantined after `untaken_ms`, which is 0 at the first level,
-    where any worker gets the job.
+    A job whose task no worker has is quarantined after `untaken_ms`, which is 0 at the first format
+    level, where a job is granted even to a worker that lacks its task.
     """
 
     max_jobs: int = 1_000_000
@@ -56,12 +56,13 @@ class StoreLimits:
 
     @property
     def states_max(self) -> int:
-        """Return how many states a job remembers. `history_max` is the released name."""
+        """Return how many past states a job keeps. The field is named `history_max` for
+        compatibility with released versions."""
         return self.history_max
 
     def values(self) -> tuple[int, ...]:
-        """Return the limits that the level knows, in the order in which `SetLimits` carries
-        them."""
+        """Return the limits that the store's format level supports, in the order of
+        `SetLimits.values`."""
         values = _values(self)
         return values if self.untaken_ms else values[:-1]
 

@@ -359,7 +359,7 @@ class Numbered(Generic[ItemT]):
 
 
 class OrderedIds(Numbered[str]):
-    """Keeps job ids in the order of a running number, such as the number of each job's creation."""
+    """Keeps job ids in the order of an increasing number, such as each job's `created`."""
 
     __slots__ = ()
 

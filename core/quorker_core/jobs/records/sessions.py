@@ -56,8 +56,9 @@ class Session:
     `asked` is the number of slots that the client requested. `slots` equals `asked`, but is 0 while
     the session is paused or `suspended`. A session is suspended from the loss of its connection
     until its next command. `busy` counts its dispatched and prefetched jobs, and `turn` is its
-    position in the rotation of dispatch. `shares` divides the slots among its queues, or is None
-    for strict order. `tasks` names the tasks that it can run, and is empty if they are unknown.
+    position in the order in which sessions get jobs. `shares` divides the slots among its queues,
+    or is None if the queues are served in strict order. `tasks` names the tasks that it can run,
+    and is empty if they are unknown.
 
     `leases`, `locks` (token to resource, except for locks with a ttl) and `waits` (ticket to
     resource) end with the session.
@@ -107,8 +108,8 @@ class Shares:
     """Divides the slots of a session among its queues. Each attribute is a dict by queue.
 
     `weights` is empty if the queues are served in strict order. `slots` is empty if only the
-    session's total is limited. `credit` says what each queue is owed, and sums to 0. `busy` counts
-    the dispatched jobs.
+    session's total is limited. `credit` has each queue's balance in the weighted round robin of
+    `choose`, and sums to 0. `busy` counts the dispatched jobs.
     """
 
     __slots__ = ("busy", "credit", "slots", "weights")

@@ -24,10 +24,11 @@ SEGMENT_ITEMS: Final = 256
 
 @dataclass(frozen=True, slots=True)
 class Weights:
-    """Says how many bytes each thing counts against the memory limit, in addition to its texts.
+    """Says how many bytes each kind of record counts against the memory limit, in addition to its
+    texts.
 
-    Members must agree on when the store is full, so they count instead of measuring. The count is
-    part of the digest, so other weights need a new level.
+    Members must agree on when the store is full, so they add up these weights instead of measuring
+    memory. The sum is part of the digest, so changing a weight needs a new format level.
     """
 
     job: int
@@ -50,7 +51,8 @@ FIRST_WEIGHTS: Final = Weights(
     job=900, state=200, header=100, tag=100, parameter=150, link=0, schedule_row=0, awaited_parent=0,
     queue_entry=300, tracked_job=0, limited_entry=0, lease=0, unique_key=300,
 )  # fmt: skip
-"""The weights of levels 3 and 4, which overestimate a small job about four times."""
+"""The estimated record sizes of format levels 3 and 4. They overestimate a small job about four
+times."""
 
 MEASURED_WEIGHTS: Final = Weights(
     job=120, state=55, header=4, tag=20, parameter=10, link=30, schedule_row=120, awaited_parent=250,
@@ -68,7 +70,7 @@ class Table:
     _bytes: int = 0
 
     def use_weights(self, weights: Weights) -> None:
-        """Count with the weights of another level from now on."""
+        """Estimate the table's size with the `weights` of another format level from now on."""
         self.weights = weights
 
     def size(self) -> int:
@@ -115,7 +117,7 @@ def segments(items: Iterable[object]) -> Iterator[Row]:
 def without_defaults(record: NamedTuple, *first_optional: str) -> Row:
     """Return the fields of a named tuple without trailing defaults. The row is only cut before a
     field in `first_optional`, and as early as possible. A new field therefore leaves the rows of
-    older levels unchanged."""
+    older format levels unchanged."""
     names, defaults = record._fields, record._field_defaults
     for end in map(names.index, first_optional):
         if record[end:] == tuple([defaults[name] for name in names[end:]]):

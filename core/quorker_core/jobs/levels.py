@@ -124,7 +124,8 @@ NEWEST: Final = max(LEVELS)
 
 
 def level_of(begin: bytes) -> int:
-    """Return the level of a snapshot from its first bytes, or 0 if the bytes are not recognized."""
+    """Return the format level of a snapshot from its first bytes, or 0 if they are not
+    recognized."""
     unpacker = packing.new_unpacker(use_list=False)
     unpacker.feed(begin)
     try:
@@ -134,7 +135,7 @@ def level_of(begin: bytes) -> int:
 
 
 def carry_over(tables: Tables, former: Level) -> None:
-    """Adapt the state that an earlier level has left to the store's new level."""
+    """Adapt the store's state after its format level was raised from `former`."""
     level = tables.at_level
     tables.limits = level.add_limits(tables.limits)
     if level.follows_clock and not former.follows_clock:
@@ -147,8 +148,9 @@ def carry_over(tables: Tables, former: Level) -> None:
 
 
 def _derive_delays(tables: Tables) -> None:
-    """Give each delayed job the log time at which its delay ends, which level 3 did not store. Wall
-    time is not enough, because at level 3 a wrong clock may have moved it years ahead."""
+    """Give each delayed job the log time at which its delay ends, which format level 3 did not
+    store. Wall time is not enough, because at level 3 a wrong clock may have moved it years
+    ahead."""
     ahead = tables.lt - tables.wt
     for due_wt, order, job_id in tables.index.schedule:
         job = tables.jobs[job_id]

@@ -20,11 +20,13 @@ from quorker_core.jobs.records.ordered import OrderedIds, OrderedRows
 from quorker_core.jobs.records.retention import Expiry, Retention
 
 Listed: TypeAlias = dict[int, str]
-"""Maps running numbers to job ids. A list of pairs would burden Python's garbage collector."""
+"""Maps values of the store's counter `order` to job ids. It is a dict because a list of pairs would
+burden Python's garbage collector."""
 
 
 class Listings(JobIndex):
-    """Adds lists and pins to the kernel's index.
+    """Extends `JobIndex` with lists of jobs for queries, and with pins that keep jobs from
+    expiring.
 
     `states` lists job ids in the order in which they entered each state. `tasks`, `tags` and
     `batches` list them in order of creation.
@@ -32,8 +34,9 @@ class Listings(JobIndex):
     A pinned job does not expire. `fetched` counts the storage API calls that hold a job, and
     `read_later` counts the continuations and durable jobs that may read a job or a batch.
 
-    `pinned_members` has the rows by which the members of each pinned batch will expire, so that
-    releasing a large batch decodes no job. Failed members are under their queue, others under "".
+    `pinned_members` has the expiry rows of the jobs in each pinned batch, so that unpinning a large
+    batch decodes no job. The rows of failed jobs are stored under their queue's name, and the
+    others under "".
     """
 
     def __init__(self, jobs: JobMap) -> None:
@@ -162,7 +165,7 @@ class Listings(JobIndex):
         change(by_queue[queue], row)
 
     def _named(self, reference: str) -> list[Job]:
-        """Return the job of this id, or the members of this batch."""
+        """Return the job that `reference` names, or all jobs of the batch that it names."""
         if not reference.startswith(BATCH_REFERENCE):
             job = self._jobs.get(reference)
             return [] if job is None else [job]

@@ -42,7 +42,7 @@ _INSTANT: Final = itemgetter(0)
 
 @handles(ExpireRecords)
 def expire_records(tables: Tables, command: ExpireRecords) -> Reply:
-    """Remove expired records of all tables, and reply with their number."""
+    """Remove expired records of all tables, and reply with how many were removed."""
     limit = tables.limits.piece
     evicted, orphans = evict_jobs(tables, limit)
     others = sum(table.expire_due(tables.lt, limit) for table in tables.all_tables)
@@ -103,7 +103,7 @@ def due_commands(
 
 def _limits_to_set(tables: Tables, wanted: StoreLimits | None) -> StoreLimits | None:
     """Return the limits that this leader should propose, or None if they already apply.
-    `untaken_ms` stays 0 at a level that does not support it."""
+    `untaken_ms` stays 0 at a format level that does not support it."""
     if wanted is None:
         return None
     now = tables.limits
@@ -139,7 +139,8 @@ def _earliest(*instants: int | None) -> int | None:
 
 
 def _next_lease(tables: Tables) -> int | None:
-    """Return the log time at which the first lease misses its renewal or its timeout, or None."""
+    """Return the earliest log time at which a lease is overdue for renewal or its job times out, or
+    None."""
     instants: list[int] = []
     if tables.leases.fetched:
         instants.append(

@@ -45,7 +45,8 @@ class JobStore(Tables):
     """Holds one member's copy of the job store, and applies log entries to it.
 
     `limits` are the limits that this member sets while it is the leader. With None, the limits in
-    the log stay in effect. `level` defaults to the first level, at which every cluster begins.
+    the log stay in effect. `level` defaults to the first format level, at which every cluster
+    begins.
     """
 
     def __init__(self, limits: StoreLimits | None = None, epoch: int = 0, level: int = FIRST_LEVEL) -> None:
@@ -173,13 +174,14 @@ class JobStore(Tables):
     # --- levels ---
 
     def obey(self, level: int) -> None:
-        """Apply the log as this level prescribes from now on."""
+        """Apply all later log entries by the rules of this format level."""
         self.use_level(LEVELS[level])
         if self.at_level.makes_room:
             self.continuations.keep_parents()
 
     def raise_level(self, index: int, level: int) -> None:
-        """Apply the entry at `index`, which switches to `level`. The level never falls."""
+        """Apply the log entry at `index`, which raises the format level to `level`. The level never
+        falls."""
         assert self.applied_index < index <= INDEX_MAX
         self.begin(index, ApplyResult())
         self.applied_index = index

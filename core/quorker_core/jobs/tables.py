@@ -114,7 +114,7 @@ class Tables(KernelStore):
         super().begin(index, outcome)
         self.queues.taken_in_turn = outcome.taken_in_turn
         self.prefetches: dict[int, PrefetchJobs] = {}  # by session
-        self.not_on_disk = _NO_JOBS  # the jobs that a recall did not find
+        self.not_on_disk = _NO_JOBS  # the jobs that were looked for in the history, and not found
         # Caches of `workers/routing.py`. They stay valid during dispatch, because no worker gains a
         # task or a slot then.
         self.running_a_suspect: set[int] = set()

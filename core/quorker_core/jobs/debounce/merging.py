@@ -44,7 +44,8 @@ def merge_target(tables: Tables, spec: NewJob) -> str | None:
 
 
 def would_overtake(tables: Tables, job_id: str, spec: NewJob) -> bool:
-    """Return whether other jobs of the call's ordered key wait behind this job."""
+    """Return whether merging `spec` into the job `job_id` would let it overtake other jobs that
+    have the same ordered key."""
     line = line_of(spec)
     return line != "" and next(reversed(tables.ordered_keys[line])) != job_id
 

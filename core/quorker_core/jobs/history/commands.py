@@ -20,12 +20,12 @@ _RECORD: Final = bounds.binary("record", RECORD_BYTES_MAX)
 
 @declare(120, level=5, urgency=Urgency.CLEANUP)
 class RecallJobs(Command):
-    """Move jobs from the history back into memory, and resume a session's deferred command. Members
-    send this outside of any session.
+    """Move jobs from the history back into memory, and resume the command that was deferred because
+    it needed these jobs. Members send `RecallJobs` outside of any session.
 
     `command` is the packed wire form of the deferred command. `numbers` and `records` describe the
     jobs that were found, and `missing` lists the others. `as_of` is the number of the newest record
-    at the time of the read. With `failure`, the deferred command is refused with that text.
+    at the time of the read. If `failure` is set, the deferred command is refused with that text.
     """
 
     session: Annotated[int, bounds.TOKEN]
@@ -40,9 +40,9 @@ class RecallJobs(Command):
 
 @declare(121, level=5, urgency=Urgency.CLEANUP)
 class ConfigureHistory(Command):
-    """Change the limits of the history. None keeps a value. With `forget_gaps`, members stop
-    looking for the records that they lack now. The leader sets `paused` while its disk cannot take
-    finished jobs, so that they stay in memory."""
+    """Change the limits of the history. A field that is None leaves its setting unchanged. If
+    `forget_gaps` is true, members stop looking for the history records that they lack now. The
+    leader sets `paused` while its disk cannot take finished jobs, so that they stay in memory."""
 
     memory_jobs: Annotated[int | None, bounds.maybe(bounds.whole("memory_jobs", 0, 10**9))] = None
     max_bytes: Annotated[int | None, bounds.maybe(bounds.whole("max_bytes", 0, 2**60))] = None

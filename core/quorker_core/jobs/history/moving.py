@@ -36,7 +36,8 @@ RULES_MAX: Final = 1000
 
 
 def move_surplus(tables: Tables, most: int) -> None:
-    """Move up to `most` of the oldest succeeded and deleted jobs, if memory has too many.
+    """Move up to `most` of the oldest succeeded and deleted jobs to the history on disk, if too
+    many of them are in memory.
 
     `history.cursor` skips the jobs that must stay in memory. They are examined again when the
     cursor has reached the end and starts over.

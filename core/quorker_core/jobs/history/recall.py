@@ -35,9 +35,11 @@ CHECKED_FIRST: Final = frozenset({
     c.SignalJob, c.WriteStep, c.Transaction, c.CreateJob, c.SetJobParameter, c.SetJobState,
     c.AddJobState, c.ExpireJob, c.PersistJob, c.AddToQueue,
 })  # fmt: skip
-"""The store looks for the jobs of these commands before it applies them."""
+"""Before the store applies one of these commands, it checks whether the command needs a job that
+has moved to the history."""
 CHECKED_IF_REFUSED: Final = frozenset({c.EnqueueJobs, c.EnqueueUnique, c.EnqueueFollowUps, c.EnqueueBatch})
-"""These commands are frequent, so the store looks for their parents only after a refusal."""
+"""These commands are frequent, so the store applies them first. Only after a refusal does it check
+whether a parent job has moved to the history."""
 
 
 def apply_or_defer(tables: Tables, command: c.Command, wire: Decoded) -> Reply:
@@ -64,8 +66,9 @@ def _defer(tables: Tables, command: c.Command, wire: Decoded) -> bool:
 
 
 def _resume(tables: Tables, recall: c.RecallJobs, reply: Reply) -> None:
-    """Apply the deferred command of a recall, or refuse it if the recall was refused. Nothing
-    happens if the command has been answered meanwhile, or if its client has given up."""
+    """Apply the command that was deferred until `recall` brought its jobs back from the history, or
+    refuse that command if `recall` was refused. Nothing happens if the command has been answered
+    meanwhile, or if its client has given up."""
     session, seq = tables.sessions.get(recall.session), recall.sequence
     if session is None or not awaits_reply(session, seq):
         return
@@ -170,7 +173,8 @@ def _may_be_replaced(recalled: dict[int, int], number: int, as_of: int) -> bool:
 
 
 def _checked_jobs(tables: Tables, command: c.RecallJobs) -> list[Job]:
-    """Load the records into empty tables, so that bad data fails before it changes the store."""
+    """Return the jobs in the command's history records. They are loaded into empty tables first, so
+    that bad data fails before it changes the store."""
     require(len(command.numbers) == len(command.records), "a record without a number")
     require(max(command.numbers, default=0) <= tables.history.last, "an unknown record")
     trial = Tables(tables.at_level, tables.epoch)

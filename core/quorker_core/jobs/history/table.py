@@ -28,7 +28,7 @@ class HistoryState(Table):
         self.memory_jobs = MEMORY_JOBS
         self.max_bytes = MAX_BYTES  # 0 turns the history off
         self.last = 0  # the number of the newest record
-        self.forgotten = 0  # missing records up to this number are not a gap
+        self.forgotten = 0  # members do not look for missing records up to this number
         self.deleted = 0  # the records up to this number were deleted with the whole history
         self.is_paused = False  # finished jobs stay in memory, unless a full store evicts them
         self.cursor = 0  # the `order` of the last job that was considered for moving
@@ -37,7 +37,8 @@ class HistoryState(Table):
         self.resting_lt = 0
         self.states: set[str] = set()  # the states of the jobs that have moved to disk
         self.rules: dict[tuple[str, str], RetentionRule] = {}  # by scope and name
-        # For the latest recalls, this maps the number of the job's record to that of its tombstone.
+        # For the jobs that most recently returned to memory, this maps the number of the job's
+        # history record to the number of the tombstone that deletes the record.
         self.recalled: dict[int, int] = {}
         self._is_kept = True
 
@@ -51,8 +52,9 @@ class HistoryState(Table):
         return self.deleted if self.max_bytes else self.last
 
     def assume_empty(self) -> None:
-        """Never defer a command. This is for simulated clusters whose members discard the records.
-        Snapshots do not include this setting, so call it on every store that applies their log."""
+        """Treat the history as empty, so that no command waits for a job from the disk. This is for
+        simulated clusters whose members discard the history records. Snapshots do not include this
+        setting, so call it on every store that applies their log."""
         self._is_kept = False
 
     def keep_ms(self, task: str, queue: str) -> int:
@@ -63,7 +65,7 @@ class HistoryState(Table):
     def _row(self) -> Row:
         numbers = self.memory_jobs, self.max_bytes, self.last, self.forgotten, self.cursor, self.resting_lt
         row = HISTORY_ROW, numbers, sorted(self.states), [*self.rules.items()], [*self.recalled.items()]
-        # The last two fields exist only from level 6 on.
+        # The last two fields exist only from format level 6 on.
         return (*row, self.deleted, self.is_paused) if self.deleted or self.is_paused else row
 
     def freeze(self) -> FrozenRows:

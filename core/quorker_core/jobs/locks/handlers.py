@@ -89,7 +89,7 @@ def release_lock(tables: Tables, command: ReleaseLock) -> Reply:
 
 
 def pass_on(tables: Tables, lock: LockState) -> None:
-    """Give a lock to its first waiter, or remove it if nobody waits."""
+    """Give a lock to its first waiter, or remove the lock if nobody waits."""
     _unbind(tables, lock)
     if not lock.waiters:
         tables.locks.remove(lock)

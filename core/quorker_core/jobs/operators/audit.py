@@ -17,7 +17,8 @@ AUDIT_KEPT_MS: Final = 90 * 24 * 3600 * 1000
 
 @handles(AppendAudit)
 def append_audit(tables: Tables, command: AppendAudit) -> Reply:
-    """Add an entry and drop the oldest. The list is bounded, so the capacity is not checked."""
+    """Add an entry to the audit trail, and drop the oldest entry if the trail is full. The trail is
+    bounded, so the store's capacity is not checked."""
     lists, key = tables.collections.lists, ROUTINE_AUDIT_KEY if command.routine else AUDIT_KEY
     lists.prepend(key, command.text)
     lists.trim(key, 0, AUDIT_ENTRIES_MAX - 1)

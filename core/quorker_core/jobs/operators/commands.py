@@ -60,7 +60,7 @@ class RescheduleJob(Command):
 
 @declare(105, level=5)
 class RestoreJob(Command):
-    """Return a deleted job to its former state, with its due time, attempts and latest start.
+    """Return a deleted job to its former state, with its due time, attempts and start deadline.
 
     Return the new state, and the ids of up to 1,000 continuations that were deleted because this
     job was. The caller restores those next.
@@ -71,8 +71,8 @@ class RestoreJob(Command):
 
 @declare(101, level=4)
 class EditJob(Command):
-    """Replace the arguments of a waiting job, or from level 5 on of a failed or quarantined one.
-    Its state does not change."""
+    """Replace the arguments of a waiting job, without changing its state. From format level 5 on,
+    the job may also be failed or quarantined."""
 
     job_id: JobId
     args: Args

@@ -197,8 +197,8 @@ def withdraw(tables: Tables, job: Job, reason: str) -> Job:
 
 
 def _restart(tables: Tables, job: Job, state: str, why: str, data: StateData = (), due_wt: int = 0) -> Job:
-    """Take a job to a waiting state. An ended job gets back all its attempts and lost
-    deliveries."""
+    """Move a job to a waiting state. If the job had ended, reset its counts of failed attempts and
+    lost deliveries."""
     counted = 0 if job.state in ENDED else KEEP
     job = withdraw(tables, job, why)
     tables.start_by.put(job.id, 0)  # clear the start deadline: the caller decides when the job runs

@@ -58,8 +58,8 @@ def create_continuation(tables: Tables, job_id: str, spec: NewJob, made: Sequenc
 
 
 def resolve(tables: Tables, budget: int) -> int:
-    """Resolve up to `budget` continuations of ended parents, the earliest end first. Returns how
-    many."""
+    """Release or delete up to `budget` continuations whose parents have ended, beginning with the
+    parent that ended first. Return how many were handled."""
     spent = 0
     while tables.unresolved and spent < budget:
         parent_id = next(iter(tables.unresolved))
@@ -78,7 +78,8 @@ def resolve(tables: Tables, budget: int) -> int:
 
 
 def _decided(tables: Tables, parent_id: str, parent_state: str, limit: int) -> list[Job]:
-    """Return up to `limit` continuations that this state of their parent releases or rules out."""
+    """Return up to `limit` continuations whose condition is met by `parent_state`, or can no longer
+    be met."""
     children = (tables.jobs[child_id] for child_id in tables.continuations.children.get(parent_id, ()))
     decided = (
         child

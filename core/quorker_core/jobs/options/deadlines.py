@@ -19,8 +19,8 @@ def set_deadlines(tables: Tables, jobs: Sequence[Job]) -> None:
 
 
 def set_latest_start(tables: Tables, job: Job, from_wt: int) -> None:
-    """Set the start deadline of a job that may start from `from_wt` on, unless it has started
-    before."""
+    """Set a job's start deadline to `within_ms` after `from_wt`, when the job may first start. Do
+    nothing if the job has started before or has an earlier deadline."""
     options = job.spec.start
     if options is None or not options.within_ms or job.deliveries:
         return

@@ -121,14 +121,15 @@ def enqueue_unique(tables: Tables, command: EnqueueUnique) -> Reply:
 
 @handles(EnqueueFollowUps)
 def enqueue_follow_ups(tables: Tables, command: EnqueueFollowUps) -> Reply:
-    """Enqueue jobs under limits that include the reserve, and return their ids."""
+    """Enqueue jobs, and return their ids. They may use the capacity that is reserved for the work
+    of running jobs."""
     with reserve(tables):
         return enqueue_jobs(tables, command)
 
 
 @contextmanager
 def reserve(tables: Tables) -> Generator[None]:
-    """Let the block use the capacity that is reserved for the work of running jobs."""
+    """Let the `with` block use the store capacity that is reserved for the work of running jobs."""
     limits = tables.limits
     jobs, size = (
         -(-each * limits.reserve_percent // 100) for each in (limits.max_jobs, limits.max_state_bytes)

@@ -158,10 +158,12 @@ class UnresolvedParents(dict[str, None], Table):
 
 
 class Continuations(Table):
-    """Indexes the jobs that have a parent. The index follows from the jobs, so it has no rows.
+    """Indexes the jobs that have a parent. The index can be rebuilt from the jobs, so snapshots do
+    not store it.
 
-    `children` has the awaiting continuations of each parent, with the running number at which each
-    began to wait. `deleted_children` has those that were deleted because their parent was.
+    `children` has the awaiting continuations of each parent, with the value of the store's counter
+    `order` at which each began to wait. `deleted_children` has those that were deleted because
+    their parent was.
     """
 
     def __init__(self, listings: Listings) -> None:
@@ -223,7 +225,7 @@ def _awaits_parent(job: Job) -> bool:
 
 def _is_deleted_with_parent(job: Job) -> bool:
     """Return whether the job was deleted because its parent was. This relies on the text of the
-    reason, which is the same at every level."""
+    reason, which is the same at every format level."""
     parent_id, record = job.spec.parent_id, job.current
     if not parent_id or record is None or record.name != DELETED:
         return False

@@ -34,7 +34,7 @@ _DELAYS: Final[Mapping[str, BlockerCode]] = {
     NO_WORKER: "postponed",
     ISOLATED: "isolated",
 }
-"""Maps the reason of a scheduled job to its blocker."""
+"""Maps the reason for which a job was scheduled to the code of the blocker that is reported."""
 
 
 def job_blockers(tables: Tables, job_id: AnyJobId) -> list[BlockerRow] | None:
@@ -87,8 +87,8 @@ def _earlier_job(tables: Tables, job: Job) -> Iterator[BlockerRow]:
 
 
 def _limit_key(tables: Tables, entry: QueueEntry) -> Iterator[BlockerRow]:
-    """Yield why the limit key allows no start. Jobs of one key can carry different limits, so a job
-    may also wait for the limit of the job that is next."""
+    """Yield the reasons why this entry's limit key lets no job start. Jobs with one key can have
+    different limits, so a job may also be blocked by the limit of the key's next job."""
     limiter = tables.queues.limiters.by_key[entry.key]
     limit_queue = limiter.queues[entry.queue]
     own = limit_queue.entries[entry.position]
@@ -115,7 +115,8 @@ def _limit_key(tables: Tables, entry: QueueEntry) -> Iterator[BlockerRow]:
 
 
 def _paused_rule(tables: Tables, key: str) -> str:
-    """Return the name under which a paused key must be resumed: that of its group, or its own."""
+    """Return the name to resume in order to unpause a limit key: the key's group if that is paused,
+    and otherwise the key itself."""
     group = key.partition(GROUP_END)[0]
     return group if tables.run_rules.effective("limit", group).paused else key
 

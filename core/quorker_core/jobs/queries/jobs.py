@@ -339,7 +339,8 @@ def _limited(queue: FairQueue, start: int, stop: int) -> list[tuple[tuple[int, i
 
 
 def _in_levels(queue: FairQueue, start: int, stop: int) -> list[tuple[tuple[int, int], str]]:
-    """Return ((-priority, position), job id) for a page of the jobs without a key or a tenant."""
+    """Return ((-priority, position), job id) for a page of the jobs without a limit key or a
+    tenant."""
     found: list[tuple[tuple[int, int], str]] = []
     for priority in queue.priorities:
         level = queue.levels[priority]

@@ -172,7 +172,7 @@ def _oldest_candidates(rows: OrderedRows[Any]) -> Iterator[Any]:
 
 def servers(tables: Tables, start: Start = 0, count: Count = bounds.INT64_MAX) -> list[AnnouncementRow]:
     """Return the workers that have announced themselves through the storage API, in order of id.
-    Released clients give no `count`, and expect all of them."""
+    Clients of released versions give no `count`, and expect all of them."""
     return [AnnouncementRow(**row._asdict()) for row in tables.collections.servers.page(start, start + count)]
 
 
@@ -290,7 +290,7 @@ def clock(tables: Tables) -> ClockRow:
 
 def store_limits(tables: Tables) -> dict[str, int]:
     """Return the current limits by their names in `StoreLimits`, and the minimum retention if one
-    is set. Limits that only a later level has are left out."""
+    is set. Limits that only a later format level has are left out."""
     least_ms = least_retention_ms(tables)
     known = dict(zip(asdict(tables.limits), tables.limits.values(), strict=False))
     return known | ({LEAST_RETENTION: least_ms} if least_ms else {})

@@ -34,7 +34,8 @@ StateFields: TypeAlias = Mapping[str, str | int | None]
 
 @dataclass_transform(kw_only_default=True)
 class ReplyRow(dict[str, Decoded]):
-    """A dict whose keys are declared like the fields of a dataclass, and can be read as such."""
+    """A dict whose keys are declared like the fields of a dataclass, and can be read as
+    attributes."""
 
     def __init_subclass__(cls) -> None:
         for name in get_annotations(cls):
@@ -43,7 +44,7 @@ class ReplyRow(dict[str, Decoded]):
 
     @classmethod
     def of(cls, reply: Fields, **more: object) -> Self:
-        """Return the row for a reply, with rows in place of the maps inside it. `more` adds or
+        """Build a row from a decoded reply, and convert its nested maps to rows too. `more` adds or
         replaces fields."""
         row = cls(**{**reply, **more})
         for name, kind in _inner_rows(cast("type", cls)).items():
@@ -293,9 +294,10 @@ class BlockerRow(ReplyRow):
 
 
 class StepPage(ReplyRow):
-    """A page of the `total` step records of a job, as tuples, with what else a replay needs.
+    """A page of the `total` step records of a job, as tuples, with the other data that a worker
+    needs to replay the job.
 
-    `abandoned` has the places (positions in the job's code) of the waits that nothing will end,
+    `abandoned` has the `place` (position in the job's code) of the waits that nothing will end,
     `bytes` is the size of all records, and `unread` counts the signals in the mailbox.
     """
 
@@ -486,7 +488,8 @@ class TicketRow(ReplyRow):
 
 class LimitRow(ReplyRow):
     """A limit key with its running (`holders`) and `waiting` jobs. `next_lt` and `next_wt` say when
-    its rate allows the next start, and are 0 if that is now. `held_by` is a failed ordered job."""
+    its rate allows the next start, and are 0 if that is now. `held_by` is the failed job that
+    blocks an ordered key."""
 
     key: str
     holders: int
@@ -516,7 +519,7 @@ class LimitJobsRow(ReplyRow):
 
 
 class RuleRow(ReplyRow):
-    """The `Rule` of a tenant or limit key. Only lists send its `name`."""
+    """The `Rule` of a tenant or limit key. `name` is only set in lists of rules."""
 
     concurrency: int
     weight: int
@@ -529,7 +532,8 @@ class RuleRow(ReplyRow):
 
 
 class RuleUseRow(ReplyRow):
-    """Has the rule under a name, if there is one, and says whether any job uses that name."""
+    """Holds the rule of a tenant or limit key, if it has one, and says whether any job uses that
+    tenant or key."""
 
     rule: RuleRow | None
     is_used: bool
@@ -651,8 +655,9 @@ class RetentionRow(ReplyRow):
 
 
 class HistoryStatusRow(ReplyRow):
-    """Describes the history of one member, and the limits of the cluster. Finished jobs are
-    numbered up to `last`. `gaps` has the ranges above `forgotten` that this member lacks."""
+    """Describes the history of one member, and the limits of the cluster. History records are
+    numbered up to `last`. `gaps` has the ranges of record numbers above `forgotten` that this
+    member lacks."""
 
     member: int
     members: Sequence[int]
@@ -682,9 +687,10 @@ class LogEntryRow(ReplyRow):
 
 
 class MemberReportRow(ReplyRow):
-    """Holds what only a member itself knows. `fsync_ms` has the 99th percentile of each minute,
-    `round_trip_ms` has (member, ms) for each connected member, and `workers` has (session, version,
-    MiB) for the member's own process and the connected ones."""
+    """Holds the measurements of one member, which are not replicated. `fsync_ms` has the 99th
+    percentile of each minute, `round_trip_ms` has (member, ms) for each connected member, and
+    `workers` has (session, version, MiB) for the member's own process and the workers connected to
+    it."""
 
     events: Sequence[Fields] = ()
     fsync_ms: Sequence[float | None] = ()

@@ -25,8 +25,8 @@ def replan(tables: Tables, by_ms: int) -> None:
     """Adjust recurring jobs after the clock was set back.
 
     Interval schedules move back by a whole number of seconds plus 1 ms, so that their new slots
-    differ from the slots that have already fired. Other schedules get a new revision, as the leader
-    may just have planned them by the wrong clock.
+    (due times) differ from the slots that have already fired. Other schedules get a new revision,
+    as the leader may just have planned them by the wrong clock.
     """
     by_ms -= (by_ms - 1) % 1000
     wt = tables.wt
@@ -52,8 +52,8 @@ def has_fired(stretches: Stretches, slot: int) -> bool:
 
 
 def advance_plan(tables: Tables, entry: Recurring, slots: tuple[int, ...], next_wt: int) -> Recurring:
-    """Return the recurring job with its plan moved past the slots that have just fired or were
-    skipped."""
+    """Return the recurring job with `plan_wt` moved past the slots (due times) that have just fired
+    or were skipped."""
     if not tables.at_level.follows_clock or entry.next_wt == NOT_PLANNED:
         return entry
     if not slots:
@@ -90,8 +90,8 @@ def _joined(stretches: Iterable[tuple[int, int]], now_wt: int) -> Stretches:
 
 
 def _slots_of_jobs(tables: Tables) -> dict[str, list[int]]:
-    """Return the slots in the headers of stored jobs, by recurring id. Clients can set such headers
-    too."""
+    """Return the slots (due times) that the headers of stored jobs name, by recurring id. The
+    values may be malformed, because clients can set these headers too."""
     slots: dict[str, list[int]] = {}
     for job in tables.jobs.with_header(SLOT_HEADER):
         headers = dict(job.spec.headers)
@@ -102,7 +102,8 @@ def _slots_of_jobs(tables: Tables) -> dict[str, list[int]]:
 
 
 def derive_fired_slots(tables: Tables) -> None:
-    """Derive the fired slots and the progress of plans, which level 3 did not store."""
+    """Fill in `fired_slots` and each recurring job's `plan_wt`, which format level 3 did not
+    store."""
     slots = _slots_of_jobs(tables) if tables.recurring else {}
     for entry in list(tables.recurring.values()):
         plan_wt = max(entry.plan_wt, entry.last_slot_wt, min(tables.wt, entry.next_wt - 1))

@@ -18,14 +18,15 @@ from quorker_core.jobs.commands.wire_form import from_wire
 RECURRING_HEADER: Final = "quorker-recurring"
 """This header names the recurring job that created a job."""
 SLOT_HEADER: Final = "quorker-slot"
-"""This header has the time of a job's slot, in milliseconds since the epoch."""
+"""This header holds the time for which a recurring job created the job (its slot), in milliseconds
+since the epoch."""
 
 OWN_HEADERS: Final = (RECURRING_HEADER, SLOT_HEADER)
 CRON_CHARS_MAX: Final = 200
 EVERY_MIN_MS: Final = 10
 STEPS_MAX: Final = 500
 SLOTS_MAX: Final = 1000
-"""One command creates at most this many jobs for slots."""
+"""One command creates at most this many jobs from a recurring job's due times (slots)."""
 
 RECURRING_ID: Final = bounds.matching("recurring id", "[A-Za-z0-9_.:-]", 200)
 ZONE: Final = bounds.matching("zone", "[A-Za-z0-9_+/-]", 64)
@@ -57,7 +58,8 @@ def _template(value: object) -> NewJob:
 
 
 class ScheduleStep(NamedTuple):
-    """Advances one schedule: `slots` are due and become jobs, and `next_wt` is the next slot.
+    """Advances one recurring job. `slots` are its due times that have come, each of which becomes a
+    job, and `next_wt` is the next slot.
 
     The step applies only if the schedule still has this `revision` and its planned slot is still
     `from_wt`, which is 0 if no slot is planned. If the schedule has no next slot, `error` says why,
@@ -112,7 +114,7 @@ class SetDatedRecurring(SetRecurring):
 
 
 def dates_of(command: SetRecurring) -> tuple[int, int]:
-    """Return the start and the end of a declaration, each 0 if it has none."""
+    """Return the start and end dates of a recurring job's declaration, each 0 if it is not set."""
     return (command.start_wt, command.end_wt) if isinstance(command, SetDatedRecurring) else (0, 0)
 
 

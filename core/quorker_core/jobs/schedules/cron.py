@@ -67,7 +67,8 @@ def check(cron: str, zone: str) -> None:
 
 
 def mistakes(cron: str) -> list[str]:
-    """Describe the steps of a valid expression that are too large to have any effect.
+    """Describe the step values (`/n`) in a valid cron expression that are too large to have any
+    effect.
 
     A step counts within its field, so `*/90` in the minutes means minute 0 of every hour. `*/60` is
     no mistake: it means the same, and that is what its author wants.
@@ -86,7 +87,8 @@ def mistakes(cron: str) -> list[str]:
 
 
 def _count_values(name: str, values: str) -> int:
-    """Return how many values the range before a step has. `5/15` is a shifted `*/15`."""
+    """Return how many values the range before a cron step (`/n`) has. A single value, as in `5/15`,
+    counts as the whole range, like `*/15`."""
     first, last = FIELDS[name]
     size = last - first + 1
     found = _RANGE.fullmatch(values)

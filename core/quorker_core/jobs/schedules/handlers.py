@@ -72,7 +72,8 @@ def _check_recurring_capacity(tables: Tables, old: Recurring | None) -> Reply | 
 
 
 def _changed(tables: Tables, old: Recurring | None, command: SetRecurring) -> Recurring:
-    """Return a new revision of a recurring job, with its past runs but without a plan."""
+    """Return a new revision of a recurring job, which keeps the record of its past runs but has no
+    next slot planned yet."""
     entry = old or Recurring(command.recurring_id, command.job, created_wt=tables.wt)
     return entry._replace(
         **_declared(command),
@@ -85,7 +86,7 @@ def _changed(tables: Tables, old: Recurring | None, command: SetRecurring) -> Re
 
 
 def _plan_from(tables: Tables, entry: Recurring) -> int:
-    """Return the wall time after which the slots of a new plan may fire."""
+    """Return the wall time after which a schedule that is planned anew may fire."""
     return tables.wt if tables.at_level.follows_clock else max(tables.wt, entry.last_slot_wt)
 
 
@@ -162,7 +163,8 @@ def has_capacity(tables: Tables, entry: Recurring, jobs: int) -> bool:
 
 
 def _fits(tables: Tables, entry: Recurring, step: ScheduleStep) -> bool:
-    """Return whether a step matches the current plan and is due at the time of this log entry."""
+    """Return whether a `ScheduleStep` matches the recurring job's current revision and next slot,
+    and is due at the time of this log entry."""
     same = (
         entry.is_live()
         and step.revision == entry.revision
@@ -189,7 +191,8 @@ def _goes_forward(entry: Recurring, step: ScheduleStep) -> bool:
 
 
 def _advance(tables: Tables, entry: Recurring, step: ScheduleStep) -> list[Fired]:
-    """Fire the slots of a step. A slot whose unique key is held fires without a new job."""
+    """Create a job for each slot (due time) of a `ScheduleStep`. If the job's unique key is already
+    held, the slot counts as fired without a new job."""
     fired: list[Fired] = []
     for slot in step.slots:
         job_id, entry = _make_job(tables, entry, ((SLOT_HEADER, str(slot)),))
@@ -201,8 +204,8 @@ def _advance(tables: Tables, entry: Recurring, step: ScheduleStep) -> list[Fired
 
 
 def _make_job(tables: Tables, entry: Recurring, headers: Headers) -> tuple[str, Recurring]:
-    """Create one job. Return its id, or that of its unique key's holder, and the updated recurring
-    job."""
+    """Create one job from a recurring job. Return its id and the updated recurring job. If another
+    job holds the unique key, return that job's id instead."""
     own = ((RECURRING_HEADER, entry.id), *headers)
     evict_for(tables, 1)
     count = len(tables.jobs)

@@ -24,7 +24,7 @@ EVALUATIONS_MAX: Final = 200  # cron evaluations in one go; each can block the l
 SLOTS_PER_STEP_MAX: Final = 50
 
 After: TypeAlias = Callable[[int], int]
-"""Returns the first slot after an instant."""
+"""A function that returns a schedule's first slot (due time) after an instant."""
 
 
 class _Clock:
@@ -53,8 +53,8 @@ def _next_of_interval(anchor_wt: int, every_ms: int, instant: int) -> int:
 
 
 def next_slot_due(tables: Tables) -> int | None:
-    """Return the earliest wall time at which a step is due, or None. A slot whose job does not fit
-    into the store waits for the store to change instead."""
+    """Return the earliest wall time at which a recurring job must be advanced, or None. A recurring
+    job is left out while the store has no room for the job that it would create."""
     is_full = tables.recurring.plan.head is not None and check_capacity(tables, 1) is not None
     for next_wt, recurring_id in tables.recurring.plan:
         if next_wt == NOT_PLANNED:
@@ -67,7 +67,8 @@ def next_slot_due(tables: Tables) -> int | None:
 
 
 def due_steps(tables: Tables, wt: int) -> tuple[ScheduleStep, ...]:
-    """Return the steps that the leader should propose at this wall time, the most overdue first."""
+    """Return the `ScheduleStep` of each recurring job that is due at wall time `wt`, the most
+    overdue first, for the leader to propose."""
     first = tables.recurring.plan.head
     if first is None or first[0] > wt:
         return ()
@@ -133,7 +134,8 @@ def _due(
 
 
 def _latest(first: int, wt: int, after: After) -> int:
-    """Return the last due slot. Bisection finds it in about 25 steps for a year of seconds."""
+    """Return the last slot (due time) up to `wt`. Bisection finds it in about 25 steps, even if a
+    schedule that is due every second is a year behind."""
     following = after(first)
     if following > wt:
         return first

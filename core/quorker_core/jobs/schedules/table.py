@@ -28,7 +28,7 @@ class Recurring(NamedTuple):
 
     `last_slot_wt` is the last slot that fired. `last_fired_wt`, `last_job_id` and `fired` also
     cover jobs that were triggered by hand. There are no slots before `start_wt` or after `end_wt`.
-    Each is 0 for no limit, which is always the case below level 5.
+    Each is 0 for no limit, which is always the case below format level 5.
     """
 
     id: str
@@ -56,7 +56,8 @@ class Recurring(NamedTuple):
     end_wt: int = 0
 
     def is_live(self) -> bool:
-        """Return whether its slots fire: it is not paused, has no error and has not ended."""
+        """Return whether the schedule creates jobs: it is not paused, has no error and has not
+        ended."""
         return not self.paused and not self.error and not self.has_ended()
 
     def has_ended(self) -> bool:
@@ -68,8 +69,8 @@ class Recurring(NamedTuple):
         return self.start_wt <= slot and not 0 < self.end_wt < slot
 
     def stored_fields(self) -> tuple[object, ...]:
-        """Return the fields of its row in a snapshot. Dates are left out if there are none, because
-        the rows of levels 3 and 4 have no such fields."""
+        """Return the fields of this recurring job's row in a snapshot. Dates are left out if there
+        are none, because the rows of format levels 3 and 4 have no such fields."""
         return self if self.start_wt or self.end_wt else self[: self._fields.index("start_wt")]
 
     @property
@@ -88,8 +89,9 @@ FIRED_SLOTS_ROW: Final = 26
 class RecurringJobs(dict[str, Recurring], Table):
     """Holds recurring jobs by id.
 
-    `ids` is sorted, for paging. `plan` has (next_wt, id) of the live ones, so those without a plan
-    come first. From level 4 on, `fired_slots` has the cron slots that have fired, by id.
+    `ids` is sorted, for paging. `plan` has (next_wt, id) of those for which `is_live` is true.
+    Those whose next slot is not planned yet sort first. From format level 4 on, `fired_slots` has
+    the cron slots that have fired, by id.
     """
 
     def __init__(self) -> None:

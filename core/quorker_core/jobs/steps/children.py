@@ -21,7 +21,8 @@ DELETED_WITH: Final = "deleted with job "
 
 
 def deletion_data(tables: Tables, job: Job) -> StateData:
-    """Return the state data for the deletion of a job, which counts what it leaves unfinished."""
+    """Return the state data for deleting a job. For a durable job, it counts the steps that were
+    not undone and the children that are unfinished."""
     durable = tables.steps.of(job.id)
     if not tables.at_level.deletes_children or not durable.records or durable.progress.is_finished:
         return ()

@@ -18,7 +18,8 @@ STEP_BYTES_MAX: Final = 4 << 20
 UNREAD_SIGNALS_MAX: Final = 1000
 SIGNAL_KEY_MS: Final = 24 * 3600 * 1000
 STEP_RETRY_REASONS: Final = frozenset({"store_full", "over_quota", "mailbox_full", "entry_full"})
-"""These refusals depend on load, so they are never recorded and must not reach a body."""
+"""These refusals depend on load, so they are never stored in a step record, and the durable job's
+function must not see them."""
 KEEPS_CHILDREN: Final = "children@#kept"
 """A step record with this name tells the store that a delete must not cancel the job's children."""
 
@@ -31,11 +32,12 @@ _References: TypeAlias = Annotated[tuple[str, ...], bounds.many("jobs", bounds.P
 
 class StepRecord(NamedTuple):
     """Records one call, such as a step or a sleep, that a durable job's function made. The store
-    decides `state` and `value` of all kinds but "step".
+    sets `state` and `value`, unless `kind` is "step".
 
     * "step" is "done" or "failed" with the worker's `value`. Before a retry it is "waiting" with a
       time, and then "due". Only a record that is "due" can be written again, with more `tries`.
-    * "sleep" is "done" when its time has come. The other waits are then "timed_out".
+    * "sleep" is "done" when its time has come. Other kinds of wait are "timed_out" when their time
+      has come.
     * "receive" takes the oldest signal with the name in `signals`, and has its value.
     * "job" waits for the end of the job or `batch#ID` in `jobs`, and has a packed `JobEnd`. It is
       "failed" unless that has succeeded.
@@ -89,15 +91,17 @@ class JobEnd(NamedTuple):
 
 
 def has_room_for_step(count: int, size: int, place: str) -> bool:
-    """Return whether a job with `count` records of `size` bytes may add a record of any size.
-    Undos have as much room again, so that a full job can still be cancelled."""
+    """Return whether a job that has `count` step records, of `size` bytes in all, may add another
+    record. The limits are doubled for records that undo steps, so that a job at its limit can still
+    be cancelled."""
     factor = 2 if place.startswith(UNDO) else 1
     return count < factor * STEP_RECORDS_MAX and size < factor * STEP_BYTES_MAX
 
 
 def uncommitted(records: Mapping[str, StepRecord]) -> list[StepRecord]:
-    """Return a job's records since its last commit, without those of undos, newest first. The end
-    of a job undoes only these steps, and cancels only these children."""
+    """Return a job's step records since its last commit, newest first, without the records that
+    undo steps. When a job fails or is cancelled, only these steps are undone, and only their
+    children are cancelled."""
     own = (each for each in reversed([*records.values()]) if not each.place.startswith(UNDO))
     return [*takewhile(lambda each: each.kind != "commit", own)]
 
@@ -109,7 +113,8 @@ def step_from_wire(value: object) -> StepRecord:
 
 @declare(142, level=5)
 class SignalJob(Command):
-    """Put a signal into a job's mailbox. Return False if the job has finished or is closing.
+    """Put a signal into a job's mailbox. Return False if the job has finished or is closing
+    (undoing its steps).
 
     For a day, another signal to this job with the same `unique` key only returns True.
     """
@@ -122,8 +127,9 @@ class SignalJob(Command):
 
 @declare(143, level=5, urgency=Urgency.CLEANUP)
 class CancelJob(Command):
-    """Begin to close a durable job that has started, or delete any other unfinished job. Return
-    False if the job has finished, has committed, or is already closing after a failure."""
+    """Cancel a job. A durable job that has started begins to undo its steps, and any other
+    unfinished job is deleted. Return False if the job has finished, has committed, or is already
+    undoing its steps after a failure."""
 
     job_id: bounds.JobId
     expected_states: bounds.StateNames = ()
@@ -147,13 +153,14 @@ def _enclosed(wire: object) -> Command:
 class WriteStep(Command):
     """Store a step record, and apply the enclosed command with it. Any session may send this.
 
-    Return whether the run must park because the job was cancelled, and the stored record. The
-    record is None for a finished step that was stored as it was sent. If this call of the job's
-    function (its `place`) already has a record, that record is returned and nothing changes, so a
-    write can be repeated safely.
+    Return whether the worker must end this run (park the job) because the job was cancelled, and
+    the stored record. The record is None for a finished step that was stored as it was sent. If
+    this call of the job's function (its `place`) already has a record, that record is returned and
+    nothing changes, so a write can be repeated safely.
 
-    A cancelled run can only write steps, and a closing run only undos: other records are refused
-    with `closing`. A job without `has_room_for_step` gets `steps_full`.
+    A run during which the job was cancelled can only write records of kind "step", and a run that
+    undoes the job's steps can only write undo records. Other records are refused with `closing`. If
+    `has_room_for_step` is false, the refusal is `steps_full`.
     """
 
     job_id: bounds.JobId
@@ -170,7 +177,7 @@ class EndRun(Command):
       waiting. If there are none, or one of these waits has ended, the job runs again at once.
     * "restart" drops all records, and enqueues the job with `args`.
     * "quarantine" sets the job aside with `reason`.
-    * "closed" says that a closing run has finished all undos.
+    * "closed" says that the run has finished undoing the job's steps.
     """
 
     job_id: bounds.JobId

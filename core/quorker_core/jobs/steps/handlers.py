@@ -65,7 +65,8 @@ def write_step(tables: Tables, command: c.WriteStep, _: Lease, job: Job) -> Repl
 
 
 def _check_shape(command: c.WriteStep) -> Reply | None:
-    """Return a refusal if a record lacks a field of its kind, or has one of another kind."""
+    """Return a refusal if a step record lacks a field that its kind needs, or has a field that
+    belongs to another kind."""
     record = command.record
     has_time = record.delay_ms is not None or record.due_wt > 0
     targets = len(record.jobs), len(record.signals)
@@ -164,7 +165,8 @@ def _stamped(tables: Tables, job: Job, record: StepRecord, old: StepRecord | Non
 
 
 def apply_enclosed(tables: Tables, record: StepRecord, command: c.Command) -> tuple[Reply, StepRecord]:
-    """Apply the command of a record, and return its reply and the record with that outcome."""
+    """Apply the command that was sent with a step record. Return the command's reply, and the
+    record with that outcome filled in."""
     order = tables.order
     with enqueue.reserve(tables):
         reply = _ENCLOSED[type(command)](tables, command)

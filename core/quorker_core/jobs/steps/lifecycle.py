@@ -29,8 +29,8 @@ def has_version(tables: Tables, session: Session, job: Job) -> bool:
 
 
 def begin_run(tables: Tables, session: Session, job: Job) -> Job:
-    """Give a job the version of its first worker, and return the job as it is to be granted. A run
-    after a wake-up does not count as a new delivery."""
+    """On a durable job's first run, record the worker's version of its task. Then return the job as
+    it is to be granted. A run after a wake-up does not count as a new delivery."""
     version = session.versions.get(job.spec.task)
     if version and not tables.steps.has_started(job.id):
         tables.steps.set_progress(job.id, version=version)
@@ -42,7 +42,8 @@ def begin_run(tables: Tables, session: Session, job: Job) -> Job:
 
 def steps_grant(tables: Tables, job: Job) -> StepsGrant:
     """Describe a running job to its worker. If the job was cancelled during this run and its grant
-    is sent again, the grant still describes an ordinary run, not a closing run."""
+    is sent again, the grant still describes an ordinary run, not a run that undoes the job's
+    steps."""
     progress, count = tables.steps[job.id].progress, len(tables.steps[job.id].records)
     closing = "" if is_cancelled_run(tables, job) else progress.closing
     return StepsGrant(progress.version, progress.generation, count, closing)
@@ -100,7 +101,7 @@ def divert_end(tables: Tables, job: Job, failure: StateData = ()) -> str:
 
 
 def check_rewind(tables: Tables, job: Job, place: str) -> Reply | None:
-    """Return a refusal if the job cannot run again from this record."""
+    """Return a refusal if the job cannot run again from the step record at `place`."""
     durable = tables.steps.of(job.id)
     if job.token:
         return rejected("wrong_state", job.state)
@@ -168,8 +169,9 @@ def _rewind(tables: Tables, job: Job, count: int) -> None:
 
 
 def begin_generation(tables: Tables, job: Job, count: int, version_min: int = 0) -> None:
-    """Keep the first `count` records, and give later steps new ids. A job without records takes the
-    version of its next worker, which must be at least `version_min`."""
+    """Keep a job's first `count` step records, and start a new generation, which gives later steps
+    new ids. A job without records takes the task version of its next worker, which must be at least
+    `version_min`."""
     progress, records = tables.steps[job.id].progress, [*tables.steps[job.id].records.values()]
     tables.steps.drop(job.id, records[count:])
     tables.steps.set_progress(

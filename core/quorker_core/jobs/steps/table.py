@@ -29,10 +29,10 @@ WaitTimers: TypeAlias = OrderedRows[tuple[int, str, str]]
 class DurableProgress(NamedTuple):
     """Holds the overall status of a durable job.
 
-    `version` is 0 until a worker gets the job. `closing` is "cancel", or "failure" with the error
-    in `failure`. `cancelled_token` is the lease that the job had when it was cancelled.
-    `version_min` is the version that the job had before it restarted itself. That version chose the
-    new arguments, so no older version may run the job.
+    `version` is 0 until a worker gets the job. `closing` says why the job undoes its steps:
+    "cancel", or "failure" with the error in `failure`. `cancelled_token` is the lease that the job
+    had when it was cancelled. `version_min` is the version that the job had before it restarted
+    itself. That version chose the new arguments, so no older version may run the job.
     """
 
     version: int = 0
@@ -85,13 +85,14 @@ class Steps(dict[str, DurableJob], Table):
     """Holds the jobs that have started as durable jobs or have got a signal, by id.
 
     `by_wt`, `by_lt`, `by_job` and `by_signal` index the open waits by what ends them. They are
-    sorted, so a restored member decides waits in the same order as the others. `kept` counts the
-    records of unfinished jobs that protect each job or batch from eviction.
+    sorted, so a restored member ends waits in the same order as the other members. `kept` counts,
+    for each job or batch, the step records of unfinished jobs that protect it from eviction.
     """
 
     def __init__(self, jobs: Jobs, listings: Listings) -> None:
         self._jobs, self._listings = jobs, listings
-        # Jobs whose records no snapshot is reading, so they can change in place.
+        # The ids of the jobs whose step records no snapshot is reading, so that the records can be
+        # changed without a copy.
         self._unshared: set[str] = set()
         self.by_wt: WaitTimers = OrderedRows()  # (instant, job id, place)
         self.by_lt: WaitTimers = OrderedRows()

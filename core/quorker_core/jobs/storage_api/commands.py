@@ -152,7 +152,7 @@ class AddToSet(StorageCall):
 
 @declare(14)
 class AddRangeToSet(StorageCall):
-    """Add values to a set with score 0, replacing any score that they had."""
+    """Add values to a set with score 0. A value that is already in the set gets score 0 too."""
 
     key: Key
     values: Texts
@@ -285,10 +285,11 @@ class Unlock(StorageCall):
 
 @declare(34)
 class Maintain(Command):
-    """Evict expired records, reclaim fetched jobs not renewed for `invisibility_ms`, drop empty
-    queues.
+    """Evict expired records, reclaim fetched jobs that were not renewed for `invisibility_ms`, and
+    drop empty queues.
 
-    Return (jobs evicted, orphans, leases reclaimed, locks, collections, queues dropped).
+    Return the numbers of evicted jobs, their queue entries, reclaimed leases, expired locks,
+    expired collection keys and dropped queues.
     """
 
     invisibility_ms: Duration
@@ -296,7 +297,7 @@ class Maintain(Command):
 
 @record
 class JobInState:
-    """Holds when the job exists and is in one of the states ("" means: none yet)."""
+    """A precondition that the job exists and is in one of `states`, where "" means no state yet."""
 
     KIND: ClassVar[int] = 1
     job_id: JobId
@@ -311,7 +312,7 @@ class JobMissing:
 
 @record
 class LockHeld:
-    """Holds when the lock on `resource` is held under exactly this token."""
+    """A precondition that the lock on `resource` is held under exactly this token."""
 
     KIND: ClassVar[int] = 3
     resource: Key
@@ -320,7 +321,7 @@ class LockHeld:
 
 @record
 class LeaseHeld:
-    """Holds when a fetched job is still held under this token."""
+    """A precondition that a fetched job is still held under this token."""
 
     KIND: ClassVar[int] = 4
     token: Token
@@ -328,7 +329,7 @@ class LeaseHeld:
 
 @record
 class HashFieldIs:
-    """Holds when the field has this value; None means that it is absent or null."""
+    """A precondition that a hash field has this value. None means that it is absent or null."""
 
     KIND: ClassVar[int] = 5
     key: Key
@@ -338,7 +339,8 @@ class HashFieldIs:
 
 @record
 class SetHolds:
-    """Holds when the set contains the value (`present`), or does not."""
+    """A precondition that the set contains the value, or, if `present` is false, that it does
+    not."""
 
     KIND: ClassVar[int] = 6
     key: Key

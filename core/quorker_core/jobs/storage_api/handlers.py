@@ -43,8 +43,8 @@ CallHandler: TypeAlias = Callable[[Tables, Any], object]
 """Applies a call and returns its value."""
 
 PARAMETERS_MAX: Final = 256
-# In a full store, clients can still write to one of the cluster's own hashes while it is below this
-# size.
+# Even in a full store, clients can write to a hash in which the cluster keeps its own data, such as
+# its members, while that hash is below this size.
 CLUSTER_HASH_BYTES_MAX: Final = 1 << 20
 
 GROWING: Final = frozenset(
@@ -58,7 +58,7 @@ GROWING: Final = frozenset(
         calls.AnnounceServer.OP,
     }
 )
-"""These calls may use the store's reserve of memory, but not exceed it."""
+"""These calls add data. They may use the store's reserve of memory, but not exceed it."""
 
 
 @handles(Transaction)
@@ -90,7 +90,8 @@ def _reserve_capacity(tables: Tables, ops: Sequence[calls.StorageCall], named: s
 
 
 def _named(tables: Tables, *parts: calls.StorageCall | calls.Precondition) -> set[str]:
-    """Return the jobs and results that calls and preconditions name, which must not be evicted."""
+    """Return the job ids and result keys that these calls and preconditions name. Those jobs and
+    results must not be evicted."""
     fields = ("job_id", "key") if tables.at_level.evicts_results else ("job_id",)
     return {getattr(part, field, "") for part in parts for field in fields}
 
@@ -155,7 +156,8 @@ def set_job_parameter(tables: Tables, call: calls.SetJobParameter) -> bool:
 
 
 def set_job_state(tables: Tables, call: calls.SetJobState) -> bool:
-    """Set a state, and return whether the job exists. A job that leaves Processing is revoked."""
+    """Set a job's state, and return whether the job exists. A job that leaves Processing loses its
+    lease."""
     job = tables.jobs.get(call.job_id)
     if job is None:
         return False
@@ -295,9 +297,9 @@ def call_alone(tables: Tables, call: calls.StorageCall) -> Reply:
 @handles(calls.SetRangeInHash, from_level=5)
 def set_range_in_hash(tables: Tables, call: calls.SetRangeInHash) -> Reply:
     """Write to a hash. Even a store that has used up its memory reserve accepts a new minimum
-    retention, because lowering it frees memory. From level 6 on, such a store also accepts writes
-    to the cluster's own hashes, because they must match Raft's membership changes, which a full
-    store does not prevent."""
+    retention, because lowering it frees memory. From format level 6 on, such a store also accepts
+    writes to the cluster's own hashes, because they must match Raft's membership changes, which a
+    full store does not prevent."""
     refusal = _reserve_capacity(tables, (call,), _named(tables, call))
     if refusal and not (_sets_only_least_retention(call) or _sets_cluster_rows(tables, call)):
         return refusal

@@ -15,13 +15,13 @@ from typing import Final, Generic, TypeVar
 
 from quorker_core.jobs.records.ordered import OrderedRows
 
-KEY_BYTES: Final = 300  # estimated overhead of a key; the next two are for an item and a set's item
+KEY_BYTES: Final = 300  # estimated overhead of a key; the next two are those of an item and of a set's value
 ITEM_BYTES: Final = 120
 SCORED_BYTES: Final = 250
 
 EVICTABLE_FIELD: Final = "quorker:evictable"
-"""A hash with an expiry and this field is a result that a full store may evict. The field holds the
-hash's lifetime in ms, from which its age follows."""
+"""A hash that has an expiry and this field holds a task result, which a full store may evict. The
+field holds the hash's lifetime in ms, from which the hash's age is computed."""
 _LIFETIME: Final = re.compile("[0-9]{1,15}")
 
 COUNTER_MAX: Final = 2**63 - 1

@@ -58,7 +58,7 @@ class TenantCounts:
         self.at_quota: OrderedRows[tuple[str]] = OrderedRows()
         self.running: dict[tuple[str, Place], int] = {}
         self.bytes = 0
-        self.miscounts: Counter[str] = Counter()  # only at level 5; see `quotas.note_wake_up`
+        self.miscounts: Counter[str] = Counter()  # only at format level 5; see `quotas.note_wake_up`
 
     def of(self, name: str) -> Tenant:
         tenant = self.by_name.get(name)

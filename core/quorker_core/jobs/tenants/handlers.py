@@ -70,7 +70,8 @@ def _changed(rule: Rule, command: SetRule) -> Rule:
 
 
 def sweep(tables: Tables) -> None:
-    """Apply a changed rule to the next chunk of the tenants or keys that it covers, if any."""
+    """Apply a changed rule to up to `SWEPT_MAX` more of the tenants or limit keys that it covers,
+    if any are left."""
     sweeps, queues = tables.run_rules.sweeps, tables.queues
     if not sweeps:
         return
@@ -85,9 +86,9 @@ def sweep(tables: Tables) -> None:
 
 
 def check_limits(tables: Tables, job: Job, queue_name: str) -> bool:
-    """Return whether the limits of a job that has left its queue allow it to start. If not, queue
-    the job again. A blocked job can leave its queue if the storage API has queued the id before the
-    job existed."""
+    """Return whether the limits of a job that was just taken from its queue allow it to start. If
+    not, queue the job again. That can happen if the storage API queued the id before the job
+    existed."""
     if job.spec.start is None or tables.queues.admits(job, job.spec.start):
         return True
     tables.append_to_queue(queue_name, job.spec.priority, job.id)
@@ -95,7 +96,8 @@ def check_limits(tables: Tables, job: Job, queue_name: str) -> bool:
 
 
 def count_start(tables: Tables, job: Job, lease: Lease) -> Lease:
-    """Count a start against the job's rate. Return its lease with the limit key and the tenant."""
+    """Count a job's start against its rate limit. Return its lease with the limit key and the
+    tenant filled in."""
     options = job.spec.start
     assert options is not None
     if options.key and tables.run_rules:

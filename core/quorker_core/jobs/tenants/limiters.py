@@ -31,11 +31,12 @@ KeyRefusal: TypeAlias = Literal["limit_paused", "concurrency", "rate"]
 
 
 class FairQueue(Queue):
-    """Extends a queue by its offers: the next job that each limit key and each tenant could start.
+    """A queue that also tracks the next job that each limit key and each tenant could start. Such a
+    job is called an offer.
 
-    `open_limits` has the offers of the limit queues without a tenant, and `turns` all other offers.
-    `tenant_leases` counts the leased jobs that have a tenant. `limited_rows` has all `limited` jobs
-    in order, so that reading a page visits no keys and no tenants.
+    `open_limits` has the offers of the limit keys whose jobs have no tenant, and `turns` all other
+    offers. `tenant_leases` counts the leased jobs that have a tenant. `limited_rows` has all
+    `limited` jobs in order, so that reading a page visits no keys and no tenants.
     """
 
     __slots__ = ("limited_rows", "open_limits", "tenant_leases", "turns")
@@ -53,7 +54,7 @@ class FairQueue(Queue):
 
 
 class LimitedJob(NamedTuple):
-    """Holds what a limit queue needs to know of a job to decide whether the job may start."""
+    """Holds what a `LimitQueue` needs to know about a job to decide whether the job may start."""
 
     id: str
     limit: int
@@ -66,9 +67,10 @@ class LimitQueue:
     """Holds the jobs that wait in one queue under one limit key.
 
     `entries` has the jobs by position. `behind` has (-priority, position) of those that wait for an
-    earlier ordered job, and `rows` has the others. `offer` is what the limit queue offers as
-    `party`, or None while its next job may not start. `turns` exists from when `rows` has a second
-    tenant until it is empty.
+    earlier ordered job, and `rows` has the others. `offer` is the next job that could start, or
+    None while that job may not start. `party` says in whose turn it starts. `turns` lets tenants
+    take turns. It is created when `rows` has jobs of a second tenant, and dropped when `rows` is
+    empty.
     """
 
     __slots__ = ("behind", "entries", "key", "offer", "party", "queue", "rows", "turns")
@@ -98,10 +100,10 @@ class Limiter:
     """Holds the state of one limit key.
 
     `holders` counts the leases of its jobs, and `queues` has its waiting jobs. `tat_us` is the
-    theoretical arrival time of the GCRA: when all starts so far would have been due, one interval
-    apart. While the key is `closed`, no job with a rate may start. `due_lt` is when to check that
-    again, or 0. `rule` overrides the limits and rates that the jobs carry. `tenant_holders`
-    counts the holders that have a tenant.
+    theoretical arrival time of the generic cell rate algorithm (GCRA): when all starts so far would
+    have been due, one interval apart. While the key is `closed`, no job with a rate may start.
+    `due_lt` is when to check that again, or 0. `rule` overrides the limits and rates that the jobs
+    carry. `tenant_holders` counts the holders that have a tenant.
     """
 
     __slots__ = ("closed", "due_lt", "holders", "key", "queues", "rule", "tat_us", "tenant_holders")
@@ -139,8 +141,9 @@ class Limiters:
     """Holds each limit key that has waiting or running jobs, or whose rate delays a later start.
 
     `due` has the log time at which each key must be checked again. `opened` tells dispatch the
-    queues in which a job has become able to start. `shared` names the limit queues that have turns.
-    `views` must be told before a limiter changes in anything that `Limiter.copy` copies.
+    queues in which a job has become able to start. `shared` names the limit queues in which several
+    tenants take turns. Call `views.before_change` before a limiter changes in anything that
+    `Limiter.copy` copies.
     """
 
     def __init__(self, rules: RunRules, tenants: TenantCounts) -> None:
@@ -201,7 +204,7 @@ class Limiters:
             self._offer(limiter, limit_queue)
 
     def leave(self, queue: FairQueue, key: str, row: tuple[int, int]) -> None:
-        """Remove an entry from a limit queue."""
+        """Remove a waiting job's entry from the `LimitQueue` of this queue and limit key."""
         limiter = self.by_key[key]
         if self.views.in_use:
             self.views.before_change(key, limiter)
@@ -249,7 +252,7 @@ class Limiters:
 
     def turns_within(self, limit_queue: LimitQueue) -> Turns[tuple[int, int]]:
         """Return the object that lets tenants take turns in a limit queue. If it does not exist
-        yet, create it with a lane for the one tenant that has jobs there."""
+        yet, create it with a `TurnLane` for the one tenant that has jobs there."""
         if limit_queue.turns is None:
             limit_queue.turns = Turns((limit_queue.queue.name, limit_queue.key))
             self.shared.add(limit_queue.turns.place)

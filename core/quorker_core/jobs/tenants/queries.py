@@ -60,7 +60,8 @@ def tenant(tables: Tables, name: Name) -> TenantRow:
 def rules(
     tables: Tables, kind: RuleKind, start: Start = 0, count: Count = 20, paused: Flag = False
 ) -> CountedPage:
-    """Return a page of the rules of one kind, or only of the paused ones, by name."""
+    """Return a page of the tenant rules or the limit rules, sorted by name. If `paused` is true,
+    return only the paused ones."""
     if paused and kind == "tenant":
         return CountedPage(rows=[], total=0)
     names = tables.run_rules.paused if paused else tables.run_rules.names[kind]
@@ -70,7 +71,7 @@ def rules(
 
 
 def rule(tables: Tables, kind: RuleKind, name: Key) -> RuleUseRow:
-    """Return the settings under this name, and whether jobs use it."""
+    """Return the rule of this tenant or limit key, and whether any job uses the tenant or key."""
     own, queues = tables.run_rules.get((kind, name)), tables.queues
     if kind == "tenant":
         is_used = name in queues.tenants.by_name and queues.tenants.by_name[name].unfinished > 0
@@ -142,8 +143,8 @@ def limit_jobs(
 
 
 def borrower(tables: Tables, job_id: AnyJobId, token: Token, awaited_id: AnyJobId) -> BorrowerRow:
-    """Return which job could start by borrowing the share of a concurrency limit from a running job
-    that waits for another job."""
+    """Return the job that could start if the running job `job_id`, which waits for `awaited_id`,
+    lent it its share of a concurrency limit."""
     lease = tables.leases.get(token)
     can_lend = LendPlace.OP in tables.at_level.commands
     if lease is None or lease.job_id != job_id:  # This member may not have applied the grant yet.

@@ -29,7 +29,7 @@ LANE_ENTRY_BYTES: Final = 60
 
 
 class FairQueues(QueueTable[FairQueue]):
-    """Adds limit keys, ordered keys and the turns of tenants to the kernel's queues."""
+    """Extends the kernel's queues with limit keys, ordered keys, and tenants that take turns."""
 
     def __init__(self, rules: RunRules, ordered_keys: OrderedKeys) -> None:
         super().__init__(FairQueue)
@@ -41,7 +41,8 @@ class FairQueues(QueueTable[FairQueue]):
         self._in_lanes = 0  # the number of queue entries with a tenant and no limit key
 
     def dispatch_opened(self) -> None:
-        """Mark the queues for dispatch in which a limit has begun to allow a start."""
+        """Add to `to_dispatch` the queues in which a limit key has begun to allow a job to
+        start."""
         if self.limiters.opened:
             self.to_dispatch.update(self.limiters.opened)
             self.limiters.opened.clear()
@@ -156,7 +157,7 @@ class FairQueues(QueueTable[FairQueue]):
     # --- following jobs, leases and rules ---
 
     def admits(self, job: Job, options: StartOptions) -> bool:
-        """Return whether a job's tenant, order and limit key allow it to start now."""
+        """Return whether a job's tenant, ordered key and limit key allow it to start now."""
         tenant = self.tenants.by_name.get(options.tenant) if options.tenant else None
         if (tenant and tenant.is_blocked) or (options.ordered and self._ordered_keys.first_ahead_of(job)):
             return False
@@ -214,7 +215,8 @@ class FairQueues(QueueTable[FairQueue]):
                 self.limiters.offer_all(limiter)
 
     def update_rule(self, kind: RULE_KIND, name: str) -> bool:
-        """Give a tenant or limit key its effective rule, and return whether it had another."""
+        """Give a tenant or limit key its effective rule, and return whether that changed its
+        rule."""
         found = (self.tenants.by_name if kind == "tenant" else self.limiters.by_key).get(name)
         rule = self._rules.effective(kind, name)
         if found is None or found.rule == rule:

@@ -43,10 +43,10 @@ def check_quotas(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
 
 
 def note_wake_up(tables: Tables, job: Job) -> None:
-    """Reproduce a bug of level 5: each time a durable job wakes up during its first delivery, its
-    tenant may enqueue one more job than its quota allows. A level 5 log may hold jobs that were
-    accepted only because of this bug, so a replay without it would lose them. Snapshots do not
-    store `miscounts`."""
+    """Reproduce a bug of format level 5: each time a durable job wakes up during its first
+    delivery, its tenant may enqueue one more job than its quota allows. A level 5 log may hold jobs
+    that were accepted only because of this bug, so a replay without it would lose them. Snapshots
+    do not store `miscounts`."""
     if (
         not tables.at_level.has_exact_quotas
         and job.deliveries == 1
@@ -57,8 +57,8 @@ def note_wake_up(tables: Tables, job: Job) -> None:
 
 
 def _unfinished_if_crowded(tables: Tables, added: int) -> int:
-    """Return the number of unfinished jobs, with the new ones, if they nearly fill the store, and
-    otherwise 0. Their bytes are estimated from the average of all jobs."""
+    """Return the number of unfinished jobs, including `added` new ones, if they nearly fill the
+    store. Otherwise return 0. Their size is estimated from the average of all jobs."""
     limits, total, size = tables.limits, len(tables.jobs) + added, tables.state_bytes
     capacity = min(limits.max_jobs, total * limits.max_state_bytes // max(size, 1))
     allowed = capacity * CROWDED_PERCENT // 100

@@ -50,8 +50,9 @@ NO_RULE: Final = Rule()
 
 
 class RunRules(dict[tuple[RULE_KIND, str], Rule], Table):
-    """Holds rules by kind and name. `sweeps` maps the kind and name prefix of each unfinished sweep
-    to the next name that it will update."""
+    """Holds the rules of tenants and limit keys, by kind and name. A sweep applies a changed rule
+    to the tenants or keys that it covers, a chunk at a time. `sweeps` maps the kind and name prefix
+    of each unfinished sweep to the next name that it will update."""
 
     def __init__(self) -> None:
         self.names: dict[RULE_KIND, OrderedRows[tuple[str]]] = {

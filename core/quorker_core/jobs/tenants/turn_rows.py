@@ -25,7 +25,8 @@ TURNS_ROW: Final = 135
 
 
 class TurnRows(Table):
-    """Stores the part of the queues' state that can only be restored after the leases."""
+    """Saves in snapshots whose turn it is among the tenants of each queue and limit key. This is a
+    separate table because it can only be restored after the leases."""
 
     def __init__(self, queues: FairQueues, rules: RunRules) -> None:
         self._queues = queues

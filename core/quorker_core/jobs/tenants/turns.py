@@ -19,18 +19,21 @@ Offer: TypeAlias = tuple[int, int, str, str]
 OfferT = TypeVar("OfferT", bound=Offer | tuple[int, int])
 """Within one limit key, an offer is only (-priority, position)."""
 Party: TypeAlias = tuple[str, str]
-"""Who takes turns: (tenant, ""), or ("", limit key) for a key with jobs of several tenants."""
+"""One of those that take turns at starting jobs. It is (tenant, "") for a tenant, or ("", limit
+key) for a limit key with jobs of several tenants."""
 Place: TypeAlias = tuple[str, str]
-"""Where turns are taken: (queue, ""), or (queue, limit key) among the tenants of one key."""
+"""Says where tenants take turns at starting jobs: (queue, "") in a whole queue, or (queue, limit
+key) among the jobs of one limit key."""
 Rank: TypeAlias = tuple[int, int, int, int, Party]
-"""The lowest rank wins: (-priority, running jobs for the weight, next turn, position, party)."""
+"""The sort key of a `Party`: (-priority, running jobs divided by its weight, next turn, position,
+party). The party with the lowest rank starts the next job."""
 
 NO_TENANT: Final[Party] = ("", "")
 
 
 class PartyShare(NamedTuple):
-    """Says how many jobs a party runs, and its weight. A party is a tenant, or a limit key with
-    jobs of several tenants. It is blocked while it is at its concurrency limit."""
+    """Holds the weight and the number of running jobs of a tenant, or of a limit key with jobs of
+    several tenants. `is_blocked` is true while it is at its concurrency limit."""
 
     running: int
     weight: int = 1
@@ -55,10 +58,10 @@ def rank_of(party: Party, urgency: int, position: int, served: int, share: Party
 
 
 class Turns(Generic[OfferT]):
-    """Decides whose turn it is among the parties of one queue or limit key. `now` is the virtual
-    clock.
+    """Decides which party (a tenant, or a limit key that tenants share) starts the next job in one
+    queue or limit key. `now` is a virtual clock, which advances as parties take their turns.
 
-    A queue keeps its jobs without a tenant outside the lanes, so that they avoid the overhead of
+    A queue keeps its jobs without a tenant outside `lanes`, so that they avoid the overhead of
     taking turns. `outside_served` is the virtual time of their last turn.
     """
 
@@ -106,12 +109,12 @@ class Turns(Generic[OfferT]):
         lane.rank = rank
 
     def first(self) -> OfferT | None:
-        """Return the next job of the party whose turn it is, or None if no party may start a
-        job."""
+        """Return the next job of the tenant or limit key whose turn it is, or None if none of them
+        may start a job."""
         return self.lanes[self.ranks.head[-1]].offers.head if self.ranks.head else None
 
     def serve_first(self) -> None:
-        """Record that the party whose turn it was has started a job."""
+        """Record that the tenant or limit key whose turn it was has started a job."""
         assert self.ranks.head is not None
         _, _, turn, _, party = self.ranks.head
         self.now = max(self.now, turn)

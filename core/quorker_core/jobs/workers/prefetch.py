@@ -40,7 +40,8 @@ ARGS_BYTES_MAX: Final = 32 * 1024
 
 @handles(PrefetchJobs)
 def prefetch_jobs(tables: Tables, command: PrefetchJobs) -> Reply:
-    """Note the request for the end of the entry. It replaces an earlier one of the same session."""
+    """Store a prefetch request, to be served at the end of this log entry. It replaces an earlier
+    request of the same session."""
     if tables.session is None:
         return NEEDS_SESSION
     # If a single lost delivery quarantines a job, prefetching could quarantine jobs that never ran.
@@ -50,7 +51,7 @@ def prefetch_jobs(tables: Tables, command: PrefetchJobs) -> Reply:
 
 
 def serve_prefetches(tables: Tables) -> None:
-    """Grant the jobs that this entry has requested."""
+    """Grant the jobs that the `PrefetchJobs` commands of this log entry have requested."""
     requests, tables.prefetches = tables.prefetches, {}
     for session_id, request in requests.items():
         session = tables.sessions.get(session_id)

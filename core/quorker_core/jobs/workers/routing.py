@@ -79,7 +79,7 @@ def _has_no_suspect(tables: Tables, session: Session, task: str, version: int) -
 
 def _has_busy_worker(tables: Tables, queue: Queue, task: str) -> bool:
     """Return whether any worker of the queue, even one without a free slot, may have this task. At
-    level 3 the answer is always True."""
+    format level 3 the answer is always True."""
     if (queue.name, task) not in tables.served:
         workers = (each for each in tables.sessions.values() if each.asked and queue.name in each.queues)
         is_served = not tables.limits.untaken_ms or any(each.may_have(task) for each in workers)

@@ -55,7 +55,7 @@ def _refuse_warning(text: str) -> None:
 
 
 def restore_history(source: Backup, path: Path) -> BackupContents:
-    """Write the history of a backup to a file, and return what the backup has."""
+    """Write the history of a backup to a file, and return the backup's contents."""
     if not source.store.history.last:
         return BackupContents(source.store, [], 0)
     path.parent.mkdir(exist_ok=True)
@@ -76,7 +76,8 @@ def _check_damage_is_noticed(content: bytes, draw: Stream) -> None:
 
 
 def _check_founder(backup: JobStore, founder: JobStore, *, is_paused: bool) -> None:
-    """Check that a restore ends all sessions, pauses what it should, and keeps everything else."""
+    """Compare a backup's store with the store restored from it, `founder`. The restore must end all
+    sessions, pause queues and schedules if `is_paused`, and keep everything else."""
     lost = [job.id for job in backup.jobs.values() if job.id not in founder.jobs and not job.expires_lt]
     kept = [
         (store.run_rules, [*store.recurring], store.history.rules, store.level) for store in (backup, founder)

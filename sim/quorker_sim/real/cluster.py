@@ -45,7 +45,8 @@ class RealCluster:
             self.site.violation = self.site.violation or self._replay_recordings()
 
     def _replay_recordings(self) -> Violation | None:
-        """Check that a new core repeats what the recorded member did."""
+        """Replay each recording of a member's inputs, and return a violation if a replay
+        differs."""
         for path in filter(Path.exists, self.deployment.recordings):
             if difference := replay(read_recording(path.read_bytes(), path.name)):
                 return Violation(

@@ -77,7 +77,7 @@ class RealClient(OrderingClient):
         return self._is_open and self._process.is_running
 
     def call(self, work: Callable[[], Awaitable[object]]) -> None:
-        """Run `work` in a task of this client's process, unless that is ending."""
+        """Run `work` in a task of this client's process, unless the process is ending."""
 
         async def counted() -> None:
             with self._process.judging():
@@ -186,7 +186,7 @@ PATIENCE_MS: Final = 1_000
 
 
 class CommandWorkload(RealWorkload):
-    """Performs the operations that simulated clients have too."""
+    """Performs the operations of the fast simulator's clients (`SimClient`) on the real stack."""
 
     def __init__(self, site: Site, clients: int) -> None:
         self._checks = Checks(site)
@@ -254,7 +254,7 @@ class CommandWorkload(RealWorkload):
         if client.declares_tasks:  # jobs may wait for a worker with their task
             client.subscribe()
         order = client.enqueue(Op(0, OpKind.SEND, client.id))
-        while order.fate == "asked":  # noqa: ASYNC110  # an order has no event
+        while order.fate == "asked":  # noqa: ASYNC110  # there is no event to wait for
             await trio.sleep(POLL_SECONDS)
         if order.fate != "acknowledged":
             return

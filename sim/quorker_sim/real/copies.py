@@ -30,11 +30,12 @@ from quorker_transport.machine import REAL, running_on
 from quorker_transport.member.backup import new_file, open_stopped_member, write_directory
 
 LOST_FILES: Final = ((), ("*-wal", "*-shm"), ("*",))
-"""Lists what a copy may lack of the history: nothing, the unsynced writes, or everything."""
+"""Lists the history files that a copy of a member may lose: none, the unsynced ones, or all."""
 
 
 def _check_contents(deployment: Deployment, source: Backup, own_after: float) -> BackupContents:
-    """Judge a copy like any backup, unless it has entries that are not committed."""
+    """Restore the history of a member's copy, and return the copy's contents. Check them like any
+    backup, unless the copy has entries that are not committed."""
     contents = restore_history(source, deployment.site.scratch / "backup")._replace(own_after=own_after)
     if deployment.log.has_state(source.store):
         deployment.workload.on_backup(workload.TakenBackup(b"", source.store.applied_index, []), contents)

@@ -59,7 +59,7 @@ class Deployment:
         self.site, self.knobs = site, knobs
         self.members: list[str] = []
         self.recordings: list[Path] = []
-        self.committed = 0  # entries in the logs of all clusters
+        self.committed = 0  # committed entries, including those before a restore
         self._colocated = min(knobs.colocated, knobs.clients, case.voters)
         nodes = [f"n{node}" for node in case.nodes]
         clients = [f"c{number}" for number in range(1, knobs.clients + 1)]
@@ -97,7 +97,7 @@ class Deployment:
         self.workload.on_entry(node, entry, outcome)
 
     def level_in_logs(self) -> int:
-        """Return the highest level that the disk of any member needs."""
+        """Return the highest format level that the disk of any member needs."""
         return max([self.log.store.level, *(node.disk.level for node in self._nodes.values())])
 
     @property
@@ -157,7 +157,7 @@ class Deployment:
             self.start(computer.name)
 
     def install(self, name: str, level: int, *, crashes: bool = False) -> None:
-        """Restart a member with the version that supports this level."""
+        """Restart a member with the version that supports the format level `level`."""
         self.computers[name].supports = level
         self.processes[name].stop(RESTART_SECONDS)
         if crashes:
@@ -202,7 +202,8 @@ class Deployment:
             )
 
     def _recording_of(self, process: Process) -> Path | None:
-        """Return the file to which this member records its inputs. Few do, to save time."""
+        """Return the file to which this member records its inputs, or None. To save time, only n1
+        records, and only for some seeds."""
         if process.name != "n1" or self.site.case.seed % RECORD_EVERY != 1:
             return None
         self.recordings.append(self.site.scratch / f"recording-{process.computer.starts}")

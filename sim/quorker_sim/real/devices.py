@@ -51,7 +51,8 @@ IN_MEMORY: Final = "/dev/shm"  # SQLite does not wait for a disk there
 
 
 class Site:
-    """Holds what all machines of a run share: true time, the network, the trace and the verdict."""
+    """Holds what all computers of a run share: true time, the network, the trace and the
+    verdict."""
 
     def __init__(self, case: Case, trace: Trace, clock: trio.abc.Clock) -> None:
         self.case = case
@@ -61,7 +62,7 @@ class Site:
         self.nursery: trio.Nursery
         self.scratch: Path
         self.listeners: dict[int, Port] = {}
-        self.cuts = Counter[Link]()  # how many faults hold the bytes of each direction
+        self.cuts = Counter[Link]()  # for each direction, the number of faults that block it
         self.delays: dict[Link, tuple[float, float]] = {}  # seconds for each packet and each byte
         self.slow_readers = Counter[str]()  # the computers whose threads deliver their results late
         self.frozen: set[Process] = set()
@@ -126,7 +127,7 @@ class Computer:
     disk_slowness: int = 1
     is_disk_stalled: bool = False
     starts: int = 0
-    supports: int = NEWEST  # the level of the installed version
+    supports: int = NEWEST  # the highest format level of the installed version
     first_members: dict[int, str] = field(default_factory=dict[int, str])
     join: tuple[str, ...] = ()
     is_retired: bool = False
@@ -215,7 +216,7 @@ class Process:
 
     @contextmanager
     def judging(self) -> Generator[None]:
-        """Make an error of the block the verdict of the run, unless this process is dead."""
+        """Fail the run with any error that the block raises, unless this process is dead."""
         try:
             yield
         except Exception as error:  # noqa: BLE001  # reported as a violation
@@ -243,7 +244,8 @@ class Process:
                 self.site.tell(self.name, EventKind.RESUME, "resumes")
 
     def kill(self, text: str = "loses power") -> None:
-        """End the process at once. Each unsynced sector keeps any of its versions."""
+        """End the process at once. Each unsynced disk sector keeps its old content or any content
+        written since."""
         if self.is_dead:
             return
         self.is_dead = True

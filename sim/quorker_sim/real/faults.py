@@ -29,8 +29,9 @@ OF_CLIENTS: Final = (K.CLIENT_CRASH, K.CLIENT_PAUSE, K.CLIENT_CLOCK_RATE, K.CLIE
 
 
 class Strike:
-    """Performs one fault. The method that is named after its kind starts it, and leaves in `_undo`
-    what ends it. A method that still runs at the end of the fault is cancelled."""
+    """Performs one fault. The method named after the fault's kind starts the fault, and adds
+    callbacks that end it to `_undo`. If that method still runs when the fault ends, it is
+    cancelled."""
 
     _process: Process  # the process that the fault strikes
 
@@ -81,7 +82,8 @@ class Strike:
         await self._cut_power([*self._members])
 
     async def _cut_power(self, names: Sequence[str]) -> None:
-        """Strike between the target's next write and its fsync, or soon if it writes nothing."""
+        """Kill the processes `names` between the target's next write and its fsync, or after a
+        short wait if the target writes nothing."""
         kill = self._process.before_call["fdatasync"] = partial(self._deployment.kill, *names)
         self._undo.callback(self._deployment.start, *names)
         try:
@@ -91,7 +93,7 @@ class Strike:
 
     async def wipe(self) -> None:
         """Replace the target's disk. The member finds out by itself that it must rejoin. Just after
-        a restore, the founder has the only copy of the data, and keeps its disk."""
+        a restore, the restored member has the only copy of the data, and keeps its disk."""
         deployment, computer = self._deployment, self._process.computer
         if deployment.log.store.epoch and not deployment.log.is_at_all(self._members):
             return

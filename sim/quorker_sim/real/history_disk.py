@@ -85,7 +85,8 @@ class HistoryDisk(SqliteDatabase):
         return () if keeps_unsynced or self._was_damaged else lost
 
     def _stored(self) -> Ranges:
-        """Return the numbers of the records, without those that were removed on purpose."""
+        """Return the numbers of the records that are stored in the database. Records that were
+        removed on purpose are not included."""
         with suppress(HistoryUnavailable):
             return ranges_of(number for (number,) in self._rows("SELECT number FROM records"))
         return ()

@@ -17,9 +17,10 @@ from quorker_sim.real.devices import Site
 from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.words import entry_words
 
-RELOAD_EVERY: Final = 64  # the interval, in log entries
+RELOAD_EVERY: Final = 64  # the average number of log entries between two checks of a snapshot
 OnEntry: TypeAlias = Callable[[int, Entry, ApplyResult | None], None]
-"""Receives the member that first committed an entry, and the outcome if the entry has commands."""
+"""A callback for each committed entry. It gets the member that first committed the entry, the
+entry, and its outcome if it has commands."""
 
 
 class CommittedLog:
@@ -39,7 +40,8 @@ class CommittedLog:
         self._site = site
         self._on_entry = on_entry
         self._seen: dict[int, int] = {}  # the commit index of each member
-        self._checked: dict[int, int] = {}  # the applied index of each member, with `thorough`
+        # The applied index at which a `thorough` case last checked each member.
+        self._checked: dict[int, int] = {}
         self._leaders: dict[int, int] = {}  # by term
         self._chains: dict[int, bytes] = {}  # the store's running hash (`chain`) at each log index
 
@@ -55,7 +57,7 @@ class CommittedLog:
         return node in self._leaders.values()
 
     def has_state(self, store: JobStore) -> bool:
-        """Return whether a store has applied a beginning of this log, and nothing else."""
+        """Return whether a store has applied a prefix of this log, and nothing else."""
         return self._chains.get(store.applied_index) == store.chain
 
     def observe(self, replica: Replica) -> None:

@@ -42,8 +42,8 @@ class JumpingClock(trio.abc.Clock):
 class Scheduler:
     """Orders the tasks that are ready to run, and holds back those of frozen processes.
 
-    It replaces trio's random generator, which the loops of other threads use too. Those must keep
-    working, and must not draw the numbers of the run.
+    It replaces trio's random generator, which the event loops of other threads use too. Those loops
+    must keep working, and must not use up the run's random numbers.
     """
 
     def __init__(self, site: Site, detector: HangDetector) -> None:
@@ -104,7 +104,8 @@ def run_loop(site: Site, main: Callable[[], Awaitable[None]]) -> None:
 
 
 def _is_interrupt(error: BaseException | None) -> bool:
-    """Return whether Ctrl-C caused an error. A campaign's handler can interrupt trio itself."""
+    """Return whether Ctrl-C caused an error. The signal handler of a campaign can interrupt trio
+    itself."""
     if isinstance(error, trio.TrioInternalError):
         return _is_interrupt(error.__cause__)
     return isinstance(error, KeyboardInterrupt) or any(map(_is_interrupt, getattr(error, "exceptions", ())))

@@ -41,7 +41,7 @@ def impossible_changes(deployment: Deployment) -> Iterator[MemberChange]:
 
 
 def is_made(deployment: Deployment, change: MemberChange) -> bool:
-    """Return whether the log shows the change."""
+    """Return whether the committed log shows that this membership change has happened."""
     table, node = table_in(deployment.log.store), change.node_id
     place = table.places.get(node)
     if change.action is Action.REMOVE:

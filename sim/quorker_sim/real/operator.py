@@ -51,7 +51,8 @@ def is_cut_off(site: Site) -> bool:
 
 
 class Operator:
-    """Does one thing at a time, from a machine that no fault strikes."""
+    """Simulates a human operator, who changes the members, takes backups and restores them. The
+    operator does one thing at a time, from a computer that has no faults."""
 
     process: Process
 
@@ -124,7 +125,7 @@ class Operator:
     # ------------------------------------------------------------------ members
 
     def takes(self, op: Op) -> bool:
-        """Plan the operation if it changes the members, and return whether it does."""
+        """Queue the operation if it is a membership change, and return whether it is one."""
         if op.kind in OF_MEMBERSHIP:
             self.plan(partial(self._change_members, op))
         return op.kind in OF_MEMBERSHIP
@@ -293,7 +294,7 @@ class Operator:
                 self._tell(f"has a backup as of {self.backups[-1].index}")
 
     async def copy_member(self, choice: int) -> None:
-        """Save what one member has, as if the others were gone."""
+        """Back up a single member as if the others were gone, and check the backup."""
         name = Stream(choice, "member").choice(self._deployment.members)
         if choice % 2:
             check_copied_files(self._deployment, name)
@@ -303,8 +304,8 @@ class Operator:
                 await check_stale_backup(self._deployment, name, client)
 
     def _next_position(self, store: JobStore) -> Position:
-        """Return the position at which a restored cluster begins. Half of the seeds derive it from
-        a correct clock, and the others pass an epoch, as `--epoch` does."""
+        """Return the log position at which a restored cluster begins. Half of the seeds derive it
+        from a correct clock, and the others pass a restore epoch, as `--epoch` does."""
         if self._site.case.seed % 2:
             return restore.first_position(store, 0, 0, self._deployment.log.store.epoch + 1)
         return restore.first_position(store, 0, CLOCK_ORIGIN_WT + self._site.now_ns() // MS)

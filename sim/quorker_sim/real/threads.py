@@ -52,7 +52,7 @@ def start_and_join(call: Callable[[], object]) -> None:
 
 
 def call_in_loop(start: Callable[[], Awaitable[T]]) -> T:
-    """Let the loop await something for the calling thread of `run_in_thread`."""
+    """From a thread of `run_in_thread`, await `start()` in the event loop and return its result."""
     requests, answers = _queues.get()
     requests.put(start)
     result: T = answers.get().unwrap()

@@ -32,7 +32,7 @@ from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection
 
 TASKS: Final = ("task", "tick", "tock", POISON)
-FAILURES: Final = 0.1  # the share of attempts that fail, of jobs that are retried soon
+FAILURES: Final = 0.1  # the chance that an attempt fails, if its job would be retried soon
 GRACE_SECONDS: Final = 0.1  # how long running jobs may continue at a shutdown
 RESTART_SECONDS: Final = 0.04
 NOTICE_SECONDS: Final = 0.05  # A process must notice a deadline within this time.

@@ -116,8 +116,8 @@ class _EventRecorder:
                 self._sent(send.to, self._encoder.encode(send.message), send.message)
 
     def _drained(self, effects: Sequence[ReplicaEffect]) -> None:
-        """Record drained effects. Their causes are all inputs since the last drain, or else the
-        clock."""
+        """Record the effects that `drain` returned. Their causes are all inputs since the previous
+        `drain`, or a timer if there were no inputs."""
         raft, since, first = self._replica.raft, self._since, len(self._story.events)
         self._since = []
         self._story.cause = since[-1] if since else NOTHING
@@ -215,7 +215,7 @@ EventPosition: TypeAlias = tuple[int, int]
 
 
 def _shifts(parts: Sequence[MemberStory]) -> list[int]:
-    """Return how far each part's clock is ahead of the first one's."""
+    """Return how many nanoseconds each member's clock is ahead of the first member's clock."""
     shifts: dict[int, int] = {0: 0} if parts else {}
     waiting = [0] if parts else []
     while waiting:

@@ -42,7 +42,7 @@ class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
 
     @abstractmethod
     def perform(self, op: Op) -> None:
-        """Perform an operation of the case that is no change of the members."""
+        """Perform an operation of the case, other than a membership change."""
 
     def _hire(self, number: int, home: NodeT | None) -> ClientT:
         position = len(self.nodes) + number - 1
@@ -106,7 +106,7 @@ class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
         self._jump(node.clock, fault.amount)
 
     def _client(self, fault: Fault) -> ClientT:
-        """Return a client with its own process, if there is one."""
+        """Return the client that a fault targets, preferring one that has its own process."""
         clients = list(self.clients.values())
         return clients[max(fault.node % len(clients), min(self.knobs.colocated, len(clients) - 1))]
 
@@ -165,8 +165,8 @@ class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
         return self._hire(FIRST_PROBE + node.id, node)
 
     def settle_members(self, leader: NodeT, core: Collection[NodeT]) -> list[NodeT]:
-        """Finish a pending membership change, and return the nodes of `core` that are running
-        members."""
+        """Finish a pending membership change, and return the running members among `core`, the
+        nodes that must recover."""
         conf_state = leader.replica.raft.conf_state
         if conf_state.voters_outgoing and not conf_state.auto_leave:
             leader.ask(lambda raft: raft.propose_config(ConfigChange(), 0))

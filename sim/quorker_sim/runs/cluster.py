@@ -56,7 +56,8 @@ BUGS: Final = (
 
 
 class Cluster(Phases[SimNode]):
-    """Runs Raft members without a job store, under proposals, reads and membership changes."""
+    """Runs Raft members without a job store, and sends them proposals, reads and membership
+    changes."""
 
     empty_state = 0
 
@@ -195,7 +196,8 @@ class MemberProbe:
 
 
 class RaftRecovery:
-    """Watches the recovery phase, until each participating member of `core` has recovered."""
+    """Watches the recovery phase until each participating member in `core` has recovered. `core`
+    leaves out the nodes that stay down."""
 
     def __init__(
         self, world: SimWorld, nodes: Mapping[NodeId, SimNode], core: list[NodeId], workload: RaftWorkload

@@ -72,8 +72,8 @@ class JobsCluster(ClientCluster[ReplicaNode, SimClient]):
         return ReplicaNode(self.world, node_id, clock, disk, self.jobs)
 
     def _on_lease_expired(self, session_id: int) -> None:
-        """Note an expired lease. That is expected if its process is dead, and means a partition if
-        it is alive."""
+        """Record for coverage that a lease expired while its holder was alive and not paused, as
+        happens in a partition."""
         holders = [client for client in self.clients.values() if client.session.session_id == session_id]
         if any(holder.alive and not holder.paused for holder in holders):
             self.world.note("lease expired while its holder was alive")
@@ -142,7 +142,7 @@ class JobsCluster(ClientCluster[ReplicaNode, SimClient]):
 
     def scan(self) -> None:
         """Check the disks: after a power cut, the disks alone must return every acknowledged job
-        [D1]. Then let every time to live pass, if the case asks for that."""
+        [D1]. Then let all times to live expire, if the case asks for that."""
         commit_index, committed = self.world.oracles.commit_index, self.world.oracles.committed
         term = committed[-1].term if committed else 1
         disks = {
@@ -200,7 +200,8 @@ class JobsRecovery:
         self._cluster = cluster
         self._world: SimWorld = cluster.world
         self._nodes = {node_id: cluster.nodes[node_id] for node_id in core}
-        self._probes: dict[tuple[NodeId, int], Order] = {}  # by node and incarnation of its client
+        # By node id and the incarnation of the node's client.
+        self._probes: dict[tuple[NodeId, int], Order] = {}
         self._clients: dict[NodeId, SimClient] = {}
         self._read: set[NodeId] = set()
         self._contexts = 1 << 40
@@ -311,8 +312,8 @@ class JobsRecovery:
         return ""
 
     def _recurring(self, leader: ReplicaNode) -> str:
-        """Return which schedule has yet to fire again, or "". Once all have fired they are removed,
-        so that the jobs run out."""
+        """Return which schedules must still fire or be removed, or "". Once all have fired, remove
+        them, so that they create no more jobs."""
         wall_ms = leader.clock.wall_ms(self._world.kernel.now)
         owed = self._cluster.jobs.schedules.owed(wall_ms, self._since_wt)
         if owed:

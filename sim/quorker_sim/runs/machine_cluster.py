@@ -32,7 +32,8 @@ POLL_NS: Final = 50 * MS
 
 
 class MachineCluster(ClientCluster[MachineNode, MachineClient]):
-    """Runs `machine` under the settings and faults of a case that has `jobs` settings."""
+    """Runs the state machine `machine` under the settings and faults of a case. The case must have
+    `jobs` settings."""
 
     def __init__(self, case: Case, trace: Trace, machine: type[StateMachine]) -> None:
         check_machine(machine)
@@ -45,8 +46,8 @@ class MachineCluster(ClientCluster[MachineNode, MachineClient]):
         """Turn an operation of the case into calls of `clients`. By default it is ignored."""
 
     def on_applied(self, node_id: NodeId, index: int, machine: StateMachine) -> None:
-        """Check a member's machine after the log entry at `index`. Entries that a member applies
-        together lead to one call."""
+        """Check a member's state machine after it has applied the entry at `index`. If the member
+        applies several entries together, this is called only once."""
 
     def owed(self) -> str:
         """Return what the recovery phase must still wait for, or ""."""

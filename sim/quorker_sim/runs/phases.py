@@ -148,8 +148,8 @@ class Phases(ABC, Generic[HostT]):
         self.nemesis.start()
 
     def _formatted(self, node_id: NodeId) -> DurableLog:
-        """Return a disk before the first start. Founders know each other, spare nodes know
-        nobody."""
+        """Return a node's disk as it is before the first start. The disks of the initial members
+        list all initial members, and those of spare nodes list nobody."""
         if node_id > self.case.voters:
             return DurableLog(HardState(), SnapshotMeta(), self.empty_state)
         first = SnapshotMeta(FIRST, 1, self._first)

@@ -55,7 +55,7 @@ class Steadiness:
 
     @property
     def longest_ns(self) -> int:
-        """Return the longest time from the start to the last step."""
+        """Return the time limit of the steady phase."""
         return self._late_ns + self._upper_ns * (AWAY + 9 * SETTLES + 2 * HANDOVER + 2 * SUCCESSION + 1)
 
     def watch(self) -> ProcessGenerator:

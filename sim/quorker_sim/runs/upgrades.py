@@ -43,13 +43,14 @@ REFUSED_NS: Final = 20 * MS  # the time to install a build that can open the dis
 
 
 def has_upgrades(case: Case) -> bool:
-    """Return whether the members' level can rise."""
+    """Return whether the members' format level can rise."""
     is_new = case.jobs is not None and case.jobs.supports > FIRST_LEVEL
     return is_new or case.changes_versions
 
 
 class Builds:
-    """Holds the identity and the levels that each running member announces when it connects."""
+    """Holds the identity and the format levels that each running member announces when it
+    connects."""
 
     def __init__(self) -> None:
         self.parties: dict[NodeId, PeerIdentity] = {}
@@ -57,9 +58,9 @@ class Builds:
 
 
 class UpgradableNode(ReplicaNode):
-    """Simulates a member whose build can be replaced. `supports` is the highest level of its
-    current process, and `installed` that of the next. An upgrade installs `newest`, and a downgrade
-    `oldest`."""
+    """Simulates a member whose software build can be replaced. `supports` is the highest format
+    level that its current process supports, and `installed` is that of its next process. An upgrade
+    installs the level `newest`, and a downgrade the level `oldest`."""
 
     def __init__(
         self,
@@ -76,7 +77,7 @@ class UpgradableNode(ReplicaNode):
         self.newest: int = max(self.supports, self.knobs.upgrades_to if world.case.changes_versions else 0)
         self.oldest = min(self.supports, self.newest - 1)
         self._parties, self._levels = builds.parties, builds.levels
-        self._connected: dict[NodeId, tuple[int, int]] = {}  # each peer's incarnation and level
+        self._connected: dict[NodeId, tuple[int, int]] = {}  # each peer's incarnation and format level
 
     def performers(self) -> Performers:
         return {**super().performers(), LevelNeeded: self._need_level}
@@ -113,8 +114,8 @@ class UpgradableNode(ReplicaNode):
         self._connected.clear()
 
     def install(self, supports: int, *, crash: bool) -> bool:
-        """Restart the member with a build that supports levels up to `supports`. Return False if
-        that build is already installed."""
+        """Restart the member with a build that supports format levels up to `supports`. Return
+        False if that build is already installed."""
         if self.installed == supports:
             return False
         self.installed = supports
@@ -125,8 +126,8 @@ class UpgradableNode(ReplicaNode):
     # ------------------------------------------------------------------ other members
 
     def _can_reach(self, peer: NodeId) -> bool:
-        """Return whether this member and `peer` accept each other's level. A stopped member refuses
-        nobody."""
+        """Return whether this member and `peer` accept each other's format level. A stopped member
+        refuses nobody."""
         other = self._parties.get(peer)
         return other is None or other.can_share_log(self._parties[self.id])
 
@@ -171,8 +172,8 @@ class UpgradableNode(ReplicaNode):
     # ------------------------------------------------------------------ levels
 
     def _need_level(self, effect: LevelNeeded) -> None:
-        """Record a higher level, after which older builds can neither open this disk nor stay
-        connected."""
+        """Record that the disk needs a higher format level. Older builds can then neither open this
+        disk nor stay connected."""
         self._levels.on_read(self.id, self.supports, effect.level, "something")
         self.disk.need_level(effect.level)
         if self.raft is None:
@@ -228,8 +229,8 @@ def install_version(host: MemberHost, fault: Fault) -> End | None:
 
 
 def owed_raise(leader: ReplicaNode) -> str:
-    """Return why the leader has not raised the level although all members support the next one, or
-    "".
+    """Return why the leader has not raised the format level although all members support the next
+    one, or "".
 
     Without PreVote and CheckQuorum, which real members always use, the result is "": a removed
     member could then depose each leader before that leader raises the level.

@@ -52,14 +52,16 @@ class FunctionProbe:
             yield self._called
 
     def unexcused(self, called: Iterable[str]) -> list[str]:
-        """Return the functions that are neither among `called` nor excused."""
+        """Return the functions that are not in `called`, except those that `excuses` says need not
+        run."""
         missing = self.names.difference(called)
         return sorted(missing.difference(*(matching(missing, pattern) for pattern in excuses())))
 
 
 @cache
 def function_probe() -> FunctionProbe:
-    """Return the probe of this process, so that the core is compiled only once."""
+    """Return this process's `FunctionProbe`. It is cached, so that the core is compiled only
+    once."""
     return FunctionProbe()
 
 

@@ -18,7 +18,8 @@ import quorker_core
 
 CORE: Final = Path(quorker_core.__file__).parent
 PLACEHOLDER: Final = "<probe>"
-"""A syntax tree can hold only literals, so this text stands for the probe until it is compiled."""
+"""Stands for the probe object in a syntax tree, which can hold only literals. The object replaces
+this text in the compiled code."""
 
 Place: TypeAlias = tuple[str, str, int]
 """Identifies a function by its file, its qualified name and its first line."""

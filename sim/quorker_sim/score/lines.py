@@ -25,7 +25,7 @@ from quorker_sim.score.measure import RAFT_RUNS
 Lines: TypeAlias = set[tuple[Path, int]]
 """Holds statements by their file and their first line."""
 GOALS: Final = {"quorker_core": 90, "quorker.durable": 85, "quorker_transport": 75}
-"""The percentage of each package that runs must execute."""
+"""The percentage of each package's statements that the simulation must execute."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +78,8 @@ class _Hits(bytearray):
 
 @cache
 def _with_probes() -> tuple[list[tuple[Path, int]], _Hits, dict[Place, CodeType]]:
-    """Return all statements, their hits, and the code of the functions that records the hits."""
+    """Return all statements, a flag for each that says whether it ran, and the functions' code,
+    changed to set these flags."""
     statements, trees = list[tuple[Path, int]](), dict[Path, ast.Module]()
 
     def with_probe(path: Path, statement: ast.stmt) -> Iterator[ast.stmt]:
@@ -109,7 +110,7 @@ def executed_lines(profile: str, seeds: int) -> Lines:
 
 
 def shares_of(executed: Sequence[Lines]) -> list[LineCoverage]:
-    """Return the share of each package that these runs have executed together."""
+    """Return the line coverage of each package, over all these runs together."""
     shares, ran = list[LineCoverage](), set[tuple[Path, int]]().union(*executed)
     for package in GOALS:
         directory, missed = _directory(package), dict[str, list[int]]()
@@ -121,7 +122,7 @@ def shares_of(executed: Sequence[Lines]) -> list[LineCoverage]:
 
 
 def measure_lines(profiles: Sequence[str], seeds: int, jobs: int) -> list[LineCoverage]:
-    """Run the seeds of each profile in up to `jobs` processes, and return the shares."""
+    """Run the seeds of each profile in up to `jobs` processes, and return the line coverage."""
     if jobs == 1:
         return shares_of([executed_lines(profile, seeds) for profile in profiles])
     with ProcessPoolExecutor(jobs) as pool:

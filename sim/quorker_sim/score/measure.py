@@ -92,7 +92,8 @@ def _require_clean(profile: str, runs: list[Baseline] | None) -> list[Baseline]:
 
 
 def runs_for(name: str, baselines: Iterable[Baseline], runs: int) -> Iterator[Baseline]:
-    """Yield up to `runs` runs that the mutant affects. `RAFT_RUNS` bare Raft runs count as one.
+    """Yield up to `runs` runs that the mutant affects. Runs without a job store are short, so
+    `RAFT_RUNS` of them count as one.
 
     Runs come first if the mutant takes effect often in relation to their cost. The nth run of a
     profile counts as n times as costly, so that the other profiles are tried too.

@@ -143,7 +143,8 @@ class Mutator(ast.NodeTransformer):
                 pass
 
     def _condition(self, node: ast.expr, *values: bool) -> ast.expr:
-        """Offer mutants that fix a condition at each of `values`, and that ignore its operands."""
+        """List the mutants that replace a condition with each of `values`, and those that ignore
+        one of its operands. Return the condition with the chosen mutants compiled in."""
         names = {value: self._offer(node, f"is always {value}") for value in values}
         if isinstance(node, ast.BoolOp):
             node.values = [self._condition(each, isinstance(node.op, ast.And)) for each in node.values]
@@ -155,7 +156,8 @@ class Mutator(ast.NodeTransformer):
         return node
 
     def _comparison(self, node: ast.Compare) -> ast.expr:
-        """Offer to move each bound. If one is chosen, `a < b < c` becomes `a < b and b < c`."""
+        """List a mutant for each bound of a comparison, such as `<=` for `<`. If one is chosen, `a
+        < b < c` is split into `a < b and b < c`."""
         bounds = [BOUNDS.get(type(each)) for each in node.ops]
         names = [each and self._offer(node, f"has {each[1]} for {each[0]}") for each in bounds]
         self.generic_visit(node)

@@ -55,7 +55,8 @@ class DetectedShare:
 
 
 def shares(results: Iterable[Result]) -> dict[str, DetectedShare]:
-    """Return the detected share of mutants that changed a run, that were reached, and of all."""
+    """Return the share of detected mutants in three groups: the mutants that changed a run, the
+    mutants that were reached, and all sampled mutants."""
     counts = Counter(each.verdict for each in results)
     detected = counts[MutantVerdict.FOUND] + counts[MutantVerdict.CRASHED]
     return {

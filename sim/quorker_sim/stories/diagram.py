@@ -45,7 +45,8 @@ def _as_script(content: Mapping[str, object]) -> str:
 
 
 def content_of(story: Story) -> dict[str, Any]:
-    """Return what the page draws: events as columns, with lanes, kinds and messages as indexes."""
+    """Return the data that the page draws. Events are stored column by column, and refer to lanes,
+    kinds and messages by index."""
     lanes = lanes_of(story)
     kinds = [str(kind) for kind in EventKind]
     messages = sorted({str(event.details["message"]) for event in story.events if "message" in event.details})

@@ -48,8 +48,8 @@ PROBE: Final = re.compile(r"c\d{3}")  # matches the clients that only test the r
 NAME: Final = re.compile(r"(?<![\w.])(?![nc]\d+\b)(?=\w*\d)\w{2,}")
 NAMING: Final = 3  # how many direct causes are searched for names of jobs and sessions
 COMMON: Final = 40  # names that occur in more events than this are ignored
-DIRECT_PART: Final = 2  # direct causes take up to half of the lines
-OTHER_PART: Final = 4  # each other group takes up to a quarter of the lines
+DIRECT_PART: Final = 2  # direct causes take up to half of an explanation's lines
+OTHER_PART: Final = 4  # each other group of events takes up to a quarter of the lines
 
 
 class NothingToExplain(ValueError):

@@ -134,7 +134,7 @@ class Story:
         return number
 
     def acts_on_what_it_took(self) -> None:
-        """Make all inputs that the process has taken the causes of the next events."""
+        """Make the inputs collected in `taken` the causes of the next events."""
         self.also, self.taken = self.taken, ()
         self.cause = self.also[-1] if self.also else self.cause
 
@@ -253,7 +253,8 @@ class Story:
         self._last_durable[f"n{node_id}"] = self.begin(f"d{node_id}", EventKind.DURABLE, text, seq=seq)
 
     def notified_durable(self, node_id: int) -> None:
-        """Record that the process learns of the current write, which also causes its next event."""
+        """Record that a member learns that its write is durable. The write becomes a cause of the
+        member's next event."""
         self._written[f"n{node_id}"] = self.cause
 
     # ------------------------------------------------------------------ faults and the end

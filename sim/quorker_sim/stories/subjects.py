@@ -13,9 +13,11 @@ COMMAND: Final = re.compile(r"\b(\d+) of session (\d+)\b")
 
 
 def subjects_of(text: str) -> re.Pattern[str] | None:
-    """Return a pattern for the texts that name the same things, or None if `text` names nothing.
+    """Return a pattern that matches texts about the same jobs, locks or commands as `text`, or None
+    if `text` names none.
 
-    The session of a command is no subject, because its other commands would hide that command.
+    If `text` names a command, the pattern does not match its whole session, because the session's
+    other commands would hide that command.
     """
     rest = COMMAND.sub("", text)
     patterns = [*IDENTIFIER.findall(rest), *LOCK.findall(rest)]

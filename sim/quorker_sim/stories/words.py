@@ -74,7 +74,8 @@ def entries_words(entries: Sequence[m.Entry]) -> str:
 
 
 def entry_words(entry: m.Entry) -> str:
-    """Return the commands, level or membership change in an entry; "" if unreadable."""
+    """Describe the commands, format level or membership change in a log entry. Return "" if the
+    entry is unreadable."""
     if entry.kind is m.LEVEL:
         return f"{entry.index}: level {entry.data[0]}"
     if entry.kind is not m.EntryKind.NORMAL:
@@ -113,7 +114,7 @@ def _vote_response(message: m.VoteResponse) -> str:
 
 
 Arguments: TypeAlias = tuple[Any, ...]
-"""The arguments of a call between a client and a member. Its name says which types they have."""
+"""The arguments of a call between a client and a member. The call's name determines their types."""
 _DESCRIPTIONS: Final[dict[type, Callable[[Any], str]]] = {
     m.AppendEntries: _append,
     m.AppendResponse: _append_response,

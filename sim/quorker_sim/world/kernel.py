@@ -29,7 +29,8 @@ BEFORE_ALL: Final = EventPriority(-1)
 
 
 class Callback:
-    """Represents an event that calls `function(call)`. It carries `payload`."""
+    """Represents a scheduled event that calls `function` with the event itself, which carries
+    `payload`."""
 
     __slots__ = ("callbacks", "payload")
 

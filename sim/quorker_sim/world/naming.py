@@ -42,5 +42,5 @@ def name_of(message: Any) -> int:
 
 
 def kind_of(name: int) -> str:
-    """Return the kind of the message with this name."""
+    """Return the kind of a message, given the number that `name_of` returned for it."""
     return NAMES.get(name >> 50, "a message between members")

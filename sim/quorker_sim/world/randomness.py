@@ -18,7 +18,8 @@ T = TypeVar("T")
 
 
 def key(seed: int, *purpose: int | str) -> int:
-    """Return the 64-bit key of one purpose in one run."""
+    """Return a 64-bit hash of a run's seed and a purpose, from which random draws for that purpose
+    are derived."""
     material = "/".join(map(str, (seed, *purpose))).encode()
     return int.from_bytes(blake2b(material, digest_size=8).digest(), "little")
 

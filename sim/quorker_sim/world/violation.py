@@ -4,8 +4,8 @@ from __future__ import annotations
 
 
 class Violation(Exception):
-    """Raised when a run breaks a guarantee. `oracle` is its name, and `detail` says what
-    was observed."""
+    """Raised when a run breaks a guarantee. `oracle` is the guarantee's name, and `detail` says
+    what was observed."""
 
     def __init__(self, oracle: str, detail: str) -> None:
         super().__init__(oracle, detail)

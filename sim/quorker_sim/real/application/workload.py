@@ -50,14 +50,16 @@ from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
 
-MOVE_EVERY: Final = 16  # The real value is 256, but a run has few jobs.
+# The interval between two moves of finished jobs to the history. The real value, 256, is too high
+# for the few jobs of a run.
+MOVE_EVERY: Final = 16
 STREAK_MIN: Final = 4  # Real workers prefetch only after 16 short jobs in a row.
 
 
 def replacements() -> dict[str, object]:
-    """Return the attributes to patch during a run, because a process's `Machine` cannot replace
-    them. Tracebacks and source lines are replaced because their file paths would make a run differ
-    between machines."""
+    """Return the attributes that a run must patch because a simulated `Machine` does not cover
+    them, each with its replacement. Tracebacks and source lines are replaced because their file
+    paths would make a run differ between machines."""
     return {
         "quorker_core.jobs.store.MOVE_EVERY": MOVE_EVERY,
         "quorker.values.folders._urls": [],
@@ -93,7 +95,7 @@ def open_workload(deployment: Deployment, operator: Operator) -> Generator[AppWo
 
 
 class _Served:
-    """Holds a running program, and counts the work that it has not finished."""
+    """Holds the running program of one client, and counts the calls that it has not finished."""
 
     def __init__(self, program: Program) -> None:
         self.program, self.open_calls = program, 0
@@ -124,7 +126,8 @@ class _Served:
 
 
 class AppWorkload(RealWorkload):
-    """Passes the actions of a case to the programs and the operator, and judges the outcome."""
+    """Passes the actions of a test case to the client programs and the simulated operator, and
+    checks the outcome."""
 
     def __init__(self, deployment: Deployment, operator: Operator) -> None:
         self._deployment, self._operator, self._site = deployment, operator, deployment.site
@@ -226,8 +229,9 @@ class AppWorkload(RealWorkload):
         self._operator.plan(partial(self._read_at_damaged, name, draw))
 
     async def _read_at_damaged(self, name: str, draw: Stream) -> None:
-        """Read jobs on disk through the member `name`, whose history is damaged. If nothing else
-        has failed, a second read must find each job, because the other members supply it."""
+        """Read jobs that were moved to the history through the member `name`, whose history is
+        damaged. If nothing else has failed, a second read must find each job, because the other
+        members supply it."""
         ledger = self._ledger
         with suppress(QuorkerError):
             async with self._operator.connect(name) as client:
@@ -241,7 +245,8 @@ class AppWorkload(RealWorkload):
     # ------------------------------------------------------------------ the log and backups
 
     def noting_removals(self, remove: Callable[[Jobs, Job], None]) -> Callable[[Jobs, Job], None]:
-        """Wrap `Jobs.remove`, so that the ledger sees the last state of each job of the log."""
+        """Wrap `Jobs.remove`, so that the ledger sees the last state of each job that is removed
+        from the store of the committed log."""
 
         def note_and_remove(jobs: Jobs, job: Job) -> None:
             if jobs is self._deployment.log.store.jobs:
@@ -420,8 +425,8 @@ class AppWorkload(RealWorkload):
         await done.wait()
 
     def _connect_for_audit(self, name: str, *, writes: bool = False) -> AbstractAsyncContextManager[Client]:
-        """The audit judges answers, not their delay. On a slow network, a few packets can take
-        longer than the operator usually waits."""
+        """Connect to the member `name` with a long timeout. The audit checks answers, not their
+        delay, and on a slow network they can take longer than the operator usually waits."""
         return self._operator.connect(name, writes=writes, timeout=self._site.case.calm_ns / 1e9)
 
     async def _audit(self) -> None:
@@ -446,7 +451,8 @@ class AppWorkload(RealWorkload):
         await self._audit_histories(reader)
 
     async def _audit_histories(self, reader: str) -> None:
-        """Look into the databases. The last audit of a run also limits their size."""
+        """Check the history database of each up-to-date member. The last audit of a run also sets a
+        size limit and checks its effect."""
         ledger, site, running = self._ledger, self._site, self._deployment.nodes
         nodes = [running[name] for name in self._deployment.members if name in running]
         nodes = [each for each in nodes if each.replica.store.history.last == ledger.timeline.last_record]
@@ -466,7 +472,7 @@ class AppWorkload(RealWorkload):
         for name in self._deployment.members:
             await self._read_history(name)
         with trio.move_on_after(self._site.case.calm_ns / 1e9):
-            while self._missing_copies():  # noqa: ASYNC110  # the members have no such event
+            while self._missing_copies():  # noqa: ASYNC110  # there is no event to wait for
                 await trio.sleep(0.1)
         require(not self._missing_copies(), "liveness", self._missing_copies())
 
@@ -511,8 +517,8 @@ def _waits_for_a_requeue(timeline: JobTimeline, job: Job) -> bool:
 
 
 def _always_times_out(ledger: Ledger, job: Job) -> bool:
-    """Return whether requeues do not help a job. On a slow network, its own timeout can be too
-    short for its undos."""
+    """Return whether a job keeps timing out however often it is requeued. On a slow network, the
+    job's timeout can be too short to undo its steps."""
     quarantines = sum(each.name == QUARANTINED for each in job.states)
     has_timeout = "timeout" in ledger.timeline.call_of(job).options
     return quarantines >= 3 and has_timeout and not ledger.intents.is_fast

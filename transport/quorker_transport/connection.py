@@ -56,7 +56,7 @@ class Status:
     leader_contact_age_ms: int | None
     faulted: str
     version: str = ""
-    state_machine: int = 0  # the level that this member's data needs; other members must support it
+    state_machine: int = 0  # the format level that this member's data needs; peers must support it
     contradiction: str = ""
     rejoining: str = ""
     learners: tuple[int, ...] = ()  # members without a vote
@@ -65,11 +65,12 @@ class Status:
     connected: tuple[int, ...] = ()  # members that this one can reach
     awaiting_vote: tuple[int, ...] = ()  # learners that get a vote once they have caught up
     unreachable: tuple[tuple[int, str], ...] = ()
-    level: int = 0  # the level at which this member applies the log
-    supports: tuple[tuple[int, int], ...] = ()  # (node, highest level) of itself and connected members
+    level: int = 0  # the format level at which this member applies the log
+    # (node, highest format level) for this member and each connected member.
+    supports: tuple[tuple[int, int], ...] = ()
     clocks: tuple[tuple[int, int], ...] = ()  # (node, ms that its wall clock is ahead of the leader's)
-    raise_in_ms: int | None = None  # time until the leader raises the level; None at the newest level
-    raise_waits_for: str = ""  # what must happen before the level can rise
+    raise_in_ms: int | None = None  # time until the leader raises the format level; None at the newest level
+    raise_waits_for: str = ""  # what must happen before the format level can rise
     wall_ms: int = 0  # the member's clock; version 0.1.0 reports neither this nor the next two fields
     disk_free_bytes: int = 0
     settings: tuple[tuple[str, str], ...] = ()  # (name, value) of settings that all members should share
@@ -102,8 +103,8 @@ class WorkerHandle(Protocol):
         ...
 
     def prefetch_soon(self, make_request: Callable[[], PrefetchJobs | None]) -> None:
-        """Ask the store for jobs in advance, if all slots are in use and the cluster's level allows
-        it.
+        """Ask the store for jobs in advance, if all slots are in use and the cluster's format level
+        allows it.
 
         `make_request` is called shortly afterwards, so that the outcomes of jobs that have just
         finished are sent first. It returns the command, or None to send nothing. Further calls do
@@ -179,7 +180,7 @@ class Connection(Protocol):
         The first queue is the most urgent, unless `division` says otherwise. `on_cancel(token,
         reason)` is called when a running job must stop. `tasks` has the names of the worker's
         tasks, which must pass `bounds.task_names`. `durable` has the name and version of each
-        durable task. Below level 5 their jobs are granted without `JobGrant.steps`, and the worker
-        must postpone them.
+        durable task. Below format level 5, jobs of durable tasks are granted without
+        `JobGrant.steps`, and the worker must postpone them.
         """
         ...

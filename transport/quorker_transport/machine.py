@@ -84,7 +84,7 @@ class Machine:
     wall: TimeOfDay
     perf_counter: Callable[[], float]
     random: Random  # also makes nonces, so a real machine uses a cryptographically secure generator
-    instance: bytes  # tells this process from one that runs on a copy of its data directory
+    instance: bytes  # distinguishes this process from one that runs on a copy of its data directory
     devices: Devices | None = None  # None means the real disk, network and threads
     job_clock: JobClock = time
 
@@ -99,12 +99,12 @@ REAL: Final = Machine(
 )
 _CURRENT: Final = ContextVar("quorker machine", default=REAL)
 this_machine: Final = _CURRENT.get
-"""Returns the machine of the calling task."""
+"""Returns the `Machine` (clocks, random numbers and devices) of the calling task."""
 
 
 @contextmanager
 def running_on(machine: Machine) -> Generator[None]:
-    """Run this block, and all tasks that it starts, on `machine`."""
+    """Make this block, and all tasks that it starts, use the clocks and devices of `machine`."""
     token = _CURRENT.set(machine)
     try:
         yield

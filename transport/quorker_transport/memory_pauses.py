@@ -18,11 +18,12 @@ from typing import Final
 # Young objects are collected rarely. All members collect at about the same log entry, so a caller
 # waits for both the leader's and a follower's collection.
 YOUNG_THRESHOLD: Final = 5_000
-MIDDLE_THRESHOLD: Final = 500  # so high that `freeze_store` nearly always runs before this collection
+# So high that `freeze_store` nearly always runs before generation 1 is collected.
+MIDDLE_THRESHOLD: Final = 500
 # `gc.freeze` is called after this many chunks of a snapshot, which hold about 3,000 jobs.
 CHUNKS_BETWEEN_FREEZES: Final = 16
 TURN_SECONDS: Final = 0.0005
-OLD_THRESHOLD: Final = 1_000_000  # so high that `freeze_store` always runs before this collection
+OLD_THRESHOLD: Final = 1_000_000  # so high that `freeze_store` always runs before a full collection
 
 
 def tune_gc() -> None:

@@ -14,13 +14,13 @@ from quorker_transport.clock import monotonic_ms
 log = logging.getLogger("quorker.transport.node")
 
 SLOW_MS: Final = 5_000
-# A finding is logged as ended only after it has been gone this long, because the finding of a store
-# at its limit comes and goes often.
+# A problem (a `Finding`) is logged as ended only after it has been gone this long, because the
+# finding about a store at its limit comes and goes often.
 CLEARED_MS: Final = 5_000
 
 
 class StatusLog:
-    """Logs each change of the leader, and the beginning and the end of each finding."""
+    """Logs each change of the leader, and when each problem (a `Finding`) begins and ends."""
 
     def __init__(self, node: NodeId) -> None:
         self._node = node

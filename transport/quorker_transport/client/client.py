@@ -94,7 +94,7 @@ OnBroadcast: TypeAlias = Callable[[str, bytes], None]
 
 @dataclass(slots=True, eq=False)
 class _OpenRequest:
-    """An unanswered read, or a change of the members, which is never repeated."""
+    """Holds an unanswered read or membership change. A membership change is never sent twice."""
 
     record: ClientRequest
     is_sent: bool = False
@@ -232,7 +232,8 @@ class Client:
             yield chunk
 
     async def copy_history(self) -> bytes:
-        """Return the next answer to `CopyHistory`. Raises `Rejected` as `copy_log_tail` does."""
+        """Return the next part of the history that belongs to the copy of `copy_store`. Raises
+        `Rejected` as `copy_log_tail` does."""
         return (await self._read(CopyHistory, self.default_timeout)).value
 
     async def wait_finished(self, job_id: str, timeout: float) -> None:
@@ -507,7 +508,7 @@ class Client:
                     self._on_refused(record)
                 case Unsupported(kind):
                     self._on_unsupported(kind)
-                # This notice may cancel one of the `grants`, so the worker must get them first.
+                # This notice may cancel a job in `grants`, so pass those jobs to the worker first.
                 case NoticeMessage() if grants and record.kind != "job":
                     self.driver.on_grants(grants)
                     grants = self._on_notice(record)
@@ -588,7 +589,8 @@ class Client:
         match notice.kind:
             case "job":
                 grant = grant_in(payload)
-                self._saw(index_of(grant.token))  # the job must not read an older state than its grant
+                # The job's reads must not see a state from before it was granted.
+                self._saw(index_of(grant.token))
                 return [grant]
             case "cancel":
                 token, _, reason = list_of(payload, 3)

@@ -52,7 +52,7 @@ class Sender(Protocol):
         ...
 
     def knows(self, kind: type[Command]) -> bool:
-        """Return whether the cluster is known to be at a level with this command."""
+        """Return whether the cluster's format level is known to support this kind of command."""
         ...
 
 
@@ -63,8 +63,8 @@ class TimedSender(Sender, Protocol):
 
 
 class SendCounts:
-    """Counts enqueues for metrics. `seconds` has the time until the answer, by the type of the
-    error or "". `jobs` has the enqueued jobs by queue."""
+    """Counts enqueues for metrics. `seconds` has histograms of the time until the answer, by error
+    type ("" for success). `jobs` counts the enqueued jobs by queue."""
 
     def __init__(self) -> None:
         self.seconds = Histograms(FAST)

@@ -96,7 +96,7 @@ class Route:
 
     @property
     def level(self) -> int:
-        """Return the level of the connected member's log as of the handshake, or 0 without a
+        """Return the format level of the connected member's log as of the handshake, or 0 without a
         connection."""
         return self.remote.state_machine if self.remote else 0
 

@@ -45,7 +45,8 @@ log = logging.getLogger("quorker.transport.session")
 
 # This timeout is so long that the outcome of a job is in effect resent until the session ends.
 OUTCOME_DEADLINE_MS: Final = 24 * 3600 * 1000
-REDECLARE_MS: Final = 5000  # how often to offer durable tasks to a cluster whose level is too low
+# How often to declare durable tasks again while the cluster's format level is too low for them.
+REDECLARE_MS: Final = 5000
 # The longest sleep while jobs run. It is short because timers stop while the machine is suspended,
 # and a lease that expired meanwhile must be noticed soon.
 WORKING_MS: Final = 250
@@ -58,7 +59,7 @@ OnCancel = Callable[[int, str], None]
 
 
 def needs_higher_level(command: Command, error: QuorkerError | None) -> bool:
-    """Return whether the store refused a command that the newest level would take."""
+    """Return whether the store refused a command that is valid at the newest format level."""
     if not isinstance(error, Rejected) or error.reason != "bad_command":
         return False
     try:
@@ -90,9 +91,9 @@ class SessionDriver:
     """Submits the commands of one session, and passes its jobs to at most one worker.
 
     `wake` is called when `session` has commands to send. `out_of_reach` names the unreachable
-    members, for the error of a command that found no leader. `level` returns a level that the
-    cluster is known to have reached. Call `flush_coalesced` before taking a group of commands from
-    `session`.
+    members, for the error of a command that found no leader. `level` returns a format level that
+    the cluster is known to have reached. Call `flush_coalesced` before taking a group of commands
+    from `session`.
     """
 
     def __init__(
@@ -159,8 +160,8 @@ class SessionDriver:
         """Submit a command without waiting. `on_answer` gets the outcome, and should pass an error
         through `explain`.
 
-        With `may_pump`, an idle member handles the command before this returns. Raises
-        `InvalidInput` for a command that is too large.
+        If `may_pump` is true, an idle member in this process handles the command before this
+        returns. Raises `InvalidInput` for a command that is too large.
         """
         if self._end_reason:
             on_answer(None, NotApplied(f"{self._end_reason}, so the command was not sent"))
@@ -203,7 +204,7 @@ class SessionDriver:
 
     async def explain(self, command: Command, error: QuorkerError) -> QuorkerError:
         """Return the error of a command with a hint added: which members are unreachable, or that
-        the cluster's level is too low for the command."""
+        the cluster's format level is too low for the command."""
         if type(error) is NotApplied:  # subclasses of `NotApplied` already name their reason
             return explained(error, await self._out_of_reach())
         if isinstance(error, Rejected) and needs_higher_level(command, error):
@@ -234,7 +235,7 @@ class SessionDriver:
             send()
 
     def knows(self, kind: type[Command]) -> bool:
-        """Return whether the cluster is known to be at a level that has this kind of command."""
+        """Return whether the cluster's format level is known to support this kind of command."""
         return self._level() >= kind.LEVEL
 
     @property
@@ -364,7 +365,7 @@ class JobReceiver:
         self._division = division
         self._tasks = tasks
         self._durable = dict(durable)
-        # When to declare the durable tasks again if the level was too low for them, otherwise 0.
+        # When to declare the durable tasks again if the format level was too low, otherwise 0.
         self.redeclare_at_ms = 0
         self._on_cancel = on_cancel
         self._worker = RunningJobs()
@@ -391,8 +392,8 @@ class JobReceiver:
         self._request_slots()
 
     def redeclare(self) -> None:
-        """Send the worker's durable tasks to the cluster again, in case its level has risen enough
-        to support them. The cluster does not notify workers of a new level."""
+        """Send the worker's durable tasks to the cluster again, in case its format level has risen
+        enough to support them. The cluster does not notify workers of a new level."""
         self.redeclare_at_ms = 0
         self._request_slots()
 

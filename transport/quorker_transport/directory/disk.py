@@ -39,7 +39,7 @@ DIRECTORY_MODE: Final = 0o700
 PARENT_MODE: Final = 0o777  # before the umask
 FILE_MODE: Final = 0o600
 _NOT_OURS_TO_SYNC: Final = frozenset({errno.EACCES, errno.EPERM, errno.EINVAL, errno.EROFS})
-"""Errors of a parent directory that this user may not read, or that cannot be synced."""
+"""These errors mean that this user may not read a parent directory, or that it cannot be synced."""
 _NO_PREALLOCATION: Final = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})
 LARGE_BYTES: Final = 8 << 20
 FREE_PAUSE_SECONDS: Final = 0.001
@@ -79,7 +79,8 @@ class Disk(LogStorage):
         *,
         create: bool = True,
     ) -> Disk:
-        """Lock the directory, then create or recover it. A new one gets a dir_uuid if it has none.
+        """Lock the directory, then create or recover it. A new directory gets a random `dir_uuid`
+        if `identity` has none.
 
         Raises DirectoryInUse, ConfigurationError (not writable, unsafe mode, no space),
         IdentityMismatch, CorruptionError, StorageFailed.

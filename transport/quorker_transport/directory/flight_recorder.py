@@ -118,9 +118,10 @@ def _create(path: Path) -> tuple[Path, BinaryIO | None]:
 
 
 class RecordedReplica(Replica):
-    """Records each input, with a fingerprint of the state after it, or of the effects it returned.
+    """A replica that records each input, with a fingerprint of the resulting state or effects.
 
-    `_INPUTS` adds the methods that need no code of their own.
+    The methods listed in `_INPUTS` are all recorded in the same way, so their overrides are
+    generated.
     """
 
     recorder: Recorder

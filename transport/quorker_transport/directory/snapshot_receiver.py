@@ -114,7 +114,7 @@ class SnapshotReceiver:
             self._incoming = None
 
     async def _write_chunks(self, incoming: _Incoming, writer: SnapshotWriter) -> tuple[int, int]:
-        """Write all chunks. Return the size of the snapshot and the level that it needs."""
+        """Write all chunks. Return the size of the snapshot and the format level that it needs."""
         size = confirmed = level = 0
         while isinstance(piece := await incoming.take(), SnapshotChunk):
             if piece.offset != size:

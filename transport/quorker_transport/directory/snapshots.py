@@ -83,7 +83,7 @@ class SnapshotMover:
             self._replica.space_snapshots(max(0, min(size, (self._disk.free_bytes - 2 * size) // 3)))
 
     def tick(self, now_ms: int) -> None:
-        """Return to the usual distance between snapshots after a while, to keep starts short."""
+        """End the delay of `space_out` after a while, because a long log makes a restart slow."""
         usual = self._replica.config.snapshot_after_bytes
         if now_ms >= self._spaced_ms + SPACED_MS_MAX and self._replica.snapshots.log_bytes_min > usual:
             self._replica.space_snapshots(usual)

@@ -48,7 +48,8 @@ class TransactionClosed(InvalidInput):
 
 
 class StateFields(Mapping[str, str | None]):
-    """Holds the data of a state. Names ignore case; the last of several equal ones wins."""
+    """Holds the data fields of a job's state. Field names ignore case, and if several are equal,
+    the last one wins."""
 
     __slots__ = ("_by_fold",)
 

@@ -82,7 +82,8 @@ class StorageConnection:
     async def create_expired_job(
         self, invocation: Invocation, parameters: Mapping[str, str | None], expire_in_ms: int
     ) -> str:
-        """Create a job without a state; returns its id. It expires unless it is persisted."""
+        """Create a job without a state, and return its id. The job expires after `expire_in_ms`,
+        unless a transaction calls `persist_job`."""
         command = CreateJob(
             "",
             invocation.task,

@@ -122,8 +122,8 @@ def _parts(database: SqliteDatabase) -> Iterator[Copy]:
 def read_history_file(path: Path, backup: Backup, warn: Callable[[str], None]) -> Iterator[Copy]:
     """Return the parts of a separate history file. Call this before the backup's store changes.
 
-    Reading them raises `InvalidInput` for the history of another cluster, because clusters use the
-    same job ids.
+    Reading the parts raises `InvalidInput` if the file is from another cluster, whose job ids would
+    collide with the backup's.
     """
     is_foreign = foreign_test(backup.store)
 

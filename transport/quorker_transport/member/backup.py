@@ -121,8 +121,8 @@ def _remove_partial_files(directory: Path) -> None:
 
 @contextmanager
 def open_stopped_member(directory: Path, cluster: str | None = None) -> Generator[Backup]:
-    """Yield the state after the whole log of a stopped member, and leave its data unchanged. The
-    member cannot start during the block.
+    """Yield a backup of a stopped member with its whole log applied, and leave its files unchanged.
+    The member cannot start during the block.
 
     Like a stale backup, the state includes entries that the member does not know to be committed.
     `cluster` is needed only if the lock file of the directory no longer has the cluster's name.

@@ -118,8 +118,8 @@ class NodeConfig:
 
     @property
     def others_help(self) -> bool:
-        """Return whether the others are a majority, so that they can bring this member up to
-        date."""
+        """Return whether the other members are a majority without this one, so that they can bring
+        it up to date."""
         return len(self.members) - 1 > len(self.members) // 2
 
     @property
@@ -139,7 +139,8 @@ class NodeConfig:
 
     @property
     def snapshots_follow_size(self) -> bool:
-        """Return whether large snapshots come less often, as they do unless the limits were set."""
+        """Return whether snapshots are taken less often as they grow. That is so unless the
+        snapshot limits were configured."""
         return self.snapshot_mib is None and self.snapshot_limits == (SNAPSHOT_BYTES, SNAPSHOT_ENTRIES)
 
     @property

@@ -71,7 +71,8 @@ PUMP_ROUNDS_MAX: Final = 8
 
 
 class InvariantBroken(QuorkerError):
-    """The core found its own state impossible. This node stops and keeps its files."""
+    """The core found that its own state breaks an invariant. This node stops and keeps its
+    files."""
 
 
 class StateDiverged(QuorkerError):
@@ -149,7 +150,8 @@ class Owner(Protocol):
     def on_contradicted(self, effect: Contradicted) -> None: ...
 
     def on_level_needed(self, level: int, /) -> None:
-        """Announce the level to other members, and disconnect those that do not support it."""
+        """Tell the other members which format level the log needs, and disconnect those that do not
+        support it."""
         ...
 
     def trouble_with(self, peer: NodeId) -> str:
@@ -160,9 +162,10 @@ class Owner(Protocol):
 class Driver:
     """Runs one member. `run` and `run_timer` each need a task.
 
-    After giving the member an input, call `wake`. All inputs of one turn of the event loop then
-    share a pump. That is always correct. The two other ways only save this turn when no other input
-    is expected: `pump_now` for messages of members and for timers, and `pump_for` for a command.
+    After giving the member an input, call `wake`. One call of `pump` then handles all inputs from
+    one iteration of the event loop. Calling `wake` is always correct. Two shortcuts avoid waiting
+    for the next iteration when no other input is expected: `pump_now` for messages from members and
+    for timers, and `pump_for` for a command.
     """
 
     def __init__(
@@ -189,7 +192,7 @@ class Driver:
         self._woken = self._is_reading = False
         self._parked: trio.lowlevel.Task | None = None  # the task of `run`, while it sleeps
         self._context: Context | None = None  # the context variables of `run`, while it runs
-        self._failure: Exception | None = None  # the error of a pump that ran in another task
+        self._failure: Exception | None = None  # an error that `pump` raised in another task
         self._perform = self._performers()
 
     def _performers(self) -> dict[type, Callable[[Any], object]]:
@@ -313,7 +316,7 @@ class Driver:
     # ------------------------------------------------------------------ the two tasks
 
     async def run(self) -> None:
-        """Pump when woken, until cancelled or until an error ends this node."""
+        """Call `pump` after each `wake`, until cancelled or until an error ends this node."""
         self._context = copy_context()
         try:
             await self._pump_when_woken()
@@ -339,11 +342,12 @@ class Driver:
                 await trio.lowlevel.checkpoint()
 
     async def _wait_for_callers(self) -> None:
-        """Let the callers that just got an answer submit their next commands, because the new log
-        entry would also bring the commit index to the followers. If none does, announce the index.
+        """Give the callers that just got an answer a chance to submit their next commands. Their
+        log entry would carry the commit index to the followers. If no caller submits one, announce
+        the commit index separately.
 
-        trio runs ready tasks in either order, so each caller has run only after the second
-        checkpoint.
+        trio runs ready tasks in either order, so only two checkpoints ensure that each caller has
+        run.
         """
         await trio.lowlevel.checkpoint()
         if not self._woken:

@@ -57,8 +57,9 @@ Answer: TypeAlias = Status | Literal["no data"] | None
 
 
 async def settled_config(config: NodeConfig, files: LockedDirectory) -> NodeConfig:
-    """Return the configuration to start with: with `rejoin` and the cluster's members if the
-    cluster knows this member. Raises `ConfigurationError` if it cannot return to that cluster."""
+    """Return the configuration to start with. If the directory is empty but the cluster knows this
+    member, the result has `rejoin` set and lists the cluster's members. Raises `ConfigurationError`
+    if the member cannot return to that cluster."""
     has_others = len(config.members) > 1 or bool(config.join)
     is_lost = config.rejoin_if_empty and has_others and IDENT not in files.listdir("")
     must_ask = bool(config.join) if config.rejoin else is_lost
@@ -192,5 +193,5 @@ class _Survey:
 
 
 def _has_run(status: Status) -> bool:
-    """Return whether a member has, or once had, more than the first state of a new cluster."""
+    """Return whether a member has, or once had, data beyond the initial state of a new cluster."""
     return max(status.term, status.last_index) > BOOTSTRAP_INDEX or bool(status.rejoining)

@@ -45,7 +45,8 @@ def status_findings(status: Status, low_bytes: int = LOW_BYTES) -> Iterator[Find
 
 
 def no_leader_remedy(status: Status) -> str:
-    """Return what to do about a missing leader, with this member as the survivor to back up."""
+    """Return the advice for a cluster without a leader. It names this member as the one to back
+    up."""
     address = dict(status.addresses).get(status.node_id) or "HOST:PORT"
     return kinds.NO_LEADER.remedy.format(shlex.quote(address))
 

@@ -46,13 +46,13 @@ _VALUE: Final = re.compile("([0-9a-f]{32}):([0-9]{1,18})")  # strict, because an
 
 
 def announcement(identity: Identity) -> SetRangeInHash:
-    """Return the command that records this member's directory."""
+    """Return the command that records the id and incarnation of this member's data directory."""
     value = f"{identity.dir_uuid.hex()}:{identity.incarnation}"
     return SetRangeInHash(MEMBERS_KEY, ((str(identity.node_id), value),))
 
 
 def announced(cluster_id: bytes, store: JobStore) -> dict[NodeId, PeerIdentity]:
-    """Return the recorded identities of all members."""
+    """Return the identity of each member's data directory, as recorded in the store."""
     fields = store.collections.hashes.entries(MEMBERS_KEY) or {}
     return {party.node_id: party for party in _parties(cluster_id, fields.items())}
 
@@ -146,8 +146,8 @@ class Refusals:
         """Return the refusal that must stop this node, or None to keep trying. A node that knows a
         leader always keeps trying.
 
-        A duplicate or rolled-back directory stops this node at once. Other refusals do so once the
-        remaining members are no majority.
+        A duplicate or rolled-back directory stops this node at once. Other refusals stop it once
+        the members that have not refused it are no longer a majority.
         """
         if has_leader:
             return None

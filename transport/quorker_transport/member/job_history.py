@@ -116,7 +116,8 @@ class HistoryService:
         self._peers = peers
         self._free_bytes = free_bytes
         self._turn = trio.Lock()
-        self._in_use = threading.Lock()  # held by the thread, which outlives a cancelled caller
+        # Held by the thread that uses the history, even if its caller is cancelled.
+        self._in_use = threading.Lock()
         # Each waiting task's event, and the condition that it waits for.
         self._sleepers: dict[trio.Event, Callable[[], object]] = {}
         self._has_looked = self._is_closed = self._has_logged_bug = False
@@ -362,7 +363,8 @@ class HistoryService:
             return False
 
     async def lead(self, wake_driver: Callable[[], None]) -> None:
-        """Send the commands that a leader's history needs, until cancelled."""
+        """While this member leads, submit the commands that pause or resume the history and expire
+        its records. Run until cancelled."""
         while True:
             await self._sleep_until(self._due_command)
             if command := self._due_command():

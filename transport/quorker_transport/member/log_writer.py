@@ -30,7 +30,7 @@ from quorker_transport.member.pacing import Recipient
 from quorker_transport.member.replay_watch import DigestDisk
 from quorker_transport.threads import in_thread
 
-SEAL_WITHIN_MS: Final = 1_000  # the longest time that a write stays without a seal
+SEAL_WITHIN_MS: Final = 1_000  # the longest time until a seal record marks a write as durable
 FULL_DISK_PAUSE_SECONDS: Final = 1.0
 FULL_DISK_RETRY_MS: Final = 100
 
@@ -173,7 +173,8 @@ class LogWriter:
         return self._seal_at_ms
 
     def tick(self, now_ms: int, nursery: trio.Nursery) -> None:
-        """Seal the log and allocate its next file, if that is due."""
+        """Mark the last write as durable with a seal record, and allocate the next log file, each
+        if it is due."""
         if now_ms >= self._seal_at_ms and self.late is None:
             self._seal_at_ms = NEVER
             if self._disk_thread.is_needed(now_ms):

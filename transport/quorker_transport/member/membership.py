@@ -102,8 +102,8 @@ class Membership:
         return INT_MAX if alone else self._raft.config_index
 
     def _introduce(self) -> tuple[str, int]:
-        """Return this node's address, and the log index at which it is a member (0: none), for
-        `Hello`."""
+        """Return this node's address and the log index of its configuration, for the `Hello`
+        message. The index is 0 if this node is not a member."""
         return self.address_of(self._own), self._raft.config_index if self._own in self.members else 0
 
     def address_of(self, node: NodeId) -> str:
@@ -319,7 +319,8 @@ class Membership:
         return awaiting_vote(self._raft.conf_state.learners, self._book.places)
 
     async def run(self) -> None:
-        """Follow the configuration. At the leader, also promote learners that have caught up."""
+        """Update the connections whenever the members change. At the leader, also promote learners
+        that have caught up."""
         while True:
             changed = self._driver.changed
             self.refresh()

@@ -78,7 +78,8 @@ class MemoryStore:
     # ------------------------------------------------------------------ applying
 
     def apply(self, session: int, acked_below: int, seq: int, command: Command) -> Reply:
-        """Apply one command as one entry, then all that is due. Returns its reply."""
+        """Apply a command as one log entry, then do any maintenance that is due. Return the
+        command's reply."""
         outcome = self._apply_entry(session, acked_below, [(seq, encode(command))])
         reply = next(reply for whose, number, reply in outcome.replies if (whose, number) == (session, seq))
         self.maintain()
@@ -208,7 +209,7 @@ class MemoryConnection:
         send()
 
     def knows(self, kind: type[Command]) -> bool:
-        """Return False: each command is applied at once, so none are coalesced."""
+        """Return False, which turns coalescing off, because each command is applied at once."""
         return False
 
     @property

@@ -26,7 +26,8 @@ _SESSION: Final = attrgetter("session")
 
 
 class Recipient(Protocol):
-    """Owns sessions: a connection, or the callers in this process."""
+    """Receives the messages for client sessions. It is a client's connection, or stands for the
+    callers in this process."""
 
     def deliver(self, message: ClientMessage) -> None: ...
 
@@ -47,7 +48,8 @@ class EagerFollowers:
             self.until_ms[peer] = self._replica.now_ms + lasts_ms
 
     def on_notices(self, notices: list[Notice]) -> None:
-        """Add the followers whose clients get a job or a lock through these notices."""
+        """Announce commits at once to the followers whose clients get a job or a lock through these
+        notices."""
         connected_through = self._replica.connected_through
         if connected_through:
             for session_id in set(map(_SESSION, notices)):
@@ -82,8 +84,7 @@ class DeferredApplies:
 
 
 class Outbox:
-    """Holds back the messages to clients until a round of the driver has sent its messages to other
-    members."""
+    """Holds messages to clients until the driver has sent its pending messages to other members."""
 
     def __init__(self, deferred: DeferredApplies) -> None:
         self.messages: list[SendToClient[Recipient]] = []

@@ -24,7 +24,8 @@ READ_SECONDS: Final = 4.0
 
 
 class RecallService:
-    """Answers the deferred commands of this member's clients."""
+    """Answers the commands of this member's clients that the store deferred, because their jobs may
+    be in the history on disk."""
 
     def __init__(self, replica: Replica, history: HistoryService, wake: Callable[[], None]) -> None:
         self._replica = replica

@@ -12,7 +12,7 @@ log = logging.getLogger("quorker.transport.node")
 
 
 class DigestDisk(Protocol):
-    """Describes the part of the disk that keeps the digest; see `LogStorage`."""
+    """Describes the part of `LogStorage` that keeps the digest of the applied entries."""
 
     applied: tuple[int, bytes]
 
@@ -21,8 +21,9 @@ class DigestDisk(Protocol):
 
 
 class ReplayWatch:
-    """Connects a replica's `ReplayCheck` with the disk and the log. Create it before the replica
-    applies an entry. `alarm` stays until the member restarts."""
+    """Saves the digests of a replica's `ReplayCheck` to disk, and logs any difference that the
+    check finds. Create it before the replica applies an entry. Once set, `alarm` stays until the
+    member restarts."""
 
     def __init__(self, replica: Replica, disk: DigestDisk) -> None:
         self.alarm = ""

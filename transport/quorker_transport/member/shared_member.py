@@ -168,8 +168,8 @@ class StandbyMember:
         self._waiting.cancel()
 
     async def run(self, block: trio.CancelScope) -> None:
-        """Run until this standby is retired. The task is shielded, so that a cancelled block can
-        still release what it holds."""
+        """Try to take over the member until `retire` is called. The task is shielded, so that a
+        cancelled `block` can still release its jobs and locks."""
         with trio.CancelScope(shield=True):
             try:
                 while not self._retired.is_set():

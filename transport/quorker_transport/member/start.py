@@ -250,8 +250,8 @@ def _check_members(config: NodeConfig, durable: DurableState, store: JobStore) -
 
 
 def _with_restore_of(store: JobStore, party: PeerIdentity) -> PeerIdentity:
-    """Return the identity `party` with the fields that say which restore from a backup began this
-    store."""
+    """Return a copy of the identity `party` that says from which restored backup, if any, this
+    store descends."""
     mark, epoch = mark_of(store), None if is_placeholder(store) else store.epoch
     return replace(party, restore_epoch=epoch, backup_id=mark.backup_id, first_index=mark.first_index)
 
@@ -409,15 +409,15 @@ class _Prepared:
         self._set_party(replace(self.party, rejoins=False))
 
     def on_level_needed(self, level: int) -> None:
-        """Advertise that the log needs `level`, and disconnect members that cannot read such a
-        log."""
+        """Advertise that the log needs the format level `level`, and disconnect members that cannot
+        read such a log."""
         self._set_party(replace(self.party, state_machine=level))
         self.links.disconnect_unsupported()
         self.listener.disconnect_unsupported()
 
     def on_state_replaced(self) -> None:
-        """Handle a loaded snapshot. The member adopts the snapshot's epoch and restore mark, which
-        it lacks if it began without data."""
+        """Handle a loaded snapshot. The member adopts the snapshot's record of the last restore
+        from a backup, which a member that began without data lacks."""
         self._set_party(_with_restore_of(self.node.replica.store, self.party))
         self.links.disconnect_unsupported()
         self.listener.disconnect_unsupported()
@@ -540,7 +540,8 @@ async def _join(prepared: _Prepared) -> None:
 
 
 async def _announce(prepared: _Prepared) -> None:
-    """Record this member's directory in the replicated state, once there is a leader."""
+    """Record the identity of this member's data directory in the replicated state, once there is a
+    leader."""
     node, is_announced = prepared.node, False
     while not is_announced:
         await node.own.wait_open()

@@ -89,7 +89,7 @@ class AddressBook:
         return voters - 1 > voters // 2
 
     def settle(self, table: MemberTable) -> None:
-        """Take the members from the replicated state."""
+        """Adopt the members and addresses in the replicated state, if it has any."""
         if table.places:
             self.places = dict(table.places)
 

@@ -112,7 +112,8 @@ def _read_secrets(path: Path, successor: Path) -> tuple[bytes, ...]:
 
 
 def _with_text_forms(secrets: tuple[bytes, ...], given: Sequence[Secret]) -> tuple[bytes, ...]:
-    """Return the secrets, followed by the text of each that was saved in another encoding."""
+    """Return the secrets, followed by the UTF-8 form of each secret that was saved in another text
+    encoding."""
     texts = [_text_of(each if isinstance(each, bytes) else each.encode()) for each in given]
     return tuple(dict.fromkeys([*secrets, *(text for text in texts if len(text) >= SECRET_BYTES_MIN)]))
 

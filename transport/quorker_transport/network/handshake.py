@@ -103,8 +103,9 @@ async def handshake_dialled(
     """Run the handshake as the dialling side. `admit` checks the accepting side. The caller must
     close `stream`.
 
-    `hello` needs no nonce. `private`: a unix socket, protected by its file mode. Raises
-    `ConnectionRefused`, `ConnectionLost`, `ProtocolError`.
+    This function adds the nonce to `hello`. Set `private` for a unix socket, which is protected by
+    its file mode and so uses neither a secret nor TLS. Raises `ConnectionRefused`,
+    `ConnectionLost`, `ProtocolError`.
     """
     limits = credentials.limits
     if private:

@@ -279,7 +279,8 @@ class Listener:
             stream.close()
 
     def disconnect_unsupported(self) -> None:
-        """Disconnect members that cannot share the log of this member."""
+        """Disconnect members that cannot share this member's log, because their format levels are
+        incompatible or they were not restored from the same backup."""
         for stream in list(self._peer_streams.values()):
             if not stream.established.remote.can_share_log(self._party):
                 stream.close()

@@ -163,7 +163,8 @@ class PeerLinks:
         self._links: dict[NodeId, _Link] = {}
         self._unflushed: dict[NodeId, _Link] = {}
         self._nursery: trio.Nursery | None = None
-        self.introduce: Callable[[], tuple[str, int]] = lambda: ("", 0)  # address and member_since of `Hello`
+        # Returns the `address` and `member_since` fields of this node's `Hello` message.
+        self.introduce: Callable[[], tuple[str, int]] = lambda: ("", 0)
 
     # ------------------------------------------------------------------ members
 
@@ -211,12 +212,13 @@ class PeerLinks:
         return link is not None and link.stream is not None
 
     def supports(self, peer: NodeId) -> int:
-        """Return the highest level that this member can apply, 0 if it is not connected."""
+        """Return the highest format level that `peer` supports, or 0 if it is not connected."""
         link = self._links.get(peer)
         return 0 if link is None or link.stream is None else link.stream.established.remote.supports
 
     def disconnect_unsupported(self) -> None:
-        """End the connections to members that cannot apply what the log here needs."""
+        """Disconnect members that cannot share this member's log, because their format levels are
+        incompatible or they were not restored from the same backup."""
         for link in self._links.values():
             if link.stream and not link.stream.established.remote.can_share_log(self._party):
                 link.stream.close()
@@ -243,7 +245,8 @@ class PeerLinks:
     # ------------------------------------------------------------------ sending
 
     def send(self, to: NodeId, message: Message) -> None:
-        """Send at the next `flush`. Dropped if the member is not connected or its queue is full."""
+        """Queue a message for the next `flush`. Drop it if the member is not connected or its queue
+        is full."""
         link = self._links.get(to)
         if link is None or link.stream is None:
             return
@@ -281,7 +284,7 @@ class PeerLinks:
         return link.stream.send((self._encoder.encode(record),))
 
     def offer_to_all(self, record: PeerMessage) -> None:
-        """Send this at once to the members that are connected and keep up."""
+        """Send a record at once to each connected member whose send queue is not congested."""
         frame = self._encoder.encode(record)
         for link in self._links.values():
             if link.stream is not None:

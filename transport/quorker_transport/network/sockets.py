@@ -36,7 +36,8 @@ _open_here: weakref.WeakSet[trio.socket.SocketType] = weakref.WeakSet()
 
 
 def keep_from_children(sock: trio.socket.SocketType) -> None:
-    """Close this socket in forked children, which would keep port and connection open."""
+    """Have forked children close this socket, because they would otherwise keep its port or
+    connection open."""
     _open_here.add(sock)
 
 
@@ -51,7 +52,8 @@ call_in_forked_child(_let_go_in_child)
 
 
 async def open_tcp(endpoint: Endpoint) -> tuple[Endpoint, Sequence[trio.abc.Listener[trio.abc.Stream]]]:
-    """Listen; returns the endpoint with its real port too. Raises `ConfigurationError`."""
+    """Listen on `endpoint`. Return the endpoint with its actual port, and the listeners. Raises
+    `ConfigurationError`."""
     if devices := this_machine().devices:
         return endpoint, devices.listen(endpoint.port)
     listeners: list[trio.SocketListener] = []

@@ -43,7 +43,8 @@ class Pipe(Protocol):
         ...
 
     def read_some(self) -> bytes:
-        """Read without waiting. The end of the stream is left to `receive`."""
+        """Return the bytes that have arrived, without waiting. Only `receive` reports the end of
+        the stream."""
         ...
 
     def encode(self, data: bytes) -> bytes:

@@ -207,8 +207,8 @@ def certificate_names(certificate: Certificate) -> tuple[str, ...]:
 def names_node(certificate: Certificate, node: NodeId, host: str | None) -> bool:
     """Return whether this certificate is valid for `node` at `host`.
 
-    A certificate with names `quorker-node-N` is valid for exactly these nodes, any other for its
-    hosts.
+    A certificate with names of the form `quorker-node-N` is valid for exactly those nodes. Any
+    other certificate is valid for the hosts that it names.
     """
     names = certificate_names(certificate)
     numbered = [name for name in names if name.startswith(NODE_NAME)]

@@ -9,7 +9,7 @@ from quorker_sim.model.state import BATCH, ENDED, PENDING, ModelBatch, ModelJob,
 
 
 def key_refusal(state: ModelState, members: Sequence[NewJob], callbacks: Sequence[NewJob]) -> str | None:
-    """Return a refusal if another job holds the unique key of a member or a callback."""
+    """Return a refusal if another job holds the unique key of a new batch's member or callback."""
     keys = list({job.unique_key for job in members if job.unique_key})
     keys += [job.unique_key for job in callbacks if job.unique_key]
     held = [key for key in keys if state.key_holder(key)]

@@ -62,7 +62,7 @@ class ModelCollections:
         return kind in self._handlers
 
     def perform(self, op: c.Command) -> object:
-        """Apply a call and return its value."""
+        """Apply a storage API call and return its value."""
         return self._handlers[type(op)](op)
 
     def holds(self, precondition: c.Precondition) -> bool:

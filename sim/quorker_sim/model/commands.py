@@ -79,7 +79,7 @@ class ModelCommands:
         self.nonces: dict[int, int] = {}
         self.promise = ANY_ANSWER
         self.actual: Reply = (0, None)
-        # These are the grants that the store made in this entry, and that are not checked yet.
+        # These are the job grants that the store made in this entry, and that are not checked yet.
         self.grants: list[tuple[int, c.JobGrant]] = []
         self.limits = DEFAULT_LIMITS
         self._newest_tokens: dict[str, int] = {}
@@ -246,7 +246,7 @@ class ModelCommands:
         return (0, None)
 
     def _keep_alive(self, _: c.KeepAlive) -> Reply:
-        """Reply, from level 4 on, whether the session holds or waits for anything."""
+        """From format level 4 on, reply whether the session holds or waits for anything."""
         own, locks = self._own(), self.state.locks.values()
         has_lock = any(lock.session == own.id and not lock.expires for lock in locks)
         awaits_lock = any(session == own.id for lock in locks for _, session, _ in lock.waiters)
@@ -392,8 +392,8 @@ class ModelCommands:
         return reply
 
     def _enqueue_unique(self, command: c.EnqueueUnique) -> Reply:
-        """Enqueue jobs with unique keys. From level 5 on, the reply also says which of them were
-        not created."""
+        """Enqueue jobs with unique keys. From format level 5 on, the reply also says which of them
+        were not created."""
         actual, known = self.actual, {*self.state.jobs, *(job_id for job_id, _ in self.state.unique.values())}
         value: Decoded = actual[1]
         self.actual = actual if actual[0] else (0, value[0])
@@ -439,7 +439,8 @@ class ModelCommands:
         else:
             enter(state, job, "Awaiting")
             parent_state = state.state_of(parent)
-            if parent_state is None:  # The parent held a unique key, and was evicted.
+            # The parent was an existing job with the same unique key, and was evicted.
+            if parent_state is None:
                 enter(state, job, "Deleted")
             else:
                 decide(state, job, parent_state)

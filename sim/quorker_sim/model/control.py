@@ -18,8 +18,8 @@ FAILURES: Final = ("Failed", "Quarantined")
 def cancel_batch(
     state: ModelState, batch: ModelBatch, after: int, cursor: int | None
 ) -> tuple[int, int | None]:
-    """Delete the unfinished jobs in the next chunk of a batch. Return their number, and the store's
-    cursor if more jobs may follow."""
+    """Delete the unfinished jobs in the next chunk of a batch. Return how many were deleted, and
+    the store's cursor if more jobs may follow."""
     first = batch.cuts[after] + 1 if after else 0
     there = [position for position, job in enumerate(batch.members) if state.jobs.get(job.id) is job]
     chunk = [position for position in there if position >= first][: state.chunk_size]

@@ -22,7 +22,8 @@ from quorker_sim.model.state import RUNNABLE, ModelJob, ModelSession, ModelState
 
 
 def dispatch(state: ModelState) -> Iterator[tuple[ModelSession, ModelJob]]:
-    """Yield the grants at the end of an entry. The caller checks each before it is applied."""
+    """Yield each job that is granted at the end of a log entry, with its session. The caller checks
+    each grant before it is applied."""
     resolve(state, state.chunk_size)
     allow_takes(state)
     while state.takes_left and (offer := next_offer(state)) is not None:
@@ -51,7 +52,8 @@ def dispatch(state: ModelState) -> Iterator[tuple[ModelSession, ModelJob]]:
 def prefetch(
     state: ModelState, session: ModelSession, request: PrefetchJobs
 ) -> Iterator[tuple[ModelSession, ModelJob]]:
-    """Yield the grants beyond the slots of a session."""
+    """Yield each job that the session prefetches while all its slots are busy, with that
+    session."""
     while (
         state.takes_left
         and not session.slots_by_queue
@@ -82,8 +84,8 @@ def can_prefetch_from(state: ModelState, queue: str, tasks: tuple[str, ...]) -> 
 
 
 def allow_takes(state: ModelState, more: int = 0) -> None:
-    """Set how many queue entries the next dispatch or fetch may remove. Below level 6 there is no
-    limit."""
+    """Set how many queue entries the next dispatch or fetch may remove. Below format level 6 there
+    is no limit."""
     state.takes_left = 2 * state.chunk_size + more if state.level >= 6 else sys.maxsize
 
 
@@ -234,7 +236,7 @@ def grant_job(state: ModelState, session: ModelSession, job: ModelJob) -> None:
 
 
 def what_forbids(state: ModelState, job_id: str) -> str:
-    """Return the promise that starting this job would break, or ""."""
+    """Return the name of the guarantee that starting this job would break, or ""."""
     job = state.jobs.get(job_id)
     if job_id in state.too_late or (job is not None and 0 < job.start_by <= state.wt):
         return "not too late [J23]"

@@ -37,8 +37,8 @@ def set_minimum_retention(state: ModelState, least_ms: int) -> None:
 
 
 def evictable(state: ModelState, needed: Collection[str], *, surely: bool = False) -> list[ModelJob]:
-    """Return the jobs that may be evicted, in the order of eviction. The store measures ages
-    roughly, so `surely` leaves out jobs younger than twice the minimum retention."""
+    """Return the jobs that may be evicted, in the order of eviction. If `surely` is true, leave out
+    jobs younger than twice the minimum retention, because the store measures ages only roughly."""
     if not state.evicts:
         return []
     awaited = {job.parent for job in state.jobs.values() if job.state == "Awaiting"}

@@ -116,7 +116,8 @@ def fail(state: ModelState, job: ModelJob, command: FailJob) -> str:
 def spend_attempt(
     state: ModelState, job: ModelJob, token: int, final: bool, requested_ms: int | None = None
 ) -> str:
-    """Count a failure, and return the job's new state. `requested_ms` overrides the retry delay."""
+    """Count a failed attempt, and return the job's new state. `requested_ms` overrides the retry
+    delay."""
     job.failures += 1
     policy = job.spec.retry or RetryPolicy()
     is_over = final or job.failures > policy.attempts

@@ -70,7 +70,7 @@ def is_at_limit(state: ModelState, options: StartOptions) -> bool:
 
 
 def holders_of(state: ModelState, key: str) -> int:
-    """Return how many jobs of the key run."""
+    """Return how many jobs with this limit key are running."""
     fetched = sum(lent.limit_key == key for lent in state.fetched.values())
     return fetched + sum(state.start_options_of(job_id).key == key for job_id in _granted(state))
 
@@ -100,7 +100,7 @@ def count_start(state: ModelState, job: ModelJob) -> None:
 
 
 def open_keys(state: ModelState) -> None:
-    """Reopen the keys whose rate allows another start."""
+    """Unblock the limit keys whose rate limit allows another job to start."""
     rows = sorted((at, key) for key, at in state.wakes.items())[: state.chunk_size]
     for at, key in rows:
         if at > state.lt:
@@ -117,9 +117,12 @@ TURNS: Final = "tenants take turns [F1]"
 
 
 def are_turns_taken(state: ModelState, queue: str) -> bool:
-    """Return whether tenants take turns in this queue. A shared limit key keeps its own turn for a
-    while after its last job with a tenant has left. For such a key, the model looks at the job that
-    the store chose."""
+    """Return whether tenants take turns in this queue.
+
+    A limit key that several tenants share takes turns like a tenant. It still does so for a while
+    after its last job with a tenant has left the queue. For such a key, the model looks at the job
+    that the store chose.
+    """
     if not state.has_tenants:
         return False
     parties = {entry[2]: _party(state, entry) for entry in startable(state, queue)}
@@ -128,8 +131,8 @@ def are_turns_taken(state: ModelState, queue: str) -> bool:
 
 
 def next_in_turn(state: ModelState, queue: str) -> QueueEntry | None:
-    """Return the entry that leaves the queue now. That is the store's choice if the rules allow it.
-    Otherwise it is a different entry, so that the comparison with the store fails."""
+    """Return the queue entry that leaves the queue now. That is the store's choice if the rules
+    allow it. Otherwise it is a different entry, so that the comparison with the store fails."""
     if not are_turns_taken(state, queue):
         first = first_startable(state, queue)
         if first and state.taken_in_turn[:1] == [first[2]]:
@@ -148,7 +151,8 @@ def next_in_turn(state: ModelState, queue: str) -> QueueEntry | None:
 
 
 def _party(state: ModelState, entry: QueueEntry) -> tuple[str, str]:
-    """Return the tenant of an entry, and its limit key if several tenants have used that key."""
+    """Return the tenant of a queued job, and its limit key if several tenants have used that
+    key."""
     options = state.start_options_of(entry[2])
     return options.tenant, options.key if len(state.tenants_by_key.get(options.key, ())) > 1 else ""
 
@@ -156,9 +160,13 @@ def _party(state: ModelState, entry: QueueEntry) -> tuple[str, str]:
 def _check_shares(
     state: ModelState, queue: str, oldest: dict[tuple[str, str], QueueEntry], chosen: QueueEntry
 ) -> None:
-    """Check that the turn goes to a tenant that runs the fewest jobs of the queue for its weight.
-    The check is skipped for a limit key that several tenants share, which takes its own turns, and
-    while the storage API holds fetched jobs, which may come from any queue."""
+    """Check that the chosen job's tenant runs the fewest jobs of this queue, relative to its
+    weight.
+
+    The check is skipped if several tenants share the job's limit key, because such a key takes its
+    own turns. It is also skipped while the storage API holds fetched jobs, which may come from any
+    queue.
+    """
     winner, shared_key = _party(state, chosen)
     if shared_key or state.fetched:
         return

@@ -21,9 +21,9 @@ SHOWN: Final = ("revision", "next_wt", "last_slot_wt", "fired", "last_job_id", "
 class ModelEntry:
     """Holds one recurring job.
 
-    `since` is when it was last declared, paused or resumed. From level 4 on, it also advances with
-    the slots that fired or were skipped. `slots` maps each fired cron slot to its job id, or to an
-    empty string.
+    `since` is when it was last declared, paused or resumed. From format level 4 on, it also
+    advances with the slots that fired or were skipped. `slots` maps each fired cron slot to its job
+    id, or to an empty string.
     """
 
     declared: c.SetRecurring
@@ -85,7 +85,8 @@ class ModelRecurring:
         return self._fire(self.entries[name], job_id)[0]
 
     def advance(self, step: c.ScheduleStep, wt: int, job_ids: list[str]) -> list[tuple[str, int, str]]:
-        """Return the slots that a step fires, taking job ids from the front of `job_ids`."""
+        """Advance a recurring job by the leader's `step`, and return the slots that fire. Their job
+        ids are taken from the front of `job_ids`."""
         entry = self.entries.get(step.recurring_id)
         if entry is None or not self.counts(entry, step, wt):
             return []
@@ -102,7 +103,8 @@ class ModelRecurring:
         return fired
 
     def counts(self, entry: ModelEntry, step: c.ScheduleStep, wt: int) -> bool:
-        """Return whether the leader's step is valid for the current state of this recurring job."""
+        """Return whether the leader's `step`, which advances this recurring job, is valid for the
+        job's current state."""
         if entry.paused or entry.error or step.revision != entry.revision:
             return False
         if entry.ended or any(slot not in entry.dates for slot in step.slots):
@@ -124,8 +126,8 @@ class ModelRecurring:
         return ascends and is_late_enough and all(slot <= wt for slot in step.slots)
 
     def carry_over(self, jobs: Container[str], wt: int) -> None:
-        """Convert the recurring jobs from level 3 to level 4. The slots known to have fired are the
-        last one and those whose jobs still exist."""
+        """Convert the recurring jobs from format level 3 to 4. The slots known to have fired are
+        the last one and those whose jobs still exist."""
         for entry in self.entries.values():
             entry.since = max(entry.since, entry.last_slot_wt or 0, min(wt, (entry.next_wt or 0) - 1))
             known = [slot for slot, job_id in entry.slots.items() if job_id in jobs]

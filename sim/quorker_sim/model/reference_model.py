@@ -93,7 +93,7 @@ class ReferenceModel(ModelCommands):
         self._remember(index)
 
     def on_raise(self, index: int, level: int) -> None:
-        """Switch to the rules of `level` from the entry at `index` on."""
+        """Switch to the rules of this format `level` from the entry at `index` on."""
         state = self.state
         state.index, state.level = index, max(state.level, level)
         if not state.follows_clock:
@@ -120,7 +120,8 @@ class ReferenceModel(ModelCommands):
                 give_slots(self.state, session)
 
     def _explain(self, outcome: ApplyResult) -> Violation | None:
-        """Return a violation for a forbidden start, which explains more than a wrong reply does."""
+        """Return a violation if the store has started a job that must not start, or else None. That
+        violation explains more than one about a wrong reply."""
         for notice in outcome.notices if self.promise == ANY_ANSWER else ():
             if isinstance(notice.payload, JobGrant) and (
                 promise := what_forbids(self.state, notice.payload.job_id)

@@ -43,19 +43,19 @@ class ModelJob:
     deliveries: int = 0
     lost: int = 0
     due_wt: int = 0
-    due_lt: int = 0  # the end of its delay, from level 4 on
+    due_lt: int = 0  # the log time at which its delay ends, from format level 4 on
     expires: int = 0
     token: int = 0  # the token of its lease, while the job is Processing
     reported: int = 0  # This is the lease token of the worker's report that led to the current state, or 0.
     start_by: int = 0  # latest wall time of its first start
-    waited: bool = False  # true if its limit was reached when the job was created
+    waited: bool = False  # true if its concurrency limit was reached when the job was created
     # The job's `start_by` before its last start, and whether it then held its unique key.
     gave_up: tuple[int, bool] = (0, False)
     taken_from: str = ""  # the queue that it was last granted from
     # If no worker has the job's task: the log index of its last postponement, and the log time of
     # its first.
     deferred: tuple[int, int] = (0, 0)
-    isolated_at: int = 0  # the log index at which it last had to wait because it often lost its worker
+    isolated_at: int = 0  # the log index at which it was last delayed as a suspected worker killer
     # This is true if the storage API has added a transition without changing the job's state.
     has_extra_transition: bool = False
     former_due: tuple[int, int] = (0, 0)  # `due_wt` and `due_lt` of its previous state
@@ -89,7 +89,8 @@ class ModelSession:
     owed: dict[str, int] = field(default_factory=dict[str, int])
     dispatched: list[str] = field(default_factory=list[str])  # job ids that take a slot
     held: list[str | int] = field(default_factory=list[str | int])
-    """Lists the granted job ids and fetched tokens, in order."""
+    """Lists what the session holds, in order: the ids of granted jobs and the tokens of fetched
+    jobs."""
     had_leases: bool = False  # true if the session held leases when it ended
 
 
@@ -166,7 +167,9 @@ class ModelState:
         self.takes_left = 0  # how many more queue entries may be removed
         self.chunk_size = 500  # records that one maintenance command handles
         self.grace_ms = 30_000  # how long after its timeout a job may still be reported
-        self.untaken_ms = 0  # If 0, workers also get jobs whose task they lack.
+        # How long a job whose task no worker has may wait before it is quarantined. If 0, workers
+        # also get jobs whose task they lack.
+        self.untaken_ms = 0
         self.changes = 0
         self.jobs: dict[str, ModelJob] = {}
         self.queues: dict[str, list[QueueEntry]] = defaultdict(list)
@@ -184,9 +187,10 @@ class ModelState:
         # the default retention of each final state
         self.kept = {"Succeeded": DAY_MS, "Deleted": DAY_MS, "Failed": 7 * DAY_MS}
         self.batches: dict[str, ModelBatch] = {}
-        # This maps each limit key to the time in µs until which past starts use up its rate.
+        # This maps each limit key to the time in µs until which earlier job starts have used up its
+        # rate limit.
         self.used_until: dict[str, int] = {}
-        self.shut: set[str] = set()  # keys whose rate blocks starts
+        self.shut: set[str] = set()  # the limit keys whose rate limit currently blocks starts
         self.wakes: dict[str, int] = {}  # by key: when its rate is checked again
         self.too_late: set[str] = set()  # jobs that expired before they started
         self.rules: dict[tuple[str, str], dict[str, Any]] = {}  # settings by kind and name
@@ -195,7 +199,9 @@ class ModelState:
         self.lent: dict[int, int] = {}
         self.has_tenants = False
         self.tenants_by_key: dict[str, set[str]] = defaultdict(set)  # the tenants that have used each key
-        self.taken_in_turn: list[str] = []  # the store's remaining choices among limit keys and tenants
+        # The ids of the jobs that the store chose in this entry, as tenants and limit keys took
+        # turns, and that the model has not yet replayed.
+        self.taken_in_turn: list[str] = []
         self.passed: dict[str, dict[tuple[str, str, QueueEntry], Counter[str]]] = defaultdict(dict)
         """Counts, by queue, how often each tenant has passed a (tenant, shared key, entry)."""
         self.evicts = False
@@ -205,7 +211,7 @@ class ModelState:
         self.evicted: Iterator[str] = iter(())  # the jobs that the store evicted in this entry
         self.fetched: dict[int, Fetched] = {}  # by token, the longest without renewal first
         self.foreign: dict[str, None] = {}  # jobs whose state a storage API call has changed
-        self.call_value: Decoded = None  # the store's value of the current call
+        self.call_value: Decoded = None  # the value that the store returned for the current storage API call
         self.caller = 0
         self.on_failed_evicted: Callable[[], None] = lambda: None
         self.begin_entry()
@@ -272,7 +278,8 @@ class ModelState:
         return options._replace(limit=limit, rate=rate, rate_ms=rate_ms, burst=burst)
 
     def setting(self, kind: str, name: str, what: str) -> Any:
-        """Return a setting of a tenant or limit key, or else of its default or group, or else 0."""
+        """Return the setting `what` of a tenant or limit key. Fall back to the default for all
+        tenants or to the key's group, and then to 0."""
         if not name or not self.rules:
             return 0
         wider = "*" if kind == "tenant" else name.split("/", maxsplit=1)[0]

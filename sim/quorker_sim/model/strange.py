@@ -37,7 +37,7 @@ MALFORMED: Final[tuple[list[object], ...]] = (
     [c.Transaction.OP, [], [[UNKNOWN_OP]]],
     [c.Transaction.OP, [[UNKNOWN_OP]], []],
 )
-"""Each of these wire forms is refused without an effect."""
+"""Lists malformed commands in their wire format. The store must refuse each without any effect."""
 
 EXTREME: Final[tuple[c.Command, ...]] = (
     c.IncrementCounter("edge", TOP),

@@ -82,8 +82,8 @@ def _line(spec: c.NewJob) -> str:
 
 
 def _stands_for(held: c.NewJob, spec: c.NewJob) -> bool:
-    """Return whether, from level 6 on, the new job `spec` is a duplicate of `held`, which has not
-    started."""
+    """Return whether the new job `spec` is a duplicate of `held`, which has not started. This rule
+    applies from format level 6 on."""
     if not spec.unique_key or held.unique_key != spec.unique_key:
         return False
     if not is_debounced(held) or not is_debounced(spec) or not held.start or not spec.start:
@@ -148,7 +148,8 @@ def debounce(state: ModelState, job: ModelJob, spec: c.NewJob) -> None:
         schedule_in(state, job, delay)
         job.debounce_record = job.transitions[-1]
     if delay > 0 or state.level >= 6:
-        # Up to level 5, the time within which the job must start stays that of the first call.
+        # Up to format level 5, a debounced job keeps the time limit for starting that its first
+        # call set.
         within_ms = (options if state.level >= 6 else state.start_options_of(job.id)).within_ms
         deadlines = options.by_wt, within_ms and max(job.due_wt, state.wt) + within_ms
         job.start_by = min(filter(None, deadlines), default=0)

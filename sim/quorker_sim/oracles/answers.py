@@ -62,11 +62,12 @@ PPM: Final = 1_000_000
 
 
 class Ages:
-    """Checks the stated age of local answers.
+    """Checks the age that a member states when it answers a read from its local state.
 
-    An answer of `age_ms` must contain everything that any member had applied that long ago,
-    measured by the slowest clock of the run (`slow_ppm`). A message from a leader proves no age: it
-    may be deposed, its message late, or the member behind.
+    An answer with the age `age_ms` must contain everything that any member had applied that long
+    ago, measured by the slowest clock of the run (`slow_ppm`). A recent message from a leader does
+    not prove that an answer is fresh: the leader may be deposed, the message late, or the member
+    behind.
     """
 
     def __init__(self, slow_ppm: int) -> None:
@@ -101,10 +102,10 @@ class Ages:
 
 
 class ReportedEnds:
-    """Checks that sessions called ended were ended by the log.
+    """Checks that a session is reported as ended only after the log has ended it.
 
-    A client that believes in an end too early opens another session, which takes over everything
-    from the living one.
+    A client that wrongly believes that its session has ended opens another session, which takes
+    over everything from the one that is still open.
     """
 
     def __init__(self) -> None:

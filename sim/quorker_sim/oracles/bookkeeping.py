@@ -18,7 +18,7 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.progress import REPLICATE
 from quorker_sim.oracles.checks import Violation
 
-LOOK_AHEAD_EVERY: Final = 8  # the interval, in log entries
+LOOK_AHEAD_EVERY: Final = 8  # `check_deadline` checks future deadlines once in this many log entries
 
 
 def check_size(job: Job, weights: Weights) -> None:
@@ -49,7 +49,8 @@ def check_size(job: Job, weights: Weights) -> None:
 
 
 def check_deadline(store: JobStore) -> None:
-    """Check that a leader would neither sleep through due maintenance nor wake up for none."""
+    """Check that a leader would neither sleep through due maintenance nor wake up when none is
+    due."""
     commands = store.due(store.lt, store.wt)
     lt, wt = store.next_due()
     if bool(commands) != ((lt is not None and lt <= store.lt) or (wt is not None and wt <= store.wt)):
@@ -63,7 +64,8 @@ def check_deadline(store: JobStore) -> None:
 
 
 def check_pipelining(leader: Raft, follower: int) -> None:
-    """Check a follower that has received new entries since all faults ended."""
+    """Check that the leader is ready to pipeline appends to a follower that has acknowledged
+    everything. The follower must have received new entries since all faults ended."""
     known = leader.progress[follower]
     if known.match_index == leader.last_index and (known.state is not REPLICATE or len(known.inflight)):
         state = f"{known.state}, with {len(known.inflight)} appends in flight"

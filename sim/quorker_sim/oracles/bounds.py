@@ -39,7 +39,7 @@ TAKE_OPERATIONS: Final = 3
 # Maintenance has about six kinds of work, each with up to four operations for a job.
 PIECE_OPERATIONS: Final = 24
 IN_PIECES: Final = c.ReleaseDue | c.ExpireRecords | c.Maintain | c.CancelBatch | c.FetchNext
-"""These commands are small, however much there is to do."""
+"""Each of these commands may do only a bounded amount of work, however much work is waiting."""
 
 
 class MeteredStore(JobStore):
@@ -90,7 +90,8 @@ MEMORY: Final = "bounded memory [L6]"
 
 
 class LogBounds:
-    """Checks one process of a member, which starts from the snapshot at `index`.
+    """Checks the log size and the snapshots of a member until its next restart. The member starts
+    from the snapshot at `index`.
 
     The host sets `spacing` to the bytes of log that it has requested between two snapshots, and
     sets `has_led` when the member becomes the leader.
@@ -110,8 +111,8 @@ class LogBounds:
         self._snapshot_index = self.applied_index = index
 
     def on_snapshot(self, index: int, *, is_needed: bool) -> None:
-        """Check a snapshot that begins. It `is_needed` if an operator, a lagging follower or a full
-        disk calls for it."""
+        """Check that a new snapshot does not begin too early. `is_needed` is true if an operator, a
+        lagging follower or a full disk calls for the snapshot."""
         if not is_needed and not self._is_due(index):
             raise Violation(WORK, f"{self._name} begins a snapshot after only {self._progress(index)}")
         self._snapshot_index = index
@@ -151,8 +152,8 @@ class LogBounds:
 
 
 class ByteLimitedStore(MeteredStore):
-    """Checks the byte limit around each command. The reference model cannot, because it does not
-    estimate the sizes of records."""
+    """Checks each command against the store's byte limit. The reference model cannot, because it
+    does not estimate the sizes of records."""
 
     def __init__(self) -> None:
         super().__init__()

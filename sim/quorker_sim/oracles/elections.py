@@ -14,8 +14,8 @@ CAMPAIGNING = (Role.CANDIDATE, Role.PRE_CANDIDATE)
 
 @dataclass(slots=True)
 class Elections:
-    """Reports rare courses of elections to `note`. `led` has the terms that have or had a
-    leader."""
+    """Reports rare situations in elections to `note`, for coverage. `led` has the terms that have
+    or had a leader."""
 
     led: Container[int]
     note: Callable[[str], None]

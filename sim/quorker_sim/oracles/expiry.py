@@ -19,7 +19,8 @@ from quorker_sim.world.randomness import Stream
 
 EXPIRES: Final = "every time to live ends"
 ENTRIES_MAX: Final = 5_000
-# Maintenance is late by one of these times. When it is late, more is due than one entry may handle.
+# Maintenance runs late by one of these delays. After a delay, more work is due than one log entry
+# may handle.
 LATE_MS: Final = (0, 0, 1_000, 3_600_000)
 
 

@@ -41,7 +41,7 @@ from quorker_sim.oracles.store_invariants import WALL_FOLLOWS, require_invariant
 from quorker_sim.world.kernel import MS, ignore
 from quorker_sim.world.randomness import Stream
 
-TIMED_OUT: Final = "timeout"  # the reason when a job is revoked that was not reported in time
+TIMED_OUT: Final = "timeout"  # the reason for revoking a job whose worker did not report in time
 ROUNDING_MS: Final = 2
 WHOLE: Final = "batches are whole [J19]"
 
@@ -56,8 +56,8 @@ MEETINGS: Final[tuple[tuple[frozenset[str], str], ...]] = (
     (frozenset({"after a batch", "limit"}), "limited job started after a whole batch"),
     (frozenset({"another term", "limit", "delay"}), "delayed job under a limit started by the next leader"),
 )
-"""Pairs combinations of features that a starting job can have with their names in the coverage
-report."""
+"""Lists combinations of features that a job can have when it starts, each with its name in the
+coverage report."""
 
 
 @dataclass(slots=True)
@@ -67,7 +67,7 @@ class Order:
 
     fate: str = "asked"
     shared: bool = False  # true if a job with the same unique key may be returned instead
-    brief: bool = False  # evicted soon after its end
+    brief: bool = False  # true if the job is evicted soon after its end
     ids: list[str] = field(default_factory=list[str])
     batch: list[Order] = field(default_factory=list["Order"])  # all jobs of its batch, itself included
 
@@ -104,8 +104,8 @@ class JobOracles:
         self.store = MeteredStore()
         self.store.history.assume_empty()
         self.general: GeneralChecks | None = None
-        # Sizes are checked only for jobs created after the last level raise, which may change how
-        # sizes are counted.
+        # Sizes are checked only for jobs created after the last raise of the format level, which
+        # may change how sizes are counted.
         self._raised_order = 0
         # Once a retention rule was set, any job may be evicted soon after its end.
         self._has_retention_rule = False
@@ -114,7 +114,7 @@ class JobOracles:
         self._snapshots: dict[int, bytes] = {}
         self._restored = JobStore()
         self._made_ns: dict[tuple[int, int], int] = {}
-        self._last = (0, 0, 0, 0)  # index, lt, wt, true time of the newest batch
+        self._last = (0, 0, 0, 0)  # the index, log time, wall time and true time of the newest batch
         self.orders: dict[bytes, Order] = {}
         self._ended: set[str] = set()
         self._gone: set[str] = set()  # ended jobs that were evicted for others, or moved to the history
@@ -131,8 +131,10 @@ class JobOracles:
         self.absent = AbsentSessions()
         self.late_ends = None if pace is None else LateEnds(pace, model.state.sessions)
         self.on_event: Callable[[str], None] = ignore
-        self.on_revoked: Callable[[str, int], None] = ignore  # receives jobs revoked on purpose
-        self.on_lease_expired: Callable[[int], None] = ignore  # receives sessions that held something
+        # This is called with the id and token of each job that is revoked on purpose.
+        self.on_revoked: Callable[[str, int], None] = ignore
+        # This is called with each expired session that held leases.
+        self.on_lease_expired: Callable[[int], None] = ignore
 
     @property
     def wt(self) -> int:
@@ -149,7 +151,7 @@ class JobOracles:
         self.model, self.store, self.compares_entries = None, ByteLimitedStore(), True
 
     def check_in_general(self, seed: int) -> None:
-        """Run the general checks on `store`, from the first entry on."""
+        """Run `GeneralChecks` on `store`, from the first entry on."""
         self.general = GeneralChecks(self.store, seed, self._raft.note)
 
     def current_store(self) -> JobStore:
@@ -251,8 +253,8 @@ class JobOracles:
                 self._raised_order = self.store.order
 
     def _pass_raises(self, index: int) -> None:
-        """Tell the model and the schedule checks about level raises between the last checked entry
-        and `index`."""
+        """Tell the model and the schedule checks about raises of the format level between the last
+        checked entry and `index`."""
         for entry in self._raft.committed[max(0, self._last[0] - FIRST) : index - FIRST - 1]:
             if level := level_in(entry):
                 if level >= WALL_FOLLOWS and not self._wall_follows:
@@ -392,7 +394,7 @@ class JobOracles:
             self.model.compare(store)
 
     def finish(self) -> None:
-        """End the general checks, after the last entry."""
+        """Run the final checks of `GeneralChecks`, after the last log entry."""
         if self.general is not None:
             self._replay_to(self._raft.commit_index)
             self.general.finish()

@@ -72,7 +72,7 @@ class WatchedLeader:
     term: int
     since_ns: int
     free_ns: int
-    hindered_ns: int = -(1 << 62)  # when it last could not propose or see what is due
+    hindered_ns: int = -(1 << 62)  # when it last could not propose entries or see what maintenance is due
     under_way: dict[int, tuple[Entry, int]] = field(default_factory=dict[int, tuple[Entry, int]])
 
 
@@ -139,8 +139,8 @@ class LateEnds:
         return WatchedLeader(term, now_ns, now_ns)
 
     def on_made(self, leadership: WatchedLeader, entries: Iterable[Entry], now_ns: int) -> None:
-        """Check that nothing is overdue when the leader proposes `entries`, because it could have
-        proposed that instead."""
+        """Check that no session is overdue when the leader proposes `entries`, because the leader
+        should have proposed to end that session first."""
         for entry in entries:
             if entry.kind is EntryKind.NORMAL and entry.data and entry.term == leadership.term:
                 self._judge_order(leadership, entry, now_ns)
@@ -155,9 +155,10 @@ class LateEnds:
             self._reject(late, "another entry is proposed before")
 
     def on_applied(self, leadership: WatchedLeader, index: int, now_ns: int) -> None:
-        """Record that the leader applied an entry and checks what is due.
+        """Record that the leader has applied an entry, after which it looks for due maintenance.
 
-        After a slow round it may learn of a session whose time has already passed.
+        If the entry was slow to commit, the leader may only now learn of a session that has already
+        expired.
         """
         made = leadership.under_way.pop(index, None)
         if made is not None:
@@ -222,7 +223,7 @@ class LateEnds:
 
 
 def is_maintenance(entry: Entry) -> bool:
-    """Return whether the leader made the entry to end what is due."""
+    """Return whether the entry has a maintenance command of the leader."""
     for data in decode_entry(entry.data).groups:
         group = decode_group(data)
         if not group.session and any(wire[0] in UPKEEP for _, wire in group.commands):
@@ -251,7 +252,9 @@ class LeaseGaps:
         self._rate_ppm = rate_ppm_max
         self._note = note
         self._renewals: set[tuple[int, int]] = set()  # the renewals that the log has applied
-        self._sent: dict[tuple[int, int], int] = {}  # by session and sequence number, or by 0 and the nonce
+        # When each command was first sent, by session and sequence number. A command that opens a
+        # session has the key (0, nonce).
+        self._sent: dict[tuple[int, int], int] = {}
         self._renewed: dict[int, int] = {}
         self._expired: dict[int, tuple[int, int]] = {}  # each session's time to live in ms, and its end
 
@@ -308,8 +311,8 @@ class LeaseGaps:
 
 AMPLE_GROUPS: Final = 1_000
 ON_THE_WAY: Final = 3
-"""The leader may append this many entries of clients before the entry that stops the grants.
-Maintenance entries do not count."""
+"""After a member disconnects, the leader may append this many entries with client commands before
+it must stop granting jobs to that member's sessions. Maintenance entries do not count."""
 
 
 def may_refuse(replica: Replica) -> bool:
@@ -338,7 +341,8 @@ class AbsentSessions:
             return
         if SuspendSessions.OP not in store.at_level.commands:
             return
-        # Commands that already wait go first. If they do not fit into one entry, each may need one.
+        # Commands that are already waiting are appended first. If they do not fit into one entry,
+        # each may need its own entry.
         is_backlog = replica._groups_bytes > replica.config.batch_bytes_max
         entries_ahead = len(replica._groups) if is_backlog else 0
         for session_id, through in replica.connected_through.items():
@@ -359,8 +363,9 @@ class AbsentSessions:
         return leader.connected_through.get(session_id, peer) != peer
 
     def on_entry(self, made_ns: int, term: int, spoke: Collection[int], granted: Iterable[int]) -> None:
-        """Check the grants of an entry. `spoke` lists the sessions with commands in it, with 0 for
-        the leader, and `granted` those that got a job."""
+        """Check that a log entry grants no job to a session whose member is gone. `spoke` lists the
+        sessions with commands in the entry, with 0 for the leader, and `granted` those that got a
+        job."""
         for session_id, (gone_ns, gone_term, followed) in list(self._gone.items()):
             if session_id in spoke or term != gone_term or self._came_another_way(session_id):
                 del self._gone[session_id]

@@ -10,13 +10,15 @@ from quorker_sim.oracles.checks import Violation
 
 
 class Levels:
-    """Checks the levels of one run. A build supports all levels up to its `supports`."""
+    """Checks the format levels of one run. `supports` is the highest level that a member's build
+    can apply."""
 
     def __init__(self) -> None:
-        self._states: dict[int, tuple[int, bytes]] = {}  # the level and the digest at each index
+        self._states: dict[int, tuple[int, bytes]] = {}  # the format level and the digest at each index
 
     def on_read(self, node_id: NodeId, supports: int, level: int, what: str) -> None:
-        """Check that a member supports the level of the entries or the snapshot that it gets."""
+        """Check that a member supports the format level of the entries or the snapshot that it
+        gets."""
         if level > supports:
             raise Violation(
                 "builds apply what they get",
@@ -24,8 +26,8 @@ class Levels:
             )
 
     def on_raise(self, level: int, members: Iterable[NodeId], connected: Mapping[NodeId, int]) -> None:
-        """Check that all `members`, including members about to join, support the level that a
-        leader proposes.
+        """Check that all `members`, including members about to join, support the format level that
+        a leader proposes.
 
         `connected` has the highest level of each member that the leader is connected to.
         """

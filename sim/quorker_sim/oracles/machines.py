@@ -39,8 +39,8 @@ class Outcome(NamedTuple):
 
 
 class CheckedMachine(HostedMachine):
-    """Hosts a machine, and raises a `Violation` when a call breaks a rule. `on_apply` receives
-    each packed command with its reply."""
+    """Hosts a user's state machine, and raises a `Violation` if a command or query misbehaves, for
+    example if it is not deterministic. `on_apply` receives each packed command with its reply."""
 
     def __init__(self, machine: type[StateMachine], on_apply: Callable[[bytes, Reply], None]) -> None:
         super().__init__(machine, _fail)
@@ -62,8 +62,8 @@ class CheckedMachine(HostedMachine):
         return after.reply
 
     def _compare(self, call: str, perform: Callable[[HostedMachine], Reply]) -> tuple[bytes, Outcome]:
-        """Perform a call on this machine and on two copies. Return the packed state before the
-        call, and the outcome."""
+        """Perform a call on this state machine and on two copies. Return the packed state before
+        the call, and the outcome."""
         try:
             before = self.save()
             copies = [self._copy(before), self._copy(before)]

@@ -57,8 +57,8 @@ def _weigh_leader(node_id: int, raft: Raft, leader: Leader) -> None:
     _at_most(node_id, "bytes not committed, as they are counted", leader.uncommitted_bytes, _bytes(tail))
     own = [e for e in tail if e.index > raft.commit_index and e.term == raft.term]
     largest = max((len(entry.data) for entry in own), default=0)
-    # A leader subtracts committed entries of earlier terms from its count, although it never added
-    # them. So its own entries may reach twice the limit.
+    # A leader subtracts committed entries of earlier terms from its count of uncommitted bytes,
+    # although it never added them. So its own uncommitted entries may reach twice the limit.
     _at_most(node_id, "bytes not committed", _bytes(own), 2 * limit + largest)
 
 

@@ -29,7 +29,7 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.world.randomness import Stream
 
 SURVEY: Final = "survey"
-"""A client asks for a survey with a query of this name."""
+"""A query of this name makes a member check its answers to all kinds of queries (see `Survey`)."""
 MISSING: Final = "missing"  # Nothing has this name or id.
 HALF: Final = 500_000
 T = TypeVar("T")
@@ -80,7 +80,8 @@ def _summary(job: Job, **more: object) -> Having | None:
 
 
 class Survey:
-    """Asks a store its queries once. `checksum` covers all answers, for the digest of the run."""
+    """Runs each kind of query on a store, and checks the answers. `checksum` covers all answers,
+    for the digest of the run."""
 
     def __init__(self, store: JobStore, draw: Stream) -> None:
         self.checksum = 0
@@ -139,7 +140,8 @@ class Survey:
     def _expect_two_pages(
         self, query: str, oldest_first: Sequence[Job] | Sequence[JobBatch], /, **arguments: object
     ) -> None:
-        """Check a page by rank, and the page to which its cursor leads."""
+        """Check a page that is requested by its start position, and the next page, which is
+        requested by cursor."""
         newest_first, count = self._draw.chance(HALF), self._page["count"]
         rows = [Having(id=each.id) for each in oldest_first][:: -1 if newest_first else 1]
         arguments |= {"newest_first": newest_first, **self._page}
@@ -228,7 +230,8 @@ class Survey:
         self._expect_two_pages("jobs_by_tag", [each for each in self._jobs if tag in each.spec.tags], tag=tag)
 
     def _conditions_near(self, job: Job) -> dict[str, tuple[object, Callable[[Job], bool]]]:
-        """Return arguments of a search, each with its value and its meaning."""
+        """Return search arguments based on `job`. Each maps to its value and to a function that
+        says whether a job matches."""
         spec, tag, wt = (
             job.spec,
             (*job.spec.tags, MISSING)[0],
@@ -251,8 +254,8 @@ class Survey:
         return conditions
 
     def _are_times_in_order(self) -> bool:
-        """Return whether no job shows that the wall clock went back. Scans stop at the first job
-        that is too old, so only then can they be complete."""
+        """Return whether no job shows that the wall clock went back. A search stops at the first
+        job that is too old, so it can be complete only if the clock never went back."""
         times = [(job.created, job.created_wt) for job in self._jobs]
         times += [(job.order, _changed_wt(job)) for job in self._jobs if job.state]
         return [wt for _, wt in sorted(times)] == sorted(wt for _, wt in times)

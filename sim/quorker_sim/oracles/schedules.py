@@ -221,8 +221,8 @@ class ScheduleChecks:
         ]
 
     def late(self, wall_ms: int, since_wt: int, lag_ms: int) -> list[str]:
-        """Return the schedules whose next slot after `since_wt` is overdue by a right wall
-        clock."""
+        """Return the schedules whose next slot after `since_wt` is overdue at `wall_ms`, the
+        correct wall time."""
         return [
             f"{name} after {schedule.last}"
             for name, schedule in self._entries.items()
@@ -269,8 +269,8 @@ SLOWEST: Final = 10  # A monotonic clock loses at most a tenth.
 
 
 class Punctual:
-    """Checks that due jobs are enqueued in time. `judged` says whether anything could have been
-    late."""
+    """Checks that due jobs are enqueued in time. `judged` is true once a check has had a chance to
+    find a late job."""
 
     def __init__(self, schedules: ScheduleChecks) -> None:
         self.judged = False

@@ -27,7 +27,7 @@ from quorker_core.jobs.tenants.limiters import FairQueue, Limiter, Limiters, Lim
 from quorker_core.jobs.tenants.turns import TurnLane, Turns
 from quorker_sim.oracles.checks import Violation
 
-WALL_FOLLOWS: Final = 4  # the first level at which the wall time of a store may go back
+WALL_FOLLOWS: Final = 4  # the first format level at which the wall time of a store may go back
 INDEXES: Final = (
     "states", "tasks", "tags", "batches", "schedule", "delays", "retries", "retention", "fetched",
     "read_later", "pinned_members", "failed_retention", "failed_by_queue",
@@ -56,21 +56,21 @@ NOT_COMPARED: Final = frozenset(
     {
         *OF_ONE_APPLY,
         "replies",  # The comparison of digests covers the replies.
-        "all_tables",  # Each of these tables is also an attribute, and is compared as such.
+        "all_tables",  # Each table in this list is also an attribute of the store, and is compared there.
         "expiring_tables",
-        "watched",  # This refers to the table of steps, which is compared by itself.
+        "watched",  # This is another name for the store's `steps` table, which is compared there.
         "_computing_size",
         "_counting_size",
-        "wanted",  # a setting
-        "tracked",  # compared as sets
+        "wanted",  # the configured limits, which are a setting and not replicated state
+        "tracked",  # `_tracked` compares these queue entries separately, as sets.
         "priorities",  # A running store may keep priorities that have no jobs left.
         *("queue", "_rules", "_tenants"),  # back references
-        "recent",  # members pack jobs at different times
+        "recent",  # the jobs that are not packed yet; members pack jobs at different times
         "numbers_end",
         # The comparison of digests covers these collections.
         *("sets", "lists", "hashes", "counters", "servers"),
         "_next_due",
-        "miscounts",  # For compatibility, level 5 keeps some wrong counts, which no snapshot contains.
+        "miscounts",  # For compatibility, format level 5 keeps some wrong counts, which no snapshot contains.
     }
 )
 

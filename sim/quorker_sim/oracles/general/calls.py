@@ -28,7 +28,8 @@ from quorker_sim.oracles.checks import Violation
 
 ACCOUNTED: Final = "acknowledged calls are accounted for"
 IN_ORDER: Final = "calls keep their order [F3]"
-DEBOUNCE_KEEPS_ORDER: Final = 6  # At earlier levels, a debounced call may overtake.
+# Below this format level, a debounced call may overtake jobs of its ordered key.
+DEBOUNCE_KEEPS_ORDER: Final = 6
 Accepted: TypeAlias = Sequence[tuple[c.Command, Decoded]]
 """Lists the commands of clients that take effect in an entry, each with the value of its reply."""
 _NO_RULES: Final = c.StartOptions()
@@ -62,7 +63,8 @@ def enqueued_by(command: c.Command, value: Decoded) -> list[tuple[c.NewJob, str]
 
 
 class Calls:
-    """Follows the calls in a log. `store` must have applied each entry that it is told about."""
+    """Checks what becomes of each job that clients enqueue. `store` must have applied each log
+    entry before the entry is passed to this class."""
 
     def __init__(self, store: JobStore) -> None:
         self.jobs: dict[str, CalledJob] = {}
@@ -124,8 +126,8 @@ class Calls:
             case c.EditJob(job_id, args) if job_id in self.jobs:
                 self.jobs[job_id].args = args
             case c.EndRun(job_id, how="restart") if job_id in self.jobs:
-                # The next arguments are unknown: the restart replaces them, unless a cancel
-                # prevents it.
+                # The job's next arguments are unknown: the restart replaces them, unless a cancel
+                # prevents the restart.
                 self.jobs[job_id].args = None
             case c.DeleteJob(job_id) | c.CancelJob(job_id):
                 self._allow_deletion(job_id)

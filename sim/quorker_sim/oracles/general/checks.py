@@ -18,11 +18,12 @@ RELOAD_EVERY: Final = 16
 
 
 class GeneralChecks:
-    """Checks the entries that follow the state of `store`. Each method raises `Violation`.
+    """Applies further log entries to `store`, and checks each of them. Each method may raise
+    `Violation`.
 
-    Loading and comparing a snapshot costs as much as many entries. So the store is loaded only
-    every `reload_every` entries on average, and less often if it has many jobs. Set `keeps_history`
-    if the members of the run store the records of the history.
+    Loading and comparing a snapshot costs as much as many entries. So the store is reloaded from a
+    snapshot only every `reload_every` entries on average, and less often if it has many jobs. Set
+    `keeps_history` if the members of the run store the records of the history.
     """
 
     def __init__(
@@ -68,7 +69,8 @@ class GeneralChecks:
         self._on_disk = None
 
     def finish(self) -> None:
-        """Check the last state, and then drain a copy of it."""
+        """Check the final state, and check that a copy of the store becomes empty once everything
+        is deleted or has expired."""
         self._reload()
         check_drains(self.store)
 

@@ -77,14 +77,15 @@ class Reloaded:
 # ---------------------------------------------------------------------- with jobs on disk
 
 SAME_ANSWERS: Final = "jobs on disk get the same answers"
-RECALLS_MAX: Final = 10  # recalls for one command, because a recalled job may need another
+RECALLS_MAX: Final = 10  # the most recalls from disk for one command; a recalled job may need another
 _PARTS_OF_A_JOB: Final = ("job_journal", "job_steps", "job_signals")
 _DEPEND_ON_MEMORY: Final = frozenset({c.CancelBatch.OP, c.ConfigureHistory.OP, c.RecallJobs.OP})
 
 
 class MovingStore(JobStore):
-    """Keeps its history in `disk`, by job id, and recalls jobs within the entry that needs them.
-    Ids and tokens depend on the log index, so a separate entry would change them."""
+    """A job store that keeps its history in the dict `disk`, by job id. It recalls jobs from there
+    within the log entry that needs them, because a separate entry would change ids and tokens,
+    which depend on the log index."""
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
@@ -166,7 +167,8 @@ class OnDisk:
         require_invariants("the store with jobs on disk", self._store)
 
     def _move_all(self) -> None:
-        """Move jobs, and check that each record has all that clients can read of its job."""
+        """Move jobs to the history, and check that each history record has all that clients can
+        read of its job."""
         for record in self._store.move_all():
             alone = JobStore(level=self._running.level)
             load_record(alone, record.data)
@@ -175,8 +177,9 @@ class OnDisk:
                 raise Violation(SAME_ANSWERS, f"the record of {job_id} has {difference}")
 
     def _told(self, outcome: ApplyResult) -> list[object]:
-        """Return what clients learn from an entry. A report that comes too late recalls no job, so
-        only the reason of its refusal may differ."""
+        """Return what clients learn from a log entry. For a worker's report that comes too late,
+        the reason of the refusal is left out: such a report recalls no job from disk, so the reason
+        may differ between the two stores."""
         late = self._store.late_reports
         replies = [
             (to, seq, reply[0] if (to, seq) in late else reply) for to, seq, reply in outcome.replies if to
@@ -203,7 +206,8 @@ LATE_MS: Final = 3_600_000
 
 
 def check_drains(running: JobStore) -> None:
-    """Drain a copy of the store, and raise `Violation` if it still holds something."""
+    """Clean up a copy of the store and let everything in it expire. Raise `Violation` if the copy
+    still holds something."""
     store = JobStore.restore(running.snapshot().chunks())
     store.history.assume_empty()
     _apply(store, 0, [c.encode(command) for command in _cleanup(store)])

@@ -28,24 +28,28 @@ PACED: Final = "within its rate [J22]"
 TURNS: Final = "tenants take turns [F1]"
 BUSY: Final = "no slot idles for fairness [F2]"
 AT_ONCE: Final = "rules hold at once [F5]"
-# Quotas are checked from this level on, because earlier levels miscount durable jobs that woke up.
+# Quotas are checked from this format level on, because earlier levels miscount durable jobs that
+# woke up.
 EXACT_QUOTAS: Final = 6
 _ADD_NO_OTHER_JOBS: Final = (c.EnqueueJobs, c.EnqueueBatch, c.KeepAlive, c.CompleteJob, c.CompleteJobs)
 _NO_RULES: Final = c.StartOptions()
 
 
 class Starts:
-    """Follows the grants in a log. `store` must have applied each entry that it is told about."""
+    """Checks each job start against limits, quotas and fairness. `store` must have applied each log
+    entry before the entry is passed to this class."""
 
     def __init__(self, store: JobStore, foreign: Container[str]) -> None:
         self._store = store
         self._foreign = foreign
         self._first_token = store.first_future_token  # the first token of the next entry
-        # This maps each limit key to its rate, and to the time in µs until which past starts use
-        # that rate up.
+        # This maps each limit key to its rate, and to the time in µs until which earlier job starts
+        # have used up that rate.
         self._paces: dict[str, tuple[object, int]] = {}
         self._rules_by_key = defaultdict[str, set[tuple[str, int, int]]](set)  # the tenant, limit and rate
-        self._passed: dict[str, Counter[str]] = {}  # by the id of a free job: the starts of each tenant
+        # For each queued job that nothing holds back, this counts how many jobs of each tenant have
+        # started ahead of it.
+        self._passed: dict[str, Counter[str]] = {}
         self._waiting: dict[str, Job] = {}  # the queued jobs after the last entry
 
     def on_entry(self, accepted: Accepted, outcome: ApplyResult) -> None:
@@ -58,8 +62,8 @@ class Starts:
             self._check_quotas(accepted)
         grants = [notice.payload for notice in outcome.notices if isinstance(notice.payload, c.JobGrant)]
         if any(isinstance(command, c.LendPlace) and value for command, value in accepted):
-            # Skip this entry's grants. A job that borrows another job's share of a limit may start
-            # beyond that limit, and ahead of other tenants.
+            # Skip this entry's job grants. A job that borrows another job's share of a limit may
+            # start beyond that limit, and ahead of other tenants.
             grants.clear()
         started = [store.jobs[grant.job_id] for grant in grants if grant.token in store.leases]
         for grant in grants:
@@ -173,7 +177,8 @@ class Starts:
     def _turns_without_start(self, outcome: ApplyResult) -> set[tuple[str, str]]:
         """Return the queue and the tenant of each job that got its turn in this entry, but could
         not start: it was postponed, it expired, or the storage API had queued it after its end.
-        F1 counts that as a turn, because the tenant waits no longer than if the job had run."""
+        Guarantee F1 counts that as a turn, because the tenant waits no longer than if the job had
+        run."""
         used: set[tuple[str, str]] = set()
         for job_id in outcome.taken_in_turn:
             kept = self._store.jobs.get(job_id)  # An expired job may have been removed at once.
@@ -187,7 +192,7 @@ class Starts:
 
     def _lines_opened_by_dispatch(self, outcome: ApplyResult) -> set[str]:
         """Return the ordered keys whose first job ended as it was taken from its queue. The next
-        job of such a key could not compete with the earlier grants of this entry."""
+        job of such a key could not compete with the jobs that this log entry granted earlier."""
         ended = [job_id for job_id in outcome.taken_in_turn if job_id in outcome.finished]
         jobs = [self._store.jobs.get(job_id) or self._waiting.get(job_id) for job_id in ended]
         return {job.spec.start.key for job in jobs if job and job.spec.start and job.spec.start.ordered}

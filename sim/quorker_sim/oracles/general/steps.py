@@ -45,7 +45,7 @@ class JobLedger:
     is_cancelled: bool = False
     state: str = ""
     seen: object = None  # the row of the job in the table of steps, at the last check
-    ended_by: str = ""  # how a run has ended in this entry
+    ended_by: str = ""  # the `how` of the job's `EndRun` command in this log entry, if any
     restarts: list[c.Command] = field(default_factory=list[c.Command])  # the requeues in this entry
     has_progressed: bool = False  # true if this log entry gave the job a new step record
     was_restarted: bool = False
@@ -61,8 +61,9 @@ class JobLedger:
 
 
 class StepRecords:
-    """Follows the durable jobs in a log. `store` must have applied each entry that it is told
-    about. Nothing is promised about `foreign` jobs."""
+    """Checks the step records of durable jobs. `store` must have applied each log entry before the
+    entry is passed to this class. Nothing is promised about `foreign` jobs, which the storage API
+    has changed."""
 
     def __init__(self, store: JobStore, foreign: Container[str], note: Callable[[str], None]) -> None:
         self.store = store
@@ -169,7 +170,8 @@ class StepRecords:
                 self._on_changed(ledger, before.get(place), record)
 
     def _on_restarted(self, ledger: JobLedger, before: dict[str, StepRecord]) -> dict[str, StepRecord]:
-        """Check what an operator's requeue has dropped, and return the records that must stay."""
+        """Check what an operator's requeue has dropped, and return the step records that must
+        stay."""
         (command, *others), ledger.was_restarted = ledger.restarts, True
         is_certain = not others and ledger.job_id not in self.store.outcome.finished
         if is_certain:
@@ -322,5 +324,5 @@ def split_at_restart(
 
 
 def reply_in(record: StepRecord) -> Decoded:
-    """Return the value with which the store answered the command of a record, or None."""
+    """Return the value with which the store answered the command in a step record, or None."""
     return unpackb(record.value)[1] if record.state == "done" else None

@@ -38,8 +38,8 @@ CHECK_EVERY_MS: Final = 10  # the interval of the expensive checks
 
 
 class WatchedMember(Member[SimConnection]):
-    """Behaves as a `Member`, but raises a violation if it breaks a promise. The driver must call
-    `check_at_rest` when it has performed all effects."""
+    """Behaves as a `Member`, but raises a violation if the member leaves a request or due work
+    waiting. The driver must call `check_at_rest` when it has performed all effects."""
 
     def __init__(self, replica: Replica, upgrade: Upgrade | None = None) -> None:
         super().__init__(replica, upgrade)
@@ -118,7 +118,8 @@ class WatchedMember(Member[SimConnection]):
     # ------------------------------------------------------------------ at rest
 
     def check_at_rest(self, waits: Iterable[Wait], deadline_ms: int) -> None:
-        """Check that the member has nothing to do before `deadline_ms`, to which it sleeps."""
+        """Check that the member has nothing to do before `deadline_ms`, when it will next wake
+        up."""
         replica = self.replica
         if replica.raft.is_silent:
             return

@@ -240,7 +240,7 @@ class WatchedReplication(Watched):
     def __init__(self, config: RaftConfig, durable: DurableState, now: int = 0) -> None:
         super().__init__(config, durable, now)
         self._sent: dict[NodeId, int] = {}  # the last index of the newest append to each peer
-        # This has the items of `_sent` that their peers have acknowledged.
+        # This has the items of `_sent` for the peers that have acknowledged their newest append.
         self._idle: dict[NodeId, int] = {}
 
     def _wrong(self, peer: NodeId, what: str) -> Violation:

@@ -34,8 +34,8 @@ OPENING: Final = SessionState.OPENING
 
 @dataclass(slots=True)
 class OpenRequest:
-    """Describes a command without an outcome. `sent_ms` has the time of each copy, and `copies`
-    counts those that were not refused."""
+    """Describes a command that has no outcome yet. `sent_ms` has each time at which it was sent,
+    and `copies` counts the sent copies that were not refused."""
 
     op: int
     deadline_ms: int
@@ -54,7 +54,8 @@ class WatchedSession(ClientSession):
         self._must_open = self._is_ticking = False
         self._pause_reason = ""
         self._pause_ends_ms = self._urgent_pause_ends_ms = 0
-        # These are the send time of the last answered command, and the time of the last call.
+        # These are the send time of the last answered command, and the time at which the last
+        # command other than `KeepAlive` was submitted.
         self._confirmed_ms = self._called_ms = 0
 
     def _broken(self, what: str) -> Violation:
@@ -228,7 +229,7 @@ class WatchedSession(ClientSession):
         return any(self.now_ms >= self._pause_ends_ms or self._is_urgent(seq) for seq in self._requests)
 
     def _check_timer(self, oldest: OpenRequest | None) -> None:
-        """Check that the driver is asked to come back in time."""
+        """Check that the session's next deadline is early enough for the work that it has to do."""
         latest = max(self.now_ms, self._pause_ends_ms) + self.config.retransmit_ms
         if oldest is not None:
             latest = min(latest, oldest.deadline_ms)

@@ -273,7 +273,7 @@ class SessionClient(ABC):
 
     @property
     def _is_waiting(self) -> bool:
-        """Return whether an answer of the member is due."""
+        """Return whether this client is waiting for an answer from the member."""
         return self.session.unanswered > 0 or self.session.state is SessionState.OPENING
 
     def _arm(self) -> None:

@@ -57,7 +57,8 @@ class StorageApiRequests(Requests):
     # ------------------------------------------------------------------ as Hangfire does
 
     def offer(self, op: Op) -> None:
-        """Create a job that would expire, and then enqueue it in a transaction."""
+        """Create a job with an expiry time, and then remove the expiry and enqueue the job in one
+        transaction."""
         draw = self.draw(op, "asks by contract", "offer")
         queue, expire_ms = draw.choice(QUEUES), draw.between(200, 3_000)
 

@@ -26,7 +26,8 @@ SIZES: Final = (8, 8, 20, 100, 400)  # bytes of a payload
 
 
 class RaftWorkload:
-    """Performs the operations of a case as a simpy process, and keeps the fate of each payload."""
+    """Performs the operations of a case as a simpy process, and tracks what happens to each
+    proposed payload."""
 
     def __init__(self, world: SimWorld, nodes: Mapping[NodeId, SimNode]) -> None:
         self._world = world

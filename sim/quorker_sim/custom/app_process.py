@@ -72,7 +72,8 @@ class AppProcess:
 
 
 async def _outcome_of(start: UserFunction) -> tuple[object, Exception | None]:
-    """Return the value or the error that a caller must expect. Other errors end the run."""
+    """Await `start()`, and return its value and its error, one of which is None. Only quorker's
+    errors are returned. `InvalidInput` and all other errors end the run."""
     try:
         return await start(), None
     except InvalidInput:

@@ -21,13 +21,14 @@ CALLS_SHOWN: Final = 4
 
 
 class Linearizable(Oracle):
-    """Checks that one machine alone could have given all answers, with each call taking effect at
-    one instant between its start and its return.
+    """Checks that a single state machine could have given all answers, with each call taking effect
+    at one instant between its start and its return.
 
-    `model` is the class of that machine. The default is the machine under test, which finds stale
-    reads. A simpler class with the same commands also finds wrong results. Its `now_ms` is always
-    0. `key` maps a command or query to an independent part of the state, which speeds up the
-    search. A call that failed must have no effect, but its error is not compared.
+    `model` is the class of that machine. With the default, the machine under test, the check finds
+    stale reads. With a simpler class that has the same commands, it also finds wrong results. The
+    model's `now_ms` is always 0. `key` maps a command or query to an independent part of the state,
+    which speeds up the search. A call that failed must have no effect, but its error is not
+    compared.
     """
 
     def __init__(
@@ -53,8 +54,9 @@ class Linearizable(Oracle):
             raise AssertionError(f"{last}, no order explains {_listed(call for call in stuck if call.ok)}")
 
     def _operation(self, number: int, call: ClientCall) -> Operation:
-        """Return an operation whose argument is the number of the call. Returns get even positions,
-        so that a call which begins at the instant of another's return comes after that return."""
+        """Convert a call to an operation whose argument is `number`. Return times become even
+        positions and start times odd ones, so a call that starts just as another returns counts as
+        later."""
         returned = 2 * call.returned_ns if call.ok and call.returned_ns is not None else None
         key = None if self._key is None else self._key(call.request)
         return Operation(

@@ -23,7 +23,8 @@ from quorker_sim.world.randomness import Stream
 
 Background: TypeAlias = Callable[[SimulatedCluster], ProcessGenerator]
 Part: TypeAlias = type[Oracle] | Oracle | Background
-"""A simulation takes a class, an instance that each run copies, or the function of a process."""
+"""One part of a simulation: a workload, oracle or fault (as a class, or as an instance that each
+run copies), or the generator function of a background process."""
 WATCHING: Final = ("on_applied", "on_returned")
 HOOKS: Final = ("setup", *WATCHING, "check")
 
@@ -74,8 +75,8 @@ def _overrides(kind: type[Oracle], hook: str) -> bool:
 
 
 class Director:
-    """Leads a user's workloads, oracles and faults through one run: `setup`, `start`, and `check`
-    once no request is open."""
+    """Drives a user's workloads, oracles and faults through one run. Call `setup`, then `start`,
+    and finally `check` once all requests have ended."""
 
     def __init__(self, parts: Mapping[str, Part], cluster: SimulatedCluster, story: Story | None) -> None:
         self.cluster = cluster

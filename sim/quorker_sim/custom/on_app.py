@@ -89,7 +89,8 @@ class AppRun(RealCluster):
         await self.finish("setup", self.director.setup)
 
     async def finish(self, name: str, hooks: Callable[[], ProcessGenerator]) -> None:
-        """Call the method `name` of every workload, oracle and fault, and wait until all finish."""
+        """Run `hooks`, which calls the method `name` of every workload, oracle and fault, and wait
+        until all of those calls finish."""
         ended = trio.Event()
         self.post(lambda: when_processed(self.kernel.process(hooks()), ended.set))
         with trio.move_on_after(self.site.case.calm_ns / SECOND):
@@ -126,7 +127,8 @@ class AppRun(RealCluster):
 
 
 class _AppWorkload(RealWorkload):
-    """Serves the App. It takes no backups, and has no oracles of its own."""
+    """Runs the user's App in each client process. This workload takes no backups, and has no
+    oracles of its own."""
 
     def __init__(self, run: AppRun) -> None:
         self._run = run

@@ -109,7 +109,7 @@ class Simulation:
         return custom_cases(self.case(0), self._counts(), self._faults)
 
     def _counts(self) -> dict[str, int]:
-        """Return for each workload and fault how many steps a case may have."""
+        """Return, by name, how often a case may run each workload and each custom fault at most."""
         counts: dict[str, int] = {}
         for name, part in self._parts.items():
             kind = part if isinstance(part, type) else type(part)
@@ -165,7 +165,8 @@ class Simulation:
     # ------------------------------------------------------------------ runs
 
     def run(self, what: int | Case | str | Path = 0) -> SimulationRun:
-        """Run a seed, a case, a replay token or a scenario file once. This raises no violation."""
+        """Run a seed, a case, a replay token or a scenario file once. A violation is stored in the
+        returned run, and is not raised."""
         if isinstance(what, str) and what.startswith(PREFIX):
             case = case_of(what)[0]
         elif isinstance(what, str | Path):
@@ -177,7 +178,8 @@ class Simulation:
         return SimulationRun(self, *self._run(case, Trace()))
 
     def report(self, case: Case, trace: Trace) -> RunReport:
-        """Run a case as `run_case` does, which calls this method for a case with a simulation."""
+        """Run a case and return its report. `run_case` calls this method for a case that names a
+        simulation."""
         return self._run(case, trace)[0]
 
     def _run(self, case: Case, trace: Trace) -> tuple[RunReport, list[ClientCall]]:
@@ -190,7 +192,8 @@ class Simulation:
         return report_of_real(real), real.director.cluster.history
 
     def search(self, seeds: int | Iterable[int] = SEEDS) -> Search:
-        """Run that many seeds from 0, or the given seeds, until one breaks a guarantee."""
+        """Run seeds until one breaks a guarantee. `seeds` lists them, or is the number of seeds to
+        try from 0 on."""
         search = Search()
         for seed in range(seeds) if isinstance(seeds, int) else seeds:
             search.add(self.run(seed))

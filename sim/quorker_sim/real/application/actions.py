@@ -51,8 +51,9 @@ async def _ignoring_errors(work: Work) -> None:
 
 
 class Actions:
-    """Performs one action, whose details follow from `draw`. Its calls have names that begin with
-    `name`. Errors of quorker end the action, as they would end a web request."""
+    """Performs one action of the simulated application, with random details from `draw`. Its task
+    calls have names that begin with `name`. Errors of quorker end the action, as they would end a
+    web request."""
 
     def __init__(self, program: Program, name: str, draw: Stream) -> None:
         self._program, self._app, self._ledger = program, program.app, program.ledger
@@ -64,7 +65,8 @@ class Actions:
     ) -> TaskCall:
         self._calls += 1
         name, task = f"{self._name}-{self._calls}", self._draw.choice(tasks)
-        # Levels below 6 have known bugs with debounce and tenants, so leave these options out.
+        # Format levels below 6 have known bugs with debounce and tenants, so leave these options
+        # out.
         if self._ledger.level < 6:
             without, given = (
                 (*without, "debounce", "tenant"),
@@ -181,7 +183,7 @@ class Actions:
     async def _signal(self, job: AnyHandle, name: str, value: str) -> None:
         era, asked = self._ledger.era, self._program.timeline.index
         if not self._draw.below(6):
-            await job.asignal(name, 7)  # A body skips this value, which has the wrong type.
+            await job.asignal(name, 7)  # The durable task skips this value, which has the wrong type.
         key = self._draw.choice((None, value))
         is_stored = await job.asignal(name, value, unique=key)
         if key:

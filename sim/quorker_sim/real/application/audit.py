@@ -65,7 +65,7 @@ async def _search(program: Program, search: Any, page_size: int) -> dict[str, st
 
 def _may_show_earlier_run(program: Program, job_id: str) -> bool:
     """Return whether the history may still have an outdated record of a requeued job, because the
-    tombstone that removes it is in a gap. Guarantee D6 allows that."""
+    tombstone that removes it is in a gap of the history. Guarantee D6 allows that."""
     return program.ledger.may_have_gaps and job_id in program.timeline.revived
 
 
@@ -74,7 +74,7 @@ def _may_show_earlier_run(program: Program, job_id: str) -> bool:
 
 @contextmanager
 def finding(program: Program, job_id: str) -> Generator[None]:
-    """Check that the calls of this block find the job, unless it may be gone."""
+    """Check that the requests in this `with` block find the job, unless it may be gone."""
     ledger, era = program.ledger, program.ledger.era
     is_known = job_id in program.timeline.jobs
     try:
@@ -227,7 +227,8 @@ EXPRESSIONS: Final[Mapping[str, Callable[[datetime], bool]]] = {
     "*/30 1-3 25-31 3,10 *": lambda at: at.month in (3, 10) and at.day >= 25 and at.minute % 30 == 0,
     "0 12 L 2-4 *": lambda at: at.month in (2, 3, 4) and (at + timedelta(days=1)).day == 1 and at.hour == 12,
 }
-"""Says which local times an expression may yield. A time that the clock skips moves to its end."""
+"""Maps each cron expression to a test for the local times at which it may fire. A time that
+daylight saving skips moves to the end of the skipped period."""
 
 
 async def check_calendar(program: Program, name: str, draw: Stream) -> None:

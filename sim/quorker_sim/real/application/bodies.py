@@ -48,7 +48,8 @@ from quorker_sim.world.randomness import Stream
 SIGNALS: Final = ("left", "right")
 APPROVAL: Final = "approval"  # This signal is awaited without a timeout.
 NOT_FOR_CHILDREN: Final = (*SHARED, "ordered", "at", "enqueue_timeout")
-"""Without these options, a child belongs to its parent alone, and cannot wait behind it."""
+"""Child jobs do not get these options, so that a child belongs to its parent alone and cannot be
+queued behind that parent."""
 STEP_SECONDS: Final = 0.15
 LATE_SECONDS: Final = 0.3  # Without faults, the store must notice a deadline within this time.
 # A step must notice a cancel within this many rounds of work, each of which takes 100 ms.

@@ -47,7 +47,8 @@ class Parcel:
 
 
 def parcel_of(text: str, *, is_large: bool) -> Parcel:
-    """Return a value that differs for each text. A large one does not fit into the log."""
+    """Return a value that differs for each text. If `is_large` is true, the value is too large for
+    the log."""
     number = crc32(text.encode())
     content = text.encode() + (PAYLOAD_BYTES_MAX * b"." if is_large else b"")
     sent = datetime.fromtimestamp(number, UTC)
@@ -55,7 +56,7 @@ def parcel_of(text: str, *, is_large: bool) -> Parcel:
 
 
 def instant_in(ms: int) -> datetime:
-    """Return a coming instant, by the wall clock of the calling process."""
+    """Return the time `ms` milliseconds from now, by the wall clock of the calling process."""
     return datetime.fromtimestamp((wall_ms() + ms) / 1000, UTC)
 
 
@@ -97,7 +98,8 @@ OPTIONS: Final[Mapping[str, Callable[[Stream], Any]]] = {
     "at": lambda draw: instant_in(draw.between(-50, 300)),
     "enqueue_timeout": lambda draw: draw.choice((0.05, 0.4)),
 }  # fmt: skip
-"""Draws a value for each option that needs no other job. Actions add `after`, `on` and `batch`."""
+"""Maps each task option that needs no other job to a function that draws its value. `Actions` adds
+`after`, `on` and `batch`."""
 EXCLUSIVE: Final = (
     ("delay", "at", "debounce", "after"),
     ("unique_for", "unique_while", "debounce"),
@@ -112,9 +114,10 @@ KEPT_BY_MERGE: Final = ("retry", "timeout", "retention")
 
 @dataclass(frozen=True, slots=True)
 class TaskCall:
-    """Describes one call. `using` has its own options, and `options` also those of its task.
+    """Describes one call of a task. `using` has the call's own options, and `options` has those
+    together with the task's options.
 
-    The first `failures` attempts of its job raise. A filter deletes the job if it `is_vetoed`.
+    The first `failures` attempts of its job raise. A filter deletes the job if `is_vetoed` is true.
     """
 
     name: str
@@ -129,7 +132,7 @@ class TaskCall:
     is_vetoed: bool = False
     waits_for_child: bool = False
     changes_code: bool = False
-    of_body: Kwargs = field(default_factory=Options)  # `children` and `deadline`
+    of_body: Kwargs = field(default_factory=Options)  # a durable task's `children` and `deadline`
 
     @property
     def parcel(self) -> Parcel:
@@ -173,7 +176,8 @@ def _body_options(draw: Stream) -> Options:
 
 
 class Features:
-    """Holds the options that one seed has turned on, and those that its tasks declare."""
+    """Holds the task options that calls may use in the run of one seed, and the options that each
+    task declares."""
 
     def __init__(self, seed: int) -> None:
         draw, self._seed = Stream(seed, "features"), seed

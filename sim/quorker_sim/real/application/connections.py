@@ -25,7 +25,8 @@ def _address(program: Program, draw: Stream) -> str:
 
 
 async def broadcast(program: Program, name: str, draw: Stream) -> None:
-    """Check that a listener at one member gets only its topic from a sender at another."""
+    """Check that a listener at one member gets a sender's broadcasts from another member, but only
+    for the topic that it listens to."""
     heard: list[tuple[str, bytes]] = []
     async with (
         open_client(

@@ -30,7 +30,7 @@ from quorker_sim.real.application.timeline import KEPT, JobTimeline, require
 from quorker_sim.world.randomness import Stream
 from quorker_transport.member.node import Node
 
-APPLY_SECONDS: Final = 0.1  # A member that takes longer to apply a limit is not judged.
+APPLY_SECONDS: Final = 0.1  # A member that takes longer to apply a new size limit is not checked.
 TRIM_SECONDS: Final = 1.5  # A member enforces a size limit within this time.
 QUERIES_MAX: Final = 30
 Ask = Callable[[str, dict[str, object]], Decoded]
@@ -122,7 +122,8 @@ def _queries(
         "created_until": some[2].created_wt,
     }
     if all(job.current and job.created_wt <= job.current.at_wt for job in whole.jobs.values()):
-        criteria["changed_until"] = some[1].created_wt + 100  # The disk assumes that no clock went back.
+        # A search of the history on disk assumes that no clock went back.
+        criteria["changed_until"] = some[1].created_wt + 100
     for _ in range(6):
         args = {name: criteria[name] for name in draw.sample([*criteria], draw.below(3))}
         yield "search_jobs", {**args, "count": draw.between(4, 20), "examine": draw.choice((15, 1000))}

@@ -35,16 +35,18 @@ STEP_TRIES: Final = 2
 UNLIMITED_BYTES: Final = 1 << 30  # a size limit that the history never reaches
 Fact: TypeAlias = Callable[[JobTimeline], object]
 Facts: TypeAlias = list[tuple[int, Fact]]
-"""Lists facts with the log index that was committed when they happened."""
+"""Lists facts, each with the commit index at which it happened. A fact is a function that updates
+or checks the timeline."""
 
 
 def position_of(store: JobStore) -> int:
-    """Return a log index that keeps growing across restores."""
+    """Return a log index that keeps growing across restores from a backup."""
     return store.epoch * (INDEX_MAX + 1) + store.applied_index
 
 
 class Ledger:
-    """Passes facts to the timeline, and keeps them so that a restore can go back to a backup.
+    """Applies each observed fact to the `JobTimeline`. The facts are kept, so that the timeline can
+    be rebuilt when a backup is restored.
 
     `era` counts the restores. An answer is not checked if a restore came between it and its
     request.
@@ -84,7 +86,8 @@ class Ledger:
         self._order = self._lt = self._wt = 0
 
     def record(self, fact: Fact) -> None:
-        """Check a fact. A violation ends the run, without passing through the code under test."""
+        """Apply a fact to the timeline, which checks it, and keep the fact. A violation ends the
+        run, without passing through the code under test."""
         try:
             fact(self.timeline)
         except Exception as error:  # noqa: BLE001  # reported as a violation
@@ -123,8 +126,8 @@ class Ledger:
         self.changed_at |= dict.fromkeys((job.id for job in changed), self.site.seconds())
 
     def on_level_raised(self, store: JobStore) -> None:
-        """Record what a raise from level 3 does to delayed jobs. It adds `due_lt` to their current
-        state and keeps their order, so `on_applied` does not see them as changed."""
+        """Record what a raise from format level 3 does to delayed jobs. The raise adds `due_lt` to
+        their current state and keeps their order, so `on_applied` does not see them as changed."""
         if self.level == LEVEL_3.level:
             index, due_lts = position_of(store), {job_id: due_lt for due_lt, _, job_id in store.index.delays}
             self.record(lambda timeline: timeline.on_delays_derived(index, due_lts))
@@ -200,8 +203,8 @@ class Prefetches:
     def on_applied(
         self, timeline: JobTimeline, changed: Sequence[Job], outcome: ApplyResult, moved: Container[str]
     ) -> None:
-        """Check the grants of an entry. Jobs in `moved` are skipped, because an operator has
-        requeued or rescheduled them."""
+        """Check the order of the job grants in a log entry. Jobs in `moved` are skipped, because an
+        operator has requeued or rescheduled them."""
         for job in changed:
             held = self._held.pop(job.id, None)
             if job.state not in (ENQUEUED, PROCESSING) or job.id in moved:

@@ -36,7 +36,8 @@ class Program:
 
     @property
     def timeline(self) -> JobTimeline:
-        """Return the timeline, with all entries that a member in this process has committed."""
+        """Return the timeline, after recording all log entries that a member in this process has
+        committed."""
         if not self.process.is_dead:
             self.process.on_io()
         return self.ledger.timeline
@@ -98,7 +99,7 @@ STOP_SECONDS: Final = 0.3  # Without faults, a worker stops a deleted job within
 
 
 class Attempt:
-    """Stands for one run of a task or of a body."""
+    """Stands for one run of a task, whether plain or durable."""
 
     def __init__(self, program: Program, call: TaskCall) -> None:
         self.program, self.call = program, call
@@ -214,4 +215,4 @@ async def attempt_of(name: str, key: str, parcel: Parcel) -> AsyncGenerator[Atte
 
 
 class Planned(LookupError):
-    """A task or a step fails, as its call has planned."""
+    """Raised by a task or a step to fail on purpose, as its `TaskCall` has planned."""

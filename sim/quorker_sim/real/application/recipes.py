@@ -29,7 +29,8 @@ from quorker_sim.real.application.workflows import MATCHED
 from quorker_sim.real.threads import run_in_thread, start_and_join
 from quorker_sim.world.randomness import Stream
 
-NO_CALL: Final = ""  # the first argument, which other tasks use for the name of their call
+# Other tasks get the name of their `TaskCall` as first argument. These tasks have no such name.
+NO_CALL: Final = ""
 WAIT_SECONDS: Final = 0.4
 ONCE: Final = Retry(max=0)
 
@@ -128,7 +129,7 @@ def uses_a_thread(_: str) -> int:
 
 
 async def race(_: str) -> int:
-    """Run steps with keys in the body's own tasks, and cancel those that are left."""
+    """Race two steps with keys in concurrent trio tasks, and cancel the slower one."""
     results: list[int] = []
 
     async def run(key: str) -> None:

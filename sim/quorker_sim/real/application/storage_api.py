@@ -143,13 +143,16 @@ async def _answers(connection: Connection, name: str, draw: Stream) -> list[obje
 
 
 async def use_storage_api(program: Program, name: str, number: int) -> None:
-    """Compare the answers to the calls with this number, unless the session ends meanwhile."""
+    """Make the storage API calls that `number` seeds, and compare the answers with those of a store
+    in memory. The comparison is skipped if the session ends or a backup is restored meanwhile."""
     connection, ledger = program.connection, program.ledger
     before = ledger.era, connection.session_id
     in_memory = MemoryStore().connect()
     expected = await _answers(in_memory, name, Stream(number, "storage API"))
     await in_memory.close()
-    with trio.CancelScope() as calls:  # A fetch would wait forever for a job that a backup lacks.
+    # A restore cancels these calls, because a fetch would wait forever for a job that the backup
+    # lacks.
+    with trio.CancelScope() as calls:
         ledger.ended_by_restore.append(calls)
         answers = await _answers(connection, name, Stream(number, "storage API"))
         if before == (ledger.era, connection.session_id):

@@ -85,7 +85,8 @@ async def _wait_for_child(attempt: Attempt) -> None:
 
 
 class Labelling(Filter):
-    """Names the call of each job in a header, by which the oracles know the job."""
+    """Writes the name of each job's `TaskCall` into a header, by which the oracles identify the
+    job."""
 
     def enqueuing(self, call: Enqueuing) -> None:
         call.change(headers={HEADER: call.arguments()[0][0]})

@@ -40,14 +40,14 @@ def require(holds: object, oracle: str, problem: str) -> None:
 
 
 def name_of(job: Job) -> str:
-    """Return the name of the call whose arguments the job has, or "" for a job of no call."""
+    """Return the name of the `TaskCall` whose arguments the job has, or "" if there is none."""
     return dict(job.spec.headers).get(HEADER, "")
 
 
 @dataclass(slots=True)
 class Intents:
-    """Holds what anybody has asked for. A restore forgets none of it, because a request may still
-    be on its way. The sets have job ids and names of queues."""
+    """Holds what any process has requested. Restoring a backup clears none of it, because a request
+    may still be on its way. The sets have job ids and names of queues."""
 
     calls: dict[str, TaskCall] = field(default_factory=dict[str, TaskCall])
     deleted: set[str] = field(default_factory=set[str])
@@ -61,7 +61,8 @@ class Intents:
 
 
 class AppliedEntry(NamedTuple):
-    """Describes what a log entry did. `elapsed_ms` is the advance of the faster of its clocks."""
+    """Describes what a log entry did. `elapsed_ms` is how far log time or wall time has advanced,
+    whichever is more."""
 
     log_index: int
     elapsed_ms: int
@@ -81,7 +82,8 @@ class JobTimeline:
         # history.
         self.excused: set[str] = set()
         self.purged: set[int] = set()  # the records that were there when the history was turned off
-        self.acknowledged: dict[str, tuple[str, int]] = {}  # the job id and the index, by call
+        # The job id and the log index, by the name of the call.
+        self.acknowledged: dict[str, tuple[str, int]] = {}
         self.results: dict[tuple[str, int], object] = {}  # what tasks returned, by job id and token
         self.workflows: dict[str, Workflow] = {}
         self.revived: set[str] = set()  # jobs that had ended, and were requeued or restored
@@ -275,7 +277,7 @@ class JobTimeline:
         return token in self._tokens
 
     def _check_repetition(self, call: TaskCall) -> None:
-        """Check that a call which has several jobs may have been made several times."""
+        """Check that a call became several jobs only if it can have been made several times."""
         parent = call.name.rpartition("/")[0]
         is_repeated = call.name.startswith("schedule") or not self.revived.isdisjoint(self._ids[parent])
         is_repeated = is_repeated or len(self._ids[parent]) > 1
@@ -375,7 +377,8 @@ class JobTimeline:
     # ------------------------------------------------------------------ the end
 
     def check_debounced(self) -> None:
-        """Check that the job of each debounced call has ended with these or later arguments."""
+        """Check that the job of each debounced call has ended with the arguments of that call or of
+        a later one."""
         for name, (job_id, _) in self.acknowledged.items():
             last = name_of(self.jobs[job_id])
             if "debounce" in self._intents.calls[name].options and not self._holds_key_otherwise(last):
@@ -433,6 +436,6 @@ def _pairs(call: TaskCall, spec: NewJob) -> Iterator[tuple[str, object, object]]
 
 
 def difference(call: TaskCall, spec: NewJob) -> str:
-    """Describe the first option that the job does not have as its call has, or return ""."""
+    """Describe the first option in which the job differs from its call, or return ""."""
     wrong = (f"{name} {has}, not {asked}" for name, has, asked in _pairs(call, spec) if has != asked)
     return next(wrong, "")

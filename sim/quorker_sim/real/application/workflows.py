@@ -49,7 +49,7 @@ class Workflow:
     job_id: str
     is_first: bool = True
     outcomes: dict[str, str] = field(default_factory=dict[str, str])
-    has_records: bool = False  # whether the body has finished a line that must leave a step record
+    has_records: bool = False  # true once the task has done something that must leave a step record
     published: list[str | None] = field(default_factory=lambda: [None])  # what readers may see, in order
     outdated: int = 0  # how many `published` values have certainly been replaced
     _children: dict[str, str] = field(default_factory=dict[str, str])  # their ids, by path
@@ -63,7 +63,8 @@ class Workflow:
     _has_undone: bool = False
     _signals: list[SentSignal] = field(default_factory=list[SentSignal])
     _receives: dict[str, str] = field(default_factory=dict[str, str])  # the names of signals, by path
-    # These are the branches of the task's code that have run a step since the job was cancelled.
+    # These are the concurrent branches of the task that have started a step since the job was
+    # cancelled. None means that it was not cancelled.
     _after_cancel: set[str] | None = None
 
     def _require(self, holds: object, oracle: str, problem: str) -> None:
@@ -176,7 +177,7 @@ class Workflow:
         return self._after_cancel is not None
 
     def on_undoing(self, path: str, result: str, running_children: Sequence[str]) -> None:
-        """Check the start of an undo, which has got this `result` of its step."""
+        """Check the start of an undo. `result` is the step's result that the undo has received."""
         self._require(not running_children, UNDONE, f"undoes {path} before the end of {running_children}")
         known = self.outcomes.get(path, STEP_FAILED)
         self._require(result == known, UNDONE, f"undoes {path} with {result!r}, but it returned {known!r}")
@@ -207,7 +208,7 @@ class Workflow:
             self._check_unread()
 
     def _check_unread(self) -> None:
-        """Check that no receive has passed over a signal that was already there."""
+        """Check that no wait for a signal has skipped a signal that had already arrived."""
         received = {self.outcomes[path] for path in self._receives}
         for unread in (each for each in self._signals if each.value not in received):
             for path in (path for path, name in self._receives.items() if name == unread.name):

@@ -57,8 +57,8 @@ class ForgetfulFile:
         self.sectors.clear()
 
     def choices(self) -> list[int]:
-        """Return the number of versions that a crash may leave of each unsynced sector, and last of
-        the file size. Version 0 is the durable version."""
+        """Return how many versions of each unsynced sector a crash may leave. The last item is that
+        number for the file size. Version 0 is the durable version."""
         return [*(len(versions) + 1 for versions in self.sectors.values()), len(self.sizes) + 1]
 
     def after_crash(self, chosen: Iterator[int]) -> bytes:
@@ -224,7 +224,7 @@ class ForgetfulFileSystem:
         self.restore(self._after_crash(files, [draw(radix) for radix in self._radices(files)]))
 
     def restore(self, image: Image) -> None:
-        """Replaces everything by a durable image."""
+        """Replace all files and directories by those in `image`, and make them durable."""
         self.kill()
         self._names = _named(image)
         self._durable = dict(self._names)
@@ -279,8 +279,8 @@ class ForgetfulFileSystem:
             yield self._after_crash(files, [draw.randrange(radix) for radix in radices])
 
     def _radices(self, files: Sequence[ForgetfulFile]) -> list[int]:
-        """Return for each unsynced change in how many versions it can survive a crash: file names
-        first, then contents."""
+        """Return the number of outcomes that a crash can have for each unsynced change. Changes of
+        file names come first, then changes of contents."""
         return [
             *(change.choices for change in self._changes),
             *(count for file in files for count in file.choices()),
@@ -328,7 +328,8 @@ def _named(image: Image) -> Names:
 
 
 def _image(names: dict[str, bytes | None]) -> dict[str, bytes | None]:
-    """Return the image with these names, leaving out files whose directory is missing."""
+    """Return a disk image of the paths in `names`, without those whose parent directory is
+    missing."""
     return {
         path: content
         for path, content in sorted(names.items())

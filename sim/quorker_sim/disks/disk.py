@@ -23,8 +23,8 @@ from quorker_sim.world.kernel import SECOND, Callback, SimKernel
 from quorker_sim.world.randomness import LATENCIES, key, latency_ns, mix
 
 SnapshotState: TypeAlias = Any
-"""The content of a snapshot. Each kind of member has its own: bytes for a store, and a number for
-bare Raft."""
+"""The content of a snapshot: bytes for a member with a store, and a number for a member that runs
+only Raft."""
 WRITE_MAX_NS: Final = 2 * SECOND
 
 
@@ -46,7 +46,7 @@ class DurableLog:
         self.votes: dict[int, int] = {}  # every vote that this member has cast, by term
         self.lost: dict[int, int] = {}  # the term of each damaged entry, by index
         self.is_damaged = False  # true once this disk has been damaged in the run
-        self.level = 0  # the level that a version needs to open this disk, or 0
+        self.level = 0  # the format level that a build must support to open this disk, or 0
 
     @property
     def last(self) -> int:
@@ -109,8 +109,8 @@ class DurableLog:
         return twin
 
     def put_back(self, image: DurableLog) -> None:
-        """Replace the disk by an old image. Only the oracles remember what the member promised
-        since."""
+        """Replace the disk's contents by an old backup. Only the oracles remember what the member
+        has promised since that backup."""
         self.lost |= dict.fromkeys(range(image.first, self.snapshot.index + 1), 0)
         self.lose_from(self.first)
         self.hard_state, self.snapshot, self.state = image.hard_state, image.snapshot, image.state
@@ -156,7 +156,7 @@ class SimDisk:
         self._draws = 0
         self.knobs = knobs
         self.durable = durable
-        self.supports = NEWEST  # the highest level that the installed version can apply
+        self.supports = NEWEST  # the highest format level that the installed version can apply
         self.slowness = 1
         self.stalled = self.failing = False
         self._lane: deque[tuple[Persist, SnapshotState, int]] = deque()
@@ -186,12 +186,12 @@ class SimDisk:
 
     @property
     def level(self) -> int:
-        """Return the level that a build must support to open this disk."""
+        """Return the format level that a build must support to open this disk."""
         return self.durable.level
 
     def need_level(self, level: int) -> None:
-        """Record durably that the disk needs `level`, before the first record of that level is
-        written."""
+        """Record durably that the disk needs this format `level`, before the first record of that
+        level is written."""
         self.durable.level = max(self.durable.level, level)
 
     def save_snapshot(self, meta: SnapshotMeta, state: SnapshotState) -> bool:
@@ -215,7 +215,8 @@ class SimDisk:
 
     @property
     def oldest_issued_ms(self) -> int | None:
-        """Return when the oldest undurable record was issued, in the node's milliseconds."""
+        """Return when the oldest write that is not yet durable was issued, in milliseconds on the
+        node's clock."""
         return self._lane[0][2] if self._lane else None
 
     def submit(self, record: Persist, state: SnapshotState, now_ms: int) -> None:

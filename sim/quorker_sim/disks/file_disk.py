@@ -34,8 +34,8 @@ from quorker_sim.world.violation import Violation
 SEAL_AFTER_NS: Final = 50 * MS
 FULL_PAUSE_NS: Final = 5 * MS  # the pause before a write to a full disk is retried
 CHUNK_BYTES: Final = 700  # the size of a snapshot's chunks
-LOW_SEGMENTS: Final = 2  # with room for fewer segments, the disk reports low space
-OPEN_FILES_MAX: Final = 4  # two state slots, the current segment and the next
+LOW_SEGMENTS: Final = 2  # with room for fewer log segments, the disk reports low space
+OPEN_FILES_MAX: Final = 4  # two state files, and the current and the next log segment
 SERVED: Final = "corruption is never served"
 REDUNDANT: Final = "redundant copies are used"
 CLUSTER_ID: Final = b"a simulated one."
@@ -138,7 +138,8 @@ class FileDisk(SimDisk):
         return storage.is_low
 
     def _format(self) -> None:
-        """Creates the directory, as a founder or as a member that waits to join."""
+        """Create the data directory of an initial member of the cluster, or of a member that waits
+        to join."""
         storage = LogStorage(self.fs, self._identity(), self._settings)
         meta = self.durable.snapshot
         if meta.index:
@@ -204,7 +205,8 @@ class FileDisk(SimDisk):
         return Identity(CLUSTER_ID, self._node_id, name * 2)
 
     def crash(self) -> int:
-        """Interrupts the current write. Returns how many records it completed."""
+        """Interrupt the current write, and return how many of its records were completely
+        written."""
         written = self._interrupt()
         self._die()
         self.storage = None
@@ -268,7 +270,8 @@ class FileDisk(SimDisk):
     # ------------------------------------------------------------------ judging a recovery
 
     def _believe(self, storage: LogStorage) -> None:
-        """Compares the recovered storage with what was acknowledged, and continues from it."""
+        """Check the recovered storage against the acknowledged writes, and then continue from the
+        recovered state."""
         if storage.notes and not self.damaged:
             raise Violation("intact disks are read", f"{self._name} says {'; '.join(storage.notes)}")
         found, promised = held_by(storage), storage.hard_state
@@ -302,7 +305,7 @@ class FileDisk(SimDisk):
 
     def _has_substitute(self) -> bool:
         """Return whether an intact file can replace the only damaged one. That is true for one of
-        the two state slots, and for a snapshot if another of the last two snapshots is intact."""
+        the two state files, and for a snapshot if another of the last two snapshots is intact."""
         if len(self.damaged_files) != 1:
             return False
         (path,) = self.damaged_files
@@ -545,8 +548,8 @@ class FileDisk(SimDisk):
     # ------------------------------------------------------------------ bytes and draws
 
     def _encode(self, state: SnapshotState) -> bytes:
-        """Return the state as snapshot bytes. A bare member's state is a number, which is padded to
-        fill several sectors."""
+        """Return the state as snapshot bytes. The state of a member without a store is a number,
+        which is padded to fill several sectors."""
         if isinstance(state, bytes):
             return state
         return b"" if state == self._empty else state.to_bytes(8, "big") + bytes(state % 4 * CHUNK_BYTES)

@@ -64,8 +64,8 @@ class StorageLedger:
             self.snapshots[meta] = state
 
     def held(self, snapshot: SnapshotMeta | None = None) -> StoredData | None:
-        """Return what the disk must hold from `snapshot` on, by default from the newest. Return
-        None if the log cannot be replayed from there."""
+        """Return the data that the disk must hold: `snapshot`, by default the newest, and the log
+        after it. Return None if the log cannot be replayed from that snapshot."""
         base = self.newest if snapshot is None else snapshot
         if base not in self.snapshots:
             return None

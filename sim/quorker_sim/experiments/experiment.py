@@ -208,7 +208,7 @@ def _stop(_: Callback) -> None:
 
 def _cluster_at(case: Case, at_ns: int) -> ClusterAtInstant:
     if case.real and not case.simulation:
-        # Imported late, because the playground has no trio.
+        # Imported late, because trio is not available in the playground.
         from quorker_sim.experiments.real_moment import real_view
 
         return real_view(case, at_ns)

@@ -159,7 +159,8 @@ def detection(found: dict[str, Sequence[int | None]]) -> Drawing:
 
 
 def sizes(steps: Sequence[ShrinkStep]) -> Drawing:
-    """Plot how a failing case shrank: what was left after each number of runs."""
+    """Plot how a failing case shrank: its remaining faults, operations, members, clients and
+    changed settings, against the runs tried."""
     _, axes = _plot.subplots(figsize=(8, 3.2))
     runs = [step.runs for step in steps]
     for position, name in enumerate(

@@ -72,9 +72,9 @@ def bound_ms(lease_time: LeaseTime, skew_ms: int, lease_ms: int = LEASE_MS) -> f
     """Return the longest time for which two processes can believe that they hold the same job, if
     the holder's wall clock is `skew_ms` behind.
 
-    With submitter time the lease ends `lease - skew` after its renewal, but the holder keeps
-    working for `LEASE_SHARE` of the lease. With log time the holder always stops before the lease
-    ends.
+    If leases use the sender's wall clock, the lease ends `lease - skew` after its renewal, but the
+    holder keeps working for `LEASE_SHARE` of the lease. With log time the holder always stops
+    before the lease ends.
     """
     if lease_time is LeaseTime.LOG:
         return 0.0
@@ -83,7 +83,8 @@ def bound_ms(lease_time: LeaseTime, skew_ms: int, lease_ms: int = LEASE_MS) -> f
 
 
 def measure(lease_time: LeaseTime, skews_ms: Iterable[int], seeds: Iterable[int]) -> Iterator[Overlap]:
-    """Run each skew with each seed, and yield the overlap of each run."""
+    """Run the lease experiment for each clock skew with each seed. For each run, yield how long two
+    processes both believed that they held the same job."""
     for skew_ms, seed in product(skews_ms, seeds):
         yield measure_one(lease_time, skew_ms, seed)
 
@@ -124,13 +125,15 @@ def holder_cut_off(skew_ms: int, seed: int) -> Case:
 
 
 class MeasuredBeliefs(Beliefs):
-    """Measures overlaps instead of raising violations."""
+    """Measures for how long two processes both believe that they hold the same lease, instead of
+    raising a violation."""
 
     def __init__(self, world: SimWorld) -> None:
         super().__init__(world)
         self.longest_ns = 0
         self.handovers = 0
-        self._believed: dict[str, dict[int, int]] = {}  # the start of each hold, by resource and token
+        # When each holder got its lease, by resource and token.
+        self._believed: dict[str, dict[int, int]] = {}
         self._tokens: dict[str, int] = {}
 
     def hold(self, what: str, token: int, holder: Believer) -> None:

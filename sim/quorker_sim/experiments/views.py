@@ -29,7 +29,7 @@ class NodeView:
     voters: tuple[int, ...]
     learners: tuple[int, ...]
     is_paused: bool
-    store: Any  # its job store, or a bare member's digest
+    store: Any  # its job store or, if it has none, the digest of the applied entries
     disk: DurableLog
 
     def __repr__(self) -> str:

@@ -26,13 +26,13 @@ from quorker_sim.oracles.checks import FIRST, Violation, majorities_of
 from quorker_sim.stories.story import EventKind
 from quorker_sim.world.randomness import mix
 
-UNNOTICED: Final = 1  # the `amount` of an unnoticed roll-back
+UNNOTICED: Final = 1  # the `amount` of a roll-back fault that the member does not notice
 LOG: Final = "wal/"
 
 
 class LogDamage(Faults):
-    """Damages disks of records. Fewer than half of each voter set may have lost data at the same
-    time."""
+    """Damages the simulated disks that store log records instead of files. Fewer than half of each
+    voter set may have lost data at the same time."""
 
     def __init__(self, world: SimWorld, nodes: Mapping[NodeId, MemberHost]) -> None:
         super().__init__(world, nodes)
@@ -100,8 +100,8 @@ def _may_have_forgotten(node: MemberHost) -> bool:
 
 
 class FileFaults(Faults):
-    """Damages disks of files. Each member is damaged at most once, so that later damage cannot hide
-    the first, and is then listed in `damaged`."""
+    """Damages the simulated disks that store files, and lists their members in `damaged`. Each
+    member is damaged at most once, so that later damage cannot hide the first."""
 
     def __init__(self, world: SimWorld, nodes: Mapping[NodeId, MemberHost]) -> None:
         super().__init__(world, nodes)

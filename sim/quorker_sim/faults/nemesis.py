@@ -34,8 +34,8 @@ happens."""
 
 
 class Nemesis:
-    """Runs each fault of a case as a simpy process. A fault ends after its duration, or with the
-    chaos phase."""
+    """Runs each fault of a case as a simpy process. A fault ends after its duration, or when the
+    chaos phase of the run ends."""
 
     def __init__(
         self, world: SimWorld, nodes: Mapping[NodeId, MemberHost], others: Mapping[FaultKind, Strike]

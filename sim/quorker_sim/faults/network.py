@@ -26,7 +26,8 @@ PARTITIONS: Final = (K.ISOLATE, K.DEAF, K.MUTE, K.SPLIT, K.BRIDGE, K.LINK, K.RIN
 
 
 def missed() -> None:
-    """Mark a fault that struck nothing. A fault returns this function so that it is not counted."""
+    """Stand in for the end of a fault that had no effect. A fault returns this function so that it
+    is not counted."""
 
 
 class Faults:
@@ -226,8 +227,8 @@ def swizzled(fault: Fault, nodes: Sequence[NodeId], seed: int) -> Iterator[tuple
 
 
 def unseen(ring: Sequence[NodeId]) -> Pairs:
-    """Return the links to cut so that each member reaches a majority, but no two reach the same
-    one."""
+    """Return the links to cut so that each member reaches a majority, but no two members reach the
+    same majority."""
     count = len(ring)
     majority = count // 2 + 1
     received = {

@@ -81,8 +81,9 @@ def _parts(history: Sequence[Operation], model: Model) -> dict[Hashable, list[Op
 
 
 class _Order(NamedTuple):
-    """Holds an unfinished order: the shorter order `before`, followed by the operation `last`. It
-    includes the `returns` operations that returned first, and perhaps others."""
+    """Holds an unfinished order of operations: the shorter order `before`, followed by the
+    operation `last`. `returns` counts how many operations, taken in the order of their returns, are
+    all included. Others may be included too."""
 
     placed: int
     state: Hashable
@@ -256,8 +257,8 @@ class Model(Protocol):
 
 @runtime_checkable
 class ModelWithUses(Protocol):
-    """Describes a model that says which state each operation needs, so that the search tries far
-    fewer orders."""
+    """Describes a model that can tell which state each operation needs. With such a model, the
+    search tries far fewer orders of operations."""
 
     def use(self, operation: Operation) -> Use: ...
 

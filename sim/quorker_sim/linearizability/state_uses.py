@@ -39,8 +39,8 @@ class Use(NamedTuple):
 
 
 class Stretch(NamedTuple):
-    """Describes the period in which the object has one state. The period begins by `first_return`
-    at the latest, and lasts at least until `last_call`."""
+    """Describes a period in which the object under test keeps the same state. The period begins by
+    `first_return` at the latest, and lasts at least until `last_call`."""
 
     first_return: float
     last_call: float

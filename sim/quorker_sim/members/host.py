@@ -353,7 +353,8 @@ class MemberHost(ABC):
             raft.announce_commit(peer)
 
     def reaches(self, point: Point) -> bool:
-        """Count a visit to this crash point, and return whether a trap crashed the member there."""
+        """Count a visit to this crash point, and return whether a planned crash (a trap) happened
+        there."""
         if point not in self._armed:
             return False
         trap = self.world.traps.reach(point, self.id)

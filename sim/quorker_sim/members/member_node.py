@@ -100,7 +100,7 @@ class MemberNode(MemberHost):
 
     @abstractmethod
     def answer(self, connection: SimConnection, query: SimQuery, floor: int) -> None:
-        """Answer a query from the present state, which must have reached the index `floor`."""
+        """Answer a query from the present state, which must have reached the log index `floor`."""
 
     @abstractmethod
     def check_applied(self, effect: EntryApplied) -> None: ...
@@ -211,7 +211,7 @@ class MemberNode(MemberHost):
                 client.start()
 
     def stop(self, restart_after_ns: int) -> None:
-        """Shut the member down gracefully. Twin of `quorker_transport.member.start._stop`."""
+        """Shut the member down gracefully. This mirrors `quorker_transport.member.start._stop`."""
         shutdown = Shutdown(self.member, self.colocated, self.now_ms)
         self._continue_shutdown(shutdown, self.replica.is_leader, restart_after_ns)
 

@@ -48,8 +48,8 @@ def address_of(node: NodeId) -> str:
 
 
 def planned(op: Op, view: ClusterView) -> MemberPlan | None:
-    """Return the leader's proposal for an operation, or None if the leader refuses. Only
-    `add-member` goes through all checks that an operator's request gets."""
+    """Return the membership change that the leader proposes for `op`, or None if the leader
+    refuses. Only `add-member` goes through all checks that an operator's request gets."""
     change = CHANGES[op.kind](op)
     if op.kind is not OpKind.ADD_MEMBER:
         return None if view.refuses_rows else MemberPlan(change, rows_of(change))
@@ -60,7 +60,7 @@ def planned(op: Op, view: ClusterView) -> MemberPlan | None:
 
 
 def rows_of(change: ConfigChange) -> bytes:
-    """Return the address rows that go with this change."""
+    """Return the encoded rows of the address table for this membership change."""
     return rows_group(
         {
             step.node_id: None

@@ -67,7 +67,8 @@ class Observer:
             self._story.crashed(self._lane, f"crashes; {survived} unacknowledged writes survive")
 
     def on_inbox_read(self) -> None:
-        """Make everything in the inbox a cause of the next events, until `on_caught_up`."""
+        """Record in the story that everything in the inbox is a cause of the events that follow,
+        until `on_caught_up` is called."""
         if self._story is not None:
             self._story.acts_on_what_it_took()
 

@@ -143,7 +143,8 @@ class ReplicaNode(MemberNode):
         connection.to_client(connection.client.on_answer, query.number, index, value)
 
     def _survey(self, connection: SimConnection, query: SimQuery, floor: int) -> None:
-        """Check all kinds of queries, and begin to wait for the ends of the newest jobs."""
+        """Check the store's answers to all kinds of queries, and begin to wait for the three newest
+        jobs to end."""
         world, store, index = self.world, self.replica.store, self.replica.store_index
         world.oracles.on_read(self.id, index, floor)
         survey = Survey(store, Stream(world.case.seed, "survey", query.about))

@@ -161,7 +161,7 @@ OF_THE_APP: Final = (
 
 
 def durable(seed: int) -> Case:
-    """Return a case of `features` that has durable jobs."""
+    """Return a case of the `features` profile that has durable jobs."""
     cases = (expand(each, FEATURES) for each in count(100 * seed))
     return next(case for case in cases if case.jobs and case.jobs.durable_jobs)
 

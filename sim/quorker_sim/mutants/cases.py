@@ -198,8 +198,8 @@ def installing(seed: int) -> Case:
 
 
 def swapping(seed: int) -> Case:
-    """Return a case in which isolated leaders exchange voters constantly, among members that apply
-    late."""
+    """Return a case in which voters are constantly swapped while leaders are isolated and members
+    are slow to apply entries."""
     draw, case = Stream(seed, "swapping"), expand_plain(seed, CHURN)
     nodes = case.voters + case.spares
     kinds = (OpKind.SWAP, OpKind.SWAP, OpKind.ADD_VOTER, OpKind.REMOVE, OpKind.PROPOSE)
@@ -273,8 +273,8 @@ def forwarded_reads(seed: int) -> Case:
 
 
 def asking(seed: int) -> Case:
-    """Return a case in which clients of isolated, frozen or slow members read from their memory
-    while others write."""
+    """Return a case in which clients of isolated, frozen or slow members read those members' local
+    state while other clients write."""
     draw, case = Stream(seed, "asking"), expand_plain(seed, LONG_JOBS)
     kinds = (OpKind.READ_LOCAL, OpKind.READ_LOCAL, OpKind.READ_LINEAR, OpKind.ENQUEUE)
     ops = _draw_ops(draw, range(200 * MS, 1_500 * MS, 7 * MS), kinds, 5)
@@ -290,7 +290,7 @@ def asking(seed: int) -> Case:
 
 
 def roaming(seed: int) -> Case:
-    """Return a case of stale reads whose clients change members after a short silence."""
+    """Return a case like `asking`, whose clients switch to another member after a short silence."""
     return _changed(asking(seed), jobs={"colocated": 0, "stuck_ms": 60})
 
 
@@ -307,9 +307,9 @@ def limited(seed: int) -> Case:
 
 
 def busy_at_level_3(seed: int) -> Case:
-    """Return a case like `busy` at level 3, where wall time never goes back and each completion is
-    sent alone. At later levels, some of the planted bugs that use this case are harmless, and
-    others are reported by a different oracle."""
+    """Return a case like `busy` at format level 3, where wall time never goes back and each
+    completion is sent alone. At later levels, some of the planted bugs that use this case are
+    harmless, and others are reported by a different oracle."""
     return at_level(busy(seed), 3)
 
 
@@ -546,8 +546,8 @@ def visiting(seed: int) -> Case:
 
 
 def stalling(seed: int) -> Case:
-    """Return a case in which the disks of followers stall until they need a snapshot, so that they
-    skip entries with grants for their workers. The workers also pull jobs."""
+    """Return a case in which followers' disks stall for so long that the followers need a snapshot.
+    They then skip log entries that grant jobs to their workers. The workers also pull jobs."""
     draw, case = Stream(seed, "stalling"), cut_off(seed)
     plan = [
         Fault(at_ns, FaultKind.DISK_STALL, draw.between(100, 300) * MS, Target.FOLLOWER)
@@ -607,8 +607,8 @@ def joining(seed: int) -> Case:
 
 
 def damaged(seed: int) -> Case:
-    """Return a case in which leaders crash and are damaged repeatedly, so a voter's lost promises
-    matter at once."""
+    """Return a case in which members repeatedly crash or lose data, so that the votes and entries
+    that a voter has lost matter at once."""
     case = expand_plain(seed, replace(DAMAGE, sizes=(3,)))
     kinds = (FaultKind.LOSE_SUFFIX, FaultKind.CRASH, FaultKind.WIPE, FaultKind.ISOLATE)
     targets = (Target.FOLLOWER, Target.LEADER)

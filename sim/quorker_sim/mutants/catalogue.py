@@ -72,7 +72,8 @@ def fast() -> list[Mutant]:
 
 def _cost(mutant: Mutant) -> int:
     """Estimate the cost of finding a bug. A run with a job store costs three times as much as one
-    without, and ten times that if it uses up its events. A run of the real stack is never cheap."""
+    without, and ten times more again if it exhausts its event budget. A run of the real stack is
+    never cheap."""
     if mutant.case(0).real:
         return mutant.budget * FAST_RUNS
     with_jobs = mutant.case(0).jobs is not None

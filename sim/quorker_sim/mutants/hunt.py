@@ -106,12 +106,12 @@ def left_behind(report: RunReport) -> str:
 
 
 def digests(seeds: Mapping[str, int]) -> dict[str, str]:
-    """Return the digest of each bug's run."""
+    """Run each planted bug with its seed, and return the digest of each run by the bug's name."""
     return {name: left_behind(replay(name, seed)) for name, seed in seeds.items()}
 
 
 def digests_in(place: Interpreter, seeds: Mapping[str, int]) -> dict[str, str]:
-    """Return the digest of each bug's run, computed with another hash seed or another
+    """Return the result of `digests`, computed in a process with another hash seed or another
     interpreter."""
     found: dict[str, str] = ask(place, dict(seeds), f"from {__name__} import answer_stdin; answer_stdin()")
     return found

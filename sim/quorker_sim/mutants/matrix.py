@@ -95,7 +95,7 @@ def replayed(rows: Sequence[Row], places: Sequence[Interpreter], jobs: int) -> l
 
 
 def is_accepted(rows: Sequence[Row]) -> bool:
-    """Return whether no wrong oracle reported a bug, and at least nine in ten were found."""
+    """Return whether no wrong oracle reported a bug, and at least nine in ten bugs were found."""
     wanted = [row for row in rows if row.verdict != HuntResult.SILENT]
     found = sum(row.verdict == HuntResult.FOUND for row in wanted)
     mistaken = any(row.verdict == HuntResult.MISTAKEN for row in wanted)

@@ -36,12 +36,13 @@ Act: TypeAlias = (
 no type."""
 
 COMMAND_HANDLERS: Final = tuple(level.handlers for level in LEVELS.values())
-"""Each level has its own table of handlers. A bug in a command is planted in all of them."""
+"""Each format level has its own table of handlers. A bug in a command is planted in all of them."""
 
 
 MODEL: Final = ("witness [C1]",)
 DIFFERENT: Final = ("replicas are equal [C5]",)
-"""These oracles report most bugs of the store: the reference model, and the digests."""
+"""`MODEL` names the oracle of the reference model, and `DIFFERENT` the oracle that compares the
+members' digests. These two report most bugs of the store."""
 
 
 class PlantError(Exception):
@@ -67,7 +68,7 @@ class Change:
     def apply(self, undo: ExitStack) -> None:
         is_several = isinstance(self.owner, tuple)
         owners: tuple[Any, ...] = self.owner if is_several else (self.owner,)
-        # The handler tables of some levels may lack this name, so those tables are skipped.
+        # The handler tables of some format levels may lack this name, so those tables are skipped.
         with_name = [each for each in owners if is_several and self.name in each]
         for owner in with_name or owners:
             self._apply_to(resolve_name(owner) if isinstance(owner, str) else owner, undo)
@@ -185,8 +186,8 @@ class Mutant:
     `oracles` which oracles may report it.
 
     `case` makes a case from a seed. The bug must be found within `budget` runs, which is about
-    three times the measured number. If a second safeguard hides the bug, `equivalent` explains why
-    no run can show it.
+    three times the measured number of runs. If a second safeguard hides the bug, `equivalent`
+    explains why no run can show it.
     """
 
     name: str

@@ -50,7 +50,8 @@ from quorker_sim.oracles import checks
 def _count_copies(
     count: Callable[..., None], raft: RaftState, acting: Candidate | PreCandidate, voter: int, granted: bool
 ) -> None:
-    """Plant a bug that counts a repeated vote for a voter that has not answered."""
+    """Plant a bug that counts a repeated vote as the vote of another voter, which has not
+    answered."""
     if granted and voter in acting.votes:
         others = raft.configuration.voters.ids()
         voter = next((other for other in others if other not in acting.votes), voter)

@@ -27,7 +27,8 @@ _APPENDS: Final = 0  # the `amount` with which a filter fault drops AppendEntrie
 
 
 def _exchange(seed: int, split_ns: int, plan: tuple[Fault, ...], network: NetworkKnobs) -> Case:
-    """Member 1 leads and replaces 3 by 4 in one joint change; then both are split from 2 and 3.
+    """Return a case in which the leader, member 1, replaces member 3 by member 4 in one joint
+    change. Then the network splits members 1 and 4 from members 2 and 3.
 
     So the old and the new voters each have a majority without a common member. There are no other
     operations before the split, so the two sides differ by the change alone.

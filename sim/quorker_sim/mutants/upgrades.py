@@ -60,7 +60,7 @@ def _upgraded(
 
 def taken_back(seed: int) -> Case:
     """Return a case in which the last member is down until its upgrade, and another is downgraded
-    while the level rises."""
+    while the format level rises."""
     draw = Stream(seed, "taken back")
     away = Fault(850 * MS, FaultKind.CRASH, 400 * MS, node=3)
     back = Fault(draw.between(1_350, 1_385) * MS, FaultKind.DOWNGRADE, 0, node=draw.between(1, 3), amount=1)
@@ -68,7 +68,8 @@ def taken_back(seed: int) -> Case:
 
 
 def long_away(seed: int) -> Case:
-    """Return a case in which the last member is down while the others could raise the level."""
+    """Return a case in which the last member is down while the others could raise the format
+    level."""
     away = Fault(400 * MS, FaultKind.CRASH, 1_600 * MS, node=3)
     return _upgraded(seed, [away], steps_ms=(600, 900, 1_900))
 
@@ -82,8 +83,8 @@ def joining_old(seed: int) -> Case:
 
 
 def dying_members(seed: int) -> Case:
-    """Return a case at the newest level, in which members 1 and 2 are down in turn for half a
-    second."""
+    """Return a case at the newest format level, in which members 1 and 2 are down in turn for half
+    a second."""
     case = _upgraded(seed)
     deaths = [Fault((500 + 700 * turn) * MS, FaultKind.CRASH, 500 * MS, node=1 + turn) for turn in (0, 1)]
     jobs = replace(case.jobs or JobsKnobs(), supports=NEWEST, slots=32)

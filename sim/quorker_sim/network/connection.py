@@ -26,8 +26,8 @@ Act: TypeAlias = Callable[..., None]
 
 @dataclass(frozen=True, slots=True)
 class SimQuery:
-    """Describes a client's query `name` for the job id or counter key `about`. A member answers
-    once it has applied `min_index`."""
+    """Describes a client's query. `name` is its kind, and `about` is the job id or counter key that
+    it asks about. A member answers once it has applied the log up to `min_index`."""
 
     number: int
     name: str
@@ -52,7 +52,8 @@ class ConnectionWorld(Protocol):
 
 
 class ConnectionEnd(Protocol):
-    """A process at either end can restart, and collects calls in its `inbox` while it is paused."""
+    """Describes the process at one end of a connection. The process can restart, and collects
+    incoming calls in its `inbox` while it is paused."""
 
     id: int
     incarnation: int

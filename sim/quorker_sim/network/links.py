@@ -18,9 +18,9 @@ from quorker_sim.world.kernel import SECOND, Callback, SimKernel, ignore
 from quorker_sim.world.randomness import LATENCIES, MILLION, key, latency_ns, mix
 
 Delivery: TypeAlias = tuple[Any, Any]
-"""Pairs a message of Raft, of a member or of a user's protocol with the content of its snapshot, or
-with None."""
-KIND_SHIFT: Final = 50  # the top bits of a message's name are its kind
+"""Pairs a message with the content of the snapshot that it carries, or with None. The message
+belongs to Raft, to a member or to a user's protocol."""
+KIND_SHIFT: Final = 50  # the top bits of the number that names a message give its kind
 BURST_BYTES: Final = 16 << 10  # the bytes that an idle, narrow link accepts at once
 
 
@@ -29,7 +29,8 @@ class Hardship:
     """Holds the faults that degrade a link without cutting it: message filters, delays and
     bandwidth limits."""
 
-    swallowed: dict[int, int] = field(default_factory=dict[int, int])  # the number of filters for each kind
+    # The number of active filters that drop messages, by kind of message.
+    swallowed: dict[int, int] = field(default_factory=dict[int, int])
     slow_ns: int = 0
     widths: list[int] = field(default_factory=list[int])  # the active limits, in bytes per second
     queue_bytes: int = 0
@@ -159,7 +160,7 @@ class Network:
         return link
 
     def cut(self, pairs: Iterable[tuple[int, int]], by: int = 1) -> None:
-        """Adds a cut to each directed link, or removes one with -1. Messages in flight still
+        """Add a cut to each directed link, or remove one if `by` is -1. Messages in flight still
         arrive."""
         for source, target in pairs:
             link = self.link(source, target)

@@ -21,8 +21,8 @@ from quorker_sim.world.kernel import Callback, SimKernel, when_processed
 
 
 class RecordingKernel(SimKernel):
-    """Provides an event queue in which the current event becomes the cause of whatever is
-    scheduled."""
+    """Provides an event queue that records the current event as the cause of each event that it
+    schedules."""
 
     def __init__(self, story: Story) -> None:
         super().__init__()

@@ -44,7 +44,7 @@ def records_of(message: object, state: object) -> list[PeerMessage]:
 
 
 def content_of(state: Any) -> bytes:
-    """Return the bytes of a snapshot. A bare member's state is a number."""
+    """Return the bytes of a snapshot. The state of a member without a store is a number."""
     return state if isinstance(state, bytes) else b"%d" % state
 
 

@@ -86,7 +86,7 @@ def send(world: SimWorld, source: int, to: int, message: object) -> None:
 
 class ServiceMachine:
     """A simulated machine, which runs one process at a time. `process` is the current one, or None.
-    With `connects`, messages in flight are lost when a process ends."""
+    If `connects` is true, messages in flight are lost when a process ends."""
 
     raft: Final = None  # faults look for a leader here, but this protocol need not have one
 

@@ -125,7 +125,7 @@ class ServiceRun(Phases[Any]):
 
     def run(self) -> None:
         """Run the case. Any error of the protocol is raised as a `Violation` that is named after
-        its line."""
+        the file and line that raised the error."""
         try:
             super().run()
         except Violation:
@@ -205,8 +205,8 @@ def _refuse_others(kind: type[Service], case: Case) -> None:
 
 
 def _violation_of(error: Exception) -> Violation:
-    """Return a violation that is named after the protocol's last line in the traceback, so that
-    shrinking preserves the failure at that line."""
+    """Return a violation that is named after the last line of the user's code in the traceback, so
+    that shrinking preserves the failure at that line."""
     frames = extract_tb(error.__traceback__)
     theirs = [frame for frame in frames if not Path(frame.filename).is_relative_to(SIMULATOR)]
     frame = (theirs or frames)[-1]
@@ -217,7 +217,7 @@ def _violation_of(error: Exception) -> Violation:
 
 
 def beyond_simulator(error: BaseException) -> TracebackType | None:
-    """Return the traceback from the first line of the protocol on."""
+    """Return the traceback without the simulator's frames at its start."""
     trace = error.__traceback__
     while trace and trace.tb_next and Path(trace.tb_frame.f_code.co_filename).is_relative_to(SIMULATOR):
         trace = trace.tb_next

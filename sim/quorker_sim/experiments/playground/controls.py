@@ -51,7 +51,8 @@ class Damage(NamedTuple):
 
 
 class Controls:
-    """Acts on one cluster. `case` has all actions so far, and `instants` has their times."""
+    """Performs the visitor's actions on one cluster. `case` has all actions so far, and `instants`
+    has their times."""
 
     def __init__(self, cluster: AnyPhases) -> None:
         self.case = cluster.case

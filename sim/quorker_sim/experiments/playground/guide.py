@@ -16,9 +16,9 @@ from quorker_sim.members.host import leader_of
 
 @dataclass(frozen=True, slots=True)
 class GuideStep:
-    """Describes one step. The visitor reads `text` and presses `button`. That performs `actions`,
-    each a verb with a member's role in the lesson, such as the leader, and lets time pass until
-    `until` is true."""
+    """Describes one step of a lesson. The visitor reads `text` and presses `button`. That performs
+    `actions`, and lets time pass until `until` is true. Each action is a verb with the role of a
+    member in the lesson, such as the leader."""
 
     text: str
     button: str
@@ -46,7 +46,8 @@ class Lesson:
 
 
 class Guide:
-    """Plays a lesson. `position` is the step that waits for the visitor, or that `is_running`."""
+    """Plays a lesson. `position` is the index of the current step, which is either running
+    (`is_running`) or waiting for the visitor."""
 
     def __init__(self, lesson: Lesson, *, is_safe: bool = True) -> None:
         self.lesson = lesson
@@ -129,7 +130,7 @@ class Guide:
         return next(reversed(self.playground.narration.board.rows.values()), ShownJob(""))
 
     def waited(self, seconds: float) -> bool:
-        """Return whether so much time has passed since the last action."""
+        """Return whether `seconds` have passed since the visitor's last action."""
         return self.playground.now_ms >= self.playground.actions[-1].at_ms + seconds * 1_000
 
     @property

@@ -55,7 +55,7 @@ class JobBoard:
         return self.rows.setdefault(name_in(arguments), ShownJob(f"{ascii_uppercase[letter]}{rounds or ''}"))
 
     def token(self, token: int) -> int:
-        """Return the small number that stands for a token."""
+        """Return the small number that the page shows instead of this lease token."""
         return self._tokens.setdefault(token, len(self._tokens) + 1)
 
     def follow(self, committed: list[Entry]) -> None:

@@ -15,8 +15,8 @@ BYTES_MAX: Final = 1 << 20
 
 
 class Setup(NamedTuple):
-    """Describes the start of a session. `scenario` is the text of a scenario file, or empty for the
-    usual cluster of `members`."""
+    """Describes the start of a playground session. `scenario` is the text of a scenario file, or
+    empty for the usual cluster of `members`."""
 
     seed: int = 1
     members: int = 3
@@ -30,7 +30,8 @@ def encode_link(setup: Setup, actions: list[VisitorAction], now_ms: int) -> str:
 
 
 def decode_link(code: str) -> tuple[Setup, list[VisitorAction], int]:
-    """Return the setup, the actions and the time of a shared session. Raises `InvalidInput`."""
+    """Return the setup, the actions and the time of the playground session in a shared link. Raises
+    `InvalidInput`."""
     try:
         text = zlib.decompressobj().decompress(base64.urlsafe_b64decode(f"{code}=="), BYTES_MAX)
         fields, rows, now_ms = json.loads(text)

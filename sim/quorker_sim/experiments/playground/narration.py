@@ -29,7 +29,8 @@ PROMISES: Final = {
     "leases last [T2]": "a lease never ends early",
     "witness [C1]": "the store accepts and refuses commands exactly as its rules say",
 }
-"""Rewords the oracles that the lessons meet, for readers who do not know the simulator."""
+"""Maps the name of each oracle that a lesson can trigger to its guarantee in plain words, for
+readers who do not know the simulator."""
 
 
 class Sentence(NamedTuple):

@@ -18,8 +18,8 @@ REAL_ELECTION_MS: Final = 3_000
 
 
 class PlaygroundPage:
-    """Holds the session of one visitor. `guide` is the current lesson, which `is_guided` until the
-    visitor acts without it."""
+    """Holds the playground session of one visitor. `guide` is the current lesson. `is_guided` is
+    true until the visitor acts outside that lesson."""
 
     def __init__(self) -> None:
         self.guide: Guide | None = None

@@ -115,7 +115,7 @@ def _state(host: MemberHost, view: NodeView) -> str:
 
 
 def _running(host: MemberHost, narration: Narration) -> list[str]:
-    """Return the jobs that the member's worker believes to hold."""
+    """Return the jobs that the member's worker believes it holds."""
     board = narration.board
     clients: list[Any] = host.colocated if isinstance(host, ReplicaNode) else []
     grants = [grant for client in clients for grant in client.in_hand]

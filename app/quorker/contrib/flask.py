@@ -16,7 +16,8 @@ from quorker.runtime.frameworks import EXTENSION
 if TYPE_CHECKING:
     from quorker.dashboard.sync_views import SyncAllow
 
-CACHED_BODY_BYTES_MAX: Final = 1 << 20  # Forms and API requests fit. Only uploaded recordings are larger.
+# Forms and API requests fit into this size. Only uploads to the dashboard's timeline are larger.
+CACHED_BODY_BYTES_MAX: Final = 1 << 20
 
 
 def init_flask(
@@ -86,5 +87,5 @@ def dashboard(app: App, *, allow: SyncAllow | None = None) -> Blueprint:
 
 def _is_body_cached() -> bool:
     """Return whether the request has a body that is small enough to cache. Large bodies are not
-    cached, because `allow` has not yet decided about the request."""
+    cached, because the `allow` function has not yet authorized the request."""
     return 0 < (request.content_length or 0) <= CACHED_BODY_BYTES_MAX

@@ -97,8 +97,8 @@ class _SessionJobs:
         self._waiting.append((innermost, callback))
 
     def call_when_free(self, callback: OnCommit) -> None:
-        """Call the callback now, or when the running commit of the session has ended. If the
-        callback raised during the commit, the session would become unusable."""
+        """Call the callback now, or after the commit if the session is committing. If the callback
+        raised during the commit, the session would become unusable."""
         if self._is_committing:
             self._committed.append(callback)
         else:

@@ -78,8 +78,8 @@ class Access:
         return hmac.compare_digest(given.strip().encode(), self.token.encode())
 
     def new_login(self) -> str:
-        """Return the value of the cookie: when the login ends, and a signature that needs the
-        token."""
+        """Return the value of a new login cookie: the time at which the login expires, and a
+        signature that is made with the dashboard's token."""
         until = str(int(time.time()) + LOGIN_SECONDS)
         return f"{until}.{self._signature(until)}"
 
@@ -155,7 +155,8 @@ def is_api_request(request: Request) -> bool:
 
 
 def refuse_unless_local(request: Request, remedy: str) -> Response | None:
-    """Return a refusal that ends with `remedy`, unless the request was made on this machine."""
+    """Return None for a request that was made on this machine. Otherwise return an error response
+    whose message ends with `remedy`."""
     why = why_not_local(request)
     if not why:
         return None

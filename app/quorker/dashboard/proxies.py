@@ -43,9 +43,9 @@ PATH_PREFIX: Final = re.compile(r"(/[\w~-][\w.~-]*)*", re.ASCII)
 class BehindProxy:
     """ASGI middleware that gives a request the scheme and the path that the browser used.
 
-    A proxy that keeps its prefix in the path needs `prefix`. A proxy that removes its prefix names
-    it in `X-Forwarded-Prefix`. The headers only change the links and the cookie that their sender
-    gets back, so they are accepted from any sender.
+    If the proxy keeps its path prefix in the forwarded path, pass that prefix as `prefix`. A proxy
+    that removes its prefix names it in `X-Forwarded-Prefix`. Forwarding headers are accepted from
+    any sender, because they only change the links and the cookie that this sender gets back.
     """
 
     def __init__(self, app: ASGIApp, prefix: str) -> None:

@@ -14,8 +14,8 @@ from quorker.dashboard.proxies import route_path
 
 LIVE: Final = "x-live"
 """`live.js` sends this header when it refreshes a page. In the response, the header has the seconds
-until the next refresh. Requests without it are never cached, so users see at once what a button
-did."""
+until the next refresh. Requests without this header are never cached, so users see at once what a
+button did."""
 PAUSE_SECONDS: Final = 2.0  # A page waits this long between updates, if few pages are open.
 # All open pages together refresh at most this often, so that they cannot slow down the jobs.
 UPDATES_PER_SECOND: Final = 20

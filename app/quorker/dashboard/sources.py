@@ -105,7 +105,7 @@ class _DashboardGateway(ConnectionHost):
 
 class Sources:
     """Gives the dashboard's views cached access to the cluster. All views share one connection,
-    which moves to another member when its own member stops. `clients` opens connections to
+    which moves to another member when the connected member stops. `clients` opens connections to
     particular members."""
 
     def __init__(self, clients: OpensClients, connection: Connection) -> None:

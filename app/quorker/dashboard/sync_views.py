@@ -30,8 +30,9 @@ CHUNK_BYTES: Final = 1 << 16
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SyncRequest:
-    """A request of any sync framework. `below` is the end of `path` that names the page. `read`
-    returns the next bytes of the body. `user` is the name for the audit, if it is known."""
+    """Describes a request of any sync web framework. `below` is the part of `path` after the
+    dashboard's prefix. `read` returns the next bytes of the body. `user` is the name for the audit
+    trail, if it is known."""
 
     method: str
     protocol: str

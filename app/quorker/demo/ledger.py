@@ -85,7 +85,7 @@ def own_ledger() -> DemoLedger:
 
 
 def read_ledger(directory: Path) -> list[Execution]:
-    """Return the runs of all processes, in the order in which they started."""
+    """Return the job runs in the ledger files of all processes, sorted by their start."""
     found: dict[tuple[str, int], Execution] = {}
     for path in sorted(directory.glob("*.jsonl")):
         for line in path.read_text().splitlines():

@@ -33,8 +33,8 @@ def counted(meaning: str, *, wrong: bool = False) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class RunVerdict:
-    """This base class holds the outcome of a run as counts, which subclasses declare with
-    `counted`."""
+    """This base class holds the outcome of a demo or test run as counts. Subclasses declare each
+    count with `counted`."""
 
     @property
     def wrong(self) -> dict[str, int]:
@@ -108,8 +108,8 @@ def judge(
 
 
 def is_lost(record: JobRecord | None, runs: Sequence[Execution]) -> bool:
-    """Return whether the store lacks the job, or records a success whose fencing token belongs to
-    no finished run."""
+    """Return whether a job is lost: the store does not have it, or the store says that it succeeded
+    although no run with that fencing token finished."""
     if record is None:
         return True
     if record.state != SUCCEEDED:

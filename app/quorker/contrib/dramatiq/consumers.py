@@ -80,8 +80,8 @@ class QueueConsumer(Consumer):
 
 
 class Inbox:
-    """Shares one reader among the consumers of a process. The reader closes with the last consumer,
-    unless a worker thread still holds a message."""
+    """Shares one `QueueReader` among the consumers of a process. The reader closes when the last
+    consumer closes, unless a worker thread still holds a message."""
 
     def __init__(self, settings: ClientSettings) -> None:
         self.process: Final = os.getpid()

@@ -56,8 +56,8 @@ def _args_of(message: AnyMessage) -> bytes:
 
 
 def message_of(grant: JobGrant, queue_name: str) -> AnyMessage:
-    """Return the message of a job. A job that Dramatiq did not send becomes a call of the actor
-    with the name of its task. Raises `BadPayload` or `DecodeError`."""
+    """Return the Dramatiq message for a job. If Dramatiq did not send the job, the message calls
+    the actor that has the name of the job's task. Raises `BadPayload` or `DecodeError`."""
     args, kwargs = decode_call(grant.args)
     if MESSAGE_HEADER in grant.headers:
         return Message.decode(kwargs.get("message", b""))
@@ -100,7 +100,8 @@ class HeldMessage(MessageProxy):
         super().__init__(message)
         self.lease = lease
         self.is_skipped = False
-        self.follow_up_error: Exception | None = None  # Why its result or next message was not stored.
+        # This error says why the actor's result or follow-up message was not stored.
+        self.follow_up_error: Exception | None = None
         self._retry_ms: int | None = None
         self._edit: EditJob | None = None
         self._is_replaced = False
@@ -137,8 +138,8 @@ class HeldMessage(MessageProxy):
         return True
 
     def report(self, *, is_dead: bool = False) -> None:
-        """Report the outcome of this attempt. With `is_dead`, Dramatiq has given up on the message,
-        which is kept as a failed job."""
+        """Report the outcome of this attempt. If `is_dead` is true, Dramatiq has given up on the
+        message, which is kept as a failed job."""
         self.lease.report(self._outcome(is_dead), self._edit)
 
     def _outcome(self, is_dead: bool) -> Command:
@@ -166,14 +167,15 @@ def _is_temporary(error: Exception) -> bool:
 
 
 finishing: Final[ContextVar[HeldMessage | None]] = ContextVar("finishing", default=None)
-"""This is the message whose actor has ended, while middleware stores its result and follow-ups."""
+"""Holds the message whose actor has just ended, while middleware stores the actor's result and
+sends its follow-up messages."""
 
 
 @contextmanager
 def noting_failure() -> Generator[None]:
-    """Record an error from the block on the message whose actor has just ended, so that its job
-    fails. Dramatiq only logs the errors of middleware, so the job would otherwise succeed although
-    its pipeline ends there."""
+    """If the block raises, record the error on the message whose actor has just ended, so that the
+    message's job fails. Dramatiq only logs the errors of middleware, so the job would otherwise
+    succeed although the rest of its pipeline never runs."""
     try:
         yield
     except Exception as error:

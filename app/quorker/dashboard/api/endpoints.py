@@ -56,8 +56,9 @@ class Parameter:
 
 @dataclass(frozen=True, slots=True)
 class ApiRoute:
-    """An operation such as `GET /jobs`. `result` names a schema, or the media type of a stream.
-    `body` is the name of the schema of the request, with an example."""
+    """Describes one operation of the HTTP API, such as `GET /jobs`. `result` is the name of the
+    response's schema, or the media type of a stream. `body` is a pair: the name of the request's
+    schema, and an example."""
 
     request: str
     name: str

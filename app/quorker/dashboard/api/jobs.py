@@ -200,7 +200,7 @@ async def change(verb: JobVerb, request: SiteRequest) -> object:
 
 async def change_matching(action: JobButton, request: SiteRequest) -> object:
     """Change the next portion of the jobs that match a search. The cursor includes the time of the
-    first request, so that later requests use the same search time."""
+    first request, so that later requests evaluate the search as of that same time."""
     fields = await read_object(request, schemas.MATCHING, "a change")
     if "q" not in fields:
         raise InvalidInput('q is missing: send the search in every call, or "q": "" to match all jobs')

@@ -36,7 +36,7 @@ async def _listed(request: SiteRequest, name: str, rows: Page[T], fields: Callab
 
 
 async def _page(name: str, read: Callable[[int, str], Operation[Page[Row]]], request: SiteRequest) -> object:
-    """Return the requested page of a list, in the field `name`."""
+    """Return a response whose field `name` has the requested page of a list."""
     rows = await request.run(read(read_limit(request) or ROWS, request.parameter("after")))
     return await _listed(request, name, rows, document)
 
@@ -44,7 +44,7 @@ async def _page(name: str, read: Callable[[int, str], Operation[Page[Row]]], req
 async def _all(
     name: str, read: Callable[[int | None, str], Operation[Page[Row]]], request: SiteRequest
 ) -> object:
-    """Return all rows of a list in the field `name`, unless the request sets a limit."""
+    """Return a response whose field `name` has a whole list, unless the request sets a limit."""
     rows = await request.run(read(read_limit(request), request.parameter("after")))
     return await _listed(request, name, rows, document)
 

@@ -66,9 +66,9 @@ def _page(**rows: Schema) -> Schema:
 
 
 def _row(kind: type, names: str = "", **others: Schema) -> Schema:
-    """Return the schema of the named fields of a row or dataclass, or of all its fields. `others`
-    has the schemas of fields that the API adds or changes. A name that ends in `_at` is a time in
-    ISO 8601."""
+    """Return the schema of a row or dataclass. It has the fields in `names`, or else all fields.
+    `others` has the schemas of fields that the API adds or changes. A field whose name ends in
+    `_at` is a time in ISO 8601."""
     hints = get_type_hints(kind, include_extras=True)
 
     def of_field(name: str) -> Schema:

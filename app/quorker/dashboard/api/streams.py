@@ -118,7 +118,8 @@ async def export_lines(request: SiteRequest) -> Response:
 
 
 Encoder: TypeAlias = Callable[[SiteRequest, Sequence[JobSummaryRow]], Awaitable[tuple[str, int]]]
-"""Returns the text for the first of some rows, and how many rows that text has."""
+"""An encoder converts rows to the text of an export. It may convert only the first few rows, so it
+returns both the text and the number of converted rows."""
 
 
 async def _csv_rows(request: SiteRequest, rows: Sequence[JobSummaryRow]) -> tuple[str, int]:

@@ -28,8 +28,8 @@ from quorker_transport.member.node import Node
 
 
 async def show(request: SiteRequest) -> Response:
-    """Show the page that offers a backup. It also offers each reachable member's own, possibly
-    stale copy, and lists the member with the longest log first."""
+    """Show the page for downloading a backup. The page also offers a backup of each reachable
+    member's own data, which may be stale. The member with the longest log is listed first."""
     reports = await request.sources.reports.get(None)
     members = sorted((each.status for each in reports.values()), key=lambda it: (-it.last_index, it.node_id))
     return await page(request, "backup.html", members=members)
@@ -48,7 +48,7 @@ async def confirm_resume(request: SiteRequest) -> Response:
 
 
 async def resume(request: SiteRequest) -> Response:
-    """Resume what the restore has paused, and show the queues."""
+    """Resume the queues and schedules that restoring a backup has paused, and show the queues."""
     await request.run(resume_restored(request.actor))
     return redirect(request, "/queues")
 
@@ -72,7 +72,8 @@ async def download(request: SiteRequest) -> Response:
 
 
 def _addresses_of(connection: Connection) -> Sequence[str]:
-    """Return how this process reaches the cluster. A single member may advertise no address."""
+    """Return the addresses at which this process reaches the cluster. They come from the
+    connection, because the member of a one-member cluster may advertise no address."""
     if isinstance(connection, Client):
         return [*map(text_of, connection.route.addresses)]
     return [connection.address] if isinstance(connection, Node) else []

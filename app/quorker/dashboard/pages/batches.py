@@ -26,7 +26,8 @@ LINE: Final = 28
 MARK: Final = 26
 LETTER: Final = 7.3
 GAP: Final = 48
-"""`LINE`, `MARK`, `LETTER` and `GAP` are sizes in the graph of a batch, in pixels."""
+"""These are sizes in the graph of a batch, in pixels: the height of a row (`LINE`), the width of a
+job's marker (`MARK`) and of a character (`LETTER`), and the space between columns (`GAP`)."""
 TEXT_MAX: Final = 40
 
 

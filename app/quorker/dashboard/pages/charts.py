@@ -38,9 +38,9 @@ TOTALS: Final = {
     "day": Period("Last 28 days", "one day", Window(DAY_MS, 28), tick=7),
     "week": Period("Last 4 weeks", "one week", Window(7 * DAY_MS, 4), tick=1),
 }
-"""The periods that the overview offers."""
+"""These are the periods that a user can choose for the chart on the overview page."""
 RECENT: Final = {"minute": BY_MINUTE, "hour": BY_HOUR}
-"""The periods that the page of a task or a queue offers."""
+"""These are the periods that a user can choose for the chart on the page of a task or a queue."""
 
 
 @dataclass(frozen=True)
@@ -67,8 +67,9 @@ class Chart:
 
 @dataclass(frozen=True, slots=True)
 class Charts:
-    """The live chart, and the chart of the longer period `by`, which is one of `periods`. A chart
-    is None if the member is too old to provide it."""
+    """Holds the two charts at the top of a page: the live chart, and the chart of a longer period.
+    `by` names that period, and is one of `periods`. A chart is None if the member's version is too
+    old to provide it."""
 
     live: Chart | None
     longer: Chart | None

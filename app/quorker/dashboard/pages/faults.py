@@ -59,7 +59,7 @@ class _Entry(NamedTuple):
 
 
 def live_story(reports: Mapping[int, MemberReport], now_wt: int) -> Story:
-    """Return the events of all members in the order of their wall clocks, in nanoseconds."""
+    """Return the events of all members as one timeline, sorted by wall time in nanoseconds."""
     entries = [
         each
         for node, report in reports.items()

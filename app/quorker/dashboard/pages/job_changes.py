@@ -51,7 +51,8 @@ async def change_one(request: SiteRequest) -> Response:
     """Change a job, and return to its page. Raises `JobNotFound`."""
     action, job_id = _action(request), request.path_params["job_id"]
     result = await request.run(changes.change_job(request.actor, action.verb, job_id, action.states))
-    # If a restore was skipped, show the reason as an error, because it tells the user what to do.
+    # If a deleted job could not be restored, show the reason as an error, because the reason tells
+    # the user what to do.
     if action.verb is RESTORE and result.ending == "skipped":
         raise Rejected("wrong_state", f"job {job_id} was not restored: {result.why}")
     done = request.path_params["action"] if result.ending == "changed" else "unchanged"
@@ -64,7 +65,8 @@ async def change_one(request: SiteRequest) -> Response:
 async def show_editor(
     request: SiteRequest, entered: Mapping[str, str] | None = None, error: QuorkerError | None = None
 ) -> Response:
-    """Show the arguments of a job as JSON, or the text that was `entered` with its `error`.
+    """Show the form that edits the arguments of a job as JSON. After a failed submission, show the
+    form again with the `entered` values and the `error`.
 
     Raises `JobNotFound`, and `Rejected` if the job cannot be edited.
     """
@@ -161,7 +163,7 @@ async def confirm_many(request: SiteRequest) -> Response:
 
 
 async def change_many(request: SiteRequest) -> Response:
-    """Run one step of a change, and show the progress of all steps."""
+    """Change the next portion of the jobs of a bulk change, and show the overall progress."""
     action, form = _action(request), await read_form(request)
     text, at, ids = form["q"], read_moment(form["at"]), form["ids"].split()
     if at is None:

@@ -116,8 +116,8 @@ async def _facet(request: SiteRequest, text: str, name: str) -> Facet:
 
 
 def _only_term(text: str, name: str, value: str) -> str:
-    """Return a search that has only this term. This function replaces `with_term` in the links of a
-    page whose search cannot be parsed."""
+    """Return a search that has only the term `name:value`. If the search of a page cannot be
+    parsed, the page builds its links with this function instead of `with_term`."""
     return f"{name}:{value}" if value else ""
 
 
@@ -168,8 +168,9 @@ def is_searchable(error_type: str) -> bool:
 
 
 async def _same_failures(request: SiteRequest, job: JobSummaryRow) -> tuple[str, int | None]:
-    """Return the search for jobs of the same task that failed with the same type of error, and the
-    number of other such jobs, which is None if there are too many to count."""
+    """Return a search and a count. The search finds the jobs of the same task that failed with the
+    same type of error. The count leaves out this job, and is None if there are too many to
+    count."""
     if not job.error or not is_searchable(job.error[0]):
         return "", None
     alike = with_term(f"state:failed task:{job.task}", "error", job.error[0])
@@ -183,8 +184,8 @@ async def _same_failures(request: SiteRequest, job: JobSummaryRow) -> tuple[str,
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Phase:
-    """An attempt of a job, or the time between attempts, for which `attempt` is 0. `lasted_ms` is
-    None if the phase has not ended."""
+    """Describes a period in the life of a job: an attempt, or the time between attempts. Between
+    attempts, `attempt` is 0. `lasted_ms` is None if the period has not ended."""
 
     state: str
     at_wt: int

@@ -99,7 +99,7 @@ def _result(query: Mapping[str, str]) -> str:
 
 
 def rows_of(seen: Status, reports: Mapping[int, MemberReport]) -> list[MemberLine]:
-    """Return the lines of the table, given the leader's status and the members' reports."""
+    """Return the rows of the table of members. `seen` is the leader's status."""
     fsync_ms = {node: report.measured.fsync_hour_ms or 0.0 for node, report in reports.items()}
     fastest = min(filter(None, fsync_ms.values()), default=0.0)
     wrong = dict(seen.clocks)

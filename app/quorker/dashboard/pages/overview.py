@@ -24,7 +24,7 @@ from quorker.dashboard.sources import TASK_SAMPLE
 from quorker_core.member.findings import Finding
 
 QUEUES_SHOWN: Final = 10
-FINDINGS_SHOWN: Final = 3  # The overview shows this many findings of each kind.
+FINDINGS_SHOWN: Final = 3  # The overview shows this many health warnings of each kind.
 FAILURES_SHOWN: Final = 5
 JOBS_SHOWN: Final = 10
 WORKERS_SHOWN: Final = 20
@@ -117,7 +117,7 @@ async def _task(request: SiteRequest, name: str) -> Response:
 
 
 def _finding_groups(findings: Sequence[Finding]) -> list[tuple[Sequence[Finding], int]]:
-    """Return the first findings of each kind, with the number of the others."""
+    """For each kind of health warning, return the first few and the number that are left out."""
     by_code: dict[str, list[Finding]] = {}
     for finding in findings:
         by_code.setdefault(finding.code, []).append(finding)

@@ -58,7 +58,8 @@ class Details:
 
 
 async def show(request: SiteRequest) -> Response:
-    """Show the recurring jobs, the next run first, and details of the one that `name` selects."""
+    """Show the recurring jobs, sorted by their next run. Also show the details of the recurring job
+    that the parameter `name` selects."""
     now_wt, name = wall_ms(), request.parameter("name")
     found = sorted(
         await request.sources.run_in_thread(reads.recurring_jobs()),

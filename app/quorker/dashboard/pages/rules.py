@@ -48,7 +48,8 @@ async def result_of(request: SiteRequest, kind: Kind) -> str:
 async def show_form(
     kind: Kind, request: SiteRequest, entered: Mapping[str, str] | None = None, error: str = ""
 ) -> Response:
-    """Show the form for a rule, or the text that was `entered` with its `error`."""
+    """Show the form for the rule of a tenant or a limit key. After a failed submission, show the
+    form again with the `entered` values and the `error`."""
     name = request.parameter("name")
     return await page(
         request,

@@ -75,7 +75,8 @@ def last_try_wt(row: StepRow) -> int:
 async def show_signal(
     request: SiteRequest, entered: Mapping[str, str] | None = None, error: QuorkerError | None = None
 ) -> Response:
-    """Show the form for a signal, or the text that was `entered` with its `error`."""
+    """Show the form that sends a signal to a durable job. After a failed submission, show the form
+    again with the `entered` values and the `error`."""
     return await page(
         request,
         "signal.html",

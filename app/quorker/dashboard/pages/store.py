@@ -22,7 +22,8 @@ MIB: Final = 2**20
 
 @dataclass(frozen=True, slots=True)
 class LimitField:
-    """The form field for one limit. It converts between the units of people and of the store."""
+    """The form field for one limit of the store. It converts between the unit that the user types,
+    such as MiB, and the unit that the store uses, such as bytes."""
 
     label: str
     unit: Literal["count", "MiB", "duration"]
@@ -94,7 +95,8 @@ RESULTS: Final = {
 
 
 async def show_history(request: SiteRequest) -> Response:
-    """Show the size of one member's history, the gaps of all members, the limits and the rules."""
+    """Show the page about the history of finished jobs: its size on one member, the jobs that any
+    member lacks (gaps), its limits and its retention rules."""
     return await page(
         request,
         "history.html",
@@ -131,7 +133,7 @@ async def remove_rule(request: SiteRequest) -> Response:
 
 
 async def forget_gaps(request: SiteRequest) -> Response:
-    """Accept that the missing jobs are lost."""
+    """Make all members stop looking for the finished jobs that are missing from their history."""
     await request.run(history.forget_gaps(request.actor))
     return redirect(request, history.PATH, done="gaps")
 

@@ -68,9 +68,9 @@ class Lane:
 
 @dataclass(frozen=True, slots=True)
 class Picture:
-    """Holds a timeline that is ready to be drawn. If a check of the run failed, `violation` is its
-    position and `events` are its causes. Otherwise `events` are the notable events. `is_cut` says
-    that lanes or bars were left out."""
+    """Holds a timeline that is ready to be drawn. If the recorded run failed a check, `violation`
+    is the position of that failure and `events` are the events that led to it. Otherwise `events`
+    are the notable events. `is_cut` says that lanes or bars were left out."""
 
     from_ns: int
     to_ns: int

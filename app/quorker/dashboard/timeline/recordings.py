@@ -27,7 +27,8 @@ REFUSED: Final = 3
 
 
 async def picture_in(files: Mapping[str, bytes]) -> Picture:
-    """Return the picture of a simulated run, or of the recordings of one cluster's members.
+    """Return the drawable timeline of the uploaded files, which hold either one simulated run or
+    the recordings of one cluster's members.
 
     Raises `InvalidInput`.
     """

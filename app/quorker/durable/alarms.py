@@ -36,9 +36,9 @@ async def _alarm(run: BodyRun, place: str, delay_ms: int) -> StepRecord:
 async def watch_deadline(run: BodyRun) -> None:
     """Set the alarm for the deadline of the job, or raise `TimeoutError` if it has passed.
 
-    A passed deadline is recorded as a failed step. A requeue either makes that step due again or
-    increases the job's `generation`. In both cases, the next run sees the change and sets a new
-    alarm.
+    The alarm is a timer that wakes the job. A deadline that has passed is recorded as a failed
+    step. Requeueing the job either makes that step due again or increases the job's `generation`.
+    In both cases, the next run sees the change and sets a new alarm.
     """
     number, place = 1, f"deadline@#{run.generation}.1"
     while (passed := run.records.get(f"{place} passed")) is not None and passed.state != "failed":
@@ -59,10 +59,11 @@ async def watch_deadline(run: BodyRun) -> None:
 
 
 async def watch_timeouts(branch: Branch, place: str, due_wt: int = 0) -> None:
-    """Stop the job if a wait outlasts an `asyncio.timeout` or a cancel scope around it.
+    """Quarantine the job if one of its waits outlasts an enclosing `asyncio.timeout` or cancel
+    scope.
 
-    The wait unwinds the body, so such a timeout never fires. It does no harm as long as the wait
-    ends first. `due_wt` is when the wait ends at the latest, or 0.
+    A durable wait leaves the task's function with an exception, so the timeout never fires. That
+    does no harm as long as the wait ends first. `due_wt` is when the wait ends at the latest, or 0.
     """
     run = branch.run
     if not run.code.is_async or run.only_replays or run.gateway is None or run.report is not None:
@@ -85,11 +86,11 @@ async def watch_timeouts(branch: Branch, place: str, due_wt: int = 0) -> None:
 
 
 async def _seconds_to_timeout(coroutine: object) -> float:
-    """Return the time until the first `asyncio.timeout` or cancel scope ends that is open in this
-    coroutine of the calling task, or infinity if there is none.
+    """Return the seconds until the earliest `asyncio.timeout` or cancel scope in `coroutine`
+    expires, or infinity if none is open. `coroutine` belongs to the calling task.
 
-    Python shows the open `with` blocks of a coroutine only while that is suspended. So another task
-    looks at them while the caller waits.
+    Python shows the open `with` blocks of a coroutine only while the coroutine is suspended. So
+    another task inspects the blocks while the caller waits.
     """
     deadlines = [math.inf]
 
@@ -102,8 +103,9 @@ async def _seconds_to_timeout(coroutine: object) -> float:
 
 
 def _deadlines_in(coroutine: object) -> Iterator[float]:
-    """Yield the deadlines of the open `with` blocks. A coroutine refers to the exit method of each
-    of them, and the garbage collector can list what an object refers to."""
+    """Yield the deadlines of the timeouts and cancel scopes that are open in a coroutine. They are
+    found through the garbage collector, because a coroutine refers to the exit method of each open
+    `with` block."""
     for method in gc.get_referents(coroutine):
         if not inspect.ismethod(method) or method.__name__ not in ("__exit__", "__aexit__"):
             continue

@@ -50,9 +50,10 @@ from quorker_transport.machine import this_machine
 T = TypeVar("T")
 AHEAD_JOBS: Final = 100
 AHEAD_MS: Final = 10_000
-"""Each job that ends a wait costs a replay. So a body that reads the results of many jobs first
-waits for `AHEAD_JOBS` of them together. That wait lasts at most `AHEAD_MS`, because the first job
-may have failed, and its error should not wait for the other jobs."""
+"""A durable job is replayed each time that a job for which it waits finishes. To save replays, a
+body that reads the results of many jobs first waits for `AHEAD_JOBS` of them together. That wait
+lasts at most `AHEAD_MS`, because the first job may have failed, and its error should not wait for
+the other jobs."""
 
 
 async def _wait(branch: Branch, new: StepRecord) -> StepRecord:
@@ -64,7 +65,7 @@ async def _wait(branch: Branch, new: StepRecord) -> StepRecord:
 
 
 class TimedWaits:
-    """Performs one or more waits of a branch, which share one `timeout` or one end time `until`."""
+    """Performs one or more durable waits that share one `timeout` or one end time `until`."""
 
     def __init__(self, branch: Branch, timeout: Duration | None, until: datetime | None = None) -> None:
         if timeout is not None and until is not None:
@@ -88,8 +89,8 @@ class TimedWaits:
         stored_as: StepKind | None = None,
     ) -> StepRecord | None:
         """Return the step record of a wait that has ended, or None if it has timed out. If
-        `stored_as` is given, a new record is stored with that kind, but a replay still compares
-        `kind`."""
+        `stored_as` is given, a new record gets that kind instead of `kind`. The digest that a
+        replay compares is still computed from `kind`."""
         delay_ms = min((ms for ms in (self._left_ms, ms_max) if ms is not None), default=None)
         new = StepRecord(name, stored_as or kind, digest_of([kind, jobs, signals]), "waiting")
         record = await _wait(
@@ -102,7 +103,9 @@ class TimedWaits:
 
 
 class Body:
-    """Makes the recorded calls of one branch. `body_scope.DurableCalls` documents them."""
+    """Implements the calls that a durable task makes and that are stored as step records, such as
+    steps and waits. Each `Branch` has its own instance. `body_scope.DurableCalls` documents the
+    calls."""
 
     def __init__(self, branch: Branch) -> None:
         self.branch = branch
@@ -141,16 +144,16 @@ class Body:
             self._run.threads.append(ThreadWork(ended, self.branch.line(), is_daemon))
 
     def on_late_call(self) -> None:
-        """Warn that a thread has called a step after its body ended, so that the call is not
-        recorded."""
+        """Warn that a step call is not recorded, because a thread made it after the durable task's
+        body had ended."""
         self._run.warn(
             f"{self.branch.line()}: this call is not recorded, because the body has ended without its thread"
         )
 
     def on_unrecorded_call(self, *, is_repeated: bool) -> None:
-        """Warn that a thread of the body has called the cluster, or quarantine the job if a replay
-        repeats that call. Calls after the end of the run are ignored, because the thread may serve
-        the whole program."""
+        """Warn that a thread of the durable task has called the cluster, which is not recorded.
+        Quarantine the job if a replay repeats that call. Calls after the end of the run are
+        ignored, because the thread may serve the whole program."""
         if self._run.is_over:
             return
         problem = (
@@ -283,10 +286,10 @@ class Body:
         return results
 
     async def _end_of(self, job_id: str, waits: TimedWaits) -> tuple[str, JobEnd] | None:
-        """Wait for a job, and return the place (record name) of the wait and how the job has ended.
+        """Wait for a job. Return the name of the wait's step record, and how the job has ended.
 
-        The store copies a result into the record of a wait. If the records are nearly full, the
-        body waits without that copy, and records the result itself, in a file.
+        The store normally copies the job's result into that record. If the step records are near
+        their size limit, this method waits without that copy, and then stores the result in a file.
         """
         record = await waits.wait(
             "result", "job", [job_id], stored_as="any" if self._run.is_crowded else None
@@ -389,14 +392,16 @@ def _read_success(job_id: str) -> Operation[tuple[bytes | None, str] | None]:
 
 
 class Ending(NamedTuple):
-    """How a branch has ended: with a value, an error, or `Suspended` as its error."""
+    """Holds how a `Branch` has ended: with a value or an error. If the branch was suspended, the
+    error is `Suspended`."""
 
     value: UserValue = None
     error: BaseException | None = None
 
 
 async def run_branch(body: Body, start: UserFunction) -> Ending:
-    """Run the code of a branch. What it returns or raises after it was suspended is ignored."""
+    """Run the code of a branch, which is a durable task's body or one argument of `gather`.
+    Whatever the code returns or raises after it was suspended is ignored."""
     branch, ending = body.branch, Ending()
     outer = current_body.set(body)
     try:
@@ -429,7 +434,7 @@ def _is_sync_function(branch: object) -> bool:
 
 
 def _is_recorded_refusal(error: Exception) -> bool:
-    """Return whether this error, such as `JobNotFound`, was caused by a refusal of the store that
-    is in the step records."""
+    """Return whether this error, such as `JobNotFound`, comes from a command that the store
+    refused, and that refusal is saved in a step record."""
     cause = error.__context__
     return isinstance(error, QuorkerError) and isinstance(cause, Rejected) and RECORDED in vars(cause)

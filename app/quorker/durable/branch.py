@@ -20,16 +20,18 @@ from quorker_core.replay import keyed_place
 
 SWALLOWED_MAX: Final = 3
 REPEATED_MAX: Final = 1000
-"""A suspended branch is forced out of its loop after so many further calls: few if it has caught
-`Suspended`, and many if they may come from `finally` blocks or from other tasks."""
+"""Code that keeps making recorded calls after it was suspended is forced out of its loop. That
+happens after `SWALLOWED_MAX` calls if the code has caught `Suspended`, and after `REPEATED_MAX`
+calls if they may come from `finally` blocks or from other tasks."""
 STUCK_SECONDS: Final = 0.5
-"""A branch gets this long to notice that one of its tasks or threads was suspended."""
+"""If a task or thread that a `Branch` started is suspended, the branch gets this long to notice
+that before it is stopped."""
 
 
 class Branch:
-    """A sequence of recorded calls: the body itself, or one argument of `gather`. It belongs to the
-    thread or async task that creates it. The places (names) of its step records begin with
-    `prefix`."""
+    """A branch is one sequence of recorded calls in a durable job: the task's body itself, or one
+    argument of `gather`. It belongs to the thread or async task that creates it. The names of its
+    step records (their field `place`) begin with `prefix`."""
 
     def __init__(self, run: BodyRun, prefix: str = "", parent: Branch | None = None) -> None:
         self.run = run
@@ -41,7 +43,7 @@ class Branch:
         # True while the branch replays code that an earlier run has already executed.
         self.is_repeating = False
         self._owner = caller(run.code.is_async)
-        # The task that the branch has cancelled, if any.
+        # The asyncio task that this branch has cancelled in order to stop itself, if any.
         self._cancelled_task: asyncio.Task[object] | None = None
         self._swallowed = self._repeated = 0
         self._asyncio_task = running_asyncio_task() if run.code.is_async else None
@@ -65,9 +67,9 @@ class Branch:
         return caller(self.run.code.is_async) == self._owner
 
     async def record(self, new: StepRecord, command: Command | None = None) -> StepRecord:
-        """Return the record of a call whose outcome the store decides, such as a wait or a command.
-        If the call has no record, write `new`, whose field `place` holds only the name of the
-        call."""
+        """Return the step record of a call whose outcome the store decides, such as a wait or a
+        command. If the call has no record yet, write `new`. The caller sets `new.place` to the name
+        of the call, and this method replaces it with the full record name."""
         record = self.find(place := self.reach(new.place, new.digest), new.digest)
         with self.uninterrupted(place):
             if record is None:
@@ -132,8 +134,8 @@ class Branch:
         return record
 
     def behind(self) -> Branch | None:
-        """Return the innermost branch, from this one outward, that has not yet replayed its newest
-        record, or None."""
+        """Return this branch or the nearest enclosing branch that has not yet replayed its newest
+        step record, or None if there is none."""
         return self if self.run.matcher.is_behind(self.prefix) else self.parent and self.parent.behind()
 
     def require_caught_up(self, action: str) -> None:
@@ -145,12 +147,13 @@ class Branch:
             )
 
     def require_complete(self, action: str) -> None:
-        """Check a branch that has returned or raised: it must have reached its newest record."""
+        """End the run with a mismatch if this branch has returned or raised before it replayed its
+        newest step record."""
         if not self.is_suspended and self.run.matcher.is_behind(self.prefix):
             self.require_caught_up(action)
 
     def require_live(self) -> None:
-        """Suspend the branch before new work, if this run may only replay."""
+        """Suspend the branch if this run may only replay. Call this before any new work."""
         self.require_running()
         if self.run.only_replays:
             self.suspend()
@@ -172,8 +175,8 @@ class Branch:
     # ---------------------------------------- stopping the code of the branch
 
     def line(self) -> str:
-        """Return the file and line of the user's code that makes the current call, or else the
-        line at which the branch waits for the calling task or thread."""
+        """Return the file and line of the user's code that makes the current call. If the calling
+        task or thread has no user code on its stack, return the line at which the branch waits."""
         task = caller(self.run.code.is_async)
         if hasattr(task, "get_coro") and (created := self.run.step_coroutines.get(coroutine_of(task))):
             return created
@@ -183,8 +186,8 @@ class Branch:
 
     def misuse(self, problem: str, line: str = "") -> NoReturn:
         """Quarantine the job for a mistake in its body, even if the body catches all exceptions. If
-        the job is being undone, only stop its replay here, where its earlier run stopped too, so
-        that the undos can still run."""
+        the job is being undone, only stop the replay, so that the undo steps can still run. The
+        earlier run stopped at the same mistake."""
         self._stop_owner_soon()
         if self.run.closing:
             self.suspend()
@@ -197,7 +200,9 @@ class Branch:
         raise Suspended
 
     def require_running(self) -> None:
-        """Suspend the branch again, because `finally` blocks run while it is unwound."""
+        """Raise `Suspended` again if the branch is suspended or the run has ended. A suspended
+        branch can still make calls, because its `finally` blocks run while the exception
+        propagates."""
         if self.is_suspended:
             self._repeated += 1
             self._swallowed += not isinstance(sys.exception(), Suspended) and self.is_called_by_owner
@@ -217,8 +222,8 @@ class Branch:
         raise_until_left(frames, Suspended, self)
 
     def _stop_owner_soon(self) -> None:
-        """Stop a branch that does not notice that one of its tasks or threads was suspended, for
-        example because it waits for a queue."""
+        """Stop this branch soon if a task or thread that it started was suspended. The branch may
+        never notice that by itself, for example because it waits for a queue."""
         if self.is_suspended or self.is_called_by_owner:
             return
         if not self.run.code.is_async:

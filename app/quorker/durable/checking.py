@@ -54,16 +54,18 @@ from quorker_core.wire.records import pack
 
 FILE_FORMAT: Final = "quorker step records 1"
 _STATES: Final = (AWAITING, SCHEDULED, ENQUEUED, PROCESSING, AWAITING, QUARANTINED)
-"""Jobs pass the states in this order, so a job that wakes or parks during the listing is found."""
+"""Jobs are listed by state in this order, which is the order in which a job moves through the
+states. So a job is found even if it wakes up or begins to wait during the listing."""
 _REMOVED: Final = "{} was removed: a later call with its name and arguments would quarantine the job"
 _CHANGED: Final = "{} has moved, or has another time or value: if you have removed this call, an equal later call gets its record"
 GUESSES_MAX: Final = 200
 _SIGNAL_VALUES: Final[tuple[object, ...]] = (1, "1", True, [], {}, None)
-"""A guessed signal gets these values in turn, because `receive` skips values of the wrong type."""
+"""When the check guesses a signal that has not arrived yet, it tries these values in turn, because
+`receive` skips values of the wrong type."""
 
 
 class SavedJob(NamedTuple):
-    """A durable job as a worker would get it, with its records."""
+    """Holds a durable job as a worker would receive it, together with its step records."""
 
     grant: JobGrant
     version: int
@@ -73,8 +75,9 @@ class SavedJob(NamedTuple):
 def read_unfinished(app: AppHost) -> Operation[list[SavedJob]]:
     """Return the durable jobs that have started, and are unfinished or quarantined.
 
-    Reading a job costs several requests. So this reads only the jobs of tasks that are durable in
-    this code, or that have a waiting job and so were durable before.
+    Reading a job costs several requests. So this function reads only the jobs of two kinds of
+    tasks: tasks that are durable in the current code, and tasks that have a job in a durable wait,
+    which shows that they were durable before.
     """
     durable = {name for name, task in app.tasks.items() if task.options.version}
     tasks: dict[str, str] = {}
@@ -150,7 +153,8 @@ class JobCheck(NamedTuple):
 
 
 def check_job(app: AppHost, job: SavedJob) -> JobCheck:
-    """Replay a job with the app's code, as for its next run and as for a cancel."""
+    """Replay a job with the app's current code, to check that the job could continue and that it
+    could be undone after a cancel."""
     task = app.tasks.get(job.grant.task)
     if task is None or not task.options.version:
         return JobCheck("this code has no durable task of this name")
@@ -204,8 +208,8 @@ def _replay(task: RegisteredTask, run: BodyRun, args: Sequence[object], kwargs: 
 class GuessingRun(BodyRun):
     """Replays `records` as if all their waits had ended, and continues with guessed outcomes.
 
-    If new code no longer reaches a record, the call was removed, or it now comes after the wait at
-    which the job stands. This run looks for the second case. It runs no step.
+    If new code no longer reaches a step record, either the call was removed, or it now comes after
+    the job's current wait. This run detects the second case. It executes no step.
     """
 
     def __init__(self, code: BodyCode, grant: JobGrant, records: list[StepRecord]) -> None:

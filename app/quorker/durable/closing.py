@@ -20,8 +20,9 @@ from quorker_core.wire.records import pack
 
 
 async def record_policy(run: BodyRun) -> None:
-    """Record in the store that the job's children must outlive it, if its task says so. The store
-    needs this record, because it deletes a job without asking a worker."""
+    """Write a step record that keeps the job's children alive when the job is deleted, if the
+    task's `children` option is "wait" or "leave". The store needs this record, because it deletes a
+    job without asking a worker."""
     if run.code.options.children in ("wait", "leave") and KEEPS_CHILDREN not in run.records:
         await run.write(StepRecord(KEEPS_CHILDREN, value=pack(run.code.options.children), tries=1))
 
@@ -39,8 +40,8 @@ async def close(run: BodyRun) -> NoReturn:
 
 def calls_to_undo(run: BodyRun) -> list[StepCall]:
     """Return the replayed calls of steps in the order in which they must be undone. Calls without a
-    record go first, because a lost worker may have begun them. It is a mismatch if the replay did
-    not call a recorded step that needs an undo."""
+    record go first, because a lost worker may have begun them. The run ends with a mismatch error
+    if the replay did not call a recorded step that needs an undo."""
     calls = {call.place: call for call in run.to_undo}
     records = uncommitted(run.records)
     for each in reversed(records):
@@ -51,8 +52,8 @@ def calls_to_undo(run: BodyRun) -> list[StepCall]:
 
 
 async def _end_children(branch: Branch, *, has_undos: bool) -> None:
-    """Cancel all children at once if the task asks for it, and suspend the branch until they have
-    ended."""
+    """Suspend the job until its child jobs have ended. Unless the task's `children` option is
+    "wait", first cancel all of them at once."""
     run, waits = branch.run, list[StepRecord]()
     kind: StepKind = "all" if run.code.options.children == "wait" else "cancel"
     for record in _enqueues_to_end(run, has_undos=has_undos):
@@ -66,10 +67,10 @@ def _enqueues_to_end(run: BodyRun, *, has_undos: bool) -> list[StepRecord]:
     """Return the step records of the enqueue calls whose child jobs must be cancelled or awaited,
     newest first.
 
-    A failed job with nothing to undo keeps its children unless its task says "cancel". A requeue
-    then resumes it, whereas a job that has written undo records must start from its last commit. A
-    failed job also keeps the children that it enqueued last in an `except` or `finally` block,
-    because they may report the failure.
+    A failed job with nothing to undo keeps its children unless its `children` option is "cancel".
+    So a requeue can resume that job, whereas a job that has written undo records must start from
+    its last commit. A failed job also keeps the children that it enqueued last in an `except` or
+    `finally` block, because they may report the failure.
     """
     policy, records = run.code.options.children, uncommitted(run.records)
     has_failed = run.closing == "failure"

@@ -71,8 +71,9 @@ def _dict_text(texts: Mapping[UserValue, str], depth: int) -> str:
 
 
 def _model_text(model: UserValue, depth: int) -> str:
-    """Describe a pydantic model. Its own `exclude_defaults` calls default factories and includes
-    computed fields, so the digest of a stored model could change from one day to the next."""
+    """Return the text from which the digest of a pydantic model is computed. Pydantic's
+    `exclude_defaults` is not used: it calls default factories and includes computed fields, so the
+    digest of a stored model could change from one day to the next."""
     named = [
         (name, getattr(model, name), _default(field.default, field.default_factory))
         for name, field in model.__class__.model_fields.items()
@@ -89,7 +90,7 @@ def _model_text(model: UserValue, depth: int) -> str:
 
 
 def _plain(value: UserValue) -> object:
-    """Return simpler data for a value that is no container."""
+    """Convert a value that is not a container to simpler data, such as text or bytes."""
     kind = value.__class__
     if issubclass(kind, Enum):
         return value.value

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 BRANCH_ENTRY: Final = "run_branch"
-"""This is the name of the function in `body.py` that calls the code of a branch."""
+"""This is the name of the function in `body.py` that calls the user's code of a durable task."""
 _LIBRARIES: Final = frozenset(
     {"anyio", "asyncio", "concurrent", "contextlib", "quorker", "threading", "trio"}
 )
@@ -52,7 +52,8 @@ def frames_of_thread(thread: int) -> Iterator[FrameType]:
 
 
 def runs_users_code(frame: FrameType | None) -> bool:
-    """Return whether this frame belongs to a branch that is not inside a call to quorker."""
+    """Return whether this frame runs the user's code of a durable task, and is not inside a call
+    from that code to quorker."""
     for each in stack(frame):
         if package_of(each) == "quorker":
             return each is not frame and _is_branch_entry(each)
@@ -68,14 +69,14 @@ def awaited(coroutine: object) -> Iterator[CoroutineType[object, object, object]
 
 
 def own_frames(task: Caller) -> list[FrameType]:
-    """Return the user's frames in the calling task or thread, innermost first. Frames outside of
-    the branch are left out."""
+    """Return the frames of user code in the calling task or thread, innermost first. Frames of the
+    code that called the durable task are left out."""
     return _inside_branch(stack(currentframe()), getattr(coroutine_of(task), "cr_frame", None))
 
 
 def frames_of(owner: Caller, coroutine: object) -> list[FrameType]:
-    """Return the user's frames in another thread, or in its suspended `coroutine` if the branch is
-    async, innermost first."""
+    """Return the frames of user code, innermost first, in the thread `owner`, or in the suspended
+    `coroutine` if the code is async."""
     if isinstance(owner, int) and coroutine is None:
         return _inside_branch(frames_of_thread(owner), None)
     frames = [each.cr_frame for each in awaited(coroutine)]
@@ -107,12 +108,14 @@ _tracing: Final = _Tracing()
 
 
 def raise_until_left(frames: list[FrameType], error: type[BaseException], user: object) -> None:
-    """Raise `error` again whenever one of these frames of this thread has caught the exception that
-    the caller is about to raise. Call `stop_tracing` with the same `user` afterwards.
+    """Make the exception that the caller is about to raise escape from these frames of this thread:
+    whenever one of them catches it, raise `error` there. Call `stop_tracing` with the same `user`
+    afterwards.
 
-    No call can leave `while True: try: ... except: continue`, because it is inside the `try`. But a
-    trace function can raise at any line, as debuggers do to quit. This one raises at the first line
-    after the handler, so all `except`, `finally` and `with` blocks end as usual.
+    An ordinary call cannot break out of `while True: try: ... except: continue`, because the call
+    is inside the `try`. But a trace function can raise at any line, as debuggers do to quit. The
+    trace function here raises at the first line after the handler, so all `except`, `finally` and
+    `with` blocks end as usual.
     """
     handled_before = sys.exception()
 

@@ -27,13 +27,14 @@ from quorker_core.jobs.steps.commands import StepRecord
 from quorker_core.replay import is_keyed
 
 LOOP_TURNS: Final = 12
-"""The outcome of a task reaches the body within a few turns of the event loop for each `gather`,
-`wait` or queue on its way."""
+"""A step yields to the event loop this many times before it returns, so that the body can react to
+the previous step's outcome. That outcome needs a few turns of the loop for each `gather`, `wait` or
+queue on its way to the body."""
 LOOP_PAUSES_MAX: Final = 200
 THREAD_SECONDS: Final = 0.02
 THREAD_PAUSES_MAX: Final = 50
-"""Threads have no turns to count, so they pause in real time. Only the first steps get such pauses,
-to keep the replay of many steps short."""
+"""A sync body has no event loop to yield to, so its steps sleep for `THREAD_SECONDS` instead. Only
+this many steps sleep, to keep the replay of many steps short."""
 _RECORDED, _WRITTEN, _NEW = range(3)
 Rank: TypeAlias = tuple[int, ...]
 
@@ -45,11 +46,13 @@ def _was_written_once(record: StepRecord) -> bool:
 
 
 def _recorded_ranks(records: Iterable[StepRecord]) -> dict[str, Rank]:
-    """Rank the steps with keys that have ended.
+    """Return a sort key for each finished step that was called with a key, by record name. The sort
+    keys put the steps in the order in which they ended.
 
-    Records are listed in the order of their first writes. That is the order of the steps that ended
-    in their first try, even if the wall clock was set back between them. A step that was retried
-    ended later than its position says, and only its wall time tells how much later.
+    Records are listed in the order of their first writes. For steps that ended in their first try,
+    that is also the order in which they ended, even if the wall clock was set back between them. A
+    step that was retried ended later than its position says, and only its wall time tells how much
+    later.
     """
     ranks: dict[str, Rank] = {}
     latest_wt = 0
@@ -74,7 +77,8 @@ class KeyOrder:
         self._waiting: list[Rank] = []
         self._queued: dict[str, Rank] = {}
         self._wake_ups: dict[Rank, Future[None]] = {}
-        self._writers: deque[Future[None]] = deque()  # The first one may write.
+        # Only the first step in this queue may write its record.
+        self._writers: deque[Future[None]] = deque()
         self._turns = 0
 
     def queue(self, place: str) -> bool:
@@ -86,8 +90,8 @@ class KeyOrder:
 
     @asynccontextmanager
     async def writing(self, place: str) -> AsyncGenerator[None]:
-        """Queue a step of an async body whose outcome is written in this block. The block begins
-        when the earlier writes have ended."""
+        """Wrap the write of a step's outcome in an async body. Add the step to the queue, and enter
+        the block only when the writes of earlier steps have ended."""
         self._add(place, (_WRITTEN, next(self._arrivals)))
         self._writers.append(own := Future[None]())
         own.set_running_or_notify_cancel()

@@ -12,7 +12,7 @@ from quorker.runtime.late_imports import asyncio, in_trio_run, trio
 
 T = TypeVar("T")
 Caller: TypeAlias = "asyncio.Task[object] | trio.lowlevel.Task | int"
-"""Code runs in an async task, or else in the thread with this id."""
+"""Identifies where code runs: an asyncio task, a trio task, or the id of a thread."""
 Start: TypeAlias = Callable[[], Coroutine[object, object, None]]
 _background: Final[set[object]] = set()  # keeps the tasks alive, because asyncio holds only weak references
 

@@ -52,7 +52,7 @@ CALLS_PER_TURN: Final = 200
 _IMMEDIATE: Final = ("step", "command")  # Records of these kinds never wait.
 CROWDED_BYTES: Final = STEP_BYTES_MAX * 3 // 4
 CROWDED_VALUE_BYTES: Final = 256
-"""Once the records of a job have `CROWDED_BYTES`, all values above this size go to files."""
+"""Once the step records of a job exceed `CROWDED_BYTES`, values above this size go to files."""
 
 
 def recorded(error: AnyError) -> AnyError:
@@ -72,9 +72,9 @@ def _previous_start_wt(job_id: str) -> Operation[int]:
 
 
 class BodyCode(NamedTuple):
-    """The function of a durable task, and how it runs. Values above `bytes_max` go to the folder
-    `large_values`, if there is one. `lost` has the failure of each try of a step whose process died
-    or whose thread was abandoned, by record name and try number."""
+    """Holds the function of a durable task and the settings with which it runs. Values above
+    `bytes_max` go to the folder `large_values`, if there is one. `lost` maps (record name, try
+    number) to the failure of each step try whose process died or whose thread was abandoned."""
 
     function: UserFunction
     is_async: bool
@@ -110,7 +110,8 @@ class BodyRun:
     """One run of a durable task's body, from when the worker receives the job until it reports the
     outcome. Without a `gateway`, the run can only replay.
 
-    Once `report` is set, all branches stop, and the worker sends that command instead of a result.
+    `report` is a command that the worker sends to the store instead of a result. Once it is set,
+    all code of the body stops.
     """
 
     def __init__(self, code: BodyCode, grant: JobGrant, gateway: Gateway | None) -> None:
@@ -128,7 +129,8 @@ class BodyRun:
         self.deadline_wt = 0
         self.interrupted = ""  # says which call the body has cancelled
         self.running_steps = 0
-        self.step_coroutines: dict[UserValue, str] = {}  # the line of each call of an async step
+        # Maps the coroutine of each async step call to the file and line of that call.
+        self.step_coroutines: dict[UserValue, str] = {}
         self.is_past_deadline = False  # A step has seen that the job's deadline has passed.
         self.has_ended = False  # The body has given its result or its error to the worker.
         self.is_over = False  # The run has ended in any way.
@@ -202,8 +204,8 @@ class BodyRun:
             current_body.reset(body)
 
     async def write(self, record: StepRecord, command: Command | None = None) -> StepRecord:
-        """Store a record, and return it as the store has decided it. Any error ends the run: the
-        body must not see it, because a replay would not."""
+        """Write a step record, and return the record as the store has saved it. Any error ends the
+        run: the body must not see the error, because a replay would not see it either."""
         assert self.gateway is not None
         request = SubmitOne(WriteStep(self.grant.job_id, self.grant.token, record, command))
         try:
@@ -228,7 +230,8 @@ class BodyRun:
         return self._bytes > CROWDED_BYTES and bool(self.code.large_values)
 
     async def fitted(self, value: bytes) -> bytes:
-        """Return a value for a record, or the reference to a new file if it is too large."""
+        """Return the bytes to put into a step record: the value itself, or if the value is too
+        large, a reference to a new file that holds it."""
         if len(value) <= (CROWDED_VALUE_BYTES if self._bytes > CROWDED_BYTES else self.code.bytes_max):
             return value
         if not self.code.large_values:
@@ -251,9 +254,10 @@ class BodyRun:
         return await self.read(write())
 
     async def read_file(self, reference: bytes | None) -> bytes:
-        """Return a value that may be large. Its file is then kept as long as this job."""
-        # Without a reader, `load` writes no marker file. `quorker job check` must not write
-        # anything.
+        """Return the value of a step record, reading it from its file if it is large. That file is
+        then kept as long as this job exists."""
+        # `load` writes a marker file that keeps the value for `reader`. Pass no reader if there is
+        # no gateway, because `quorker job check` must not write anything.
         reader = self.grant.job_id if self.gateway else ""
         return await self.read(load(reference, reader))
 
@@ -266,8 +270,9 @@ class BodyRun:
         self._release(f"{place} may not have been recorded: {error}")
 
     def begin_step(self, place: str) -> None:
-        """End the run unless a step may start. A worker that is shutting down hands the job over
-        between two steps, because a step that it had to interrupt would run twice."""
+        """Check that a step may start now, and end the run if it may not. A worker that is shutting
+        down gives the job back between two steps, because a step that it had to interrupt would run
+        twice."""
         self.require_room(place)
         if self._has_begun_step and current_job.get() and current_job.is_shutting_down:
             self.end("park")
@@ -283,7 +288,7 @@ class BodyRun:
 
     def step_should_stop(self) -> bool:
         """Return whether the job was cancelled or is past its deadline. The store sends no notice
-        of a cancel, so this asks it, but at most twice a second."""
+        of a cancel, so this method polls the store, at most twice a second."""
         if self.closing or self.gateway is None:
             return False
         now_wt = self.now_wt()
@@ -376,7 +381,8 @@ class BodyRun:
 
     @contextmanager
     def counting_step(self) -> Generator[None]:
-        """Mark a step with a key as running. The body may end without waiting for it."""
+        """Record that a step with a key is running during this block, so that the run can wait for
+        the step even if the body ends without waiting for it."""
         self._keyed_steps.append(ended := Future[None]())
         ended.set_running_or_notify_cancel()
         try:

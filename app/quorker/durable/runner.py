@@ -28,7 +28,8 @@ from quorker_core.jobs.commands.catalogue import Command, JobGrant
 
 
 class RunEnded(BaseException):
-    """Tells the worker that a run has neither a result nor a failure, and which command to send."""
+    """Tells the worker that a run of a durable job has ended with neither a result nor a failure.
+    `report` is the command that the worker must send to the store."""
 
     def __init__(self, report: Command) -> None:
         super().__init__(report)
@@ -58,8 +59,9 @@ def durable_function(
 
 
 def body_function(app: object, code: BodyCode, grant: JobGrant, gateway: Gateway) -> UserFunction:
-    """Return a function that runs the body inside the app's `around_job` hooks. It raises
-    `RunEnded` outside of the hooks, which must not take a wait for an error."""
+    """Return a function that runs the body inside the app's `around_job` hooks. That function
+    raises `RunEnded` only after it has left the hooks, so that they do not mistake a durable wait
+    for an error."""
     run = BodyRun(code, grant, gateway)
 
     def finish(result: object) -> object:
@@ -107,7 +109,7 @@ async def _replay_again(run: BodyRun, result: object, args: Args, kwargs: Kwargs
     again = await replay(run, args, kwargs)
     if again.error is not None:
         run.mismatch("the code has returned, but does not return when it is replayed")
-    with suppress(BadPayload):  # Such results cannot be compared.
+    with suppress(BadPayload):  # A result that has no digest cannot be compared.
         if digest_of(again.value) != digest_of(result):
             run.warn("the body returns another result when it is replayed: move what can vary into steps")
 
@@ -133,8 +135,9 @@ async def replay(run: BodyRun, args: Args, kwargs: Kwargs) -> Ending:
     if run.report is not None:
         raise Suspended
     if run.interrupted and run.code.is_async:
-        # If the worker has cancelled the attempt, the body has made no mistake. A recorded call in
-        # a `finally` block replaces that cancellation with `Suspended`.
+        # If it was the worker that cancelled the attempt, the body has made no mistake. Raise that
+        # cancellation again, because a recorded call in a `finally` block may have replaced it with
+        # `Suspended`.
         await raise_if_cancelled()
     if run.interrupted:
         run.quarantine(

@@ -57,7 +57,8 @@ async def call_step(branch: Branch, step: AnyStep, key: str, args: Args, kwargs:
     if key:
         with run.counting_step():
             return await (_result if branch.is_called_by_owner else _result_in_turn)(branch, call)
-    with branch.uninterrupted(place):  # Only a step with a key may be cancelled, as in a race.
+    # Only a step with a key may be cancelled, for example when it loses a race with another step.
+    with branch.uninterrupted(place):
         return await _result(branch, call)
 
 
@@ -134,14 +135,15 @@ async def result_of(branch: Branch, call: StepCall, record: StepRecord) -> objec
 async def try_step(
     run: BodyRun, call: StepCall, before: StepRecord | None, order: KeyOrder | None = None
 ) -> StepRecord:
-    """Run a step once, and return its new record. Unless a retry follows, the step is queued in
-    `order` before its record is written."""
+    """Run a step once, and return its new record. In an async body, the step joins the queue
+    `order` before its record is written, unless the step will be retried."""
     tries, began = 1 if before is None else before.tries + 1, this_machine().job_clock.monotonic()
     run.begin_step(call.place)
     run.running_steps += 1
     try:
         outcome = run.code.lost.get((call.place, tries)) or await _outcome(run, call, tries)
-        if run.is_past_deadline:  # The step may have returned early, so it must run again.
+        # The step may have stopped early because of the deadline, so do not record its outcome.
+        if run.is_past_deadline:
             run.wait_for_deadline()
         if isinstance(outcome, Failure):
             record = _failed_record(call, outcome, tries, began)
@@ -171,8 +173,9 @@ async def _outcome(run: BodyRun, call: StepCall, tries: int) -> bytes | Failure:
 
 
 def is_own(error: BaseException) -> bool:
-    """Return whether an exception is the outcome of the user's code, and not the end of its task or
-    worker. Code also fails by `sys.exit()`, or if it awaits a task that was cancelled."""
+    """Return whether an exception is a failure of the user's code, and not a sign that the async
+    task or the worker is being stopped. `sys.exit()` counts as a failure, and so does awaiting
+    another task that was cancelled."""
     if isinstance(error, Exception):
         return True
     if isinstance(error, BaseExceptionGroup):
@@ -277,8 +280,9 @@ T = TypeVar("T")
 Function = TypeVar("Function", bound=Callable[..., object])
 _POSTPONE_SECONDS: Final = 0.001
 CANCELS_MAX: Final = 4
-"""asyncio cancels a task only once, and a driver may then wait for its query again when it closes
-its connection. So a late step is cancelled again each second."""
+"""An async step that exceeds its timeout is cancelled once a second, at most this many times. One
+cancellation may not be enough, because a database driver may wait for its query again while it
+closes its connection."""
 _protected: Final[set[CodeType]] = set()
 
 

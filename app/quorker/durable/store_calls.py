@@ -47,7 +47,8 @@ def _with_stored_arguments(command: EnqueueUnique | EnqueueBatch) -> Operation[C
 
 
 class RecordingGateway:
-    """Stands in for the gateway of `app` in a body. Requests that it cannot record are refused."""
+    """Replaces the app's gateway inside a durable task's body, and saves requests to the cluster as
+    step records. Requests that cannot be recorded are refused."""
 
     def __init__(self, branch: Branch, app: AppHost) -> None:
         self._branch = branch

@@ -35,7 +35,8 @@ from quorker.durable.frames import is_users, runs_users_code
 T = TypeVar("T")
 THREAD_SECONDS: Final = 10.0
 DAEMON_SECONDS: Final = 1.0
-"""A body that has ended waits this long for its threads. Daemons of libraries may never end."""
+"""A body that has ended waits `THREAD_SECONDS` for its threads, but only `DAEMON_SECONDS` for
+daemon threads, because the daemon threads of libraries may never end."""
 INTERRUPT: Final = signal.SIGURG  # Processes ignore this signal by default, and hardly any program uses it.
 
 
@@ -50,7 +51,8 @@ class ThreadWork(NamedTuple):
 
 @cache
 def follow_threads() -> None:
-    """Let threads and the work of thread pools know from now on which body has started them."""
+    """Patch `Thread.start` and `ThreadPoolExecutor.submit`, so that new threads and pool work know
+    which durable task's body has started them."""
     start, submit = threading.Thread.start, ThreadPoolExecutor.submit
 
     def start_thread(thread: threading.Thread) -> None:
@@ -85,7 +87,8 @@ def follow_threads() -> None:
 
 
 def _origin() -> ThreadOrigin | None:
-    """Return the origin of a thread that the caller starts, or None if the caller is no body."""
+    """Return the durable task's body to which a thread would belong if the caller started it now,
+    or None if the caller does not run for a body."""
     body: RunningBody | None = current_body.get()
     return origin_of_thread() if body is None else ThreadOrigin(body, is_repeated=not body.is_live)
 

@@ -40,8 +40,9 @@ class ResultNotStored(BadPayload):
 class PartlyEnqueued(OperationError):
     """An `enqueue_many` that needed several commands failed midway.
 
-    The first calls were enqueued, and `job_ids` has the id of each. The next `uncertain` calls were
-    enqueued either all or not at all. The rest of the `total` calls were not enqueued.
+    The first calls were enqueued, and `job_ids` has the id of each. For the next `uncertain` calls,
+    the outcome is unknown: either all of them were enqueued, or none was. The rest of the `total`
+    calls were not enqueued.
     """
 
     def __init__(self, job_ids: list[str], uncertain: int, total: int, why: str) -> None:

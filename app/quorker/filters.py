@@ -62,10 +62,11 @@ class Filter:
         returned."""
 
     def electing(self, election: Election) -> Awaitable[None] | None:
-        """This hook runs when the worker decides what the store does with the job."""
+        """This hook runs after an attempt, while the worker decides whether the job succeeds,
+        fails, is deleted or returns to its queue."""
 
     def applied(self, change: Applied) -> Awaitable[None] | None:
-        """This hook runs when the store has replied to the outcome."""
+        """This hook runs when the store has replied to the worker's report of the outcome."""
 
 
 _FIXED: Final = ("concurrency", "mutex", "rate", "ordered", "debounce", "expires", "enqueue_timeout", "hide")
@@ -369,8 +370,8 @@ NO_FILTERS: Final = FilterChain(BUILT_IN)
 
 @record
 class CallHooks:
-    """An operation yields this to have hooks called with an argument. If `is_after` is true, their
-    errors are logged, not raised."""
+    """Asks the code that runs an operation to call `hooks` with `argument`. The operation yields
+    this request. If `is_after` is true, errors of the hooks are logged, not raised."""
 
     hooks: tuple[Hook, ...]
     argument: object

@@ -30,7 +30,9 @@ from quorker.values.typed_values import (
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.new_job import NewJob, options_of
 
-SHAPES_MAX: Final = 256  # a task with `**kwargs` can be called in any number of ways
+# An encoder remembers at most this many valid shapes of calls (number of positional arguments and
+# keywords). The limit is needed because a task with `**kwargs` has any number of shapes.
+SHAPES_MAX: Final = 256
 _limits_of: Final = attrgetter("concurrency", "rate", "ordered", "expires_ms", "expires_wt")
 
 
@@ -101,7 +103,8 @@ class JobMaker:
         like: JobMaker | None = None,
     ) -> None:
         """Prepare to turn calls of a task into jobs with these options, or raise `InvalidInput`.
-        `like` is a maker of the same task with other options."""
+        `like` is a `JobMaker` of the same task with other options, whose parts are reused where
+        possible."""
         self._options = options
         self._encoder = like._encoder if like else ArgumentEncoder(task, function, signature)
         if like and _limits_of(like._options) == _limits_of(options):

@@ -105,12 +105,12 @@ class JobHandle(Generic[R_co]):
     """Reads and changes a job by its id. Two handles of one job are equal. Methods that begin with
     `a` are for async code.
 
-    All raise `JobNotFound` for an id that the cluster does not know, and `NotApplied` or `Unknown`
-    when no answer came.
+    All methods raise `JobNotFound` for an id that the cluster does not know, and `NotApplied` or
+    `Unknown` when no answer came.
 
     `existed` is True if `enqueue` or `enqueue_many` created no job because its unique key was
     taken, and False if it created this job. It is None on handles from other calls, and for a job
-    with a unique key while the cluster is below level 5.
+    with a unique key while the cluster is below format level 5.
     """
 
     id: str
@@ -155,8 +155,8 @@ class JobHandle(Generic[R_co]):
         return await run_async(self.host, _blockers(self.id))
 
     def progress(self) -> Progress | None:
-        """Return the last `current_job.progress(...)` of the job, up to a second late; None if
-        there was none."""
+        """Return the job's last `current_job.progress(...)`, or None if there was none. A new value
+        may take up to a second to appear."""
         return job_progress(run_sync(self.host, "job.aprogress()", _journal(self.id)))
 
     async def aprogress(self) -> Progress | None:
@@ -164,8 +164,8 @@ class JobHandle(Generic[R_co]):
         return job_progress(await run_async(self.host, _journal(self.id)))
 
     def log(self, *, after: int = 0) -> JobLog:
-        """Return the log lines of the job with a number above `after`, oldest first, up to a second
-        late."""
+        """Return the job's log lines whose line number is above `after`, oldest first. A new line
+        may take up to a second to appear."""
         return job_log(run_sync(self.host, "job.alog()", _journal(self.id, after)))
 
     async def alog(self, *, after: int = 0) -> JobLog:
@@ -380,8 +380,8 @@ def _reply_to(command: Change | RestoreJob) -> Operation[Decoded]:
 
 
 def cancel_job(job_id: str, expected: tuple[str, ...] = ()) -> Operation[bool]:
-    """Cancel a job. A cluster below level 5 lacks `CancelJob`, so the job is deleted instead. That
-    has the same effect, because such a cluster has no durable jobs to undo."""
+    """Cancel a job. A cluster below format level 5 lacks `CancelJob`, so the job is deleted
+    instead. That has the same effect, because such a cluster has no durable jobs to undo."""
     try:
         return (yield from change_job(CancelJob(job_id, expected)))
     except Rejected as refused:
@@ -395,8 +395,8 @@ def restore_job(job_id: str) -> Operation[list[str]]:
     """Restore a deleted job and its continuations. Returns their ids, or [] if the job is not
     deleted. Raises `JobNotFound` or `Rejected`.
 
-    The store restores one job for each command and replies with its continuations, so that no
-    command takes long.
+    To keep commands short, each command restores only one job. The store's reply lists that job's
+    continuations, which further commands then restore.
     """
     if (reply := (yield from _reply_to(RestoreJob(job_id)))) is None:
         return []
@@ -479,8 +479,9 @@ def _wait(job_id: str, timeout: float) -> Operation[Fields]:
 
 
 def read_after_timeout(job_id: str, problem: str) -> Operation[Fields]:
-    """Return a job that has finished just after a wait timed out. Otherwise raise `JobPending` with
-    `problem`, and with what holds the job if the store answers."""
+    """Read a job once more after a wait for it has timed out, and return it if it has just
+    finished. Otherwise raise `JobPending` with the message `problem`, and add why the job is
+    unfinished if the store answers."""
     try:
         job = JobDetailRow.of((yield from read_job(job_id, "job_details")))
         if job.state in ENDED:
@@ -546,8 +547,8 @@ class Parent:
         return await run_operation(self._reading(), self._gateway)
 
     def _reading(self) -> Operation[UserValue]:
-        """Read the parent's result without waiting. The parent finished before this job was
-        granted, and a linearizable read sees that."""
+        """Read the parent's result without waiting. The parent finished before a worker received
+        this job, and a linearizable read sees that."""
         job_id, parent_id = self._grant.job_id, self._grant.parent_id
         if not parent_id or parent_id.startswith(GATE_PREFIX):
             raise InvalidInput(f"job {job_id} has waited for no other job: it has no parent")
@@ -628,8 +629,8 @@ class Call(Generic[R_co]):
         return self.waiting(on)._replace(parent_id=job_id)
 
     def waiting(self, on: After) -> NewJob:
-        """Return the job as a continuation of a parent that has no id yet. Raises `InvalidInput` if
-        it is a continuation already."""
+        """Return this call's job with the condition `on`, to wait for a parent job that has no id
+        yet. Raises `InvalidInput` if the call already waits for another job."""
         if self.job.parent_id or self.parent is not None:
             raise InvalidInput(
                 f"the call of {self.job.task} waits for a job already: it can wait for one only. "
@@ -649,7 +650,8 @@ Callback: TypeAlias = Call[T] | CallableAlone[T]
 
 
 def call_of(given: Callback[T], host: object) -> Call[T]:
-    """Return the call for a command of the App `host`.
+    """Convert a call, or a task that needs no arguments, to a `Call` that the App `host` can
+    enqueue.
 
     Raises `InvalidInput` for other values, for a task that needs arguments, and for a task of
     another cluster.
@@ -674,17 +676,19 @@ def _as_call(given: Callback[T]) -> Call[T]:
 
 
 class JobsOfCalls(NamedTuple):
-    """The jobs of a list of calls. `positions` has, for each call, the position of its own job."""
+    """Holds the jobs for a list of calls, including the earlier jobs of their chains. `positions`
+    has, for each call, the index of its job in `jobs`."""
 
     jobs: tuple[NewJob, ...]
     positions: list[int]
 
 
 def jobs_of(given: Iterable[Callback[object]], host: object) -> JobsOfCalls:
-    """Return the jobs of the calls and of the earlier links of their chains. Raises `InvalidInput`.
+    """Return the jobs for these calls and for the calls before them in their chains. Raises
+    `InvalidInput`.
 
-    A call that several chains share becomes one job. Each job comes after its parent, which it
-    names by position.
+    A call that several chains share becomes one job. Each job comes after its parent, and refers to
+    the parent by its index in the list.
     """
     if not hasattr(given, "__iter__"):
         raise InvalidInput("enqueue_many takes a list: write [task.call(...), ...]")
@@ -705,7 +709,7 @@ def jobs_of(given: Iterable[Callback[object]], host: object) -> JobsOfCalls:
 
 
 def _new_links(call: Call[object] | None, known: dict[Call[object], int]) -> list[Call[object]]:
-    """Return the links of a chain that have no job yet, the first link first."""
+    """Return the calls in the chain up to `call`, earliest first. Calls in `known` are left out."""
     links: list[Call[object]] = []
     while call is not None and call not in known:
         links.append(call)

@@ -158,8 +158,8 @@ def _check_names(key: object, group: str | None, what: str) -> None:
 
 @record
 class StartPlan:
-    """Makes the start conditions of a task's jobs. `start` has everything but the key, which `key`
-    makes from the arguments."""
+    """Builds the start conditions of a task's jobs, such as concurrency and rate limits. `start`
+    has all conditions except the limit key, which `key` builds from the arguments of each call."""
 
     start: StartOptions
     group: str
@@ -175,14 +175,15 @@ class StartPlan:
         return None
 
     def of_call(self, args: Args, kwargs: Kwargs) -> StartOptions:
-        """Return the conditions of a valid call. Raises `InvalidInput` for a wrong key."""
+        """Return the start conditions for a valid call. Raises `InvalidInput` for a wrong key."""
         assert self.key is not None
         text = f"{self.group}/{self.key.key_of(args, kwargs)}"
         return self.start._replace(key=checked_option(f"limit key of {self.group}", text, bounds.KEY))
 
 
 def _one_of(task: str, what: str, limit: Limit | Ordered | None, rate: Rate | None) -> UserValue:
-    """Return the key or group that a limit and a rate share, because a job has only one."""
+    """Return the `key` or the `group` (as `what` selects) of a task's limit and rate. They must not
+    differ, because a job has only one limit key."""
     of_limit, of_rate = getattr(limit, what, None), getattr(rate, what, None)
     if of_limit and of_rate and of_limit != of_rate:
         option = "order" if isinstance(limit, Ordered) else "concurrency"
@@ -361,8 +362,8 @@ def _with_keywords(bound: inspect.BoundArguments, signature: inspect.Signature) 
 
 
 def template_of(text: str, signature: inspect.Signature) -> str | None:
-    """Return a text that may contain data, such as JSON, as a format string; None if it has no
-    field.
+    """Convert a text to a format string, or return None if the text has no field. The text may
+    contain braces that are data, as in JSON.
 
     A name in braces is a field; doubled braces stand for single ones. All other braces are text.
     """
@@ -388,9 +389,9 @@ def literal_key(text: str) -> str:
 
 # ---------------------------------------- dicts and sets in keys
 #
-# Equal arguments must give the same key, so their dicts and sets are sorted. The sorted values
-# print as Python prints them. So a key that earlier releases made of a dict that was already
-# sorted, or of any other value, stays the same.
+# Equal arguments must give the same key, so their dicts and sets are sorted. Sorted values are
+# still formatted as Python formats them. This keeps keys compatible with earlier releases, for
+# dicts that were already sorted and for all other values.
 
 _SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 _SEQUENCES: Final[tuple[Annotation, ...]] = (list, tuple)

@@ -33,9 +33,9 @@ from quorker_transport.clock import monotonic_ms
 class HeldLock:
     """Represents a lock while a `with app.lock(...)` block holds it.
 
-    `fence` is greater than that of every earlier holder. Pass it to the systems that the block
-    writes to, and let them refuse smaller ones: a frozen process may not know yet that its lock is
-    lost.
+    `fence` is a fencing token, which is greater than the token of every earlier holder. Pass it to
+    the systems that the block writes to, and let them refuse smaller tokens: a frozen process may
+    not know yet that its lock is lost.
     """
 
     def __init__(self, name: str, fence: int, ask_lost: Callable[[], str]) -> None:
@@ -72,11 +72,12 @@ class HeldLock:
 
 
 class Lock:
-    """Holds a lock during one block at a time. `app.lock(...)` makes it."""
+    """This context manager holds a lock while its `with` block runs. It serves one block at a time,
+    and `app.lock(...)` creates it."""
 
     def __init__(self, host: OperationHost, wish: LockRequest, on_lost: OnLost | None) -> None:
         self._host = host
-        self._request = wish  # The argument keeps the name that released versions gave it.
+        self._request = wish  # Renaming the parameter `wish` would break existing callers.
         self._on_lost = on_lost
         self._held: HeldLock | None = None
         self._gateway: Gateway
@@ -160,8 +161,8 @@ class Lock:
 
 
 class LockWatch:
-    """Calls `on_lost` when the time to live is over, unless the block has ended. Worker processes
-    need this class, because no event loop watches their locks."""
+    """Calls `on_lost` when a lock's time to live is over, unless the lock's `with` block has ended.
+    Worker processes need this class, because no event loop watches their locks."""
 
     def __init__(self, resource: str, held: GrantedLock, on_lost: OnLost | None) -> None:
         self._resource = resource

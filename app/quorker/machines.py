@@ -36,7 +36,9 @@ from quorker_transport.network.tls import TlsPaths
 
 __all__ = ["MachineConnection", "MachineError", "Rejected", "StateMachine", "connect", "open_member"]
 
-COMMANDS_AT_ONCE: Final = 48  # This many results of the largest size fit into one message.
+# A connection has at most this many commands in flight, because this many results of the largest
+# size fit into one message.
+COMMANDS_AT_ONCE: Final = 48
 
 
 class MachineConnection:
@@ -60,9 +62,9 @@ class MachineConnection:
             raise error_for_caller(refusal) from None
 
     async def read(self, query: object = None, *, linearizable: bool = True) -> UserValue:
-        """Return what `read` returns for a state that has every command acknowledged before this
-        call. With `linearizable=False`, the member answers without a leader, from a state that may
-        be old."""
+        """Return the answer of the state machine's `read` method. The state includes every command
+        that was acknowledged before this call. With `linearizable=False`, the member answers
+        without a leader, from a state that may be old."""
         args = {"query": pack_value(query, "the query")}
         consistency: Final = "linearizable" if linearizable else "local"
         failed, *reply = (await self._connection.query(READ_QUERY, args, consistency=consistency)).value
@@ -125,7 +127,7 @@ async def connect(
         secret=secret,
         tls=tls,
         cluster=cluster_name(machine, cluster),
-        # The name must be unique, because a client ends other sessions of its name.
+        # The name must be unique, because a client ends any other session with the same name.
         name=f"client-{this_machine().random.getrandbits(64):016x}",
         default_timeout=timeout,
         follows_leader=True,

@@ -248,7 +248,7 @@ class Monitoring:
         return await run_async(self._host, _workers())
 
     def tasks(self) -> Mapping[str, int]:
-        """Return how many jobs are stored of each task, by name."""
+        """Return the number of stored jobs for each task name."""
         return run_sync(self._host, "app.monitoring.atasks()", _tasks())
 
     async def atasks(self) -> Mapping[str, int]:
@@ -256,8 +256,8 @@ class Monitoring:
         return await run_async(self._host, _tasks())
 
     def task(self, name: str, *, sample: int = SAMPLE_MAX) -> TaskStats:
-        """Return states of the newest `sample` jobs of a task, and percentiles of how long they
-        waited and ran."""
+        """Return statistics of the newest `sample` jobs of a task: the number in each state, and
+        percentiles of how long they waited and ran."""
         return run_sync(self._host, "app.monitoring.atask(...)", _task(name, sample))
 
     async def atask(self, name: str, *, sample: int = SAMPLE_MAX) -> TaskStats:

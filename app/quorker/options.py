@@ -46,7 +46,8 @@ from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
 from quorker_core.packing import UserValue
 
 Retention: TypeAlias = Duration | Mapping[Literal["Succeeded", "Deleted", "Failed"], Duration]
-"""How long jobs are kept after they succeeded or were deleted; or a time for each final state."""
+"""Says how long finished jobs are kept. It is either one duration for succeeded and deleted jobs,
+or a duration for each final state."""
 After: TypeAlias = Literal["success", "failure", "any", "deleted"]
 Misfire: TypeAlias = Literal["once", "all", "skip"]
 Children: TypeAlias = Literal["cancel", "wait", "leave"]
@@ -55,7 +56,8 @@ RunsIn: TypeAlias = Literal["trio", "asyncio", "thread", "process"]
 
 
 class Collector(Protocol):
-    """Describes a batch, which collects jobs while its block runs and has an id afterwards."""
+    """Describes a batch, which collects jobs while its `with` block runs and has an id
+    afterwards."""
 
     @property
     def id(self) -> str: ...
@@ -72,7 +74,8 @@ class DurableOptions(NamedTuple):
 
 
 class JobSettings(NamedTuple):
-    """The checked options of a task. A field that `NewJob` has too is copied to each job.
+    """Holds the validated options of a task. Fields that also exist in `NewJob` are copied to each
+    job.
 
     To add an option, declare it in `task_options.py`, and add its field here and its reader to
     `_READERS`.
@@ -169,11 +172,11 @@ def taken_options(given: Options, kind: Annotation) -> Options:
 def read_options(
     given: Kwargs, signature: inspect.Signature | None = None, order: Ordered | None = None
 ) -> Options:
-    """Return the fields of `JobSettings` for options as users write them. Raises `InvalidInput`.
+    """Convert options as users write them to fields of `JobSettings`. Raises `InvalidInput`.
 
-    With the `signature` of the task, its arguments can be part of a `unique` key. `order` is the
-    task's own `Ordered` option. A key that is given as `ordered` replaces only the key of `order`,
-    so that the job stays in the same group.
+    If the task's `signature` is given, a `unique` key can refer to the task's arguments. `order` is
+    the `Ordered` option that the task declares. If the option `ordered` is a plain key, it replaces
+    only the key of `order`, so that the job stays in the same group.
     """
     if given.get("unique_for") is not None and given.get("unique_while") is not None:
         raise InvalidInput("unique_for and unique_while both say how long a key is taken: give one of them")
@@ -267,7 +270,7 @@ def _read_retry(value: object) -> Options:
 
 
 def _retry_meant(value: object) -> str:
-    """Return what to write instead of a value that is no `Retry`."""
+    """Return the code that an error message suggests when `retry` is not a `Retry`."""
     if isinstance(value, int):
         return "Retry()" if value is True else f"Retry(max={value})" if value else "NO_RETRY"
     return f"Retry(delays={value!r})" if isinstance(value, (list, tuple)) else "Retry(max=3)"
@@ -300,7 +303,8 @@ def _read_headers(value: Mapping[str, str]) -> Options:
 
 
 def _read_after(value: UserValue) -> Options:
-    """Read the parent, which is a job, a job collected for the same batch, or a batch."""
+    """Convert the option `after` to the id of the job's parent. The parent is a job, a job that the
+    same batch has collected, or a batch."""
     if isinstance(value, (list, tuple, set)):
         raise InvalidInput(
             "after= takes one job: enqueue several in an app.batch(...), and write after=batch"
@@ -408,9 +412,9 @@ class ProcessLimits:
 
 @record
 class WorkerSettings:
-    """The settings of a worker. It runs `slots` jobs at a time from `queues`, which is None for the
-    queues of the app's tasks. `allocation` divides the slots among the queues. `is_alone` means
-    that no other worker will connect, as in a test."""
+    """Holds the settings of a worker. It runs `slots` jobs at a time from `queues`. If `queues` is
+    None, it uses the queues of the app's tasks. `allocation` divides the slots among the queues.
+    `is_alone` means that no other worker will connect, as in a test."""
 
     slots: int
     queues: tuple[str, ...] | None

@@ -39,15 +39,17 @@ class TimingOptions(TypedDict, total=False):
     """The time zone of the cron expression: a name such as "Europe/Berlin", or a `ZoneInfo`.
     Default: UTC."""
     start_date: date | None
-    """No slot is earlier than this datetime, or than the beginning of this date in `tz`. An
-    interval counts from it."""
+    """The job is never due before this datetime, or before the beginning of this date in `tz`. The
+    interval `every` counts from this time."""
     end_date: date | None
-    """No slot is later than this datetime, or than the end of this date in `tz`."""
+    """The job is never due after this datetime, or after the end of this date in `tz`."""
     misfire: Misfire
-    """What happens to slots that passed while the cluster was down. "once" (the default) makes one
-    job for all of them, "all" one for each, "skip" one for each that is at most `grace` late."""
+    """What happens to due times (slots) that passed while the cluster was down. "once" (the
+    default) makes one job for all of them, and "all" makes one job for each. "skip" makes a job
+    only for each slot that is at most `grace` late."""
     grace: Duration | None
-    """How late a slot may be and still get its job with `misfire="skip"`. Default: a minute."""
+    """With `misfire="skip"`, a missed due time still gets its job if it is at most this late.
+    Default: a minute."""
 
 
 class RecurringTiming(NamedTuple):
@@ -151,7 +153,8 @@ def definition(recurring_id: str, job: NewJob, timing: RecurringTiming) -> SetRe
         )
     refuse_large(job.args, f"recurring job {recurring_id!r}")
     command: SetRecurring = SetDatedRecurring(recurring_id, job, **timing._asdict())
-    # Without dates, use the older `SetRecurring`, which clusters below level 5 understand too.
+    # Without dates, use the older `SetRecurring`, which clusters below format level 5 understand
+    # too.
     if not timing.start_wt and not timing.end_wt:
         command = SetRecurring(**{each.name: getattr(command, each.name) for each in fields(SetRecurring)})
     try:
@@ -168,8 +171,8 @@ def definition(recurring_id: str, job: NewJob, timing: RecurringTiming) -> SetRe
 def declaration(
     recurring_id: str, job: NewJob, timing: RecurringTiming, app: str, function: UserFunction
 ) -> Declaration:
-    """Return a recurring job that the code of this app declares; a header names the app. Raises
-    `InvalidInput`."""
+    """Return the `Declaration` of a recurring job that the code of `app` declares. Its jobs get a
+    header with the app's name. Raises `InvalidInput`."""
     marked = job._replace(headers=(*job.headers, (MANAGED, app)))
     return Declaration(definition(checked_id(recurring_id), marked, timing), function)
 
@@ -185,14 +188,15 @@ class RecurringJob:
     expression.
 
     It has either `cron` (in the zone `tz`) or `every`. `start_date` and `end_date` are None for no
-    limit, and `has_ended` says that no slot is left before the end date.
+    limit, and `has_ended` says that no slot (due time) is left before the end date.
 
     `next_slot` is None while the recurring job is paused, before its first slot is planned, and if
     it has an `error`. `last_slot` is the last slot that made a job. `last_fired` and `last_job` are
     the time and the id of the last job, including jobs triggered by hand.
 
-    `args` and `kwargs` are None if quorker did not write them, and in a list if they are longer
-    than 1 KiB. `managed_by` names the app whose code declares the recurring job, or is empty.
+    `args` and `kwargs` are None if quorker did not write them. In a list of recurring jobs, they
+    are also None if they are longer than 1 KiB. `managed_by` names the app whose code declares the
+    recurring job, or is empty.
     """
 
     id: str
@@ -258,10 +262,10 @@ def recurring_job(row: RecurringRow) -> RecurringJob:
 
 
 def coming_slots(row: RecurringRow, count: int, now_wt: int) -> list[datetime]:
-    """Return the next slots in the zone of the expression, up to the end date; none while it is
-    paused or has an error.
+    """Return the next `count` due times of a recurring job in its time zone, up to its end date.
+    Return none while the recurring job is paused or has an error.
 
-    If the leader has not planned the next slot yet, they count from now.
+    If the leader has not planned the next due time yet, the times are computed from now.
     """
     if row.paused or row.error or row.ended:
         return []

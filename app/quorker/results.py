@@ -74,10 +74,11 @@ def seconds_until(deadline: float) -> float:
 
 
 def likely_last(unfinished: Sequence[Fields]) -> str:
-    """Return the id of the job to wait for, so that few waits are needed for all of them.
+    """Return the id of the job that will probably finish last. Waiting for that job keeps the
+    number of waits low.
 
-    Jobs mostly finish in their order. A job that waits for another one is passed over, because it
-    never starts if the other one fails.
+    Jobs mostly finish in the order of the list. A job that waits for a parent is skipped, because
+    it never starts if the parent fails.
     """
     can_start = (row for row in reversed(unfinished) if row["state"] != AWAITING)
     job_id: str = next(can_start, unfinished[0])["id"]

@@ -44,8 +44,8 @@ def chosen_delay_ms(function: UserFunction, retry: int, failure: Failure) -> int
 
 
 def require_own(function: UserFunction | None, own: UserFunction | None) -> None:
-    """Raise `InvalidInput` unless a retry function is the one that the task declares, because a
-    function cannot be stored with a job."""
+    """Raise `InvalidInput` if `function` is a delay function other than `own`, which the task
+    declares. A single job cannot have its own function, because a function cannot be stored."""
     if function is not None and function is not own:
         raise InvalidInput(
             "Retry(delays=function) belongs to a task, whose workers call it: give it to @app.task(retry=...), and single "
@@ -59,7 +59,7 @@ it has a second required parameter."""
 ErrorKind: TypeAlias = type[BaseException] | str
 RETRY_ON: Final = "retry-on"
 RETRY_NOT_ON: Final = "retry-not-on"
-# The header with the number of retries whose delay a function computes.
+# If a function computes the retry delays, this header has the number of retries that it covers.
 RETRIES_ASKED_FOR: Final = "quorker-retries"
 KEPT_HEADERS: Final = "quorker-"  # prefix of quorker's own headers
 MANAGED: Final = "quorker-managed"

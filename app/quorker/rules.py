@@ -145,7 +145,7 @@ class Limits:
         return await run_async(self._host, converted(_limit_rule, rules.limit_rules()))
 
     def held(self) -> builtins.list[HeldKey]:
-        """Return the ordered keys that a failed or quarantined job holds."""
+        """Return the ordered keys whose later jobs are blocked by a failed or quarantined job."""
         return run_sync(self._host, "app.limits.aheld()", converted(_held_key, rules.held_keys()))
 
     async def aheld(self) -> builtins.list[HeldKey]:

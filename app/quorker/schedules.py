@@ -70,8 +70,8 @@ class Schedules:
         """Create a recurring job, or change its definition:
         `set("nightly", report.call(7), cron="0 3 * * *", tz="Europe/Berlin")`.
 
-        Give either `cron` or `every`. Returns whether the definition changed; only then the next
-        slot is planned again. A paused job stays paused. Raises `InvalidInput`.
+        Give either `cron` or `every`. Returns whether the definition changed; only then is the next
+        due time planned again. A paused job stays paused. Raises `InvalidInput`.
 
         Args:
             recurring_id: The id of the recurring job.
@@ -104,8 +104,8 @@ class Schedules:
         return await run_async(self._host, self._remove(recurring_id))
 
     def trigger(self, recurring_id: str) -> AnyHandle:
-        """Enqueue one job of a recurring job now, even while it is paused. Its next slot does not
-        change."""
+        """Enqueue one job of a recurring job now, even while it is paused. Its next due time does
+        not change."""
         return run_sync(self._host, "app.schedules.atrigger(...)", self._trigger(recurring_id))
 
     async def atrigger(self, recurring_id: str) -> AnyHandle:
@@ -113,7 +113,7 @@ class Schedules:
         return await run_async(self._host, self._trigger(recurring_id))
 
     def pause(self, recurring_id: str, *, reason: str = "", author: str | None = None) -> bool:
-        """Skip the slots of a recurring job until it is resumed.
+        """Pause a recurring job, so that it skips its due times until it is resumed.
 
         Returns whether it was running. If it was paused, this replaces its reason and author.
 
@@ -129,7 +129,8 @@ class Schedules:
         return await run_async(self._host, self._pause(recurring_id, reason, author))
 
     def resume(self, recurring_id: str) -> bool:
-        """Let a recurring job fire again from its next slot on. Returns whether it was paused."""
+        """Let a recurring job fire again from its next due time on. Returns whether it was
+        paused."""
         return run_sync(self._host, "app.schedules.aresume(...)", self._resume(recurring_id))
 
     async def aresume(self, recurring_id: str) -> bool:
@@ -153,8 +154,8 @@ class Schedules:
         return [recurring_job(row) for row in await run_async(self._host, list_recurring())]
 
     def next(self, recurring_id: str, count: int = NEXT_SLOTS) -> builtins.list[datetime]:
-        """Return the next slots of a recurring job, in the time zone of its cron expression. There
-        are none while it is paused or after its end date."""
+        """Return the next due times (slots) of a recurring job, in the time zone of its cron
+        expression. There are none while it is paused or after its end date."""
         checked_option("count", count, _SLOTS)
         row = run_sync(self._host, "app.schedules.anext(...)", self._read(recurring_id))
         return coming_slots(row, count, wall_ms())
@@ -223,10 +224,10 @@ def store_recurring(command: SetRecurring) -> Operation[bool]:
 
 
 def change_recurring(command: Change, declared: Mapping[str, Declaration]) -> Operation[Decoded]:
-    """Apply a command to a recurring job, and return its value. Raises `RecurringNotFound`.
+    """Apply a command to a recurring job, and return the store's reply. Raises `RecurringNotFound`.
 
-    A declared recurring job may not be stored yet, because that needs a leader. Then it is stored
-    first.
+    A recurring job that code declares may not be stored yet, because storing it needs a leader. In
+    that case, it is stored first.
     """
     try:
         return (yield SubmitOne(command))

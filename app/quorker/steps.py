@@ -29,7 +29,7 @@ class StepOptions(TypedDict, total=False):
     """The options that `@app.step(...)` accepts."""
 
     name: str | None
-    """The step's name in the records. Default: the function's name."""
+    """The step's name in the job's step records. Default: the function's name."""
     retry: Retry | None
     """When a failed try is repeated. Default: `Retry()`, which has 10 retries."""
     timeout: Duration | None
@@ -76,8 +76,9 @@ class Step(Generic[P, R]):
         return undo
 
     def undo_takes_result(self, args: Args, kwargs: Kwargs) -> bool:
-        """Return whether the undo has a parameter `result` that is not among these arguments of the
-        step. Raises `TypeError` if they do not fit the undo."""
+        """Return whether the step's result should be passed to its undo step. That is so if the
+        undo has a parameter `result` that the step's own arguments do not fill. Raises `TypeError`
+        if those arguments do not fit the undo."""
         if self.undo is None or RESULT in self.signature.parameters:
             return False
         signature = self.undo.signature
@@ -101,13 +102,15 @@ class Step(Generic[P, R]):
         return f"Step({self.name!r})"
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Return the step's result. In a body, raise `StepFailed` if its last try has failed."""
+        """Return the step's result. In a durable task, raise `StepFailed` if its last try has
+        failed."""
         result: R = self._call(None, "", *args, **kwargs)
         return result
 
     def using(self, *, key: str) -> Callable[P, R]:
-        """Return this step for a call from your own thread or async task. Its record is found by
-        `key`, which each call of this step in the job must choose differently."""
+        """Return a version of this step that you can call from your own thread or async task. `key`
+        identifies the call's step record, so each call of this step in the job needs a different
+        key."""
         return partial(self._call, calling_body(), checked_option("key", key, _NAME))
 
     def _call(self, known: RunningBody | None, key: str, /, *args: object, **kwargs: object) -> UserValue:
@@ -127,7 +130,8 @@ class Step(Generic[P, R]):
         return call
 
     async def _await(self, body: RunningBody, key: str, args: Args, kwargs: Kwargs) -> object:
-        """Run the step in the branch that awaits it, which `gather` may have started since."""
+        """Run the step in the `Branch` that awaits it. That may differ from the branch that called
+        the step, because `gather` starts a new branch for each argument."""
         return await (calling_body() or body).step(self, key, args, kwargs)
 
 

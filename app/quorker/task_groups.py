@@ -141,8 +141,9 @@ class _StandIn(App):
     """Serves as the App of a group's tasks, and passes their calls to the App that includes the
     group.
 
-    A worker process cannot import an App that a function makes, so there the group may be included
-    nowhere. The stand-in then uses the connection of the worker, as any App does.
+    A worker process cannot import an App that a factory function creates, so in that process there
+    may be no App that includes the group. The stand-in then uses the connection of the worker, as
+    any App does.
     """
 
     def __init__(self, group: str) -> None:
@@ -150,8 +151,8 @@ class _StandIn(App):
         self.apps: list[App] = []
 
     def including_app(self) -> App | None:
-        """Return the App that includes the group. Tests often make an App each, so of several Apps
-        this is the newest one that is connected."""
+        """Return the App that includes the group. If several Apps do, as when each test creates its
+        own, return the newest one that is connected."""
         if len(self.apps) < 2:
             return self.apps[0] if self.apps else None
         connected = [app for app in self.apps if app.is_connected]

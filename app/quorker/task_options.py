@@ -21,7 +21,7 @@ from quorker.values.checks import Duration
 
 
 class JobOptions(TypedDict, total=False):
-    """Options of all jobs. Those of a single job override those of its task."""
+    """Options that a task or a single job can set. A job's options override those of its task."""
 
     queue: str | None
     """The queue in which the job waits. Default: "default"."""
@@ -32,14 +32,16 @@ class JobOptions(TypedDict, total=False):
     retry: Retry | None
     """When a failed attempt is repeated. Default: `Retry()`, which has 10 retries."""
     retention: Retention | None
-    """How long the job is kept after it succeeded or was deleted, default a day. Or a time for each
-    final state: `{"Succeeded": 3600, "Failed": 30 * 86400}`."""
+    """How long the job is kept after it succeeded or was deleted. Default: a day. A dict sets a
+    time for each final state: `{"Succeeded": 3600, "Failed": 30 * 86400}`."""
     unique: ArgumentKey | None
-    """A key that only one unfinished job can have: enqueueing another one returns that job.
-    `"sync:{user_id}"` contains an argument; a function gets all arguments and returns the key."""
+    """A key that only one unfinished job can have. Enqueueing another job with the same key returns
+    the existing job. The key can be a format string such as `"sync:{user_id}"`, or a function that
+    gets all arguments and returns the key."""
     tenant: ArgumentKey | None
-    """The customer for whom the job runs. Tenants take turns. A task can make it from arguments, as
-    in `"{customer}"`. Default: the tenant of the running job that enqueues this job."""
+    """The customer for whom the job runs. Tenants take turns. A task can derive the tenant from its
+    arguments, as in `"{customer}"`. Default: the tenant of the running job that enqueues this
+    job."""
 
 
 class LimitOptions(JobOptions, total=False):
@@ -84,22 +86,22 @@ class LabelOptions(TypedDict, total=False):
     tags: Sequence[str] | None
     """Words to find the job by."""
     headers: Mapping[str, str] | None
-    """Texts by name, which the task reads in `current_job.headers`."""
+    """Named text values, which the task reads in `current_job.headers`."""
 
 
 class TaskOptions(LimitOptions, RegisteringOptions, total=False):
     """The options that `@app.task(...)` accepts."""
 
     filters: Sequence[Filter]
-    """Filters that only jobs of this task pass."""
+    """Filters that apply only to the jobs of this task."""
     durable: bool
     """Record the steps and waits of each job, so that it can sleep, receive signals and resume."""
     version: int
     """The version of a durable task's code, which `current_job.version` reads. Default: 1."""
     children: Children
-    """What a durable job does with its unfinished children before its undos, when it is cancelled
-    or has failed: "cancel" them, "wait" for them, or "leave" them running. Default: cancel them,
-    unless the job has failed and has nothing to undo."""
+    """What happens to the unfinished child jobs of a durable job that is cancelled or has failed,
+    before its steps are undone: "cancel" them, "wait" for them, or "leave" them running. Default:
+    cancel them, unless the job has failed and has nothing to undo."""
     deadline: Duration
     """How long a durable job may take from its first run, with all its waits. Then it fails and is
     undone. Default: no limit."""

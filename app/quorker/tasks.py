@@ -48,8 +48,8 @@ _SIMPLE: Final = frozenset({str, int, float, bool, type(None)})
 
 
 class AppHost(OperationHost, Protocol):
-    """Describes an `App` to its tasks, schedules, connections and workers, which cannot import it
-    because it imports them."""
+    """Describes the part of an `App` that its tasks, schedules, connections and workers use. Their
+    modules cannot import `App` itself, because that would be a circular import."""
 
     name: str
     payload_bytes_max: int
@@ -254,8 +254,8 @@ class Task(Generic[P, R]):
         return with_large_arguments(job, host.large_values, host.enqueue_seconds)
 
     def _require_block(self) -> None:
-        """Raise `InvalidInput` unless this job joins an open batch. That is necessary because its
-        parent does not exist until the batch is enqueued."""
+        """Raise `InvalidInput` unless this job joins a batch whose `with` block is still running.
+        This check is for a job whose parent job does not exist until that batch is enqueued."""
         batch = self.options.batch
         if batch is None or not batch.is_open:
             raise InvalidInput(
@@ -367,7 +367,8 @@ def own_name(function: UserFunction) -> str:
 
 
 def refuse_method(function: UserFunction, task: str, runs_in: RunsIn | None) -> None:
-    """Raise `ConfigurationError` for a method, unless it is bound to an object of this process."""
+    """Raise `ConfigurationError` if the function is a method that a job has no object for: an
+    unbound method, or a method of an instance if the task runs in a worker process."""
     owner = function.__qualname__.rpartition(".")[0]
     is_in_class = bool(owner) and not owner.endswith("<locals>")
     is_unbound = is_in_class and next(iter(inspect.signature(function).parameters), "") in ("self", "cls")
@@ -386,8 +387,8 @@ def where_it_runs(
     """Return where a function runs, or None if the app chooses its event loop later. Raises
     `ConfigurationError` if it cannot run there. `default` is the `runs_in` of the app.
 
-    A sync wrapper of an `async def` may return its coroutine or run it itself, so it runs in a
-    process unless `runs_in` names an event loop.
+    A sync wrapper of an `async def` may either return the coroutine or run the coroutine itself. So
+    the wrapper runs in a process unless `runs_in` names an event loop.
     """
     is_async = inspect.iscoroutinefunction(function)
     if wanted is None:

@@ -253,7 +253,8 @@ def run_member() -> int:
     starter, *arguments = sys.argv[1:]
     _die_with(int(starter))
     until_ready = _UntilReady(open(sys.stdout.fileno(), "wb", closefd=False))  # noqa: SIM115
-    sys.stdout = until_ready  # The variable keeps the stream open while `print` still uses it.
+    # Also keep the stream in a variable, so that it stays open while `print` still uses it.
+    sys.stdout = until_ready
     return main(arguments, is_program=True)
 
 

@@ -33,7 +33,8 @@ class AppIdentity(NamedTuple):
 _apps: Final[weakref.WeakKeyDictionary[TracedApp, None]] = weakref.WeakKeyDictionary()
 """The Apps of this process, the oldest first."""
 _registering: Final[weakref.WeakKeyDictionary[UserFunction, dict[str, str]]] = weakref.WeakKeyDictionary()
-"""The module that first registered each function, by the name of the task."""
+"""For each function, this maps a task name to the module that first registered the function under
+that name."""
 
 
 class TracedApp:
@@ -51,7 +52,8 @@ class TracedApp:
         _apps[self] = None
 
     def note_setup_module(self, name: str | None = None) -> None:
-        """Let worker processes import this module, by default the one that is being imported.
+        """Add a module to those that worker processes import to build this App. The default is the
+        module that is being imported now.
 
         The main script is left out, because it may start the worker when it is imported.
         """
@@ -75,8 +77,8 @@ def all_apps() -> list[TracedApp]:
 def find_app(identity: AppIdentity) -> TracedApp | None:
     """Return the App of this process that matches an App of another process.
 
-    The file and the number only choose among Apps of the same name, because a deploy may have moved
-    the code between the starts of the two processes.
+    Only the name must match. `identity.file` and `identity.number` just break ties, because a
+    deploy may have moved the code between the starts of the two processes.
     """
 
     def likeness(app: TracedApp) -> tuple[bool, bool]:
@@ -121,8 +123,8 @@ def _top_level_frame() -> FrameType | None:
 
 
 def _is_top_level(frame: FrameType) -> bool:
-    """Return whether the frame runs the top-level code of a module. Code that `exec` runs has the
-    same name, but does not count because it cannot be imported."""
+    """Return whether the frame runs the top-level code of a module. Code that `exec` runs is also
+    named "<module>", but does not count because it cannot be imported."""
     module = sys.modules.get(frame.f_globals.get("__name__", ""))
     return frame.f_code.co_name == "<module>" and getattr(module, "__dict__", None) is frame.f_globals
 

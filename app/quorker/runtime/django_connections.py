@@ -84,10 +84,11 @@ async def _own_database_thread() -> AsyncGenerator[None]:
 async def with_own_connections(
     name: str, call: Callable[[], Awaitable[T]], lent: Mapping[str, object] | None = None
 ) -> T:
-    """Await a call. It and its subtasks get new connections, which are closed afterwards.
+    """Await `call`, and give it and its subtasks their own Django database connections, which are
+    closed afterwards.
 
-    `name` is that of the task or hook. `lent` has connections of this thread by alias, which the
-    call uses instead of new ones and leaves open.
+    `name` is the name of the task or hook. `lent` maps database aliases to existing connections of
+    this thread. The call uses those connections instead of new ones, and leaves them open.
     """
     if not uses_django_databases():
         return await call()
@@ -157,7 +158,8 @@ def _warn_once(name: str) -> None:
 
 
 class _Storage:
-    """Holds Django's connections as attributes: the current owner's, or else the usual ones."""
+    """Replaces the object in which Django keeps its database connections as attributes. The current
+    job or hook sees its own connections, and other code sees those of the original object."""
 
     __slots__ = ("_original",)
     _original: object

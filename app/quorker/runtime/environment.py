@@ -65,11 +65,11 @@ def tls_paths(certificate: Path | None, key: Path | None, authority: Path | None
 
 
 def expand_home(given: str | Path, base: Path = Path()) -> Path:
-    """Return the path in the home directory if it begins with `~`, otherwise relative to `base`.
+    """Expand a leading `~` to the home directory. Any other path is taken relative to `base`.
 
-    A path that exists as it is written is kept. Version 0.2.0 stored data in a folder named `~`,
-    and a member must not start empty beside that data. Raises `ConfigurationError` if there is no
-    such home directory.
+    `~` is not expanded if the unexpanded path exists. Version 0.2.0 stored data in a folder named
+    `~`, and a member must not ignore that data and start empty. Raises `ConfigurationError` if
+    there is no such home directory.
     """
     as_written = base / given
     if not str(given).startswith("~") or os.path.lexists(as_written):

@@ -18,7 +18,7 @@ def exit_despite_threads(end: Callable[[], object], threads_seconds: float, seco
     """Call `end` if the exit of the interpreter hangs: after `threads_seconds` if it still waits
     for threads, and after `seconds_max` in any case."""
     is_exiting, running_handlers = threading.Event(), threading.RLock()
-    # Neither module has a public function for what is needed here.
+    # `threading` and `atexit` have no public functions for what is needed here.
     private_threading: Any = threading
     private_atexit: Any = atexit
 
@@ -35,6 +35,6 @@ def exit_despite_threads(end: Callable[[], object], threads_seconds: float, seco
     # The timers start now, because newer versions of Python start no threads while they exit.
     for timer in ((threads_seconds, end_after_handlers), (seconds_max, end)):
         threading.Thread(target=after, args=timer, name="quorker-exit", daemon=True).start()
-    # In both lists, the function that is registered last runs first.
+    # Both `threading` and `atexit` run their exit handlers in reverse order of registration.
     private_threading._register_atexit(is_exiting.set)
     atexit.register(running_handlers.acquire)

@@ -69,10 +69,10 @@ def current_name(former: str) -> str | None:
 
 
 class FormerNames:
-    """Finds and loads today's module for a former name.
+    """This import hook loads a module that has moved when code imports it by its former name.
 
-    Python asks it before it looks for files: those of a renamed package would be found under their
-    former names too, and loaded a second time.
+    Python must ask this hook before it looks for files. Otherwise the files of a renamed package
+    would also be found under their former names, and be loaded a second time.
     """
 
     def find_spec(

@@ -52,7 +52,8 @@ class Need(IntEnum):
     OPTIONAL = 1
     """Another module imports the package, and works without it if the import fails."""
     LIKELY = 2
-    """The function's own module has such an import, or a function of another package imports it."""
+    """The function's own module imports the package but works without it, or another package
+    imports it inside a function."""
     CERTAIN = 3
 
 
@@ -167,7 +168,8 @@ def _find(name: str) -> ModuleSpec | None:
         return None
     package = _find(parent)
     folders = list(package.submodule_search_locations or ()) if package is not None else []
-    # With its full name, a namespace package could be found only after its parent was imported.
+    # Search for the last part of the name only. A search for the full name finds a namespace
+    # package only after its parent was imported.
     found = PathFinder.find_spec(last, folders) if folders else None
     if found is None:
         return None
@@ -194,7 +196,8 @@ def _requires_trio(package: str) -> bool:
 
 
 def _used_in(namespace: Mapping[str, UserValue]) -> Iterator[str]:
-    """Yield the modules whose objects a loaded module holds. This works without its source."""
+    """Yield the names of the modules that a loaded module's globals refer to, directly or through a
+    function or class. This works without the module's source."""
     for value in list(namespace.values()):
         kind = type(cast(object, value))  # `isinstance` would evaluate Django's lazy objects.
         if kind is ModuleType:
@@ -258,7 +261,8 @@ def _survives_import_error(node: ast.AST) -> bool:
 
 
 def _names_in(node: ast.expr | None) -> set[str]:
-    """Return the last names of `a`, `a.b` or a tuple of such expressions."""
+    """Return the last part of each name: {"a"} for `a`, {"b"} for `a.b`, and both for a tuple of
+    the two."""
     if isinstance(node, ast.Tuple):
         return {name for each in node.elts for name in _names_in(each)}
     if isinstance(node, ast.Attribute):

@@ -27,8 +27,8 @@ FACTORY_REMEDY: Final = (
     "If a factory makes the App, call it at the top level of a module and assign the App there"
 )
 _WSGI_FILES: Final = ("uwsgi_file_", "_mod_wsgi_")
-"""uWSGI and mod_wsgi load an app's file under a name that begins like this, and that no import
-finds."""
+"""uWSGI and mod_wsgi load an app's file under a module name with one of these prefixes. Such a name
+cannot be imported."""
 
 
 @record
@@ -95,8 +95,8 @@ def import_located(where: ModuleLocation) -> ModuleType:
 
 
 def import_attribute(target: str) -> object:
-    """Return the object at `pkg.mod:attribute`. Raises `ConfigurationError`, which says which half
-    is wrong."""
+    """Return the object at `pkg.mod:attribute`. Raises `ConfigurationError`, which says whether the
+    module or the attribute is wrong."""
     module_name, attribute = _read_target(target)
     _look_in_working_directory()
     module = import_or_explain(module_name)

@@ -46,7 +46,8 @@ _host_loop: Final[ContextVar[asyncio.AbstractEventLoop | None]] = ContextVar(
 
 
 def enter_internal_loop(host: asyncio.AbstractEventLoop | None = None) -> None:
-    """Mark the running trio loop as one that quorker started, which says nothing about the program.
+    """Mark the running trio loop as one that quorker started, so that the loop is not taken as a
+    sign that the user's program uses trio.
 
     `host` is the asyncio loop of the code that opens the connection, if there is one.
     """
@@ -65,7 +66,8 @@ class Choice(NamedTuple):
 
 
 class LoopChoice:
-    """Chooses the event loops for one app. A `default` replaces the automatic rule."""
+    """Chooses asyncio or trio for each async task and hook of one app. If `default` is given, it
+    replaces the automatic choice."""
 
     def __init__(self, default: Loop | None) -> None:
         self._default = None if default is None else Choice(default, "App(runs_in=...) says so")
@@ -77,13 +79,14 @@ class LoopChoice:
         self._trio_of_program: Choice | None = None
 
     def add(self, function: UserFunction, name: str, runs_in: str | None = None) -> None:
-        """Count a task or a hook as part of the program, if it is async. `name` is for the log."""
+        """Include an async task or hook among the functions that decide which event loop the
+        program uses. A sync function is ignored. `name` is for the log."""
         if inspect.iscoroutinefunction(function):
             self._unread.append(function)
             self._added[name] = function, runs_in
 
     def add_filter(self, added: object) -> None:
-        """Count the async methods of a filter that run in the worker."""
+        """Call `add` for the async methods of a filter that run in the worker."""
         for name in ("performing", "performed", "electing", "applied"):
             self.add(getattr(type(added), name), f"{type(added).__name__}.{name}")
 

@@ -32,7 +32,8 @@ _DEFINITIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda, ast.Cl
 
 
 class _NamedCall(NamedTuple):
-    """A call of a dotted name. The name begins with a dot if it is that of an unknown object."""
+    """Describes a call in source code by its dotted name, such as `asyncio.run`. The name begins
+    with a dot if the call is a method call on an unknown object."""
 
     name: str
     is_conditional: bool
@@ -70,8 +71,8 @@ def _reached_calls(function: object, depth: int, seen: set[CodeType]) -> Iterato
 
 
 def _is_entered(function: FunctionType) -> bool:
-    """Return whether to analyze this function. A decorator may run the function that it wraps in
-    another thread."""
+    """Return whether to analyze the calls inside this function. A decorated function is skipped,
+    because its decorator may run it in another thread."""
     package = str(function.__module__).partition(".")[0]
     return package not in _NEVER_ENTERED and not hasattr(function, "__wrapped__")
 

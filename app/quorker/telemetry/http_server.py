@@ -75,7 +75,7 @@ class _Server:
     async def serve(self, stream: trio.SocketStream) -> None:
         keep_from_children(stream.socket)
         if len(self._open) >= CONNECTIONS_MAX:
-            next(iter(self._open)).cancel()  # End the oldest request, which is too slow to be a probe.
+            next(iter(self._open)).cancel()  # End the oldest request. It is too slow to be a health probe.
         with trio.move_on_after(REQUEST_SECONDS) as scope:
             self._open[scope] = None
             try:

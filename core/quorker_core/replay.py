@@ -38,14 +38,15 @@ def is_keyed(place: str) -> bool:
 
 
 def has_name(place: str, name: str) -> bool:
-    """Return whether `place`, the id of a step record, belongs to a call with this name, in any
-    branch."""
+    """Return whether `place`, the id of a step record, belongs to a call with this name, whether in
+    the task's body or inside a `gather`."""
     return _has_order(place) and _stem(place).rpartition("/")[2] == name.translate(_ESCAPES)
 
 
 def _calls_in(place: str) -> Iterator[tuple[str, str]]:
-    """Yield (branch, call) for each branch that encloses the step record with the id `place`,
-    outermost first. `call` is the place of the step itself, or of the `gather` that contains it."""
+    """Yield (branch, call) for the task's body and for each `gather` branch that encloses the step
+    record with the id `place`, outermost first. `call` is the id of the step itself, or of the
+    `gather` that contains the step."""
     parts = place.split("/")
     for depth in range(0, len(parts), 2):
         call = "/".join(parts[: depth + 1])
@@ -57,9 +58,9 @@ def _has_order(place: str) -> bool:
 
 
 def last_places(places: Sequence[str]) -> set[str]:
-    """Return the places (ids of step records) after which no call was recorded in their own branch
-    or an enclosing one. Undos and steps with a key are included if no ordinary step follows
-    them."""
+    """Return the ids of the step records after which no call was recorded in their own branch (the
+    task's body or one part of a `gather`) or in an enclosing branch. Undo steps and steps with a
+    key are included if no ordinary step follows them."""
     ordered = [*filter(_has_order, places)]
     newest = {branch: call for place in ordered for branch, call in _calls_in(place)}
     last = {place for place in ordered if all(newest[branch] == call for branch, call in _calls_in(place))}
@@ -85,8 +86,9 @@ class Matcher:
     """Matches the calls of one run of a durable task with its stored step records.
 
     `places` has the ids of the records, oldest first, and `digests` the digests of their arguments.
-    A branch is named by the prefix of its places, which is "" for the body itself. `doubt` is set
-    as soon as a call may have got the record of another call.
+    A branch is the task's body or one concurrent part of a `gather`. It is named by the common
+    prefix of its record ids, which is "" for the body. `doubt` is set as soon as a call may have
+    got the record of another call.
     """
 
     def __init__(self, places: Iterable[str], digests: Mapping[str, bytes] | None = None) -> None:
@@ -94,9 +96,11 @@ class Matcher:
         # The ids that `reach` has returned in this run, in order.
         self._in_order: list[str] = []
         self.doubt = ""
-        # The highest number of each call name in each branch, such as 2 after `charge#2`.
+        # The highest number that each call name has in the task's body and in each `gather` branch,
+        # such as 2 after `charge#2`.
         self._counts: dict[str, int] = {}
-        self._recorded: dict[str, list[str]] = {}  # the calls of each branch
+        # The ids of the recorded calls, for the task's body and for each `gather` branch.
+        self._recorded: dict[str, list[str]] = {}
         # For each recorded call: its id without the number, and the digest of its arguments.
         self._kinds: dict[str, tuple[str, bytes]] = {}
         self._unused: dict[tuple[str, bytes], deque[str]] = {}
@@ -148,8 +152,9 @@ class Matcher:
         return self._branches.get(gather, 0)
 
     def unreached(self) -> list[str]:
-        """Return the records that no call of this run has used, although their branch has reached
-        its newest record."""
+        """Return the step records that this run has skipped: no call has used them, although the
+        run has reached the newest record of the same branch (the task's body or one part of a
+        `gather`)."""
         passed = (calls for calls in self._recorded.values() if calls[-1] in self.reached)
         return [call for calls in passed for call in dict.fromkeys(calls) if call not in self.reached]
 
@@ -178,11 +183,12 @@ class Matcher:
         return next((call for call in alike if call not in self.reached), "")
 
     def is_behind(self, branch: str) -> bool:
-        """Return whether the branch has yet to reach its newest record."""
+        """Return whether this run has yet to reach the newest step record of `branch`, which is the
+        task's body or one part of a `gather`."""
         return branch in self._recorded and self._recorded[branch][-1] not in self.reached
 
     def expected(self, branch: str) -> str:
-        """Return the recorded call that a replaying branch should reach next."""
+        """Return the id of the recorded call that the replay should reach next in `branch`."""
         calls = self._recorded[branch]
         passed = max((number for number, call in enumerate(calls) if call in self.reached), default=-1)
         return calls[min(passed + 1, len(calls) - 1)]

@@ -28,10 +28,11 @@ class RunningJobs:
     _seen_to: int = 0  # all tokens up to this one count as seen
 
     def on_granted(self, grants: Iterable[JobGrant]) -> list[JobGrant]:
-        """Return the grants to start now, each once.
+        """Return the granted jobs that should start now. A job grant that arrives twice is returned
+        only once.
 
-        They may arrive out of order: after installing a snapshot, a member delivers skipped grants
-        after newer ones.
+        Job grants may arrive out of order: after installing a snapshot, a member delivers skipped
+        grants after newer ones.
         """
         started: list[JobGrant] = []
         seen, arrivals = self._seen, self._arrivals

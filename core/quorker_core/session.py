@@ -70,7 +70,7 @@ class Pending:
 class SessionConfig:
     """Configures a session.
 
-    The session expires after `ttl_ms` without a command. Unanswered groups are sent again after
+    The session expires after `ttl_ms` without a command. Unanswered commands are sent again after
     `retransmit_ms`. With `replaces`, opening the session ends older sessions of the same name.
     Unless `idle_ms` is 0, a session that holds nothing is closed after that time without a command.
     """
@@ -106,7 +106,7 @@ class ClientSession:
     _first_deadline_ms: int = 0  # no outstanding command has an earlier deadline
     _retry_at_ms: int = 0
     _overtaking_retry_at_ms: int = 0
-    _refused: str = ""  # the last reason for which a group was refused
+    _refused: str = ""  # the last reason for which a group of commands was refused
     _packer: packing.Packer = field(default_factory=packing.new_packer)
 
     # ------------------------------------------------------------------ callers

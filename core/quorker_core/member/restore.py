@@ -38,13 +38,18 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.raft.messages import ConfState, NodeId
 
 PAUSED_BY: Final = "quorker restore"  # the author of the pauses that `pause_all` makes
-PLACEHOLDER_INDEX: Final = 2  # a snapshot at index 1 counts as empty
+# The log index of the empty store with which a member waits for the restored state. It is not 1,
+# because a snapshot at index 1 counts as empty.
+PLACEHOLDER_INDEX: Final = 2
 
-# Changing one of these four values could put a later restore before an earlier one.
+# Changing one of the next four constants could give a later restore a lower log position than an
+# earlier restore.
 CLOCK_ORIGIN_WT: Final = 1_735_689_600_000  # 2025-01-01 UTC
-FIRST_CLOCK_EPOCH: Final = 32  # lower epochs are reserved, because version 0.2.0 counted up from 1
+# Lower restore epochs are reserved, because version 0.2.0 counted them up from 1.
+FIRST_CLOCK_EPOCH: Final = 32
 ENTRIES_PER_MS: Final = 32
-START_INDEXES: Final = (INDEX_MAX + 1) // 2  # the other half of an epoch is room for the log to grow
+# A restored cluster starts in the first half of an epoch's indexes, so that its log can grow.
+START_INDEXES: Final = (INDEX_MAX + 1) // 2
 
 CLOCK_SKEW_MS: Final = 60_000  # how far in the future a backup's time may be
 _NUMBER: Final = re.compile("[0-9]{1,18}")
@@ -62,7 +67,7 @@ class RestoreMark(NamedTuple):
     """Identifies the restore that began a cluster. Both numbers are 0 if there was no restore.
 
     `backup_id` identifies the backup. `first_index` is the log index at which the cluster began; it
-    is 0 in a placeholder.
+    is 0 on a member that still waits for the restored state.
     """
 
     backup_id: int = 0
@@ -70,7 +75,7 @@ class RestoreMark(NamedTuple):
 
 
 def clock_position(now_wt: int) -> Position:
-    """Return the position that the wall clock has reached."""
+    """Return the log position that corresponds to the wall time `now_wt`."""
     epochs, index = divmod(max(0, now_wt - CLOCK_ORIGIN_WT) * ENTRIES_PER_MS, START_INDEXES)
     return Position(FIRST_CLOCK_EPOCH + epochs, PLACEHOLDER_INDEX + 1 + index)
 
@@ -124,7 +129,8 @@ def begin_anew(store: JobStore, first: Position) -> None:
 def pause_all(store: JobStore) -> None:
     """Pause all schedules, and all queues that a worker, a schedule or an unfinished job uses.
 
-    Earlier pauses keep their author, so that resuming after the restore does not end them.
+    A queue or schedule that was already paused keeps the author of that pause, so that it stays
+    paused when the operator resumes what the restore has paused.
     """
     reason = "restored with --paused"
     names = {*store.queues, *(schedule.job.queue for schedule in store.recurring.values())}
@@ -139,7 +145,8 @@ def pause_all(store: JobStore) -> None:
 
 
 def placeholder_for(backup: JobStore) -> JobStore:
-    """Return the first state of a member that is not the founder."""
+    """Return the empty store with which a member of a restored cluster waits until the first leader
+    sends it the restored state."""
     store = JobStore(level=backup.level)
     _set_mark(store, RestoreMark(_backup_id(backup)))
     store.apply(PLACEHOLDER_INDEX, b"")

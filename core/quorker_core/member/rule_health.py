@@ -12,7 +12,8 @@ from quorker_core.member.findings import Finding, first_findings
 
 
 def rule_findings(store: JobStore, count: int) -> Iterator[Finding]:
-    """Yield at most `count` findings of each kind."""
+    """Yield the health findings about tenants, ordered keys and paused limits, at most `count` of
+    each kind."""
     for finding_of, page in (
         (_tenant_over_quota, queries.tenants(store, count=count, at_quota=True)),
         (_key_held, queries.held_keys(store, count=count)),

@@ -27,7 +27,7 @@ class Shutdown:
     """Closes the sessions of this process, then hands leadership over.
 
     A driver asks `is_over` every few milliseconds until the process may end. Without a majority,
-    nothing can be committed, so it may end at once.
+    nothing can be committed, so the process may end at once.
     """
 
     def __init__(self, member: Member[ClientT], owners: Iterable[SessionOwner], now_ms: int) -> None:
@@ -53,7 +53,8 @@ class Shutdown:
         return may_open or any(each in self._member.replica.store.sessions for each in self._closing)
 
     def _leads(self, connected: Collection[NodeId], now_ms: int) -> bool:
-        """Return whether this member leads and another one may still take over."""
+        """Start to hand leadership over, and return whether this member still leads and should wait
+        for another member to take over."""
         replica = self._member.replica
         if replica.is_leader and not self._leads_until_ms and self._member.hand_over(connected):
             self._leads_until_ms = now_ms + replica.config.raft.election_timeout

@@ -25,7 +25,8 @@ ENTRY_CHANGES: Final = 8  # Replaying one log entry takes as long as this many c
 # The log in memory is trimmed only at marks, which are log indexes noted at regular distances. Each
 # `keep_bytes` of log gets this many marks.
 MARKS_KEPT: Final = 4
-# For a follower that lags or is down, the log is kept back to this many marks.
+# For a follower that lags or is down, the log in memory is kept for at most this many marks (the
+# indexes at which it may be trimmed).
 MARKS_HELD_BACK: Final = 16 * MARKS_KEPT
 
 
@@ -39,8 +40,8 @@ class ReplicaState(Protocol):
 
 
 class SnapshotPlan:
-    """Decides when a snapshot is due. `index` is that of the last snapshot begun. For
-    `log_bytes_min`, see `Replica.space_snapshots`."""
+    """Decides when a snapshot is due. `index` is the log index of the last snapshot that was
+    started. For `log_bytes_min`, see `Replica.space_snapshots`."""
 
     def __init__(self, replica: ReplicaState) -> None:
         self.index = replica.raft.snapshot.index

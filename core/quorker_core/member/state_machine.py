@@ -19,9 +19,9 @@ from quorker_core.packing import UserValue
 
 VALUE_BYTES_MAX: Final = 256 << 10  # size limit of a command, a query, or the result of a command
 READ_QUERY: Final = "machine_read"
-FAILED: Final = "machine_error"  # the reason of the reply when the machine's code fails
-# This prefix is added to a machine's own refusal reasons, so that a session does not mistake them
-# for reasons of the job store.
+FAILED: Final = "machine_error"  # the reason of the reply when the state machine's code fails
+# This prefix is added to a state machine's own refusal reasons, so that a session does not mistake
+# them for reasons of the job store.
 REFUSED: Final = "machine:"
 CLUSTER_MARK: Final = " (machine "
 
@@ -81,8 +81,8 @@ def name_of(machine: type[StateMachine]) -> str:
 
 
 def cluster_name(machine: type[StateMachine], cluster: str) -> str:
-    """Return the full name of a cluster. It includes the machine's name, so the identity checks
-    refuse the data directories, members and clients of any other machine."""
+    """Return the full name of a cluster. It includes the state machine's name, so the identity
+    checks refuse the data directories, members and clients of any other state machine."""
     return f"{cluster}{CLUSTER_MARK}{name_of(machine)})"
 
 

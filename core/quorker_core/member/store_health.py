@@ -61,10 +61,11 @@ class Usage(NamedTuple):
 
 
 class QueueRotation:
-    """Selects the queues of each check, so that every queue gets its turn and no check is long.
+    """Selects the queues for each health check, so that every queue gets its turn and no check is
+    long.
 
-    A queue with a finding is `reported`, and is part of every check until its finding is gone. A
-    finding therefore neither comes and goes nor outlasts its cause.
+    A queue with a finding is `reported`, and is part of every check until its finding is gone. So a
+    finding is shown without gaps while its cause lasts, and disappears as soon as the cause does.
     """
 
     def __init__(self) -> None:
@@ -139,7 +140,8 @@ def _capacity(store: JobStore) -> Iterator[Finding]:
 
 
 def _remedy(store: JobStore, limit: str) -> str:
-    # At level 3, deleted jobs still count toward the limits, so purging a queue would not help.
+    # At format level 3, deleted jobs still count toward the limits, so purging a queue would not
+    # help.
     if limit not in ("jobs", "bytes") or not store.at_level.makes_room:
         return _REMEDIES[limit]
     retention = ", lower --keep-at-least" if least_retention_ms(store) else ""
@@ -177,7 +179,8 @@ def _disposable_result_bytes(store: JobStore) -> int:
 
 
 def _is_disposable(store: JobStore, job: Job) -> bool:
-    """Return whether evicting this job is routine. A busy store is always full of such jobs."""
+    """Return whether this job is deleted, or succeeded long enough ago to be evicted. A busy store
+    is always full of such jobs, so evicting them is routine."""
     if job.state == SUCCEEDED and job.current is not None:
         return store.wt - job.current.at_wt >= least_retention_ms(store) or not store.ages
     return job.state == DELETED

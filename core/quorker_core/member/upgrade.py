@@ -16,8 +16,8 @@ from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import NodeId
 
 # Operators control upgrades through the hash `LEVEL_KEY`, which every version can write. The field
-# `hold` has a reason to keep the current level, or "" to release the hold. The field `finish` has a
-# level that may be reached without the waiting time.
+# `hold` has a reason to keep the current format level, or "" to release the hold. The field
+# `finish` has a level that may be reached without the waiting time.
 HOLD: Final = "hold"
 FINISH: Final = "finish"
 RAISE_AFTER_MS: Final = 5 * 60 * 1000  # time to notice that a version is bad, and to roll back
@@ -26,18 +26,20 @@ FIRST_ENTRY: Final = 2  # the first snapshot of a cluster is at index 1
 
 
 def hold(reason: str) -> SetRangeInHash:
-    """Return the command that keeps the current level."""
+    """Return the command that keeps the cluster at its current format level."""
     return SetRangeInHash(LEVEL_KEY, ((HOLD, reason),))
 
 
 def finish(level: int) -> SetRangeInHash:
-    """Return the command that skips the waiting time, once all members support the level."""
+    """Return the command that raises the format level to `level` without the usual waiting time,
+    once all members support that level."""
     return SetRangeInHash(LEVEL_KEY, ((FINISH, str(level)),))
 
 
 class Upgrade:
-    """Raises the level when all members support it. `supports` is the highest level of this build,
-    and `others` has that of each connected member."""
+    """Raises the cluster's format level when all members support a higher one. `supports` is the
+    highest level that this build supports, and `others` has the highest level of each connected
+    member."""
 
     def __init__(
         self, replica: Replica, supports: int = FIRST_LEVEL, raise_after_ms: int = RAISE_AFTER_MS
@@ -62,13 +64,13 @@ class Upgrade:
         self.others.pop(peer, None)
 
     def on_applied(self) -> None:
-        """Schedule an immediate check while the store has no jobs, so that a new cluster's level is
-        raised before its first job."""
+        """Schedule an immediate check while the store has no jobs, so that a new cluster's format
+        level is raised before its first job."""
         if self.check_at_ms != NEVER and not self._replica.store.jobs:
             self.check_at_ms = 0
 
     def check(self) -> None:
-        """Raise the level of the cluster if this member leads and the upgrade is due. Sets
+        """Raise the format level of the cluster if this member leads and the upgrade is due. Sets
         `check_at_ms` to the time of the next check."""
         replica, now = self._replica, self._replica.now_ms
         if not self.is_pending:
@@ -87,7 +89,8 @@ class Upgrade:
 
     @property
     def _known(self) -> dict[NodeId, int]:
-        """Return the highest level that each member supports, or 0 for a disconnected member."""
+        """Return the highest format level that each member supports, or 0 for a disconnected
+        member."""
         others = {node: self.others.get(node, 0) for node in self._replica.raft.configuration.members()}
         return {**others, self._replica.node_id: self.supports}
 
@@ -107,11 +110,13 @@ class Upgrade:
 
     @property
     def is_pending(self) -> bool:
-        """Return whether this member leads and supports a higher level."""
+        """Return whether this member leads and supports a higher format level than the cluster
+        uses."""
         return self._replica.is_leader and self.supports > self._replica.store.level
 
     def waits_ms(self) -> int:
-        """Return how long the leader will still wait if no obstacle appears."""
+        """Return how long the leader will still wait before it raises the format level, if no
+        obstacle appears."""
         requested = self._field(FINISH)
         if self._founds or (requested.isdecimal() and len(requested) < 10 and int(requested) >= self._target):
             return 0
@@ -119,8 +124,8 @@ class Upgrade:
         return max(0, since + self._raise_after_ms - self._replica.now_ms)
 
     def obstacle(self) -> str:
-        """Return why this leader cannot raise the level yet, apart from the waiting time; "" if it
-        can."""
+        """Return why this leader cannot raise the format level yet, apart from the waiting time; ""
+        if it can."""
         replica = self._replica
         if reason := self._field(HOLD):
             return f"held: {reason}"

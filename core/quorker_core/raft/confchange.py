@@ -238,7 +238,8 @@ def _with_steps(members: Members, steps: Sequence[ChangeStep], template: Progres
 
 
 class _Edit:
-    """Holds a working copy of a configuration. Steps always change its incoming half."""
+    """Holds a working copy of a configuration. Steps always change the new (incoming) voters, never
+    the outgoing voters of a joint configuration."""
 
     def __init__(self, members: Members, template: ProgressTemplate) -> None:
         config, progress = members
@@ -314,7 +315,8 @@ def restore(conf_state: ConfState, template: ProgressTemplate) -> Members:
 
 
 def to_conf_state(config: Configuration) -> ConfState:
-    """Return the configuration as snapshots and peers carry it. `restore` is the way back."""
+    """Return the configuration in the form that snapshots and messages use. `restore` converts it
+    back."""
     return ConfState(
         voters=config.voters.incoming,
         learners=config.learners,

@@ -27,9 +27,9 @@ class RaftConfig:
     run at the same speed. A partitioned leader may then answer with old data for an election
     timeout.
 
-    With `join_appends`, the appends that become due between two drains are sent as one message per
-    peer. With `persist_commit`, the commit index is written whenever it moves, not only along with
-    other changes.
+    With `join_appends`, the appends that become due between two calls of `Raft.drain` are sent as
+    one message per peer. With `persist_commit`, the commit index is written whenever it moves, not
+    only along with other changes.
 
     With `lazy_commit`, a new commit index is sent only with the next entries or heartbeat, or when
     the driver calls `announce_commit`. A drain that contains a write also leaves the applying of
@@ -37,7 +37,7 @@ class RaftConfig:
 
     `apply_unstable` applies committed entries before they are durable on this member, and
     `early_vote_requests` requests votes before our own vote is durable. Both are unsafe with our
-    drivers. They exist only to run the transcripts of etcd, which behaves this way.
+    drivers. They exist only to run etcd's test transcripts, which behaves this way.
     """
 
     node_id: NodeId

@@ -232,8 +232,8 @@ class Raft(RaftState):
 
     @property
     def needs_drain(self) -> bool:
-        """Return whether a drain may be needed. The result is False only for a leader that has
-        nothing to send or apply."""
+        """Return whether the driver may need to call `drain`. The result is False only for a leader
+        that has nothing to send or apply."""
         leader = self.acting_as
         is_settled = type(leader) is Leader and not leader.appends_due and not leader.reads.is_due
         return not is_settled or bool(self.effects) or self.commit_index > self.applying_index

@@ -115,7 +115,7 @@ class Dropped:
 
 @record
 class Truncated:
-    """Entries `first` to `last` were cut off here, but may still be applied.
+    """Entries `first` to `last` were removed from this member's log, but may still be applied.
 
     Another member may hold them, and a later leader may commit them (figure 8 of the paper).
     """
@@ -154,7 +154,8 @@ class DiskWentBack:
 
 @record
 class RejoinChanged:
-    """Reports what this member may have forgotten. It has no vote until that is `NOTHING`."""
+    """Reports which data this member may have lost. The member does not vote until `forgotten` is
+    `NOTHING`."""
 
     forgotten: DataLoss
 

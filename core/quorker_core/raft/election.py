@@ -122,8 +122,9 @@ def _request_votes(raft: RaftState, kind: Campaign) -> None:
         raft.become_pre_candidate()
     else:
         raft.become_candidate()
-    # Requests wait until our own vote is durable. Else we could crash, forget entries that were not
-    # durable, campaign in the same term again, and count a vote that was granted to the longer log.
+    # Vote requests wait until our own vote is durable. Otherwise we could crash, lose entries that
+    # were not durable, and campaign in the same term again. We might then count a vote that was
+    # granted for the longer log that we had before the crash.
     say = raft.send if is_pre_vote or raft.config.early_vote_requests else raft.hold
     term = raft.term + 1 if is_pre_vote else raft.term
     last, last_term = raft.log.last_index, raft.log.last_term

@@ -162,7 +162,8 @@ def _leader(raft: RaftState) -> Iterator[str]:
 
 def _in_flight(raft: RaftState, leader: Leader) -> Iterator[str]:
     """Yield a violation if a leader's limits count entries that are no longer on their way.
-    `uncommitted_bytes` may be too low, because inherited entries are subtracted but never added."""
+    `uncommitted_bytes` may be too low, because entries from earlier leaders are subtracted from it
+    but were never added."""
     if leader.uncommitted_bytes:
         unapplied = payload_bytes(raft.log.entries(raft.applied_index + 1, raft.last_index + 1))
         if not 0 < leader.uncommitted_bytes <= unapplied:
@@ -188,7 +189,8 @@ def _pending_changes(raft: RaftState, leader: Leader) -> Iterator[str]:
 
 
 def check_step(before: MemberView, after: MemberView) -> Violations:
-    """Return every invariant of two consecutive states (no restart between) that does not hold."""
+    """Return the invariants that are broken between two consecutive states of a member. The member
+    must not have restarted in between."""
     return [*_monotone(before, after), *_promises(before, after), *_leading(before, after)]
 
 

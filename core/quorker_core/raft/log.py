@@ -13,7 +13,8 @@ ENTRY_OVERHEAD_BYTES: Final = 64  # added to each entry's size, so that byte lim
 
 
 def entry_bytes(entry: Entry) -> int:
-    """Return the size with which an entry counts toward the limits of appends and applies."""
+    """Return the entry's size as it is counted by the byte limits on sending and applying
+    entries."""
     return len(entry.data) + ENTRY_OVERHEAD_BYTES
 
 
@@ -45,8 +46,8 @@ class RaftLog:
         return self._entries[-1].term if self._entries else self._base_term
 
     def term_at(self, index: int) -> int | None:
-        """Return the term of the entry at `index`, also of the base; None if it is not in
-        memory."""
+        """Return the term of the entry at `index`, or None if that entry is not in memory. The term
+        of the entry just before `first_index` is known too."""
         offset = index - self.first_index
         if offset >= 0:
             return self._entries[offset].term if index <= self.last_index else None
@@ -128,7 +129,7 @@ class RaftLog:
         self.last_index = min(self.last_index, index - 1)
 
     def compact(self, keep_from: int) -> None:
-        """Forget every entry before `keep_from`; its predecessor becomes the base."""
+        """Forget every entry before `keep_from`, but remember the term of the last of them."""
         keep_from = min(keep_from, self.last_index + 1)
         if keep_from <= self.first_index:
             return
@@ -145,7 +146,8 @@ class RaftLog:
 
 
 def are_consecutive(entries: Sequence[Entry], previous_index: int, previous_term: int, term: int) -> bool:
-    """Return whether entries could follow (previous_index, previous_term) in a log of `term`."""
+    """Return whether `entries` could directly follow the entry at `previous_index` with
+    `previous_term`, in the log of a leader of `term`."""
     for entry in entries:
         previous_index += 1
         if entry.index != previous_index or not previous_term <= entry.term <= term:

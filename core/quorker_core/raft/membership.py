@@ -137,7 +137,8 @@ def leave_joint_if_due(raft: RaftState, leader: Leader) -> None:
 
 
 def proven_commit(log: RaftLog) -> int:
-    """Return the index up to which the log itself proves that it is committed.
+    """Return the index up to which the log must be committed, judging by its entries alone. That is
+    the index of the second newest configuration change, or 0.
 
     A change is proposed only after the previous one was applied, but a restart may lose the commit
     index. A member that is two changes behind could win an election in a configuration that shares

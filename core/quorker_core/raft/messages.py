@@ -20,7 +20,7 @@ class EntryKind(IntEnum):
     NORMAL = 0
     CONFIG = 1  # one change, applied without joint consensus (etcd's ConfChange v1)
     CONFIG_V2 = 2  # a list of changes, joint where needed (etcd's ConfChangeV2)
-    LEVEL = 3  # a new level of the state machine; 0.1.0 cannot read it
+    LEVEL = 3  # a new format level of the state machine; 0.1.0 cannot read it
 
 
 CONFIG_KINDS: Final = frozenset({EntryKind.CONFIG, EntryKind.CONFIG_V2})

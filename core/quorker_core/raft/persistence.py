@@ -88,8 +88,8 @@ class PersistenceLane:
         self.next_unwritten = snapshot.index + 1
 
     def next_write(self, log: RaftLog, now: HardState, persist_commit: bool) -> Persist | None:
-        """Return the write that brings the disk up to date or that held messages must wait for, if
-        any."""
+        """Return the next disk write, or None if none is needed. A write is needed if the disk is
+        out of date, or if held messages must wait for earlier writes to become durable."""
         written = self.written
         promise_moved = (
             now.term != written.term

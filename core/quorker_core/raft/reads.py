@@ -56,8 +56,8 @@ def release_queued(raft: RaftState, leader: Leader) -> None:
 
 
 def start_round(raft: RaftState, leader: Leader) -> int:
-    """Start one confirmation round for all reads since the last drain, and return its number. The
-    leader's own acknowledgement counts at once."""
+    """Start one round of heartbeats that confirms our leadership for all reads since the last
+    `drain`, and return the round's number. The leader's own acknowledgement counts at once."""
     rounds = leader.reads
     rounds.is_due = False
     rounds.acked[raft.node_id] = rounds.newest

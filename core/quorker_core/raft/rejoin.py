@@ -29,8 +29,8 @@ def on_disk_went_back(raft: RaftState, remembered: int) -> None:
     """Begin to rejoin, because the leader remembers entries that we no longer hold. This means that
     an older copy of our disk was restored.
 
-    Term and vote may be older as well. If the others are no majority without us, we can never
-    rejoin, and stop.
+    Term and vote may be older as well. If the other members do not form a majority without us, we
+    can never rejoin, so this member stops.
     """
     last = raft.log.last_index
     others = dict.fromkeys(raft.peers, True)

@@ -163,8 +163,8 @@ def announce_commit(raft: RaftState, leader: Leader, peer: NodeId) -> None:
 
 
 def on_response(raft: RaftState, message: AppendResponse | HeartbeatResponse) -> None:
-    """Handle a follower's response to an append or a heartbeat. Responses from its former sessions
-    are ignored."""
+    """Handle a follower's response to an append or a heartbeat. Responses from before the follower
+    was last added to the cluster are ignored."""
     leader = raft.acting_as
     known = raft.progress.get(message.sender)
     if not isinstance(leader, Leader) or known is None or known.session != message.session:
@@ -233,7 +233,8 @@ def _advance_state(raft: RaftState, known: FollowerProgress, index: int) -> None
     elif known.state is REPLICATE:
         known.inflight.free_to(index)
     elif known.match_index + 1 >= raft.log.first_index:
-        # The follower now has a snapshot that our log continues, so probing can begin after it.
+        # The follower now has a snapshot, and our log has the entries after it, so appends can
+        # resume there.
         known.become_probe()
         known.become_replicate()
 

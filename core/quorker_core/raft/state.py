@@ -201,7 +201,8 @@ class RaftState:
         )
 
     def use_members(self, members: confchange.Members, index: int) -> None:
-        """Take over a configuration with its progress, as of the entry at `index`."""
+        """Switch to the configuration and follower progress in `members`, which apply from the
+        entry at `index` on."""
         self._use(members)
         self.effects.append(ConfigChanged(self.conf_state, index))
 
@@ -324,8 +325,8 @@ class RaftState:
         return True
 
     def write_changes(self) -> None:
-        """Emit one `Persist` for all changes that are not written yet. If held messages need no
-        write, send them at once."""
+        """Emit one `Persist` for all changes that are not written yet. If messages wait for the
+        disk although no write is needed, send them at once."""
         lane = self.lane
         written = lane.written
         if (

@@ -122,7 +122,7 @@ class PeerIdentity:
     `cluster_id` and `dir_uuid` have 16 bytes. `incarnation` grows with each start from the same
     directory, and `instance` is 8 random bytes of the running process. `rejoins` means that the
     directory may be new or restored, so the member does not vote until it has caught up.
-    `state_machine` is the level that its data needs.
+    `state_machine` is the format level that its data needs.
 
     `restore_epoch` is the epoch of its data, or None if it has no data. `supports` is the highest
     level that it can apply. 0.1.0 sends neither field, so its epoch counts as 0, and it supports
@@ -145,8 +145,8 @@ class PeerIdentity:
     first_index: int = 0
 
     def can_share_log(self, other: PeerIdentity) -> bool:
-        """Return whether both come from the same restore, and each can apply the log of the
-        other."""
+        """Return whether the data of both members comes from the same restore, and each member can
+        apply the log of the other."""
         can_apply = self.supports >= other.state_machine and other.supports >= self.state_machine
         return can_apply and _compare_restores(other, self) is None
 
@@ -256,7 +256,8 @@ class _Side:
         return self.established is not None or self.refusal is not None
 
     def _proven_by(self, proofs: Sequence[bytes], label: bytes) -> bytes | None:
-        """Return the secret of ours with which one of these proofs was made, or None."""
+        """Return the secret, among our own, with which the other side made one of these proofs, or
+        None."""
         for secret in self._secrets:
             expected = self._transcript.mac(secret, label)
             if any(hmac.compare_digest(expected, proof) for proof in proofs):
@@ -445,8 +446,8 @@ class Acceptor(_Side):
 
 
 def _other_cluster(who: str, name: str) -> Refusal:
-    """Return the refusal for a side of another cluster. `name` is "" if only the cluster's id is
-    known."""
+    """Return the refusal for a member or client that belongs to another cluster. `name` is "" if
+    only the cluster's id is known."""
     where = f"cluster '{name}', which is {_BY_NAME}" if name else f"another cluster: compare {_BY_NAME}"
     return Refusal(Reason.WRONG_CLUSTER, f"{who} belongs to {where}")
 

@@ -50,7 +50,7 @@ _ENTRY_FIELDS: Final = 4
 _ENTRY_KINDS: Final = tuple(EntryKind)
 _NO_ENTRIES: Final = pack(())
 
-# Kind bytes are part of the protocol: append, never renumber.
+# The numbers of the message kinds are part of the protocol: add new ones, but never change one.
 _APPEND: Final = 1
 _PROPOSAL: Final = 2
 _SNAPSHOT: Final = 3

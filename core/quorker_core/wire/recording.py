@@ -196,7 +196,8 @@ class Framer:
 
 
 def state_fingerprint(raft: Raft, store_index: int) -> int:
-    """Return a fingerprint of the state of a core."""
+    """Return a checksum of a member's Raft state and of the log index that its store has
+    applied."""
     role, leader = _ROLES[raft.role], raft.leader
     state = _STATE.pack(raft.term, role, leader, raft.commit_index, raft.last_index, store_index)
     return crc32(state)

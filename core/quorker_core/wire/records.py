@@ -112,7 +112,8 @@ def checked_bytes(value: object) -> bytes:
 
 
 class _Counter:
-    """Counts the elements of each finished container, to stop the decoding of too many."""
+    """Counts the elements of each decoded array or map, and stops the decoding if there are too
+    many in total."""
 
     __slots__ = ("containers", "has_maps", "left")
 
@@ -162,7 +163,8 @@ def _refuse_map(pairs: list[tuple[object, object]]) -> object:
 
 
 def _check(value: object, depth_max: int, finite: bool) -> None:
-    """Check depth, keys and numbers level by level: a peer must not control the recursion depth."""
+    """Check the nesting depth, keys and numbers of a decoded value. This uses a loop, because a
+    peer must not control the recursion depth."""
     level: list[object] = [value]
     for _ in range(depth_max + 1):
         inner: list[list[object]] = []

@@ -89,8 +89,8 @@ class Propose:
 class ProposeRefused:
     """The member did not append these commands and never will.
 
-    `session` and `seqs` name them (session 0: `seqs` holds the nonce of an opening). `reason` is
-    the name of a `DropReason`.
+    `session` and `seqs` identify the commands. If `session` is 0, `seqs` holds the nonce of a
+    request to open a session. `reason` is the name of a `DropReason`.
     """
 
     session: int
@@ -142,8 +142,8 @@ class SnapshotResult:
 class Attach:
     """Send the replies and notices of this session to this connection.
 
-    The member repeats the replies it keeps and all grants of the session, because earlier ones may
-    be lost. A member that lags answers once it knows the session.
+    The member repeats the replies it keeps and all job and lock grants of the session, because
+    earlier ones may be lost. A member that lags answers once it knows the session.
     """
 
     session: int
@@ -482,7 +482,7 @@ _call: Any = call
 
 
 class Encoder:
-    """Turns records into frames. Encodes entries for several members once."""
+    """Turns records into frames. Log entries that go to several members are encoded only once."""
 
     __slots__ = ("raft",)
 

@@ -26,7 +26,8 @@ def _ignore(*_: object) -> None:
 
 
 class Roster:
-    """Holds the known members. While `members` is None they are unknown, and any id may connect."""
+    """Holds the known members. While `members` is None, the membership is unknown, and a node with
+    any id may connect."""
 
     def __init__(
         self, local: PeerIdentity, members: Iterable[NodeId] | None, on_alarm: Callable[[str], None] = _ignore
@@ -48,17 +49,19 @@ class Roster:
         self.rejoined: dict[NodeId, PeerIdentity] = {}
         # This callback must save all the identities that it gets, for the next start.
         self.on_rejoined: Callable[[Iterable[PeerIdentity]], None] = _ignore
-        # Called with the address and log index of a member that is ahead of this one.
+        # Called when a member that is ahead of this one connects, with its id, its address and the
+        # log index at which it is known to be a member.
         self.on_change: Callable[[NodeId, str, int], None] = _ignore
         self.as_of: Callable[[], int] = int  # the log index up to which the members are known
 
     def set_members(self, members: Iterable[NodeId], removed: Collection[NodeId] = ()) -> None:
-        """Set the members; forget the identities of all others."""
+        """Set the current members, and forget the identities of all other nodes."""
         self._members, self._removed = sorted(members), removed
         self._seen = {node: party for node, party in self._seen.items() if node in self._members}
 
     def remember(self, party: PeerIdentity) -> None:
-        """Take an identity from the replicated state, unless a later incarnation was seen."""
+        """Remember a member's identity from the replicated state, unless a later incarnation of
+        that member has already been seen."""
         seen = self._seen.get(party.node_id)
         if seen is None or seen.incarnation < party.incarnation:
             self._seen[party.node_id] = party

@@ -57,8 +57,8 @@ class BusyMembers(LocalMembers):
 
 @dataclass(frozen=True, slots=True)
 class BusyRun:
-    """Holds the result of a run: the `terms` before and after it, and each member's longest delay
-    in `late_ms`."""
+    """Holds the result of a run: the Raft `terms` before and after it, and the longest delay of
+    each member's event loop in `late_ms`."""
 
     leader: int
     terms: tuple[int, int]

@@ -29,8 +29,8 @@ class CallOutcomes:
 
 
 def judge_calls(asked: CallOutcomes, records: Mapping[str, JobRecord]) -> tuple[int, int]:
-    """Count the calls that made several jobs, and the jobs that no call made. `records` has all
-    jobs of the store."""
+    """Return how many enqueue calls created more than one job, and how many jobs no call created.
+    `records` has all jobs of the store."""
     made = Counter(int(tag) for record in records.values() for tag in record["tags"])
     possible = set(asked.acknowledged.values()) | asked.unknown
     ghosts = sum(number not in possible for number in made)

@@ -36,7 +36,8 @@ CATCH_UP_SECONDS: Final = 60.0
 
 
 class Lifetime(NamedTuple):
-    """Describes the life of a recurring job: when it was created, and its last slot."""
+    """Describes the life of a recurring job: when it was created, and the last time for which it
+    was due."""
 
     created_wt: int
     last_slot_wt: int
@@ -69,8 +70,8 @@ class SlotVerdict(RunVerdict):
 def judge_slots(
     spans: Mapping[str, Lifetime], jobs: Mapping[str, JobRecord], ran: Iterable[str], kills: int
 ) -> SlotVerdict:
-    """Check that each slot made exactly one job. `jobs` has all jobs of the store, and `ran` the
-    job of each recorded run."""
+    """Check that each slot (a time at which a recurring job is due) made exactly one job. `jobs`
+    has all jobs of the store, and `ran` has the job id of each recorded run."""
     made = Counter(
         (job["headers"].get(RECURRING_HEADER), job["headers"].get(SLOT_HEADER)) for job in jobs.values()
     )

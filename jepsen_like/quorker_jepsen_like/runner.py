@@ -45,7 +45,8 @@ class Plan(Protocol[V_co]):
         ...
 
     async def load(self, healed: trio.Event, task_status: trio.TaskStatus[None]) -> None:
-        """Run the clients, at least until `healed` is set. The faults begin at `started()`."""
+        """Run the clients, at least until `healed` is set. The faults begin when this method calls
+        `task_status.started()`."""
 
     async def inject_faults(self) -> None:
         """Return after the last fault. Members may still be down, paused or cut off."""

@@ -36,7 +36,7 @@ from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection
 
 OPTIONS: Final = ("--workers", "4")
-MEASURED: Final = 1  # the member that is never restarted
+MEASURED: Final = 1  # the member whose resource use is measured; it is never restarted
 CLOSED_LOG: Final = 2
 DEPLOYED: Final = (2, 3)
 ROUND_SECONDS: Final = 60.0

@@ -89,7 +89,7 @@ class ChaosCluster(LinkedCluster):
         return new
 
     async def _change(self, change: MemberChange, leaving: int) -> None:
-        """Repeat a change until it is in force, because an election can interrupt it."""
+        """Repeat a membership change until it is in force, because an election can interrupt it."""
         address = self.addresses[min(self.addresses.keys() - {leaving})]
 
         async def attempt() -> bool | None:

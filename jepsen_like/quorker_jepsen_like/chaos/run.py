@@ -37,12 +37,14 @@ CALLS_PER_SECOND: Final = 20
 SAMPLE_SECONDS: Final = 0.3
 SECONDS_PER_FAULT_MAX: Final = 120
 FAULTS_MAX: Final = 50
-REPLACEMENTS_MAX: Final = 10  # Each pair of members needs two proxies.
+# The most members that a run may replace. It is low because each pair of members needs two proxies.
+REPLACEMENTS_MAX: Final = 10
 OPS: Final = (OpKind.PROPOSE, OpKind.PROPOSE, OpKind.ENQUEUE, OpKind.READ_LINEAR, OpKind.LOCK)
 
 
 def run_seed(seed: int, faults: Sequence[ChaosFault], directory: Path) -> Observations:
-    """Run the faults in an empty directory, and leave the evidence there however the run ends."""
+    """Run a cluster under these faults in an empty directory. The plan, the history and the report
+    are written there even if the run fails."""
     (directory / "plan.json").write_text(json.dumps([asdict(fault) for fault in faults], indent=1))
     seen = Observations(broken=["the run did not finish"])
     try:

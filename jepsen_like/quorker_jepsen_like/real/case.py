@@ -76,7 +76,8 @@ LEFT_OUT: Final = frozenset(
         *_keys("jobs", "max_locks durable_jobs max_bytes compare_entries expire_all"),
     ]
 )
-"""Released versions accept these keys, so they cause a warning instead of a refusal. Add none."""
+"""Real processes ignore these scenario keys. Released versions accept them, so they cause a warning
+instead of a refusal. Do not add keys here."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,7 +25,8 @@ OPTIONS: Final = ("--workers", "8", "--queues", ",".join(QUEUES))
 
 
 class LinkedCluster(ProcessCluster):
-    """Runs members that reach each other through links. They can be killed while they start."""
+    """Runs members that reach each other through proxies that can inject network faults. A member
+    can be killed while it starts."""
 
     def __init__(self, directory: Path, count: int) -> None:
         super().__init__(directory, count, options=OPTIONS)
@@ -69,7 +70,7 @@ class LinkedCluster(ProcessCluster):
         await super().recover()
 
     async def leader(self) -> int | None:
-        """Return the member that says it leads in the highest term; None for none."""
+        """Return the member that claims to lead in the highest term, or None if no member does."""
         found: list[tuple[int, int]] = []
 
         async def ask(node: int) -> None:

@@ -37,7 +37,7 @@ APP_PROBE: Final = "import quorker_sim.real.application.workload"  # This import
 @dataclass(frozen=True, slots=True)
 class Interpreter:
     """Describes an interpreter and a hash seed with which cases run. `setup` is a statement to run
-    first, with which tests plant a difference."""
+    first, which tests use to make the runs differ on purpose."""
 
     python: str = sys.executable
     hash_seed: str = "0"
@@ -84,9 +84,9 @@ class _Listening(Trace):
 
 def check(cases: Mapping[str, Case], places: Sequence[Interpreter]) -> list[Divergence]:
     """Return how runs in the first interpreter differ from runs in the others. `cases` maps names
-    to cases. An interpreter that lacks the dependencies of an App skips the cases with one.
+    to cases. An interpreter that lacks the dependencies of an App skips the cases that use an App.
 
-    Raises `ChildFailed` if an interpreter cannot run them.
+    Raises `ChildFailed` if an interpreter cannot run the cases.
     """
     wanted = places[0]
     tokens = [token_of(case) for case in cases.values()]

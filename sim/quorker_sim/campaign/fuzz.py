@@ -67,7 +67,8 @@ class FailedSeed:
 @dataclass(slots=True)
 class Totals:
     """Holds the results of all or part of a campaign. `sometimes` counts the runs that reached each
-    rare situation. `functions` names the core functions that ran, if the plan watches them."""
+    rare situation. `functions` names the core functions that ran, if the `FuzzPlan` asks to record
+    them."""
 
     runs: int = 0
     events: int = 0

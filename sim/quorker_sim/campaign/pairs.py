@@ -43,7 +43,7 @@ def features_of(job: NewJob) -> list[str]:
 
 
 def possible_pairs() -> list[tuple[str, str]]:
-    """Return all pairs, except those in which one field would need two values."""
+    """Return all pairs of job features, except those in which one field would need two values."""
     return [(one, other) for one, other in combinations(JOB_FEATURES, 2) if not other.startswith(f"{one}.")]
 
 

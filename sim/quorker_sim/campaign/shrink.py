@@ -40,13 +40,14 @@ RESEEDS: Final = 4
 # A small simplification changes few random draws, so it is retried with only this many other seeds.
 FINE_RESEEDS: Final = 1
 RUNS_MAX: Final = 800
-# One in this many runs is reserved for making the remaining faults shorter, earlier and milder.
+# One in this many of the shrinker's runs is reserved for making the remaining faults shorter,
+# earlier and milder.
 REFINED: Final = 4
 EVENTS_FACTOR: Final = 3  # a candidate may have this many times the events of the first run
 EVENTS_MIN: Final = 2_000
 BUDGET_ORACLE: Final = "event budget"
 LISTS: Final = ("plan", "traps", "ops", "custom")
-STRIDE: Final = 2  # The durations that shrinking tries differ by this many bits, which is a factor of four.
+STRIDE: Final = 2  # Shrinking tries durations that grow by a factor of 2 ** STRIDE.
 SHIFTS: Final = (16, 8, 4, 2, 1)
 """To shrink a number, it is shifted right by each of these bit counts, the smallest result
 first."""
@@ -91,7 +92,7 @@ class Shrunk:
 
     @property
     def faults(self) -> int:
-        """Return the number of faults and traps that are left in the case."""
+        """Return the number of faults and traps (planned crashes) that are left in the case."""
         return len(self.case.plan) + len(self.case.traps)
 
 
@@ -103,7 +104,8 @@ def shrink(
     reseeds: int = RESEEDS,
     on_step: Callable[[ShrinkStep], None] | None = None,
 ) -> Shrunk:
-    """Return the smallest case found within `runs_max` runs that breaks the same promise as `case`.
+    """Return the smallest case found within `runs_max` runs that breaks the same guarantee as
+    `case`.
 
     Raises NothingToShrink if it breaks none, and Interrupted on Ctrl-C.
     """
@@ -254,7 +256,8 @@ class _Shrinker:
 def size_of(case: Case) -> tuple[int, ...]:
     """Return the measures of a case that shrinking reduces, the most important first.
 
-    `calm_ns` is not among them, because every run breaks a guarantee if it has no time to recover.
+    `calm_ns`, the length of the recovery phase, is not among them, because every run breaks a
+    guarantee if it has no time to recover.
     """
     jobs, knobs = case.jobs, _unusual_knobs(case)
     measured = [
@@ -282,7 +285,8 @@ def size_of(case: Case) -> tuple[int, ...]:
 
 
 def _weight(ns: int) -> int:
-    """Return the weight of a duration, which is lower for shorter times and for powers of two."""
+    """Return how much a duration adds to the size of a case. Shorter times and powers of two add
+    less."""
     ms = ns // MS
     return 2 * ms.bit_length() + (ms & (ms - 1) > 0)
 

@@ -48,8 +48,9 @@ EVENTS_MAX: Final = 60_000
 
 
 def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> Case:
-    """Return a case with the seed, the size and the duration of `case`. Each seed leaves some of
-    the `actions` out, and one in four has no faults, which allows stricter checks."""
+    """Return a random case whose clients run an App, with the seed, the size and the duration of
+    `case`. Each seed leaves some of the `actions` out, and one seed in four has no faults, which
+    allows stricter checks."""
     draw, case = Stream(case.seed, "application"), drawn_for_commands(case, 2, 0)
     is_quiet, changes_members = not draw.below(4), not draw.below(3)
     jobs = JobsKnobs(
@@ -83,8 +84,8 @@ def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> 
 
 def _without_faults(case: Case, ops: list[Op]) -> Case:
     """Return the case without faults and with fast networks and disks, so that delays can be
-    checked. Each restore and hand-over becomes a burst of jobs, because prefetching is checked only
-    in these runs."""
+    checked. Each `restore` or `hand-over` action is replaced by a burst of jobs, because
+    prefetching is checked only in runs without faults."""
     ops = [replace(op, action="burst") if op.action in ("restore", "hand-over") else op for op in ops]
     return replace(
         case,

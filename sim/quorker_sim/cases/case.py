@@ -22,7 +22,7 @@ FieldValues: TypeAlias = dict[str, Any]
 """Holds values for the fields of a record by name. Each value has the type of its field."""
 HOUR_MS: Final = 3_600_000
 HOUR_NS: Final = HOUR_MS * MS
-FASTEST_PPM: Final = 90_000  # no clock may be wrong by more, at its start or later
+FASTEST_PPM: Final = 90_000  # the largest rate error of any clock, at the start of a run or later
 LATENCIES: Final = ("constant", "exponential", "heavy", "normal", "uniform")
 QUEUES: Final = ("default", "other")
 ACTIONS: Final = (
@@ -55,10 +55,11 @@ def one_of(*words: str, default: str = "") -> str:
 
 
 class FaultKind(StrEnum):
-    """What goes wrong for a while. The target is a node, chosen when the fault strikes."""
+    """The kinds of faults. The target of a fault is a node, which is chosen when the fault
+    begins."""
 
     CRASH = "crash"  # the process dies, and starts again after `for`
-    STOP = "stop"  # as an operator stops it: it closes its sessions, hands leadership over and ends
+    STOP = "stop"  # a graceful stop: the process closes its sessions, hands leadership over and ends
     POWER_CUT = "power-cut"  # all nodes crash at once
     PAUSE = "pause"  # the process is frozen; its disk and the network go on
     ISOLATE = "isolate"  # the target neither sends nor receives
@@ -67,7 +68,7 @@ class FaultKind(StrEnum):
     SPLIT = "split"  # the network splits in two; `amount` has the nodes of one side
     BRIDGE = "bridge"  # like split, but both sides still reach the target
     LINK = "link"  # one direction is cut, from the target to `peer`
-    CLOG = "clog"  # all messages to and from the target are held until the end
+    CLOG = "clog"  # all messages to and from the target are held until the fault ends
     RING = "ring"  # each node reaches a different majority; `amount` seeds the order
     FLAPPING = "flapping"  # the target is isolated and reconnected every `amount`
     SWIZZLE = "swizzle"  # half of the nodes are clogged at random times, and unclogged in another order
@@ -75,15 +76,15 @@ class FaultKind(StrEnum):
     THROTTLE = "throttle"  # the target's links carry `amount` bytes a second
     SLOW_PAIR = "slow-pair"  # messages between the target and `peer` take `amount` longer
     CONNECTION_RESET = "connection-reset"  # messages under way to and from the target are lost
-    DISK_STALL = "disk-stall"  # nothing that the target writes becomes durable until the end
+    DISK_STALL = "disk-stall"  # nothing that the target writes becomes durable until the fault ends
     DISK_SLOW = "disk-slow"  # writes take `amount` times as long
     FSYNC_ERROR = "fsync-error"  # the next fsync fails, and the process ends
     WALL_JUMP = "wall-jump"  # the wall clock jumps by `amount`, for good
     CLOCK_RATE = "clock-rate"  # the monotonic clock is `amount` too fast, for good
     WALL_STEP = "wall-step"  # like wall-jump, but so small that other members accept the time
-    CLOCK_WRONG_FOR_GOOD = "clock-wrong-for-good"  # the wall clock is wrong by `amount` until the end
+    CLOCK_WRONG_FOR_GOOD = "clock-wrong-for-good"  # the wall clock is off by `amount` throughout
     WALL_STROBE = "wall-strobe"  # the wall clock jumps forth and back by `amount`, again and again
-    WALL_SLEW = "wall-slew"  # the wall clock gains `amount`
+    WALL_SLEW = "wall-slew"  # the wall clock runs too fast by `amount`
     WALL_FREEZE = "wall-freeze"  # the wall clock stands still
     SLOW_NODE = "slow-node"  # the process needs `amount` to handle each event
     SLOW_APPLIER = "slow-applier"  # each batch takes `amount` to apply
@@ -92,17 +93,17 @@ class FaultKind(StrEnum):
     SNAPSHOT = "snapshot"  # the target saves a snapshot now
     CLIENT_CRASH = "client-crash"  # a client's process dies, and another one starts after `for`
     CLIENT_PAUSE = "client-pause"  # a client's process is frozen
-    CLIENT_CLOCK_RATE = "client-clock-rate"  # its monotonic clock is `amount` too fast, for good
-    CLIENT_WALL_JUMP = "client-wall-jump"  # its wall clock jumps by `amount`, for good
+    CLIENT_CLOCK_RATE = "client-clock-rate"  # a client's monotonic clock stays `amount` too fast
+    CLIENT_WALL_JUMP = "client-wall-jump"  # a client's wall clock jumps by `amount`, for good
     LINE_RESET = "line-reset"  # the target's connections to clients break
-    LINE_STALL = "line-stall"  # the target's connections to clients deliver nothing until the end
+    LINE_STALL = "line-stall"  # the target's connections to clients deliver nothing until the fault ends
     LOSE_SUFFIX = "lose-suffix"  # the target crashes, and its disk has lost the last `amount` entries
-    SPOIL_SNAPSHOT = "spoil-snapshot"  # it crashes, and loses its snapshot and log but not its vote
+    SPOIL_SNAPSHOT = "spoil-snapshot"  # the target crashes, and loses snapshot and log but not its vote
     WIPE = "wipe"  # the target crashes and comes back with an empty disk
-    ROLL_BACK = "roll-back"  # a crash at the end undoes the writes made meanwhile; `amount` 1: unnoticed
-    UPGRADE = "upgrade"  # stopped, and started with the next version; `amount` 1: it crashes instead
+    ROLL_BACK = "roll-back"  # a crash undoes all writes made during the fault; unnoticed if `amount` is 1
+    UPGRADE = "upgrade"  # the target stops (or crashes, if `amount` is 1) and starts with the next version
     DOWNGRADE = "downgrade"  # like upgrade, but to the previous version, if the disk allows that
-    FILE_ROT = "file-rot"  # one bit of durable data flips; this and the next four need disk.files = true
+    FILE_ROT = "file-rot"  # one durable bit flips; all `file-` faults need disk.files = true
     FILE_STALE = "file-stale"  # a durable sector is as it was before its last write
     FILE_MISDIRECTED = "file-misdirected"  # a durable sector was written to the place of another
     FILE_ERROR = "file-error"  # the next write fails
@@ -110,11 +111,11 @@ class FaultKind(StrEnum):
 
 
 class Target(StrEnum):
-    """Which node a fault strikes, decided when it does."""
+    """Says which node a fault affects. The node is chosen when the fault begins."""
 
     LEADER = "leader"  # the leader; if there is none, `node`
-    FOLLOWER = "follower"  # `node`, or the next one if it leads
-    ANY = "any"  # `node`
+    FOLLOWER = "follower"  # `node`, or the next node if `node` is the leader
+    ANY = "any"  # the node that `node` names
     ALL = "all"  # all nodes; only for `clock-wrong-for-good`
 
 
@@ -146,8 +147,8 @@ AFTER_APPLY: Final = Point.AFTER_APPLY
 class Fault:
     """Describes one fault. A fault that could have no effect in its case is refused.
 
-    A fault that finds nothing when it strikes, such as a member that is down already, does not
-    count for `sometimes`.
+    A fault that changes nothing when it begins, such as the crash of a member that is already down,
+    does not count as a reached situation in `sometimes`.
     """
 
     at_ns: int
@@ -156,7 +157,7 @@ class Fault:
     target: Target = Target.ANY
     node: int = 1
     amount: int = 0  # its meaning depends on `kind`
-    peer: int = 0  # of `link` and `slow-pair`: the other node; left out, it is drawn from `amount`
+    peer: int = 0  # the other node of `link` and `slow-pair`; if omitted, it is drawn from `amount`
 
 
 @dataclass(frozen=True, slots=True)
@@ -211,23 +212,23 @@ class OpKind(StrEnum):
     LIMITED = "limited"  # enqueue jobs with a concurrency limit, a rate limit or an expiry
     JOURNAL = "journal"  # report progress and log lines of a job that the client runs, or ran
     DIVIDE = "divide"  # the client allocates its slots to its queues
-    PAUSE_SERVER = "pause-server"  # the client, or the next one, takes no more jobs, or takes them again
+    PAUSE_SERVER = "pause-server"  # pause or resume this client, or the next one, as a worker
     MEDLEY = "medley"  # enqueue a batch of limited jobs with all other options of a job
     CANCEL_FETCH = "cancel-fetch"  # the client takes no jobs for a while, and releases any that arrive
     CANCEL_LOCK = "cancel-lock"  # the client waits for a lock, and stops waiting
-    STRANGE = "strange"  # send the next malformed or extreme command of a list, from number `draw` on
+    STRANGE = "strange"  # send the next malformed or extreme command; `draw` says where to start
     SPREAD = "spread"  # enqueue a job in each of 300 queues that no worker serves, and pull from some
-    ADMINISTER = "administer"  # act as an operator on a job that this client made; needs level 5
-    TENANT = "tenant"  # as `jobs`, and all have a tenant; needs level 5
-    ORDERED = "ordered"  # as `jobs`, and all have an ordered key; needs level 5
-    DEBOUNCE = "debounce"  # as `jobs`, and all are debounced; needs level 5
-    SET_RULE = "set-rule"  # change the rule of a tenant or a limit; needs level 5
+    ADMINISTER = "administer"  # act as an operator on a job of this client; needs format level 5
+    TENANT = "tenant"  # like `jobs`, but every job has a tenant; needs format level 5
+    ORDERED = "ordered"  # like `jobs`, but every job has an ordered key; needs format level 5
+    DEBOUNCE = "debounce"  # like `jobs`, but every job is debounced; needs format level 5
+    SET_RULE = "set-rule"  # change the rule of a tenant or a limit; needs format level 5
     BULK = "bulk"  # enqueue jobs without options, all in one command
     BLEND = "blend"  # another name of `jobs`
     AIM = "aim"  # act on a job that has just ended, is nearly due, or is named in an uncommitted entry
     SURVEY = "survey"  # ask a member all kinds of queries
-    JOBS = "jobs"  # enqueue a few similar jobs, with options that are drawn from their declaration
-    COMMAND = "command"  # send a few commands that are drawn from the catalogue, about one job
+    JOBS = "jobs"  # enqueue a few similar jobs with random options
+    COMMAND = "command"  # send a few random commands about one job
     MIX_UP = "mix-up"  # report a pushed job as if the storage API had fetched it, and the reverse
     USE = "use"  # use the App of the case, as `action` says; needs `application`
 
@@ -236,8 +237,9 @@ class OpKind(StrEnum):
 class Op:
     """A request to the member `node` (0: the leader), or a request by the client with that number.
 
-    Each kind has some of the keys below `node`. `amount = N`, the key of 0.1.0, encodes all these
-    keys in one number. An operation without any of them is read as `amount = 1`.
+    Each kind of operation takes some of the keys that follow `node`. The key `amount = N` of
+    version 0.1.0 encodes all these keys in one number. An operation without any of these keys is
+    read as `amount = 1`.
     """
 
     at_ns: int
@@ -256,7 +258,7 @@ class Op:
     delay_ms: int = within(0, 0, HOUR_MS)
     unique: bool = False  # at most one job of this `key` at a time
     key: int = within(0, 0, DRAW_MAX)
-    asks_existed: bool = False  # the reply says whether the key returned an existing job; needs level 5
+    asks_existed: bool = False  # the reply says whether the unique job existed; needs format level 5
     jitter: bool = False  # retries wait for a random time
     poison: bool = False  # the job kills its worker, if that has a process of its own
     patience_ms: int = within(10_000, 0, HOUR_MS)  # how long the client waits for an answer
@@ -265,15 +267,15 @@ class Op:
     release: bool = False  # release the lock before its time to live is over
     hold_ms: int = within(50, 0, HOUR_MS)
     ttl_ms: int = within(100, 0, HOUR_MS)
-    after_ms: int = within(5, 0, HOUR_MS)  # how long it waits
+    after_ms: int = within(5, 0, HOUR_MS)  # how long `cancel-lock` waits for the lock
     for_ms: int = within(50, 0, HOUR_MS)
     name: str = one_of("tick", "tock")
-    act: str = one_of("every", "cron", "pause", "resume", "trigger", "remove")  # the first two declare it
+    act: str = one_of("every", "cron", "pause", "resume", "trigger", "remove")  # every/cron declare the job
     interval_ms: int = within(100, 1, HOUR_MS)
     cron: str = "* * * * * *"
     misfire: str = one_of("once", "all", "skip")
     grace_ms: int = within(1_000, 0, HOUR_MS)
-    start_ms: int = within(0, 0, HOUR_MS)  # the start date, from now; 0: none. Dates need level 5
+    start_ms: int = within(0, 0, HOUR_MS)  # the start date, from now; 0: none; needs format level 5
     end_ms: int = within(0, 0, HOUR_MS)  # the end date, from now; 0: none
     limited: bool = False  # its jobs share a mutex with other limited jobs
     action: str = one_of(*ACTIONS)
@@ -294,8 +296,8 @@ class CustomStep:
 
 @dataclass(frozen=True, slots=True)
 class ClockKnobs:
-    """The initial error of a clock: one for each node, then for each client. Nodes need all or
-    none."""
+    """The initial error of one clock. The list has the clocks of the nodes first, then those of the
+    clients. Give a clock for every node, or no clocks at all."""
 
     rate_ppm: int = within(0, -FASTEST_PPM, FASTEST_PPM)  # how much too fast the monotonic clock runs
     wall_offset_ms: int = within(0, -365 * 24 * HOUR_MS, 365 * 24 * HOUR_MS)
@@ -321,7 +323,7 @@ class RaftKnobs:
 
 @dataclass(frozen=True, slots=True)
 class NetworkKnobs:
-    """The network between members during the chaos."""
+    """The network between members during the chaos phase, in which faults happen."""
 
     latency: str = one_of(*LATENCIES, default="uniform")
     median_ns: int = within(MS, 0, 10 * SECOND)
@@ -337,7 +339,7 @@ class NetworkKnobs:
 
 @dataclass(frozen=True, slots=True)
 class DiskKnobs:
-    """The members' disks during the chaos."""
+    """The members' disks during the chaos phase, in which faults happen."""
 
     latency: str = one_of(*LATENCIES, default="uniform")
     median_ns: int = within(200 * US, 0, 10 * SECOND)
@@ -385,21 +387,22 @@ class SizeKnobs:
     digests: int = within(0, 0, MANY)  # digests of past entries that a member keeps for comparisons
     unconfirmed_reads: int = within(0, 0, MANY)  # reads that a member tracks to know the age of its state
     ended_sessions: int = within(0, 0, MANY)  # ended sessions whose routes a leader remembers
-    log_marks: int = within(0, 0, MANY)  # quarters of machine.keep_bytes kept for a follower; at least 4
+    log_marks: int = within(0, 0, MANY)  # log kept for a follower, in quarters of machine.keep_bytes; min 4
 
 
 @dataclass(frozen=True, slots=True)
 class JobsKnobs:
-    """The members have a job store, and there are clients that work."""
+    """Settings for a run in which the members have a job store, and clients enqueue and run
+    jobs."""
 
     clients: int = within(3, 1, 16)
     colocated: int = 1  # clients 1 to this number run inside the member with the same number
     visitors: int = within(0, 0, 15)  # this many clients take no jobs, and close idle sessions
     ttl_ms: int = within(1_000, 1_000, HOUR_MS)  # the time to live of sessions
     retransmit_ms: int = within(150, 1, HOUR_MS)
-    stuck_ms: int = within(400, 1, HOUR_MS)  # the silence after which a client tries another member
+    stuck_ms: int = within(400, 1, HOUR_MS)  # a client tries another member after this much silence
     slots: int = within(2, 1, 1_024)
-    work_ms: int = within(60, 0, 5_000)  # a job takes up to four times as long
+    work_ms: int = within(60, 0, 5_000)  # a job takes up to four times this long
     reliable: bool = False  # every job takes exactly `work`, and then succeeds
     piece: int = within(500, 1, 10_000)  # records that one entry of the log may change
     rounds: int = within(2, 1, 1_000)  # batches of commands in flight at the leader
@@ -407,13 +410,13 @@ class JobsKnobs:
     invisibility_ms: int = within(300_000, 1, 24 * HOUR_MS)
     pending_groups: int = within(0, 0, 1_000)  # groups of commands that may wait at the leader; 0: as usual
     max_lost_deliveries: int = within(10, 1, 1_000)  # a job that loses this many workers is quarantined
-    supports: int = within(NEWEST, FIRST_LEVEL, NEWEST)  # the highest level of the members at the start
-    upgrades_to: int = within(NEWEST, FIRST_LEVEL + 1, NEWEST)  # their highest level after an `upgrade`
+    supports: int = within(NEWEST, FIRST_LEVEL, NEWEST)  # the members' highest format level at the start
+    upgrades_to: int = within(NEWEST, FIRST_LEVEL + 1, NEWEST)  # highest format level after `upgrade`
     max_jobs: int = within(1_000_000, 1, 1_000_000)  # the most jobs in the store
     least_retention_ms: int = within(0, 0, HOUR_MS)  # how long a full store keeps ended jobs
     max_locks: int = within(100_000, 1, 100_000)  # like max_jobs, it applies only during the chaos
-    durable_jobs: int = within(0, 0, 100)  # with random step records; above 0, `jobs` draws durable ones too
-    max_bytes: int = within(0, 0, 1 << 30)  # of the store during the chaos, without the model; 0: as usual
+    durable_jobs: int = within(0, 0, 100)  # jobs with random steps; if above 0, `jobs` operations add more
+    max_bytes: int = within(0, 0, 1 << 30)  # store size limit in the chaos; turns the model off; 0: as usual
     compare_entries: bool = False  # compare the touched records with the reference model after every entry
     expire_all: bool = False  # at the end, let every time to live pass in the store and the model
 
@@ -439,7 +442,7 @@ class Case:
     dead_in_calm: int = 0  # this many members stay down during the recovery
     thorough: bool = False  # check every invariant of the core after every step
     jobs: JobsKnobs | None = None
-    steady: bool = False  # after the recovery, check that a leader stays while it can and goes when it must
+    steady: bool = False  # after the recovery, check that a healthy leader stays and a failed one is replaced
     sizes: SizeKnobs = field(default_factory=SizeKnobs)
     real: bool = False  # run the real members, clients and workers instead of their simulated twins
     restores: bool = False  # with `real`: take backups, and restore one of them after the recovery
@@ -477,7 +480,7 @@ def with_ops(case: Case, more: Iterable[Op]) -> Case:
 
 
 def at_level(case: Case, level: int) -> Case:
-    """Return the case with members that support no level above `level` at the start."""
+    """Return the case with members that support no format level above `level` at the start."""
     return case if case.jobs is None else with_jobs(case, supports=level)
 
 

@@ -155,7 +155,7 @@ OTHER_TURNS: Final = (
     "stopped leader handed over", "truncated", "wall clock set back",
     "enqueue reported an existing job", "slot of a schedule with dates",
 )  # fmt: skip
-"""Runs also note these situations, but no campaign has to reach them."""
+"""Runs also record these situations, but a campaign is not required to reach them."""
 NOTED: Final = frozenset(
     [
         *(*SITUATIONS, *OTHER_TURNS),
@@ -167,7 +167,8 @@ NOTED: Final = frozenset(
 
 
 def wanted_of(profiles: Iterable[str]) -> dict[str, str]:
-    """Return what a campaign over these profiles must reach, with descriptions."""
+    """Return the rare situations that a campaign over these profiles must reach, each with its
+    description."""
     chosen = [PROFILES[name] for name in profiles if not PROFILES[name].real]
     wanted: dict[str, str] = {}
     for group, is_possible in SITUATION_GROUPS:

@@ -122,8 +122,8 @@ def _write(value: Any, unit: Unit, form: bool) -> object:
 
 
 def from_table(cls: type[T], table: object, where: str, form: bool = READABLE) -> T:
-    """Return the object that a table describes. Raises `InvalidInput`, naming the key below
-    `where`."""
+    """Return the object that a table describes. Raises `InvalidInput`, whose message names the bad
+    key with `where` as its prefix."""
     if not isinstance(table, Mapping):
         raise InvalidInput(f"{where}: {table!r} is not a table")
     given, kind = dict(cast("Table", table)), None

@@ -70,16 +70,20 @@ class Profile:
     churn_ppm: int  # share of runs that change members
     jobs: bool = False
     damage_max: int = 0  # how often disks lose synced data, at most
-    files_ppm: int = 30_000  # share of runs in which disks are files
-    steady_ppm: int = 100_000  # share of the possible runs with a steady phase
+    files_ppm: int = 30_000  # share of runs in which the real storage runs on simulated files
+    # The share of eligible runs that end with a check of leader stability and failover.
+    steady_ppm: int = 100_000
     slower: int = 1  # multiplies the heartbeat interval and the election timeout
     mixed: bool = False  # clients use every feature in every run
-    upgrades: bool = False  # members of two versions; in the end all are new, and the level rises
+    # Members run two versions. In the end all are upgraded, and the format level rises.
+    upgrades: bool = False
     bursts: bool = False  # clients send their requests in bursts
-    tenant_ops_max: int = 0  # operations of each kind for tenants, order, debounce and rules
-    aimed_ops_max: int = 0  # drawn jobs and surveys; there are twice as many aimed operations
-    drawn_ops_max: int = 0  # jobs and commands that are drawn from their declarations
-    durable_ppm: int = 0  # Among the runs with drawn operations, this share may have durable jobs.
+    tenant_ops_max: int = 0  # the most operations of each kind: tenant, ordered, debounce, set-rule
+    # The most `blend` operations (jobs with random options). A run gets up to half as many `survey`
+    # operations, and up to twice as many `aim` operations.
+    aimed_ops_max: int = 0
+    drawn_ops_max: int = 0  # about the most operations with random job options or random commands
+    durable_ppm: int = 0  # Among the runs with `drawn_ops_max`, this share may have durable jobs.
     real: bool = False  # the real members and clients run
     actions: tuple[str, ...] = ()  # if there are any, the clients of the real stack run an App
     # A renamed profile seeds its random draws with this former name, so that its cases stay the
@@ -134,7 +138,7 @@ FEATURES: Final = replace(
     drawn_ops_max=48,
     durable_ppm=500_000,
 )
-"""Nearly all operations of these runs are drawn from the declarations."""
+"""Nearly all operations of these runs are jobs with random options, or random commands."""
 TENANTS: Final = replace(
     JOBS, name="tenants", faults_max=8, bursts=False, tenant_ops_max=9, drawn_ops_max=9, durable_ppm=250_000
 )
@@ -150,7 +154,8 @@ AIMED: Final = replace(
     drawn_ops_max=9,
     durable_ppm=250_000,
 )
-"""Most of these runs have one member, so that their time goes into the rules of the job store."""
+"""Most of these runs have one member, so that their time is spent on testing the rules of the job
+store."""
 PACED: Final = Profile("paced", (3,), (20_000, 60_000), 24, 160, 200_000, slower=8)
 """These runs have the timeouts of a real cluster."""
 FILES: Final = Profile("files", (3, 3, 3, 5, 2, 1), (300, 900), 16, 40, 150_000, files_ppm=MILLION)
@@ -180,7 +185,7 @@ WORKFLOWS: Final = replace(
     PRODUCT, name="workflows", sizes=(1, 1, 3), ops_max=24, actions=application.WORKFLOWS
 )
 STEPS: Final = replace(WORKFLOWS, name="steps", sizes=(1,), actions=application.STEPS)
-"""These runs have one member, so that their time goes into the bodies of durable jobs."""
+"""These runs have one member, so that their time is spent on running the code of durable tasks."""
 HISTORY: Final = replace(PRODUCT, name="history", sizes=(3,), actions=application.HISTORY)
 PROFILES: Final = {
     profile.name: profile
@@ -231,8 +236,9 @@ def expand(seed: int, profile: Profile = SHORT) -> Case:
 
 
 def expand_plain(seed: int, profile: Profile = SHORT) -> Case:
-    """Return the case of this seed without drawn operations and settings. Planted bugs and tests
-    that need one particular run start from here, so that a new option does not change the run."""
+    """Return the case of this seed before random job options, commands and settings are added.
+    Planted bugs and tests that need one particular run start from here, so that a new option does
+    not change the run."""
     draw = Stream(seed, "case", profile.drawn_as or profile.name)
     voters = draw.choice(profile.sizes)
     churns = draw.chance(profile.churn_ppm)

@@ -105,7 +105,8 @@ def _reading_behind(draw: Stream, case: Case, jobs: JobsKnobs) -> Case:
 
 def _handing_over(draw: Stream, case: Case, _: JobsKnobs) -> Case:
     """Add a leadership transfer whose target crashes or freezes before the request, while it
-    campaigns, or after it has won. In half of the runs it crashes at the end and stays down."""
+    campaigns, or after it has won. In half of the runs the target crashes at the end of the chaos
+    phase and stays down."""
     at_ns, node = draw.between(_first_leader_ns(case), case.chaos_ns * 7 // 8), draw.between(1, case.voters)
     later_ns = draw.log_uniform(10 * US, 4 * (case.network.median_ns + case.disk.median_ns))
     kind = draw.choice((FaultKind.CRASH, FaultKind.CRASH, FaultKind.PAUSE))
@@ -119,7 +120,7 @@ def _handing_over(draw: Stream, case: Case, _: JobsKnobs) -> Case:
 
 
 def _at_older_level(draw: Stream, case: Case, _: JobsKnobs) -> Case:
-    """Keep the cluster at an older level, as if its last member had not been upgraded."""
+    """Keep the cluster at an older format level, as if its last member had not been upgraded."""
     return at_level(case, draw.between(FIRST_LEVEL, NEWEST - 1))
 
 

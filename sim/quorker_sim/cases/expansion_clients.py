@@ -170,8 +170,8 @@ def _strike(draw: Stream, case: Case, kind: FaultKind) -> Fault:
 
 
 def using_level_5(case: Case, *, always_administers: bool) -> Case:
-    """Return the case with features of level 5: some schedules get dates, and some enqueues ask
-    whether their job existed. A cluster at an older level refuses both."""
+    """Return the case with features of format level 5: some schedules get dates, and some enqueues
+    ask whether their job existed. A cluster at an older level refuses both."""
     if case.jobs is None or (case.jobs.supports < 5 and not case.changes_versions):
         return case
     draw = Stream(case.seed, "level 5")
@@ -191,14 +191,15 @@ def using_level_5(case: Case, *, always_administers: bool) -> Case:
 
 
 def with_durable_jobs(case: Case, count: int) -> Case:
-    """Return the case with durable jobs. The reference model does not know them, and is off."""
+    """Return the case with durable jobs. The reference model does not support durable jobs, so the
+    run does not use it."""
     case = replace(case, dead_in_calm=0, events_max=case.events_max + 10_000 * count)
     return with_jobs(case, durable_jobs=count, work_ms=20)
 
 
 def with_drawn_operations(case: Case, most: int, durable_ppm: int) -> Case:
-    """Return the case with jobs and commands that are drawn from their declarations. Some seeds
-    also get durable jobs, if all members always have the newest level. Earlier levels count the
+    """Return the case with jobs that have random options, and with random commands. Some seeds also
+    get durable jobs, if all members always have the newest format level. Earlier levels count the
     woken jobs of a tenant differently after a restart."""
     assert case.jobs is not None
     draw = Stream(case.seed, "drawn")
@@ -218,8 +219,8 @@ def with_drawn_operations(case: Case, most: int, durable_ppm: int) -> Case:
 
 
 def after_warm_up(case: Case) -> Case:
-    """Return the case, for most seeds with a quiet start. A new cluster refuses newer features
-    until it has raised its level, which needs a leader and all members."""
+    """Return the case with its faults and operations delayed, for most seeds. A new cluster refuses
+    newer features until it has raised its format level, which needs a leader and all members."""
     if case.changes_versions or Stream(case.seed, "warm-up").chance(150_000):
         return case
     wait_ns = (3 * case.raft.election_ms + (CHECK_MS if case.voters > 1 else 0)) * MS
@@ -248,8 +249,8 @@ def with_tenants(case: Case, each_max: int) -> Case:
 
 
 def with_aimed_operations(case: Case, each_max: int) -> Case:
-    """Return the case with bulk enqueues, blended jobs, aimed operations and surveys. Some seeds
-    get a store that fills up halfway through the run."""
+    """Return the case with added operations, among them `bulk`, `blend`, `aim` and `survey` (see
+    `OpKind`). Some seeds get a store that fills up halfway through the run."""
     draw = Stream(case.seed, "aimed")
     for kind, most in (
         (K.BULK, 2),

@@ -52,8 +52,8 @@ def _draw_some(draw: Stream, case: Case, kinds: Sequence[FaultKind], count_max: 
 
 
 def with_network_faults(case: Case, faults_max: int) -> Case:
-    """Return the case, for some seeds with links that have little bandwidth, carry real bytes or
-    have further faults."""
+    """Return the case, for some seeds with links that have little bandwidth, carry messages in
+    their real encoding or have further faults."""
     draw, network = Stream(case.seed, "network, further"), case.network
     if draw.chance(100_000):
         width = draw.log_uniform(20_000, 20_000_000)
@@ -128,8 +128,8 @@ def with_upgrades(case: Case) -> Case:
 
 
 def _with_visitors(case: Case) -> Case:
-    """In some runs, let some clients run no jobs. A client that outlives all members still runs
-    jobs."""
+    """In some runs, let some clients run no jobs. At least one client outside the members'
+    processes still runs jobs."""
     draw, jobs = Stream(case.seed, "visitors"), case.jobs or JobsKnobs()
     visitors_max = jobs.clients - jobs.colocated - 1
     if visitors_max < 1 or not draw.chance(500_000):
@@ -167,8 +167,8 @@ def with_damage(case: Case, damage_max: int) -> Case:
 
 
 def on_files(case: Case, share_ppm: int, faults_max: int) -> Case:
-    """Return the case, for a share of the seeds with disks that store files, have faults and may be
-    damaged."""
+    """Return the case, for a share of the seeds with the real storage on simulated files. These
+    seeds also get file faults, some of which damage durable data."""
     draw = Stream(case.seed, "files")
     if not draw.chance(share_ppm):
         return case

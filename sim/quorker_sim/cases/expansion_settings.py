@@ -16,7 +16,8 @@ from quorker_sim.world.randomness import Stream
 
 KnobsT = TypeVar("KnobsT", RaftKnobs, MachineKnobs, SizeKnobs)
 
-PROMPT_PPM: Final = 150_000  # the share of bare Raft runs with the slow checks of promptness
+# The share of runs without a job store that get the slow checks that members act in time.
+PROMPT_PPM: Final = 150_000
 PROMPT_JOBS_PPM: Final = 500_000
 SMALL: Final[dict[type, dict[str, tuple[int, int]]]] = {
     RaftKnobs: {"max_inflight_bytes": (100, 4_000), "max_apply_bytes": (50, 2_000)},
@@ -47,7 +48,7 @@ SMALL: Final[dict[type, dict[str, tuple[int, int]]]] = {
         "log_marks": (4, 15),
     },
 }
-"""Lists the lowest and the highest value that a seed draws for a limit that it lowers."""
+"""Lists the limits that a seed may lower, each with the range from which its new value is drawn."""
 
 
 def with_settings(case: Case, *, may_fill_store: bool) -> Case:

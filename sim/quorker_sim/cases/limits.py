@@ -32,7 +32,8 @@ from quorker_sim.cases.units import FRACTION, duration_text
 from quorker_sim.world.kernel import MS
 
 ELECTIONS_IN_RECOVERY: Final = 5  # votes can split, and members have to catch up
-AFTER_CHAOS_NS: Final = 50 * MS  # seeds may draw a duplicate job this long after the chaos
+# A generated case may enqueue a duplicate job up to this long after the chaos phase.
+AFTER_CHAOS_NS: Final = 50 * MS
 OF_BARE_MEMBERS: Final = frozenset({OpKind.PROPOSE, OpKind.READ})
 
 
@@ -61,7 +62,7 @@ def check_fault(fault: Fault, case: Case, where: str) -> None:
 
 
 def is_meaningful(case: Case) -> bool:
-    """Return whether the case breaks no limit."""
+    """Return whether the case is valid, so that `check_case` would accept it."""
     return next(_problems(case), None) is None
 
 

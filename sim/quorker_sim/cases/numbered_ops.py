@@ -9,8 +9,8 @@ from typing import Any, Final, TypeAlias
 from quorker_sim.cases.case import ACTIONS, QUEUES, Op, OpKind
 
 Parts: TypeAlias = Mapping[str, tuple[int, Sequence[object]]]
-"""Maps each field to the first bit that encodes it, and to its values in the order of those
-bits."""
+"""Maps each field of an operation to the position of its lowest bit in the encoding number, and to
+the list of values from which its bits select one."""
 
 WHOLE: Final = (0, range(1 << 62))
 FLAG: Final = (False, True)

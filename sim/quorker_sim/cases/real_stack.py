@@ -33,7 +33,8 @@ FAULTS: Final = (
     F.WALL_STEP, F.WALL_STROBE, F.WALL_SLEW, F.WALL_FREEZE, F.CLOCK_WRONG_FOR_GOOD, F.CLIENT_CRASH, F.CLIENT_PAUSE,
     F.CLIENT_CLOCK_RATE, F.CLIENT_WALL_JUMP,
 )  # fmt: skip
-FURTHER_FAULTS: Final = (F.DISK_STALL, F.UPGRADE, F.DOWNGRADE, F.WIPE)  # The profile `real` lacks these.
+# The real stack supports these faults too, but the profile `real` does not draw them.
+FURTHER_FAULTS: Final = (F.DISK_STALL, F.UPGRADE, F.DOWNGRADE, F.WIPE)
 LIKELY_FAULTS: Final = (F.CRASH, F.POWER_CUT, F.ISOLATE, F.LINE_RESET, F.LINE_STALL, F.FILE_FULL)
 LIKELY_OPS: Final = (K.ENQUEUE, K.SEND, K.SEND, K.READ_LOCAL, K.READ_LINEAR, K.READ_LINEAR)
 FURTHER_OPS: Final = (
@@ -74,7 +75,8 @@ SETTINGS: Final[dict[str, tuple[str, ...]]] = {
         "durable_jobs",
     ),
 }
-"""Lists by section the settings for which real processes do not use their own values."""
+"""Lists, by section, the settings that the real stack takes from the case. For all other settings,
+real processes use their own values."""
 ELECTION_MS: Final = 400  # the election timeout of real members with the profile "fast"
 CALM_NS: Final = 30 * SECOND
 READY_NS: Final = 700 * MS  # by then, most clusters have a leader
@@ -124,9 +126,10 @@ def _usable(case: Case, section: str) -> Any:
 
 
 def converted(case: Case) -> Case:
-    """Return the case for the real stack, with all its faults and operations. Their times grow with
-    the election timeout, and `unused_settings` get their defaults. The result may still ask for
-    things that the real stack cannot do, which `problems` lists."""
+    """Return the case converted for the real stack, with all its faults and operations. Their times
+    are scaled up to the real election timeout, and the settings in `unused_settings` get their
+    defaults. The result may still ask for things that the real stack cannot do, which `problems`
+    lists."""
     if case.real:
         return case
     factor, ops = max(1, ELECTION_MS // case.raft.election_ms), case.ops
@@ -152,8 +155,9 @@ def converted(case: Case) -> Case:
 
 
 def _of_client(op: Op, remote: int) -> Op:
-    """Convert an operation of a bare member to one of the client in that member's process.
-    Operations that are addressed to the leader go to the client with the number `remote`."""
+    """Convert an operation for a member without a job store into an operation for the client in
+    that member's process. Operations that are addressed to the leader go to the client with the
+    number `remote`."""
     kind = {K.PROPOSE: K.SEND, K.READ: K.READ_LINEAR}.get(op.kind, op.kind)
     return replace(op, kind=kind, node=op.node or remote)
 

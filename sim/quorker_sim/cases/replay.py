@@ -23,7 +23,8 @@ from quorker_sim.cases.limits import check_case
 PREFIX: Final = "rs1:"
 CASE_BYTES_MAX: Final = 1 << 24
 LEVELS_OF_0_2: Final = {"supports": 3, "upgrades_to": 4}
-"""These levels were the defaults up to version 0.2.0, so tokens of those versions omit them."""
+"""These format levels were the defaults up to version 0.2.0, so replay tokens of those versions
+omit them."""
 
 
 def token_of(case: Case) -> str:

@@ -43,8 +43,8 @@ class ExpectedOutcome(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Expect:
-    """How each run must end. With `mutant`, this applies to the runs without that planted bug, and
-    at least one seed must reveal the bug once it is planted."""
+    """Says how each run must end. If `mutant` names a planted bug, the expected outcome applies to
+    the runs without that bug, and at least one seed must reveal the bug once it is planted."""
 
     outcome: ExpectedOutcome = ExpectedOutcome.PASS
     oracle: str = ""  # the oracle of the violation; `quorker sim ls` lists them
@@ -219,7 +219,8 @@ def unreached(scenario: Scenario, reports: list[RunReport]) -> list[str]:
 
 
 def _repeated(items: object, where: str) -> list[object]:
-    """Expands `every` and `times`, and sorts all items by time."""
+    """Return the items sorted by time, with copies of each item that has the keys `every` and
+    `times`."""
     if not is_list(items):
         raise InvalidInput(f"{where}: {items!r} is not a list")
     copies: list[object] = []

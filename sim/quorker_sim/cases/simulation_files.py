@@ -14,19 +14,21 @@ DEFAULT_NAME: Final = "simulation"
 
 
 def split(reference: str) -> tuple[Path, str]:
-    """Return the file and the name of the variable."""
+    """Split a reference such as `FILE.py:NAME` into the file and the name of the variable."""
     file, colon, name = reference.rpartition(":")
     return (Path(file), name) if colon and name.isidentifier() else (Path(reference), DEFAULT_NAME)
 
 
 def reference_to(file: Path, name: str, folder: Path = Path()) -> str:
-    """Return the shortest reference that is valid in `folder`."""
+    """Return the shortest reference (`FILE.py` or `FILE.py:NAME`) to the variable `name` in `file`,
+    relative to `folder`."""
     path = Path(os.path.relpath(file, folder)).as_posix()
     return path if name == DEFAULT_NAME else f"{path}:{name}"
 
 
 def moved(reference: str, source: Path, target: Path) -> str:
-    """Convert a reference that is valid in the folder `source` for the folder `target`."""
+    """Convert a reference to a simulation file from a path relative to the folder `source` to a
+    path relative to the folder `target`."""
     file, name = split(reference)
     return reference and reference_to(source / file, name, target)
 

@@ -47,8 +47,9 @@ def kinds_of_faults(*, jobs: bool, files: bool, spares: int, steady: bool = Fals
 def custom_cases(
     draw: st.DrawFn, like: Case, counts: Mapping[str, int], kinds: tuple[FaultKind, ...] | None
 ) -> Case:
-    """Draw a case with the simulation, the members and the duration of `like`. `counts` limits the
-    steps of each workload and fault. `kinds` are the built-in faults, or None for all."""
+    """Draw a case with the simulation, the members and the duration of the case `like`. `counts`
+    has the most steps that each workload and custom fault may get. `kinds` lists the built-in
+    faults to use, or is None for all."""
     chaos_ms, jobs = like.chaos_ns // MS, JobsKnobs()
     if kinds is None:
         kinds = real_stack.FAULTS if like.real else kinds_of_faults(jobs=True, files=False, spares=0)

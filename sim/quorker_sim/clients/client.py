@@ -41,7 +41,9 @@ SHUTDOWN_NS: Final = 500 * MS
 GRANTED: Final = -1
 REBORN_NS: Final = 40 * MS
 FAIL, RELEASE = 8, 9  # The outcome of a job is drawn as one of ten numbers. The other eight mean success.
-RELIABLE: Final = 256  # the drawn number for which a job takes `work_ms` and succeeds
+# With `jobs.reliable`, this replaces a job's random number, so that the job takes `work_ms` and
+# succeeds.
+RELIABLE: Final = 256
 POSTPONE_MS: Final = (0, 0, 30)  # the delays with which jobs are released
 RETRY_MS: Final = (None, 0, 10)  # the delays that failed jobs ask for
 
@@ -76,7 +78,8 @@ class SimClient(SessionClient, OrderingClient):
         self._beliefs = beliefs
         self._work_key = key(world.case.seed, "work", number)
         self._executing: dict[int, JobGrant] = {}
-        self._completed: list[int] = []  # tokens that will be reported together
+        # The tokens of completed jobs, which will be reported in one command.
+        self._completed: list[int] = []
         self._locks: dict[str, int] = {}  # the token for each resource
         # This maps each requested lock to its ticket (its number in the waiting list), or to 0
         # until the reply arrives.
@@ -113,7 +116,8 @@ class SimClient(SessionClient, OrderingClient):
 
     @property
     def may_have_expired(self) -> bool:
-        """Return whether another client may already hold what the session was granted."""
+        """Return whether the session may have expired, so that another client may already hold its
+        jobs and locks."""
         return self.now_ms >= self.session.lease_deadline_ms
 
     # ------------------------------------------------------------------ the connection
@@ -148,7 +152,7 @@ class SimClient(SessionClient, OrderingClient):
                 self._stop(token)
             case LockGrant(resource, token, ticket):
                 self.store_requests.on_locked(ticket)
-                # The ticket must match, because a restarted member sends old grants again.
+                # The ticket must match, because a restarted member sends old lock grants again.
                 if self._wanted.get(resource) == ticket:
                     self._wanted[resource] = GRANTED
                     self._on_locked(resource, token)

@@ -20,7 +20,9 @@ RecordT = TypeVar("RecordT")
 
 
 class Field(NamedTuple):
-    """Describes a field. `types` has its alternatives other than None and `nested`."""
+    """Describes a field of a command or named tuple. If the field is optional and can hold a named
+    tuple, `nested` is that tuple's class. `types` has the field's other possible types, except
+    None."""
 
     name: str
     types: tuple[TypeHint, ...]
@@ -33,7 +35,7 @@ class Field(NamedTuple):
 
 
 def alternatives(hint: object) -> tuple[TypeHint, ...]:
-    """Return the members of a union without None, or else the type itself."""
+    """Return the types in a union, leaving out None. For any other type, return only that type."""
     members = get_args(hint) if get_origin(hint) in (Union, UnionType) else (hint,)
     return tuple(each for each in members if each is not NoneType)
 
@@ -58,7 +60,8 @@ def _read_fields(record_type: TypeHint) -> tuple[Field, ...]:
 
 
 def options_of(record_type: TypeHint, level: int) -> tuple[str, ...]:
-    """Return the names of the options that a level accepts."""
+    """Return the names of the record's options (fields with a default) that this format level
+    accepts."""
     names: list[str] = []
     for field in fields_of(record_type)[: field_count(record_type, level)]:
         if field.types and not field.is_required:
@@ -85,7 +88,7 @@ def build(
     prefix: str = "",
 ) -> RecordT:
     """Return a record whose required fields and `options` have the values that `value_of` gives.
-    It receives each field under its dotted name."""
+    `value_of` receives each field under its dotted name."""
     values: dict[str, object] = {}
     for field in fields_of(record_type):
         name = prefix + field.name
@@ -97,5 +100,6 @@ def build(
 
 
 def job_options(level: int) -> tuple[str, ...]:
-    """Return the options of a job. Its arguments are not among them, as they identify the job."""
+    """Return the names of a job's options at this format level. `args` is left out, because the
+    arguments identify the job."""
     return tuple(name for name in options_of(NewJob, level) if name != "args")

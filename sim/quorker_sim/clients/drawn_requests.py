@@ -52,7 +52,8 @@ NOT_DRAWN: Final[dict[str, tuple[type[c.Command], ...]]] = {
         c.SetRecurring, c.SetDatedRecurring,
     ),
 }  # fmt: skip
-"""Lists the commands that `command` does not draw, by the reason. It draws all others."""
+"""Lists the commands that the operation `command` never sends, grouped by the reason. It chooses
+among all other commands."""
 DRAWN: Final = tuple(
     kind for _, kind in sorted(c.COMMANDS.items()) if not any(kind in group for group in NOT_DRAWN.values())
 )
@@ -77,7 +78,7 @@ NEEDS: Final = {
 
 
 def completed(options: Iterable[str]) -> set[str]:
-    """Return the options together with those that they need."""
+    """Return the names in `options`, plus the names of all options that they depend on."""
     found = set(options)
     while missing := {NEEDS[name] for name in found if name in NEEDS} - found:
         found |= missing
@@ -112,7 +113,7 @@ class Swarm:
         self.options = [name for name in job_options(self.level) if self._is_on(name)]
         # The options that were declared last are the least tested. Most jobs get some of them.
         self.favourites = draw.sample(job_options(self.level)[-NEWEST_OPTIONS:], draw.below(4))
-        # Rare, because the storage API takes jobs away from the other features.
+        # Few seeds use the storage API, because it takes jobs away from the other features.
         uses_storage_api = draw.chance(250_000)
         self.commands = [
             kind
@@ -127,8 +128,9 @@ class Swarm:
         return key(self._seed, "swarm", name) % MILLION < self._share_ppm
 
     def options_of_kind(self, kind: int) -> list[str]:
-        """Return the options of a kind of jobs. Kind 0 has at most one option, so that its jobs are
-        rarely merged or refused and can pile up."""
+        """Return the options that jobs of this kind share. A kind is a number that stands for a
+        random set of options. Kind 0 has at most one option, so that its jobs are rarely merged or
+        refused and can pile up."""
         if not kind:
             return self.favourites[:1]
         share_ppm = (100_000, 300_000, 500_000)[kind - 1]
@@ -231,9 +233,9 @@ class DrawnRequests(Requests):
     # ------------------------------------------------------------------ jobs
 
     def drawn_job(self, draw: Stream, kind: int, always: Sequence[str] = (), series: int = 0) -> Made:
-        """Return a job of this kind that also has the options `always`. The value of each option is
-        shared by all jobs of the kind, shared by all jobs of the `series`, or drawn for this job
-        alone."""
+        """Return a random job with the options of this `kind` (see `Swarm.options_of_kind`) and the
+        options in `always`. The value of each option is shared by all jobs of the kind, shared by
+        all jobs of the `series`, or drawn for this job alone."""
         swarm, values = self._swarm, Values(c.NewJob, self._sources(draw, None))
         options = set(swarm.options_of_kind(kind) if kind or not always else ())
         while swarm.options and draw.chance(300_000):
@@ -270,7 +272,8 @@ class DrawnRequests(Requests):
     def drawn_command(
         self, kind: type[c.Command], draw: Stream, job: Job | None, made: list[Made]
     ) -> c.Command | None:
-        """Return a well-formed command about this job, or None. `made` receives its new jobs."""
+        """Return a random well-formed command about this job, or None if none was found. The jobs
+        that the command would create are put into the list `made`."""
 
         def new_job() -> c.NewJob:
             made.append(self.drawn_job(draw, draw.below(KINDS)))
@@ -310,8 +313,9 @@ class DrawnRequests(Requests):
             return c.BATCH_REFERENCE + batch if batch else any_job_id()
 
         def job_name() -> bytes:
-            # The oracles recognize a job by its name, so an edit keeps it. Even without `job`,
-            # `job_id` may name a job, which was enqueued after the operation began.
+            # The oracles recognize a job by the name in its arguments, so an edit keeps that name.
+            # Even if `job` is None, `job_id` may name a job that was enqueued after the operation
+            # began.
             edited = job or store.jobs.get(job_id)
             return name_in(edited.spec.args) if edited else b""
 

@@ -66,8 +66,8 @@ WAIT_MS_MAX: Final = 400
 
 
 class Values:
-    """Draws the values of one record. `sources` computes those that depend on the run, by field
-    name or by type."""
+    """Draws random values for the fields of one record. For values that depend on the run,
+    `sources` has a function under the field's name or type."""
 
     def __init__(self, record_type: type, sources: Sources) -> None:
         self._owner = record_type.__name__

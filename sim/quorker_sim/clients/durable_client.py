@@ -29,11 +29,11 @@ OUTDATED: Final = 2  # the client that runs an older version of the task
 # The first signal name is listed three times, so that a job often gets several signals of one name.
 NAMES: Final = (*SIGNALS, *2 * SIGNALS[:1])
 RECORDS_MAX: Final = 10  # the most step records of one job
-ENDS_PPM: Final = 200_000  # the chance that a run ends after a record
+ENDS_PPM: Final = 200_000  # the chance that a job's run ends after it writes a step record
 INTERRUPTED_PPM: Final = 90_000
 DELETED_PPM: Final = 60_000
-REQUEUED_PPM: Final = 150_000  # the chance of a requeue after a run
-CANCELLED_PPM: Final = 150_000  # the chance of a cancel just before a report
+REQUEUED_PPM: Final = 150_000  # the chance that a job is requeued after it has run
+CANCELLED_PPM: Final = 150_000  # the chance that a job is cancelled just before its outcome is reported
 
 
 class DurableClient(SimClient):
@@ -52,7 +52,8 @@ class DurableClient(SimClient):
             self.drawn_requests.enqueue((job._replace(task=DURABLE), order))
 
     def subscribe(self) -> None:
-        """Declare the durable task. A new cluster refuses that until it has raised its level."""
+        """Declare the durable task. A new cluster refuses that until it has raised its format
+        level."""
 
         def on_answer(_: object, error: QuorkerError | None) -> None:
             if isinstance(error, Rejected) and error.reason == "bad_command":

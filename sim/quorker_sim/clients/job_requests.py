@@ -30,7 +30,7 @@ LIMITS: Final = ("mutex", "pool", "rate", "both", "mixed", "")
 """All clients share these limit keys."""
 ONE_AT_A_TIME: Final = c.StartOptions("mutex", 1)
 RETRIES: Final = c.RetryPolicy(attempts=2, delays_ms=(20, 40))
-CAUGHT_UP_MAX: Final = 100  # missed slots that `misfire="all"` may have to fire
+CAUGHT_UP_MAX: Final = 100  # the most missed slots that a schedule with `misfire="all"` may have to fire
 JUMPS: Final = (
     FaultKind.WALL_JUMP, FaultKind.WALL_STEP, FaultKind.WALL_STROBE, FaultKind.CLIENT_WALL_JUMP,
     FaultKind.CLOCK_WRONG_FOR_GOOD,
@@ -132,8 +132,8 @@ class JobRequests(Requests):
     # ------------------------------------------------------------------ batches
 
     def batch(self, op: Op) -> None:
-        """Enqueue a batch of up to four members and three callbacks. Some members wait for another
-        one or another batch."""
+        """Enqueue a batch of up to four jobs and three callbacks. Some of the jobs wait for another
+        job of the batch, or for another batch."""
         draw = self.draw(op, "asks in batches", "make")
         members = [self._member(draw, position) for position in range(draw.below(5))]
         callbacks = [self.job(draw.below(SMALL) | 1) for _ in range(draw.between(0, 3))]
@@ -222,7 +222,8 @@ class JobRequests(Requests):
         return job._replace(start=options), order
 
     def _rules(self, draw: Stream, among: Sequence[str]) -> c.StartOptions:
-        """Return limits under one of these keys, perhaps with an expiry."""
+        """Return start options with the limits of one of the limit keys in `among`, and perhaps an
+        expiry."""
         key = draw.choice(among)
         within_ms, by_wt = 0, 0
         if not key or draw.chance(250_000):

@@ -30,7 +30,8 @@ PRECONDITIONS: Final[tuple[c.Precondition, ...]] = (
     c.JobMissing("nobody"),
 )
 TASKS: Final = (("mail.send", "report"), ("report", "task"), ("task",))
-"""Workers declare one of these task lists. Most jobs are a "task", and a worker runs any job."""
+"""Workers declare one of these task lists. Most jobs have the task name "task". A simulated worker
+runs any job that it gets, whatever it declared."""
 
 Made: TypeAlias = tuple[c.NewJob, Order]
 
@@ -283,7 +284,7 @@ class StoreRequests(Requests):
         self.client.declares_tasks = bool(tasks)
 
     def pause_server(self, op: Op) -> None:
-        """Pause or resume this worker or the next one."""
+        """Pause or resume this client as a worker, or the client with the next number."""
         name = f"c{self.client.id + (op.draw & 1)}"
         self.submit(c.SetServerPaused(name, op.draw % 3 == 0, "maintenance", f"c{self.client.id}"))
 

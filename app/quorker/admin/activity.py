@@ -77,9 +77,10 @@ class Series:
 
 
 async def read_totals(connection: Connection, window: Window) -> Series:
-    """Return the exact totals of all jobs, for steps of one hour or of whole UTC days.
+    """Return the exact numbers of all jobs that succeeded and failed in each interval of the
+    window. An interval must be one hour or whole UTC days.
 
-    The store keeps 24 hours and 31 days.
+    The store keeps these totals for the last 24 hours and the last 31 days.
     """
     unit, units = ("hour", 1) if window.step_ms == HOUR_MS else ("day", window.step_ms // DAY_MS)
     succeeded = dict(await run(connection, reads.outcome_counts("succeeded", unit, window.steps * units)))
@@ -100,11 +101,11 @@ async def read_totals(connection: Connection, window: Window) -> Series:
 
 @dataclass(slots=True)
 class _Count:
-    """Counts the jobs that entered one state, by the start of their interval. The store numbers
-    every change of state, and this count covers an unbroken range of these numbers.
+    """Counts the jobs that entered one state, for each interval of a chart. The store gives every
+    state change a sequence number, and this count covers an unbroken range of sequence numbers.
 
-    The range ends at the change `newest`. If `below` is not None, the changes below that number are
-    still to be counted, and the newest of them happened at `reached_wt`.
+    `newest` is the highest number in the range. If `below` is not None, the changes with numbers
+    less than `below` are not counted yet, and the latest of those changes happened at `reached_wt`.
     """
 
     newest: int = 0

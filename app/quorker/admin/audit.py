@@ -21,8 +21,8 @@ from quorker.records import Page, instant, unknown_page
 from quorker.values.checks import shortened
 from quorker_core.jobs.operators.audit import AUDIT_ENTRIES_MAX, AUDIT_KEY, ROUTINE_AUDIT_KEY
 
-# A page cursor has two offsets: one in the list of operators' changes, one in the list of routine
-# changes.
+# The audit trail has two lists: the changes by operators, and the routine changes by apps. A page
+# cursor has one offset for each list.
 _CURSOR: Final = re.compile("([0-9]{1,18})(?::([0-9]{1,18}))?")
 
 
@@ -44,7 +44,8 @@ class AuditEntry:
 def entries(
     limit: int | None = None, after: str = "", *, routine: bool = True
 ) -> Operation[Page[AuditEntry]]:
-    """Return a page of the trail, the newest entry first, with or without the routine changes."""
+    """Return a page of the audit trail, the newest entry first. If `routine` is false, leave out
+    the routine changes that apps make, such as `job.cancel()`."""
     cursor = _CURSOR.fullmatch(after or "0")
     if cursor is None:
         raise unknown_page(after)

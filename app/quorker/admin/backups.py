@@ -29,8 +29,8 @@ SendPart: TypeAlias = Callable[[Copy], Awaitable[None]]
 
 
 class Saved(NamedTuple):
-    """Describes a backup that was written. `missing` is the number of finished jobs that its
-    history may lack, because the member has gaps."""
+    """Describes a backup that was written. `missing` is the number of finished jobs that the backup
+    may lack, because the member's history of finished jobs has gaps."""
 
     origin: Origin
     log_index: int
@@ -41,8 +41,8 @@ class Saved(NamedTuple):
 async def back_up(
     connection: Client, send: Send, warn: Warn, *, stale: bool, history: bool | SendPart = True
 ) -> Saved:
-    """Pass a backup to `send` in chunks. `history` says whether it includes the finished jobs on
-    disk, or is a function that gets them instead.
+    """Pass a backup to `send` in chunks. If `history` is true, the backup includes the finished
+    jobs on disk. If `history` is a function, those jobs are passed to it instead.
 
     If the member refuses, nothing is sent, and the error says what works instead. `warn` is called
     before the last chunk if the backup may be incomplete.

@@ -79,16 +79,17 @@ async def change_all(
 
 
 def found_states(rows: Sequence[JobSummaryRow]) -> dict[str, States]:
-    """Return the state of each job of a search by id, in the order in which to change them."""
+    """Map the id of each job that a search found to the job's state. The rows are reversed, so that
+    the oldest job is changed first."""
     return {row.id: (row.state or "",) for row in reversed(rows)}
 
 
 def _next_matches(
     search: JobSearch, count: int, after: str, is_over: Callable[[], bool] = lambda: False
 ) -> Operation[tuple[dict[str, States], dict[str, str], str]]:
-    """Return three values for a page of matching jobs: the state of each job, the key of each
-    ordered job, and the cursor of the next page. If the page has an ordered job, all remaining
-    matches are added, because older jobs of the same key may be on later pages."""
+    """Read the next page of matching jobs. Return the state of each job, the ordered key of each
+    job that has one, and the cursor of the next page. If a job on the page has an ordered key, all
+    remaining matches are added, because older jobs of the same key may be on later pages."""
     rows, after = yield from search_page(search, count, after, is_over=is_over)
     expected, keys = found_states(rows), keys_of(rows)
     while keys and after:
@@ -105,7 +106,8 @@ async def _change_in_rounds(
     keys: Mapping[str, str],
     on_result: Callable[[ChangeResult], None],
 ) -> None:
-    """Change jobs in the order that their keys need. A failure stops the changes of its key."""
+    """Change jobs so that jobs with the same ordered key keep their order. If a change fails, the
+    remaining jobs with that key are not changed."""
     failed: dict[str, str] = {}  # Maps an ordered key to the job whose change has failed.
 
     def note(result: ChangeResult) -> None:
@@ -298,8 +300,8 @@ def changeable(search: JobSearch, verb: JobVerb, allowed: States, at: SearchMome
 
 
 def states_to_change(search: JobSearch, verb: JobVerb, allowed: States) -> States:
-    """Return the allowed states of a search. Raises `InvalidInput` if there are none, because an
-    empty tuple would stand for every state."""
+    """Return the states that the search selects and that are also in `allowed`. Raises
+    `InvalidInput` if there are none, because an empty tuple would stand for every state."""
     states = tuple([each for each in search.states or allowed if each in allowed])
     if not states:
         raise InvalidInput(f"cannot {verb.name} {search.states[0].lower()} jobs")
@@ -309,8 +311,8 @@ def states_to_change(search: JobSearch, verb: JobVerb, allowed: States) -> State
 async def change_step(
     connection: Connection, actor: str, verb: JobVerb, search: JobSearch, after: str = ""
 ) -> BulkStep:
-    """Change matching jobs for about a second, starting at the cursor `after`. A step that finds an
-    ordered job changes all remaining jobs."""
+    """Change matching jobs for about a second, starting at the cursor `after`. If one of the jobs
+    has an ordered key, all remaining matches are changed, however long that takes."""
     is_over, results = time_limit(STEP_SECONDS), list[ChangeResult]()
     try:
         while True:
@@ -331,7 +333,8 @@ async def change_step(
 
 
 def waiting_search(queue: str, state: str | Sequence[str], task: str, what: str = "state") -> JobSearch:
-    """Return the search for the jobs that a purge deletes. `what` names the option in errors."""
+    """Return the search for the jobs that a purge deletes. `what` is the name that error messages
+    use for the option `state`."""
     states = checked_states(what, state) or (ENQUEUED,)
     if wrong := [each for each in states if each not in WAITING]:
         raise InvalidInput(f"{what}: {wrong[0]} jobs do not wait in a queue: write {', '.join(WAITING)}")
@@ -391,7 +394,8 @@ def _delete_page(expected: Mapping[str, States]) -> Operation[int]:
         except Rejected as refused:
             if refused.reason == NOT_RECALLED:
                 raise
-            # A cluster below level 5 does not know `DeleteJobs`, so delete the jobs one by one.
+            # A cluster below format level 5 does not know `DeleteJobs`, so delete the jobs one by
+            # one.
             deleted += sum(map(bool, (yield SubmitEach(tuple([DeleteJob(each, states) for each in ids])))))
     return deleted
 

@@ -89,8 +89,9 @@ def _apply(command: type[DeleteJob | RequeueJob], job_id: str, expected: States)
 
 
 def _cancel(job_id: str, expected: States) -> Operation[ChangeResult]:
-    """Cancel a job. A durable job undoes its steps first, and cannot be cancelled after its commit.
-    Unlike other jobs, a durable job can also be cancelled while it is quarantined."""
+    """Cancel a job. A durable job undoes its steps first, and cannot be cancelled after it has
+    called `current_job.commit()`. Unlike other jobs, a durable job can also be cancelled while it
+    is quarantined."""
     states = (*expected, QUARANTINED) if set(expected) == set(UNFINISHED) else expected
     if (yield from jobs.cancel_job(job_id, states)):
         return ChangeResult(job_id, "changed")
@@ -232,8 +233,8 @@ def set_store_limits(actor: str, limits: Mapping[str, int]) -> Operation[None]:
     if given := ", ".join(f"{name}={limits[name]}" for name in names if name in limits):
         values = [limits.get(name) for name in names]
         while len(values) > names.index("untaken_ms") and values[-1] is None:
-            # Leave out newer limits that are not being set, because a cluster at an older level
-            # would refuse the command.
+            # Leave out newer limits that are not being set, because a cluster at an older format
+            # level would refuse the command.
             values.pop()
         yield from submit_audited(actor, SetLimits(tuple(values)), f"Set store limits: {given}")
     if (least_ms := limits.get(LEAST_RETENTION)) is not None:

@@ -53,8 +53,9 @@ VERSIONS_KEPT: Final = 20
 
 @asynccontextmanager
 async def declaring(app: AppHost, connection: Connection) -> AsyncGenerator[None]:
-    """Keep the recurring jobs of the app stored while the block runs, and publish its tasks. The
-    block starts at once, because the cluster may not have a leader yet."""
+    """Keep the app's recurring jobs stored in the cluster while the block runs, and publish the
+    descriptions of the app's tasks. The block starts without waiting for either, because the
+    cluster may not have a leader yet."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_declare, app, connection)
         nursery.start_soon(
@@ -115,8 +116,9 @@ class Version:
         self._ticket = 0
 
     async def join(self) -> None:
-        """Record that this version is running. A store that is too full for these records must not
-        keep the recurring jobs from being declared."""
+        """Record in the cluster that this version of the app's recurring jobs is running. A refusal
+        is ignored, so that a full store does not stop this process from declaring its recurring
+        jobs."""
         with suppress(Rejected):
             if not self._ticket:
                 _, self._ticket = await self._connection.submit(
@@ -134,8 +136,9 @@ class Version:
                 submit_release(self._connection, self._lock(self._entry), self._ticket)
 
     async def is_waiting(self) -> bool:
-        """Return whether another process of this version holds the lock. If this process's request
-        for the lock was lost because its session ended, request the lock again."""
+        """Return whether another process holds the lock that marks this version as running. If this
+        process's request for the lock was lost because its session ended, request the lock
+        again."""
         state = await self._lock_state()
         if state == "lost":
             self._ticket = 0
@@ -154,7 +157,8 @@ class Version:
         return "held" if request.token or (lock and LockRow.of(lock).token == self._ticket) else "lost"
 
     async def superseded_ids(self) -> set[str]:
-        """Return the ids of this version that a newer, running version declares too."""
+        """Return the ids of this process's recurring jobs that a newer, running version of the app
+        also declares."""
         entries = [*await self._entries()]
         newer = entries[entries.index(self._entry) + 1 :] if self._entry in entries else []
         theirs = {each for entry in newer if await self._is_running(entry) for each in entry.split()[1:]}
@@ -177,12 +181,12 @@ class Version:
         return f"{self._key}:{entry.partition(' ')[0]}"
 
     async def _query(self, name: str, **args: object) -> Decoded:
-        """Read the newest state, because an outdated answer could undo a deploy."""
+        """Run a linearizable query, because an outdated answer could undo a deploy."""
         return (await self._connection.query(name, args, consistency="linearizable")).value
 
 
 class Declarer:
-    """Stores the recurring jobs of one process."""
+    """Stores in the cluster the recurring jobs that the code of this process declares."""
 
     def __init__(self, app: AppHost, connection: Connection) -> None:
         self.version = Version(app, connection)
@@ -225,10 +229,11 @@ class Declarer:
             )
 
     async def _unknown_revisions(self) -> dict[str, int]:
-        """Return the revisions, by id, that other code of this app may have stored.
+        """Return the recurring jobs that another version of this app may have overwritten, as a map
+        from id to stored revision.
 
         A recurring job that was changed or removed at run time is left alone, and so is one that
-        has stopped with an error. They are stored again when a process starts.
+        has stopped with an error. Both kinds are stored again when a process starts.
         """
         found: dict[str, int] = {}
         for recurring_id in [*self._app.declared]:

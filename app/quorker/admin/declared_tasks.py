@@ -44,9 +44,9 @@ _RECORDS: Final[Mapping[str, Callable[..., object]]] = {
 
 @dataclass(frozen=True, slots=True)
 class DeclaredTask:
-    """A task as its workers describe it. `unknown` names the options that need the app's code.
-    `order` has the settings of the option `ordered` except its key, so it is set even if the key
-    needs the app's code."""
+    """Holds the description of a task that its workers have published. `unknown` names the options
+    that cannot be applied without the app's code. `order` has the settings of the option `ordered`
+    without the key, so `order` is set even if computing the key needs the app's code."""
 
     name: str
     signature: Signature
@@ -204,7 +204,8 @@ def _names_in(key: ArgumentKey) -> list[str]:
 
 
 def _is_computable(signature: Signature, key: ArgumentKey) -> bool:
-    """Return whether a key can be made of JSON values, which have no attributes or date formats."""
+    """Return whether a key can be computed from JSON arguments alone. That is impossible for a key
+    function, and for a template that uses attributes, date formats or complex default values."""
     if callable(key) or any(
         "." in (name or "") or "%" in (form or "") for _, name, form, _ in Formatter().parse(key)
     ):

@@ -36,7 +36,8 @@ Position: TypeAlias = int | str
 
 REFUSALS: Final = {"wrong_state": "a worker has it", "bad_command": LEVEL_HINT}
 MESSAGE_FIELDS: Final = frozenset({"args", "kwargs", "message"})
-"""The keyword arguments of a Celery or Dramatiq job. `args` and `kwargs` are only labels."""
+"""The names of the keyword arguments of a job that stores a Celery or Dramatiq message. The real
+arguments are inside `message`; `args` and `kwargs` are only text for display."""
 
 
 class StoredArguments:
@@ -175,6 +176,6 @@ def edit_job(
     except Rejected as refused:
         if refused.reason not in REFUSALS:
             raise
-        # A cluster at level 4 can edit only waiting jobs.
+        # A cluster at format level 4 can edit only waiting jobs.
         is_old_level = refused.detail in (FAILED, QUARANTINED)
         raise not_editable(job_id, LEVEL_HINT if is_old_level else REFUSALS[refused.reason]) from None

@@ -36,9 +36,10 @@ RETRIES: Final = bounds.whole("retries", 0, bounds.RETRIES_MAX)
 
 @dataclass(frozen=True, kw_only=True)
 class JobRequest:
-    """Describes a job to enqueue by the name of its task. `options` are the options of
-    `Task.using`, with a number of `retries` instead of `retry`, and with `debounce_at_most`. Keys
-    are plain text, not format strings. An option whose value is None is ignored."""
+    """Describes a job to enqueue by the name of its task. `options` has the options of
+    `Task.using`, except that the number `retries` replaces `retry`, and `debounce_at_most` is
+    added. Keys such as `unique` are plain text, not format strings. An option whose value is None
+    is ignored."""
 
     task: str
     args: Sequence[object]
@@ -150,8 +151,8 @@ def naming_job(index: int) -> Generator[None]:
 
 
 def key_of_item(key: str, index: int) -> str:
-    """Return the unique key of one job in a list that has the idempotency key `key`. Raises
-    `InvalidInput`."""
+    """Return the unique key for the job at `index` of a list of jobs. `key` is the idempotency key
+    of the whole list. Raises `InvalidInput`."""
     checked_option("Idempotency-Key", key, bounds.KEY)
     if len(f"{key}:{index}") > bounds.KEY_CHARS_MAX:
         key = hashlib.sha256(key.encode()).hexdigest()
@@ -161,8 +162,9 @@ def key_of_item(key: str, index: int) -> str:
 def submit_prepared(actor: str, jobs: Sequence[NewJob], is_idempotent: bool) -> Operation[Sequence[str]]:
     """Enqueue all jobs or none, record the new ones in the audit trail, and return all ids.
 
-    With `is_idempotent`, the unique keys of the jobs last for a day. A key that belongs to a
-    different call then raises `Rejected`, because the caller would wait for the wrong job.
+    With `is_idempotent`, the unique keys of the jobs last for a day. If a job with another task or
+    other arguments holds one of the keys, `Rejected` is raised, because the caller would wait for
+    the wrong job.
     """
     if is_idempotent:
         jobs = [job._replace(unique_ms=IDEMPOTENCY_SECONDS * 1000) for job in jobs]

@@ -22,8 +22,8 @@ _CURSOR: Final = re.compile(rf"\d{{1,19}}(?:-\d{{1,19}}){{{len(STATES) - 1}}}")
 
 
 class JobChanges:
-    """Reads the jobs that have changed since the last read. `seen` has the number of the last
-    change into each followed state.
+    """Reads the jobs that have changed since the last read. `seen` maps each job state to follow to
+    the sequence number of the last change into that state that was already read.
 
     A job that changes several times between two reads appears once, in its last state.
     """
@@ -98,8 +98,9 @@ async def _since(connection: Connection, state: str, after: int) -> tuple[list[J
 
 
 async def _last_number(connection: Connection, state: str, after: int, shown: Collection[str]) -> int:
-    """Return the sequence number of the last job in `shown`. Only a full page includes that number,
-    so the page is requested again with exactly as many rows as it had."""
+    """Return the sequence number of the state change of the last job in `shown`, which has the job
+    ids of one page. The store sends that number only with a full page, so the page is requested
+    again with a size of exactly that many jobs."""
     count = len(shown)
     while count:
         page = await _page(connection, state, after=after, count=count)

@@ -54,7 +54,7 @@ def set_retention(
 
 
 def forget_gaps(actor: str) -> Operation[None]:
-    """Make all members stop looking for the finished jobs that they lack."""
+    """Make all members stop looking for the finished jobs that are missing from their history."""
     what = "Forget the gaps of the history"
     yield from submit_audited(actor, ConfigureHistory(forget_gaps=True), what, PATH)
 

@@ -140,8 +140,8 @@ class MemberReport:
 async def _ask_others(
     clients: OpensClients, own: Status, read: Callable[[int, Connection], Awaitable[None]]
 ) -> None:
-    """Call `read` with the id of each other member that `own` is connected to, and a connection to
-    it. Members that fail or do not answer in time are skipped."""
+    """Call `read(member id, connection)` for each other member that the status `own` lists as
+    connected. Members that fail or do not answer in time are skipped."""
 
     async def ask(node: int, address: str) -> None:
         with trio.move_on_after(ANSWER_SECONDS), suppress(QuorkerError):
@@ -195,8 +195,8 @@ def leaders_status(reports: Mapping[int, MemberReport], own: Status) -> Status:
 
 class ReportedWorkerRow(WorkerRow):
     """Describes a worker, with the details reported by the member that it is connected to. `member`
-    is set if the worker is itself a member. The other fields are None for version 0.1.0, and
-    shortly after a worker has connected to another member."""
+    is set if the worker is itself a member. `version` and `memory_mib` are None with quorker 0.1.0,
+    and for a short time after the worker has switched to another member."""
 
     member: int | None
     version: str | None
@@ -235,7 +235,7 @@ async def read_log(connection: Connection, before: int, count: int) -> tuple[lis
 
 
 async def read_findings(connection: Connection, clients: OpensClients | None = None) -> list[Finding]:
-    """Return the findings of the cluster, the most urgent first.
+    """Return the cluster's findings (problems that need an operator), the most urgent first.
 
     Without `clients`, only the member of `connection` is asked. Members that do not answer in time
     are left out: the leader reports a member that is down.
@@ -253,8 +253,8 @@ async def read_findings(connection: Connection, clients: OpensClients | None = N
 
 
 async def findings_of(member: Connection, status: Status) -> list[Finding]:
-    """Return the findings that one member reports. For a member of an older version, and one that
-    cannot answer queries, return those that its `status` shows."""
+    """Return the problems (findings) that one member reports. If the member runs an older version
+    or cannot answer queries, derive the findings from its `status`."""
     try:
         rows = (await member.query(FINDINGS_QUERY, {})).value
     except (InvalidInput, NotApplied, Rejected):

@@ -428,9 +428,9 @@ def task_stats(task: str, sample: int = SAMPLE_MAX) -> Operation[TaskStatsRow]:
 
 
 def untaken_tasks() -> Operation[dict[str, int]]:
-    """Return the tasks that no worker has, each with the number of its newest `SAMPLE_MAX` jobs
-    that are unfinished or quarantined. The result is empty unless the tasks of all workers are
-    known."""
+    """Return the tasks that no worker can run, each with its number of unfinished or quarantined
+    jobs. Only the newest `SAMPLE_MAX` jobs of a task are examined. The result is empty unless the
+    tasks of all workers are known."""
     announced = [worker.tasks for worker in (yield from workers())]
     if not announced or not all(announced):
         return {}
@@ -443,7 +443,7 @@ def untaken_tasks() -> Operation[dict[str, int]]:
 
 
 def statistics() -> Operation[Mapping[str, int]]:
-    """Return the numbers of jobs by state, and those of queues, workers and limit keys."""
+    """Return how many jobs each state has, and how many queues, workers and limit keys exist."""
     counts: Mapping[str, int] = yield QueryRequest("statistics", {})
     return {**counts, "workers": counts["servers"]}
 

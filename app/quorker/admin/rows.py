@@ -100,8 +100,9 @@ class StoreLimitsRow(ReplyRow):
 
 
 def json_fields(row: ReplyRow) -> dict[str, object]:
-    """Return what the command line and the HTTP API print for a row, which is a released format.
-    Arguments and results are decoded, and hidden arguments are masked."""
+    """Return the JSON fields that the command line and the HTTP API print for a row. This format is
+    public, so it must stay compatible. Arguments and results are decoded, and hidden arguments are
+    masked."""
     fields: dict[str, object] = dict(row)
     if isinstance(row, CallRow):
         fields["args"], fields["kwargs"] = shown_values(row)

@@ -70,7 +70,8 @@ class TenantView(ReplyRow):
 
 
 class RuleView(ReplyRow):
-    """The rule of a limit key or of a group of keys."""
+    """The concurrency, rate and pause that an operator has set for a limit key or a group of
+    keys."""
 
     name: str
     concurrency: int | None
@@ -104,7 +105,7 @@ def held_keys(limit: int | None = None, after: str = "") -> Operation[Page[HeldK
 
 
 def own_settings(kind: Kind, name: str) -> Operation[dict[str, object]]:
-    """Return the settings that the rule of this name has, without any defaults."""
+    """Return the settings that an operator has set for this tenant or limit, without defaults."""
     kind.checked([name])
     rule = (yield from _rule_use(kind, name)).rule
     written = {**rule, "rate": _rate_text(rule)} if rule else {}
@@ -212,8 +213,8 @@ def _rate_fields(settings: Mapping[str, UserValue]) -> dict[str, UserValue]:
 
 
 def _submit(command: SetRule) -> Operation[bool]:
-    """Change a rule. Resuming a key whose group is paused raises `Rejected`, because its jobs would
-    go on waiting."""
+    """Submit a change to the rule of a tenant or limit. Resuming a limit key whose group is paused
+    raises `Rejected`, because the key's jobs would go on waiting."""
     group, slash, _ = command.name.partition("/")
     if command.paused is False and slash and (yield from own_settings(LIMIT, group)).get("paused"):
         raise Rejected("group_paused", f"all keys of {group!r} are paused: resume the limit {group!r} first")

@@ -58,7 +58,7 @@ class Condition:
     value: object
 
     def needle(self) -> bytes:
-        """Return bytes that the arguments surely contain if the condition is met, or b"".
+        """Return bytes that a job's encoded arguments must contain to meet this condition, or b"".
 
         The result is b"" unless the value is text or a whole number, because other values can be
         encoded in several ways.
@@ -93,7 +93,8 @@ def _is_a(kind: type | tuple[type, ...], value: object) -> bool:
 
 
 def _is_equal(found: UserValue, value: UserValue) -> bool:
-    """Compare two values as the store's bytes would: 1, 1.0 and true differ, at any depth."""
+    """Return whether two values are equal, including the types of their numbers. As in the store's
+    encoding, 1, 1.0 and true differ, also inside lists and dictionaries."""
     if _is_a(dict, value) and _is_a(dict, found):
         return found.keys() == value.keys() and all(_is_equal(found[key], value[key]) for key in found)
     if _is_a((list, tuple), value) and _is_a(list, found):  # The store has lists for tuples.
@@ -188,8 +189,8 @@ class JobSearch:
 
 
 def time_limit(seconds: float) -> Callable[[], bool]:
-    """Return a function that becomes true after this time, for the `is_over` of searches and
-    counts."""
+    """Return a function that returns true once `seconds` have passed. Searches and counts take it
+    as their `is_over` argument."""
     until = trio.current_time() + seconds
     return lambda: trio.current_time() > until
 

@@ -43,7 +43,8 @@ TIMES: Final = {
 NAMES: Final = (*TEXTS, "state", *TIMES, "longer", "tz")
 NEGATED: Final = tuple([f"-{name}" for name in (*TEXTS, "state")])
 LISTS: Final = ("task", "queue")
-"""These terms take several values. In a tag or an error, a comma is ordinary text."""
+"""These search terms take several values, separated by commas. In other terms, such as a tag or an
+error, a comma is ordinary text."""
 NAMED: Final = re.compile(rf"(?<!\S)-?(?:{'|'.join(NAMES)}|args[.\[]\S*?):\S")
 _NEEDS_QUOTES: Final = r'[\s"]'
 SEARCH_CHARS_MAX: Final = 1000
@@ -91,7 +92,7 @@ def read_search(text: str, now_wt: int, zone: tzinfo = UTC) -> JobSearch:
 
 
 def search_of(terms: Sequence[tuple[str, str]], now_wt: int, zone: tzinfo = UTC) -> JobSearch:
-    """Return the search for pairs of name and value. Raises `InvalidInput`."""
+    """Build a search from terms such as `("queue", "mail")`. Raises `InvalidInput`."""
     _refuse_repeated(terms)
     zone = next((read_zone(value) for name, value in terms if name == "tz"), zone)
     found: dict[str, Any] = {"states": _states(terms), "where": (), "filters": ()}

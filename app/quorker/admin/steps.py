@@ -25,9 +25,10 @@ from quorker_core.replay import UNDO
 
 
 class StepRow(ReplyRow):
-    """A recorded call of a durable job; see `StepRecord`. `value` is the result of a step or the
-    value of a signal. `error` and `trace` describe the latest try of a step that has not
-    succeeded. `state` is "abandoned" for a wait whose job has finished or is being undone."""
+    """Describes a step, wait or other call that a durable job has recorded; see `StepRecord`.
+    `value` is the result of a step or the value of a signal. `error` and `trace` describe the
+    latest try of a step that has not succeeded. `state` is "abandoned" for a wait whose job has
+    finished or is being undone."""
 
     place: str
     kind: str
@@ -79,9 +80,9 @@ class StepRow(ReplyRow):
 
 @dataclass(frozen=True, kw_only=True)
 class RecordedSteps:
-    """Holds a page of the `total` steps of a job. `version` is 0 unless the job has started as a
-    durable job. `closing` is "cancel" or "failure" while its steps are undone. `unread` counts the
-    signals in its mailbox by name."""
+    """Holds one page of a job's step records. `total` counts the records on all pages. `version` is
+    0 unless the job has started as a durable job. `closing` is "cancel" or "failure" while its
+    steps are undone. `unread` counts the job's unread signals by name."""
 
     steps: Page[StepRow]
     total: int = 0
@@ -150,8 +151,8 @@ def _step_row(step: StepRecord, abandoned: Sequence[str]) -> StepRow:
 
 
 def steps_from(job_id: str, place: str) -> Operation[Sequence[StepRow]]:
-    """Return the recorded steps that are dropped if the job is requeued from the step that `place`
-    identifies. Raises `Rejected` if the job has no such step."""
+    """Return the recorded steps that are dropped if the job is requeued from the step `place`, such
+    as "charge#2". Raises `Rejected` if the job has no such step."""
     checked_place(place)
     rows = (yield from recorded(job_id)).steps.items
     places = [row.place for row in rows]

@@ -95,7 +95,7 @@ def value_text(value: object) -> str:
 
 
 def row_call(row: CallRow) -> str:
-    """Return the call of a job, shortened for a list."""
+    """Return a job's task and arguments as text, shortened to fit a row of a list."""
     return shortened(call_text(row) if row.has_all_arguments else row.task, CALL_CHARS)
 
 

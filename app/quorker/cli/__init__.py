@@ -25,8 +25,8 @@ _RUNNING_TASKS: Final = ("worker", "node")
 
 
 def main(arguments: Sequence[str] | None = None, *, is_program: bool = False) -> int:
-    """Run one command line and return its exit code. `is_program` says that the process exits
-    afterwards, as it does if the arguments are those of the process."""
+    """Run one command line and return its exit code. Set `is_program` if the process exits
+    afterwards. That is also assumed if `arguments` is None, which stands for `sys.argv`."""
     if importlib.util.find_spec("cyclopts") is None:
         print('quorker: the command line needs an extra: pip install "quorker[cli]"', file=sys.stderr)
         return EXIT_USAGE

@@ -213,8 +213,8 @@ def restore(
         raise InvalidInput(f"--members does not name member {id}, which will use {data}")
     with open_input(file) as (source, _):
         origin, now_wt, founder = source.origin, wall_ms(), min(addresses, default=id)
-        # Only the member with the lowest id needs the first position of the new log. It is computed
-        # for every member, because that also validates --epoch.
+        # Only the member with the lowest id needs the position at which the new Raft log starts.
+        # The position is computed for every member, because computing it also validates --epoch.
         first = first_position(source.store, origin.made_wt, now_wt, epoch)
         if id == founder:
             _choose_history(source, history)

@@ -15,8 +15,9 @@ Result: TypeAlias = Literal["ok", "warning", "error"]
 
 @dataclass(frozen=True, slots=True)
 class CheckResult:
-    """The result of one check of `quorker doctor`. `remedy` is empty if the check passed. `code` is
-    set if it shows a finding."""
+    """The result of one check of `quorker doctor`. `remedy` is empty if the check passed. If the
+    result shows a problem that the cluster itself reports (a `Finding`), `code` is the code of that
+    finding."""
 
     result: Result
     check: str

@@ -44,8 +44,8 @@ PAIRS: Final = ("members", "workers", "queues")
 
 
 class ConfigTable:
-    """Sets the options that are in `[name]` of the file, unless the command line or the environment
-    has set them."""
+    """Sets options from the table `[name]` of quorker.toml, unless the command line or the
+    environment has set them."""
 
     def __init__(self, name: str, options: type) -> None:
         self.name = name
@@ -58,7 +58,8 @@ class ConfigTable:
             return
         values = {key: self._option_value(path, key, value) for key, value in self._settings(path).items()}
         values = {key: value for key, value in values.items() if value is not None}
-        # At the top level, cyclopts would drop a setting that is named like a command: `dashboard`.
+        # Nest the settings under the command's name. At the top level, cyclopts would drop a
+        # setting that has the name of a command, such as `dashboard`.
         for command in reversed(commands):
             values = {command: values}
         Dict(data=values, source=str(path), allow_unknown=True)(app, commands, arguments)
@@ -146,7 +147,7 @@ def _refuse_unknown(path: Path, what: str, given: Iterable[str], known: Iterable
 def _find_file() -> Path | None:
     """Return the nearest quorker.toml in the working directory or its parents, or None.
 
-    The file is optional, so a directory that is gone or that this user cannot read has none.
+    The file is optional, so a deleted or unreadable directory is not an error.
     """
     try:
         directory = Path.cwd()

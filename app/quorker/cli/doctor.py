@@ -55,8 +55,8 @@ CHECK_OF_FINDING: Final = {
     "disk_slow": "fsync",
     "clock_skew": "clocks",
 }
-"""Maps the code of a finding to the check that shows it. Findings that are not listed belong to the
-check `jobs`."""
+"""Maps the code of a finding (a problem that a member reports) to the check of `quorker doctor`
+that shows it. Findings that are not listed belong to the check `jobs`."""
 
 
 doctor_program = client_program("doctor")
@@ -177,7 +177,8 @@ async def _sample(ask: Callable[[], Awaitable[Status]]) -> tuple[float, float, S
 
 
 def judge_cluster(known: Status, members: Sequence[Probe], *, is_kubernetes: bool) -> Iterator[CheckResult]:
-    """Yield the result of each check. `known` is the status of the member that named the others."""
+    """Yield the result of each check. `known` is the status of the member that was asked for the
+    list of members."""
     reported = {each.node: each.status for each in members if each.status is not None}
     leader_first = sorted(members, key=lambda each: each.node != known.leader)
     findings = merge_findings(finding for each in leader_first for finding in each.findings)
@@ -207,8 +208,8 @@ def judge_cluster(known: Status, members: Sequence[Probe], *, is_kubernetes: boo
         yield from _merged("store", _results("store", findings), "it has capacity for new jobs")
         yield from _merged("jobs", _results("jobs", findings), "none is stuck")
     else:
-        # Do not report "ok". No member that answered both knows a leader and runs this version, so
-        # the store and the jobs may not have been checked.
+        # Do not report "ok". Each member that answered either knows no leader or runs another
+        # version, so the store and the jobs may not have been checked.
         yield from (*_results("store", findings), *_results("jobs", findings))
 
 
@@ -229,7 +230,8 @@ def _merged(check: str, troubles: Iterable[CheckResult], fine: str) -> Iterator[
 
 
 def _members(known: Status, members: Sequence[Probe], findings: Sequence[Finding]) -> Iterator[CheckResult]:
-    """Check what the findings cannot show, such as a member that only this machine cannot reach."""
+    """Check for problems that the members do not report themselves, such as a member that only this
+    machine cannot reach."""
     reported = [each.status for each in members if each.status is not None]
     unreachable = {each.subject for each in findings if each.code == MEMBER_UNREACHABLE.code}
     if not known.leader and not reported:

@@ -74,7 +74,7 @@ async def retain(
     max_mib: Annotated[int | None, option("Disk space for its jobs on each member, in MiB.")] = None,
     client: ClientOptions = ClientOptions(),
 ) -> None:
-    """Set the retention of one queue or task. 0 returns to the cluster's limit.
+    """Set the retention of one queue or task. With 0, the cluster's limit applies again.
 
     The `retention=` of a task or job takes precedence. Jobs that have finished keep their expiry.
     """
@@ -86,8 +86,7 @@ async def retain(
 
 @history_program.command
 async def forget_gaps(*, client: ClientOptions = ClientOptions()) -> None:
-    """Accept that the missing jobs are lost. All members stop looking for the jobs that they
-    lack."""
+    """Accept that the jobs missing from the history are lost. All members stop looking for them."""
     await _change(client, history.forget_gaps(client.actor))
 
 

@@ -35,8 +35,9 @@ def check(
     """Check that unfinished durable jobs can continue, and can be undone, with this code.
 
     The jobs are replayed here. No step runs, and the cluster is not changed. The exit code is 1 if
-    a job does not match its step records. A warning names a change that is safe only if no equal
-    call follows, which the records cannot show.
+    a job does not match its step records. A warning names a removed or changed call whose step
+    record could be given to an equal call later in the job. The records cannot show whether such a
+    call will follow.
     """
     with redirect_stdout(sys.stderr):  # Keep what the app prints out of standard output.
         loaded = load_app(app)
@@ -77,7 +78,8 @@ def check(
 
 
 def _tally(name: str, pairs: Sequence[tuple[str, str | int]]) -> list[dict[str, object]]:
-    """Count the jobs by task and by a second value, which the rows call `name`."""
+    """Count equal pairs of task and value, and return a row for each distinct pair. `name` is the
+    key of the value in the row."""
     return [
         {"task": task, name: value, "jobs": jobs} for (task, value), jobs in sorted(Counter(pairs).items())
     ]

@@ -36,7 +36,7 @@ VARIABLE_PREFIX: Final = "QUORKER_"
 
 def shared(name: str, text: str, *names: str) -> Parameter:
     """Return a command line option that the variable QUORKER_<name> can also set. `text` is its
-    help, and `names` are its flags if they differ from its parameter."""
+    help, and `names` are its flags if they differ from the name of the Python parameter."""
     return Parameter(name=names or None, help=text, env_var=VARIABLE_PREFIX + name)
 
 
@@ -139,8 +139,8 @@ class ClientOptions:
 @Parameter(name="*", group=CONNECTION)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DoctorOptions(ClientOptions):
-    """Adds a data directory on this machine. If only the directory is given, no member is
-    contacted."""
+    """The options of `quorker doctor`: those of a client, and a data directory on this machine. If
+    only the directory is given, no member is contacted."""
 
     address: Annotated[
         tuple[str, ...],
@@ -164,7 +164,7 @@ class ChangeOptions(ClientOptions):
 
 
 def client_program(name: str, text: str | None = None) -> Program:
-    """Return a command, or a group of them, that takes the options of the client."""
+    """Return a command, or a group of commands, that takes the `ClientOptions`."""
     return Program(
         name=name,
         help=text,
@@ -175,7 +175,7 @@ def client_program(name: str, text: str | None = None) -> Program:
 
 
 def command_group(name: str) -> Program:
-    """Return a group of client commands, whose help is its summary in the list of commands."""
+    """Return a group of client commands. Its help text is its summary in `quorker --help`."""
     _, summary = PARTS[name]
     return client_program(name, summary)
 

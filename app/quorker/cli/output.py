@@ -51,7 +51,7 @@ def print_fields(fields: Fields) -> None:
 
 
 def print_one(output: Format, document: T, fields: Callable[[T], Fields]) -> None:
-    """Print the `fields` of a document for people, or the whole document as JSON."""
+    """Print `fields(document)` in the table format, and otherwise the whole document as JSON."""
     if output == "table":
         print_fields(fields(document))
     else:
@@ -59,7 +59,7 @@ def print_one(output: Format, document: T, fields: Callable[[T], Fields]) -> Non
 
 
 def print_result(output: Format, document: object, *lines: str) -> None:
-    """Print the lines for people, or the document as JSON."""
+    """Print `lines` if the output format is "table", and otherwise `document` as JSON."""
     if output == "table":
         for line in lines:
             print_line(line)

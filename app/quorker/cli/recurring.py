@@ -157,7 +157,7 @@ async def show_next(
     tz: Annotated[str | None, option("Time zone of --cron. Default: UTC.")] = None,
     client: ClientOptions = ClientOptions(),
 ) -> None:
-    """Show the next slots of a recurring job: in its zone, in UTC, and how far away they are."""
+    """Show the next run times of a recurring job: in its zone, in UTC, and as the time left."""
     checked_option("--limit", limit, _COUNT)
     if (recurring_id is None) == (cron is None):
         raise InvalidInput("give either the id of a recurring job, or --cron with an expression")
@@ -207,7 +207,7 @@ async def _slots_of_stored(recurring_id: str, count: int, client: ClientOptions)
 
 
 def _slot_text(slot: datetime) -> str:
-    """Format a slot to the second, or to the millisecond if it has a fraction."""
+    """Format a scheduled time to the second, or to the millisecond if it has a fraction."""
     return slot.isoformat(" ", "milliseconds" if slot.microsecond else "seconds")
 
 
@@ -218,7 +218,7 @@ def _slot_text(slot: datetime) -> str:
 async def trigger(*ids: str, client: ClientOptions = ClientOptions()) -> None:
     """Run recurring jobs now, even if they are paused, and print the ids of the new jobs.
 
-    The next slots do not change.
+    The next scheduled times do not change.
     """
     made: dict[str, str | None] = {}  # The id of each new job, or None for an unknown name.
     names = kinds.RECURRING.checked(ids)
@@ -244,8 +244,8 @@ def _triggered(actor: str, name: str) -> Operation[str | None]:
 async def rm(*ids: Names, client: ChangeOptions = ChangeOptions()) -> None:
     """Remove recurring jobs. Jobs that they enqueued stay.
 
-    Those that code declares come back when a member or worker starts: remove them from the code,
-    then use `prune`.
+    A recurring job that is declared in code comes back when a member or worker starts: remove it
+    from the code, then use `prune`.
     """
     chosen = await choose(client, RECURRING, _read_current(), "remove", ids)
     if chosen is not None:

@@ -63,7 +63,8 @@ class Resource(Generic[T_contra]):
 
 
 async def read_back(done: str, read: Callable[[], Awaitable[T]], seconds: float = 0.0) -> T | None:
-    """Return what `read` finds after a change, or print a note and return None if it fails.
+    """Call `read` after a change, and return its result. If `read` fails, print a note and return
+    None.
 
     A failure is not raised, because a script would then repeat the change. `seconds` extends the
     time that `read` may take.
@@ -160,7 +161,7 @@ async def write_and_show(
     show: Operation[T],
     fields: Callable[[T], Fields],
 ) -> None:
-    """Run a change, and print the `fields` of what `show` reads afterwards."""
+    """Run the operation `change`, then read the new state with `show` and print its `fields`."""
     async with client.connect(writes=True) as connection:
         await run(connection, change)
         found = await read_back(done, lambda: run(connection, show))

@@ -70,8 +70,8 @@ def _exit_code(error: BaseException) -> int:
 
 @asynccontextmanager
 async def until_stopped(who: str, *, at_eof: bool) -> AsyncGenerator[trio.Event]:
-    """Return an event that the first signal sets, and with `at_eof` also the end of standard input.
-    The second signal ends the process."""
+    """Yield an event that is set at the first stop signal. If `at_eof` is true, it is also set when
+    standard input ends. The second signal ends the process."""
     async with trio.open_nursery() as watch:
         stop = trio.Event()
         watch.start_soon(_stop_on_signal, who, stop)
@@ -167,8 +167,8 @@ def work_text(workers: WorkerSlots | None, queues: QueueChoice | Sequence[str]) 
 
 
 def _continue_in_child() -> None:
-    """If this is process 1, fork and return only in the child. The parent forwards signals, reaps
-    orphans, and exits with the child's exit code.
+    """If this process has PID 1, as in a container, fork and return only in the child. The parent
+    forwards signals, reaps orphans, and exits with the child's exit code.
 
     Processes that tasks leave behind become children of process 1, and stay as zombies until it
     waits for them. Call this before any thread starts.

@@ -89,8 +89,8 @@ def _counts_shown(stored: Mapping[str, int]) -> dict[str, int]:
 
 
 def raise_text(found: Status) -> str:
-    """Describe when the leader will raise the cluster's level, or what the upgrade waits for.
-    Return "" if the cluster is at the newest level."""
+    """Describe when the leader will raise the cluster's format level, or what the upgrade waits
+    for. Return "" if the cluster is at the newest level."""
     if found.raise_in_ms is not None:
         return found.raise_waits_for or f"in {found.raise_in_ms // 1000} s"
     supports = dict(found.supports).get(found.node_id, found.level)

@@ -55,7 +55,7 @@ def _fields(found: Status) -> Fields:
 
 @upgrade_program.command
 async def status(*, client: ClientOptions = ClientOptions()) -> None:
-    """Show the cluster's level, what each member supports, and what the next level waits for."""
+    """Show the cluster's format level, each member's newest level, and what delays an upgrade."""
     found = await seen_by_leader(client)
     print_one(client.output, _document(found), lambda _: _fields(found))
 
@@ -66,7 +66,7 @@ async def hold(
     reason: Annotated[str, option("Why, for others to read.")] = "by an operator",
     client: ClientOptions = ClientOptions(),
 ) -> None:
-    """Keep the present level, so that every member can go back to the version before."""
+    """Keep the current format level, so that every member can go back to the previous version."""
     if not 0 < len(reason) <= NAME_CHARS_MAX:
         raise InvalidInput(f"--reason has {len(reason)} characters: give 1 to {NAME_CHARS_MAX}")
     await write(client, submit_audited(client.actor, hold_level(reason), f"Hold the level: {reason}"))
@@ -75,16 +75,16 @@ async def hold(
 
 @upgrade_program.command
 async def release(*, client: ClientOptions = ClientOptions()) -> None:
-    """End `hold`: the level rises once all members have supported the next one for 5 minutes."""
+    """End `hold`: the format level rises once all members have supported the next for 5 minutes."""
     await write(client, submit_audited(client.actor, hold_level(""), "Release the level"))
     print_result(client.output, {"held": ""}, "the level is not held any more")
 
 
 @upgrade_program.command
 async def finish(*, client: ClientOptions = ClientOptions()) -> int:
-    """Raise the level now instead of after 5 minutes. Needs every member.
+    """Raise the format level now instead of after 5 minutes. Needs every member.
 
-    No member can go back to the version before afterwards.
+    Afterwards, no member can go back to the previous version.
     """
     found = await seen_by_leader(client)
     newest = min(dict(found.supports).values(), default=found.level)

@@ -28,8 +28,8 @@ DURATION_DIGITS_MAX: Final = 100
 
 
 def option(text: str, *names: str, **more: Any) -> Parameter:
-    """Return an option with its help text. `names` are its flags, if they differ from its
-    parameter."""
+    """Return a command line option with its help text. `names` are its flags, if they differ from
+    the name of the Python parameter."""
     return Parameter(name=names or None, help=text, **more)
 
 

@@ -17,7 +17,8 @@ from quorker_sim.custom.simulation import SEEDS, SHRINK_RUNS, SimulationRun, sim
 from quorker_sim.exhaustive.search import STATES_MAX, Scope, search
 
 COUNT_MAX: Final = 7
-"""No search with more members, elections, proposals or crashes could finish."""
+"""The most members, elections, proposals or crashes that `quorker sim check` accepts. A larger
+exhaustive search could not finish."""
 
 
 def run_tests(

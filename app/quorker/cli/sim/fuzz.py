@@ -42,7 +42,7 @@ JOBS_MAX: Final = 256
 @Parameter(name="*")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FuzzOptions:
-    """The options that select the seeds, profiles and duration of a campaign."""
+    """The options that select the seeds, profiles and duration of a fuzzing campaign."""
 
     seeds: Annotated[
         int | None, option(f"Seeds of each profile. Default: {SEEDS}, unless --time is given.")
@@ -62,7 +62,7 @@ class FuzzOptions:
     ] = False
 
     def plan(self) -> FuzzPlan:
-        """Return the plan of the campaign. Raises `InvalidInput`."""
+        """Return the plan of the fuzzing campaign. Raises `InvalidInput`."""
         profiles = tuple(dict.fromkeys(self.profile.split(",")))
         for name in profiles:
             if name not in PROFILES:
@@ -85,7 +85,8 @@ class FuzzOptions:
         )
 
     def begin(self) -> Totals:
-        """Return the totals of earlier runs. Raises `InvalidInput` if results cannot be written."""
+        """Return the totals that earlier runs saved in the --state file. Raises `InvalidInput` if
+        results cannot be written."""
         totals = Totals() if self.state is None else load_state(self.state)
         with writing(f"--failures {self.failures}", "name another path"):
             try_folder(self.failures)

@@ -82,8 +82,8 @@ def run(
 
 
 def _for_real_stack(scenario: Scenario) -> Scenario:
-    """Convert a scenario for the real stack, and print what changes. Raises `InvalidInput` if it
-    cannot run there."""
+    """Convert a scenario so that it runs on the real stack (the option --real), and print what
+    changes. Raises `InvalidInput` if the scenario cannot run on the real stack."""
     case, real = scenario.case, converted(scenario.case)
     if case.real:
         return scenario
@@ -252,9 +252,9 @@ def check_determinism(
     ] = None,
     output: Output = "table",
 ) -> int:
-    """Repeat runs with every interpreter and hash seed, and compare them event by event.
+    """Repeat simulated runs with each Python version and hash seed, and compare their events.
 
-    Exit code 1 means that one differs; the first event that does is named.
+    Exit code 1 means that a run differs. The output names the first event that differs.
     """
     cases = _cases(source, which, seeds)
     environments = everywhere()

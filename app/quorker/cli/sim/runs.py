@@ -67,8 +67,9 @@ class WhichRun:
     simulation: Annotated[str, option("Your own simulation, as FILE.py or FILE.py:NAME.")] = ""
 
     def case(self, source: str | None, mutant: str = "") -> Case:
-        """Return the case of `source`, which is a replay token, a scenario, or None for --seed.
-        `mutant` names the bug that will be planted. Raises `InvalidInput`."""
+        """Return the simulator case to run. `source` is a replay token or a scenario, or None to
+        generate the case from --seed. `mutant` names the bug that will be planted. Raises
+        `InvalidInput`."""
         if self.profile is not None and self.profile not in PROFILES:
             raise InvalidInput(f"--profile {self.profile!r} does not exist. Known: {', '.join(PROFILES)}")
         seed = None if self.seed is None else checked_seed(self.seed, "--seed")
@@ -110,7 +111,8 @@ def warn_unused(reason: str, **options: object) -> None:
 
 def read_token(token: str, simulation: str) -> Case:
     """Return the simulator case in a replay token, and warn if another version of the source code
-    made the token. A token alone never imports a file. Raises `InvalidInput`."""
+    made the token. A simulation file that the token names is never imported unless --simulation is
+    given. Raises `InvalidInput`."""
     case, warning = case_of(token)
     if case.simulation and not simulation:
         raise InvalidInput(f"this token is for the simulation {case.simulation!r}: name it with --simulation")
@@ -166,7 +168,7 @@ class Judged:
 
 
 def run_traced(case: Case, *, trace: bool, output: Format) -> RunReport:
-    """Run one case. Its events go to stderr if stdout is JSON."""
+    """Run one simulator case. With `trace`, print its events, to stderr if stdout is JSON."""
     stream = sys.stdout if output == "table" else sys.stderr
     return run_case(case, partial(print, file=stream) if trace else None)
 
@@ -252,8 +254,8 @@ def replay(
 ) -> int:
     """Repeat one run exactly. Exit code 1 means that it breaks a guarantee.
 
-    Of a scenario, it runs the first seed or --seed. `quorker sim run` runs all seeds, and compares
-    them with what the scenario expects.
+    For a scenario, this command runs only the first seed, or --seed. `quorker sim run` runs all
+    seeds, and compares them with what the scenario expects.
     """
     case = which.case(source, mutant)
     with with_bug(mutant):
@@ -396,7 +398,8 @@ def replay_recording(
 ) -> int:
     """Repeat what `quorker node --record` recorded, with the current code.
 
-    Exit code 1 names the first input that has other effects now.
+    Exit code 1 means that a recorded input has different effects now. The output names the first
+    such input.
     """
     if not files:
         raise InvalidInput("name at least one recording: `quorker node --record FILE` writes them")

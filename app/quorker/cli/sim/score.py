@@ -40,7 +40,7 @@ def score(
     jobs: Annotated[int, option("Number of processes. 0: one for each core.")] = 0,
     output: Output = "table",
 ) -> int:
-    """Generate bugs in the core, and measure the share that ordinary runs find.
+    """Generate bugs (mutants) in quorker_core, and measure the share that simulated runs find.
 
     Each mutant drops a condition, drops a statement or moves a bound. No file is changed.
     """
@@ -98,9 +98,9 @@ def lines(
     jobs: Annotated[int, option("Number of processes. 0: one for each core.")] = 0,
     output: Output = "table",
 ) -> int:
-    """Measure the share of the lines in functions that simulated runs execute.
+    """Measure the line coverage of simulated runs, counting only lines inside functions.
 
-    The exit code is 1 if the core, the durable jobs or the transport miss their goal.
+    The exit code is 1 if the core, the durable jobs or the transport miss their coverage goal.
     """
     plan = FuzzOptions(seeds=seeds, profile=profile, jobs=jobs).plan()
     measured = measure_lines(plan.profiles, seeds, plan.jobs)
@@ -126,10 +126,10 @@ def pairs(
     profile: Annotated[str, option("Profiles, separated by commas.")] = FEATURES.name,
     output: Output = "table",
 ) -> int:
-    """Run seeds until every pair of job features has met, and report the pairs.
+    """Run seeds until every pair of job features has been used together, and report the pairs.
 
-    Each pair must meet in one job, and in jobs that live through a snapshot, a restart and a change
-    of leader. The exit code is 1 if a pair is missing, or if a run breaks a guarantee.
+    Each pair must occur in one job, and in jobs that live through a snapshot, a restart and a
+    change of leader. The exit code is 1 if a pair is missing, or if a run breaks a guarantee.
     """
     names = FuzzOptions(seeds=seeds, start=start, profile=profile).plan().profiles
     for name in names:

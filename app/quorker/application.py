@@ -209,7 +209,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
 
     @property
     def limits(self) -> Limits:
-        """Change or pause concurrency and rate limits, also for the jobs that wait."""
+        """Change or pause concurrency and rate limits. Changes also apply to waiting jobs."""
         return Limits(self)
 
     @property
@@ -742,7 +742,8 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         return value if known is None else typed_result(known.function, value)
 
     def loop_of(self, function: UserFunction) -> Loop:
-        """Return the event loop of an async task that has no `runs_in` of its own."""
+        """Return which event loop, asyncio or trio, runs an async task that does not set
+        `runs_in`."""
         return self._loops.loop_of(function)
 
     def filters_for(self, task: str) -> FilterChain:

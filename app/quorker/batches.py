@@ -387,8 +387,8 @@ def read_members(batch_id: str, wanted: JobState | Sequence[JobState]) -> Operat
 
 
 def _read_members(batch_id: str) -> Operation[list[tuple[str, str, str | None]]]:
-    """Return the id, task and state of each stored job of the batch. A durable job that makes this
-    call records the list."""
+    """Return the id, task and state of each stored job of the batch. In a durable job, the list is
+    saved in a step record for later replays."""
     members = yield from paged_jobs("jobs_by_batch", batch_id=batch_id, count=PAGE_ROWS)
     return [(each.id, each.task, each.state) for each in members]
 

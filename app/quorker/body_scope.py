@@ -23,11 +23,13 @@ T = TypeVar("T")
 
 
 class DefaultTimeout(float):
-    """Marks a timeout that the caller did not choose. It does not apply in a body."""
+    """Marks a timeout as a default, which the caller did not choose. The body of a durable task
+    ignores default timeouts."""
 
 
 class Suspended(BaseException):
-    """Unwinds a body that cannot continue in this run. Do not catch it."""
+    """Unwinds the body of a durable task that cannot continue now, for example because it has to
+    wait. Do not catch this exception."""
 
 
 class RunningBody(Protocol):
@@ -81,7 +83,8 @@ class RunningBody(Protocol):
 
 
 class ThreadOrigin(NamedTuple):
-    """The body that has started a thread. `is_repeated` is true if it did so during a replay."""
+    """Identifies the durable task's body that started a thread. `is_repeated` is true if the thread
+    was started during a replay."""
 
     body: RunningBody
     is_repeated: bool
@@ -117,16 +120,17 @@ class Abandoned(BaseException):
 
 StepObserver: TypeAlias = Callable[[StepTry], AbstractContextManager[object]]
 step_observers: Final[ContextVar[tuple[StepObserver, ...]]] = ContextVar("quorker_step_observers", default=())
-"""Each try of a step runs inside the blocks that these functions return."""
+"""Each try of a durable step runs inside the context managers that these functions return."""
 
 
 current_body: Final[ContextVar[RunningBody | None]] = ContextVar("quorker_body", default=None)
-"""This is set in a body, and None inside its steps."""
+"""The body of the durable task that is running. It is None inside the task's steps."""
 current_step: Final[ContextVar[RunningStep | None]] = ContextVar("quorker_step", default=None)
 process_body: Final[list[RunningBody]] = []
-"""A worker process keeps its body here while no step runs, for threads that have no context."""
+"""In a worker process, this list holds the body of the running durable task, except while a step
+runs. Threads that did not inherit the context variables find the body here."""
 thread_origin: Final[ContextVar[ThreadOrigin | None]] = ContextVar("quorker_thread_origin", default=None)
-"""This is set in the threads of a body; see `durable.threads`."""
+"""This is set in the threads that the body of a durable task has started; see `durable.threads`."""
 
 
 def origin_of_thread() -> ThreadOrigin | None:
@@ -137,7 +141,8 @@ def origin_of_thread() -> ThreadOrigin | None:
 
 
 def calling_body() -> RunningBody | None:
-    """Return the body that is calling a step, even if the call comes from a thread of that body."""
+    """Return the durable task's body that is calling a step, even if the call comes from a thread
+    that the body has started."""
     if (body := current_body.get()) is not None or current_step.get() is not None:
         return body
     if (origin := thread_origin.get()) is None:
@@ -153,7 +158,8 @@ def line_of(frame: FrameType) -> str:
 
 
 def run_now(call: CoroutineOf[T]) -> T:
-    """Return the result of a call in a sync body, which blocks instead of suspending."""
+    """Run a coroutine to its end without an event loop, and return its result. This works in the
+    body of a sync durable task, where calls block instead of yielding to an event loop."""
     try:
         call.send(None)
     except StopIteration as end:
@@ -305,8 +311,8 @@ class DurableCalls:
         return await _body("areceive").receive(name, kind, timeout, until)
 
     def wait_any(self, *choices: T, timeout: Duration | None = None, until: datetime | None = None) -> T:
-        """Wait until one of several jobs has finished or signals has arrived, and return that
-        argument. A signal stays unread until `receive` takes it.
+        """Wait until one of the given jobs has finished or one of the given signals has arrived,
+        and return that job handle or signal name. A signal stays unread until `receive` takes it.
 
         Args:
             *choices: Job handles and names of signals. If several are ready, jobs go before
@@ -325,8 +331,9 @@ class DurableCalls:
         return ready
 
     def gather(self, *branches: Callable[[], T]) -> list[T]:
-        """Run functions as branches whose waits overlap. When all have ended, return their results
-        or raise the leftmost error."""
+        """Run the functions as branches of the durable job, which can all wait at the same time.
+        When all have ended, return their results, or raise the error of the leftmost failed
+        branch."""
         return run_now(_sync_body("gather").gather(branches))
 
     async def agather(self, *branches: Awaitable[T]) -> list[T]:
@@ -335,7 +342,7 @@ class DurableCalls:
 
     def commit(self) -> None:
         """Pass the point of no return: earlier steps are never undone, and `job.cancel()` returns
-        False. A branch cannot call this."""
+        False. A function that runs in `gather` cannot call this."""
         run_now(_sync_body("commit").commit())
 
     async def acommit(self) -> None:
@@ -343,8 +350,9 @@ class DurableCalls:
         await _body("acommit").commit()
 
     def restart(self, /, *args: object, **kwargs: object) -> NoReturn:
-        """Start the job again with these arguments, the newest version and no step records. It
-        keeps its id and its unread signals. A branch cannot call this."""
+        """Start the job again with these arguments, the newest version of its task and no step
+        records. The job keeps its id and its unread signals. A function that runs in `gather`
+        cannot call this."""
         run_now(_sync_body("restart").restart(args, kwargs))
         raise AssertionError("a restart always unwinds the body")
 

@@ -298,8 +298,8 @@ async def attach(
     driver: SessionDriver | None = None,
     direct: DirectSender | None = None,
 ) -> AsyncGenerator[OpenConnection]:
-    """Connect the app while the block runs, and run jobs if there are slots. `enqueue_seconds` is
-    the default timeout for enqueueing, unless the app has its own."""
+    """Let the app use `connection` while the block runs, and run jobs if `settings` has worker
+    slots. `enqueue_seconds` is the default timeout for enqueueing, unless the app has its own."""
     enable_own_loggers()
     async with trio.open_nursery() as nursery:
         gateway = LoopGateway(

@@ -66,9 +66,9 @@ class JobContext:
 
     Attributes:
         id: The id of the job, which is the same in every attempt.
-        fence: A fencing token, greater than that of every earlier attempt and of every job granted
-            before. Pass it to the systems that the task writes to, and let them refuse smaller
-            ones.
+        fence: A fencing token, greater than that of every earlier attempt and of every job that was
+            given to a worker before. Pass it to the systems that the task writes to, and let them
+            refuse smaller tokens.
         attempt: The number of this attempt, from 1.
         queue: The queue of the job.
         task: The name of the task.
@@ -141,8 +141,9 @@ in_job: Final[Callable[[], object]] = partial(_running.get, None)
 
 
 def enter_job(job: JobContext | Callable[[], JobContext]) -> None:
-    """Set the job that `current_job` shows. Each attempt has its own context, so nothing has to be
-    reset. `job` may be a function that builds it on first use, because most tasks never read it."""
+    """Set the job that `current_job` shows. Each attempt has its own context variables, so nothing
+    has to be reset. `job` may be a function that builds the `JobContext` on first use, because most
+    tasks never read it."""
     _running.set(job)
 
 

@@ -48,7 +48,7 @@ class AppConnections:
         """Return the connection that was opened last. If there is none, open the connection of
         Django's settings or of the current Flask app. Raises `NotConnected`.
 
-        In the body of a durable task, the returned gateway records the calls.
+        In the body of a durable task, the returned gateway saves each call in a step record.
         """
         if (body := current_body.get()) is not None:
             recording: Gateway = body.gateway_of(self)

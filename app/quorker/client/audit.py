@@ -28,7 +28,7 @@ WRITE_SECONDS: Final = 5.0
 
 
 def write(actor: str, what: str, path: str = "", *, routine: bool = False) -> Operation[None]:
-    """Add an entry to the trail, or log a warning if the cluster does not store it."""
+    """Add an entry to the audit trail, or log a warning if the cluster does not store it."""
     user, what = shortened(actor, CHARS_MAX), shortened(what, CHARS_MAX)
     text = json.dumps((wall_ms(), user, what, path if len(path) <= 2 * CHARS_MAX else ""))
     try:
@@ -41,7 +41,7 @@ def _append(text: str, routine: bool) -> Operation[None]:
     try:
         # The store accepts this command even when the store is full.
         yield SubmitOne(AppendAudit(text, routine), WRITE_SECONDS)
-    except Rejected:  # the cluster is below level 5
+    except Rejected:  # The cluster is below format level 5.
         from quorker_core.jobs.operators import audit  # This module is slow to import.
 
         key = audit.ROUTINE_AUDIT_KEY if routine else audit.AUDIT_KEY
@@ -62,8 +62,7 @@ def audited(
     *,
     routine: bool = False,
 ) -> Operation[T]:
-    """Run a change and record it, unless `is_change` says that its result means "nothing
-    changed"."""
+    """Run a change and add it to the audit trail, unless `is_change(result)` is false."""
     try:
         result = yield from change
     except Unknown:

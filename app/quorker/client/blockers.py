@@ -124,7 +124,8 @@ _TEXTS: Final[Mapping[str, tuple[str, str, str]]] = {
         "/queues?name={queue}",
     ),
 }
-"""Maps the code of a blocker to the templates of its summary, its remedy and its link."""
+"""Maps the code of a blocker (a reason why a job is not running) to the templates of its summary,
+its remedy and its link."""
 
 _AFTER_FAILURE: Final = {
     "ordered": _RESOLVE_JOB,
@@ -175,8 +176,8 @@ def is_served(queue: str) -> Operation[bool]:
 
 
 def _seen_in_details(job: JobDetailRow, state_of_first: str) -> Iterator[BlockerRow]:
-    """Yield the blockers that can be read directly from the details of a job. `state_of_first` is
-    the state of the first job of its ordered key."""
+    """Yield the reasons why a job is not running, as far as its details show them. `state_of_first`
+    is the state of the job that is first in line for the same ordered key."""
     parent = job.parent
     if job.state == QUARANTINED:
         yield BlockerRow(code="quarantined")

@@ -86,10 +86,10 @@ def why_not_made(refused: Rejected) -> Rejected | JobNotFound:
 def through_filters(
     jobs: tuple[NewJob, ...], filters_for: FiltersFor, submit: SubmitJobs, stored: Sequence[str] = ()
 ) -> Operation[list[str]]:
-    """Submit jobs as the filters of their tasks changed them. Returns their ids.
+    """Pass jobs through the filters of their tasks, submit them, and return their ids.
 
-    If `submit` sends several commands, it adds the ids to `stored` as it goes. Should it fail, the
-    filters of these first jobs still learn that the jobs were enqueued.
+    If `submit` sends several commands, it adds the ids to `stored` as it goes. If a later command
+    fails, the filters of the jobs in `stored` are still told that those jobs were enqueued.
     """
     for job in jobs:
         if filters_for(job.task).is_for_clients:
@@ -165,7 +165,8 @@ def split(jobs: Sequence[NewJob], ends: Iterable[int], start: int = 0) -> list[r
 
 
 def jobs_of_part(jobs: Sequence[NewJob], part: range, ids: Sequence[str]) -> tuple[NewJob, ...]:
-    """Return the jobs of one command. `ids` are those of the jobs before the part."""
+    """Return the jobs at the positions in `part`, with their parent references adjusted so that
+    they can be sent as one command. `ids` are the ids of the jobs that were sent earlier."""
 
     def with_parent(job: NewJob) -> NewJob:
         if not job.parent_id.startswith("#"):
@@ -228,9 +229,9 @@ def submit_unique(
 ) -> Operation[tuple[list[str], list[bool | None]]]:
     """Enqueue the jobs in one command. Return their ids, and for each job whether it existed.
 
-    A cluster below level 5 refuses `EnqueueUnique`, without any effect. The jobs are then enqueued
-    with `EnqueueJobs`, which does not say whether they existed, so the answer is None for each job
-    with a unique key.
+    A cluster below format level 5 refuses `EnqueueUnique`, without any effect. The jobs are then
+    enqueued with `EnqueueJobs`, which does not say whether they existed, so the answer is None for
+    each job with a unique key.
     """
     existed: list[bool | None]
     try:

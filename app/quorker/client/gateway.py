@@ -75,10 +75,10 @@ class QueryRequest:
 class WaitFinished:
     """Requests to wait until a job has finished. It raises `JobPending` after `timeout` seconds.
 
-    If the caller is itself a job, `slot_of` names its queue. After a second, the worker takes an
-    extra job from that queue. Otherwise jobs that wait for other jobs could fill all slots. `lease`
-    is the caller's job id and token, with which it lets a job that it waits for use its share of a
-    concurrency limit.
+    If the caller is itself a job, `slot_of` names the caller's queue. After a second, the worker
+    takes an extra job from that queue. Otherwise jobs that wait for other jobs could fill all
+    slots. `lease` is the caller's job id and token. They are needed to lend the caller's share of a
+    concurrency limit to the awaited job.
     """
 
     job_id: str
@@ -234,7 +234,7 @@ _inherited: list[InheritedGateways] = []
 
 def inherit_gateway(gateways: InheritedGateways | None) -> None:
     """Make this a worker process: its tasks send their requests through the worker that started it.
-    None undoes that, in a process that a task has forked."""
+    Pass None to undo this in a process that a task has forked."""
     _inherited[:] = [] if gateways is None else [gateways]
 
 
@@ -310,10 +310,10 @@ class LoopGateway:
 
     A caller in that loop awaits the connection itself. Other callers hand the loop a `_Call`.
 
-    Waking another thread costs more than a request, so there are three shortcuts (decision 29).
-    Requests from one iteration of an asyncio loop are handed to the trio loop together, and their
-    answers come back together. With the `driver` of the connection's session, commands need no trio
-    task. With `direct`, sync callers send their commands themselves.
+    Waking another thread costs more than a request, so there are three shortcuts (see decision 29
+    in docs/decisions). Requests from one iteration of an asyncio loop are handed to the trio loop
+    together, and their answers come back together. With the `driver` of the connection's session,
+    commands need no trio task. With `direct`, sync callers send their commands themselves.
 
     `enqueue_seconds` is how long new jobs may wait for the cluster unless their call has a timeout;
     None means the default of the connection. `clients` reach the other members of the cluster.
@@ -580,9 +580,9 @@ def _run_in_loop_if_any(token: trio.lowlevel.TrioToken, act: Callable[[], object
 
 
 async def _lend_place(connection: Connection, job_id: str, token: int, awaited_id: str) -> None:
-    """While the job `job_id` waits for another job, lend its share of a concurrency limit to the
-    jobs that it depends on and that the limit blocks, one at a time. This runs until it is
-    cancelled, or until it is clear that there is nothing to lend.
+    """While the job `job_id` waits for another job, lend its share of a concurrency limit. The
+    share goes to one job at a time: a job that `job_id` depends on and that the limit blocks. This
+    function runs until it is cancelled, or until there is certainly nothing to lend.
 
     `quorker_core.jobs.tenants.lending` has the rules. If the limit blocks no such job, this
     function only sends queries.

@@ -128,7 +128,8 @@ def _open(gate: str, first_held: str, succeeding: list[str]) -> Operation[None]:
 
 
 def _give_up(gate: str, batch_id: str, name: str) -> Operation[str]:
-    """Delete the gate and the stored jobs. Returns a note for the error."""
+    """Delete the stored jobs of an incomplete batch, and the gate job that they wait for. Returns a
+    sentence for the error message."""
     try:
         yield SubmitOne(DeleteJob(gate))
         after = 0 if batch_id else None  # Without the batch's id, only deleting the gate job ends the batch.

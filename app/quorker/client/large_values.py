@@ -50,7 +50,8 @@ RETRY_SECONDS: Final = 1.0
 
 
 class ArgumentsUnavailable(Postponed):
-    """A job cannot read its arguments or its parent's result during an outage of the folder."""
+    """A job cannot read its arguments or its parent's result because the folder for large values is
+    unavailable."""
 
 
 def in_thread(function: Callable[..., T], *args: object, seconds: float) -> Operation[T]:
@@ -197,7 +198,8 @@ def _random_name() -> str:
 
 CALLS_MAX: Final = 32  # limit of concurrent threads, including those abandoned after a timeout
 in_virtual_time: Final = ContextVar("quorker_in_virtual_time", default=False)
-"""This is true while a test drains its jobs. Its clock would jump while a thread works."""
+"""This is true while a test runs its jobs on a virtual clock. No threads are used then, because the
+virtual clock would jump ahead while a thread works."""
 
 
 def uses_threads() -> bool:

@@ -47,8 +47,8 @@ class LockRequest(NamedTuple):
 
 
 class GrantedLock(NamedTuple):
-    """Describes a granted lock. It ends with the session `session_id` unless that is 0, and may be
-    lost after the instant `until_ms` of `monotonic_ms`."""
+    """Describes a granted lock. Unless `session_id` is 0, the lock ends when that session ends. A
+    lock with a time to live may be lost once `monotonic_ms()` has passed `until_ms`."""
 
     token: int
     session_id: int
@@ -60,8 +60,8 @@ class GrantedLock(NamedTuple):
 
 
 class Hold:
-    """A request for a lock, with signals between the code that holds it and the event loop that
-    watches it."""
+    """Holds a lock request, and the state that is shared between the code that uses the lock and
+    the event loop that watches the lock."""
 
     def __init__(self, request: LockRequest, on_lost: OnLost | None) -> None:
         self.request = request
@@ -176,9 +176,9 @@ class _Joining:
 
 
 async def _wait_turn(connection: Connection, request: LockRequest, ticket: int) -> tuple[int, int]:
-    """Wait until the ticket is granted the lock, or raise `LockTimeout`. Return the token, and the
-    time from which to count the time to live: the start of the last query that found the lock not
-    yet granted."""
+    """Wait until the queued request `ticket` gets the lock, or raise `LockTimeout`. Return the
+    lock's token, and the time from which its time to live is counted. That time is the start of the
+    last query that found the request still waiting."""
     # With a time to live, reads must be linearizable. An outdated "not granted" would make this
     # process count the time from too late, and believe that it holds a lock that has expired.
     consistency: Consistency = "linearizable" if request.ttl_ms else "local"

@@ -25,7 +25,8 @@ from quorker_transport.connection import Connection, Consistency
 T = TypeVar("T")
 R = TypeVar("R")
 OperationRequest: TypeAlias = Request | CallHooks | Future[Any] | CoroutineOf[object]
-"""A coroutine is a recorded call of the durable job that runs the operation."""
+"""What an operation may yield. A coroutine is yielded only inside a durable job, for a call that
+the job records."""
 Operation: TypeAlias = Generator[OperationRequest, Decoded, T]
 
 PAGE_ROWS: Final = 500
@@ -55,8 +56,8 @@ def run_sync(host: OperationHost, instead: str, operation: Operation[T]) -> T:
 
 
 async def run_operation(operation: Operation[T], gateway: Gateway) -> T:
-    """Run the requests of an operation, and return its value. Errors are raised inside the
-    operation."""
+    """Run each request that the generator `operation` yields, and return the generator's return
+    value. If a request fails, its error is thrown into the generator."""
     step = partial(operation.send, None)
     try:
         while True:

@@ -28,7 +28,8 @@ class StepInfo:
     """Describes one recorded call of a durable job.
 
     Attributes:
-        place: The branch, name and count of the call, such as `charge#2`.
+        place: The name of the record, such as `charge#2` for the second call of the step `charge`.
+            Inside `current_job.gather`, it also identifies the branch.
         kind: "step", "sleep", "receive", "job", "any", "all", "command", "commit" or "cancel".
         state: "done", "failed", "waiting", "timed_out", or "due" for a step before its next try.
         tries: How many tries of a step have been recorded.
@@ -88,7 +89,8 @@ def stored_record(row: Decoded) -> StepRecord:
 
 
 class StoredSteps(NamedTuple):
-    """The records of a job, oldest first. `version` is 0 unless it has started as a durable job."""
+    """The step records of a job, oldest first. `version` is 0 unless the job has started as a
+    durable job."""
 
     version: int
     args: bytes
@@ -113,7 +115,8 @@ def read_steps(job_id: str) -> Operation[StoredSteps | None]:
 
 
 def published_name(name: str) -> str:
-    """Return the name of the records that publish a value. Raises `InvalidInput`."""
+    """Return the name of the step records that `current_job.publish` writes for `name`. Raises
+    `InvalidInput`."""
     return f"publish:{checked_option('publish(name)', name, bounds.NAME)}"
 
 

@@ -146,8 +146,9 @@ class ClusterClient:
             return self._enqueue_in_reserve(jobs)
 
     def _enqueue_in_reserve(self, jobs: tuple[NewJob, ...]) -> None:
-        """Enqueue jobs in the capacity that a full store reserves for follow-ups. A cluster below
-        level 5 has no such reserve, so the call then waits for ordinary capacity."""
+        """Enqueue jobs in the capacity that a full store reserves for jobs that continue a running
+        task. A cluster below format level 5 has no such reserve, so the call then waits for
+        ordinary capacity."""
         try:
             self.submit_patiently(EnqueueFollowUps(jobs))
         except Rejected as error:

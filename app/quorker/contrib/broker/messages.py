@@ -71,7 +71,8 @@ def whole_ms(what: str, value: float) -> int:
 
 
 def message_args(owner: str, labels: Mapping[str, str], message: object) -> bytes:
-    """Return the arguments of a message's job. The dashboard shows only the labels.
+    """Return the encoded arguments of the job that stores a message. The dashboard shows only
+    `labels`, and hides `message`.
 
     Raises `InvalidInput` if the message is too large. `owner` names the task or actor in that
     error.

@@ -43,7 +43,8 @@ from quorker_transport.client.session_driver import JobReceiver
 log = logging.getLogger("quorker.broker")
 
 ACKNOWLEDGED: Final = "Acknowledged"
-"""This record among a job's states says that its task has started and must not start again."""
+"""An entry with this name in a job's state history says that the job's task has started and must
+not start again."""
 SETTLE_SECONDS: Final = 0.1
 """A new prefetch count applies after this time, as Celery raises it briefly for each ETA task."""
 COALESCE_SECONDS: Final = 0.01  # An acknowledgement waits this long for others, to be sent together.
@@ -104,7 +105,7 @@ class _Report(NamedTuple):
 
 
 class QueueReader:
-    """Reads any number of queues, with one session for each 64 of them.
+    """Receives jobs from any number of queues. It opens one cluster session for every 64 queues.
 
     `on_arrival` is called in the threads of the sessions.
     """
@@ -133,7 +134,8 @@ class QueueReader:
 
 
 class _Session:
-    """Runs one subscription in its own thread. It does nothing in a forked child process."""
+    """Receives the jobs of some queues over one cluster session, in its own thread. It does nothing
+    in a forked child process."""
 
     def __init__(
         self,

@@ -47,8 +47,9 @@ SINGLE_READS_MAX: Final = 100
 def store_value(
     client: ClusterClient, key: str, fields: Stored, ttl_ms: int | None, *, evictable: bool
 ) -> None:
-    """Replace a hash, and wake the processes that wait for it. A full store may remove an evictable
-    hash before `ttl_ms` is over, but never one without an expiry."""
+    """Store `fields` as the hash (a map of fields, as in Redis) at `key`, and wake the processes
+    that wait for it. If `evictable` is true, a full store may remove the hash before `ttl_ms` is
+    over. A hash without `ttl_ms` is never evicted."""
     key, job_id = shortened(key), _placeholder_id(key)
     if evictable and ttl_ms is not None:
         fields = {**fields, EVICTABLE_FIELD: str(ttl_ms)}

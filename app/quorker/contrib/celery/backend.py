@@ -87,8 +87,8 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
         return text
 
     def _set_with_state(self, key: str, value: str | bytes, state: str) -> None:
-        """Store a task's result with its state. An empty state marks a saved group, which a full
-        store never evicts."""
+        """Store a task's result with its state. An empty `state` marks the saved result of a Celery
+        group, which a full store never evicts."""
         fields = {VALUE: self.text_of(value), "state": str(state)}
         if state not in READY_STATES:
             # Change this field with each progress update, so that a waiting caller notices the

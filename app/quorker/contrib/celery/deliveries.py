@@ -98,7 +98,8 @@ class Delivery:
             self._is_running = self._outcome is None
 
     def finish(self, outcome: Command, crash: Failure | None = None) -> None:
-        """Note how the task ended; the first outcome counts. `crash` says why its process ended."""
+        """Record the outcome of the task, unless one is already recorded. If the task's process
+        crashed, `crash` says why."""
         with self._lock:
             self._outcome, self._crash, self._is_running = self._outcome or outcome, crash, False
             self._report_if_done()

@@ -59,9 +59,9 @@ def job_of(message: Envelope, queue: str) -> NewJob:
 
 
 def _rpc_backend(properties: Mapping[str, Untyped]) -> Untyped:
-    """Return the `rpc://` backend whose reply has these properties, or None. The worker needs its
-    own backend for the expiry of the reply, because only the task's caller declares the reply
-    queue."""
+    """Return this process's `rpc://` result backend if `properties` belong to an `rpc://` reply,
+    and otherwise None. The worker takes the reply's expiry from this backend, because it does not
+    know the settings of the reply queue, which only the task's caller declares."""
     if not properties.get("correlation_id") or not _REPLY_QUEUE.fullmatch(
         properties["delivery_info"]["routing_key"]
     ):
@@ -100,7 +100,8 @@ def _due_wt(eta: object) -> int | None:
 
 
 def message_of(grant: JobGrant) -> Envelope:
-    """Return the message of a granted job. Raises `ValueError` if the job is not a message."""
+    """Return the message in a job that this worker was given. Raises `ValueError` if the job is not
+    a message."""
     message = _stored_message(grant.args)
     message["properties"]["delivery_tag"] = grant.token
     if grant.deliveries > 1:

@@ -34,8 +34,9 @@ _asynchronous: Untyped = celery.backends.asynchronous
 Found: TypeAlias = dict[str, Stored | None]  # The key is the task id.
 
 WATCHED_MAX: Final = 32
-# Results that are not watched are polled about this often. Celery calls `drain_events` once a
-# second, so a slightly shorter interval lets each call poll.
+# The store sends notifications for at most `WATCHED_MAX` results. The other results are polled
+# about this often. Celery calls `drain_events` once a second, so a slightly shorter interval lets
+# each call poll.
 SWEEP_SECONDS: Final = 0.9
 SWEPT_PER_SECOND: Final = 2000  # At most this many results are read per second.
 
@@ -75,7 +76,7 @@ class ResultConsumer(_asynchronous.BaseResultConsumer):  # type: ignore[misc]
 
     def on_wait_for_pending(self, result: Untyped, **_: object) -> None:
         """Mark the results that a caller is about to wait for as the most recently requested, so
-        that they are watched instead of polled."""
+        that the store notifies this process about them and they need no polling."""
         if hasattr(result, "results"):
             self._sweep_at = 0.0
             for each in result.results:

@@ -83,8 +83,8 @@ class StoredBindings:
         self._cached.pop(exchange, None)
 
     def add_fanout(self, exchange: str) -> None:
-        """Store that an exchange has mailboxes. A process that retries a task has not declared the
-        task's exchange, so it needs this record to know that the exchange's type is fanout."""
+        """Store that an exchange has the type fanout. A process that retries a task has not
+        declared the task's exchange, so it needs this record to know the type."""
         self.add(exchange, *_ANY_MAILBOX)
 
     def is_fanout(self, exchange: str) -> bool:
@@ -113,7 +113,8 @@ class StoredBindings:
 
 
 def broadcast(cluster: ClusterClient, topic: str, data: bytes) -> None:
-    """Send data to the mailboxes of a topic. Large data is compressed and sent in chunks."""
+    """Send data to the temporary queues (mailboxes) that listen to a topic. Large data is
+    compressed and sent in chunks."""
     if len(data) <= BROADCAST_BYTES_MAX:
         cluster.broadcast(topic, data)
         return

@@ -25,7 +25,7 @@ from quorker_core.errors import NotApplied
 _virtual: Untyped = kombu.transport.virtual
 _errors: Untyped = kombu.exceptions
 Arrival: TypeAlias = Callable[[], None]
-"""Calling an arrival delivers one message to its consumer."""
+"""A function that delivers one received message to its consumer."""
 
 OFFERS_MAX: Final = 10_000
 

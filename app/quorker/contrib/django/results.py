@@ -46,7 +46,7 @@ OTHER_ERRORS: Final = "quorker_core.errors.QuorkerError"
 
 
 def runner_with(signature: inspect.Signature) -> UserFunction:
-    """Return `run_django_task` with the signature of one task.
+    """Return a copy of the function `run_django_task` that has the signature of one task.
 
     The App checks calls against the signature, and makes unique keys and limit keys from it. The
     copy keeps the name of the original, so worker processes import the original.
@@ -175,7 +175,7 @@ def _instant(seconds: float) -> datetime:
 
 
 def run_django_task(*args: object, **kwargs: object) -> object:
-    """Run the Django task whose path is the name of the current job's task."""
+    """Run the Django task of the current job. The job's task name is the task's dotted path."""
     if not apps.ready:
         django.setup()
     job = current_job.get()

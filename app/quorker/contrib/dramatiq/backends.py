@@ -85,8 +85,8 @@ class QuorkerRateLimits(RateLimiterBackend):
         return self._change(key, key, amount, ttl, lambda total: total <= maximum)
 
     def decr(self, key: str, amount: int, minimum: int, ttl: int) -> bool:
-        # A group counts its finished messages with `decr`, so an error here must fail the message's
-        # job.
+        # A Dramatiq group counts its finished messages with `decr`, so an error here must fail the
+        # message's job.
         with noting_failure():
             return self._change(key, key, -amount, ttl, lambda total: total >= minimum)
 

@@ -203,7 +203,7 @@ def test_limiters_and_barriers_work_as_on_redis(compare, kind, options):
 # --- differences that the docs list ---
 
 
-def test_there_are_no_delay_queues(compare):
+def test_delayed_message_keeps_its_queue_name_instead_of_going_to_a_delay_queue(compare):
     @compare.differs("dramatiq.md", "Delayed messages", redis="default.DQ", quorker="default")
     def program(side):
         return side.act.send_with_options(args=("return",), delay=1).queue_name

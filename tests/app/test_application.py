@@ -99,7 +99,7 @@ def traced(function: Callable[P, R]) -> Callable[P, R]:
     return wrapper
 
 
-def test_sync_wrapper_of_an_async_def_needs_runs_in(app: App, quorker: AppUnderTest) -> None:
+def test_sync_wrapper_of_an_async_def_needs_the_runs_in_option(app: App, quorker: AppUnderTest) -> None:
     for place in ("trio", "asyncio"):
         wrapped: Any = app.task(name=f"on_{place}", runs_in=place)(traced(sample))
         assert isinstance(wrapped, AsyncTask)

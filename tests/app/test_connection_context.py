@@ -310,7 +310,7 @@ def test_closing_does_not_wait_for_a_task_that_ignores_cancellation(
     assert saw == [True], "the connection was closed while the task still ran"
 
 
-def test_calls_after_the_loop_ended_raise_not_connected(app: App) -> None:
+def test_calls_after_the_event_loop_ended_raise_not_connected(app: App) -> None:
     double = make_tasks(app)
     with connection(app):
         job = double.enqueue(1)

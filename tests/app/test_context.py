@@ -42,7 +42,7 @@ def written(memory: MemoryStore, monkeypatch: pytest.MonkeyPatch) -> list[WriteJ
     return found
 
 
-def test_log_records_of_a_job_reach_its_log() -> None:
+def test_job_log_handler_writes_logging_records_to_the_log_of_the_current_job() -> None:
     app, logger = App("shop"), logging.getLogger("tests.journal")
 
     @app.task(retry=NO_RETRY)

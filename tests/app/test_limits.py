@@ -155,7 +155,7 @@ def test_limits_out_of_bounds_are_refused(make: Callable[[], object], why: str) 
         make()
 
 
-def test_unusable_key_is_refused_when_enqueueing(app: App) -> None:
+def test_unusable_limit_key_is_refused_when_enqueueing(app: App) -> None:
     @app.task(concurrency=Limit(1, key="{who[name]}"))
     def greet(who: dict[str, str]) -> None: ...
 

@@ -216,7 +216,7 @@ async def test_exception_of_the_with_block_is_raised_instead_of_lock_lost(app: A
 
 
 @pytest.mark.trio
-async def test_lost_lock_is_released_after_its_block_if_the_session_survives(memory, app):
+async def test_lost_lock_is_released_after_its_with_block_if_the_session_survives(memory, app):
     other, connection, said = App("other"), memory.connect(ttl_ms=10_000), []
 
     async def hold_through_an_outage():

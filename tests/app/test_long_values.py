@@ -60,7 +60,7 @@ def test_refusals_about_long_values_are_short(error: QuorkerError) -> None:
         ("status", "-o", LONG),
     ],
 )
-def test_command_line_repeats_no_long_argument(
+def test_command_line_error_does_not_print_a_long_argument_in_full(
     arguments: tuple[str, ...], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(arguments)

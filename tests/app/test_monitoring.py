@@ -74,7 +74,7 @@ def test_search_reads_until_its_page_is_full(shop: AppUnderTest) -> None:
     assert first.id == wanted[0].id
 
 
-def test_page_has_length_and_items(shop: AppUnderTest) -> None:
+def test_page_of_jobs_supports_len_and_iteration(shop: AppUnderTest) -> None:
     jobs = [send.enqueue(number) for number in range(3)]
     page = app.monitoring.jobs(limit=2)
     assert [row.id for row in page] == [jobs[2].id, jobs[1].id]
@@ -82,7 +82,7 @@ def test_page_has_length_and_items(shop: AppUnderTest) -> None:
     assert not app.monitoring.jobs(task="count")
 
 
-def test_states_are_found_in_any_case(shop: AppUnderTest) -> None:
+def test_state_filter_is_case_insensitive(shop: AppUnderTest) -> None:
     job = send.enqueue(1)
     for written in ("enqueued", "ENQUEUED", ["failed", "Enqueued"]):
         wanted: Any = written
@@ -144,7 +144,9 @@ def test_waiting_time_of_a_delayed_job_does_not_include_its_delay(shop: AppUnder
     assert app.queues.list()[0].waiting_since is None
 
 
-def test_queue_pages_follow_queue_order(shop: AppUnderTest) -> None:
+def test_pages_of_enqueued_and_scheduled_jobs_are_in_the_order_in_which_the_jobs_will_run(
+    shop: AppUnderTest,
+) -> None:
     jobs = [send.using(priority=number % 2).enqueue(number) for number in range(5)]
     in_order = [jobs[at].id for at in (1, 3, 0, 2, 4)]
     assert ids(app.monitoring.enqueued_jobs("mail")) == in_order

@@ -89,7 +89,7 @@ def test_jitter_is_on_for_exponential_delays_and_off_for_lists() -> None:
         Retry(base=1, jitter="full"),  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]  # wrong on purpose
     ],
 )
-def test_contradictory_retry_is_refused(retry: Retry) -> None:
+def test_contradictory_retry_options_are_refused(retry: Retry) -> None:
     with pytest.raises(InvalidInput, match="Retry"):
         retry.policy()
 
@@ -105,7 +105,7 @@ def test_retry_on_and_not_on_match_subclasses_by_name() -> None:
     assert may_retry((), type_names(KeyError))
 
 
-def test_exception_is_retried_only_if_both_retry_lists_allow_it() -> None:
+def test_exception_is_retried_only_if_both_the_on_and_not_on_options_allow_it() -> None:
     headers = Retry(on=[OSError], not_on=[FileNotFoundError]).headers()
     assert may_retry(headers, type_names(PermissionError))
     assert not may_retry(headers, type_names(FileNotFoundError))
@@ -144,7 +144,7 @@ def test_timeout_of_zero_is_refused(app: App, timeout: Any) -> None:
             give(timeout=timeout)
 
 
-def test_queue_and_delay_of_none_change_no_setting() -> None:
+def test_passing_none_as_queue_or_delay_changes_no_setting() -> None:
     assert read_options({"queue": None, "delay": None}) == {}
 
 

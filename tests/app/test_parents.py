@@ -151,7 +151,7 @@ def test_parent_result_works_after_the_parents_retention_but_not_after_it_is_res
     assert f"job {again.id}, for which job {early.id} has waited, is Scheduled" in message
 
 
-def test_blocking_read_is_refused_in_async_code(tasks: App, quorker: AppUnderTest) -> None:
+def test_blocking_parent_result_call_is_refused_in_async_code(tasks: App, quorker: AppUnderTest) -> None:
     follower = tasks.tasks["blocks"].using(after=tasks.tasks["give"].enqueue()).enqueue()
     quorker.drain()
     kind, message = why_failed(tasks, follower.id)

@@ -318,7 +318,7 @@ class Moody(MemoryConnection):
 
 
 @pytest.mark.trio
-async def test_declaration_is_repeated_until_there_is_a_leader(
+async def test_declaring_a_recurring_job_is_retried_until_there_is_a_leader(
     app: App, memory: MemoryStore, autojump_clock: trio.testing.MockClock
 ) -> None:
     app.recurring("@daily", id="tick")(note_in(app)[0])
@@ -394,7 +394,7 @@ async def test_paused_recurring_job_skips_its_scheduled_runs_but_can_be_triggere
 
 
 @pytest.mark.trio
-async def test_next_slots_follow_daylight_saving_time(app: App, serve: Serve) -> None:
+async def test_next_run_times_follow_daylight_saving_time(app: App, serve: Serve) -> None:
     note, _ = note_in(app)
     async with serve(app):
         await app.schedules.aset("tick", note.call(), cron="30 2 27-31 3 *", tz="Europe/Berlin")
@@ -434,7 +434,7 @@ async def test_unknown_recurring_id_raises_recurring_not_found(app: App, serve: 
 
 
 @pytest.mark.trio
-async def test_declared_job_can_be_used_before_it_is_stored(app: App, serve: Serve) -> None:
+async def test_declared_recurring_job_can_be_used_before_it_is_stored(app: App, serve: Serve) -> None:
     note, seen = note_in(app)
     app.recurring("@daily", id="one")(note)
     app.recurring("@daily", id="two")(note)

@@ -172,7 +172,7 @@ class Decide(Filter):
 
 
 @pytest.mark.parametrize("order", [0, 21])
-def test_filter_sets_the_wait_of_a_retry(app: App, quorker: AppUnderTest, order: int) -> None:
+def test_filter_can_set_the_delay_of_a_retry(app: App, quorker: AppUnderTest, order: int) -> None:
     decide = Decide(lambda election: election.fail(retry_in=timedelta(hours=1)), order)
     assert waits(quorker, app, Retry(max=2, delays=lambda _: 1), [decide]) == [3600, 3600]
 

@@ -128,13 +128,13 @@ def test_no_ordered_job_overtakes_a_retry(work, ran, quorker):
 
 
 @pytest.mark.parametrize(("on_failure", "runs", "held"), [("hold", 1, ["bank/a"]), ("continue", 2, [])])
-def test_failed_ordered_job_blocks_its_key(app, work, quorker, on_failure, runs, held):
+def test_failed_ordered_job_blocks_later_jobs_of_its_key(app, work, quorker, on_failure, runs, held):
     book = work.using(ordered=Ordered("{key}", on_failure, "bank"), retry=NO_RETRY)
     app.enqueue_many([book.call(failures=1), book.call()])
     assert (quorker.run(), [each.key for each in app.limits.held()]) == (runs, held)
 
 
-def test_job_cannot_wait_for_a_later_job_of_its_key(app):
+def test_job_cannot_wait_for_a_later_job_of_its_ordered_key(app):
     @app.task(ordered=Ordered(), retry=NO_RETRY)
     async def again():
         await (await again.aenqueue()).aresult()

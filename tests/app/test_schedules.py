@@ -22,7 +22,7 @@ def report(app):
     return report
 
 
-def test_dates_are_whole_days_in_the_zone_of_the_schedule(app, quorker, report):
+def test_start_and_end_dates_cover_whole_days_in_the_time_zone_of_the_schedule(app, quorker, report):
     days = {"start_date": date(2026, 1, 3), "end_date": date(2026, 1, 4)}
     app.schedules.set("r", report.call(), cron="0 0,23 * * *", tz=BERLIN, **days)
     expected = [datetime(2026, 1, day, hour, tzinfo=BERLIN) for day in (3, 4) for hour in (0, 23)]
@@ -47,7 +47,7 @@ def test_declared_interval_counts_from_its_start_date(app, quorker, report):
 
 
 @pytest.mark.parametrize("when", [{"cron": "* * * * *", "every_ms": 0}, {"cron": "", "every_ms": 60_000}])
-def test_coming_slots_of_a_new_schedule_begin_at_its_start_date(when):
+def test_upcoming_run_times_of_a_new_schedule_begin_at_its_start_date(when):
     dates = {"start_wt": 600_000, "anchor_wt": 600_000, "end_wt": 660_000}
     row = RecurringRow(zone="UTC", paused=False, error="", next_wt=None, **when, **dates)
     assert [slot.timestamp() for slot in coming_slots(row, 5, 0)] == [600, 660]

@@ -160,7 +160,7 @@ async def test_bad_secret_is_refused_before_opening(tmp_path: Path, given: objec
 
 
 @pytest.mark.slow
-async def test_member_with_another_secret_stops(tmp_path: Path) -> None:
+async def test_member_with_a_wrong_secret_stops_and_the_other_members_continue(tmp_path: Path) -> None:
     async with local_cluster(tmp_path, start=False, secret=SECRET) as cluster:
         cluster.configs[3] = replace(cluster.configs[3], secret=WRONG)
         await cluster.start(1, 2)

@@ -133,7 +133,7 @@ async def test_second_node_in_a_data_directory_is_refused_if_its_addresses_diffe
     assert f"listen is '{one}' there and '{two}' here, members is {{'1': '{one}'}} there" in str(raised.value)
 
 
-async def test_unshared_member_refuses_a_second_process(tmp_path: Path) -> None:
+async def test_member_opened_with_shared_false_refuses_a_second_node_in_its_directory(tmp_path: Path) -> None:
     async with make_app().node(tmp_path, workers=0, shared=False):
         with pytest.raises(ConfigurationError, match="which does not share it") as raised:
             async with make_app().node(tmp_path, workers=0):

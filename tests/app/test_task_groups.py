@@ -88,7 +88,7 @@ def test_groups_declare_recurring_jobs(app):
         assert {job.queue for job in quorker.jobs()} == {"money"}
 
 
-def test_group_uses_the_app_that_is_connected():
+def test_task_group_included_in_two_apps_uses_the_app_that_is_connected():
     group, cleanup = group_with_cleanup("users")
     with pytest.raises(NotConnected, match=r"TaskGroup\('users'\) belongs to no app .* app\.include"):
         cleanup.enqueue()

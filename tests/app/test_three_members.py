@@ -282,7 +282,7 @@ def test_every_member_shows_the_same_state_history_of_a_job() -> None:
     assert 0 < entries[0] <= entries[1] < entries[2] <= entries[-1]
 
 
-def test_function_of_the_task_sets_the_wait_of_retries() -> None:
+def test_delay_function_of_a_task_sets_the_delay_of_its_retries() -> None:
     job = patient.enqueue(3)
     assert job.result() == 3
     steps = app.monitoring.job(job.id).history
@@ -377,7 +377,7 @@ def test_calls_with_the_same_unique_key_create_one_job() -> None:
     assert once.enqueue(1) != first
 
 
-def test_queued_unique_key_is_free_when_its_job_starts() -> None:
+def test_unique_while_queued_frees_the_unique_key_when_the_job_starts() -> None:
     alone = hold.using(unique="hold", unique_while="queued")
     running = alone.enqueue()
     assert hear() == ["started"]

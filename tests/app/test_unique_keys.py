@@ -54,7 +54,9 @@ def test_key_of_a_task_is_a_format_string_or_a_function(app: App) -> None:
     assert key_of(greet.using(unique="all"), "ada") == "all"
 
 
-def test_using_fills_arguments_into_the_key(app: App, quorker: AppUnderTest) -> None:
+def test_unique_key_given_to_the_using_method_is_formatted_with_the_arguments(
+    app: App, quorker: AppUnderTest
+) -> None:
     """`using` took the braces literally, where `@app.task` fills them in. All orders had one key,
     so only the first was billed."""
 
@@ -68,7 +70,7 @@ def test_using_fills_arguments_into_the_key(app: App, quorker: AppUnderTest) -> 
     assert key_of(bill.using(unique=braces), {}) == "{page}"
 
 
-def test_braces_in_a_json_key_stay_text(app: App) -> None:
+def test_braces_of_json_text_in_a_unique_key_are_not_treated_as_placeholders(app: App) -> None:
     @app.task
     def sync(user_id: int) -> None: ...
 
@@ -78,7 +80,7 @@ def test_braces_in_a_json_key_stay_text(app: App) -> None:
     assert key_of(sync.using(unique="{a-{user_id}}"), 7) == "{a-7}"
 
 
-def test_doubled_braces_stand_for_a_name_in_braces(app: App) -> None:
+def test_doubled_braces_in_a_unique_key_give_literal_braces(app: App) -> None:
     """Each text loses one pair of braces, so different texts stay different."""
 
     @app.task

@@ -73,7 +73,7 @@ def submit(session: ClientSession, count: int = 1, deadline_ms: int = 10**9) -> 
     return outcomes
 
 
-def test_opening_is_repeated_with_the_same_nonce_until_answered() -> None:
+def test_open_session_command_is_repeated_with_the_same_nonce_until_answered() -> None:
     session = ClientSession(SessionConfig("s", TTL_MS, retransmit_ms=2_000, replaces=False), nonce=42)
     session.open(0)
     first = session.take_group()
@@ -94,7 +94,7 @@ def test_commands_wait_until_the_session_is_open() -> None:
     assert group_of(session) == (SESSION_ID, 1, [1])
 
 
-def test_new_session_ends_older_ones_of_its_name() -> None:
+def test_new_session_ends_older_sessions_with_the_same_name() -> None:
     """The opening may arrive late and must not end another session."""
     session = ClientSession(SessionConfig("s", TTL_MS), nonce=42)
     session.open(0)
@@ -105,7 +105,9 @@ def test_new_session_ends_older_ones_of_its_name() -> None:
     assert codec.unpackb(packed) == [SESSION_ID, 1, [[1, list(encode(ReplaceSessions()))]]]
 
 
-def test_sequences_count_up_and_replies_advance_the_acknowledgement(session: ClientSession) -> None:
+def test_sequence_numbers_count_up_and_replies_advance_the_acknowledged_number(
+    session: ClientSession,
+) -> None:
     outcomes = submit(session, 3)
     assert group_of(session) == (SESSION_ID, 1, [1, 2, 3])
     session.on_reply(2, (0, "b"))
@@ -123,7 +125,7 @@ def test_second_reply_to_a_command_is_ignored(session: ClientSession) -> None:
     assert outcomes == [(5, None)]
 
 
-def test_rejection_has_reason_and_detail(session: ClientSession) -> None:
+def test_rejected_command_raises_an_error_with_reason_and_detail(session: ClientSession) -> None:
     outcomes = submit(session)
     session.take_group()
     session.on_reply(1, (1, "lease_lost", "gone"))
@@ -132,7 +134,7 @@ def test_rejection_has_reason_and_detail(session: ClientSession) -> None:
     assert (error.reason, error.detail) == ("lease_lost", "gone")
 
 
-def test_unanswered_commands_are_limited_to_a_window(session: ClientSession) -> None:
+def test_number_of_unanswered_commands_is_limited_by_the_window_size(session: ClientSession) -> None:
     submit(session, WINDOW + 10)
     sent: list[int] = []
     while (packed := session.take_group()) is not None:
@@ -148,7 +150,9 @@ def test_command_groups_have_a_maximum_size(session: ClientSession) -> None:
     assert len(group_of(session)[2]) == 1
 
 
-def test_unanswered_commands_are_sent_again_in_order_when_the_route_changes(session: ClientSession) -> None:
+def test_unanswered_commands_are_sent_again_in_order_when_the_route_to_the_leader_changes(
+    session: ClientSession,
+) -> None:
     submit(session, 3)
     session.take_group()
     session.on_reply(2, (0, None))
@@ -224,7 +228,9 @@ def test_oversized_command_is_refused_at_once(session: ClientSession) -> None:
     assert len(group) <= COMMAND_BYTES_MAX + 64
 
 
-def test_large_results_that_overtake_new_jobs_are_sent_one_by_one(session: ClientSession) -> None:
+def test_completions_with_large_results_that_overtake_a_refused_command_are_sent_one_by_one(
+    session: ClientSession,
+) -> None:
     refused = submit_one(session, InsertToList("k", "x"))
     session.take_group()
     session.on_refused([refused], 1_000)
@@ -255,7 +261,9 @@ def test_reply_renews_the_session_from_when_the_command_was_first_sent(session: 
     assert session.lease_deadline_ms == 1_000 + int(0.8 * TTL_MS)
 
 
-def test_rejected_command_renews_the_session_but_a_lost_session_does_not(session: ClientSession) -> None:
+def test_session_expired_reply_marks_the_session_as_lost_and_does_not_renew_it(
+    session: ClientSession,
+) -> None:
     session.tick(500)
     submit(session)
     session.take_group()
@@ -280,7 +288,9 @@ def test_lost_session_fails_sent_commands_as_unknown_and_keeps_unsent_commands(
 
 
 @pytest.mark.parametrize("refused", [False, True])
-def test_close_command_never_ends_the_next_session(session: ClientSession, refused: bool) -> None:
+def test_close_command_of_a_lost_session_is_not_sent_in_the_next_session(
+    session: ClientSession, refused: bool
+) -> None:
     """If a close command were kept like other unapplied commands, it would close the next
     session."""
     outcomes = Outcomes()

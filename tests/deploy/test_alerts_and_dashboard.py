@@ -113,7 +113,7 @@ def test_alert_says_what_to_do(rule):
     assert minutes.get(rule.get("for"), "") in rule["annotations"]["summary"]
 
 
-def test_alerts_use_the_findings_instead_of_thresholds_of_their_own():
+def test_alerts_use_the_health_findings_instead_of_thresholds_of_their_own():
     codes = {code for rule in ALERTS for code in codes_in(rule)}
     without_threshold = {"no_leader", "member_unreachable", *ALARMS.values()}
     assert codes | without_threshold == KINDS.keys()
@@ -134,7 +134,7 @@ def test_alerts_per_subject_use_exactly_the_findings_that_export_a_subject():
         ("QuorkerClockOff", "peer"),
     ],
 )
-def test_alert_keeps_the_label_that_users_route_by(alert, label):
+def test_alert_keeps_the_label_by_which_users_route_notifications(alert, label):
     assert label in grouping_of(next(rule["expr"] for rule in ALERTS if rule["alert"] == alert))
 
 

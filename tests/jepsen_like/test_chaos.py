@@ -49,7 +49,7 @@ def test_an_unanswered_call_counts_as_running_until_the_end_of_the_run():
 
 
 @pytest.mark.slow
-def test_a_run_that_raises_fails_and_still_has_a_report(tmp_path, monkeypatch):
+def test_run_that_raises_an_exception_fails_and_still_writes_a_report(tmp_path, monkeypatch):
     async def broken(*_):
         raise RuntimeError("<no leader>")
 

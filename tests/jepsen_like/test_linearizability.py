@@ -134,7 +134,7 @@ class PlainMap(TextMap):
     use = None  # like a model that a user wrote, which has no `use`
 
 
-def test_abandoned_search_gives_the_verdict_unknown() -> None:
+def test_search_that_exceeds_its_step_limit_gives_the_verdict_unknown() -> None:
     assert judge(hard_history(), PlainMap(), steps_max=1_000).verdict is Verdict.UNKNOWN
 
 
@@ -147,7 +147,7 @@ def test_key_that_is_hard_to_check_does_not_hide_a_violation_on_another_key(bad:
 
 
 @pytest.mark.parametrize("model", [Register(), TextMap(), FencedLock()], ids=lambda m: type(m).__name__)
-def test_unknown_function_of_a_model_is_refused(model: Model) -> None:
+def test_operation_that_the_model_does_not_know_is_refused(model: Model) -> None:
     with pytest.raises(ValueError, match="not 'shout'"):
         verdict(model, op("shout", None, None, 0, 1))
 
@@ -259,7 +259,7 @@ SUBJECTS = {
 
 
 @pytest.mark.parametrize("subject", SUBJECTS.values(), ids=SUBJECTS)
-def test_search_agrees_with_trying_every_order(subject: Subject) -> None:
+def test_checker_agrees_with_a_brute_force_search_over_all_orders(subject: Subject) -> None:
     found: Counter[Verdict] = Counter()
     for seed in range(HISTORIES):
         history = subject.history(Random(seed))
@@ -326,7 +326,7 @@ def test_conflicting_operations_are_reported() -> None:
 # ---------------------------------------------------------------------- reading histories
 
 
-def test_calls_and_answers_are_paired() -> None:
+def test_invocations_and_responses_of_a_history_are_paired_into_operations() -> None:
     lines = [
         HistoryLine(1, LineKind.INVOKE, "write", 3),
         HistoryLine(2, LineKind.INVOKE, "read"),
@@ -353,12 +353,12 @@ def test_calls_and_answers_are_paired() -> None:
         ([HistoryLine(1, LineKind.OK, "read")], "gets an answer without a call"),
     ],
 )
-def test_impossible_history_is_refused(lines: list[HistoryLine], said: str) -> None:
+def test_malformed_history_is_refused(lines: list[HistoryLine], said: str) -> None:
     with pytest.raises(MalformedHistory, match=said):
         operations(lines)
 
 
-def test_damaged_log_is_refused() -> None:
+def test_unreadable_line_in_a_jepsen_log_is_refused() -> None:
     with pytest.raises(MalformedHistory, match="no line of a register's history"):
         register_history(["INFO  jepsen.util - 0 broken"])
     with pytest.raises(MalformedHistory, match="no line of a map's history"):

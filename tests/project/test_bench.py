@@ -110,7 +110,7 @@ def test_error_for_a_missing_redis_says_how_to_install_it(load, monkeypatch, tmp
         servers.install_program("redis-server", "redis-server")
 
 
-def test_goals_are_compared_with_the_best_other_system_of_the_same_round(load, capsys):
+def test_benchmark_goals_are_judged_against_the_best_other_system_of_the_same_round(load, capsys):
     def figures(per_second, p50_ms):
         return {"drain": {"per_second": per_second}, "enqueue": {"p50_ms": p50_ms}}
 
@@ -121,7 +121,7 @@ def test_goals_are_compared_with_the_best_other_system_of_the_same_round(load, c
     assert "fastest peer, one member | 1.40 | at least 1.6 | no |" in capsys.readouterr().out
 
 
-def test_system_is_measured_again_if_the_run_was_slow_or_disturbed(load, monkeypatch, capsys):
+def test_benchmark_of_a_system_is_repeated_if_it_was_unusually_slow_or_disturbed(load, monkeypatch, capsys):
     def figures(per_second, cores=0.0):
         return {"drain": {"per_second": per_second}, "machine": {"foreign_cores": cores}}
 

@@ -41,7 +41,7 @@ def jupyter(tmp_path):
         server.terminate()
 
 
-async def test_slider_changes_the_plot(jupyter, open_chromium):
+async def test_moving_a_slider_in_a_notebook_changes_its_plot(jupyter, open_chromium):
     async def details():
         return json.loads(jupyter.read_text() or "null") if jupyter.exists() else None
 

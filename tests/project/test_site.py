@@ -29,7 +29,7 @@ def anchors_of(page):
     return {re.sub(r"[^\w -]", "", heading).replace(" ", "-") for heading in headings}
 
 
-def test_index_terms_name_sections_that_can_be_searched(script):
+def test_search_index_terms_point_to_existing_sections_of_searchable_pages(script):
     terms = tomllib.loads(script["INDEX_TERMS"].read_text())
     assert set(terms) - (NAVIGATION - script["NOT_SEARCHED"]) == set()
     assert [(page, key) for page in terms for key in set(terms[page]) - anchors_of(page) - {"top"}] == []
@@ -63,7 +63,7 @@ def test_broken_link_fails_the_build(script, tmp_path, target):
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_search_answers_a_question_from_the_pages_for_users(script, tmp_path, open_chromium):
+async def test_site_search_answers_a_question_using_only_the_pages_for_users(script, tmp_path, open_chromium):
     if not all(library.exists() for library in script["SEARCH_LIBRARIES"].values()):
         pytest.skip("needs the npm packages minisearch and stemmer")
     pages = {

@@ -75,7 +75,7 @@ def test_client_whose_commands_are_refused_does_not_count_as_disconnected() -> N
 
 
 @pytest.mark.slow
-def test_run_does_not_wait_for_a_job_that_a_fast_clock_scheduled() -> None:
+def test_run_does_not_wait_for_a_job_scheduled_by_a_client_with_a_fast_clock() -> None:
     """Jobs requested before the recovery may arrive during it.
 
     A client with a fast clock scheduled a job that arrived after all clocks were corrected. The run
@@ -152,7 +152,7 @@ def test_saved_regression_case_is_described_and_breaks_no_guarantee(path: Path) 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", MISTAKES)
-def test_case_still_shows_its_planted_bug(name: str) -> None:
+def test_saved_regression_case_still_fails_with_its_planted_bug(name: str) -> None:
     """If this fails, members behave differently now: try another `seed` in the file."""
     (path,) = [path for path in FILES if path.stem == name]
     with planted(bug(name, "It is made again.", *MISTAKES[name])):

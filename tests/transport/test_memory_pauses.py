@@ -49,7 +49,7 @@ def test_garbage_collector_freezes_new_objects_while_a_snapshot_loads() -> None:
     assert gc.get_freeze_count() - before >= 200 * memory_pauses.CHUNKS_BETWEEN_FREEZES
 
 
-def test_snapshot_freezes_old_objects_but_no_young_garbage() -> None:
+def test_snapshot_excludes_old_objects_from_garbage_collection_but_not_recent_garbage() -> None:
     """The test runs in its own process, because other threads start collections, which make garbage
     old."""
     code = f"import runpy; runpy.run_path({__file__!r})['freeze_beside_garbage']()"

@@ -18,7 +18,7 @@ def test_each_leader_is_logged_once(caplog):
     ]
 
 
-def test_health_finding_is_logged_once_although_it_changes_and_comes_and_goes(caplog):
+def test_health_finding_is_logged_once_although_its_text_changes_and_it_briefly_disappears(caplog):
     log = StatusLog(1)
     for second in range(30):
         is_present = second < 20 and second % 2 == 0
@@ -29,7 +29,7 @@ def test_health_finding_is_logged_once_although_it_changes_and_comes_and_goes(ca
     ]
 
 
-def test_short_restart_is_not_logged_but_a_lost_member_is_a_warning(caplog):
+def test_short_restart_of_a_member_is_not_logged_but_a_long_outage_is_a_warning(caplog):
     log, lost = StatusLog(1), MEMBER_UNREACHABLE.found("member 3 is unreachable", 3)
     for second in range(20):
         log.on_findings([lost] * (second != 9), second * 1_000)

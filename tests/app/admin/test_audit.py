@@ -66,7 +66,7 @@ async def test_change_succeeds_when_its_audit_entry_is_refused(connection, monke
     assert f"'Delete: job {job_id}' by 'ann': the disk is full" in caplog.text
 
 
-async def test_changes_that_free_a_full_store_are_recorded(connection):
+async def test_changes_that_free_space_in_a_full_store_are_recorded_in_the_audit_trail(connection):
     await enqueue(connection, 3)
     await run(connection, changes.set_store_limits("ann", {"max_state_bytes": 1}))
     assert await run(connection, change_matches("bob", DELETE, waiting_search("default", (), ""))) == 3
@@ -103,7 +103,7 @@ async def test_interrupted_purge_leaves_an_entry(connection, monkeypatch):
     assert await trail(connection) == ["ann: Delete: 2 jobs (so far) matching state:enqueued"]
 
 
-async def test_long_audit_entries_and_those_of_other_programs_can_be_read(connection):
+async def test_long_audit_entries_and_entries_written_by_other_programs_can_be_read(connection):
     await run(connection, write("😀" * 999, "😀" * 999, "/jobs?q=" + "x" * 590))
     for text in ("not JSON", "[1]", '[1, "a", "b", "//elsewhere.example"]'):
         await connection.submit(InsertToList(AUDIT_KEY, text))
@@ -116,7 +116,7 @@ async def test_long_audit_entries_and_those_of_other_programs_can_be_read(connec
     ]
 
 
-async def test_changes_through_handles_and_schedules_are_audited_as_routine_entries(app, serve):
+async def test_changes_through_job_handles_and_schedules_are_audited_as_routine_entries(app, serve):
     @app.task
     async def send(): ...
 

@@ -39,7 +39,7 @@ def test_every_blocker_has_a_summary_and_a_remedy_whose_commands_exist(code):
         assert len(found) == (1 if command.startswith("worker ") else 2)
 
 
-def test_remedy_for_a_job_behind_a_failed_job_is_to_requeue_the_failed_job():
+def test_remedy_for_a_job_blocked_by_a_failed_ordered_job_is_to_requeue_the_failed_job():
     blocker = blockers._in_words(
         JOB, BlockerRow(code="ordered", subject="J0", state="Failed", detail="account/7")
     )
@@ -49,7 +49,7 @@ def test_remedy_for_a_job_behind_a_failed_job_is_to_requeue_the_failed_job():
 
 
 @pytest.mark.trio
-async def test_remedy_names_the_paused_group_instead_of_the_key(memory):
+async def test_remedy_for_a_paused_limit_group_names_the_group_instead_of_the_limit_key(memory):
     connection = memory.connect()
     await connection.submit(c.SetRule("limit", "export", paused=True))
     (job_id,) = await connection.submit(c.EnqueueJobs((c.NewJob("t", start=c.StartOptions("export/7", 1)),)))

@@ -88,7 +88,7 @@ async def test_deleted_chain_is_restored_with_all_its_jobs(
 
 
 @pytest.mark.trio
-async def test_cluster_at_an_older_level_purges_jobs_but_refuses_to_restore_them(memory, monkeypatch):
+async def test_cluster_at_an_older_format_level_purges_jobs_but_refuses_to_restore_them(memory, monkeypatch):
     connection = memory.connect()
     await connection.submit(EnqueueJobs((NewJob("send", b""),) * 3))
     refuse(monkeypatch, connection, DeleteJobs | RestoreJob, Rejected("bad_command"))

@@ -56,7 +56,9 @@ def stored(memory, field="cron"):
     return {row["id"]: row[field] for row in memory.store.query("recurring:list", {})}
 
 
-async def test_old_process_that_restarts_leaves_the_new_schedule_alone(memory, autojump_clock):
+async def test_restarted_process_with_old_code_does_not_overwrite_the_schedule_of_the_new_code(
+    memory, autojump_clock
+):
     await start_and_stop(memory, code(report=OLD))
     async with process(memory, code(report=NEW)):
         revisions = stored(memory, "revision")
@@ -67,7 +69,9 @@ async def test_old_process_that_restarts_leaves_the_new_schedule_alone(memory, a
         assert stored(memory, "revision") == revisions, "the old schedule was never stored"
 
 
-async def test_rollback_takes_effect_when_the_last_new_process_has_stopped(memory, autojump_clock):
+async def test_old_schedule_returns_when_the_last_process_with_the_new_code_has_stopped(
+    memory, autojump_clock
+):
     async with process(memory, code(report=OLD)):
         async with process(memory, code(report=NEW)):
             await start_and_stop(memory, code(report=NEW))
@@ -77,7 +81,7 @@ async def test_rollback_takes_effect_when_the_last_new_process_has_stopped(memor
         assert stored(memory) == {"report": OLD}
 
 
-async def test_rollback_takes_effect_at_once_if_no_new_process_runs(memory, autojump_clock):
+async def test_old_schedule_returns_at_once_if_no_process_with_the_new_code_runs(memory, autojump_clock):
     for cron in (OLD, NEW, OLD):
         await start_and_stop(memory, code(report=cron))
         assert stored(memory) == {"report": cron}
@@ -147,7 +151,9 @@ async def test_periodic_schedule_checks_write_nothing_while_nothing_changes(memo
         assert memory.store.applied_index == index
 
 
-async def test_cluster_forgets_old_versions_unless_they_are_running(memory, autojump_clock):
+async def test_cluster_forgets_old_schedule_versions_unless_a_running_process_declares_them(
+    memory, autojump_clock
+):
     async with process(memory, code(report=OLD)):
         for minute in range(2 * VERSIONS_KEPT):
             await start_and_stop(memory, code(report=f"{minute} 9 * * *"))

@@ -83,7 +83,7 @@ async def test_search_finds_positional_arguments_by_name_unless_they_are_hidden(
 
 
 @pytest.mark.parametrize("text", ["{", "[]", '{"parameters": [{"name": "a b", "kind": "x"}]}'])
-async def test_unreadable_description_is_ignored(memory, text):
+async def test_unreadable_stored_task_description_is_ignored(memory, text):
     connection = memory.connect()
     await connection.submit(SetRangeInHash(KEY, (("charge", text),)))
     assert (await by_name(connection, 1)).queue == "default"

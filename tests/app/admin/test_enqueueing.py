@@ -69,7 +69,9 @@ async def test_workers_announce_their_tasks(app: App, memory: MemoryStore, serve
 
 
 @pytest.mark.trio
-async def test_worker_with_too_many_tasks_announces_none(app: App, memory: MemoryStore, serve: Serve) -> None:
+async def test_worker_with_too_many_tasks_announces_no_task_names(
+    app: App, memory: MemoryStore, serve: Serve
+) -> None:
     for number in range(bounds.TASK_NAMES_MAX + 1):
         app.task(name=f"t{number}")(nothing)
     async with serve(app):

@@ -360,7 +360,7 @@ async def test_tail_prints_only_matching_jobs(
     assert sorted(await watcher.see(2)) == [(ids[1], "Processing"), (ids[2], "Processing")]
 
 
-async def test_idle_tail_sends_only_the_clock_query(
+async def test_job_tail_sends_only_the_clock_query_while_no_job_changes(
     memory: MemoryStore, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery
 ) -> None:
     connection = Counted(memory, "test", LATER_MS)
@@ -423,7 +423,7 @@ async def test_search_with_several_values_or_negated_terms_is_paged_and_counted_
     assert (await run(connection, count_jobs(search, lambda: False))).total == len(expected)
 
 
-async def test_excluded_jobs_do_not_cost_a_query_each(memory):
+async def test_search_does_not_send_a_query_for_each_job_that_it_excludes(memory):
     connection = Counted(memory, "test", LATER_MS)
     connection.asked = []
     ids = await connection.submit(

@@ -97,7 +97,7 @@ def test_invalid_search_term_is_refused_with_an_explanation(text, error):
         ("", ""),
     ],
 )
-def test_plain_text_is_offered_as_a_search_in_errors(text, search):
+def test_plain_text_is_converted_to_a_search_in_error_messages(text, search):
     assert search_in_errors(text) == search
 
 

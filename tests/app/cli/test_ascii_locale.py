@@ -25,7 +25,7 @@ ASCII = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
 
 
 @pytest.mark.slow
-def test_text_beyond_ascii_is_shown_escaped(tmp_path):
+def test_non_ascii_text_is_printed_escaped_in_an_ascii_locale(tmp_path):
     (tmp_path / "tasks.py").write_text(TASKS, encoding="utf-8")
     (tmp_path / "quorker.toml").write_text('[node]\nlisten = "127.0.0.1:0"\n', encoding="utf-8-sig")
     environment = {**os.environ, **ASCII}

@@ -46,7 +46,9 @@ async def run(*words):
     return await trio.to_thread.run_sync(main, words)
 
 
-async def test_dash_means_standard_output_and_standard_input(back_up, tmp_path, monkeypatch, capsys):
+async def test_dash_as_the_file_name_means_standard_output_and_standard_input(
+    back_up, tmp_path, monkeypatch, capsys
+):
     with (tmp_path / "out").open("w") as out, redirect_stdout(out):
         assert await back_up("-", "-o", "json") == EXIT_OK
     assert "backup as of log index" in capsys.readouterr().err
@@ -117,7 +119,7 @@ async def test_backup_that_fails_midway_cannot_be_restored(back_up, tmp_path, mo
     assert not (tmp_path / "new").exists()
 
 
-async def test_misspelt_option_is_not_a_file_name(back_up, tmp_path, capsys):
+async def test_misspelt_option_is_refused_instead_of_being_used_as_the_file_name(back_up, tmp_path, capsys):
     assert await back_up("--stael") == EXIT_USAGE
     assert "--stael" in capsys.readouterr().err
     assert not (tmp_path / "--stael").exists()

@@ -51,12 +51,12 @@ def test_restore_with_invalid_options_creates_no_data_directory(options, told, f
     assert not (tmp_path / "n1").exists()
 
 
-def test_missing_file_is_named(tmp_path, capsys):
+def test_error_names_a_missing_backup_file(tmp_path, capsys):
     assert main(["backup", "show", str(tmp_path / "none")]) == EXIT_REFUSED
     assert "none" in capsys.readouterr().err
 
 
-def test_restored_directory_is_described_with_its_epoch(file, tmp_path, capsys, monkeypatch):
+def test_wal_command_shows_the_restore_epoch_of_a_restored_directory(file, tmp_path, capsys, monkeypatch):
     monkeypatch.setattr("quorker.cli.backups.wall_ms", lambda: CLOCK_ORIGIN_WT)
     assert main(["restore", str(file), str(tmp_path / "n1"), "--epoch", "70"]) == EXIT_OK
     assert main(["wal", str(tmp_path / "n1")]) == EXIT_OK
@@ -94,7 +94,7 @@ def test_backup_of_a_stopped_member_does_not_change_its_data_directory(stopped, 
     assert contents() == before
 
 
-def test_directory_without_its_lock_file_needs_the_name_of_the_cluster(stopped, tmp_path, capsys):
+def test_backup_of_a_directory_without_its_lock_file_needs_the_name_of_the_cluster(stopped, tmp_path, capsys):
     (stopped / "LOCK").unlink()
     command = ["backup", str(tmp_path / "copy"), "--data", str(stopped)]
     for options in ([], ["--cluster", "other"]):

@@ -10,7 +10,7 @@ from quorker.options import JobSettings
 
 
 @pytest.mark.parametrize(("key", "lacking"), [(None, "no `unique`, no `rate`"), ("order-42", "no `rate`")])
-def test_option_that_was_given_is_not_reported_as_missing(capsys, key, lacking):
+def test_note_about_missing_task_options_omits_an_option_that_was_given(capsys, key, lacking):
     task = DeclaredTask("charge", Signature(), JobSettings(), ("unique", "rate"))
     options = EnqueueOptions(unique=key)
     _note_unknown_options(job_request("charge", [], {}, options), task, options)

@@ -157,7 +157,7 @@ def test_job_ls_prints_the_option_for_the_next_page_on_stderr(quorker: Quorker) 
     assert [row["id"] for row in rest] == [ids[0]]
 
 
-def test_show_says_why_a_job_is_not_running(quorker: Quorker) -> None:
+def test_job_show_says_why_a_job_is_not_running(quorker: Quorker) -> None:
     (job_id,) = waiting(quorker, "delayed", 1)
     shown = ok(quorker("job", "show", job_id))
     assert "why it is not running\n  The job is scheduled for " in shown
@@ -165,7 +165,7 @@ def test_show_says_why_a_job_is_not_running(quorker: Quorker) -> None:
     assert json.loads(ok(quorker("job", "show", job_id, "-o", "json")))["blockers"][0]["code"] == "delay"
 
 
-def test_show_names_unknown_jobs(quorker: Quorker) -> None:
+def test_job_show_prints_the_known_jobs_and_reports_unknown_job_ids(quorker: Quorker) -> None:
     ids = waiting(quorker, "several", 2)
     ran = quorker("job", "show", ids[0], NOBODY, ids[1], "-o", "json")
     assert [found["id"] for found in json.loads(ran.out)] == ids
@@ -246,7 +246,7 @@ def test_changing_all_matching_jobs_needs_the_yes_option(quorker: Quorker) -> No
     assert ok(quorker(*which, "--dry-run")) == "no job matches\n"
 
 
-def test_cancel_by_filter_needs_no_state(quorker: Quorker) -> None:
+def test_cancel_by_filter_works_without_the_state_option(quorker: Quorker) -> None:
     waiting(quorker, "all-waiting")
     failed(quorker, "all-waiting", 1)
     assert ok(quorker("job", "cancel", "--tag", "all-waiting", "--yes")) == "cancelled 3 jobs\n"

@@ -28,7 +28,7 @@ def data(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return path
 
 
-def test_wal_describes_a_directory_without_changing_it(data: Path, capsys: Capture) -> None:
+def test_wal_command_describes_a_directory_without_changing_it(data: Path, capsys: Capture) -> None:
     def image() -> dict[Path, bytes]:
         return {path: path.read_bytes() for path in data.rglob("*") if path.is_file() and path.name != "LOCK"}
 
@@ -41,7 +41,7 @@ def test_wal_describes_a_directory_without_changing_it(data: Path, capsys: Captu
     assert image() == before
 
 
-def test_wal_names_the_damaged_file(data: Path, capsys: Capture) -> None:
+def test_wal_command_names_the_damaged_file(data: Path, capsys: Capture) -> None:
     identity = data / "IDENT"
     whole = identity.read_bytes()
     identity.write_bytes(b"\0" * len(whole))
@@ -52,7 +52,9 @@ def test_wal_names_the_damaged_file(data: Path, capsys: Capture) -> None:
         identity.write_bytes(whole)
 
 
-def test_wal_refuses_a_directory_that_is_not_a_data_directory(tmp_path: Path, capsys: Capture) -> None:
+def test_wal_command_refuses_a_directory_that_is_not_a_data_directory(
+    tmp_path: Path, capsys: Capture
+) -> None:
     assert main(["wal", str(tmp_path)]) == EXIT_USAGE
     assert "is not a data directory" in capsys.readouterr().err
     assert list(tmp_path.iterdir()) == []

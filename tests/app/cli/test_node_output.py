@@ -45,7 +45,7 @@ def node(tmp_path):
             process.terminate()
 
 
-def test_info_line_of_a_task_reaches_the_log(node):
+def test_info_message_that_a_task_logs_appears_in_the_output_of_the_node(node):
     job = pay.enqueue(7)
     job.result(timeout=60)
     node.terminate()

@@ -504,7 +504,9 @@ def test_help_names_the_variables_and_the_exit_codes(quorker: Quorker) -> None:
 
 
 @pytest.mark.slow
-def test_directory_in_use_is_refused(quorker: Quorker, node: str, tmp_path: Path) -> None:
+def test_node_command_refuses_a_data_directory_that_another_process_uses(
+    quorker: Quorker, node: str, tmp_path: Path
+) -> None:
     command = [*COMMAND, "node", "shop:app", "--listen", "127.0.0.1:0", "--workers", "0", "--stop-at-eof"]
     first = subprocess.Popen(command, cwd=tmp_path, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     assert first.stdout is not None

@@ -145,7 +145,7 @@ def test_show_prints_the_details_of_a_recurring_job(quorker: Quorker) -> None:
     ]  # fmt: skip
 
 
-def test_show_names_unknown_recurring_jobs(quorker: Quorker) -> None:
+def test_show_command_reports_unknown_recurring_job_ids(quorker: Quorker) -> None:
     ran = quorker("show", "nope", "tidy", "nor-this")
     assert ran.code == EXIT_CORRUPT
     assert ran.out.startswith("recurring")
@@ -154,7 +154,7 @@ def test_show_names_unknown_recurring_jobs(quorker: Quorker) -> None:
     assert quorker("show", "no pe").code == EXIT_USAGE
 
 
-def test_next_prints_the_coming_slots(quorker: Quorker) -> None:
+def test_next_command_prints_the_upcoming_run_times(quorker: Quorker) -> None:
     heads, *slots = rows(quorker("next", "report-eu", "-n", "3"))
     assert heads == ["SLOT", "UTC", "IN"]
     assert len(slots) == 3
@@ -217,7 +217,7 @@ def test_triggered_jobs_are_printed_when_the_cluster_stops_answering(
     assert re.search(r"^tidy +[0-9A-Z]{13}$", ran.out, re.MULTILINE)
 
 
-def test_job_shows_its_recurring_job_and_slot(quorker: Quorker, node: Node) -> None:
+def test_job_show_prints_the_recurring_job_and_scheduled_time_of_a_job(quorker: Quorker, node: Node) -> None:
     (_, (_, job_id)) = rows(quorker("trigger", "tidy"))
     assert "recurring  tidy, triggered\n" in ok(quorker("job", "show", job_id))
     app = load_app("shop:app")
@@ -288,7 +288,9 @@ def test_cron_step_larger_than_its_field_causes_a_warning(quorker: Quorker) -> N
     assert "the step in */90 is larger than its range" in ran.err
 
 
-def test_prune_names_the_waiting_jobs_of_a_removed_task(quorker: Quorker, node: Node) -> None:
+def test_prune_command_reports_waiting_jobs_of_a_task_that_was_removed_from_the_code(
+    quorker: Quorker, node: Node
+) -> None:
     old = App("shop")
 
     @old.recurring("@yearly", queue="unserved")

@@ -83,7 +83,7 @@ def app_that_waits() -> App:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_first_signal_lets_running_jobs_end(
+def test_first_stop_signal_lets_running_jobs_finish(
     node: RunningNode, number: signal.Signals, tmp_path: Path
 ) -> None:
     app = app_that_waits()

@@ -32,7 +32,7 @@ def python(*words):
     ("arguments", "text"),
     [([], "Exit codes"), (["--help"], "Exit codes"), (["--version"], version("quorker"))],
 )
-def test_help_and_version_load_no_command(arguments, text):
+def test_help_and_version_options_import_no_subcommand_module(arguments, text):
     code = (
         f"import sys; from quorker.cli import main; main({arguments}); print(*sys.modules, file=sys.stderr)"
     )

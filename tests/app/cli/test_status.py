@@ -9,7 +9,7 @@ from quorker_transport.connection import Status
 from quorker_transport.member.health import status_findings
 
 
-def test_status_describes_a_member_without_a_vote(capsys: pytest.CaptureFixture[str]) -> None:
+def test_status_shows_that_a_rejoining_member_cannot_vote(capsys: pytest.CaptureFixture[str]) -> None:
     member = Status(2, "shop", "follower", 5, 1, (1, 2, 3), 9, 9, 9, 0, 12, "", rejoining="hard_state")
     print_status(member, {}, [], [])
     shown = capsys.readouterr().out

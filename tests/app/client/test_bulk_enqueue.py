@@ -200,7 +200,9 @@ def test_enqueue_many_splits_only_above_1000_jobs(requests):
     assert len(set(jobs)) == 1001
 
 
-def test_split_commands_keep_chains_whole_and_find_earlier_parents(requests, small_commands):
+def test_splitting_enqueue_many_keeps_chains_whole_and_finds_parents_in_earlier_commands(
+    requests, small_commands
+):
     shared = double.call(100)
     chains = [double.call(x).then(add_one).then(add_one) for x in range(7)]
     jobs = app.enqueue_many([shared, *chains, shared.then(add_one)])
@@ -217,7 +219,7 @@ def test_split_commands_keep_chains_whole_and_find_earlier_parents(requests, sma
         (1, Unknown("no answer"), "after", 0, 10),
     ],
 )
-def test_failure_midway_says_which_calls_are_enqueued(
+def test_enqueue_many_that_fails_midway_says_which_calls_were_enqueued(
     quorker, requests, small_commands, number, error, when, stored, uncertain
 ):
     requests.fail(EnqueueJobs, number, error, when)
@@ -242,7 +244,9 @@ def test_interrupted_enqueue_many_is_logged(requests, small_commands, caplog):
     assert "the first 10 of 25 calls are enqueued, and the next 10 may be" in caplog.text
 
 
-def test_filters_learn_which_jobs_were_stored(requests, small_commands, monkeypatch):
+def test_filters_learn_which_jobs_were_stored_when_enqueue_many_fails_midway(
+    requests, small_commands, monkeypatch
+):
     outcomes = Counter()
 
     class Counting(Filter):
@@ -261,7 +265,7 @@ def test_filters_learn_which_jobs_were_stored(requests, small_commands, monkeypa
 # Large batches
 
 
-def test_batch_within_the_limits_is_one_command(requests):
+def test_batch_within_the_size_limits_is_enqueued_with_one_command(requests):
     fill_batch(1000)
     assert len(requests) == 1
 
@@ -303,7 +307,7 @@ def test_batch_whose_caller_died_fails_without_running_a_job(quorker, requests, 
 
 
 @pytest.mark.parametrize(("error", "when"), [(NotApplied("no leader"), "before"), (Unknown("late"), "after")])
-def test_batch_that_fails_midway_is_deleted_and_can_be_repeated(
+def test_batch_whose_enqueueing_fails_midway_is_deleted_and_can_be_enqueued_again(
     quorker, requests, small_commands, error, when
 ):
     unique = double.using(unique="double:{x}")
@@ -327,7 +331,7 @@ def test_large_batch_runs_no_job_if_enqueueing_it_takes_over_ten_minutes(quorker
     assert ran == ["failure", "finally"]
 
 
-def test_large_batch_does_not_end_between_its_commands(quorker, requests, small_commands):
+def test_large_batch_does_not_finish_before_all_its_jobs_are_enqueued(quorker, requests, small_commands):
     first = note.enqueue("first")
     requests.after = lambda ask: quorker.drain()
     batch = fill_batch(25, double.using(after=first))

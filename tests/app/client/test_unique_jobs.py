@@ -47,7 +47,9 @@ async def test_older_cluster_enqueues_the_job_but_cannot_tell_whether_it_existed
 
 
 @pytest.mark.parametrize(("unique_while", "runs", "warnings"), [("incomplete", 1, 1), ("queued", 3, 0)])
-def test_job_that_enqueues_its_own_key_gets_a_warning(app, quorker, caplog, unique_while, runs, warnings):
+def test_job_that_enqueues_a_job_with_its_own_unique_key_gets_a_warning(
+    app, quorker, caplog, unique_while, runs, warnings
+):
     numbers = []
 
     @app.task(unique="poll", unique_while=unique_while)

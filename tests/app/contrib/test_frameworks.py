@@ -411,7 +411,7 @@ def test_wrong_django_options_are_named(project: Path, options: str, said: str) 
 # ---------------------------------------------------------------------- all frameworks
 
 
-def test_wrapped_lifespan_runs_while_the_app_is_connected_and_keeps_its_state(
+def test_inner_lifespan_runs_while_the_app_is_connected_and_its_state_reaches_requests(
     app: App, tmp_path: Path
 ) -> None:
     order: list[str] = []

@@ -185,6 +185,6 @@ def test_database_connection_is_released_before_the_job_is_enqueued(app, engine,
 
 
 @pytest.mark.trio
-async def test_blocking_commit_in_async_code_is_refused_beforehand(send, session):
+async def test_enqueue_on_commit_with_a_sync_session_is_refused_in_async_code(send, session):
     with pytest.raises(BlockingCall, match=r"await send\.aenqueue"):
         enqueue_on_commit(session, send, 1)

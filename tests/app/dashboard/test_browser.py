@@ -82,7 +82,9 @@ async def test_page_that_lost_its_server_shows_a_warning_until_it_is_back(
 
 
 @pytest.mark.trio
-async def test_all_matches_are_cancelled_in_steps(shop, open_dashboard, open_chromium, monkeypatch):
+async def test_all_matching_jobs_are_cancelled_over_several_requests(
+    shop, open_dashboard, open_chromium, monkeypatch
+):
     monkeypatch.setattr(bulk, "STEP_SECONDS", 0)
     monkeypatch.setattr(bulk, "ROWS_AT_A_TIME", 10)
     async with open_dashboard(workers=0) as browser, open_chromium() as page:

@@ -80,7 +80,7 @@ async def test_token_is_needed_for_every_page(open_dashboard, see):
         assert (await browser.get("/")).headers["location"] == "/login"
 
 
-def test_login_expires_and_needs_the_same_token(monkeypatch):
+def test_login_expires_and_is_valid_only_with_the_token_that_it_was_created_with(monkeypatch):
     access = Access(TOKEN)
     login = access.new_login()
     assert access.is_login(login)

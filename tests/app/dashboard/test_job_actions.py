@@ -59,7 +59,9 @@ async def confirmation(browser, see, action, **query):
 
 
 @pytest.mark.slow
-async def test_pages_and_api_change_only_jobs_that_they_list(shop, open_dashboard, see):
+async def test_bulk_actions_of_pages_and_api_change_only_jobs_that_the_same_search_lists(
+    shop, open_dashboard, see
+):
     chance, changes = random.Random(35), 0
     searches = [("cancel", [term]) for term in TERMS]
     searches += [
@@ -86,7 +88,7 @@ async def test_pages_and_api_change_only_jobs_that_they_list(shop, open_dashboar
 
 
 @pytest.mark.slow
-async def test_commands_change_only_jobs_that_they_list(shop, tmp_path, capsys):
+async def test_bulk_commands_change_only_jobs_that_job_ls_lists_with_the_same_filters(shop, tmp_path, capsys):
     chance, changes = random.Random(35), 0
     async with shop.node(tmp_path, listen="127.0.0.1:0", profile="fast", workers=0) as node:
 

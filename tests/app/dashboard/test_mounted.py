@@ -113,7 +113,7 @@ def test_without_the_allow_option_requests_that_are_not_local_are_refused(mount,
         assert browser.get("/jobs-of-shop/", headers=headers).status_code == 403
 
 
-def test_wrong_role_is_explained(mount):
+def test_error_lists_the_valid_roles_if_the_allow_function_returns_another_value(mount):
     explained = pytest.raises(InvalidInput, match="returned True: return 'read', 'act', 'administer' or")
     with browse(mount(allow=lambda request: True)) as browser, explained:
         browser.get("/jobs-of-shop/")

@@ -93,7 +93,7 @@ async def test_dashboard_with_a_token_works_behind_a_proxy(open_dashboard):
         assert answer.status_code == 200
 
 
-def test_mounted_dashboard_needs_allow_behind_a_proxy(shop, tmp_path):
+def test_mounted_dashboard_needs_an_allow_function_behind_a_proxy(shop, tmp_path):
     web = Starlette(lifespan=shop.lifespan(shop.node(tmp_path, profile="fast", workers=0)))
     web.mount("/local", asgi(shop))
     web.mount("/allowed", asgi(shop, allow=lambda request: "read"))

@@ -46,7 +46,7 @@ async def test_more_open_pages_update_less_often(open_dashboard, monkeypatch):
 
 
 @pytest.mark.trio
-async def test_shared_answer_goes_only_to_users_who_may_see_it(open_dashboard):
+async def test_cached_response_goes_only_to_users_who_may_see_it(open_dashboard):
     async with open_dashboard(token="a token of this test") as browser:
         own = {"Sec-Fetch-Site": "same-origin"}
         login = await browser.post("/login", data={"token": "a token of this test"}, headers=own)

@@ -68,7 +68,7 @@ async def test_every_value_that_the_store_accepts_is_displayed(open_embedded):
 
 
 @pytest.mark.trio
-async def test_job_page_shows_the_traceback_despite_an_acknowledged_record(open_embedded):
+async def test_job_page_shows_the_traceback_even_if_the_history_has_an_acknowledged_state(open_embedded):
     async with open_embedded() as (browser, connection):
         job_id = await connection.submit(CreateJob("", "add", b"", "default", (), 600_000))
         await connection.submit(SetJobState(job_id, "Processing", "", ()))

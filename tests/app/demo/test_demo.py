@@ -44,7 +44,7 @@ def test_job_missing_from_the_store_counts_as_lost() -> None:
     assert verdict_of(None, [run(5)]) == (0, 1, 0, 0, False)
 
 
-def test_success_without_a_finished_run_counts_as_lost() -> None:
+def test_succeeded_job_counts_as_lost_if_no_finished_execution_was_recorded() -> None:
     assert verdict_of(record("Succeeded", 5), []) == (1, 1, 0, 0, False)
     assert verdict_of(record("Succeeded", 5), [run(5, ending="")]) == (1, 1, 0, 0, False)
     assert verdict_of(record("Succeeded", 6), [run(5)]) == (1, 1, 0, 0, False)

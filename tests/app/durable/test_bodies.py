@@ -63,7 +63,7 @@ def test_steps_before_and_after_a_sleep_each_run_once(app, store, note, calls):
     assert [line.text for line in job.log().lines] == ["begun", "woken"]
 
 
-def test_step_is_an_ordinary_call_outside_of_a_body(note):
+def test_step_is_an_ordinary_call_outside_of_a_durable_job(note):
     assert note("a") == "a"
     with pytest.raises(NotInJob, match="durable=True"):
         current_job.sleep(1)
@@ -276,7 +276,7 @@ def test_steps_with_keys_can_run_in_asyncio_gather(app, store, calls):
     assert job.result() == calls == ["eu", "us"]
 
 
-def test_large_values_of_a_child_are_written_once(tmp_path):
+def test_large_argument_of_a_child_job_is_written_once_despite_replays(tmp_path):
     app = App("large", large_values=tmp_path, payload_bytes_max=1000)
 
     @app.task

@@ -86,7 +86,7 @@ def test_child_jobs_end_before_the_steps_of_their_parent_are_undone(
         ({"children": "leave"}, "children_left", ["ship"]),
     ],
 )
-def test_deleting_a_durable_job_follows_its_child_policy_and_counts_steps_not_undone(
+def test_deleting_a_durable_job_follows_its_policy_for_child_jobs_and_counts_steps_not_undone(
     app, store, note, ship, calls, policy, fate, expected
 ):
     @app.task(durable=True)
@@ -119,13 +119,13 @@ def test_restore_brings_back_the_children_of_a_deleted_job(app, store, ship, cal
     assert (job.state(), calls) == ("Succeeded", ["ship"])
 
 
-def test_filter_deletes_a_job_with_nothing_to_undo_at_once(app, store):
+def test_durable_job_without_steps_to_undo_is_deleted_at_once_by_a_filter(app, store):
     app.task(durable=True, filters=[DeleteFailed()], name="flow")(lambda: 1 / 0).enqueue()
     store.drain()
     assert [(row.state, row.reason) for row in store.jobs()] == [("Deleted", "it is hopeless")]
 
 
-def test_job_failed_by_a_filter_undoes_only_the_steps_after_its_commit(app, store, note, calls):
+def test_job_failed_by_a_filter_undoes_only_the_steps_after_its_commit_call(app, store, note, calls):
     @app.task(durable=True, filters=[DeleteFailed()])
     def flow():
         note("a")
@@ -139,7 +139,9 @@ def test_job_failed_by_a_filter_undoes_only_the_steps_after_its_commit(app, stor
 
 
 @pytest.mark.parametrize(("policy", "shipped"), [({}, 1), ({"children": "cancel"}, 0)])
-def test_failed_job_without_undos_keeps_its_children_by_default(app, store, ship, calls, policy, shipped):
+def test_failed_job_without_undo_steps_keeps_its_child_jobs_by_default(
+    app, store, ship, calls, policy, shipped
+):
     @app.task(durable=True, retry=NO_RETRY, **policy)
     def flow():
         ship.using(delay=60).enqueue()
@@ -154,7 +156,7 @@ def test_failed_job_without_undos_keeps_its_children_by_default(app, store, ship
     assert (job.state(), calls.count("ship")) == ("Succeeded", 1)
 
 
-def test_failed_job_keeps_children_enqueued_before_its_commit_or_for_its_failure(
+def test_failed_job_keeps_child_jobs_enqueued_before_its_commit_call_or_to_handle_its_failure(
     app, store, note, ship, calls
 ):
     later = ship.using(delay=60)

@@ -22,7 +22,7 @@ def done(key, ended_wt, tries=1, paused_ms=0):
         pytest.param([done("a", 90), done("b", 10, tries=2)], "ab", id="clock set back before a retry"),
     ],
 )
-def test_recorded_steps_return_in_the_order_in_which_they_ended(records, expected):
+def test_replayed_steps_return_in_the_order_in_which_they_originally_ended(records, expected):
     order, returned = KeyOrder(records, is_async=True), []
 
     async def call(place):
@@ -39,7 +39,7 @@ def test_recorded_steps_return_in_the_order_in_which_they_ended(records, expecte
     assert "".join(returned) == expected
 
 
-def test_new_outcomes_are_written_one_at_a_time_even_if_a_waiting_writer_is_cancelled():
+def test_step_outcomes_are_written_one_at_a_time_even_if_a_waiting_writer_is_cancelled():
     order, events = KeyOrder([], is_async=True), []
 
     async def write(key, seconds, patience=60):

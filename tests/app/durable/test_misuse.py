@@ -320,7 +320,7 @@ def test_calling_a_sync_step_through_an_asyncio_executor_quarantines_the_job(
     assert ("async def" in reason(store), calls) == (True, [])
 
 
-def test_enqueue_in_a_thread_is_never_repeated(app, store):
+def test_enqueue_from_another_thread_of_a_durable_job_is_not_repeated_by_a_replay(app, store):
     child = app.task(name="child")(print)
 
     @app.task(durable=True, runs_in="thread")

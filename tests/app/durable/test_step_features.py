@@ -148,7 +148,7 @@ def test_now_and_uuid_return_the_same_values_in_each_replay(app, store, calls):
 
 
 @LOOPS
-def test_published_state_can_be_read(app, store, loop):
+def test_values_that_a_durable_job_publishes_can_be_read_through_its_handle(app, store, loop):
     @app.task(durable=True, runs_in=loop)
     async def flow():
         await current_job.apublish("a/stage#1", Stage("waiting"))

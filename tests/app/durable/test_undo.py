@@ -39,7 +39,7 @@ def test_job_that_is_cancelled_during_a_step_does_not_start_the_next_step(app, s
     assert (job.state(), calls) == ("Deleted", ["undo a"])
 
 
-def test_failure_undoes_only_the_steps_that_ran_after_the_last_commit(app, store, note, calls):
+def test_failure_undoes_only_the_steps_that_ran_after_the_last_commit_call(app, store, note, calls):
     @app.task(durable=True, retry=NO_RETRY)
     def flow():
         note("a")

@@ -98,7 +98,7 @@ def test_task_that_calls_an_optional_trio_runs_on_trio(project):
     assert project({"shop/tasks.py": TASK + source}).nap.runs_in == "trio"
 
 
-def test_worker_logs_each_loop_with_its_reason(project, tmp_path, caplog):
+def test_worker_logs_which_event_loop_runs_each_task_and_why(project, tmp_path, caplog):
     tasks = project(
         {
             "shop/tasks.py": TASK
@@ -113,7 +113,7 @@ def test_worker_logs_each_loop_with_its_reason(project, tmp_path, caplog):
     assert "asyncio runs fixed, because the option runs_in says so" in caplog.messages
 
 
-def test_choice_does_not_depend_on_what_else_a_process_imports(project):
+def test_choice_of_event_loop_does_not_depend_on_what_else_a_process_imports(project):
     tasks = project({"shop/tasks.py": "import shop\n" + TASK, "shop/tool.py": "import trio"})
     importlib.import_module("shop.tool")
     assert tasks.which.runs_in == "asyncio"
@@ -268,7 +268,7 @@ async def seven():
         ("return recursive(3)", "asyncio"),
     ],
 )
-def test_task_that_awaits_may_start_a_loop_of_its_own(project, body, expected):
+def test_task_that_awaits_may_start_an_event_loop_of_its_own(project, body, expected):
     tasks = project({"shop/tasks.py": f"{NESTED}    {body}"})
     assert tasks.seven.runs_in == expected
     with tasks.app.testing():

@@ -78,13 +78,13 @@ def test_windows_may_connect_but_not_run_jobs(app: App, tmp_path) -> None:
 
 
 @pytest.mark.slow
-def test_macos_warns_once(tmp_path) -> None:
+def test_running_on_macos_causes_one_warning(tmp_path) -> None:
     warning = "quorker is not tested on macOS: use it there for development only"
     assert run_elsewhere(ON_MACOS, "Darwin", str(tmp_path)) == [warning, "8", "8"]
 
 
 @pytest.mark.slow
-def test_sync_tasks_from_standard_input_are_refused(tmp_path) -> None:
+def test_sync_tasks_defined_in_a_script_on_standard_input_are_refused(tmp_path) -> None:
     script = """
 from quorker import App
 

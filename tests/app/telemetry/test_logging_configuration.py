@@ -130,7 +130,7 @@ async def test_failure_of_a_sync_task_is_logged_once_with_djangos_logging(tmp_pa
     assert 'in charge\n    raise ValueError("the card is blocked")\nValueError: the card is blocked\n' in log
 
 
-def test_failure_has_its_exception_although_loggers_were_disabled(caplog, monkeypatch):
+def test_failure_is_logged_with_its_exception_even_if_the_logger_was_disabled(caplog, monkeypatch):
     app = App("shop")
     error = ConnectionError("no route")
 
@@ -147,7 +147,7 @@ def test_failure_has_its_exception_although_loggers_were_disabled(caplog, monkey
     assert record.exc_info[2].tb_frame.f_code is ask.function.__code__
 
 
-def test_json_lines_have_the_fields_of_extra():
+def test_json_log_lines_include_the_fields_of_the_extra_argument():
     circular = []
     circular.append(circular)
     extra = {

@@ -48,7 +48,7 @@ def headers_of_job(tracestate, own_headers):
         return quorker.jobs()[0].headers
 
 
-def test_long_tracestate_loses_large_entries_first_and_then_the_last():
+def test_too_long_tracestate_header_drops_large_entries_first_and_then_entries_from_the_end():
     small = [f"v{number}={'a' * 120}" for number in range(9)]
     headers = headers_of_job(",".join([f"large={'a' * 200}", *small]), {})
     assert headers["tracestate"].split(",") == small[:8]

@@ -56,7 +56,9 @@ def trace_of(span: ReadableSpan) -> int:
     return span.context.trace_id
 
 
-def test_attempt_belongs_to_the_trace_of_its_caller(spans: InMemorySpanExporter) -> None:
+def test_span_of_a_job_attempt_belongs_to_the_trace_that_enqueued_the_job(
+    spans: InMemorySpanExporter,
+) -> None:
     with app.testing():
         job = greet.enqueue("Ann")
         result = job.result()
@@ -82,7 +84,9 @@ async def test_spans_in_a_thread_belong_to_the_attempt(spans: InMemorySpanExport
     assert result == f"{run.context.span_id:x} thread"
 
 
-def test_delayed_job_begins_a_trace_with_a_link(spans: InMemorySpanExporter) -> None:
+def test_delayed_job_begins_a_new_trace_that_links_to_the_enqueueing_trace(
+    spans: InMemorySpanExporter,
+) -> None:
     with app.testing() as quorker:
         greet.using(delay=60).enqueue("Bob")
         quorker.run(hours=1)
@@ -92,7 +96,9 @@ def test_delayed_job_begins_a_trace_with_a_link(spans: InMemorySpanExporter) -> 
     assert [link.context.trace_id for link in run.links] == [trace_of(sent)]
 
 
-def test_each_retry_begins_a_trace_and_shows_the_error(spans: InMemorySpanExporter) -> None:
+def test_retry_begins_a_new_trace_and_the_span_of_the_failed_attempt_shows_the_error(
+    spans: InMemorySpanExporter,
+) -> None:
     with app.testing() as quorker:
         flaky.enqueue()
         quorker.run(hours=1)

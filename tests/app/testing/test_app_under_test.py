@@ -49,7 +49,7 @@ def test_nothing_runs_before_drain(app: App, quorker: AppUnderTest) -> None:
     assert quorker.drain() == 0
 
 
-def test_async_tasks_and_sync_ones_run_on_this_thread(app: App, quorker: AppUnderTest) -> None:
+def test_async_tasks_and_sync_ones_run_on_the_thread_of_the_test(app: App, quorker: AppUnderTest) -> None:
     threads: list[threading.Thread] = []
 
     @app.task
@@ -362,7 +362,7 @@ def test_job_that_enqueues_itself_for_the_next_day_runs_daily_for_a_simulated_ye
 
 
 @pytest.mark.slow
-def test_run_fires_a_recurring_job_for_a_year(app: App, quorker: AppUnderTest) -> None:
+def test_run_method_fires_a_recurring_job_for_a_year(app: App, quorker: AppUnderTest) -> None:
     days: list[datetime] = []
 
     @app.recurring("0 3 * * *", tz="Europe/Berlin")
@@ -532,7 +532,7 @@ def test_app_testing_works_on_asyncio() -> None:
 
 
 @pytest.mark.trio
-async def test_on_trio_jobs_sleep_by_the_clock_of_the_test(
+async def test_jobs_sleep_by_the_simulated_clock_in_a_trio_test(
     app: App, quorker: AppUnderTest, autojump_clock: trio.abc.Clock
 ) -> None:
     @app.task

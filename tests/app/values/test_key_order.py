@@ -41,7 +41,7 @@ EQUAL = [
 
 @pytest.mark.parametrize(("one", "other"), EQUAL)
 @pytest.mark.parametrize("key", ["{what}:{page}", "{what!r}", lambda what, page=None: f"{what}:{page}"])
-def test_equal_calls_have_equal_keys(one, other, key):
+def test_equal_arguments_in_any_order_give_equal_unique_and_limit_keys(one, other, key):
     printed = repr(other)
     assert repr(one) != printed
     task = task_with(unique=key, concurrency=Limit(1, key))
@@ -51,7 +51,7 @@ def test_equal_calls_have_equal_keys(one, other, key):
 
 
 @given(st.permutations([("a", 1), (2, [3]), (None, {}), (b"x", 0), (1.5, 0)]))
-def test_order_of_keyword_arguments_and_mixed_keys_does_not_count(items):
+def test_unique_key_ignores_the_order_of_keyword_arguments_and_of_dict_keys_of_mixed_types(items):
     async def search(**filters): ...
 
     task = App("shop").task(unique="{filters}")(search)

@@ -256,7 +256,7 @@ def test_arguments_step_results_and_signals_keep_their_class():
         (Price(euros=5), Price, {"euros": 500}),
     ],
 )
-def test_earlier_releases_ignore_type_marks(value, wanted, data):
+def test_earlier_releases_ignore_the_type_marks_in_stored_values(value, wanted, data):
     assert msgpack.unpackb(stored(value, wanted)) == decode_result(stored(value, wanted)) == data
 
 

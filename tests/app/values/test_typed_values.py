@@ -92,7 +92,7 @@ def test_arguments_and_results_are_converted_back_to_their_annotated_classes() -
         assert without.result().customer == 0
 
 
-def test_objects_travel_as_primitive_data() -> None:
+def test_objects_are_encoded_as_primitive_data() -> None:
     packed = (
         App("shop").task(join).new_job(Order(customer=1, lines=[LINE]), None, wait=timedelta(seconds=90)).args
     )
@@ -164,7 +164,7 @@ def test_tuples_arrive_as_tuples() -> None:
     assert carried([1], tuple[int, ...] | list[int]) == [1]
 
 
-def test_primitive_tuples_need_no_msgspec(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tuples_of_primitive_values_are_restored_without_msgspec(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "msgspec", None)
     assert carried((1, "a"), tuple[int, int]) == (1, "a")
     assert carried((1, 2, 3), tuple[int, int]) == (1, 2, 3)
@@ -212,7 +212,7 @@ def test_object_for_an_untyped_parameter_is_refused() -> None:
         App("shop").task(plain).new_job(UUID(int=1), [])  # type: ignore[arg-type]
 
 
-def test_functions_of_primitive_data_are_not_converted() -> None:
+def test_arguments_and_results_with_primitive_types_are_not_converted() -> None:
     args, kwargs = [2, ["a"]], {"x": 1}
     assert typed_arguments(plain, args, kwargs) == (args, kwargs)
     assert primitive_result(plain, args) is args

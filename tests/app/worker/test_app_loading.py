@@ -167,7 +167,7 @@ def test_django_is_set_up_before_an_app_whose_module_imports_models(tmp_path):
 
 
 @pytest.mark.slow
-def test_django_is_set_up_after_an_app_whose_module_prepares_it(tmp_path):
+def test_django_is_set_up_after_importing_an_app_module_that_its_setup_depends_on(tmp_path):
     files = {
         "prepared.py": "is_ready = False",
         "shop/jobs.py": "import prepared, quorker; prepared.is_ready = True; app = quorker.App('shop')",
@@ -301,7 +301,7 @@ def test_around_job_hook_wraps_every_kind_of_task_in_app_testing(app, quorker, r
 
 @pytest.mark.trio
 @pytest.mark.parametrize("runs_in", ["thread", "trio", "asyncio"])
-async def test_hook_wraps_the_tasks_that_run_inside_a_worker(app, serve, runs_in):
+async def test_around_job_hook_wraps_the_tasks_that_run_inside_a_worker(app, serve, runs_in):
     task = add_task_that_reads_the_hook(app, runs_in)
     async with serve(app):
         job = await task.aenqueue()
@@ -319,7 +319,7 @@ def test_each_job_gets_its_own_flask_context(app, quorker):
     assert [count.enqueue().result() for _ in range(2)] == [1, 1]
 
 
-def test_hooks_nest_and_see_an_exception_but_cannot_suppress_it(app, quorker):
+def test_around_job_hooks_nest_and_see_an_exception_but_cannot_suppress_it(app, quorker):
     steps = []
 
     def hook(name):

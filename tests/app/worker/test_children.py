@@ -294,7 +294,7 @@ async def test_process_that_starts_while_the_pool_closes_is_ended(monkeypatch: p
 
 
 @pytest.mark.slow
-async def test_burst_of_short_jobs_shares_processes() -> None:
+async def test_burst_of_short_jobs_reuses_a_few_worker_processes() -> None:
     pids: set[int] = set()
 
     async with open_child_pool(50) as pool:
@@ -461,7 +461,7 @@ async def test_task_stuck_in_c_code_is_killed_when_its_lease_ends(alive: Alive) 
 
 
 @pytest.mark.slow
-async def test_function_continues_while_its_lease_is_renewed(alive: Alive) -> None:
+async def test_task_in_a_worker_process_keeps_running_while_its_lease_is_renewed(alive: Alive) -> None:
     """Each renewal lasts half as long as the function."""
     async with open_child_pool(1, lambda: 1.5) as pool, trio.open_nursery() as nursery:
         nursery.start_soon(alive.wait_started)

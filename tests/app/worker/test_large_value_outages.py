@@ -79,7 +79,7 @@ def test_job_is_postponed_without_counting_an_attempt_while_its_argument_file_is
         assert tuple(job.result(90)) == (len(LARGE), 1)
 
 
-def test_reading_arguments_ends_before_the_timeout_of_the_job(app, tmp_path):
+def test_reading_a_hanging_argument_file_gives_up_before_the_timeout_of_the_job(app, tmp_path):
     reference = folders.write(app.large_values, f"{'0' * 32}/arguments=task/{'0' * 32}", LARGE)
     with (
         outage(tmp_path / "values" / reference.path, "frozen"),
@@ -90,7 +90,7 @@ def test_reading_arguments_ends_before_the_timeout_of_the_job(app, tmp_path):
 
 
 @pytest.mark.slow
-def test_result_is_written_and_read_by_a_continuation_after_the_outage(app, tmp_path, monkeypatch):
+def test_large_result_reaches_a_continuation_after_an_outage_of_the_file_storage(app, tmp_path, monkeypatch):
     monkeypatch.setattr(results, "WRITE_PAUSES", (0,))
     monkeypatch.setattr(results, "OUTAGE_PAUSE_SECONDS", 0)
     monkeypatch.setattr(large_values, "RETRY_SECONDS", 0)

@@ -72,7 +72,7 @@ def sweep(app, grace_ms=0):
 
 
 @pytest.mark.slow
-def test_values_reach_worker_processes_and_asyncio_tasks_and_stay_in_the_history(
+def test_large_values_reach_worker_processes_and_asyncio_tasks_and_stay_in_the_history(
     app, task, folder, tmp_path, monkeypatch
 ):
     typed = app.task(runs_in="asyncio")(adouble)
@@ -106,7 +106,9 @@ def test_every_way_to_enqueue_writes_only_large_values_to_files(app, task, jobs,
     assert len(files(folder)) == 8
 
 
-def test_files_stay_for_a_requeue_and_are_removed_a_grace_period_after_their_job(app, task, jobs, folder):
+def test_files_stay_for_a_requeue_and_are_removed_a_grace_period_after_their_job_expires(
+    app, task, jobs, folder
+):
     job = task.enqueue(LARGE)
     jobs.drain()
     sweep(app)
@@ -203,7 +205,9 @@ def test_restored_cluster_reads_but_never_removes_files_from_before_the_restore(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("keeps_name", [False, True], ids=["this version", "as 0.3.0"])
-def test_each_restore_gets_its_own_directory(app, task, folder, tmp_path, monkeypatch, keeps_name):
+def test_each_restored_cluster_writes_large_values_to_its_own_directory(
+    app, task, folder, tmp_path, monkeypatch, keeps_name
+):
     if keeps_name:
         monkeypatch.setattr("quorker_core.member.restore.LARGE_VALUES_KEY", "another key")
     made = []

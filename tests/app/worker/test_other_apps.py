@@ -138,7 +138,7 @@ def test_start_hook_connects_the_other_app_for_all_jobs(apps, tmp_path):
             assert (queues(apps.shop), queues(mail_member)) == (set(), {"mail"})
 
 
-def test_testing_keeps_the_jobs_of_two_apps_apart(apps):
+def test_app_testing_keeps_the_jobs_of_two_apps_apart(apps):
     with apps.shop.testing() as shop:
         with pytest.raises(JobFailed, match=NotConnected.__name__):
             run(apps, "enqueue")
@@ -150,7 +150,7 @@ def test_testing_keeps_the_jobs_of_two_apps_apart(apps):
         assert shop.jobs(task="send") == []
 
 
-def test_one_command_cannot_span_two_clusters(apps):
+def test_jobs_of_two_clusters_cannot_be_enqueued_together_or_depend_on_each_other(apps):
     with apps.shop.testing() as shop, apps.mail.testing() as mail:
         job = apps.order.enqueue("lock")
         with apps.shop.batch("orders") as batch:

@@ -81,7 +81,9 @@ if __name__ == "__main__":
 @pytest.mark.parametrize(
     "served", [UNDER_FLASK, UNDER_DJANGO, UNDER_UVICORN], ids=["flask", "django", "uvicorn"]
 )
-def test_only_the_reloaded_process_runs_jobs(tmp_path: Path, served: str) -> None:
+def test_jobs_run_only_in_the_child_process_of_a_web_servers_auto_reloader(
+    tmp_path: Path, served: str
+) -> None:
     (address,) = free_addresses(1)
     (tmp_path / "site_app.py").write_text(APP)
     (tmp_path / "served.py").write_text(served)

@@ -82,7 +82,7 @@ async def test_thread_task_is_told_to_stop_when_its_job_times_out(
         assert await happens(stubborn.ended)
 
 
-async def test_thread_that_stops_at_its_timeout_has_not_succeeded(
+async def test_job_fails_even_if_its_thread_returns_just_after_the_timeout(
     app: App, serve: Serve, stubborn: Stubborn, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This holds even if the thread returns before the event loop notices the timeout."""
@@ -107,7 +107,7 @@ async def test_exception_raised_after_the_timeout_is_reported_instead_of_the_tim
             await (await work.aenqueue()).aresult()
 
 
-async def test_process_that_stops_at_its_timeout_has_not_succeeded(
+async def test_job_fails_even_if_its_worker_process_returns_just_after_the_timeout(
     app: App, serve: Serve, sync_functions: Any
 ) -> None:
     """This holds even if the task returns before its process is killed."""

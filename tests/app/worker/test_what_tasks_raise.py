@@ -145,7 +145,7 @@ async def test_ctrl_c_during_a_task_ends_the_program(app: App, serve: Serve) -> 
 
 @pytest.mark.parametrize("runs_in", ["trio", "asyncio", "thread"])
 @pytest.mark.trio
-async def test_trace_starts_in_the_code_of_the_task(app: App, serve: Serve, runs_in: Any) -> None:
+async def test_traceback_starts_in_the_code_of_the_task(app: App, serve: Serve, runs_in: Any) -> None:
     def spend() -> None:
         Decimal(1) / 0
 

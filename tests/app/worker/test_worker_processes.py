@@ -38,7 +38,9 @@ warnings.filterwarnings("ignore", "noise")
 
 
 @pytest.mark.parametrize("how", ["statement", "import_module"])
-async def test_cleanup_after_a_job_keeps_what_an_import_inside_the_job_has_set(tmp_path, monkeypatch, how):
+async def test_cleanup_after_a_job_keeps_settings_made_by_a_module_that_the_job_imported(
+    tmp_path, monkeypatch, how
+):
     (tmp_path / "late_settings.py").write_text(LATE_SETTINGS)
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setenv("UNWANTED", "yes")
@@ -101,7 +103,7 @@ async def test_forking_twice_in_a_task_closes_none_of_its_files_and_blocks_no_si
 
 @needs_proc
 @pytest.mark.parametrize("end", ["cancelled", "watchdog", "died"])
-async def test_programs_in_their_own_group_or_session_end_with_the_job(tmp_path, end):
+async def test_subprocesses_in_their_own_process_group_or_session_end_with_the_job(tmp_path, end):
     alive, lease_seconds = Alive(tmp_path / "alive"), 600
 
     async def run():
@@ -136,7 +138,7 @@ async def test_each_way_for_a_process_to_die_has_a_message(capfd):
             assert "exit code 7" in (await failure(pool, call("die_after_a_fork_in_c"))).message
 
 
-async def test_job_that_fails_after_a_signal_to_all_processes_returns_to_its_queue():
+async def test_job_that_fails_after_a_stop_signal_to_all_processes_returns_to_its_queue():
     async with open_child_pool(1) as pool:
         for number in (signal.SIGTERM, signal.SIGHUP):
             wanted = call("fail_after_signal", int(number))
@@ -147,7 +149,7 @@ async def test_job_that_fails_after_a_signal_to_all_processes_returns_to_its_que
         assert (await failure(pool, wanted._replace(grant=grant_to_wire(grant)))).kind == "SystemExit"
 
 
-async def test_embedded_python_starts_the_python_of_its_environment(monkeypatch):
+async def test_worker_process_starts_even_if_sys_executable_is_not_python(monkeypatch):
     monkeypatch.setattr(sys, "executable", "/usr/bin/uwsgi")
     async with open_child_pool(1) as pool:
         assert await result(pool, call("process_id")) != os.getpid()

@@ -135,7 +135,9 @@ def sealed_case() -> Case:
     return build(some_segments, seal=True)
 
 
-def test_undamaged_directory_is_complete(case: Case, snapshot_case: Case, sealed_case: Case) -> None:
+def test_undamaged_directory_recovers_all_acknowledged_data(
+    case: Case, snapshot_case: Case, sealed_case: Case
+) -> None:
     assert outcome(case.image) == case.acknowledged
     assert outcome(snapshot_case.image) == snapshot_case.acknowledged
     assert outcome(sealed_case.image) == sealed_case.acknowledged
@@ -150,7 +152,7 @@ def test_flipped_bit_in_an_older_segment_is_reported_as_corruption(case: Case) -
 
 
 @pytest.mark.slow
-def test_flipped_bit_loses_at_most_the_last_batch(case: Case) -> None:
+def test_flipped_bit_loses_at_most_the_last_written_batch(case: Case) -> None:
     """A flip before the last batch is corruption. A flip inside it drops the batch or is
     corruption. A flip after it loses nothing."""
     found: dict[str, set[Outcome]] = {"before": set(), "inside": set(), "behind": set()}
@@ -164,7 +166,7 @@ def test_flipped_bit_loses_at_most_the_last_batch(case: Case) -> None:
 
 
 @pytest.mark.slow
-def test_flipped_bit_in_a_sealed_log_is_reported_as_corruption(sealed_case: Case) -> None:
+def test_flipped_bit_in_a_log_that_is_sealed_as_durable_is_reported_as_corruption(sealed_case: Case) -> None:
     """Damage to the seal itself counts too: it may have hit later records."""
     (*_, newest) = sealed_case.segments
     sealed_end = len(sealed_case.content(newest).rstrip(b"\0")) + 7 & -8
@@ -175,7 +177,7 @@ def test_flipped_bit_in_a_sealed_log_is_reported_as_corruption(sealed_case: Case
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["STATE.0", "STATE.1"])
-def test_flipped_bit_in_one_state_slot_loses_nothing(name: str, case: Case) -> None:
+def test_flipped_bit_in_one_of_the_two_state_slots_loses_nothing(name: str, case: Case) -> None:
     assert {outcome(image) for _, image in case.flipped(name)} == {case.acknowledged}
 
 
@@ -260,7 +262,9 @@ def test_partly_written_last_batch_is_dropped_as_a_whole(case: Case, sealed_case
         assert {outcome(whole.with_file(newest, image)) for image in written} == allowed
 
 
-def test_zeros_over_several_batches_lose_only_unsealed_batches(case: Case) -> None:
+def test_zeroing_the_end_of_the_log_is_detected_or_loses_only_batches_not_sealed_as_durable(
+    case: Case,
+) -> None:
     """Zeros before the end that a slot names are damage. Later batches without a seal are lost
     unnoticed.
 

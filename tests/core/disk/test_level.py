@@ -54,7 +54,7 @@ def test_data_of_a_newer_version_is_refused_unchanged(
     assert opened(there, 5).durable.entries[-1].data == NEW_ENTRY, "a still newer one reads it"
 
 
-def test_older_version_can_open_the_data_until_the_level_is_raised(
+def test_older_version_can_open_the_data_until_the_format_level_is_raised(
     fs: ForgetfulFileSystem, witness: Witness
 ) -> None:
     witness.append(1, b"two")
@@ -65,7 +65,9 @@ def test_older_version_can_open_the_data_until_the_level_is_raised(
     assert opened(fs.image(), 1).last_index == 3
 
 
-def test_no_crash_lets_an_older_version_read_newer_entries(fs: ForgetfulFileSystem, witness: Witness) -> None:
+def test_no_crash_lets_an_older_version_read_entries_of_a_newer_format_level(
+    fs: ForgetfulFileSystem, witness: Witness
+) -> None:
     """The level is durable before the first entry that needs it."""
     witness.append(1, b"two")
     witness.storage.close()

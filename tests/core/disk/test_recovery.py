@@ -121,7 +121,7 @@ def test_first_nonzero_byte_is_found(place: int | None, offset: int) -> None:
     assert first_nonzero(bytes(data), offset) == found
 
 
-def test_zeros_after_the_last_record_are_a_clean_end(segment: Segment) -> None:
+def test_zeros_after_the_last_record_are_the_normal_end_of_the_log(segment: Segment) -> None:
     log = recovered(segment.named())
     assert indexes(log) == [1, 2, 3]
     assert log.torn is None
@@ -149,13 +149,15 @@ def test_batch_with_a_seal_record_is_durable_but_the_seal_record_must_be_rewritt
     assert log.dirty
 
 
-def test_segment_name_proves_that_its_first_batch_was_durable() -> None:
+def test_segment_with_only_its_first_batch_is_known_to_be_durable_and_needs_no_rewrite() -> None:
     segment = Segment.begin()
     segment.add(Entry(1, 1), last_index=1)
     assert not recovered(segment.named()).dirty
 
 
-def test_log_shorter_than_the_state_slot_says_is_corruption(segment: Segment) -> None:
+def test_log_that_ends_before_the_durable_batch_named_in_the_state_slot_is_corruption(
+    segment: Segment,
+) -> None:
     """Only the slot shows that the end of the log is missing."""
     with pytest.raises(CorruptionError, match="ends with batch 2, but batch 3 was known to be durable"):
         recovered(segment.named(), slot=sealed(3))
@@ -187,7 +189,7 @@ def test_damage_to_a_batch_that_a_state_slot_records_as_durable_is_corruption(se
     assert caught.value.offset == start
 
 
-def test_damaged_batch_before_its_seal_is_corruption(segment: Segment) -> None:
+def test_damaged_batch_that_is_followed_by_its_seal_record_is_corruption(segment: Segment) -> None:
     start = segment.add(Entry(1, 4, b"four"), last_index=4)
     segment.seal()
     with pytest.raises(CorruptionError, match="a record that was written later"):
@@ -211,7 +213,7 @@ def test_damage_before_the_last_batch_is_corruption(segment: Segment) -> None:
     assert caught.value.offset == second
 
 
-def test_damaged_seal_before_a_complete_batch_is_corruption(segment: Segment) -> None:
+def test_damaged_seal_record_before_a_complete_batch_is_corruption(segment: Segment) -> None:
     """The batch after it is complete and may be acknowledged, so it is not a torn write."""
     start = segment.seal()
     segment.add(Entry(1, 4, b"four"), last_index=4)
@@ -263,14 +265,14 @@ def test_log_continues_in_the_next_segment(segment: Segment) -> None:
     assert indexes(recovered(segment.named(), following(next_header(segment)))) == [1, 2, 3, 4]
 
 
-def test_log_may_begin_after_entry_1(segment: Segment) -> None:
+def test_log_may_begin_after_index_1_if_older_segments_were_compacted(segment: Segment) -> None:
     """Older segments were compacted."""
     log = recovered(following(next_header(segment)))
     assert indexes(log) == [4]
     assert log.shape.first_index == 4
 
 
-def test_truncation_may_reach_before_the_first_entry() -> None:
+def test_truncate_record_may_remove_entries_of_segments_that_were_compacted() -> None:
     """The removed entries were in compacted segments; the log begins at the truncation."""
     segment = Segment.begin(SegmentHeader(2, 9, SIZE, 5, 1000, 7))
     segment.add(Truncate(7), Entry(2, 7, b"seven"), last_index=7)
@@ -284,7 +286,7 @@ def test_missing_segment_is_corruption(segment: Segment) -> None:
         recovered(segment.named(), following(replace(next_header(segment), segment=3)))
 
 
-def test_segment_must_end_where_the_next_header_says(segment: Segment) -> None:
+def test_segment_end_that_differs_from_the_header_of_the_next_segment_is_corruption(segment: Segment) -> None:
     header = next_header(segment)
     claims = [
         replace(header, previous_batch=7),
@@ -298,7 +300,9 @@ def test_segment_must_end_where_the_next_header_says(segment: Segment) -> None:
         assert caught.value.path == f"wal/{segment.named()[0]}"
 
 
-def test_segment_must_continue_the_log(segment: Segment) -> None:
+def test_segment_whose_first_index_does_not_follow_the_previous_segment_is_corruption(
+    segment: Segment,
+) -> None:
     with pytest.raises(CorruptionError, match="begins with entry 9, but the log before it ends at 3"):
         recovered(segment.named(), following(replace(next_header(segment), next_index=9)))
 

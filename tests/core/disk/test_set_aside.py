@@ -251,7 +251,7 @@ def test_damage_does_not_reset_the_incarnation_number_or_the_directory_id() -> N
     assert after.dir_uuid == IDENTITY.dir_uuid
 
 
-def test_directory_can_be_damaged_twice() -> None:
+def test_directory_recovers_from_damage_a_second_time() -> None:
     image = written()
     fs = assert_begun_anew(flipped(image, segments(image)[0], 300), DataLoss.ENTRIES, (5, 3))
     storage = opened(fs)
@@ -290,13 +290,13 @@ def test_crash_while_damaged_files_are_set_aside_still_records_the_data_loss() -
 # Restarts with --rejoin
 
 
-def test_wiped_directory_starts_without_a_vote() -> None:
+def test_rejoining_with_a_wiped_directory_marks_the_vote_as_lost() -> None:
     storage = opened(ForgetfulFileSystem(), REJOIN)
     assert storage.durable.hard_state == HardState(forgotten=DataLoss.HARD_STATE)
     assert not storage.fresh
 
 
-def test_restored_directory_keeps_data_but_not_its_vote() -> None:
+def test_rejoining_with_a_restored_directory_keeps_its_data_but_marks_the_vote_as_lost() -> None:
     fs = ForgetfulFileSystem(written())
     storage = opened(fs, REJOIN)
     assert storage.durable.hard_state == HardState(5, 3, 9, DataLoss.HARD_STATE)
@@ -304,7 +304,9 @@ def test_restored_directory_keeps_data_but_not_its_vote() -> None:
 
 
 @pytest.mark.parametrize("lost", [(IDENT,), ("STATE.0", "STATE.1")])
-def test_unreadable_identity_is_renamed(lost: tuple[str, ...]) -> None:
+def test_rejoin_renames_an_unreadable_identity_file_and_takes_a_new_directory_id(
+    lost: tuple[str, ...],
+) -> None:
     image = written()
     for path in lost:
         image = flipped(image, path, 20)

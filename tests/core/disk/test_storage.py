@@ -52,24 +52,30 @@ def restarted(fs: ForgetfulFileSystem, opener: Opener) -> LogStorage:
 # Opening
 
 
-def test_new_directory_is_fresh_and_empty(fs: ForgetfulFileSystem, opener: Opener) -> None:
+def test_new_directory_is_empty_and_is_reported_as_fresh(fs: ForgetfulFileSystem, opener: Opener) -> None:
     storage = opener(fs)
     assert storage.fresh
     assert storage.durable == DurableState()
     assert storage.identity.incarnation == 1
 
 
-def test_created_but_unused_directory_is_fresh(fs: ForgetfulFileSystem, opener: Opener) -> None:
+def test_created_but_unused_directory_is_reported_as_fresh_after_a_restart(
+    fs: ForgetfulFileSystem, opener: Opener
+) -> None:
     opener(fs)
     assert restarted(fs, opener).fresh
 
 
-def test_used_directory_is_not_fresh(fs: ForgetfulFileSystem, witness: Witness, opener: Opener) -> None:
+def test_directory_with_log_entries_is_not_reported_as_fresh(
+    fs: ForgetfulFileSystem, witness: Witness, opener: Opener
+) -> None:
     witness.append(1, b"x")
     assert not restarted(fs, opener).fresh
 
 
-def test_directory_with_a_stored_vote_is_not_fresh(fs: ForgetfulFileSystem, opener: Opener) -> None:
+def test_directory_with_a_stored_vote_is_not_reported_as_fresh(
+    fs: ForgetfulFileSystem, opener: Opener
+) -> None:
     opener(fs).write([Persist(1, HardState(1, 2))])
     again = restarted(fs, opener)
     assert not again.fresh
@@ -85,7 +91,7 @@ def test_every_opening_gets_a_new_incarnation_number(fs: ForgetfulFileSystem, op
     assert seen == [1, 2, 3, 4]
 
 
-def test_missing_data_is_refused_without_create(
+def test_directory_without_data_is_refused_if_the_create_option_is_false(
     fs: ForgetfulFileSystem, identity: Identity, settings: StorageSettings
 ) -> None:
     with pytest.raises(ConfigurationError, match="holds no data"):
@@ -206,13 +212,15 @@ def test_gap_is_refused_before_anything_is_written(witness: Witness, calls: Call
     witness.append(1, b"two")
 
 
-def test_first_write_frees_the_recovered_entries(witness: Witness) -> None:
+def test_first_write_frees_the_memory_of_the_entries_that_were_read_at_startup(witness: Witness) -> None:
     witness.append(1, b"x")
     with pytest.raises(StorageError, match="given up"):
         _ = witness.storage.durable
 
 
-def test_prepared_segment_needs_no_allocation_in_write(witness: Witness, calls: Calls) -> None:
+def test_write_allocates_no_disk_space_if_the_next_segment_was_prepared(
+    witness: Witness, calls: Calls
+) -> None:
     while not witness.storage.wants_prepare:
         witness.append(1, b"x" * 100)
     witness.storage.prepare()
@@ -259,7 +267,7 @@ def test_unclean_restart_rewrites_the_last_batch(
     assert fs.listdir("wal") == [*names, *newer]
 
 
-def test_idle_restarts_do_not_fill_the_disk(
+def test_restarts_without_writes_add_no_log_segments(
     fs: ForgetfulFileSystem, witness: Witness, opener: Opener
 ) -> None:
     witness.append(1, b"x")

@@ -87,7 +87,7 @@ def fails_at(number: int, opener: Opener) -> tuple[ForgetfulFileSystem, Witness,
     return fs, witness, fault.hit
 
 
-def test_any_failed_call_stops_the_storage_without_loss(opener: Opener) -> None:
+def test_any_failed_file_system_call_stops_the_storage_and_loses_no_acknowledged_data(opener: Opener) -> None:
     """A restart, also after a power cut, finds all acknowledged data."""
     total = calls_of_a_busy_life(opener)
     hits: set[str] = set()
@@ -145,7 +145,7 @@ def test_failed_fsync_is_never_retried(fs: ForgetfulFileSystem, witness: Witness
     assert len(syncs) == 1
 
 
-def test_data_of_a_failed_fsync_is_not_trusted(
+def test_data_of_a_failed_fsync_is_written_again_after_a_restart(
     fs: ForgetfulFileSystem, witness: Witness, opener: Opener
 ) -> None:
     """The next process rewrites the data that it reads, so a later power cut loses nothing."""
@@ -205,7 +205,9 @@ def test_small_batch_fits_on_a_nearly_full_disk(fs: ForgetfulFileSystem, witness
     witness.append(1, b"x")
 
 
-def test_full_disk_while_preparing_has_no_effect(fs: ForgetfulFileSystem, witness: Witness) -> None:
+def test_full_disk_while_preparing_the_next_segment_leaves_the_log_usable(
+    fs: ForgetfulFileSystem, witness: Witness
+) -> None:
     names = fs.listdir("wal")
     fs.capacity = 0
     with pytest.raises(DiskFull):
@@ -238,7 +240,9 @@ def test_full_disk_inside_preallocated_space_raises_storage_failed(
         witness.append(1, b"x")
 
 
-def test_reserve_is_freed_on_a_full_disk_and_refilled(fs: ForgetfulFileSystem, identity: Identity) -> None:
+def test_reserve_file_is_deleted_on_a_full_disk_and_recreated_when_there_is_space(
+    fs: ForgetfulFileSystem, identity: Identity
+) -> None:
     settings = StorageSettings(segment_bytes=2048, reserve_bytes=3000)
     fs.capacity = 20_000
     witness = Witness(LogStorage(fs, identity, settings))
@@ -253,7 +257,7 @@ def test_reserve_is_freed_on_a_full_disk_and_refilled(fs: ForgetfulFileSystem, i
     assert "RESERVE" in fs.listdir("")
 
 
-def test_reserve_of_another_size_is_replaced(fs: ForgetfulFileSystem, identity: Identity) -> None:
+def test_reserve_file_of_another_size_is_replaced(fs: ForgetfulFileSystem, identity: Identity) -> None:
     for size in (3000, 1000):
         LogStorage(fs, identity, StorageSettings(2048, size)).close()
         content = fs.image()["RESERVE"]
@@ -278,7 +282,9 @@ def test_full_disk_does_not_prevent_a_restart(
     assert held_by(opener(ForgetfulFileSystem(fs.image(), capacity=0))) == witness.acknowledged.held()
 
 
-def test_snapshot_may_use_the_reserve(fs: ForgetfulFileSystem, identity: Identity) -> None:
+def test_snapshot_on_a_full_disk_uses_the_space_of_the_reserve_file(
+    fs: ForgetfulFileSystem, identity: Identity
+) -> None:
     fs.capacity = 40_000
     witness = Witness(LogStorage(fs, identity, StorageSettings(segment_bytes=2048, reserve_bytes=6000)))
     witness.bootstrap(SnapshotMeta(1, 1, MEMBERS))

@@ -148,7 +148,7 @@ StorageMachine.TestCase.settings = hypothesis_settings(
 TestStorageMachine = pytest.mark.slow(StorageMachine.TestCase)
 
 
-def test_snapshot_that_kept_the_log_is_recovered_after_its_entry_was_compacted():
+def test_snapshot_installed_over_a_matching_log_is_recovered_after_its_entry_was_compacted():
     state = StorageMachine()
     state.install_snapshot(ahead=0, chunks=[], sizes=[0])
     state.append_in_a_new_term(sizes=[0, 0], vote=0)

@@ -98,7 +98,7 @@ def test_deep_page_decodes_no_job_on_the_event_loop(monkeypatch, new_database):
     assert lone.archive.perform(read, as_of) == expected
 
 
-def test_limits_remove_the_oldest_jobs_and_leave_no_gap(database):
+def test_history_limits_remove_the_oldest_jobs_and_leave_no_gap(database):
     lone = Stored(database)
     lone.archive.perform(lambda archive: archive.trim(0, 10**9, {("queue", "q0"): RetentionRule(0, 5000)}))
     sizes = {
@@ -122,14 +122,14 @@ def test_retention_of_the_job_overrides_that_of_the_task_and_the_queue():
     assert [lone.job(each).expires_lt for each in ids] == [1000, 2000, 3000]
 
 
-def test_full_store_evicts_to_the_history(database):
+def test_full_store_moves_finished_jobs_to_the_history_on_disk(database):
     lone = Stored(database, 1000, limits=StoreLimits(max_jobs=150))
     lone.enqueue(*JOBS[:50])
     assert len(lone.store.jobs) == 150
     assert all(lone.query("job_results", job_ids=lone.ids))
 
 
-def test_stalled_disk_causes_a_gap_that_is_filled_from_another_member_in_parts(
+def test_stalled_disk_causes_a_history_gap_that_is_filled_from_another_member_in_parts(
     database, new_database, monkeypatch
 ):
     source = Stored(database)

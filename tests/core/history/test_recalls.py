@@ -90,7 +90,7 @@ def test_commands_act_the_same_on_jobs_in_memory_and_on_disk(exists):
         assert moved.query("state_counts") == kept.query("state_counts")
 
 
-def test_every_command_that_names_jobs_looks_in_the_history_or_needs_a_lease():
+def test_every_command_with_a_job_id_either_checks_the_history_or_takes_a_lease_token():
     fields = {each: {*each.__match_args__} for each in c.COMMANDS.values()}
     naming = {
         each for each, own in fields.items() if own & {"job_id", "job_ids", "jobs"} and "token" not in own
@@ -125,21 +125,21 @@ def test_job_that_changed_after_it_was_read_from_disk_is_read_again():
     assert member.job(job_id).parameters == (("name", "value"),)
 
 
-def test_read_finds_a_job_that_returns_to_memory_meanwhile():
+def test_read_from_disk_finds_a_job_even_if_it_is_moved_back_to_memory_meanwhile():
     member = Member()
     read, as_of = reads.plan(member.store, "job", {"job_id": member.ids[0]}), member.store.history.last
     member.call(c.RequeueJob(member.ids[0]))
     assert member.archive.perform(read, as_of)["state"] == "Deleted"
 
 
-def test_command_recalls_jobs_from_disk_in_several_parts_if_they_are_too_large_for_one(monkeypatch):
+def test_command_loads_jobs_from_disk_in_several_parts_if_they_are_too_large_for_one(monkeypatch):
     monkeypatch.setattr(archives, "COPY_BYTES", 1)
     member = Member()
     calls = tuple(c.SetJobParameter(each, "name", "value") for each in (*member.ids, job_id_of(1)))
     assert member.call(c.Transaction((), calls)) == (0, (True, True, True, False))
 
 
-def test_command_too_large_to_share_an_entry_with_its_recalled_jobs_is_sent_again(monkeypatch):
+def test_command_is_sent_again_if_it_does_not_fit_in_one_entry_with_its_jobs_from_disk(monkeypatch):
     monkeypatch.setattr(recalls, "RECALL_BYTES_MAX", 1)
     member = Member()
     recall = member.defer(command := c.RequeueJob(member.ids[0]))
@@ -158,7 +158,7 @@ def test_command_is_refused_if_its_job_cannot_be_loaded_from_disk(change):
     assert not member.store.jobs
 
 
-def test_full_store_and_oversized_job_refuse_the_command(monkeypatch):
+def test_command_for_a_job_on_disk_is_refused_if_the_store_is_full_or_the_job_is_too_large(monkeypatch):
     member = Member(limits=StoreLimits(max_state_bytes=100_000))
     member.enqueue(JOB._replace(args=bytes(200_000)))
     assert "of 100000 bytes" in member.call(c.RequeueJob(member.ids[0]))[2]
@@ -221,7 +221,7 @@ def set_enqueued_in_a_transaction(job_id):
 
 @pytest.mark.parametrize("kind", [c.RequeueJob, c.RescheduleJob, set_enqueued, set_enqueued_in_a_transaction])
 @pytest.mark.parametrize("level", [5, 6])
-def test_requeued_continuation_recalls_its_parent_from_disk(kind, level):
+def test_requeued_continuation_loads_its_parent_from_disk(kind, level):
     member = Member(level=level)
     parent = member.ids[0]
     ((child,),) = member.call(c.EnqueueJobs((JOB._replace(parent_id=parent, on="deleted"),)))[-1:]

@@ -247,7 +247,7 @@ def test_jobs_of_a_batch_are_kept_until_its_callbacks_have_ended() -> None:
     assert ids[0] not in lone.store.jobs
 
 
-def test_fetched_and_queued_ended_jobs_stay() -> None:
+def test_ended_jobs_are_not_evicted_while_they_are_fetched_or_in_a_queue() -> None:
     """Programs that use the storage API may work on a job in any state."""
     lone = store_for(2)
     first, second = lone.enqueue(TASK, TASK)
@@ -280,7 +280,7 @@ def test_lowered_limit_refuses_nothing_while_ended_jobs_can_be_evicted() -> None
     assert sizes == [count - SURPLUS_MAX, 10, 10, 10]
 
 
-def test_protected_jobs_do_not_prevent_the_eviction_of_later_jobs() -> None:
+def test_jobs_that_must_be_kept_do_not_prevent_the_eviction_of_later_jobs() -> None:
     lone = store_for(2 * PASSED_OVER_MAX, careful=False)
     lone.worker()
     parents = [run(lone) for _ in range(PASSED_OVER_MAX + 10)]

@@ -64,7 +64,7 @@ def test_old_results_are_evicted_before_ended_jobs_and_recent_results_after_them
         (5, c.SetRangeInHash(SETTINGS_KEY, ((LEAST_RETENTION, "1000"),))),
     ],
 )
-def test_other_hashes_are_not_evicted(level, change):
+def test_hashes_that_are_not_task_results_are_not_evicted(level, change):
     pair = without_model(level)
     store_result(pair, "kept")
     pair.do(change)
@@ -72,7 +72,7 @@ def test_other_hashes_are_not_evicted(level, change):
     assert "kept" in pair.store.collections.hashes
 
 
-def test_results_stay_if_only_the_number_of_jobs_is_at_its_limit():
+def test_results_are_not_evicted_if_only_the_number_of_jobs_is_at_its_limit():
     pair = RestartingPair()
     store_result(pair, "kept")
     pair.lt += OLD_RESULT_MS

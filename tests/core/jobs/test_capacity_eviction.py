@@ -22,7 +22,7 @@ def evictions(pair):
 
 
 @pytest.mark.parametrize(("level", "is_kept"), [(4, False), (5, True)])
-def test_runaway_queue_is_refused_before_it_erases_failed_jobs(level, is_kept):
+def test_full_store_refuses_jobs_of_an_overflowing_queue_instead_of_evicting_failed_jobs(level, is_kept):
     pair = RestartingPair(level)
     pair.set_limits(max_jobs=6)
     failed = pair.failed_jobs(3)

@@ -178,7 +178,7 @@ def list_of(level: int) -> Path:
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_each_level_matches_its_description(level: int) -> None:
+def test_each_format_level_still_matches_its_saved_description(level: int) -> None:
     found = described(LEVELS[level])
     if level == NEWEST and os.environ.get("QUORKER_REWRITE"):
         list_of(level).write_text(found)
@@ -205,7 +205,7 @@ def test_level_numbers_are_compared_only_in_the_table_of_levels() -> None:
     assert compared == []
 
 
-def test_raised_level_is_part_of_the_state() -> None:
+def test_raised_format_level_changes_the_digest_and_survives_a_snapshot() -> None:
     raised, other = JobStore(), JobStore()
     for store in (raised, other):
         store.apply(1, recorded_log()[0])
@@ -217,7 +217,7 @@ def test_raised_level_is_part_of_the_state() -> None:
     assert again.level == 4, "no level is ever lowered"
 
 
-def test_wall_time_follows_the_leader_from_level_4() -> None:
+def test_wall_time_of_the_store_may_go_back_with_the_leaders_clock_from_format_level_4() -> None:
     """At level 3, a clock that was ahead once delays schedules until real time catches up."""
     for level, after in ((3, 9_000), (4, 5_000)):
         store = JobStore(level=level)
@@ -226,7 +226,7 @@ def test_wall_time_follows_the_leader_from_level_4() -> None:
         assert store.wt == after
 
 
-def test_recorded_log_covers_most_commands() -> None:
+def test_recorded_log_of_these_tests_has_many_accepted_commands_and_jobs() -> None:
     """The log contains most commands, and most of them succeeded."""
     store, accepted = JobStore(), 0
     for index, entry in enumerate(recorded_log(), start=1):

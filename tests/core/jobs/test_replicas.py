@@ -27,7 +27,7 @@ print(traffic.store.digest().hex())
 @pytest.mark.slow
 @settings(deadline=None, max_examples=settings().max_examples // 6)
 @given(st.integers(0, 2**32), st.sampled_from([*LEVELS]))
-def test_replica_restored_at_any_point_stays_equal(seed: int, level: int) -> None:
+def test_replica_restored_from_a_snapshot_at_any_point_stays_equal(seed: int, level: int) -> None:
     traffic, dice = StoreTraffic(seed, level), Random(seed)
     replica = JobStore(SMALL_LIMITS, level=level)
     for number, (data, outcome) in enumerate(traffic.entries(60)):

@@ -225,7 +225,7 @@ def test_errors_of_the_host_machine_stop_this_member(
 # --- tokens ---
 
 
-def test_token_consists_of_epoch_index_and_ordinal() -> None:
+def test_fencing_token_consists_of_epoch_log_index_and_number_within_the_entry() -> None:
     lone = LoneStore(epoch=3)
     index = lone.store.applied_index + 1
     assert lone.do(TryLock("r", "me", 10)) == 3 << 55 | index << 16 | 1
@@ -262,7 +262,7 @@ def test_applying_an_old_index_is_an_assertion_error(lone: LoneStore) -> None:
         lone.store.apply(lone.store.applied_index, b"")
 
 
-def test_indexes_may_have_gaps() -> None:
+def test_applied_log_indexes_may_have_gaps() -> None:
     """Raft keeps some entries for itself."""
     store = JobStore(level=NEWEST)
     store.apply(5, b"")
@@ -273,7 +273,7 @@ def test_indexes_may_have_gaps() -> None:
 # --- entries that run out of tokens ---
 
 
-def test_most_tokens_of_an_entry_are_reserved_for_commands() -> None:
+def test_most_fencing_tokens_of_a_log_entry_are_reserved_for_commands() -> None:
     assert 2**15 < ORDINALS_FOR_COMMANDS < ORDINALS_MAX == 2**16 - 1
 
 
@@ -290,7 +290,7 @@ def big_entry(jobs: int) -> bytes:
 
 
 @pytest.mark.usefixtures("_small_entries")
-def test_entry_that_runs_out_of_tokens_refuses_new_jobs_and_dispatches_later() -> None:
+def test_entry_that_runs_out_of_fencing_tokens_refuses_new_jobs_and_dispatches_later() -> None:
     lone = LoneStore(careful=False)
     sessions = [lone.worker(slots=100, name=f"w{number}") for number in range(8)]
     outcome = lone.apply(big_entry(1200))
@@ -312,7 +312,7 @@ def test_entry_that_runs_out_of_tokens_refuses_new_jobs_and_dispatches_later() -
 
 
 @pytest.mark.usefixtures("_small_entries")
-def test_entry_that_runs_out_of_tokens_still_completes_jobs_and_releases_locks() -> None:
+def test_entry_that_runs_out_of_fencing_tokens_still_completes_jobs_and_releases_locks() -> None:
     lone = LoneStore(careful=False)
     worker = lone.worker()
     (job_id,) = lone.enqueue()
@@ -332,7 +332,7 @@ def test_entry_that_runs_out_of_tokens_still_completes_jobs_and_releases_locks()
     check_store(lone.store)
 
 
-def test_lock_that_expires_when_tokens_ran_out_is_passed_on_by_the_next_command() -> None:
+def test_lock_freed_when_an_entry_has_no_fencing_tokens_left_goes_to_its_waiter_later() -> None:
     lone = LoneStore(careful=False)
     one, other = lone.open("one"), lone.open("other")
     token = lone.do(AcquireLock("r"), one)[1]

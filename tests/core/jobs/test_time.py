@@ -120,7 +120,7 @@ def test_expiry_durations_in_commands_count_from_the_log_time_of_their_entry(lon
     assert lone.job("a").expires_lt == lone.store.collections.next_expiry() == 877
 
 
-def test_repeated_create_fetch_and_lock_have_one_effect(lone: LoneStore) -> None:
+def test_resent_enqueue_fetch_and_lock_commands_take_effect_once(lone: LoneStore) -> None:
     """A client may retry after an unknown outcome."""
     session = lone.open()
     commands: list[tuple[int, Command]] = [
@@ -135,7 +135,9 @@ def test_repeated_create_fetch_and_lock_have_one_effect(lone: LoneStore) -> None
     assert lone.store.collections.counters.value("k") == 1
 
 
-def test_reclaimed_finished_job_keeps_its_expiry_and_is_not_queued(lone: LoneStore) -> None:
+def test_finished_job_whose_lease_is_reclaimed_keeps_its_expiry_and_is_not_queued_again(
+    lone: LoneStore,
+) -> None:
     """A worker may crash between setting the final state and the acknowledgement."""
     token = fetched_job(lone)
     lone.do(SetJobState("a", "Succeeded", "", ()))

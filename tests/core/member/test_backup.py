@@ -113,7 +113,7 @@ def test_running_jobs_are_requeued():
     assert "restore" in job.current.reason
 
 
-def test_tokens_and_job_ids_exceed_all_earlier_ones():
+def test_tokens_and_job_ids_after_a_restore_exceed_all_that_the_old_cluster_issued():
     lone = LoneStore()
     session = lone.do(OpenSession("a", 60_000))
     backup = backup_of(lone.store)
@@ -135,7 +135,7 @@ def test_epoch_must_exceed_that_of_the_backup(epoch):
         first_position(store, 0, 0, epoch)
 
 
-def test_restored_empty_store_starts_at_index_3():
+def test_restored_empty_store_starts_at_log_index_3():
     """A snapshot at index 1 counts as empty, and the other members begin at index 2."""
     store = JobStore()
     begin_anew(store, first_position(store, 0, 0))

@@ -93,7 +93,7 @@ def test_impossible_changes_are_refused_with_a_reason(
     assert words in refused.value.detail
 
 
-def test_force_removes_a_member_even_if_the_majority_is_lost() -> None:
+def test_force_option_removes_a_member_even_if_the_majority_is_lost() -> None:
     two_reached = replace(THREE, connected=(1, 2))
     assert plan(two_reached, MemberChange(Action.REMOVE, 2, force=True)).change.changes[0].node_id == 2
     assert plan(two_reached, MemberChange(Action.REMOVE, 3)).change.changes[0].node_id == 3
@@ -137,7 +137,7 @@ def add_fresh(cluster: Any, node: NodeId) -> None:
     cluster.add(node, DurableState(), config_of(node))
 
 
-def test_member_and_its_address_take_effect_in_one_entry(cluster: Any) -> None:
+def test_new_member_and_its_address_are_added_by_the_same_log_entry(cluster: Any) -> None:
     add_fresh(cluster, 4)
     cluster.submit(2, IncrementCounter("c", 1))
     index = change(cluster, ADD_FOUR)
@@ -170,7 +170,7 @@ def test_only_the_leader_changes_the_membership_and_only_one_change_at_a_time(cl
     cluster.cut.add(3)
 
 
-def test_membership_change_carries_log_time(cluster: Any) -> None:
+def test_entry_of_a_membership_change_carries_the_log_time_of_the_leader(cluster: Any) -> None:
     """A next leader that has not applied the entry yet continues from its time."""
     cluster.advance(5_000)
     index = change(cluster, MemberChange(Action.UPDATE, 3, "10.0.0.9:7701"))
@@ -205,7 +205,7 @@ def overfull_store(level: int) -> LoneStore:
     return lone
 
 
-def test_overfull_store_records_members_and_upgrades() -> None:
+def test_overfull_store_still_records_membership_changes_and_upgrade_data() -> None:
     lone = overfull_store(6)
     planned = plan(replace(THREE, refuses_rows=refuses_rows(lone.store)), ADD_FOUR)
     lone.apply(encode_entry(lone.lt, lone.wt, [planned.group]))
@@ -215,7 +215,7 @@ def test_overfull_store_records_members_and_upgrades() -> None:
 
 
 @pytest.mark.parametrize("asked", [ADD_FOUR, MemberChange(Action.REMOVE, 3)])
-def test_overfull_store_refuses_a_membership_change_at_level_5(asked: MemberChange) -> None:
+def test_overfull_store_refuses_a_membership_change_at_format_level_5(asked: MemberChange) -> None:
     view = replace(THREE, refuses_rows=refuses_rows(overfull_store(5).store))
     with pytest.raises(Rejected, match="raise the limit"):
         plan(view, asked)

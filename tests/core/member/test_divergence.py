@@ -54,7 +54,7 @@ def test_members_with_equal_store_digests_raise_no_alarm() -> None:
         assert (hearing.alarm, hearing.verdict, hearing.report) == (None, None, None)
 
 
-def test_differing_member_reports_its_digest_and_waits_for_a_majority() -> None:
+def test_member_with_a_different_digest_reports_it_and_waits_for_a_majority() -> None:
     hearing = member(3, WRONG).hear(DigestClaim(5, 1, RIGHT), THREE)
     assert hearing.report == DigestClaim(5, 3, WRONG)
     assert hearing.alarm == Contradicted(5, ((1, RIGHT), (3, WRONG)))
@@ -67,7 +67,7 @@ def test_agreeing_member_reports_its_digest_once_another_differs() -> None:
     assert agreement.hear(DigestClaim(5, 3, WRONG), THREE).report == DigestClaim(5, 2, RIGHT)
 
 
-def test_minority_stops_and_the_majority_continues() -> None:
+def test_member_whose_digest_differs_from_the_majority_stops_and_the_majority_continues() -> None:
     assert hear_all(member(3, WRONG), RIGHT, RIGHT) == [None, Diverged(5, WRONG, RIGHT)]
     assert hear_all(member(2, RIGHT), RIGHT, RIGHT, WRONG) == [None, None, None]
 
@@ -81,7 +81,7 @@ def test_all_members_stop_if_no_majority_agrees() -> None:
     assert hear_all(member(2, RIGHT), WRONG, RIGHT, voters=JointVoters((1, 2)))[-1] == Diverged(5, RIGHT, b"")
 
 
-def test_joint_configuration_needs_a_majority_of_both_halves() -> None:
+def test_divergence_in_a_joint_configuration_needs_majorities_of_the_old_and_new_voters() -> None:
     joint = JointVoters((1, 2, 3), (1, 4, 5))
     assert hear_all(member(3, WRONG), RIGHT, RIGHT, voters=joint) == [None, None]
     assert hear_all(member(3, WRONG), RIGHT, RIGHT, WRONG, RIGHT, voters=joint)[-1] == Diverged(
@@ -89,7 +89,7 @@ def test_joint_configuration_needs_a_majority_of_both_halves() -> None:
     )
 
 
-def test_digest_claims_about_forgotten_entries_are_ignored() -> None:
+def test_reported_digest_of_an_entry_that_is_too_old_to_compare_is_ignored() -> None:
     agreement = member(3, RIGHT)
     for index in range(6, 6 + REMEMBERED):
         agreement.remember(index, OTHER)
@@ -119,7 +119,7 @@ def opened() -> tuple[JobStore, JobStore]:
     return stores
 
 
-def test_chain_digest_is_equal_for_equal_entries_and_survives_a_restore() -> None:
+def test_running_digest_of_applied_entries_is_equal_for_equal_entries_and_survives_a_restore() -> None:
     one, other = opened()
     other = JobStore.restore(other.snapshot().chunks())
     assert one.chain == other.chain != JobStore().chain
@@ -202,7 +202,7 @@ def collect_claims(members: Any, claims: list[DigestClaim]) -> None:
     members.on_applied = collect
 
 
-def test_digest_claims_are_sent_only_with_other_commands(trio: Any) -> None:
+def test_digests_are_sent_along_with_other_commands_and_add_no_log_entries(trio: Any) -> None:
     claims: list[DigestClaim] = []
     collect_claims(trio, claims)
     before = trio.replicas[1].raft.last_index

@@ -40,7 +40,7 @@ class Caller(Wait):
         self.is_over = True
 
 
-def test_read_at_an_entry_without_commands_completes(cluster: Any) -> None:
+def test_read_that_waits_for_a_log_entry_without_commands_completes(cluster: Any) -> None:
     """A new leader's first entry has no commands, and an idle cluster writes nothing after it."""
     cluster.cut = {3}
     cluster.replicas[1].transfer(2)
@@ -196,7 +196,7 @@ def test_returning_client_learns_that_its_session_was_closed(cluster: Any) -> No
     assert [notice[:2] for notice in sent.message.notices] == [(session, "session_closed")]
 
 
-def test_leader_with_a_full_disk_hands_over_to_a_member_with_free_space(cluster: Any) -> None:
+def test_leader_with_a_full_disk_transfers_leadership_to_a_member_with_free_space(cluster: Any) -> None:
     cluster.replicas[1].disk_space(low=True)
     cluster.replicas[2].disk_space(low=True)
     enqueued = cluster.submit(1, EnqueueJobs((NewJob("t"),)))
@@ -206,7 +206,7 @@ def test_leader_with_a_full_disk_hands_over_to_a_member_with_free_space(cluster:
     assert enqueued.known
 
 
-def test_leader_stays_while_all_disks_are_full(cluster: Any) -> None:
+def test_leader_keeps_its_leadership_while_all_disks_are_full(cluster: Any) -> None:
     for replica in cluster.replicas.values():
         replica.disk_space(low=True)
     term = cluster.replicas[1].raft.term
@@ -277,7 +277,9 @@ def test_level_3_cannot_stop_grants_to_an_unreachable_member(cluster: Any) -> No
     assert cluster.replicas[1].raft.last_index == last
 
 
-def test_grants_to_a_lost_member_stop_even_if_the_log_was_full(cluster: Any) -> None:
+def test_unreachable_member_stops_getting_jobs_even_if_the_leader_was_overloaded_at_first(
+    cluster: Any,
+) -> None:
     for replica in cluster.replicas.values():
         replica.store.obey(NEWEST)
     cluster.submit(2, Subscribe(("default",), 1))
@@ -305,7 +307,7 @@ def test_leader_with_a_slow_disk_hands_over_to_the_member_with_a_fast_one(cluste
     assert cluster.replicas[2].is_leader
 
 
-def test_slow_leader_stays_if_the_other_disks_are_full_or_nearly_as_slow(cluster):
+def test_slow_leader_keeps_its_leadership_if_the_other_disks_are_full_or_nearly_as_slow(cluster):
     term = cluster.replicas[1].raft.term
     cluster.replicas[2].disk_space(low=True)
     for _ in range(5):

@@ -38,7 +38,7 @@ def test_confirmed_read_lowers_the_staleness_only_once_its_index_is_applied() ->
     assert freshness.age_ms(9, 210) == 10
 
 
-def test_first_of_two_confirmed_reads_is_kept_until_it_is_applied() -> None:
+def test_first_of_two_confirmed_reads_sets_the_staleness_once_their_index_is_applied() -> None:
     freshness = proven(requested_ms=100, index=7)
     for context, requested_ms in ((2, 200), (3, 300)):
         freshness.on_asked(context, requested_ms)
@@ -56,7 +56,7 @@ def test_late_confirmation_of_an_older_read_does_not_raise_the_staleness() -> No
     assert freshness.age_ms(9, 210) == 10
 
 
-def test_new_read_is_due_when_the_last_request_is_old() -> None:
+def test_new_read_to_measure_staleness_is_due_when_the_last_request_is_old() -> None:
     freshness = Freshness(REFRESH_MS)
     assert freshness.is_stale(100)
     freshness.on_asked(1, 100)

@@ -77,7 +77,7 @@ def test_commands_that_arrive_while_entries_are_in_flight_go_into_the_next_entry
     assert leader.raft.last_index == before + rounds
 
 
-def test_messages_and_writes_do_not_wait_for_applied_entries(
+def test_messages_and_writes_are_issued_before_committed_entries_are_applied(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Messages and writes of a drain never wait for entries that are applied in it."""
@@ -300,7 +300,7 @@ def test_session_survives_a_leader_change(cluster: Any) -> None:
     assert value_of(cluster, 2) == 2
 
 
-def test_nothing_is_forwarded_to_a_silent_leader(cluster: Any) -> None:
+def test_commands_are_not_forwarded_to_a_leader_that_has_been_silent_too_long(cluster: Any) -> None:
     """A removed member may not campaign, so it never forgets its leader. Its forwarded commands
     arrived and renewed its clients' sessions, but no reply or grant came back, and granted jobs
     were stuck."""

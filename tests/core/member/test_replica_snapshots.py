@@ -39,7 +39,7 @@ def test_snapshot_trims_the_log(small: Any) -> None:
     assert {meta.conf_state for meta in small.snapshots} == {VOTERS}
 
 
-def test_tail_of_large_entries_is_bounded_by_bytes(lone: Any) -> None:
+def test_log_kept_after_a_snapshot_is_limited_by_bytes_if_the_entries_are_large(lone: Any) -> None:
     for _ in range(40):
         lone.submit(1, EnqueueJobs((NewJob("t", bytes(250_000)),)))
     replica = lone.replicas[1]
@@ -176,7 +176,7 @@ def test_restarted_replica_continues_from_snapshot_and_log(small: Any) -> None:
     assert small.replicas[3].store.digest() == small.replicas[1].store.digest()
 
 
-def test_no_snapshot_is_taken_while_an_installed_one_is_written(
+def test_no_snapshot_is_taken_while_a_snapshot_from_the_leader_is_being_written(
     small: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The leader's snapshot replaced the log and is still being written. A snapshot of the applied

@@ -31,7 +31,7 @@ NOW = CLOCK_ORIGIN_WT + 700 * DAY_MS
 END_OF_AN_EPOCH = CLOCK_ORIGIN_WT + 9 * START_INDEXES // ENTRIES_PER_MS - 1
 
 
-def test_restore_positions_derived_from_the_clock_never_change():
+def test_formula_for_the_epoch_and_log_index_of_a_restore_does_not_change():
     """Restores by different versions must be ordered too."""
     assert clock_position(1_800_000_000_000) == Position(39, 133_787_451_395)
 
@@ -51,7 +51,7 @@ def test_explicit_epoch_is_raised_to_the_epoch_derived_from_the_clock():
     assert first_position(JobStore(), 0, NOW, epoch=2) == clock_position(NOW)
 
 
-def test_backup_that_is_ahead_of_the_clock_gets_the_next_epoch():
+def test_backup_whose_epoch_is_ahead_of_the_clock_is_restored_in_the_next_epoch():
     assert first_position(JobStore(epoch=200), 0, NOW).epoch == 201
 
 
@@ -67,7 +67,7 @@ def test_clock_beyond_the_last_epoch_is_refused():
         first_position(JobStore(), 0, NOW + 36_500 * DAY_MS)
 
 
-def test_jobs_finish_if_a_new_epoch_begins_at_a_lower_index():
+def test_jobs_finish_if_a_restore_begins_at_a_lower_log_index():
     lone = LoneStore(careful=False)
     for _ in range(20):
         session = lone.do(OpenSession("old", 60_000))
@@ -83,7 +83,7 @@ def test_jobs_finish_if_a_new_epoch_begins_at_a_lower_index():
     assert [store.jobs[each].state for each in (*old_ids, new_id)] == ["Succeeded"] * 3
 
 
-def test_restored_store_and_its_placeholder_have_the_same_backup_id():
+def test_restored_store_and_the_placeholder_store_of_other_members_have_the_same_backup_id():
     store = JobStore()
     store.apply(5, b"")
     placeholder = placeholder_for(store)

@@ -78,7 +78,7 @@ def test_queue_limit_is_reported_and_only_the_longest_queues_are_listed():
     assert (named[0], len(named)) == ("q29", SUBJECTS_MAX)
 
 
-def test_every_queue_is_checked_in_turn_and_a_finding_lasts_as_long_as_its_cause():
+def test_every_queue_is_checked_in_turn_and_a_health_finding_lasts_as_long_as_its_cause():
     def check():
         return {each.key for each in store_findings(lone.store, lone.wt, rotation)}
 

@@ -49,7 +49,7 @@ def test_new_cluster_reaches_the_newest_level_before_its_first_job(lone: Any) ->
     assert lone.submit(1, EnqueueJobs((NewJob("t"),))).value
 
 
-def test_level_rises_some_minutes_after_the_last_member_supports_it(cluster: Any) -> None:
+def test_format_level_rises_some_minutes_after_the_last_member_supports_it(cluster: Any) -> None:
     cluster.replicas[1].transfer(2)
     cluster.settle()
     start(cluster, 1, NEW)
@@ -97,7 +97,7 @@ def test_raising_the_level_waits_for_a_membership_change(upgraded: Any) -> None:
     assert levels(upgraded) == [OLD] * 3
 
 
-def test_old_versions_are_locked_out_before_the_new_level_is_written_or_sent(
+def test_old_versions_are_locked_out_before_the_new_format_level_is_written_or_sent(
     upgraded: Any, monkeypatch: Any
 ) -> None:
     seen: dict[int, list[Any]] = {node: [] for node in upgraded.members}

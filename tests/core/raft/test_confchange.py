@@ -145,7 +145,7 @@ def test_refused_change_leaves_everything_as_it_was() -> None:
     assert not progress[1].is_learner
 
 
-def test_demotion_and_promotion_keep_the_progress() -> None:
+def test_demotion_and_promotion_keep_the_replication_progress_of_a_member() -> None:
     before = members(1, 2, 3)
     before[1][3].match_index = 8
     demoted = simple(before, (ChangeStep(ChangeKind.ADD_LEARNER, 3),), TEMPLATE)
@@ -163,7 +163,7 @@ def test_member_that_is_removed_and_added_again_gets_a_new_replication_session()
 
 
 @given(changes, st.lists(changes, max_size=4))
-def test_every_accepted_change_is_consistent_and_restorable(
+def test_every_accepted_change_gives_a_consistent_configuration_that_can_be_restored(
     first: ConfigChange, more: list[ConfigChange]
 ) -> None:
     current = members(1, 2, 3)

@@ -207,7 +207,7 @@ def test_vote_request_of_a_leadership_transfer_is_granted_despite_an_active_lead
     assert [answer.granted for answer in heard(raft, VoteResponse)] == [True]
 
 
-def test_leader_of_an_old_term_is_answered_with_the_current_one() -> None:
+def test_leader_of_an_old_term_is_answered_with_the_current_term() -> None:
     """Known bug E6: without an answer at our term, the old leader would send forever and we would
     never follow anyone."""
     raft = member(term=5)

@@ -89,7 +89,7 @@ def test_leader_outside_the_known_configuration_is_followed() -> None:
     assert append(raft, (1, 1), entries_of(2, 2, 1), term=2, leader_id=9).index == 2
 
 
-def test_append_below_the_commit_index_truncates_nothing() -> None:
+def test_append_below_the_commit_index_truncates_no_entries() -> None:
     raft = member([2, 2], term=3, commit=3)
     flush(raft)
     assert append(raft, (1, 1), [Entry(3, 2), Entry(3, 3)]).index == 3

@@ -227,7 +227,9 @@ def healthy() -> MemberView:
         ({"match_indexes": ((2, 1, 9),)}, {"match_indexes": ((2, 1, 8),)}, "the match of 2 falls"),
     ],
 )
-def test_broken_step_invariant_is_reported(before: dict[str, Any], after: dict[str, Any], named: str) -> None:
+def test_broken_invariant_between_two_consecutive_states_is_reported(
+    before: dict[str, Any], after: dict[str, Any], named: str
+) -> None:
     violations = check_step(replace(healthy(), **before), replace(healthy(), **after))
     assert any(named in violation for violation in violations)
 
@@ -241,7 +243,9 @@ def test_broken_step_invariant_is_reported(before: dict[str, Any], after: dict[s
         ({"match_indexes": ((2, 1, 9),)}, {"match_indexes": ((2, 5, 0),)}),  # another session
     ],
 )
-def test_allowed_changes_are_no_violations(before: dict[str, Any], after: dict[str, Any]) -> None:
+def test_allowed_state_changes_are_not_reported_as_violations(
+    before: dict[str, Any], after: dict[str, Any]
+) -> None:
     assert check_step(replace(healthy(), **before), replace(healthy(), **after)) == []
 
 

@@ -37,13 +37,19 @@ ELSEWHERE: Final = {
     "E2 a second thread raises the term": "project/test_tidy.py::test_core_does_no_io",
     "E8 a removed member disrupts": "core/raft/test_paper_cluster.py::test_6_a_removed_server_does_not_disrupt_the_cluster",
     "S4 a rename that is not synced": "core/disk/test_crash_states.py::test_crash_check_fails_if_the_storage_leaves_out_a_sync",
-    "S5 damage is taken for a torn end": "core/disk/test_damage.py::test_flipped_bit_loses_at_most_the_last_batch",
+    "S5 damage is taken for a torn end": (
+        "core/disk/test_damage.py::test_flipped_bit_loses_at_most_the_last_written_batch"
+    ),
     "S7 one damaged member takes everybody's data": "core/disk/test_set_aside.py::test_no_kind_of_damage_allows_a_second_vote_in_one_term",
-    "S10 what was applied and its index differ": "core/jobs/test_replicas.py::test_replica_restored_at_any_point_stays_equal",
+    "S10 what was applied and its index differ": (
+        "core/jobs/test_replicas.py::test_replica_restored_from_a_snapshot_at_any_point_stays_equal"
+    ),
     "S11 term and vote are two writes": "core/disk/test_crash_states.py::test_storage_recovers_from_every_state_that_a_crash_can_leave",
     "S12 a full disk leaves half a record": "core/disk/test_storage_errors.py::test_full_disk_refuses_a_batch_until_there_is_space",
     "N5 a snapshot without the sessions": "core/jobs/kernel/test_sessions.py::test_replies_survive_a_restore",
-    "M4 an id is used again": "core/wire/test_roster.py::test_operator_mistakes_are_refused_with_an_alarm",
+    "M4 an id is used again": (
+        "core/wire/test_roster.py::test_members_with_a_wrong_identity_are_refused_with_an_alarm"
+    ),
     "R4 leases by the wall clock": (
         "core/jobs/test_time.py::test_wall_clock_an_hour_ahead_expires_no_lease_lock_or_session"
     ),

@@ -25,7 +25,7 @@ def told(raft):
     return [(append.to, append.commit_index) for append in heard(raft, AppendEntries)]
 
 
-def test_commit_index_waits_until_it_is_announced(raft):
+def test_commit_index_is_not_sent_until_announce_commit_is_called(raft):
     raft.propose([b"one"], 1)
     assert commit(raft, 2, 3) == []
     for peer in (1, 3, 3, 9):
@@ -42,12 +42,12 @@ def test_next_entries_carry_the_commit_index(raft):
     assert told(raft) == [(2, raft.last_index - 1), (3, raft.last_index - 1)]
 
 
-def test_removed_member_is_notified_at_once(raft):
+def test_removed_member_gets_the_commit_index_of_its_removal_at_once(raft):
     raft.propose_config(ConfigChange((ChangeStep(ChangeKind.REMOVE, 3),)), 1)
     assert (3, raft.last_index) in commit(raft, 2)
 
 
-def test_acknowledgement_after_the_commit_causes_no_effects(raft):
+def test_acknowledgement_of_an_already_committed_entry_causes_no_effects(raft):
     raft.propose([b"one"], 1)
     flush(raft)
     accept(raft, 2, raft.last_index)

@@ -112,7 +112,7 @@ def test_compaction_keeps_the_term_before_the_first_entry() -> None:
     assert (subject.first_index, subject.last_index, subject.last_term) == (17, 16, 6)
 
 
-def test_snapshot_starts_the_log_anew() -> None:
+def test_log_restarts_empty_after_the_index_of_a_snapshot() -> None:
     subject = log()
     subject.restart_after(SnapshotMeta(40, 8, ConfState((1,))))
     assert (subject.first_index, subject.last_index, subject.last_term) == (41, 40, 8)

@@ -117,7 +117,7 @@ def test_change_takes_effect_once() -> None:
     assert of_kind(flush(raft), ConfigChanged) == []
 
 
-def test_impossible_or_unreadable_changes_are_skipped_by_all() -> None:
+def test_impossible_or_unreadable_membership_changes_are_skipped_when_applied() -> None:
     raft = member(term=2)
     entries = (
         config_entry(2, 2, ConfigChange()),  # leaves a joint configuration, although there is none
@@ -183,14 +183,14 @@ def test_leaving_joint_consensus_is_refused_if_the_configuration_is_not_joint() 
     assert len(refused(settled_leader(), ConfigChange())) == 1
 
 
-def test_validation_can_be_switched_off() -> None:
+def test_validation_of_membership_changes_can_be_switched_off() -> None:
     raft = settled_leader(disable_config_validation=True)
     raft.propose_config(add(4), 1)
     raft.propose_config(ConfigChange(), 2)
     assert [accepted.context for accepted in of_kind(flush(raft), Accepted)] == [1, 2]
 
 
-def test_refused_append_leaves_no_pending_change() -> None:
+def test_dropped_membership_change_does_not_block_the_next_change() -> None:
     raft = settled_leader(max_uncommitted_bytes=10)
     raft.propose([b"x" * 10], 1)
     raft.propose_config(add(4), 2)
@@ -326,7 +326,7 @@ def test_transfer_to_a_removed_member_is_cancelled(node: int) -> None:
     assert len(of_kind(flush(raft), Accepted)) == (node == 2)
 
 
-def test_remaining_voter_leads_although_it_never_learned_of_the_demotion() -> None:
+def test_remaining_voter_becomes_leader_although_it_missed_the_commit_of_the_leaders_demotion() -> None:
     """Known bug M3, even size: only the demoted leader, with its longer log, knows that this is
     committed."""
     cluster = Cluster(2)

@@ -76,7 +76,7 @@ def test_write_does_not_repeat_the_entries_of_an_earlier_write() -> None:
     assert [entry.data for entry in only_persist(raft.drain()).entries] == [b"b"]
 
 
-def test_acknowledgements_are_cumulative() -> None:
+def test_confirming_a_write_also_confirms_all_earlier_writes() -> None:
     raft = member(term=2)
     for count in (1, 2, 3):
         receive(raft, 3, (1, 1), entries_of(3, 2, count))
@@ -243,7 +243,7 @@ def test_truncation_lowers_the_stable_index_at_once() -> None:
     assert (persist.truncate_from, persist.entries) == (3, entries_of(3, 3, 1))
 
 
-def test_unwritten_entries_are_not_truncated_on_disk() -> None:
+def test_entries_replaced_before_they_are_written_need_no_truncation_on_disk() -> None:
     raft = member(term=2)
     raft.step(AppendEntries(2, 1, 3, 1, 1, entries_of(3, 2, 3), 1))
     raft.step(AppendEntries(3, 1, 4, 1, 1, entries_of(4, 2, 1), 1))

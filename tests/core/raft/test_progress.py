@@ -27,7 +27,7 @@ def replicating(match: int, *, max_messages: int = 256, max_bytes: int = 0) -> F
     return known
 
 
-def test_window_is_full_at_its_number_of_messages() -> None:
+def test_inflight_window_is_full_at_its_maximum_number_of_messages() -> None:
     window = InflightWindow(2)
     window.add(5, 10)
     assert not window.is_full
@@ -48,7 +48,7 @@ def test_window_accepts_one_append_beyond_its_byte_limit_and_is_then_full() -> N
     assert (len(window), window.bytes, window.is_full) == (0, 0, False)
 
 
-def test_window_frees_only_what_is_acknowledged() -> None:
+def test_inflight_window_frees_only_acknowledged_messages() -> None:
     window = InflightWindow(10)
     for index in (3, 6, 9):
         window.add(index, 1)
@@ -105,7 +105,7 @@ def test_probe_waits_for_its_answer() -> None:
     assert not known.is_paused
 
 
-def test_replication_runs_ahead_until_the_window_is_full() -> None:
+def test_appends_are_sent_without_waiting_until_the_inflight_window_is_full() -> None:
     known = replicating(2, max_messages=2)
     known.sent_entries(3, 10)
     assert (known.next_index, known.is_paused) == (6, False)
@@ -162,7 +162,7 @@ def test_rejected_probe_lowers_the_next_index(
     assert known.sent_commit == (min(9, expected - 1) if changed else 9)
 
 
-def test_commit_index_is_sent_once() -> None:
+def test_commit_index_is_not_sent_again_unless_the_follower_can_commit_more() -> None:
     known = replicating(5)
     known.sent_entries(2, 1)
     assert known.can_bump_commit(6)
@@ -170,7 +170,7 @@ def test_commit_index_is_sent_once() -> None:
     assert not known.can_bump_commit(8)  # the follower has only the entries up to 7
 
 
-def test_promotion_copies_the_progress_and_leaves_the_original_unchanged() -> None:
+def test_changing_the_learner_flag_copies_the_progress_record_and_leaves_the_original_unchanged() -> None:
     known = replicating(5)
     known.session, known.sent_commit = 9, 4
     known.sent_entries(2, 8)

@@ -107,7 +107,7 @@ def test_acknowledgement_of_a_non_member_does_not_count() -> None:
     assert committed_index((1, 2, 3), {1: 7, 8: 7, 9: 7}) == 0
 
 
-def test_joint_voters_know_their_members() -> None:
+def test_joint_voters_contain_the_members_of_both_configurations() -> None:
     voters = JointVoters((1, 2, 3), (2, 4))
     assert voters.ids() == (1, 2, 3, 4)
     assert 4 in voters

@@ -99,7 +99,7 @@ def test_random_directives_break_no_invariant(seed: int) -> None:
     assert walk.committed
 
 
-def test_random_transcripts_detect_a_changed_entry() -> None:
+def test_random_transcripts_detect_a_committed_entry_that_changes() -> None:
     walk = Walk(0)
     walk.committed[11] = Entry(9, 11)
     with pytest.raises(AssertionError, match="add-nodes"):

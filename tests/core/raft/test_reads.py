@@ -58,7 +58,7 @@ def test_heartbeat_round_confirms_only_reads_requested_before_it() -> None:
     assert [read.context for read in ready(raft)] == [6]
 
 
-def test_repeated_answer_confirms_nothing_new() -> None:
+def test_repeated_heartbeat_response_confirms_no_new_read() -> None:
     """Known bug R3: rounds are the leader's numbers, so an answer to an old one cannot pass for a
     new one."""
     raft = settled_leader()
@@ -74,7 +74,7 @@ def test_repeated_answer_confirms_nothing_new() -> None:
     assert len(ready(raft)) == 1
 
 
-def test_answer_to_a_round_that_was_never_started_is_ignored() -> None:
+def test_response_to_a_read_round_that_was_never_started_is_ignored() -> None:
     raft = settled_leader(conf_state=ConfState((1, 2, 3, 4, 5)))
     beat_back(raft, 2, read_round=99)
     raft.read(5)
@@ -169,7 +169,7 @@ def test_lease_reads_wait_for_the_first_commit_of_the_term() -> None:
 # Followers
 
 
-def test_follower_forwards_reads_under_its_own_numbers() -> None:
+def test_follower_forwards_reads_with_its_own_request_numbers() -> None:
     raft = member(term=2)
     beat(raft)
     raft.read(77)

@@ -228,7 +228,7 @@ def test_member_votes_again_when_it_has_caught_up(forgotten: DataLoss, size: int
 
 
 @pytest.mark.parametrize("forgotten", [ENTRIES, PROMISES])
-def test_rejoining_waits_for_a_majority_of_the_others(forgotten: DataLoss) -> None:
+def test_rejoining_waits_for_a_majority_of_the_other_members(forgotten: DataLoss) -> None:
     cluster = grown()
     cluster.cut = {(1, 3), (3, 1), (2, 3), (3, 2)}
     damage(cluster, 2, forgotten)
@@ -375,7 +375,7 @@ def test_leader_learns_the_higher_term_of_a_rejoining_member(settings: dict[str,
     assert has_a_say(cluster, 2)
 
 
-def test_rejoining_needs_a_heartbeat_round_under_lease_reads() -> None:
+def test_rejoining_needs_a_heartbeat_round_even_with_lease_reads() -> None:
     raft = settled_leader(lease_reads=True)
     raft.step(RejoinRequest(2, 1, 0, 77, 1))
     assert [answer.index for answer in heard(raft, RejoinResponse)] == [0]

@@ -71,7 +71,7 @@ def test_entries_proposed_between_two_drain_calls_share_one_append_message() -> 
     assert [entry.data for entry in sent.entries] == [b"0", b"1", b"2"]
 
 
-def test_appends_are_sent_separately_if_joining_is_switched_off() -> None:
+def test_appends_are_sent_separately_if_the_join_appends_option_is_off() -> None:
     raft = settled_leader(join_appends=False)
     for number in range(3):
         raft.propose([b"%d" % number], number)
@@ -277,7 +277,7 @@ def test_acknowledgement_of_earlier_pipelined_appends_counts() -> None:
     assert raft.progress[2].match_index == raft.commit_index == raft.last_index
 
 
-def test_follower_copies_the_session_and_flight_fields_into_its_responses() -> None:
+def test_follower_copies_the_session_and_flight_numbers_of_a_request_into_its_responses() -> None:
     raft = member(term=2)
     raft.step(AppendEntries(2, 1, 2, 1, 1, (), 1, session=7, flight=3))
     raft.step(AppendEntries(2, 1, 2, 9, 2, (), 1, session=8, flight=4))
@@ -288,7 +288,7 @@ def test_follower_copies_the_session_and_flight_fields_into_its_responses() -> N
     assert [message.session for message in answers if isinstance(message, HeartbeatResponse)] == [9]
 
 
-def test_promotion_keeps_the_replication_session() -> None:
+def test_promotion_of_a_learner_keeps_the_replication_session() -> None:
     raft = settled_leader(conf_state=ConfState((1, 2), learners=(3,)))
     session = raft.progress[3].session
     raft.propose_config(ConfigChange((ChangeStep(ChangeKind.ADD_VOTER, 3),)), 1)
@@ -352,7 +352,7 @@ def test_size_limit_allows_the_first_proposal_and_empty_entries() -> None:
     assert [accepted.context for accepted in of_kind(flush(raft), Accepted)] == [1, 2]
 
 
-def test_byte_limit_covers_all_unfinished_applies_together() -> None:
+def test_byte_limit_for_applying_counts_all_entries_that_are_still_being_applied() -> None:
     size = ENTRY_OVERHEAD_BYTES + 10
     raft = member(term=2, max_committed_bytes_per_apply=2 * size)
     raft.step(AppendEntries(2, 1, 2, 1, 1, tuple(Entry(2, index, b"x" * 10) for index in range(2, 7)), 6))

@@ -98,7 +98,7 @@ def test_acknowledgement_of_a_snapshot_resumes_replication() -> None:
     assert (sent.previous_index, len(sent.entries)) == (raft.snapshot.index, 1)
 
 
-def test_acknowledgement_that_reaches_the_leaders_log_ends_the_snapshot_state() -> None:
+def test_acknowledged_index_from_which_the_leaders_log_continues_ends_the_snapshot_state() -> None:
     raft = behind()
     beat_back(raft, 3)
     flush(raft)
@@ -114,7 +114,7 @@ def test_acknowledgement_of_a_compacted_index_keeps_the_follower_in_snapshot_sta
     assert raft.progress[3].state is ProgressState.SNAPSHOT
 
 
-def test_follower_beyond_the_offered_snapshot_may_still_need_a_snapshot() -> None:
+def test_follower_that_is_past_the_offered_snapshot_may_still_need_a_newer_snapshot() -> None:
     """Appends sent before the snapshot can take a follower past it. An invariant that forbade this
     made a healthy leader stop."""
     raft = behind()
@@ -177,7 +177,7 @@ def test_snapshot_is_written_then_installed_then_acknowledged() -> None:
     assert of_kind(raft.drain(), InstallState) == [InstallState(SNAPSHOT)]
 
 
-def test_entries_after_a_snapshot_are_applied_only_when_it_is_installed() -> None:
+def test_entries_after_a_snapshot_are_applied_only_after_the_snapshot_is_installed() -> None:
     """Known bug N3: nothing is applied on top of a state that is not there."""
     raft = member(term=2)
     offer(raft)
@@ -367,7 +367,7 @@ def test_only_applied_entries_are_trimmed() -> None:
 
 
 @pytest.mark.parametrize("reports", [(2, 9), (9,)])
-def test_entries_replaced_by_a_snapshot_do_not_count_against_the_apply_limit(reports) -> None:
+def test_entries_replaced_by_a_snapshot_do_not_count_against_the_byte_limit_for_applying(reports) -> None:
     raft = member(term=2, max_committed_bytes_per_apply=100)
 
     def persisted():

@@ -75,7 +75,7 @@ def test_transfer_is_cancelled_after_an_election_timeout() -> None:
     assert [accepted.context for accepted in of_kind(effects, Accepted)] == [2]
 
 
-def test_transfer_timeout_is_among_the_deadlines() -> None:
+def test_next_deadline_includes_the_timeout_of_a_leadership_transfer() -> None:
     raft = settled_leader(check_quorum=False, heartbeat_interval=TIMEOUT - 1)
     raft.tick(TIMEOUT - 1)
     raft.tick(TIMEOUT + 3)
@@ -134,13 +134,13 @@ def test_target_campaigns_without_a_pre_vote_and_marks_the_request_as_a_transfer
     ] * 2
 
 
-def test_target_that_may_not_lead_ignores_the_request() -> None:
+def test_learner_ignores_a_timeout_now_message() -> None:
     raft = member(term=2, conf_state=ConfState((2, 3), learners=(1,)))
     raft.step(TimeoutNow(2, 1, 2))
     assert raft.role is Role.FOLLOWER
 
 
-def test_transfer_succeeds_while_all_hear_from_the_old_leader() -> None:
+def test_transfer_succeeds_although_all_members_still_hear_from_the_old_leader() -> None:
     cluster = Cluster(3)
     cluster.elect(1).propose([b"x"], 1)
     cluster[1].transfer(3)

@@ -71,7 +71,7 @@ def test_wrong_length_is_refused_before_buffering() -> None:
 
 
 @pytest.mark.parametrize("length", [0, TAG_BYTES - 1])
-def test_length_must_include_the_tag(length: int) -> None:
+def test_frame_too_short_for_its_authentication_tag_is_refused(length: int) -> None:
     with pytest.raises(ProtocolError, match="its tag alone has 16"):
         FrameReader(LIMIT, KEY).feed(raw_frame(1, b"x" * length))
 

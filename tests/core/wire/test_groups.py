@@ -18,14 +18,14 @@ NUMBERS = st.integers(0, INT_MAX)
 @given(
     NUMBERS, NUMBERS, st.lists(st.tuples(NUMBERS, st.lists(st.binary(max_size=300), max_size=3)), max_size=20)
 )
-def test_sessions_and_sequences_are_read(
+def test_session_id_and_sequence_numbers_are_read_from_a_command_group(
     session: int, below: int, commands: list[tuple[int, list[bytes]]]
 ) -> None:
     group = pack([session, below, commands])
     assert group_names(group) == (session, tuple(seq for seq, _ in commands))
 
 
-def test_commands_are_skipped_not_decoded() -> None:
+def test_reading_the_ids_of_a_command_group_does_not_decode_its_commands() -> None:
     """A megabyte of empty arrays in one command costs nothing here."""
     bomb = b"\x93\x05\x00\x91\x92\x01\xdd\x00\x0f\x00\x00" + b"\x90" * 0xF0000
     assert group_names(bomb) == (5, (1,))
@@ -62,12 +62,12 @@ def test_malformed_groups_are_refused(value: object) -> None:
 
 @pytest.mark.parametrize("bomb", BOMBS, ids=lambda bomb: bomb[:6].hex())
 @pytest.mark.parametrize("before", [b"", b"\x93", b"\x93\x05", b"\x93\x05\x00", b"\x93\x05\x00\x91\x92"])
-def test_large_values_instead_of_numbers_are_refused(before: bytes, bomb: bytes) -> None:
+def test_command_group_with_a_large_value_instead_of_a_number_is_refused(before: bytes, bomb: bytes) -> None:
     with pytest.raises(ProtocolError, match="not a group of commands"):
         group_names(before + bomb)
 
 
-def test_bytes_after_a_group_are_refused() -> None:
+def test_bytes_after_a_command_group_are_refused() -> None:
     with pytest.raises(ProtocolError, match="bytes follow it"):
         group_names(b"\x93\x05\x00\x90\x00")
     with pytest.raises(ProtocolError):

@@ -141,7 +141,7 @@ def test_members_from_before_and_after_a_restore_refuse_each_other(ours: int, th
 
 
 @pytest.mark.parametrize(("ours", "theirs"), [(3, 3), (None, 3), (3, None)])
-def test_member_without_data_accepts_any_epoch(ours: int | None, theirs: int | None) -> None:
+def test_member_without_data_accepts_any_restore_epoch(ours: int | None, theirs: int | None) -> None:
     one, two = replace(ONE, restore_epoch=ours), replace(TWO, restore_epoch=theirs)
     dialler, acceptor = Dialler(replace(HELLO_OF_ONE, party=one), (SECRET,)), accepting(SECRET, party=two)
     converse(dialler, acceptor)
@@ -153,7 +153,7 @@ def test_member_without_data_accepts_any_epoch(ours: int | None, theirs: int | N
     )
 
 
-def test_version_0_1_0_counts_as_epoch_0() -> None:
+def test_member_of_version_0_1_0_counts_as_having_restore_epoch_0() -> None:
     """Version 0.1.0 sends no epoch, and ignores the one that it receives."""
     said = pack(hello_fields()[:16])
     assert accepting(party=replace(TWO, restore_epoch=0)).receive(HELLO, said)[0] == CHALLENGE
@@ -165,7 +165,7 @@ def test_version_0_1_0_counts_as_epoch_0() -> None:
     assert "start quorker 0.2.0 or newer" in acceptor.refusal.detail
 
 
-def test_frames_carry_no_tags_inside_tls() -> None:
+def test_frames_carry_no_authentication_tags_inside_tls() -> None:
     dialler, acceptor = Dialler(HELLO_OF_ONE, (SECRET,), tags=False), accepting(SECRET, tags=False)
     converse(dialler, acceptor)
     assert dialler.established is not None
@@ -247,7 +247,7 @@ def test_accepting_side_refuses_invalid_hellos(hello: Hello, reason: Reason) -> 
     assert refused(Dialler(hello, (SECRET,)), accepting(SECRET)).reason is reason
 
 
-def test_dialler_of_another_cluster_is_told_the_name_of_this_cluster() -> None:
+def test_connecting_member_of_another_cluster_is_told_the_name_of_this_cluster() -> None:
     """Operators do not know the id of a cluster."""
     hello = replace(HELLO_OF_ONE, party=replace(ONE, cluster_id=cluster_id_of("staging")))
     named = Acceptor(TWO, (SECRET,), b"a" * 32, 42, let_in, cluster="prod")
@@ -293,7 +293,7 @@ def test_dialling_side_can_refuse_the_accepting_side() -> None:
     assert refused(dialler, accepting(SECRET)) == refusal
 
 
-def test_accepting_side_must_prove_the_secret() -> None:
+def test_accepting_side_must_prove_that_it_knows_the_secret() -> None:
     """The proof of its WELCOME is missing, or made with another secret."""
     for secrets in ((), (OTHER,)):
         dialler = Dialler(HELLO_OF_ONE, (SECRET,))
@@ -341,7 +341,7 @@ RECORDED = {
 
 
 @pytest.mark.parametrize("pair", [*product(RECORDED, repeat=2)], ids="-".join)
-def test_replayed_messages_are_refused_when_accepting(pair: tuple[str, str]) -> None:
+def test_accepting_side_refuses_replayed_handshake_messages(pair: tuple[str, str]) -> None:
     """The nonce is new, so a replayed proof is wrong."""
     acceptor = accepting(SECRET, nonce=b"n" * 32)
     with suppress(ProtocolError):
@@ -351,7 +351,7 @@ def test_replayed_messages_are_refused_when_accepting(pair: tuple[str, str]) -> 
 
 
 @pytest.mark.parametrize("pair", [*product(RECORDED, repeat=2)], ids="-".join)
-def test_replayed_messages_are_refused_when_dialling(pair: tuple[str, str]) -> None:
+def test_dialling_side_refuses_replayed_handshake_messages(pair: tuple[str, str]) -> None:
     dialler = Dialler(replace(HELLO_OF_ONE, nonce=b"n" * 32), (SECRET,))
     dialler.start()
     with suppress(ProtocolError):
@@ -488,7 +488,7 @@ def test_version_that_was_not_offered_is_refused() -> None:
 
 
 @pytest.mark.parametrize("length", [DETAIL_MAX - 1, DETAIL_MAX])
-def test_refusal_up_to_its_limit_is_read(length: int) -> None:
+def test_refusal_message_up_to_its_length_limit_is_read(length: int) -> None:
     dialler = Dialler(HELLO_OF_ONE)
     dialler.receive(REFUSED, pack((Reason.BAD_PROOF.value, "x" * length)))
     assert dialler.refusal == Refusal(Reason.BAD_PROOF, "x" * length)

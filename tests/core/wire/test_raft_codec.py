@@ -127,7 +127,7 @@ def test_missing_or_extra_fields_are_refused(count: int) -> None:
         decode(bytes((5, len(head))) + head)
 
 
-def test_bytes_after_a_plain_message_are_refused() -> None:
+def test_extra_bytes_after_a_heartbeat_message_are_refused() -> None:
     data = RaftEncoder().encode(Heartbeat(1, 2, 3, 4))
     with pytest.raises(ProtocolError):
         decode(data + b"\x90")
@@ -163,7 +163,7 @@ def test_malformed_message_headers_are_refused(kind: int) -> None:
 
 
 @pytest.mark.parametrize("ids", [(2, 1), (1, 1), (0,), (-1,), (True,), ("1",), (INT_MAX + 1,)])
-def test_members_must_be_sorted_distinct_and_positive(ids: tuple[object, ...]) -> None:
+def test_member_ids_must_be_sorted_distinct_and_positive(ids: tuple[object, ...]) -> None:
     with pytest.raises(ProtocolError, match="not sorted positive ids"):
         raft_codec.unpack_conf_state(pack((ids, (), (), (), False)))
 

@@ -117,7 +117,7 @@ def test_recording_of_another_version_is_reported() -> None:
         (Entry, Entry(1, 1, b"x", EntryKind.CONFIG_V2)),
     ],
 )
-def test_plain_records_are_read_back(wanted: type[Any], record: Any) -> None:
+def test_records_survive_conversion_to_primitive_values_and_back(wanted: type[Any], record: Any) -> None:
     assert from_primitive(wanted, to_primitive(record)) == record
 
 

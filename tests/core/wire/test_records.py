@@ -49,7 +49,7 @@ def test_flat_record_survives_encoding_and_decoding(value: list[object]) -> None
 
 
 @pytest.mark.parametrize("bomb", BOMBS, ids=lambda bomb: bomb[:6].hex())
-def test_extensions_and_duplicate_keys_are_refused(bomb: bytes) -> None:
+def test_msgpack_extensions_and_duplicate_keys_are_refused(bomb: bytes) -> None:
     with pytest.raises(ProtocolError):
         unpack(bomb)
     with pytest.raises(ProtocolError):

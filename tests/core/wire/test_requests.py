@@ -98,7 +98,7 @@ def test_every_record_survives_encoding_and_decoding(record: WireRecord) -> None
     assert decode(kind, memoryview(payload)) == record
 
 
-def test_samples_cover_all_message_kinds() -> None:
+def test_sample_records_of_these_tests_cover_all_message_kinds() -> None:
     said = {type(record) for record in SAMPLES}
     assert said == {*get_args(WireRecord)} - {*get_args(Message)} | {Heartbeat}
     assert {encode(record)[0] for record in SAMPLES} == KNOWN
@@ -200,7 +200,9 @@ def test_corrupted_record_decodes_or_raises_a_protocol_error(record: WireRecord,
         (77, Unknown),  # a kind from a later version counts as an unknown outcome
     ],
 )
-def test_failures_become_the_matching_error(failure: int, error: type[Exception]) -> None:
+def test_each_failure_message_is_converted_to_the_matching_exception(
+    failure: int, error: type[Exception]
+) -> None:
     raised = Failed(1, failure, "reason", "detail", 123, 0).to_error()
     assert type(raised) is error
     assert "reason: detail" in str(raised)

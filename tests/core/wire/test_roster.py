@@ -47,7 +47,7 @@ def test_restarted_member_is_admitted(roster: Roster, party: PeerIdentity, alarm
         (replace(TWO, node_id=1), Reason.DUPLICATE_NODE, "is node 1 itself"),
     ],
 )
-def test_operator_mistakes_are_refused_with_an_alarm(
+def test_members_with_a_wrong_identity_are_refused_with_an_alarm(
     roster: Roster, party: PeerIdentity, reason: Reason, words: str, alarms: list[str]
 ) -> None:
     refusal = roster.admit_member(party)
@@ -105,7 +105,7 @@ def test_clients_are_admitted_without_a_check_for_duplicate_identities(
     assert roster.admit(Hello(role, PeerIdentity(), b"n" * 32)) is None
 
 
-def test_hello_of_a_member_is_checked(roster: Roster) -> None:
+def test_hello_is_admitted_from_a_known_member_and_refused_from_an_unknown_id(roster: Roster) -> None:
     assert roster.admit(Hello(DiallerRole.PEER, TWO, b"n" * 32)) is None
     assert roster.admit(Hello(DiallerRole.PEER, replace(TWO, node_id=9), b"n" * 32)) is not None
 
@@ -157,7 +157,7 @@ def test_rejoining_member_is_refused_if_its_id_is_unknown_or_is_the_local_id(ros
     assert roster.admit_member(replace(TWO, node_id=1, rejoins=True)) is not None
 
 
-def test_replicated_identity_is_read_again_before_a_refusal() -> None:
+def test_identity_in_the_replicated_state_is_read_again_before_a_member_is_refused() -> None:
     """The replicated state has the new directory of the member by now."""
     roster = Roster(LOCAL, [1, 2])
     roster.remember(replace(TWO, instance=b""))
@@ -222,7 +222,7 @@ def test_member_is_admitted_only_if_it_supports_the_level_of_the_cluster(roster:
 
 
 @pytest.mark.parametrize("node", [2, 4], ids=["member", "joined meanwhile"])
-def test_address_of_a_member_at_a_newer_level_is_ignored(roster: Roster, node: int) -> None:
+def test_address_of_a_member_refused_for_its_format_level_is_ignored(roster: Roster, node: int) -> None:
     roster.on_change = lambda node, address, as_of: pytest.fail(
         f"{node, address, as_of} must not be believed"
     )

@@ -143,7 +143,7 @@ async def test_backup_with_the_stale_option_needs_no_majority(tmp_path):
     assert [path.name for path in tmp_path.iterdir() if path.is_file()] == ["backup"]
 
 
-async def test_backup_copy_is_released_when_its_connection_ends(tmp_path):
+async def test_copy_of_the_store_for_a_backup_is_released_when_the_connection_ends(tmp_path):
     async with local_cluster(tmp_path, 2) as cluster:
         await cluster.wait_leader()
         await enqueue(cluster[1], 300, args=bytes(2000))

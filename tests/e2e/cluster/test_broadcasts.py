@@ -48,7 +48,7 @@ async def test_listener_continues_after_its_member_restarted(cluster):
         assert await news.receive() == ("news", b"back")
 
 
-async def test_listening_to_no_prefixes_ends_the_subscription(cluster):
+async def test_listening_to_an_empty_list_of_topic_prefixes_ends_the_subscription(cluster):
     heard = []
 
     def hear(topic, _):

@@ -126,7 +126,7 @@ def test_replayed_recordings_have_the_same_states_and_effects(recorded: Recorded
         assert replay(recording) is None
 
 
-def test_replay_detects_a_core_that_reads_a_clock(
+def test_replay_detects_core_code_that_reads_the_real_clock(
     recorded: Recorded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A replay with another clock differs at the first drain with a new entry."""

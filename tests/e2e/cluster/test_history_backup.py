@@ -67,7 +67,7 @@ async def test_each_kind_of_backup_has_the_history_unless_it_is_left_out(tmp_pat
 
 
 @pytest.mark.parametrize("is_old_member", [False, True])
-async def test_job_that_returns_to_memory_during_a_backup_is_not_lost_silently(
+async def test_job_that_moves_from_disk_to_memory_during_a_backup_is_saved_or_reported_as_missing(
     tmp_path, monkeypatch, is_old_member
 ):
     async def unsupported(_):

@@ -159,7 +159,7 @@ async def test_member_that_missed_the_deletion_of_the_history_catches_up(tmp_pat
             assert not is_in_history_files(node, b"passport")
 
 
-async def test_expired_jobs_leave_the_files_of_an_idle_member(tmp_path, monkeypatch):
+async def test_expired_jobs_are_erased_from_the_history_files_of_an_idle_member(tmp_path, monkeypatch):
     monkeypatch.setattr("quorker_transport.member.job_history.ERASE_SECONDS", 0.1)
     async with local_cluster(tmp_path, 1) as cluster:
         await fill(cluster, b"stays")
@@ -290,7 +290,7 @@ async def test_bulk_changes_reach_the_history_and_report_its_failures(tmp_path, 
                 )
 
 
-async def test_large_value_stays_while_any_member_has_its_job(tmp_path):
+async def test_file_of_a_large_value_is_kept_while_any_member_has_its_job(tmp_path):
     folder = tmp_path / "values"
 
     async def is_kept():

@@ -44,7 +44,7 @@ async def at_once(call, *args):
 
 
 @pytest.mark.slow
-async def test_many_large_commands_grants_and_answers_break_no_connection(tmp_path):
+async def test_many_large_commands_job_grants_and_query_results_do_not_break_the_connection(tmp_path):
     async with local_cluster(tmp_path, 1, **PATIENT) as cluster, open_client([cluster[1].address]) as client:
         await client.submit(SetRangeInHash("large", (("value", "x" * MIB),)))
         await at_once(client.submit, EnqueueJobs((NewJob("t", bytes(MIB)),)))

@@ -67,7 +67,7 @@ async def wait_votes(cluster: LocalCluster, *numbers: int) -> None:
     await wait_until(vote, f"{numbers} have a vote")
 
 
-async def test_restart_with_new_configured_members_is_refused(lone: LocalCluster) -> None:
+async def test_restart_with_a_different_list_of_configured_members_is_refused(lone: LocalCluster) -> None:
     """A member that ignored the setting would stay alone while the two others formed a second
     cluster, and its jobs would be stranded."""
     await count_up(lone[1], "counter")

@@ -142,7 +142,7 @@ async def test_healed_link_closes_connections_from_before_the_cut() -> None:
             assert await heard(again, b"two") == b"two"
 
 
-def test_partition_and_bridge_faults_cut_the_right_links() -> None:
+def test_partition_and_bridge_faults_cut_the_expected_network_links() -> None:
     links = Proxies({node: f"127.0.0.1:{node}" for node in (1, 2, 3)})
     assert links_across(0b0010, links.nodes) == [(1, 2), (1, 3), (2, 1), (3, 1)]
     assert links_cut_by(Fault(0, FaultKind.BRIDGE, 0, amount=0b0010), 2, links.nodes, 0) == [(1, 3), (3, 1)]
@@ -152,7 +152,7 @@ def test_partition_and_bridge_faults_cut_the_right_links() -> None:
 # ---------------------------------------------------------------------- times and refusals
 
 
-def test_times_are_scaled_to_the_real_election_timeout() -> None:
+def test_scenario_times_are_scaled_to_the_real_election_timeout() -> None:
     case = Case(0, chaos_ns=SECOND, raft=RaftKnobs(election_ms=200))
     assert pace_of(case, 10).stretch == 2
     assert pace_of(case, 10).seconds(SECOND // 2) == 1
@@ -259,7 +259,7 @@ def record_of(*lines: HistoryLine) -> CallLog:
     return record
 
 
-def test_valid_run_breaks_no_guarantee() -> None:
+def test_checker_accepts_a_valid_run() -> None:
     verdict = judge(record_of(), {JOB: GOOD_RECORD}, [GOOD_RUN])
     assert verdict.broken == []
     assert verdict.acknowledged == 1
@@ -288,7 +288,9 @@ def test_valid_run_breaks_no_guarantee() -> None:
         ),
     ],
 )
-def test_broken_guarantee_is_reported(records: dict[str, Any], runs: list[Execution], said: str) -> None:
+def test_checker_reports_each_broken_guarantee(
+    records: dict[str, Any], runs: list[Execution], said: str
+) -> None:
     record = record_of()
     record.asked.refused.add(2)
     assert judge(record, records, runs).broken == [said]

@@ -89,7 +89,7 @@ async def until(app: App, recurring_id: str, holds: Callable[[RecurringJob], obj
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_schedule_declared_by_three_members_fires_once_for_each_slot(
+async def test_schedule_declared_by_three_members_fires_once_for_each_scheduled_time(
     apps: tuple[dict[int, App], list[Any]],
 ) -> None:
     members, seen = apps
@@ -221,7 +221,7 @@ async def test_missed_slots_follow_the_misfire_policy(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_each_slot_enqueues_one_job_while_leaders_are_killed() -> None:
+async def test_each_scheduled_time_enqueues_one_job_while_leaders_are_killed() -> None:
     verdict = await recurring_kills(SECONDS, RECURRING, secrets.randbelow(2**32), print)
     assert verdict.is_good, verdict
     assert verdict.kills >= 1

@@ -60,7 +60,7 @@ async def test_client_gets_larger_ids_after_each_restore(tmp_path):
     assert sessions == sorted(set(sessions))
 
 
-async def test_restored_members_wait_for_the_first_member_and_then_work_without_it(tmp_path):
+async def test_restored_members_wait_for_member_1_to_share_the_backup_and_then_work_without_it(tmp_path):
     file = tmp_path / "backup"
     async with local_cluster(tmp_path) as cluster:
         await cluster.wait_leader()

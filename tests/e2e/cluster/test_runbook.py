@@ -141,7 +141,7 @@ async def test_store_that_is_full_of_succeeded_jobs_is_reported_as_healthy(
 # Members ------------------------------------------------------------------------------------------
 
 
-async def test_dead_member_is_removed(operator, three):
+async def test_unreachable_member_is_reported_and_the_suggested_remedy_ends_the_report(operator, three):
     await three.stop(3)
     await operator.follows(await operator.sees("member_unreachable"))
     await operator.sees_end("member_unreachable")
@@ -287,7 +287,7 @@ async def test_disk_that_jobs_have_filled_is_freed_by_deleting_them(operator, no
 
 
 @pytest.mark.slow
-async def test_leader_with_a_slow_disk_hands_over(operator, tmp_path, monkeypatch):
+async def test_leader_with_a_slow_disk_transfers_its_leadership(operator, tmp_path, monkeypatch):
     sync = RealFileSystem.fdatasync
 
     def slow_sync(files, handle):

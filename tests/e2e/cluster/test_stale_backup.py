@@ -68,7 +68,7 @@ async def test_stale_backup_omits_the_log_tail_only_if_the_member_is_too_old_to_
     assert read_input(file)[1].sessions
 
 
-def test_backup_applies_the_level_in_its_log_tail_and_detects_any_truncation():
+def test_backup_applies_a_format_level_change_in_its_log_tail_and_detects_any_truncation():
     encoder = BackupEncoder(Origin("shop", 0), has_log_tail=True)
     tail = log_tail_chunks([Entry(index=2, term=1, kind=LEVEL, data=bytes([NEWEST]))])
     parts = [encoder.header, *map(encoder.chunk, JobStore().snapshot().chunks()), encoder.end_of_store()]

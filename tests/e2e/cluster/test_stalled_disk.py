@@ -149,7 +149,7 @@ async def test_fsync_that_fails_in_a_thread_stops_the_member(tmp_path, monkeypat
         assert "Input/output error" in str(failure)
 
 
-async def test_log_is_written_in_a_thread_until_old_files_are_freed(tmp_path, monkeypatch):
+async def test_log_is_written_in_a_thread_while_old_snapshot_files_are_being_deleted(tmp_path, monkeypatch):
     freed, free = threading.Event(), RealFileSystem._free
     monkeypatch.setattr(disk, "LARGE_BYTES", 1)
     monkeypatch.setattr(RealFileSystem, "_free", lambda *given: freed.wait() and free(*given))
@@ -214,7 +214,7 @@ async def test_receiver_with_a_stalled_disk_aborts_a_snapshot_transfer_when_its_
         assert not [*tmp_path.glob("*/snap/*.tmp")]
 
 
-async def test_chunk_that_is_too_large_ends_only_its_transfer(tmp_path, monkeypatch):
+async def test_oversized_snapshot_chunk_ends_its_transfer_and_the_member_continues(tmp_path, monkeypatch):
     async with local_cluster(tmp_path, 1) as cluster:
         node, said = await cluster.wait_leader(), []
         monkeypatch.setattr(node.links, "send_now", lambda _, record: said.append(record))

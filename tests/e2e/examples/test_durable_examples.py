@@ -51,7 +51,7 @@ def test_order_saga_example_either_ships_an_order_or_undoes_all_its_steps(cents,
     assert ends == {end, "Deleted"}
 
 
-def test_approval_sends_one_reminder():
+def test_approval_example_sends_one_reminder():
     approval = import_module("approval")
 
     def scenario(world):

@@ -322,7 +322,9 @@ async def check_new_member(cluster):
     await cluster.wait_level(NEW)
 
 
-async def test_process_of_this_version_takes_over_a_shared_directory(tmp_path, released_python):
+async def test_process_of_this_version_takes_over_a_shared_directory_from_version_0_1_0(
+    tmp_path, released_python
+):
     app, data_dir, acknowledged = recorded_app(), tmp_path / "n1", []
     async with AsyncExitStack() as stack:
         async with released_client(released_python, [str(data_dir)], acknowledged):

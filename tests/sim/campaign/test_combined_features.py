@@ -18,7 +18,7 @@ def met(spec, term=1, **fields):
     return meetings_of(ModelJob("J", spec, spec.parent_id, 0, term=1, **fields), term)
 
 
-def test_coverage_notes_a_limited_batch_member_that_lost_its_worker():
+def test_coverage_records_a_batch_job_with_a_limit_that_lost_its_worker():
     member = NewJob("t", batch_id="B", start=LIMITED)
     assert met(member, lost=1) == [LOST_MEMBER]
     assert met(member) == met(member, failures=1) == []
@@ -34,12 +34,12 @@ def test_coverage_notes_a_limited_batch_member_that_lost_its_worker():
         (NewJob("t", batch_id="B", delay_ms=40), "failures", "delayed member of a batch was retried"),
     ],
 )
-def test_coverage_notes_second_starts_of_jobs_with_combined_features(spec, befell, name):
+def test_coverage_records_repeated_starts_of_jobs_with_combined_features(spec, befell, name):
     assert met(spec, **{befell: 1}) == [name]
     assert met(spec) == []
 
 
-def test_coverage_notes_first_starts_of_jobs_with_combined_features():
+def test_coverage_records_first_starts_of_jobs_with_combined_features():
     assert met(NewJob("t", parent_id="batch#B", start=LIMITED)) == ["limited job started after a whole batch"]
     assert met(NewJob("t", start=LIMITED), by_slot=True) == ["slot of a schedule started under a limit"]
     assert met(NewJob("t"), lost=1, by_slot=True) == ["slot of a schedule ran again after its worker died"]

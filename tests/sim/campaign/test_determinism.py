@@ -25,7 +25,7 @@ def digests() -> list[str]:
     return [run_case(expand(seed)).digest for seed in SEEDS]
 
 
-def test_seed_always_expands_to_the_same_case() -> None:
+def test_seed_always_generates_the_same_test_case() -> None:
     assert expand(5) == expand(5) != expand(6)
     assert expand(5, LONG) != expand(5)
 

@@ -65,7 +65,7 @@ JobStore._apply_entry = apply_entry
 
 
 @pytest.mark.slow
-def test_late_difference_is_found_after_equal_checkpoints() -> None:
+def test_difference_late_in_a_run_is_found_although_earlier_checkpoints_are_equal() -> None:
     late = """
 from quorker_sim.network.links import Network
 def schedule(self, link, delay, payload, rank, schedule=Network._schedule):
@@ -77,6 +77,6 @@ Network._schedule = schedule
     assert found.events[0] != found.events[1]
 
 
-def test_environment_that_cannot_run_says_why() -> None:
+def test_interpreter_that_fails_to_run_the_check_is_reported_with_its_error() -> None:
     with pytest.raises(ChildFailed, match="no such thing"):
         check(ONE, [Interpreter(setup="raise SystemExit('no such thing')")])

@@ -92,7 +92,7 @@ def test_campaign_without_a_seed_limit_keeps_producing_chunks_of_seeds() -> None
 
 
 @pytest.mark.slow
-def test_clean_campaign_counts_its_runs() -> None:
+def test_campaign_without_failures_counts_its_runs() -> None:
     totals = campaign(FuzzPlan(("short", "long"), 3, start=40))
     assert totals.runs == 6
     assert totals.failures == []
@@ -122,7 +122,9 @@ def test_campaign_stops_at_the_first_failure_by_default(hasty: None) -> None:
     assert len({each.seed for each in full.failures}) == len(full.failures)
 
 
-def test_exception_of_the_core_leaves_its_traceback(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exception_in_the_core_is_recorded_as_a_failure_with_its_traceback(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def burst(*_: object) -> None:
         raise AssertionError("burst")
 

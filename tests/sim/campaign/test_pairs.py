@@ -49,7 +49,7 @@ def test_features_of_a_job_are_its_options_and_being_durable():
 
 
 @pytest.mark.slow
-def test_command_fails_while_pairs_of_features_are_untested(capsys):
+def test_sim_pairs_command_fails_while_pairs_of_features_are_untested(capsys):
     assert main(["sim", "pairs", "--seeds", "1", "--start", "1"]) == EXIT_REFUSED
     assert "never across a change of leader: " in capsys.readouterr().out
     assert main(["sim", "pairs", "--profile", "short"]) == EXIT_USAGE

@@ -210,7 +210,7 @@ PLANTED: dict[str, tuple[Case, Callable[[Case], bool], Callable[[Case], object],
 
 
 @pytest.mark.parametrize("what", PLANTED)
-def test_shrinking_reduces_each_dimension_of_a_case(what: str) -> None:
+def test_shrinking_reduces_each_measure_of_a_test_case_to_its_minimum(what: str) -> None:
     case, fails, measure, smallest = PLANTED[what]
     assert measure(case) != smallest
     found = shrink(case, judged(lambda case: "planted" if fails(case) else "")).case
@@ -218,7 +218,7 @@ def test_shrinking_reduces_each_dimension_of_a_case(what: str) -> None:
     assert measure(found) == smallest
 
 
-def test_shrinking_keeps_the_recovery_time() -> None:
+def test_shrinking_keeps_the_length_of_the_recovery_phase() -> None:
     """Without the recovery time, every run would fail for lack of progress."""
     assert shrink(big_case(), judged(lambda _: "liveness")).case.calm_ns == big_case().calm_ns
 
@@ -247,7 +247,7 @@ def test_shrinking_tries_no_case_twice() -> None:
     assert len({*tried}) == len(tried)
 
 
-def test_case_without_a_violation_is_refused() -> None:
+def test_shrinking_is_refused_for_a_case_without_a_violation() -> None:
     with pytest.raises(NothingToShrink, match="seed 7 breaks no promise"):
         shrink(expand(7))
 

@@ -38,7 +38,7 @@ RARE = {
 }  # fmt: skip
 
 
-def test_every_situation_is_noted_somewhere_in_the_source() -> None:
+def test_every_coverage_situation_is_recorded_somewhere_in_the_simulator_source() -> None:
     texts = "".join(
         path.read_text() for path in (ROOT / "sim/quorker_sim").rglob("*.py") if path.stem != "coverage"
     )
@@ -49,7 +49,7 @@ def test_every_situation_is_noted_somewhere_in_the_source() -> None:
     assert 'note(f"duplicate of {kind_of(name)}")' in texts
 
 
-def test_profiles_require_only_situations_that_they_can_reach() -> None:
+def test_profiles_require_only_coverage_situations_that_they_can_reach() -> None:
     short, jobs = set(wanted_of(["short"])), set(wanted_of(["jobs"]))
     assert "truncated several" in short - jobs
     assert "stale report refused" in jobs - short
@@ -60,7 +60,7 @@ def test_profiles_require_only_situations_that_they_can_reach() -> None:
     assert set(wanted_of(["short", "jobs"])) == short | jobs
 
 
-def test_long_campaign_needs_every_profile_and_situation() -> None:
+def test_listed_long_campaigns_run_every_profile_and_require_every_coverage_situation() -> None:
     lines = re.findall(r'quorker sim fuzz ([^"]+)', (ROOT / "tests/campaigns.toml").read_text())
     held, free = set[str](), set[str]()
     for line in lines:
@@ -80,7 +80,7 @@ def test_missing_situation_is_reported_with_its_meaning() -> None:
 
 
 @pytest.mark.slow
-def test_short_campaign_reaches_most_situations() -> None:
+def test_short_campaign_reaches_most_coverage_situations() -> None:
     seeds = {"short": 150, "churn": 40, "long-jobs": 20, "damage": 60, "files": 40}
     seen: Counter[str] = Counter()
     for profile, count in seeds.items():
@@ -141,7 +141,7 @@ def test_coverage_notes_why_a_leader_steps_down_without_seeing_a_newer_term() ->
     assert noted((4, Role.LEADER, 2), (4, Role.FOLLOWER, 2)) == []  # this leader was removed
 
 
-def test_crash_clears_what_is_known_of_a_member() -> None:
+def test_coverage_forgets_the_role_of_a_member_when_it_crashes() -> None:
     notes: list[str] = []
     elections = Elections((), notes.append)
     elections.on_role(1, Role.LEADER, 2, member(), is_stalled=False)

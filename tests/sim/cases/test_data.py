@@ -71,7 +71,7 @@ def test_case_survives_conversion_to_a_table_and_back(form: bool, case: Case) ->
 
 @pytest.mark.slow
 @pytest.mark.parametrize("profile", PROFILES.values(), ids=lambda profile: profile.name)
-def test_seed_survives_conversion_to_a_token_and_stays_within_the_limits(profile: Any) -> None:
+def test_generated_case_is_within_the_limits_and_survives_conversion_to_a_replay_token(profile: Any) -> None:
     for seed in range(4):
         case = expand(seed, profile)
         check_case(case, "case")
@@ -99,7 +99,9 @@ def test_table_of_a_case_omits_default_values() -> None:
     assert to_table(Case(seed=4)) == {"seed": 4}
 
 
-def test_token_from_another_source_version_runs_with_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_replay_token_from_another_source_version_runs_with_a_warning(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     here, case = code_hash(), expand(3)
     monkeypatch.setattr("quorker_sim.cases.replay.code_hash", lambda: "000000000000")
     token = token_of(case)
@@ -133,12 +135,12 @@ def bomb() -> str:
 @pytest.mark.parametrize(
     "token", ["", "rs2:abc", PREFIX, f"{PREFIX}abc", f"{PREFIX}\u00e9", token_of(expand(1))[:-3], "rs1:" + "0" * 50, bomb()]
 )  # fmt: skip
-def test_damaged_token_is_refused(token: str) -> None:
+def test_damaged_replay_token_is_refused(token: str) -> None:
     with pytest.raises(InvalidInput, match=r"token"):
         case_of(token)
 
 
-def test_token_of_an_invalid_case_is_refused() -> None:
+def test_replay_token_of_an_invalid_case_is_refused() -> None:
     with pytest.raises(InvalidInput, match=r"token.voters: 99 must be from 1 to 16"):
         case_of(token_of(replace(expand(1), voters=99)))
 

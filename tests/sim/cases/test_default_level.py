@@ -24,13 +24,13 @@ from tests.support.store_traffic import StoreTraffic
 CASE = Case(seed=1, jobs=JobsKnobs())
 
 
-def test_stores_of_tests_are_at_the_newest_level():
+def test_stores_made_by_test_helpers_use_the_newest_format_level():
     assert LoneStore().store.level == StoreTraffic(1).store.level == NEWEST
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("profile", [each for each in PROFILES.values() if each.jobs], ids=lambda p: p.name)
-def test_profile_runs_the_newest_level_and_some_profiles_run_the_older_ones_too(profile):
+def test_every_profile_runs_the_newest_format_level_and_some_also_run_older_levels(profile):
     levels = {expand(seed, profile).jobs.supports for seed in range(80)}
     if profile.actions:  # The operator upgrades some of these clusters.
         assert levels == {NEWEST - 1, NEWEST}
@@ -45,21 +45,21 @@ def test_shipped_scenarios_run_the_newest_level():
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_run_ends_at_the_level_that_its_case_names(level):
+def test_run_ends_at_the_format_level_that_its_case_names(level):
     cluster = JobsCluster(at_level(CASE, level), Trace())
     cluster.run()
     assert {node.replica.store.level for node in cluster.nodes.values()} == {level}
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_tokens_and_saved_scenarios_name_their_level(level):
+def test_replay_tokens_and_saved_scenarios_include_their_format_level(level):
     case = at_level(CASE, level)
     assert to_table(case, RAW)["jobs"] == {"supports": level, "upgrades_to": NEWEST}
     assert case_of(token_of(case))[0] == case
     assert f"supports = {level}" in dump(Scenario("saved", case))
 
 
-def test_token_without_a_level_runs_level_3():
+def test_replay_token_without_a_format_level_runs_at_level_3():
     packed = msgpack.packb(["other sources", {"seed": 1, "jobs": {}}])
     case, _ = case_of(PREFIX + base64.b85encode(zlib.compress(packed)).decode())
     assert case.jobs == JobsKnobs(supports=3, upgrades_to=4)
@@ -71,7 +71,7 @@ def test_scenario_with_an_upgrade_begins_at_level_3_unless_it_names_another():
     assert parse(upgrade + "supports = 4").case.jobs.supports == 4
 
 
-def test_bug_in_a_command_is_planted_at_every_level():
+def test_planted_bug_in_a_command_handler_applies_to_every_format_level():
     before = [dict(rules.handlers) for rules in LEVELS.values()]
     with planted(MUTANTS["stale-reports-are-accepted"]):
         assert all(rules.handlers != old for rules, old in zip(LEVELS.values(), before, strict=True))

@@ -29,7 +29,7 @@ def test_some_seed_has_exactly_the_raft_settings_of_a_real_member():
     assert comparable(real) in map(comparable, simulated)
 
 
-def test_every_internal_size_is_lowered_by_some_seeds_and_kept_by_others():
+def test_every_size_constant_is_lowered_by_some_seeds_and_kept_by_others():
     assert [each.name for each in fields(SizeKnobs)] == list(CONSTANTS) == list(SMALL[SizeKnobs])
     drawn = [expand(seed, JOBS).sizes for seed in range(20)]
     for knob, (constant, modules) in CONSTANTS.items():
@@ -45,7 +45,7 @@ def test_patched_size_constants_are_restored_after_an_exception():
 
 
 @pytest.mark.parametrize(("unpacked_jobs", "packs"), [(0, False), (1, True)])
-def test_inspected_run_uses_the_internal_sizes_of_its_case(unpacked_jobs, packs):
+def test_inspected_run_uses_the_size_constants_of_its_case(unpacked_jobs, packs):
     ops = tuple(Op((200 + 10 * number) * MS, OpKind.ENQUEUE, 1) for number in range(8))
     case = Case(voters=1, jobs=JobsKnobs(), ops=ops, sizes=SizeKnobs(unpacked_jobs=unpacked_jobs))
     jobs = run(case).check().at("900ms").node(1).store.jobs

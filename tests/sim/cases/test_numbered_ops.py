@@ -36,7 +36,7 @@ def asked(kind: OpKind, monkeypatch: pytest.MonkeyPatch, **options: Any) -> tupl
     return found
 
 
-def test_job_has_the_options_of_its_operation(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulated_enqueue_operation_passes_its_options_to_the_job(monkeypatch: pytest.MonkeyPatch) -> None:
     plain, patience = asked(OpKind.ENQUEUE, monkeypatch)
     assert isinstance(plain, EnqueueJobs)
     job = plain.jobs[0]
@@ -52,7 +52,9 @@ def test_job_has_the_options_of_its_operation(monkeypatch: pytest.MonkeyPatch) -
     assert (job.unique_key, patience) == ("key 1", 400)
 
 
-def test_locks_queues_and_pulls_have_the_options_of_their_operations(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulated_lock_pause_and_pull_operations_pass_their_options_to_their_commands(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     lock, _ = asked(OpKind.LOCK, monkeypatch, resource=1, wait=True, hold_ms=256)
     assert lock == AcquireLock("resource 1", wait=True)
     leased, _ = asked(OpKind.LEASED_LOCK, monkeypatch, resource=1, wait=True, ttl_ms=275)

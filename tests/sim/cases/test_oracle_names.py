@@ -23,7 +23,7 @@ SOURCES: Final = {
 }
 
 
-def test_every_oracle_has_one_row_in_the_order_of_the_names():
+def test_table_of_oracle_tests_has_one_row_for_each_oracle_in_order():
     assert list(TABLE["rejects"]) == list(ORACLES)
 
 

@@ -259,7 +259,7 @@ def test_unreadable_file_is_reported(tmp_path: Path) -> None:
         load(tmp_path / "bad.toml")
 
 
-def test_run_is_compared_with_its_expectation() -> None:
+def test_outcome_of_a_run_is_compared_with_the_outcome_that_its_scenario_expects() -> None:
     passing = Scenario("s", Case(seed=0, chaos_ns=200 * MS))
     report = run_case(passing.case)
     broken = replace(report, violation=Violation("liveness", "stuck"))
@@ -272,7 +272,7 @@ def test_run_is_compared_with_its_expectation() -> None:
 
 
 @pytest.mark.slow
-def test_unreached_situation_is_reported() -> None:
+def test_required_situation_that_no_run_reached_is_reported() -> None:
     scenario = replace(load("partition-leader"), sometimes=("fault isolate", "fault crash"))
     assert unreached(scenario, [run_case(case) for case in scenario.cases()[:2]]) == ["fault crash"]
 

@@ -33,7 +33,7 @@ def chains(entries, *, restarts):
 @pytest.mark.parametrize(
     ("profile", "seed"), [("long-jobs", 117), ("aimed", 0), ("tenants", 0), ("features", 0)]
 )
-def test_log_has_the_same_effects_with_tiny_chunks_and_restarts(profile, seed):
+def test_applying_a_log_gives_the_same_states_with_tiny_size_constants_and_restarts(profile, seed):
     cluster = build(expand(seed, PROFILES[profile]), Trace())
     cluster.run()
     entries = cluster.world.oracles.committed

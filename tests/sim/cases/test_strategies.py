@@ -57,7 +57,7 @@ def test_members_with_jobs_keep_their_guarantees(case: Case) -> None:
     assert report.violation is None, f"{report.violation}: {describe(case)}"
 
 
-def test_planted_bug_shrinks_to_a_readable_case(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_bug_shrinks_to_a_case_with_at_most_three_faults(monkeypatch: pytest.MonkeyPatch) -> None:
     def keep_nothing(*_: object) -> None:
         return None
 

@@ -155,7 +155,7 @@ def test_client_sends_all_malformed_commands() -> None:
     assert len(STRANGE) == len(MALFORMED) + len(EXTREME)
 
 
-def test_reference_model_knows_what_must_be_refused() -> None:
+def test_reference_model_rejects_a_store_that_accepts_a_malformed_command() -> None:
     """A store that accepts a command with an extra field is reported."""
     witness, store = ReferenceModel(), JobStore()
     data = encode_entry(0, 0, [encode_group(0, 0, [(1, [FetchJobs.OP, ["default"], 2**63 - 1])])])
@@ -167,6 +167,6 @@ def test_reference_model_knows_what_must_be_refused() -> None:
         witness.on_entry(1, decode_entry(data), outcome)
 
 
-def test_malformed_record_keeps_its_wire_form() -> None:
+def test_malformed_command_is_encoded_unchanged() -> None:
     assert encode(record_of([250, "x", [1, [2]]])) == [250, "x", [1, [2]]]
     assert encode(record_of([AcquireLock.OP])) == [AcquireLock.OP]

@@ -85,7 +85,7 @@ def test_values_for_a_new_record_type_are_generated_from_its_declaration_alone()
     assert (*options_in(drawn),) == options
 
 
-def test_edit_keeps_the_name_of_a_job_that_was_enqueued_after_the_operation_began():
+def test_random_edit_keeps_the_tracking_name_in_the_arguments_of_a_job_enqueued_meanwhile():
     """The operation found no job in the store, so its later commands go to a job that the client
     has learned of since."""
     case = Case(voters=1, jobs=JobsKnobs(), ops=(Op(0, OpKind.SEND, 1),))

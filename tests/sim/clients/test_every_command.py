@@ -77,7 +77,7 @@ class Sent:
 
 
 @pytest.mark.slow
-def test_some_run_sends_every_command() -> None:
+def test_every_command_is_sent_by_at_least_one_simulated_run() -> None:
     sent = Sent()
     real = RealCluster(using("burst", *5 * ["read"], "recall", "schedule", "storage-api"), Trace())
     real.run()

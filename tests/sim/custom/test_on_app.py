@@ -110,7 +110,7 @@ def test_recorded_events_show_the_contents_of_messages():
     assert re.search(r"<- n\d notice: job \w+ is yours", run.explain())
 
 
-def test_tasks_and_callers_of_every_kind_run_in_virtual_time_and_repeat():
+def test_tasks_and_callers_of_every_kind_run_in_virtual_time_deterministically():
     async def order_and_wait(order):
         return await (await nap.aenqueue(order)).aresult(5)
 

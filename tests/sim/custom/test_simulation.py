@@ -56,7 +56,7 @@ def planned(*steps):
 
 
 @pytest.mark.slow
-def test_correct_machine_passes_under_faults_and_a_run_repeats_from_its_token():
+def test_correct_state_machine_passes_under_faults_and_its_run_can_be_replayed_from_a_token():
     simulation = Simulation(KeyValue, Puts, CrashLeader, Linearizable)
     search = simulation.check(seeds=12)
     assert (search.runs, search.faults > 12, search.calls["ok"] > 50, search.calls["unknown"] > 0) == (
@@ -83,13 +83,13 @@ def test_stale_read_is_found_shrunk_and_explained():
 
 @pytest.mark.parametrize("members", [1, 2, 3, 5])
 @pytest.mark.parametrize("faults", [None, ["crash", "split", "file-rot", "link"]], ids=["all", "chosen"])
-def test_seeds_draw_valid_cases(members, faults):
+def test_seeds_generate_valid_cases(members, faults):
     simulation = Simulation(KeyValue, Puts, CrashLeader, members=members, faults=faults)
     for seed in range(40):
         check_case(simulation.case(seed), f"seed {seed}")
 
 
-def test_model_finds_a_wrong_result():
+def test_linearizable_oracle_finds_a_wrong_result_only_with_a_correct_reference_model():
     class Forgetful(KeyValue):
         def apply(self, command):
             super().apply(command)
@@ -123,7 +123,7 @@ def test_exactly_once_oracle_considers_whether_each_call_succeeded(errors, found
         checker.check(None)
 
 
-def test_hooks_run_in_their_phases_and_each_run_has_new_instances():
+def test_oracle_hooks_run_in_the_right_phases_and_each_run_gets_new_instances():
     seen = []
 
     class Watcher(Oracle):

@@ -126,7 +126,7 @@ def test_truncation_into_the_snapshot_is_reported() -> None:
     assert "inside the snapshot" in durable.write(Persist(1, truncate_from=1), None)
 
 
-def test_snapshot_keeps_only_the_log_that_continues_it() -> None:
+def test_installed_snapshot_keeps_later_entries_only_if_the_log_matches_it() -> None:
     for term, kept in ((1, 1), (2, 0)):
         durable = DurableLog(HardState(2, 0, 1), BASE, 0)
         durable.write(Persist(1, entries=(Entry(1, 2), Entry(1, 3), Entry(1, 4))), None)

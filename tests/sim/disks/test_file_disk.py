@@ -101,7 +101,7 @@ def test_interrupted_write_survives_whole_or_not_at_all() -> None:
     assert kept == {2, 3}
 
 
-def test_torn_write_is_cut_and_reported() -> None:
+def test_torn_write_is_truncated_at_recovery_and_reported() -> None:
     happened: set[str] = set()
     for seed in range(60):
         machine = Machine(seed=seed, knobs=DiskKnobs(files=True, segment_bytes=16_384))

@@ -8,7 +8,7 @@ from quorker_sim.mutants.mutant import planted
 
 
 @pytest.mark.parametrize("scope", [Scope(proposals=0), Scope(members=2, elections=2, proposals=0)])
-def test_every_state_of_the_core_is_safe(scope):
+def test_every_reachable_raft_state_within_the_search_bounds_is_safe(scope):
     result = search(scope)
     assert (result.is_complete, result.violation) == (True, "")
     assert result.states > 500

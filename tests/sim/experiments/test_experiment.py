@@ -207,7 +207,7 @@ def test_unknown_node_or_event_kind_is_refused() -> None:
 
 
 @pytest.mark.slow
-def test_package_loads_nothing_before_it_is_used() -> None:
+def test_importing_quorker_sim_loads_its_submodules_only_on_first_use() -> None:
     script = (
         "import sys, quorker_sim; assert 'simpy' not in sys.modules; from quorker_sim import run, Run, Moment"
     )

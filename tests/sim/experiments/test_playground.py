@@ -133,7 +133,7 @@ def test_rewinding_keeps_later_actions_until_the_user_takes_a_new_action():
     assert ask(page, "play", 2_000)["members"][1]["role"] != "down"
 
 
-def test_step_stops_at_the_next_event_with_its_messages_in_flight():
+def test_step_button_stops_at_the_next_event_with_its_messages_in_flight():
     view = ask(PlaygroundPage(), "step")
     (event,) = view["events"]
     asking = next(each for each in view["members"] if each["role"] == "pre-candidate")
@@ -162,7 +162,7 @@ def test_dropped_message_never_arrives_and_the_others_do():
     assert course(exported.story, view["now_ms"]) == course(page.playground.story, view["now_ms"])
 
 
-def test_logs_are_aligned_by_index():
+def test_logs_of_the_members_are_displayed_aligned_by_index():
     playground = Playground()
     playground.advance(9_000)
     playground.act("freeze", 1)
@@ -215,7 +215,7 @@ def test_bad_input_is_explained_and_keeps_the_session(request_, complaint):
 
 
 @pytest.mark.slow
-def test_playground_imports_only_what_the_page_loads():
+def test_playground_imports_only_packages_that_its_web_page_loads():
     script = """
 import runpy, sys
 known = {*sys.modules, *runpy.run_path(sys.argv[1])["PACKAGES"], *sys.stdlib_module_names}

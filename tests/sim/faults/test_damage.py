@@ -74,7 +74,7 @@ def test_faults_never_wipe_half_of_the_members_at_once() -> None:
     assert cluster.world.sometimes["fault wipe"] == cluster.world.sometimes["damage wipe"]
 
 
-def test_current_voters_are_counted_after_membership_changes() -> None:
+def test_limit_on_wiped_disks_follows_the_number_of_voters_after_membership_changes() -> None:
     """One of four voters may lose its data. After two have left, none may."""
     wipe = Fault(300 * MS, FaultKind.WIPE, 5 * MS, Target.ANY, 2)
     gone = (Op(100 * MS, OpKind.REMOVE, 3), Op(160 * MS, OpKind.REMOVE, 4))

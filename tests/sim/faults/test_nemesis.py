@@ -56,7 +56,9 @@ def test_wall_clock_that_jumps_back_and_forth_ends_at_the_right_time() -> None:
         (FaultKind.WALL_FREEZE, 0, -100, -200),
     ],
 )
-def test_wall_clocks_step_slew_and_freeze(kind: FaultKind, amount: int, during: int, after: int) -> None:
+def test_clock_faults_make_a_wall_clock_jump_drift_or_stop(
+    kind: FaultKind, amount: int, during: int, after: int
+) -> None:
     cluster = struck(kind, amount)
     assert [wall_at(cluster, at_ms) for at_ms in (490, 600, 750, 800)] == [0, during, after, after]
 
@@ -79,7 +81,9 @@ def test_slow_node_handles_one_event_per_interval() -> None:
     assert not node.paused
 
 
-def test_frozen_member_handles_its_inbox_as_one_batch(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_frozen_member_handles_its_waiting_messages_in_one_batch_when_it_resumes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     cluster = struck(FaultKind.PAUSE, 0)
     cluster.world.kernel.run(until=600 * MS)
     node = cluster.nodes[2]

@@ -60,7 +60,9 @@ def test_leader_promotes_a_new_learner_to_a_voter() -> None:
 
 
 @pytest.mark.parametrize("kind", [FaultKind.ISOLATE, FaultKind.CONNECTION_RESET, FaultKind.CRASH])
-def test_end_of_a_connection_is_noticed_once(monkeypatch: pytest.MonkeyPatch, kind: FaultKind) -> None:
+def test_member_is_told_only_once_that_a_connection_has_ended(
+    monkeypatch: pytest.MonkeyPatch, kind: FaultKind
+) -> None:
     """The number of waiting messages does not matter. This is about level 3, because simulated
     members that can raise their level also poll their connections, which reports an end again."""
     lost: list[tuple[NodeId, NodeId]] = []

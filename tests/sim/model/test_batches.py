@@ -61,7 +61,7 @@ def test_model_rejects_a_store_that_refuses_a_valid_batch(pair):
     rejects(lambda: pair.do(command, tamper=says((1, "store_full", ""))), "reply to a batch")
 
 
-def test_wrong_count_of_cancelled_members_is_rejected(pair):
+def test_model_rejects_a_wrong_count_of_cancelled_batch_jobs(pair):
     batch_id, _, _ = make(pair, MEMBER)
     rejects(lambda: pair.do(c.CancelBatch(batch_id), tamper=says((0, (2, None)))), "reply to")
 

@@ -20,7 +20,7 @@ def keyed(**fields):
 # ---------------------------------------------------------------------- holders and reports
 
 
-def test_job_with_a_holder_is_not_granted_again(pair):
+def test_oracle_rejects_granting_a_job_that_a_worker_already_holds(pair):
     pair.worker(1)
     (job,) = pair.jobs(1)
     rejects(lambda: pair.do(tamper=grants(job)), promise="one holder [J3]")
@@ -103,7 +103,7 @@ def test_oracle_rejects_a_lock_whose_fencing_token_does_not_increase(pair, comma
         (c.ReleaseLock("r", 5), True),
     ],
 )
-def test_lock_has_one_holder(pair, command, answer):
+def test_oracle_rejects_a_second_holder_of_a_lock(pair, command, answer):
     one, other = pair.worker(0), pair.worker(0)
     pair.do(c.AcquireLock("r"), session=one)
     rejects(lambda: pair.do(command, session=other, tamper=says((0, answer))), promise="one holder [J10]")
@@ -211,7 +211,7 @@ def test_oracle_rejects_creating_a_batch_whose_job_has_an_unknown_parent(pair):
         ("any", "m1+ m1! m2+"),
     ],
 )
-def test_callback_does_not_start_before_its_members_have_ended(pair, on, story):
+def test_callback_does_not_start_before_the_jobs_of_its_batch_have_ended(pair, on, story):
     session = pair.worker(3)
     members, callback = make(pair, on)
     play(pair, members, story)
@@ -231,7 +231,7 @@ def test_batch_callback_also_waits_for_jobs_that_were_added_later(pair):
     ("on", "story"),
     [("any", "m1+ m2-"), ("failure", "m1+ m2-"), ("success", "m1+ m2- m2! m2+"), ("success", "m1+ m2+")],
 )
-def test_callback_starts_once_when_its_members_have_ended(pair, on, story):
+def test_callback_starts_once_when_the_jobs_of_its_batch_have_ended(pair, on, story):
     session = pair.worker(3)
     members, callback = make(pair, on)
     play(pair, members, story)
@@ -275,7 +275,7 @@ def test_pulled_and_fetched_jobs_count_against_a_concurrency_limit(pair):
     rejects(lambda: pair.do(fetch, tamper=says(answer)), promise="within its limit [J21]")
 
 
-def test_job_that_waited_for_its_key_starts_when_the_holder_ends(pair):
+def test_job_that_waits_for_a_concurrency_limit_starts_when_the_running_job_ends(pair):
     pair.worker(3)
     one, two = limited(pair, MUTEX, MUTEX)
     pair.complete(one)

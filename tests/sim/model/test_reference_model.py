@@ -41,7 +41,7 @@ def test_model_accepts_a_correct_job_life_cycle(pair):
         (c.ExpireRecords(), (0, 1)),
     ],
 )
-def test_wrong_reply_is_rejected(pair, command, reply):
+def test_model_rejects_a_wrong_reply_to_a_command(pair, command, reply):
     session = pair.worker(1)
     pair.do(c.IncrementCounter("later", 1, 500))
     rejects(lambda: pair.do(command, session=session, tamper=says(reply)), "reply to ")
@@ -94,7 +94,7 @@ def test_grant_of_an_unknown_job_is_rejected(pair):
     rejects(lambda: pair.do(tamper=grants("nothing")), "grants ")
 
 
-def test_unexpected_notices_are_rejected(pair):
+def test_model_rejects_missing_or_unexpected_notices_to_sessions(pair):
     session = pair.worker(0)
     rejects(lambda: pair.do(c.CloseSession(), session=session, tamper=says_nothing), "ends of sessions")
     cancel = Notice(session, "cancel", Cancellation(9, "J1", "timeout"))

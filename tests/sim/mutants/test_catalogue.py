@@ -146,7 +146,7 @@ def test_bug_reported_by_an_unexpected_oracle_does_not_count_as_found():
     assert not finding.is_right
 
 
-def test_bug_that_no_oracle_reports_is_missed():
+def test_bug_that_no_oracle_reports_is_counted_as_missed():
     harmless = replace(MUTANTS["repeated-requests-are-ignored"], equivalent="", oracles=("one vote",))
     assert hunt(harmless, 3).verdict is HuntResult.MISSED
 

@@ -52,12 +52,12 @@ def test_message_that_differs_from_what_was_sent_is_rejected() -> None:
 
 @pytest.mark.parametrize("item", SAID, ids=lambda item: type(item[0]).__name__)
 @pytest.mark.parametrize("word", [0, 1, 5, 8, 9, 0x123456789ABCDEF0])
-def test_torn_message_does_not_arrive(item: tuple[Any, Any], word: int) -> None:
+def test_truncated_message_is_not_delivered(item: tuple[Any, Any], word: int) -> None:
     wire = Wire()
     wire.tear(wire.write(item), word)
 
 
-def test_partly_read_frame_is_rejected(
+def test_oracle_rejects_a_reader_that_delivers_an_incomplete_frame(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def careless(_: FrameReader, data: bytes) -> list[Any]:
@@ -81,7 +81,7 @@ def test_estimated_message_size_is_close_to_the_encoded_size() -> None:
     assert size_of(SAID[2]) > LIMITS.snapshot_chunk_bytes
 
 
-def test_connection_reset_truncates_the_first_message_in_flight_and_loses_all() -> None:
+def test_connection_reset_truncates_the_first_message_in_flight_and_loses_all_of_them() -> None:
     heard: list[Any] = []
 
     def deliver(call: Callback) -> None:

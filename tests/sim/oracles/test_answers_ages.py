@@ -33,12 +33,12 @@ def test_oracle_rejects_an_answer_that_is_older_than_it_claims(ages: Ages) -> No
         ages.on_answer(1, 5, 80, 300 * MS)
 
 
-def test_answer_of_a_long_deposed_leader_is_rejected(ages: Ages) -> None:
+def test_oracle_rejects_an_answer_that_a_long_deposed_leader_claims_is_fresh(ages: Ages) -> None:
     with pytest.raises(Violation, match=TOO_NEW):
         ages.on_answer(1, 4, 0, 300 * MS)
 
 
-def test_negative_age_is_rejected(ages: Ages) -> None:
+def test_oracle_rejects_an_answer_with_a_negative_age(ages: Ages) -> None:
     with pytest.raises(Violation, match=TOO_NEW):
         ages.on_answer(1, 6, UNKNOWN - 1, 300 * MS)
 
@@ -62,7 +62,7 @@ def test_oracle_accepts_an_answer_that_is_as_fresh_as_it_claims(
 
 
 @pytest.mark.slow
-def test_members_know_the_age_of_their_answers_under_faults() -> None:
+def test_members_report_how_stale_their_answers_may_be_under_faults() -> None:
     """The age was once the time since the member had heard from a leader: 0 for a leader behind a
     partition.
 

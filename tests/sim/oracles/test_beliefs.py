@@ -66,14 +66,14 @@ def test_second_holder_is_counted_but_not_rejected_while_the_first_holder_is_fro
     assert world.sometimes == {"overlap with a frozen holder": 1}
 
 
-def test_crashed_process_holds_nothing(world: SimWorld) -> None:
+def test_crashed_process_no_longer_counts_as_the_holder_of_a_job(world: SimWorld) -> None:
     beliefs, dead = Beliefs(world), Process(1)
     beliefs.hold("job", 1, dead)
     beliefs.forget(dead)
     beliefs.hold("job", 2, Process(2))
 
 
-def test_revoked_job_is_not_held(world: SimWorld) -> None:
+def test_former_holder_of_a_revoked_job_does_not_count_as_a_second_holder(world: SimWorld) -> None:
     beliefs = Beliefs(world)
     beliefs.hold("job", 1, Process(1))
     beliefs.revoke("job", 1)
@@ -81,7 +81,7 @@ def test_revoked_job_is_not_held(world: SimWorld) -> None:
     beliefs.hold("job", 1, Process(1))
 
 
-def test_second_start_of_one_grant_is_rejected(world: SimWorld) -> None:
+def test_oracle_rejects_starting_a_job_twice_under_one_grant(world: SimWorld) -> None:
     beliefs, holder = Beliefs(world), Process(1)
     beliefs.hold("job", 1, holder)
     beliefs.let_go("job", 1)

@@ -33,7 +33,7 @@ def test_snapshot_too_soon_after_the_last_is_rejected_unless_it_is_needed():
         member.on_snapshot(21, is_needed=False)
 
 
-def test_only_a_member_that_has_led_may_keep_much_more_log_than_its_limit():
+def test_only_a_current_or_former_leader_may_keep_much_more_log_than_its_limit():
     member = bounds(keep_bytes=400)
     for index in range(2, 20):
         member.on_applied(index, max(2, index - 4), can_save=True)

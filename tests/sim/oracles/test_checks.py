@@ -116,7 +116,9 @@ def test_leader_without_a_majority_of_votes_is_rejected(trial: Trial) -> None:
     rejects("elected by majorities [R10]", lambda: trial.lead(1, 2, voters=()))
 
 
-def test_leader_with_votes_of_the_new_voters_only_is_rejected(trial: Trial) -> None:
+def test_oracle_rejects_a_leader_elected_by_only_the_new_voters_of_a_joint_configuration(
+    trial: Trial,
+) -> None:
     trial.members[1].conf_state = ConfState((1, 2), voters_outgoing=(1, 3))
     rejects("elected by majorities [R10]", lambda: trial.lead(1, 2, voters=(2,)))
     trial.lead(1, 2, voters=(2, 3))
@@ -225,12 +227,12 @@ def test_two_different_entries_committed_at_one_index_are_rejected(trial: Trial)
     rejects("state-machine safety", lambda: trial.commit(2, 2, leads=False))
 
 
-def test_one_index_and_term_with_two_contents_is_rejected(trial: Trial) -> None:
+def test_oracle_rejects_entries_with_the_same_index_and_term_but_different_data(trial: Trial) -> None:
     trial.write(1, entry(2, data=b"one"))
     rejects("log matching", lambda: trial.write(2, entry(2, data=b"other")))
 
 
-def test_one_index_and_term_with_two_predecessors_is_rejected(trial: Trial) -> None:
+def test_oracle_rejects_entries_with_the_same_index_and_term_but_different_predecessors(trial: Trial) -> None:
     trial.write(1, entry(2, 2), entry(3, 3))
     rejects("log matching", lambda: trial.write(2, entry(2, 1), entry(3, 3)))
 
@@ -266,7 +268,7 @@ def test_vote_counts_as_durable_if_the_same_write_already_has_a_later_term(
     rejects("durable before sent", lambda: trial.oracles.on_send(1, message))
 
 
-def test_messages_that_promise_nothing_may_be_sent_before_the_write(trial: Trial) -> None:
+def test_pre_votes_and_refused_votes_may_be_sent_before_the_term_is_written(trial: Trial) -> None:
     trial.oracles.on_send(1, RequestVote(1, 2, 5, 1, 1, pre_vote=True))
     trial.oracles.on_send(1, VoteResponse(1, 2, 5, granted=True, pre_vote=True))
     trial.oracles.on_send(1, VoteResponse(1, 2, 5, granted=False))
@@ -311,7 +313,7 @@ def test_rejoining_member_may_send_responses_that_do_not_count_for_a_majority(tr
         trial.oracles.on_send(2, message)
 
 
-def test_commit_may_count_an_entry_that_was_later_lost_to_damage(trial: Trial) -> None:
+def test_commit_may_count_an_entry_that_was_later_lost_to_disk_damage(trial: Trial) -> None:
     """No member could know of the damage. The final scan of the disks still checks the entry."""
     trial.lead(1, 2)
     for node_id in (1, 2):

@@ -18,7 +18,7 @@ def finished_run():
     return cluster
 
 
-def test_no_job_or_session_outlives_the_last_time_to_live():
+def test_no_job_or_session_remains_after_every_time_to_live_has_passed():
     cluster = finished_run()
     before, after = cluster.nodes[1].replica.store, cluster.jobs.store
     assert min(len(before.jobs), len(before.sessions)) > 0

@@ -61,7 +61,7 @@ def wake_up_under_a_quota(log):
     log.enqueue(start=tenant)
 
 
-def test_count_that_differs_from_a_recount_is_rejected():
+def test_oracle_rejects_a_quota_count_that_differs_from_a_recount():
     check(wake_up_under_a_quota, "woken-jobs-leave-the-quota-twice", "store invariant")
 
 
@@ -79,7 +79,7 @@ def test_oracle_rejects_a_requeue_that_overlooks_a_finished_job_in_the_history()
 
 
 @pytest.mark.parametrize("as_step", [False, True])
-def test_pages_of_a_cancelled_batch_may_depend_on_the_jobs_in_memory(as_step):
+def test_oracle_accepts_a_batch_cancelled_in_chunks_that_depend_on_which_jobs_are_in_memory(as_step):
     store = JobStore(level=NEWEST)
     store.limits = replace(store.limits, piece=2)
     log = Log(store)
@@ -94,7 +94,7 @@ def test_pages_of_a_cancelled_batch_may_depend_on_the_jobs_in_memory(as_step):
     log.checks.finish()
 
 
-def test_run_with_outdated_arguments_is_rejected():
+def test_oracle_rejects_an_edited_job_that_runs_with_its_old_arguments():
     def edit(log):
         log.do(c.EditJob(log.enqueue(args=b"old"), b"new"))
         log.complete_all()
@@ -113,7 +113,7 @@ def test_oracle_rejects_a_debounced_call_that_overtakes_an_earlier_ordered_job()
     check(revise_three_times, "debounced-calls-overtake", "calls keep their order [F3]")
 
 
-def test_record_that_outlives_its_job_is_rejected():
+def test_oracle_rejects_a_signal_key_that_outlives_its_job():
     def signal(log):
         log.do(c.SignalJob(log.enqueue(), "name", unique="once"))
 
@@ -128,7 +128,7 @@ def test_job_that_vanishes_is_rejected():
         log.checks.finish()
 
 
-def test_checks_can_start_from_a_restored_store_and_allow_for_deferred_commands():
+def test_checks_can_start_from_a_restored_store_and_allow_commands_that_wait_for_jobs_on_disk():
     before = Log()
     finished = before.enqueue()
     before.complete_all()
@@ -200,7 +200,7 @@ def test_queued_id_without_a_job_uses_the_turn_of_the_jobs_without_a_tenant():
     assert [grant.job_id for grant in log.grants].index(last) == 4
 
 
-def test_job_that_an_expiry_frees_during_dispatch_may_follow_one_with_a_lower_priority():
+def test_job_unblocked_by_an_expiry_during_dispatch_may_start_after_a_lower_priority_job():
     log = Log()
     in_line = c.StartOptions(key="line", ordered="continue")
     log.enqueue(priority=-1)

@@ -47,7 +47,7 @@ def test_oracle_rejects_an_undamaged_disk_that_lost_data(node: Any) -> None:
     node.observer.on_disk_went_back(effect)
 
 
-def test_recorded_snapshot_that_never_arrived_is_rejected(node: Any) -> None:
+def test_oracle_rejects_a_write_that_refers_to_a_snapshot_that_never_arrived(node: Any) -> None:
     record = Persist(99, snapshot=SnapshotMeta(50, 2, BASE.conf_state))
     rejects("snapshot bytes", lambda: node._persist(record))
 
@@ -119,7 +119,7 @@ def test_oracle_rejects_two_openings_with_one_incarnation_number(disk: Any) -> N
     rejects("incarnations grow", disk.open)
 
 
-def test_directory_that_loses_its_mark_of_damage_is_rejected(disk: Any) -> None:
+def test_oracle_rejects_a_data_directory_that_loses_its_data_loss_flag(disk: Any) -> None:
     disk.crash()
     disk._acknowledged.hard_state = replace(disk._acknowledged.hard_state, forgotten=DataLoss.ENTRIES)
     disk.damaged = "by hand"

@@ -98,7 +98,7 @@ def test_log_time_that_runs_faster_than_any_clock_is_rejected(log):
 
 
 @pytest.mark.parametrize("name", ["lt", "wt"])
-def test_time_that_goes_back_is_rejected(log, name):
+def test_oracle_rejects_log_entries_whose_time_goes_back(log, name):
     setattr(log, name, 100)
     log.now_ms = 200
     log.apply()
@@ -116,7 +116,7 @@ def test_oracle_rejects_reporting_a_session_as_ended_before_the_log_has_ended_it
     log.jobs.reported_ends.on_reported("n1", session, "it is unknown here")
 
 
-def test_lease_counts_from_the_command_that_was_acknowledged_last(log):
+def test_oracle_rejects_a_session_that_expires_too_soon_after_its_last_acknowledged_command(log):
     """The log had renewed the lease before that command was sent."""
     session = log.apply(OpenSession("c", 1_000))
     log.apply(KeepAlive(), session=session)
@@ -129,7 +129,7 @@ def test_lease_counts_from_the_command_that_was_acknowledged_last(log):
 # ---------------------------------------------------------------------- members
 
 
-def test_members_that_answer_differently_are_rejected(log):
+def test_oracle_rejects_members_that_reply_differently_to_the_same_log_entry(log):
     log.apply(CompleteJob("J1", 9))
     other = ApplyResult(replies=[(7, 1, (0, None))])
     rejects("replicas are equal [C5]", lambda: log.jobs.on_applied(2, log.raft.commit_index, other))
@@ -144,7 +144,7 @@ def test_stores_and_snapshots_that_differ_are_rejected(log):
     rejects("replicas are equal [C5]", lambda: log.jobs.on_snapshot(2, 8, b"other"))
 
 
-def test_store_that_contradicts_its_records_is_rejected(log):
+def test_oracle_rejects_a_store_whose_byte_count_does_not_match_its_jobs(log):
     log.store.jobs._bytes += 1
     rejects("store invariant", lambda: log.jobs.check_invariants(1, log.store))
 

@@ -108,7 +108,9 @@ def test_leader_that_proposes_a_session_expiry_in_time_is_accepted(throne: Thron
     throne.check(LATE_MS + 10_000)  # without a majority, committing may take any time
 
 
-def test_late_expiry_is_allowed_only_while_all_proposal_rounds_are_in_flight(throne: Throne) -> None:
+def test_late_session_expiry_is_allowed_only_while_the_leader_cannot_propose_more_entries(
+    throne: Throne,
+) -> None:
     throne.make(END_MS, KeepAlive(), session=8)
     rejects("nothing has blocked its end", lambda: throne.check(LATE_MS))
     throne.make(END_MS, KeepAlive(), session=8)
@@ -135,18 +137,18 @@ def test_late_expiry_is_allowed_if_the_leader_was_frozen(throne: Throne) -> None
     throne.check(LATE_MS)
 
 
-def test_oracle_rejects_another_proposal_ahead_of_an_overdue_expiry(throne: Throne) -> None:
+def test_oracle_rejects_another_proposal_ahead_of_an_overdue_session_expiry(throne: Throne) -> None:
     throne.make(END_MS + 30, KeepAlive(), session=8)
     rejects("another entry is proposed", lambda: throne.make(LATE_MS, KeepAlive(), session=8))
 
 
-def test_other_proposal_between_maintenance_entries_is_accepted(throne: Throne) -> None:
+def test_unrelated_proposal_is_allowed_shortly_after_a_maintenance_entry(throne: Throne) -> None:
     throne.late.on_maintenance((LATE_MS - 10) * MS)
     throne.make(LATE_MS, KeepAlive(), session=8)
     rejects("another entry is proposed", lambda: throne.make(LATE_MS + 40, KeepAlive(), session=8))
 
 
-def test_other_proposal_while_maintenance_is_under_way_is_accepted(throne: Throne) -> None:
+def test_unrelated_proposal_is_allowed_once_the_session_expiry_has_been_proposed(throne: Throne) -> None:
     throne.make(END_MS + 10, ExpireSessions((7,)))
     throne.make(LATE_MS, KeepAlive(), session=8)
 
@@ -158,7 +160,7 @@ def test_late_expiry_is_allowed_if_the_leader_learned_of_the_session_late(throne
     rejects("another entry is proposed", lambda: throne.make(LATE_MS + 40, KeepAlive(), session=8))
 
 
-def test_entry_applied_in_time_does_not_excuse_a_late_expiry(throne: Throne) -> None:
+def test_entry_applied_in_time_does_not_excuse_a_late_session_expiry(throne: Throne) -> None:
     throne.apply(LATE_MS - 1, throne.make(END_MS - 200, KeepAlive(), session=8))
     rejects("another entry is proposed", lambda: throne.make(LATE_MS, KeepAlive(), session=8))
 

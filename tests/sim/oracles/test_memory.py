@@ -124,7 +124,7 @@ def test_oracle_rejects_too_many_reads_waiting_on_an_idle_leader(replica: Replic
     rejects("reads at rest", lambda: weigh_at_rest(1, replica))
 
 
-def test_log_may_reach_back_only_to_the_five_newest_snapshots() -> None:
+def test_oracle_rejects_keeping_log_entries_from_before_the_five_newest_snapshots() -> None:
     share = LogShare(keep_entries=3)
     for saved in range(10, 60, 10):
         share.on_saved(1, saved, first_index=8, last_index=saved + 2)

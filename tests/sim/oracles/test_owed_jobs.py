@@ -10,7 +10,7 @@ from tests.support.lone_store import LoneStore
 ONE = StartOptions("k", 1)
 
 
-def test_jobs_behind_an_abandoned_fetched_job_need_not_finish() -> None:
+def test_jobs_that_wait_for_an_abandoned_fetched_job_need_not_finish() -> None:
     lone = LoneStore()
     (held,) = lone.do(EnqueueJobs((NewJob("t", start=ONE),)))
     behind = (NewJob("t", start=ONE), NewJob("t", parent_id="#0"), NewJob("t"))
@@ -21,7 +21,7 @@ def test_jobs_behind_an_abandoned_fetched_job_need_not_finish() -> None:
     assert OwedJobs(lone.store, {held}).unfinished() == [f"{plain} Enqueued"]
 
 
-def test_callbacks_behind_a_job_in_a_custom_state_need_not_finish() -> None:
+def test_callbacks_that_wait_for_a_job_in_a_custom_state_need_not_finish() -> None:
     lone = LoneStore()
     _, (member,), (callback,) = lone.do(EnqueueBatch("b", (NewJob("t"),), (NewJob("t", on="any"),)))
     assert f"{callback} Awaiting" in OwedJobs(lone.store, ()).unfinished()

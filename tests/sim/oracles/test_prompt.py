@@ -52,7 +52,7 @@ def session_that_sent(*commands):
     return client
 
 
-def test_missing_retry_is_reported_when_it_is_due(monkeypatch):
+def test_oracle_reports_a_command_that_is_not_resent_when_its_retry_is_due(monkeypatch):
     client = session_that_sent(DeleteJob("1"))
     monkeypatch.setattr(ClientSession, "_send_again", always(None))
     client.tick(99)
@@ -60,7 +60,7 @@ def test_missing_retry_is_reported_when_it_is_due(monkeypatch):
         client.tick(100)
 
 
-def test_answered_completion_does_not_delay_the_next_while_refused_commands_wait(monkeypatch):
+def test_next_job_completion_is_sent_once_the_previous_is_answered_while_refused_commands_wait(monkeypatch):
     monkeypatch.setattr(session, "OVERTAKING_MAX", 1)
     client = session_that_sent(DeleteJob("1"), CompleteJob("2", 2, b""), CompleteJob("3", 3, b""))
     client.on_refused((1, 2, 3), 50, session.OVER_LIMITS)

@@ -70,7 +70,7 @@ def test_allowed_lateness_starts_again_with_each_leader():
     assert not watch.punctual.judged
 
 
-def test_lateness_is_not_checked_at_a_level_that_waits_for_wrong_clocks():
+def test_lateness_of_delayed_jobs_is_not_checked_at_format_level_3():
     watch = Watch(level=3, delay_ms=1_000)
     watch.check(0)
     watch.check(YEAR_MS)

@@ -19,7 +19,7 @@ from tests.support.lone_store import LoneStore
         ("search_jobs", {"rows": [{"id": "another"}], "next": None, "by": "created"}),
     ],
 )
-def test_wrong_answer_is_rejected(monkeypatch, name, wrong):
+def test_oracle_rejects_a_query_result_that_does_not_match_the_store(monkeypatch, name, wrong):
     lone = LoneStore(careful=False)
     lone.entry((0, EnqueueJobs((NewJob("task", tags=("red",)),))))
     Survey(lone.store, Stream(1)).check(None)

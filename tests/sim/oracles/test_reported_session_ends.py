@@ -10,7 +10,7 @@ from quorker_sim.oracles.checks import Violation
 LIVES = r"^told ends are true: n2: session 9 ended \(expired\), but it lives"
 
 
-def test_reported_end_of_a_living_session_is_rejected() -> None:
+def test_oracle_rejects_reporting_a_session_as_ended_while_it_is_still_open() -> None:
     ends = ReportedEnds()
     ends.on_ended(8, 20)
     with pytest.raises(Violation, match=LIVES):

@@ -63,7 +63,7 @@ def rejects(oracle: str, act: Callable[[], object]) -> None:
         act()
 
 
-def test_correct_slots_are_accepted(log: Log) -> None:
+def test_oracle_accepts_a_schedule_that_fires_at_its_scheduled_times(log: Log) -> None:
     log.declare()
     log.fire(150, at=150)
     log.fire(450, at=460)
@@ -100,7 +100,7 @@ def test_oracle_rejects_a_schedule_that_fires_at_an_unscheduled_time(log: Log, s
     rejects("only slots of its schedule [J13]", lambda: log.fire(slot, at=250))
 
 
-def test_instant_outside_of_a_cron_expression_is_rejected(log: Log) -> None:
+def test_oracle_rejects_firing_at_a_time_that_the_cron_expression_does_not_match(log: Log) -> None:
     log.declare(cron="*/2 * * * * *")
     log.fire(2000, at=2100)
     rejects("only slots of its schedule [J13]", lambda: log.fire(3000, at=3100))

@@ -43,6 +43,6 @@ def test_planted_bug_in_durable_jobs_is_found_by_the_expected_oracle(bug, oracle
     assert finding.violation.oracle == oracle
 
 
-def test_cases_that_cannot_be_checked_are_refused():
+def test_case_with_durable_jobs_is_refused_below_format_level_5():
     with pytest.raises(InvalidInput, match="support level 5"):
         check_case(at_level(ONE_MEMBER, 4), "case")

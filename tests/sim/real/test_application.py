@@ -68,7 +68,7 @@ def test_seeds_generate_every_option_of_tasks_calls_and_schedules():
     assert {(True, "tenant", "ordered"), (True, "debounce", "ordered"), (False, "expires", "rate")} <= pairs
 
 
-def test_seeds_draw_every_action_and_every_task_of_the_operator():
+def test_seeds_generate_every_client_action_membership_change_and_upgrade():
     cases = [expand(seed, PRODUCT) for seed in range(60)]
     assert {op.action for case in cases for op in case.ops} == {*ACTIONS}
     assert {op.kind for case in cases for op in case.ops} >= {OpKind.ADD_MEMBER, OpKind.REMOVE, OpKind.SWAP}
@@ -77,7 +77,7 @@ def test_seeds_draw_every_action_and_every_task_of_the_operator():
 
 
 @pytest.mark.slow
-def test_run_with_every_action_repeats_without_a_real_connection(monkeypatch):
+def test_run_with_every_action_is_reproducible_without_a_real_connection(monkeypatch):
     monkeypatch.setattr(socket.socket, "connect", None)
     case = using(*ACTIONS, "workflow", "restore", restores=True)
     report = run_case(case)
@@ -145,7 +145,7 @@ def test_run_with_a_planted_bug_is_rejected(bug, actions, oracle):
 
 
 @pytest.mark.slow
-def test_oracle_notices_a_snapshot_that_does_not_sync_the_history():
+def test_oracle_notices_a_snapshot_that_does_not_sync_the_job_history():
     plan = (
         Fault(1_700 * MS, FaultKind.SNAPSHOT, MS, node=1),
         Fault(1_900 * MS, FaultKind.CRASH, 50 * MS, node=1),
@@ -155,13 +155,13 @@ def test_oracle_notices_a_snapshot_that_does_not_sync_the_history():
 
 
 @pytest.mark.slow
-def test_removal_that_leaves_no_majority_is_rejected():
+def test_oracle_rejects_removing_a_member_if_no_majority_remains():
     case = using(*3 * ["hand-over"], voters=3)
     assert first_violation("removal-leaves-no-majority", case) == "members change as asked"
 
 
 @pytest.mark.slow
-def test_prefetched_jobs_that_return_in_another_order_are_rejected():
+def test_oracle_rejects_prefetched_jobs_that_return_to_their_queue_in_the_wrong_order():
     case = using("burst", "burst", jobs=JobsKnobs(clients=1, colocated=0, slots=1))
     assert run_case(case).violation is None
     assert first_violation("prefetched-jobs-return-reversed", case) == "workers keep their bounds"

@@ -62,7 +62,7 @@ def run_beside(monkeypatch, task):
         (spin, "time does not pass at 0.000 s"),
     ],
 )
-def test_task_that_never_ends_is_a_violation_and_leaves_later_runs_alone(monkeypatch, task, problem):
+def test_task_that_never_ends_is_a_violation_and_does_not_affect_later_runs(monkeypatch, task, problem):
     monkeypatch.setattr(hangs, "TURNS_MAX", 5_000)
     clean, hung = run_case(CASE), run_beside(monkeypatch, task)
     assert clean.violation is None
@@ -108,7 +108,7 @@ def test_hang_after_a_violation_does_not_hide_it(monkeypatch):
     assert run_beside(monkeypatch, fail_and_hang).violation.detail == "ZeroDivisionError: first"
 
 
-def test_ctrl_c_ends_a_campaign_whose_run_hangs_and_keeps_the_seed(monkeypatch):
+def test_ctrl_c_ends_a_campaign_whose_run_hangs_and_records_the_seed_as_a_failure(monkeypatch):
     async def interrupt_and_hang():
         signal.raise_signal(signal.SIGINT)
         await wait_shielded()

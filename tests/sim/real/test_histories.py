@@ -30,11 +30,15 @@ def compare_with_an_expired_record(monkeypatch, tmp_path):
         yield lambda: _compare_answers(lone.store, lone.archive, records, Stream(0, "queries"))
 
 
-def test_expired_record_that_is_still_on_disk_needs_no_result(compare_with_an_expired_record):
+def test_oracle_accepts_a_missing_result_for_an_expired_job_that_is_still_on_disk(
+    compare_with_an_expired_record,
+):
     compare_with_an_expired_record()
 
 
-def test_missing_result_of_an_unexpired_record_is_rejected(compare_with_an_expired_record, monkeypatch):
+def test_oracle_rejects_a_missing_result_for_a_job_that_has_not_expired(
+    compare_with_an_expired_record, monkeypatch
+):
     monkeypatch.delitem(reads._PLANNERS, "job_results")
     with pytest.raises(Violation, match=f"{SAME_ANSWERS}.*job_results"):
         compare_with_an_expired_record()

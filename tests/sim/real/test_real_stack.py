@@ -38,7 +38,7 @@ THREE = replace(ALONE, voters=3, jobs=JobsKnobs(clients=2, slots=8, work_ms=5), 
 
 
 @pytest.mark.slow
-def test_run_repeats_from_its_token_without_a_real_connection_thread_or_file(monkeypatch, tmp_path):
+def test_run_is_replayed_from_its_token_without_a_real_connection_thread_or_file(monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(socket.socket, "connect", None)
     monkeypatch.setattr(socket.socket, "bind", None)
@@ -94,7 +94,7 @@ def test_clients_learn_of_a_restore_from_a_member_that_waited_for_the_restored_s
     )
 
 
-def test_success_of_a_task_that_timed_out_is_rejected():
+def test_oracle_rejects_reporting_a_timed_out_task_as_succeeded():
     ops = (Op(100 * MS, OpKind.ENQUEUE, 1, timeout=1),) * 8
     case = replace(ALONE, chaos_ns=300 * MS, plan=(), ops=ops, restores=False)
     assert run_case(case).violation is None
@@ -132,7 +132,7 @@ def test_every_supported_fault_and_operation_runs():
 
 
 @pytest.mark.parametrize("name", ["partition-leader", "worker-frozen-past-its-lease"])
-def test_converted_scenario_keeps_its_faults_and_operations(name):
+def test_scenario_converted_for_the_real_stack_keeps_its_faults_and_operations(name):
     case = load(name).case
     real = converted(case)
     check_case(real, name)

@@ -79,7 +79,7 @@ def test_profiles_run_steady_state_checks_in_a_share_of_their_runs() -> None:
             assert any(expand(seed, profile).steady for seed in range(80, 2_000)), profile.name
 
 
-def test_case_with_unnoticed_damage_skips_the_steady_state_checks() -> None:
+def test_case_with_unnoticed_disk_damage_skips_the_steady_state_checks() -> None:
     """The steady phase crashes a leader, so hidden damage to another disk takes the majority."""
     rot = Fault(100 * MS, FaultKind.FILE_MISDIRECTED, 0, node=2, amount=5)
     case = replace(CASE, plan=(rot,), disk=replace(CASE.disk, files=True))

@@ -63,7 +63,7 @@ def test_level_rises_when_the_last_member_is_upgraded() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("before", range(OLD + 1, NEW))
-def test_cluster_of_a_later_release_is_rolled_back_and_upgraded(before: int) -> None:
+def test_cluster_at_a_later_format_level_can_be_rolled_back_and_upgraded(before: int) -> None:
     rolled_back = suffered(*upgrade(1, 2), downgrade(1, 900), supports=before)
     assert levels(rolled_back) == {before}
     assert "older version refused by its disk" not in rolled_back.world.sometimes
@@ -108,7 +108,7 @@ def test_oracle_rejects_raising_the_level_without_a_members_support() -> None:
             members.on_raise(NEW, (1, 2), connected)
 
 
-def test_older_build_that_gets_a_newer_entry_is_rejected() -> None:
+def test_oracle_rejects_sending_an_entry_of_a_newer_format_level_to_an_older_version() -> None:
     members = Levels()
     members.on_read(1, OLD, OLD, "an entry")
     members.on_read(1, NEW, OLD, "an entry")

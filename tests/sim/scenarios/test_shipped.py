@@ -22,7 +22,7 @@ WITH_BUG = [path for path in FILES if "\nmutant = " in path.read_text()]
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_scenario_ends_as_expected_and_reaches_its_situations(path: Path) -> None:
+def test_scenario_ends_as_expected_and_reaches_its_required_situations(path: Path) -> None:
     scenario = load(path)
     reports: list[RunReport] = []
     for case in scenario.cases():
@@ -59,7 +59,7 @@ def test_at_least_five_scenarios_name_a_planted_bug() -> None:
     assert len(WITH_BUG) >= 5
 
 
-def test_a_scenario_that_does_not_show_its_bug_is_noticed() -> None:
+def test_scenario_that_does_not_reveal_its_planted_bug_is_reported() -> None:
     scenario = load("partition-leader")
     mutant = MUTANTS["read-without-a-round"]
     assert "must break linearizable read; broken: nothing" in overlooked(

@@ -59,7 +59,7 @@ def test_run_that_fails_without_a_mutant_stops_the_measurement(switches):
         list(measure([], ["jobs"], 1, 100))
 
 
-def test_mutant_gets_only_affected_runs_within_its_budget():
+def test_mutant_is_tested_only_with_runs_that_it_affects_and_within_its_budget():
     rows = [("jobs", 250, 10), ("short", 100, 1), ("short", 100, 0), ("short", 100, 5), ("short", 100, 2)]
     runs = [
         Baseline(name, seed, "", events, 0, {"m": hits}) for seed, (name, events, hits) in enumerate(rows)

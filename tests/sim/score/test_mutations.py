@@ -56,14 +56,14 @@ def test_mutant_acts_only_when_it_is_switched_on(change):
     assert admit(size, [], is_open) == mutated
 
 
-def test_mutant_without_an_effect_is_reached_but_not_counted():
+def test_mutant_that_is_reached_but_changes_nothing_is_recorded_with_zero_effects():
     names, switches, admit = compiled()
     admit(1, [], False)
     assert dict(switches.effects)[names["`size == 99` is always False"]] == 0
     assert names["`seen.append(size)` is dropped"] not in switches.effects
 
 
-def test_sample_depends_only_on_its_seed():
+def test_random_sample_of_mutants_depends_only_on_its_seed():
     mutants = generate(("raft/log.py",))
     assert sample(mutants, 5, 1) == sample(mutants[::-1], 9, 1)[:5] != sample(mutants, 5, 2)
 

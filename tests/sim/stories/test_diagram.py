@@ -80,7 +80,7 @@ def at(story: Story, at_ns: int) -> Story:
     return story
 
 
-def test_member_has_roles_and_terms_until_it_crashes() -> None:
+def test_diagram_shows_the_role_and_term_of_a_member_over_time_and_its_downtime() -> None:
     story = Story()
     at(story, 0).recovered(1, "starts", 3, 5)
     at(story, 10).observe(1, 4, 5)
@@ -157,7 +157,7 @@ def test_member_that_never_restarts_is_drawn_as_down_until_the_end() -> None:
 
 
 @pytest.mark.slow
-def test_every_span_ends_after_its_beginning(jobs: Story) -> None:
+def test_every_time_span_in_the_diagram_ends_no_earlier_than_it_begins(jobs: Story) -> None:
     spans = spans_of(jobs)
     assert {span.kind for span in spans} >= {"life", "write", "hold", "fault", "down", "frozen"}
     for span in spans:
@@ -221,7 +221,7 @@ def test_run_without_events_still_gives_a_page() -> None:
     assert story_in(page_of(Story(), "nothing"))["lanes"] == []
 
 
-def test_page_uses_every_script() -> None:
+def test_page_includes_every_script_file_of_its_folder() -> None:
     folder = Path(page_of.__code__.co_filename).parent / "space_time"
     assert sorted(path.name for path in folder.iterdir()) == sorted((*SCRIPTS, "page.html", "page.css"))
 
@@ -317,7 +317,7 @@ def test_selected_event_shows_its_causes_and_a_search_shows_its_match_count(
 
 
 @pytest.mark.slow
-def test_violation_is_shown_first(broken: Story, tmp_path: Path) -> None:
+def test_page_shows_the_violation_and_its_causes_when_it_opens(broken: Story, tmp_path: Path) -> None:
     document, said = shown(page_of(broken, "broken"), tmp_path)
     assert said == ""
     assert "breaks durable before sent" in document
@@ -325,7 +325,7 @@ def test_violation_is_shown_first(broken: Story, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_error_of_the_page_is_shown(jobs: Story, tmp_path: Path) -> None:
+def test_script_error_is_displayed_on_the_page(jobs: Story, tmp_path: Path) -> None:
     page = page_of(jobs, "one run").replace("function drawAxis(", "function drawNothing(")
     document, _ = shown(page, tmp_path)
     assert "This page has a fault: " in document

@@ -105,7 +105,7 @@ def test_violation_of_a_cluster_wide_guarantee_depends_on_all_events() -> None:
     assert causal_past(story, last) == list(range(1, last + 1))
 
 
-def test_violation_is_explained_in_order(broken: Story) -> None:
+def test_explanation_of_a_violation_lists_its_causes_in_order(broken: Story) -> None:
     lines = list(explain(broken))
     last = violation_of(broken)
     assert lines[0] == f"{last.lane} {last.text}"

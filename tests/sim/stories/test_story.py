@@ -92,7 +92,7 @@ def test_trace_lines_match_the_recorded_events() -> None:
 
 
 @pytest.mark.slow
-def test_events_are_numbered_and_follow_from_earlier_ones(stories: list[Story]) -> None:
+def test_events_are_numbered_and_their_causes_are_earlier_events(stories: list[Story]) -> None:
     for story in stories:
         assert [event.number for event in story.events] == list(range(1, len(story.events) + 1))
         for event in story.events:
@@ -191,7 +191,7 @@ def test_delivery_of_a_held_message_is_caused_by_its_release() -> None:
 
 
 @pytest.mark.slow
-def test_frozen_process_handles_its_inbox_later() -> None:
+def test_frozen_process_handles_no_messages_until_it_resumes() -> None:
     plan = (Fault(300 * MS, FaultKind.PAUSE, 60 * MS, Target.LEADER, 1),)
     story, _ = told(suffering(*plan))
     pause = next(event for event in of_kind(story, EventKind.PAUSE) if event.lane.startswith("n"))
@@ -225,7 +225,7 @@ def test_responses_of_a_slow_node_are_caused_by_deliveries_and_writes() -> None:
 
 
 @pytest.mark.slow
-def test_every_lease_or_lock_that_a_client_lets_go_was_held_before() -> None:
+def test_every_lease_or_lock_that_a_client_releases_was_held_before() -> None:
     story, _ = told(expand(3, LONG_JOBS))
     held: set[tuple[str, object, object]] = set()
     for event in story.events:

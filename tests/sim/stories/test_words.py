@@ -62,7 +62,7 @@ def test_description_of_a_command_group_names_its_session_and_commands() -> None
     "data",
     [b"", b"\xff", b"\xc1", b"\x93", _codec.packb(3), _codec.packb([1, 2]), _codec.packb([1, 2, [[3, []]]])],
 )
-def test_unreadable_entries_have_no_description(data: bytes) -> None:
+def test_describing_malformed_entries_raises_no_error(data: bytes) -> None:
     assert group_words(data).endswith(f"{len(data)} bytes")
     assert isinstance(entries_words([Entry(1, 1, data), Entry(1, 2, batch(data))]), str)
     assert asks("on_submit", (None, data)) in ([], [(1, 3)])
@@ -109,6 +109,6 @@ def test_notices_to_clients_have_descriptions() -> None:
     assert line_words("on_something_new", ())[1] == {"message": "on_something_new"}
 
 
-def test_members_and_clients_are_found_in_a_text() -> None:
+def test_names_of_members_and_clients_are_extracted_from_a_text() -> None:
     assert lanes_named("n3 sends to n1, c2 and n3; on2 and n are none") == ["n3", "n1", "c2"]
     assert conf_words(ConfState((1, 2), (3,), (1,))) == "voters 1 2, learners 3, leaving voters 1"

@@ -50,7 +50,7 @@ def test_slewing_speeds_up_the_wall_clock_without_a_jump() -> None:
     assert clock.monotonic_ms(3 * SECOND) == 3_000
 
 
-def test_frozen_wall_clock_stays_behind() -> None:
+def test_wall_clock_stays_behind_after_it_was_frozen() -> None:
     clock = NodeClock()
     clock.set_wall_rate(SECOND, STOPPED_PPM)
     assert clock.wall_ms(5 * SECOND) == EPOCH_MS + 1_000

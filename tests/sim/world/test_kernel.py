@@ -30,7 +30,7 @@ def fail():
     raise Picky(reason="broken")
 
 
-def test_calls_and_processes_of_one_instant_run_in_the_order_of_scheduling():
+def test_callbacks_and_timeouts_due_at_the_same_time_run_in_the_order_of_scheduling():
     kernel, seen = SimKernel(), []
     kernel.after(5, lambda _: seen.append("first"))
     kernel.timeout(5).callbacks.append(lambda _: seen.append("second"))
@@ -39,7 +39,7 @@ def test_calls_and_processes_of_one_instant_run_in_the_order_of_scheduling():
     assert (seen, kernel.now) == (["first", "second", "third"], 5)
 
 
-def test_finish_stops_when_its_process_returns_or_the_event_budget_is_spent():
+def test_finish_method_stops_when_its_process_returns_or_the_event_budget_is_spent():
     kernel, seen = SimKernel(), []
     process = kernel.process(waiting(kernel, 5))
     kernel.after(5, seen.append, rank=2)
@@ -73,7 +73,7 @@ def test_simulated_time_stays_an_integer_after_a_fractional_timeout():
     assert type(kernel.now) is int
 
 
-def test_added_process_links_its_own_events_and_does_not_change_the_run():
+def test_added_process_records_causes_between_its_events_and_does_not_change_the_run():
     story = Story()
 
     def with_process(case, trace):

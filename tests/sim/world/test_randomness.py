@@ -33,7 +33,7 @@ def test_random_numbers_reach_both_ends_of_their_range() -> None:
     assert {draw.log_uniform(1, 3) for _ in range(200)} == {1, 2, 3}
 
 
-def test_short_times_are_drawn_as_often_as_long_ones() -> None:
+def test_log_uniform_draws_small_and_large_magnitudes_equally_often() -> None:
     draw = Stream(5, "magnitudes")
     short = sum(draw.log_uniform(1, 1 << 20) < 1 << 10 for _ in range(4000))
     assert 1600 < short < 2400

@@ -18,7 +18,7 @@ from tests.support.transcript.format import format_entry, format_message, format
 from tests.support.transcript.parser import TranscriptError
 
 
-def test_steps_are_written_as_they_are_read() -> None:
+def test_membership_change_steps_survive_parsing_and_formatting() -> None:
     assert format_steps(parse_steps("v1 l22 r3 u4")) == "v1 l22 r3 u4"
     assert parse_steps(" ") == ()
 
@@ -29,7 +29,7 @@ def test_invalid_step_is_refused(word: str) -> None:
         parse_steps(word)
 
 
-def test_data_is_quoted() -> None:
+def test_entry_data_is_quoted_with_special_bytes_escaped() -> None:
     assert quote(b'a"\\\n\t\r\x00\xff') == r'"a\"\\\n\t\r\x00\xff"'
 
 
@@ -45,7 +45,7 @@ def test_several_entries_are_listed_in_lines() -> None:
     assert text == '2->1 MsgProp Term:0 Log:0/0 Entries:[\n  0/0 EntryNormal "a"\n  0/0 EntryNormal "b"\n]'
 
 
-def test_forwarded_messages_have_a_notation() -> None:
+def test_forwarded_transfers_and_reads_are_formatted_as_etcd_messages() -> None:
     assert format_message(ForwardTransfer(2, 1, 3, target=4)) == "4->1 MsgTransferLeader Term:3 Log:0/0"
     read = format_message(ForwardRead(2, 1, 0, context=7))
     assert read == '2->1 MsgReadIndex Term:0 Log:0/0 Entries:[0/0 EntryNormal "7"]'
@@ -53,6 +53,6 @@ def test_forwarded_messages_have_a_notation() -> None:
     assert answer == '1->2 MsgReadIndexResp Term:3 Log:0/9 Entries:[0/0 EntryNormal "7"]'
 
 
-def test_rejection_shows_its_hint() -> None:
+def test_rejected_append_shows_its_hint() -> None:
     message = AppendResponse(2, 1, 3, 9, rejected=True, hint_index=5, hint_term=2)
     assert format_message(message) == "2->1 MsgAppResp Term:3 Log:2/9 Rejected (Hint: 5)"

@@ -54,7 +54,7 @@ def test_written_file_equals_the_read_one() -> None:
     assert parse_transcript(TEXT).text() == TEXT
 
 
-def test_outputs_can_be_replaced() -> None:
+def test_expected_outputs_of_a_transcript_can_be_replaced() -> None:
     changed = parse_transcript(TEXT).with_outputs(iter(["a\n", "b\n\nc\n", "d\n"]))
     assert [directive.expected for directive in changed.directives] == ["a\n", "b\n\nc\n", "d\n"]
     assert "# A comment.\n" in changed.text()
@@ -74,7 +74,7 @@ def test_directive_without_output_is_an_error_with_its_line() -> None:
         parse_transcript("\ncampaign 1\nmore\n")
 
 
-def test_missing_and_double_arguments_are_errors() -> None:
+def test_missing_argument_and_argument_with_two_values_are_errors() -> None:
     directive = Directive("campaign", (), "", "", "campaign", 7)
     with pytest.raises(TranscriptError, match="argument 1 must be a number"):
         directive.integer(0)

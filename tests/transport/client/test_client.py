@@ -198,7 +198,7 @@ async def test_client_keeps_its_session_when_its_member_stops() -> None:
         assert jobs_in(members) == 2
 
 
-async def test_repeated_read_requires_a_state_as_new_as_the_client_has_seen() -> None:
+async def test_retried_read_asks_for_a_state_at_least_as_new_as_the_client_has_seen() -> None:
     async with cluster() as members, attached(members) as client, trio.open_nursery() as nursery:
         await client.submit(ENQUEUE)
         seen, member = members.store.applied_index, reached(members, client)
@@ -222,7 +222,9 @@ async def test_command_is_repeated_until_there_is_a_leader() -> None:
     assert jobs_in(members) == 1
 
 
-async def test_client_leaves_a_member_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_client_switches_to_another_member_if_its_member_does_not_answer(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(client_module, "STUCK_MS", 20)
     async with cluster() as members, attached(members) as client:
         first = reached(members, client)
@@ -321,7 +323,7 @@ async def test_commands_are_sent_again_when_their_whole_request_fails_and_are_ap
 
 
 @pytest.mark.slow
-async def test_failed_opening_of_a_session_is_repeated(caplog: pytest.LogCaptureFixture) -> None:
+async def test_opening_a_session_is_retried_after_a_refusal(caplog: pytest.LogCaptureFixture) -> None:
     async with cluster(1) as members:
         member = members.all[0]
         member.mood = Mood.DEAF
@@ -416,7 +418,7 @@ async def test_unanswered_read_raises_not_applied() -> None:
         members.all[0].mood = Mood.SERVE
 
 
-async def test_late_and_unasked_answers_are_ignored() -> None:
+async def test_answers_to_unknown_request_numbers_are_ignored() -> None:
     async with cluster(1) as members, attached(members) as client:
         members.all[0].clients[0].send(
             Answer(999, 1, 0, b"\xc0"), Failed(998, FailureKind.UNKNOWN, "LEADER_CHANGED", "", 0, 1)
@@ -593,7 +595,7 @@ async def test_client_connects_to_any_member() -> None:
         ({"secret": b"short"}, ConfigurationError, "at least 16 random bytes"),
     ],
 )
-async def test_refusal_by_all_members_is_raised(
+async def test_connecting_raises_an_error_if_all_members_refuse_the_client(
     options: dict[str, Any], error: type[Exception], words: str
 ) -> None:
     async with cluster(2, SECRET) as members:

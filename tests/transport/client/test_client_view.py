@@ -28,7 +28,7 @@ async def test_job_never_reads_a_state_older_than_the_log_entry_that_granted_the
         assert client.seen_index == index
 
 
-async def test_client_of_a_restored_cluster_accepts_a_lower_index():
+async def test_client_of_a_restored_cluster_accepts_a_lower_log_index():
     async with cluster(1) as members, attached(members) as client:
         client.seen_index = 1000
         client.on_up()

@@ -166,7 +166,7 @@ async def test_a_caller_that_was_cancelled_gets_the_answer_to_its_next_call():
     assert [len(command.jobs) for command in line.sent] == [2]
 
 
-async def test_each_caller_keeps_its_timeout():
+async def test_each_coalesced_call_keeps_its_own_timeout():
     line = Line()
     async with trio.open_nursery() as nursery:
         await line.call_all(nursery, some_jobs(1))
@@ -180,7 +180,7 @@ async def test_each_caller_keeps_its_timeout():
     assert [*line.lone.store.jobs] == [line.answers[0]]
 
 
-async def test_call_after_a_pause_does_not_get_the_deadline_of_earlier_calls(monkeypatch):
+async def test_calls_made_some_time_apart_are_not_coalesced_into_one_command(monkeypatch):
     monkeypatch.setattr(coalescing, "APART_SECONDS", 0.001)
     line = Line()
     async with trio.open_nursery() as nursery:

@@ -69,7 +69,7 @@ async def test_calling_thread_stops_waiting_when_the_client_closes(tmp_path, mon
         assert isinstance(answers[0][1], Unknown)
 
 
-async def test_client_moves_to_the_leader_unless_it_listens_to_broadcasts(tmp_path, monkeypatch):
+async def test_client_reconnects_to_the_leader_unless_it_listens_to_broadcasts(tmp_path, monkeypatch):
     monkeypatch.setattr(following, "POLL_SECONDS", 0.05)
     monkeypatch.setattr(following, "REFRESH_SECONDS", 0.05)
     async with local_cluster(tmp_path) as cluster:

@@ -107,7 +107,9 @@ async def test_client_gives_up_at_once_only_if_the_certificates_of_all_members_a
     ("given", "learned"),
     [("127.0.0.1:7701", ["127.0.0.9:7701", "10.0.0.2:7701"]), ("10.0.0.1:7701", ["10.0.0.2:7701"])],
 )
-async def test_loopback_addresses_of_other_machines_are_not_learned(given: str, learned: list[str]) -> None:
+async def test_client_ignores_loopback_addresses_announced_by_other_machines(
+    given: str, learned: list[str]
+) -> None:
     ignore: Any = print
     route = Route(
         parse_addresses([given]),
@@ -136,7 +138,7 @@ async def test_client_follows_members_that_moved_away_from_every_given_address(
             assert await enqueue(caller)
 
 
-async def test_client_that_is_locked_out_warns_with_the_reason(tmp_path, monkeypatch, caplog):
+async def test_client_whose_secret_is_no_longer_accepted_warns_with_the_reason(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(route_module, "WARN_SECONDS", 0)
     monkeypatch.setattr(route_module, "WARN_AGAIN_SECONDS", 0)
     key = tmp_path / "key"

@@ -223,7 +223,7 @@ async def test_cancelling_the_with_block_of_a_fetched_job_requeues_the_job(
     assert await storage.monitoring.enqueued_count("default") == 1
 
 
-async def test_lease_is_reclaimed_exactly_at_the_timeout(
+async def test_lease_is_reclaimed_exactly_at_the_invisibility_timeout(
     storage: StorageConnection, new_job: NewJob, advance: Advance
 ) -> None:
     job_id = await new_job(queue="default")

@@ -114,7 +114,7 @@ async def test_cancelling_the_with_block_of_a_lock_releases_the_lock(
         pass
 
 
-async def test_second_release_keeps_the_lock_of_the_next_owner(
+async def test_releasing_a_lock_twice_does_not_release_the_lock_of_the_next_owner(
     storage: StorageConnection, other: StorageConnection
 ) -> None:
     lock = await storage.acquire_distributed_lock("jobs", 0)
@@ -247,7 +247,7 @@ async def test_lease_out_of_bounds_is_refused(storage: StorageConnection) -> Non
 
 
 @pytest.mark.slow
-async def test_token_of_a_lock_can_be_a_precondition(
+async def test_transaction_fails_to_commit_if_it_has_lost_its_lock(
     storage: StorageConnection, other: StorageConnection
 ) -> None:
     transaction = storage.create_write_transaction()
@@ -274,7 +274,7 @@ async def test_release_that_times_out_is_repeated_by_the_session(storage, other,
         assert second.token > lock.token
 
 
-async def test_wait_that_fails_leaves_the_queue_of_the_lock(storage, other, monkeypatch):
+async def test_caller_whose_wait_for_a_lock_fails_is_removed_from_the_waiters(storage, other, monkeypatch):
     async with await storage.acquire_distributed_lock("jobs", 0):
         with monkeypatch.context() as outage:
             outage.setattr(type(other.connection), "query", no_leader)

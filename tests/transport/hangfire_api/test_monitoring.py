@@ -99,7 +99,7 @@ async def test_queues_are_sorted_by_name_and_show_their_first_jobs(
     assert [job_id for job_id, _ in second["first"]] == ids[1:6]
 
 
-async def test_enqueued_page_shows_missing_jobs_and_other_states(
+async def test_enqueued_page_also_lists_ids_without_a_job_and_jobs_in_other_states(
     storage: StorageConnection, new_job: MakeJob
 ) -> None:
     good = await new_job(state="Enqueued", queue="default")
@@ -160,7 +160,7 @@ async def test_scheduled_page_is_ordered_by_due_time(storage: StorageConnection)
     assert await storage.monitoring.scheduled_count() == 3
 
 
-async def test_scheduled_page_shows_entries_with_a_queue_and_missing_jobs(
+async def test_scheduled_page_also_lists_ids_with_a_queue_prefix_and_ids_without_a_job(
     storage: StorageConnection, new_job: MakeJob
 ) -> None:
     """Clients of the storage API schedule a job for a queue as `queue:id`."""

@@ -103,7 +103,7 @@ async def test_released_job_returns_with_the_same_attempt(memory: MemoryStore) -
         assert (again.attempt, again.deliveries) == (1, 2)
 
 
-async def test_deleted_job_is_cancelled(memory: MemoryStore) -> None:
+async def test_deleting_a_running_job_cancels_it_at_its_worker(memory: MemoryStore) -> None:
     connection = memory.connect()
     (job_id,) = await enqueue(connection)
     cancelled: list[tuple[int, str]] = []
@@ -187,7 +187,7 @@ async def test_clock_moves_only_on_request(memory: MemoryStore) -> None:
     assert (await connection.query("clock", {})).value["wt"] == FIRST_WT + 3_600_000
 
 
-async def test_due_jobs_are_released_at_their_instant_in_order(memory: MemoryStore) -> None:
+async def test_delayed_jobs_are_enqueued_in_order_at_their_due_time(memory: MemoryStore) -> None:
     connection = memory.connect()
     ids = await enqueue(connection, NewJob("a", delay_ms=2_000), NewJob("b", delay_ms=1_000))
     memory.advance(60_000)

@@ -138,7 +138,7 @@ def test_every_write_is_marked_durable_on_disk_in_time_although_writes_continue(
     run(1, main)
 
 
-def test_quiet_follower_does_not_make_its_callers_wait_for_a_heartbeat(run):
+def test_idle_follower_serves_new_writes_without_waiting_for_a_heartbeat(run):
     async def main(nodes, connect, counts):
         leader, follower, _ = nodes
         async with connect(leader) as writer, connect(follower) as reader, trio.open_nursery() as nursery:

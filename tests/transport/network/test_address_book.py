@@ -51,7 +51,7 @@ def test_addresses_survive_a_restart(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("voters", "help_"), [(1, False), (2, False), (3, True)])
-def test_member_can_recover_from_the_others_only_if_they_are_a_majority(
+def test_member_can_recover_from_the_other_voters_only_if_they_are_a_majority(
     tmp_path: Path, voters: int, help_: bool
 ) -> None:
     book = AddressBook(tmp_path, {})

@@ -60,7 +60,7 @@ def test_secret_of_several_lines_is_one_secret(file):
     ],
     ids=["missing", "short", "empty successor"],
 )
-def test_broken_file_keeps_the_secret_and_warns_once(file, caplog, damage, said):
+def test_damaged_secret_file_keeps_the_previous_secret_in_use_and_warns_once(file, caplog, damage, said):
     secrets = open_secrets(file)
     damage(file)
     assert [secrets.value, secrets.value] == [(OLD,), (OLD,)]

@@ -131,7 +131,7 @@ LOOPBACK = ["127.0.0.1:1", "127.8.8.8:1", "[::1]:1", "localhost:1", "LOCALHOST:1
 
 
 @pytest.mark.parametrize("text", OPEN)
-def test_open_listener_without_authentication_is_refused(text: str) -> None:
+def test_public_listener_without_authentication_is_refused(text: str) -> None:
     with pytest.raises(ConfigurationError, match=r"give --secret-file, .* or listen on loopback"):
         check_exposure(parse_endpoint(text), has_secret=False, has_tls=False, insecure_no_auth=False)
 

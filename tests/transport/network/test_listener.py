@@ -155,7 +155,9 @@ async def test_invalid_connections_are_refused_with_the_reason(
     await assert_serves(server)
 
 
-async def test_second_directory_of_a_member_is_refused_with_an_alarm(server: ListeningNode) -> None:
+async def test_member_that_connects_with_a_second_data_directory_is_refused_with_an_alarm(
+    server: ListeningNode,
+) -> None:
     await server.connect(hello_of(2), SECRET)
     copy = replace(hello_of(2), party=replace(party_of(2), dir_uuid=b"other directory."))
     dialler = await server.connect(copy, SECRET)

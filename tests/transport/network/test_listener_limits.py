@@ -190,7 +190,7 @@ async def test_silent_client_is_disconnected(
 
 @pytest.mark.trio
 @pytest.mark.parametrize(("size", "read"), [(4095, True), (4096, True), (4097, False)])
-async def test_first_frames_have_at_most_4_kib(nursery: trio.Nursery, size: int, read: bool) -> None:
+async def test_handshake_frames_are_limited_to_4_kib(nursery: trio.Nursery, size: int, read: bool) -> None:
     """A frame up to the limit is refused for its contents, a longer one for its length."""
     server = await open_server(nursery)
     dialler = server.dial(CLIENT, SECRET)
@@ -206,7 +206,7 @@ async def test_first_frames_have_at_most_4_kib(nursery: trio.Nursery, size: int,
     [(CLIENT, 33, LIMITS.frame_client_bytes), (hello_of(2), 17, LIMITS.frame_peer_bytes)],
     ids=["client", "member"],
 )
-async def test_frame_over_the_limit_of_its_role_ends_the_connection(
+async def test_frame_over_the_size_limit_for_the_senders_role_ends_the_connection(
     nursery: trio.Nursery, hello: Hello, kind: int, limit: int
 ) -> None:
     server = await open_server(nursery)
@@ -271,7 +271,9 @@ class CountingStream(trio.abc.Stream):
     ],
     ids=["zeros", "ones", "large frames", "requests", "hellos"],
 )
-async def test_unauthenticated_input_is_bounded(nursery: trio.Nursery, data: bytes) -> None:
+async def test_bytes_read_from_an_unauthenticated_connection_are_limited(
+    nursery: trio.Nursery, data: bytes
+) -> None:
     """At most a few reads of 64 KiB, however much the peer sends."""
     server = await open_server(nursery)
     stream = CountingStream(data)

@@ -212,7 +212,7 @@ class Names(trio.abc.HostnameResolver):
         raise NotImplementedError
 
 
-async def test_names_are_resolved_at_each_attempt(nursery: trio.Nursery) -> None:
+async def test_host_names_are_resolved_again_at_each_connection_attempt(nursery: trio.Nursery) -> None:
     """A member that moves keeps its name: first unknown, then at two addresses in turn."""
     names, doors = Names(), [ListeningNode(SECRET), ListeningNode(SECRET)]
     trio.socket.set_custom_hostname_resolver(names)
@@ -291,7 +291,7 @@ async def test_another_node_at_the_address_of_a_member_is_refused(
     assert reports[0][1].reason is Reason.WRONG_NODE
 
 
-async def test_both_sides_alarm_when_a_member_runs_twice(
+async def test_second_copy_of_a_running_member_is_refused_and_raises_an_alarm(
     nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
 ) -> None:
     server = ListeningNode(SECRET)

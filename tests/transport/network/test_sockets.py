@@ -128,7 +128,7 @@ async def test_dialling_a_long_path_raises_os_error() -> None:
         await dial_unix(Path("/" + "x" * UNIX_PATH_MAX))
 
 
-async def test_stale_socket_path_is_ignored(tmp_path: Path) -> None:
+async def test_recorded_path_of_a_socket_that_no_longer_exists_is_ignored(tmp_path: Path) -> None:
     await trio.Path(tmp_path / "quorker.sock.path").write_text(str(tmp_path / "gone"))
     assert find_unix_socket(tmp_path) is None
 

@@ -129,7 +129,7 @@ async def test_queue_is_bounded_by_bytes(extra: int, taken: bool) -> None:
 
 
 @pytest.mark.parametrize("bound", [{"messages": 10}, {"queued": 1000}])
-async def test_optional_frames_may_fill_only_half_of_the_queue(bound: dict[str, int]) -> None:
+async def test_droppable_frames_may_fill_only_half_of_the_send_queue(bound: dict[str, int]) -> None:
     near, _ = trio.testing.memory_stream_pair()
     sender = framed(near, **bound)
     assert sender.send([(20, b"in flight")])
@@ -147,7 +147,7 @@ async def test_payload_is_dropped_only_if_it_exceeds_the_limit() -> None:
     assert sender.dropped == 1
 
 
-async def test_newest_heartbeat_overtakes_the_queue(nursery: trio.Nursery) -> None:
+async def test_newest_heartbeat_overtakes_the_frames_in_the_send_queue(nursery: trio.Nursery) -> None:
     near, far = trio.testing.memory_stream_pair()
     sender, receiver, got = framed(near), framed(far), Collector()
     sender.send([(20, b"in flight")])

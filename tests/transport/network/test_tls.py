@@ -310,7 +310,7 @@ def test_unusable_files_are_reported(authority: Authority, tmp_path: Path) -> No
         assert str(named) in str(raised.value)
 
 
-def test_changed_files_are_read_again_if_they_are_valid(
+def test_changed_certificate_files_are_read_again_if_they_are_valid(
     authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
     paths, renewed = authority.paths("node1.example.org"), authority.paths("node1.example.org")
@@ -347,7 +347,7 @@ CERTIFICATE: dict[str, Any] = {
 }
 
 
-def test_names_are_read_from_a_certificate() -> None:
+def test_host_names_and_ip_addresses_are_read_from_a_certificate() -> None:
     """The common name is ignored."""
     assert certificate_names(CERTIFICATE) == ("node2.example.org", "2001:db8::1")
     assert certificate_names({}) == ()
@@ -398,7 +398,7 @@ async def pair(authority):
 
 
 @pytest.mark.trio
-async def test_data_of_many_records_arrives_whole_in_both_directions(pair):
+async def test_data_that_spans_many_tls_records_arrives_whole_in_both_directions(pair):
     pipe, stream = pair
     data, there, back = bytes(range(251)) * 3000, b"", b""
     await pipe.write_all(pipe.encode(data))
@@ -412,7 +412,7 @@ async def test_data_of_many_records_arrives_whole_in_both_directions(pair):
 
 
 @pytest.mark.trio
-async def test_damaged_record_ends_the_connection(pair):
+async def test_damaged_tls_record_ends_the_connection(pair):
     pipe, stream = pair
     await stream.transport_stream.send_all(b"\x17\x03\x03\x00\x20" + bytes(32))
     with pytest.raises(ConnectionLost, match="bad record mac"):

@@ -35,7 +35,7 @@ def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RaftState, "hold", RaftState.send)
 
 
-def test_clean_campaign_prints_speed_and_coverage(capsys: Capture, elsewhere: Path) -> None:
+def test_fuzz_campaign_without_failures_prints_speed_and_coverage(capsys: Capture, elsewhere: Path) -> None:
     assert main(["sim", "fuzz", "--jobs", "1", "--seeds", "5", "--start", "7"]) == EXIT_OK
     told = capsys.readouterr().out
     assert re.match(r"5 runs, \d+ events, \d+s simulated: [\d.]+ runs/s, [\d,]+ events/s per core\n", told)
@@ -71,7 +71,7 @@ def test_campaign_prints_json(capsys: Capture, hasty: None) -> None:
     assert document["failures"][0]["replay"].startswith("quorker sim replay 'rs1:")
 
 
-def test_missing_coverage_fails_the_campaign_only_with_require_coverage(capsys: Capture) -> None:
+def test_missing_coverage_fails_the_campaign_only_with_the_require_coverage_option(capsys: Capture) -> None:
     assert main(["sim", "fuzz", "--jobs", "1", "--seeds", "2"]) == EXIT_OK
     assert (
         "never came up: fsync failed: a disk fails an fsync, and the process ends\n"
@@ -149,7 +149,7 @@ def test_failure_is_printed_when_the_disk_is_full(
     assert "quorker: cannot write night.json: No space left on device\n" in told.err
 
 
-def test_campaign_fails_when_its_state_cannot_be_saved(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_campaign_fails_when_its_state_file_cannot_be_saved(monkeypatch: pytest.MonkeyPatch) -> None:
     def save_nothing_new(_: Path, totals: Totals) -> None:
         if totals.runs:
             raise OSError(errno.ENOSPC, "No space left on device")
@@ -209,6 +209,8 @@ def test_progress_is_redrawn_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> N
     assert progress(monkeypatch, [0.1, 1.0, 1.1], is_terminal=True) == [line, "\r\x1b[K"]
 
 
-def test_progress_is_a_line_every_ten_seconds_in_a_file(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_progress_is_printed_every_ten_seconds_if_the_output_is_not_a_terminal(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     said = progress(monkeypatch, [1.0, 15.0, 16.0, 30.0], is_terminal=False)
     assert said == ["30 of 100 runs, 2 runs/s, 0 violations\n", "30 of 100 runs, 1 runs/s, 0 violations\n"]

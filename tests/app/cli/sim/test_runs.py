@@ -47,7 +47,7 @@ def test_explanation_and_diagram_are_printed_as_json(capsys: Capture, tmp_path: 
     assert drawn == {"file": str(file), "wrong": explained["wrong"], "events": explained["events"]}
 
 
-def test_any_event_can_be_explained(capsys: Capture) -> None:
+def test_explain_accepts_the_number_of_any_event(capsys: Capture) -> None:
     assert main(["sim", "explain", "partition-leader", "--event", "40", "--limit", "5"]) == EXIT_OK
     told = capsys.readouterr().out
     assert len(re.findall(r"^#\d+ ", told, re.MULTILINE)) == 5
@@ -80,7 +80,9 @@ def test_html_command_writes_a_page_for_a_passing_run(capsys: Capture, tmp_path:
     assert "keeps every guarantee" in page
 
 
-def test_failing_run_is_drawn_with_exit_code_1(capsys: Capture, tmp_path: Path, hasty: None) -> None:
+def test_html_command_writes_a_page_for_a_failing_run_and_exits_with_1(
+    capsys: Capture, tmp_path: Path, hasty: None
+) -> None:
     del hasty
     file = tmp_path / "broken.html"
     assert main(["sim", "html", token_of(expand(3)), "--to", str(file)]) == EXIT_REFUSED

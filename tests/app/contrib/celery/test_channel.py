@@ -42,7 +42,7 @@ def test_messages_arrive_by_priority_and_never_before_their_eta(channel):
     assert channel.basic_get("order") is None
 
 
-def test_queue_length_is_read_as_on_redis(channel):
+def test_queue_length_can_be_read_with_the_redis_command_llen(channel):
     assert channel.client.llen("Counted Mail") == 0
     for number in range(3):
         send(channel, "Counted Mail", number)
@@ -112,7 +112,7 @@ def test_acknowledgements_are_sent_in_batches(url, channel, monkeypatch, prefetc
 
 
 @pytest.mark.parametrize(("waiting", "kept"), [(4, 1), (24, 0)])
-def test_leader_may_delay_acknowledgements_only_while_slots_are_free(
+def test_leader_may_delay_acknowledgements_only_while_prefetch_slots_are_free(
     url, channel, monkeypatch, waiting, kept
 ):
     monkeypatch.setattr(reader, "COALESCE_SECONDS", math.inf)
@@ -305,7 +305,7 @@ def test_bindings_are_known_to_other_connections(url, channel, kind, key):
     assert queue.get() is None
 
 
-def test_task_reaches_mailboxes_of_an_exchange_that_the_sender_has_not_declared(url, channel):
+def test_task_reaches_broadcast_queues_of_an_exchange_that_the_sender_has_not_declared(url, channel):
     received = []
     with channel.Consumer([Broadcast("retried")], on_message=received.append), Connection(url) as other:
         send(other.default_channel, "", "again", exchange="retried", headers={"task": "shop.add"})
@@ -331,7 +331,7 @@ def consume(channel, queues, count):
     return received
 
 
-def test_consumer_reads_more_queues_than_one_session_can(channel):
+def test_consumer_can_read_more_queues_than_the_limit_of_one_session(channel):
     for number in (0, 63, 64):
         send(channel, f"tenant{number}", number)
     received = consume(channel, [f"tenant{number}" for number in range(65)], 3)

@@ -120,7 +120,7 @@ def test_crashing_task_is_quarantined_and_blocks_no_other(app, store_limits):
 
 
 @pytest.mark.parametrize("countdown", [None, 2 * 24 * 3600])
-def test_revocation_that_no_worker_has_received_is_kept_with_the_message(app, monkeypatch, countdown):
+def test_task_stays_revoked_even_if_no_worker_received_the_revocation_broadcast(app, monkeypatch, countdown):
     queue = f"unread-{countdown}"
     revoked = app.send_task("shop_tasks.tick", queue=queue, countdown=countdown)
     with monkeypatch.context() as patch:

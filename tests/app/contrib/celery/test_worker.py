@@ -125,6 +125,6 @@ def test_documented_urls_select_the_broker_and_the_backend():
     assert app.connection().transport.driver_type == "quorker"
 
 
-def test_new_workers_learn_revocations_from_the_others(app):
+def test_transport_supports_the_mingle_and_gossip_steps_of_celery_workers(app):
     for step in (Mingle, Gossip):
         assert step.compatible_transport(step, app)

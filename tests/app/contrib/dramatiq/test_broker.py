@@ -46,7 +46,7 @@ def test_delayed_message_waits_in_the_store_and_runs_once(broker, url, working):
     assert [job["deliveries"] for job in jobs_of(broker, "remind")] == [1, 1]
 
 
-def test_retry_is_the_same_job_and_keeps_its_error(broker, working):
+def test_retry_reuses_the_same_job_and_keeps_its_error(broker, working):
     broker.add_middleware(CurrentMessage())
     options = []
 
@@ -217,7 +217,7 @@ def test_closed_broker_takes_no_more_messages(broker):
     second.close()
 
 
-def test_worker_reads_more_queues_than_one_session_can(broker):
+def test_worker_can_read_more_queues_than_the_limit_of_one_session(broker):
     consumers = [broker.consume(f"queue-{number}", timeout=MS) for number in range(65)]
     for number in (0, 64):
         broker.enqueue(Message(f"queue-{number}", "wide", (number,), {}, {}))

@@ -11,6 +11,6 @@ def test_axis_ends_at_a_round_number(jobs, top):
     assert Chart(LIVE, Series([Interval(0, jobs, 0)])).top == top
 
 
-def test_failures_use_the_scale_of_successes_but_stay_visible():
+def test_failure_bars_use_the_same_scale_as_success_bars_but_have_a_minimum_height():
     chart = Chart(LIVE, Series([Interval(0, 1900, 100)]))
     assert [chart.height(jobs) for jobs in (1900, 100, 1, 0)] == [114, 6, 1.5, 0]

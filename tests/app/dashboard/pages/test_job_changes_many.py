@@ -48,7 +48,7 @@ async def test_all_matches_are_counted_then_changed(shop, open_dashboard, see):
 
 
 @pytest.mark.trio
-async def test_long_change_continues_step_by_step(shop, open_dashboard, see, monkeypatch):
+async def test_long_bulk_change_continues_over_several_requests(shop, open_dashboard, see, monkeypatch):
     monkeypatch.setattr(bulk, "STEP_SECONDS", 0)
     monkeypatch.setattr(bulk, "ROWS_AT_A_TIME", 4)
     async with open_dashboard(workers=0) as browser:
@@ -84,7 +84,7 @@ async def test_selected_jobs_are_changed_and_others_left_alone(shop, open_dashbo
 
 
 @pytest.mark.trio
-async def test_page_asks_for_a_state_if_the_action_needs_one(shop, open_dashboard, see):
+async def test_bulk_action_page_asks_for_a_job_state_if_the_action_needs_one(shop, open_dashboard, see):
     async with open_dashboard(workers=0) as browser:
         jobs = await shop.aenqueue_many([shop.tasks["welcome"].call(number) for number in range(3)])
         await jobs[0].acancel()

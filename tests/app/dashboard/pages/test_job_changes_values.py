@@ -64,7 +64,7 @@ async def refusal(browser, job, **body):
 
 
 @pytest.mark.slow
-async def test_values_survive_an_edit_of_another_argument(shop, anything, open_dashboard):
+async def test_editing_one_argument_leaves_the_other_arguments_unchanged(shop, anything, open_dashboard):
     async with open_dashboard(workers=0) as browser:
         for value in JSON_VALUES + OTHER_VALUES:
             job = await anything.aenqueue(value, "before", named=value)

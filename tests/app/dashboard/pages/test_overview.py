@@ -28,7 +28,9 @@ async def test_queue_is_paused_with_a_reason_and_resumed(shop, open_dashboard, s
 
 
 @pytest.mark.trio
-async def test_late_queue_is_listed_first_and_counted(shop, open_dashboard, see, monkeypatch):
+async def test_queue_whose_jobs_have_waited_too_long_is_listed_first_and_counted_as_late(
+    shop, open_dashboard, see, monkeypatch
+):
     monkeypatch.setattr(rendering, "LATE_MS", -1)
     async with open_dashboard(workers=0) as browser:
         await shop.tasks["receipt"].aenqueue(1)
@@ -113,7 +115,7 @@ async def test_lost_members_are_reported_and_stale_answers_are_marked(tmp_path, 
 
 
 @pytest.mark.trio
-async def test_overview_counts_the_findings_that_it_leaves_out(shop, open_embedded, see):
+async def test_overview_counts_the_health_findings_that_it_leaves_out(shop, open_embedded, see):
     async with open_embedded() as (browser, _):
         for number in range(15):
             await shop.limits.aset(f"key-{number}", paused=True)

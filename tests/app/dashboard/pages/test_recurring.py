@@ -110,7 +110,7 @@ def test_timeline_marks_runs_in_minutes_since_the_start_of_the_current_hour(give
     assert day_ticks(given, NOON) == ticks
 
 
-def test_frequent_runs_have_a_tick_every_ten_minutes():
+def test_timeline_of_a_frequent_schedule_has_one_mark_every_ten_minutes():
     assert len(day_ticks(row("* * * * *"), NOON)) == 141
     assert len(day_ticks(row(every_ms=1000, next_wt=NOON), NOON)) == 141
 

@@ -6,7 +6,7 @@ pytestmark = pytest.mark.trio
 HOSTILE = "<img src=x>/a b&c"
 
 
-async def test_api_sets_a_quota_and_answers_429(open_embedded):
+async def test_api_sets_a_tenant_quota_and_answers_429_when_it_is_exceeded(open_embedded):
     async with open_embedded() as (browser, _):
         assert (await browser.post("/api/v1/tenants/a/b", json={"waiting_max": 1})).json()["changed"]
         job = {"task": "welcome", "tenant": "a/b", "ordered": "7"}

@@ -52,7 +52,7 @@ def saga(shop):
     return SimpleNamespace(start=start, parked=parked, effects=effects)
 
 
-def test_bars_are_visible_and_stay_on_the_axis():
+def test_step_bars_have_a_minimum_width_and_stay_within_the_time_axis():
     axis = TimeAxis(1000, 2000)
     assert [axis.bar(1000, 0), axis.bar(1500, 1500), axis.bar(2000, 1999)] == [
         (0, 100),
@@ -121,7 +121,7 @@ async def test_quarantined_job_can_be_cancelled_but_then_not_restored(shop, open
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_api_reads_signals_requeues_and_cancels(saga, open_embedded):
+async def test_api_lists_the_steps_of_a_durable_job_and_can_signal_requeue_and_cancel_it(saga, open_embedded):
     async with open_embedded(workers=2) as (browser, _):
         job = await saga.start()
         path = f"/api/v1/jobs/{job.id}"
@@ -152,7 +152,9 @@ async def test_api_reads_signals_requeues_and_cancels(saga, open_embedded):
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_command_line_lists_requeues_and_signals(shop, saga, tmp_path, capsys):
+async def test_command_line_lists_the_steps_of_a_durable_job_and_can_requeue_and_signal_it(
+    shop, saga, tmp_path, capsys
+):
     async def run(line, code=0):
         ended = await trio.to_thread.run_sync(main, [*shlex.split(line), "--address", node.address])
         printed = capsys.readouterr()
@@ -179,7 +181,9 @@ async def test_command_line_lists_requeues_and_signals(shop, saga, tmp_path, cap
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_browser_draws_steps_requeues_and_signals(saga, open_dashboard, open_chromium):
+async def test_browser_shows_the_steps_of_a_durable_job_and_can_requeue_and_signal_it(
+    saga, open_dashboard, open_chromium
+):
     async def click(selector, then):
         await page.run(f"document.querySelector({selector!r}).click()")
         await page.wait_for(

@@ -8,7 +8,9 @@ PAGE, API = "/store/history", "/api/v1/store/history"
 pytestmark = pytest.mark.trio
 
 
-async def test_page_and_api_change_limits_and_rules_with_audit_entries(open_embedded, press):
+async def test_page_and_api_change_history_limits_and_retention_rules_with_audit_entries(
+    open_embedded, press
+):
     async with open_embedded() as (browser, _):
         highest = {name: HIGHEST[name] for name in ("max_bytes", "memory_jobs")}
         assert (await browser.post(API, json=highest)).json().items() >= highest.items()

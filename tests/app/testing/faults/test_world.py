@@ -211,7 +211,7 @@ def test_recurring_jobs_run_while_time_passes(app):
     assert try_faults(app, scenario).singles
 
 
-def test_each_process_has_its_own_globals(app):
+def test_each_simulated_process_has_its_own_globals(app):
     @app.task
     def count():
         away.cache["seen"] = away.cache.get("seen", 0) + 1
@@ -303,7 +303,7 @@ def test_invariant_given_to_always_fails_at_the_first_call_that_breaks_it(app):
     assert caught.value.__notes__[0].count("log.note") == 1
 
 
-def test_shutdown_returns_the_job_and_cancels_async_code(app):
+def test_shutdown_fault_cancels_an_async_task_and_its_job_runs_again(app):
     @app.task
     async def on_trio():
         await work(trio.sleep)

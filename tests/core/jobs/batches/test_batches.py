@@ -224,7 +224,7 @@ def test_deleted_or_quarantined_batch_job_is_not_a_success(lone: LoneStore) -> N
     assert made.callback_states == "Awaiting Enqueued Enqueued"
 
 
-def test_batch_job_deleted_and_requeued_in_one_entry_is_still_pending(lone: LoneStore) -> None:
+def test_batch_job_deleted_and_requeued_in_one_log_entry_is_still_pending(lone: LoneStore) -> None:
     made = Made(lone, MEMBER)
     lone.entry((0, DeleteJob(made.members[0])), (0, RequeueJob(made.members[0])))
     assert made.callback_states == "Awaiting Awaiting Awaiting"
@@ -300,7 +300,7 @@ def test_batch_may_wait_for_a_batch(lone: LoneStore) -> None:
     assert second.batch.state == "Succeeded"
 
 
-def test_callbacks_are_resolved_in_chunks() -> None:
+def test_many_callbacks_of_a_batch_are_enqueued_over_several_log_entries() -> None:
     lone = LoneStore(StoreLimits(piece=2))
     made = Made(lone, MEMBER, conditions=("success",) * 5)
     session = lone.worker("members")
@@ -373,7 +373,7 @@ def test_grant_of_a_batch_job_names_its_batch(lone: LoneStore) -> None:
     assert grant_from_wire(grant_to_wire(plain)) == plain
 
 
-def test_grant_of_a_callback_names_the_batch_it_follows(lone: LoneStore) -> None:
+def test_grant_of_a_callback_job_names_its_batch_as_the_parent(lone: LoneStore) -> None:
     """The callback is not a member of that batch."""
     made = Made(lone)
     lone.worker("callbacks")

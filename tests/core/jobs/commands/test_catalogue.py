@@ -190,7 +190,7 @@ def test_command_survives_encoding_and_decoding(command: Command) -> None:
     assert _codec.packb(encode(decode(_codec.unpackb(packed)))) == packed
 
 
-def test_trailing_defaults_are_optional_on_the_wire() -> None:
+def test_trailing_fields_with_default_values_may_be_left_out_of_an_encoded_command() -> None:
     assert encode(EnqueueJobs((NewJob("a"),))) == [70, [["a"]]]
     assert decode([70, [["a", b"", "default", 0]]]) == EnqueueJobs((NewJob("a"),))
     assert encode(AcquireLock("r", 0, True)) == [77, "r", 0, True]
@@ -303,13 +303,13 @@ def test_report_with_a_value_out_of_bounds_is_refused() -> None:
             decode(wire)
 
 
-def test_score_of_minus_zero_becomes_zero() -> None:
+def test_set_score_of_minus_zero_becomes_zero() -> None:
     command = decode([13, "k", "v", -0.0])
     assert isinstance(command, AddToSet)
     assert math.copysign(1, command.score) == 1
 
 
-def test_score_may_be_whole_or_infinite() -> None:
+def test_set_score_may_be_an_integer_or_infinite() -> None:
     for score in (5, -(2**53), math.inf, -math.inf):
         command = decode([13, "k", "v", score])
         assert isinstance(command, AddToSet)
@@ -317,7 +317,7 @@ def test_score_may_be_whole_or_infinite() -> None:
         assert type(command.score) is float
 
 
-def test_created_job_may_have_a_chosen_id() -> None:
+def test_create_job_command_accepts_a_job_id_from_the_caller() -> None:
     assert decode([1, "my-job_1", "t", b"", "q", [], 5]) == CreateJob("my-job_1", "t", b"", "q", (), 5)
     assert decode([1, "", "t", b"", "q", [], 5]) == CreateJob("", "t", b"", "q", (), 5)
 
@@ -410,7 +410,7 @@ def test_bulk_completion_with_values_out_of_bounds_is_refused(fields: list[Any])
 
 
 @pytest.mark.parametrize("kind", [commands.EnqueueJobs, commands.EnqueueUnique, commands.EnqueueFollowUps])
-def test_wire_form_of_a_job_does_not_depend_on_the_job_before_it(kind: type[commands.EnqueueJobs]) -> None:
+def test_encoding_of_a_job_does_not_depend_on_the_job_before_it(kind: type[commands.EnqueueJobs]) -> None:
     jobs = [NewJob(*job) for job, fits in JOBS if fits]
     jobs += [NewJob("t", b"a", priority=one) for one in (1, True, 1.0)]
     jobs += [NewJob("t", args, retry=commands.RetryPolicy(one)) for args in (b"", b"a") for one in (1, True)]
@@ -436,7 +436,7 @@ def test_job_list_under_another_command_number_is_refused(number: object) -> Non
         commands.decode([number, [["t", b""]]])
 
 
-def test_command_group_is_a_renewal_only_if_it_holds_just_a_keep_alive() -> None:
+def test_command_group_is_a_session_renewal_only_if_it_holds_just_a_keep_alive() -> None:
     def group(*sent):
         return encode_group(2**62, 2**40, [(2**40, encode(each)) for each in sent])
 

@@ -33,7 +33,7 @@ def test_command_is_unknown_below_the_level_that_added_it(greet):
         decoded_at(3, greet("ann"))
 
 
-def test_level_refuses_a_field_that_was_added_in_a_later_level(greet):
+def test_format_level_refuses_a_field_that_was_added_in_a_later_level(greet):
     command = greet("ann", "why")
     with pytest.raises(BadCommand, match="Greet: has 2 fields, not 1 to 1"):
         decoded_at(4, command)
@@ -54,7 +54,7 @@ def test_field_added_in_a_later_level_must_come_last_and_have_a_default():
 
 
 @pytest.mark.parametrize("level", sorted(set(LEVELS) - {NEWEST}))
-def test_every_older_level_decodes_by_its_own_rules(level):
+def test_every_older_format_level_refuses_fields_of_the_next_level(level):
     """Only the newest level may use `decode` without `decode_at`."""
 
     class Later(NamedTuple):

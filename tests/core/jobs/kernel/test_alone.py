@@ -51,7 +51,7 @@ def life_of_three_jobs(store):
     return said, list(store.jobs.values())
 
 
-def test_kernel_alone_treats_plain_jobs_as_the_job_store_does():
+def test_kernel_alone_treats_jobs_without_options_as_the_job_store_does():
     said, jobs = life_of_three_jobs(KernelStore(LEVELS[NEWEST]))
     assert [job.state for job in jobs] == ["Succeeded", "Scheduled", "Enqueued"]
     assert (said, jobs) == life_of_three_jobs(JobStore(level=NEWEST))

@@ -24,7 +24,7 @@ def count(lone, state):
 
 @pytest.mark.parametrize("workers", [1, 3])
 @pytest.mark.parametrize("queues", ["a", "abc"])
-def test_jobs_are_granted_in_the_same_order_in_one_entry_or_in_several(workers, queues):
+def test_jobs_are_granted_in_the_same_order_in_one_log_entry_or_in_several(workers, queues):
     def grants(lone):
         sessions = [subscribe(lone, queues) for _ in range(workers)]
         ids = lone.enqueue(*[c.NewJob("task", queue=queues[n % len(queues)]) for n in range(10)])
@@ -37,7 +37,7 @@ def test_jobs_are_granted_in_the_same_order_in_one_entry_or_in_several(workers, 
     assert grants(LoneStore()) == (10, in_pieces)
 
 
-def test_level_5_grants_all_jobs_in_one_entry():
+def test_format_level_5_grants_all_jobs_in_one_log_entry():
     lone = LoneStore(FOUR_AT_A_TIME, level=5)
     subscribe(lone)
     lone.enqueue(*[JOB] * 10)
@@ -103,7 +103,7 @@ def test_grant_costs_the_same_with_few_and_with_many_workers(task):
     assert calls(200) < 1.3 * calls(20)
 
 
-def test_end_of_a_callback_decodes_no_member_of_its_batch(monkeypatch):
+def test_finishing_a_callback_does_not_decode_the_jobs_of_its_batch(monkeypatch):
     lone = LoneStore()
     member = c.NewJob("task", retry=c.RetryPolicy(0))
     _, members, (callback,) = lone.do(c.EnqueueBatch("import", (member,) * 6, (JOB._replace(on="any"),)))

@@ -136,7 +136,7 @@ def test_delay_planned_at_level_3_while_the_clock_was_ahead_ends_on_time(plan, a
 
 
 @pytest.mark.parametrize("level", [3, NEWEST])
-def test_job_scheduled_for_an_instant_waits_until_that_instant(level: int) -> None:
+def test_job_scheduled_for_an_absolute_time_waits_for_it_even_if_the_clock_is_set_back(level: int) -> None:
     """An instant refers to the wall clock, so only a correct clock may release the job."""
     lone = LoneStore(level=level)
     lone.wt += HOUR
@@ -236,7 +236,7 @@ def test_interval_schedule_keeps_firing_when_the_clock_is_set_back_but_cron_wait
 
 
 @pytest.mark.parametrize("schedule", SCHEDULES[2:4])
-def test_slots_skipped_by_a_clock_jump_forward_fire_only_once(
+def test_schedule_slots_skipped_by_a_clock_jump_forward_fire_only_once(
     lone: LoneStore, schedule: SetRecurring
 ) -> None:
     """The leader cannot tell a clock that was set from an hour without a cluster."""
@@ -252,7 +252,9 @@ def test_slots_skipped_by_a_clock_jump_forward_fire_only_once(
 
 
 @pytest.mark.parametrize("schedule", SCHEDULES[:2])
-def test_slots_that_fired_early_do_not_fire_a_year_later(schedule: SetRecurring) -> None:
+def test_schedule_slots_fired_while_the_clock_was_a_year_ahead_do_not_fire_again(
+    schedule: SetRecurring,
+) -> None:
     lone = LoneStore(level=NEWEST, careful=False)
     lone.do(schedule)
     lone.wt += YEAR
@@ -282,7 +284,7 @@ def test_recurring_job_from_level_3_keeps_firing_after_a_clock_was_ahead(
     assert len(fired(lone)) - before >= 4
 
 
-def test_schedule_that_level_3_moved_ahead_without_firing_is_planned_again() -> None:
+def test_schedule_advanced_by_a_fast_clock_at_level_3_fires_again_after_the_upgrade() -> None:
     """The clock was ahead, and the slots until then were too old for their grace."""
     lone = LoneStore(careful=False, level=3)
     lone.do(by_cron(misfire="skip", grace_ms=SECOND))
@@ -295,7 +297,7 @@ def test_schedule_that_level_3_moved_ahead_without_firing_is_planned_again() -> 
     assert len(fired(lone)) >= 2
 
 
-def test_slots_that_level_3_fired_do_not_fire_again() -> None:
+def test_schedule_slots_fired_at_level_3_do_not_fire_again_after_the_upgrade() -> None:
     lone = LoneStore(careful=False, level=3)
     lone.do(by_cron())
     run(lone, 2 * HOUR, MINUTE)
@@ -374,7 +376,7 @@ def test_idle_leader_replans_schedules_when_the_clock_is_set_back(lone: LoneStor
     assert lone.store.recurring["r"].next_wt <= lone.wt + MINUTE + CLOCK_ERROR_MS
 
 
-def test_fired_slots_are_remembered_in_a_bounded_number_of_ranges(lone: LoneStore) -> None:
+def test_fired_schedule_slots_are_remembered_in_a_bounded_number_of_ranges(lone: LoneStore) -> None:
     """When there are too many gaps between fired slots, the shortest gaps count as fired."""
     lone.careful = False
     lone.do(by_cron())

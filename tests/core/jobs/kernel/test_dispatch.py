@@ -71,7 +71,7 @@ def test_slots_limit_the_running_jobs_of_a_session(lone: LoneStore) -> None:
     assert lone.store.queues["default"].length == 2
 
 
-def test_session_takes_from_its_first_queue_with_jobs(lone: LoneStore) -> None:
+def test_worker_takes_jobs_from_its_first_queue_that_is_not_empty(lone: LoneStore) -> None:
     lone.enqueue(NewJob("t", queue="low"), NewJob("t", queue="mid"), NewJob("t", queue="high"))
     worker = lone.worker("high", "mid", "low")
     order: list[str] = []
@@ -194,7 +194,7 @@ def test_fetch_jobs_obeys_its_limit_and_the_order_of_queues(lone: LoneStore) -> 
     assert lone.do(FetchJobs(("a",), 5), session) == ()
 
 
-def test_pulled_jobs_take_no_slot(lone: LoneStore) -> None:
+def test_jobs_pulled_with_fetch_jobs_use_no_slot_of_the_subscription(lone: LoneStore) -> None:
     lone.enqueue(NewJob("a"), NewJob("b"))
     session = lone.open()
     (pulled,) = lone.do(FetchJobs(("default",), 1), session)
@@ -242,7 +242,7 @@ def test_resumed_queue_grants_at_once(lone: LoneStore) -> None:
     assert (queue.reason, queue.author, queue.paused_wt) == ("", "", 0)
 
 
-def test_second_pause_changes_only_the_reason(lone: LoneStore) -> None:
+def test_pausing_a_paused_queue_changes_only_the_reason(lone: LoneStore) -> None:
     lone.do(SetQueuePaused("q", True, "one"))
     lone.advance(5)
     assert lone.do(SetQueuePaused("q", True, "other")) is False
@@ -322,7 +322,7 @@ def patient() -> LoneStore:
     return LoneStore()
 
 
-def test_job_whose_task_no_worker_has_is_deferred_without_an_attempt(patient: LoneStore) -> None:
+def test_job_is_postponed_without_spending_an_attempt_if_no_worker_has_its_task(patient: LoneStore) -> None:
     old = able(patient, "old", slots=5)
     able(patient, "new", queues=("other",))
     new, known = patient.enqueue(NewJob("new", retry=RetryPolicy(attempts=0)), NewJob("old"))
@@ -349,7 +349,7 @@ def test_latency_includes_the_wait_for_a_worker_with_the_task(patient: LoneStore
     assert patient.job(new).states[-1].data[0] == ("latency_ms", 150_000)
 
 
-def test_job_without_a_worker_is_offered_less_and_less_often(patient: LoneStore) -> None:
+def test_job_whose_task_no_worker_has_is_postponed_for_longer_and_longer(patient: LoneStore) -> None:
     able(patient, "old")
     (new,) = patient.enqueue(NewJob("new"))
     waits: list[int] = []
@@ -399,7 +399,7 @@ def test_leader_proposes_its_configured_limits_only_once(patient: LoneStore) -> 
         assert store.store.limits.max_jobs == 3
 
 
-def test_job_whose_capable_worker_is_busy_goes_to_another_worker_that_postpones_it(
+def test_job_goes_to_a_worker_without_its_task_if_the_worker_with_the_task_is_busy(
     patient: LoneStore,
 ) -> None:
     busy, old = able(patient, "new"), able(patient, "old")

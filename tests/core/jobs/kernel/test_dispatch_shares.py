@@ -91,7 +91,7 @@ def test_slots_of_an_empty_queue_stay_free_for_it(lone: LoneStore) -> None:
     assert lone.take_grant().queue == "mail"
 
 
-def test_jobs_beyond_the_slots_of_a_queue_go_to_other_workers(lone: LoneStore) -> None:
+def test_jobs_go_to_other_workers_when_one_worker_has_used_its_slots_for_their_queue(lone: LoneStore) -> None:
     bounded, free = lone.open("bounded"), lone.open("free")
     lone.do(Subscribe(("a", "b"), 4, (), (1, 3)), bounded)
     lone.do(Subscribe(("a",), 4), free)
@@ -100,7 +100,7 @@ def test_jobs_beyond_the_slots_of_a_queue_go_to_other_workers(lone: LoneStore) -
     assert Counter(sessions) == {bounded: 1, free: 3}
 
 
-def test_running_jobs_count_after_a_change_of_slots(lone: LoneStore) -> None:
+def test_running_jobs_count_against_the_slots_of_a_changed_subscription(lone: LoneStore) -> None:
     session = lone.worker("a", slots=3)
     fill(lone, a=5)
     grants = lone.take_grants()

@@ -94,7 +94,7 @@ def test_unique_key_is_held_during_retries_and_freed_by_the_last_failure(
     assert lone.enqueue(spec) != (first,)
 
 
-def test_requeued_job_takes_its_key_back_if_it_is_free(lone: LoneStore) -> None:
+def test_requeued_job_takes_its_unique_key_back_if_it_is_free(lone: LoneStore) -> None:
     (first,) = lone.enqueue(NewJob("t", unique_key="k"))
     lone.do(DeleteJob(first))
     assert lone.store.unique_keys == {}
@@ -124,7 +124,7 @@ def test_unique_window_ends_on_time_without_maintenance(lone: LoneStore) -> None
     assert lone.enqueue(spec) != (first,)
 
 
-def test_key_held_until_start_is_free_when_its_job_starts(lone: LoneStore) -> None:
+def test_unique_key_held_until_start_is_free_when_its_job_starts(lone: LoneStore) -> None:
     """Neither a retry nor a requeue takes the key back."""
     spec = NewJob("t", unique_key="k", unique_ms=UNTIL_START, retry=RetryPolicy(attempts=1, delays_ms=(0,)))
     first, again = lone.enqueue(spec, spec)
@@ -142,7 +142,7 @@ def test_key_held_until_start_is_free_when_its_job_starts(lone: LoneStore) -> No
 
 
 @pytest.mark.parametrize("is_taken", [False, True], ids=["free", "taken by another"])
-def test_job_released_without_running_takes_its_key_back_if_it_is_free(
+def test_job_released_without_running_takes_its_unique_key_back_if_it_is_free(
     lone: LoneStore, is_taken: bool
 ) -> None:
     spec = NewJob("t", unique_key="k", unique_ms=UNTIL_START)
@@ -157,7 +157,7 @@ def test_job_released_without_running_takes_its_key_back_if_it_is_free(
         assert lone.enqueue(spec) == (first,)
 
 
-def test_key_held_until_start_is_free_when_its_job_is_deleted(lone: LoneStore) -> None:
+def test_unique_key_held_until_start_is_free_when_its_job_is_deleted(lone: LoneStore) -> None:
     spec = NewJob("t", unique_key="k", unique_ms=UNTIL_START, delay_ms=1000)
     (first,) = lone.enqueue(spec)
     lone.do(DeleteJob(first))

@@ -202,7 +202,7 @@ def test_timeout_retry_and_header_need_little_memory(isolated, slots: int) -> No
     assert isolated(bytes_per_job, "usual", slots)[0] < 1.2 * isolated(bytes_per_job, "none", slots)[0]
 
 
-def test_jobs_from_an_earlier_level_free_as_many_bytes_as_they_took() -> None:
+def test_jobs_from_an_earlier_format_level_free_as_many_bytes_as_they_were_counted_with() -> None:
     lone = LoneStore(StoreLimits(succeeded_ttl_ms=1, history_max=2), level=4)
     lone.enqueue(NewJob("send"), NewJob("send", **OPTIONS["usual"](1)))
     lone.raise_level(NEWEST)

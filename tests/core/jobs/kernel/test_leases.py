@@ -97,7 +97,7 @@ def test_stale_token_is_refused_and_changes_nothing(lone: LoneStore, report: typ
     assert (lone.state(job_id), lone.job(job_id).token) == ("Processing", current)
 
 
-def test_token_of_another_job_is_refused(lone: LoneStore) -> None:
+def test_lease_token_of_another_job_is_refused(lone: LoneStore) -> None:
     worker = lone.worker(slots=2)
     first, second = lone.enqueue(NewJob("a"), NewJob("b"))
     tokens = [grant.token for grant in lone.take_grants()]
@@ -125,7 +125,7 @@ def test_another_session_may_report_with_the_right_token(lone: LoneStore) -> Non
     assert lone.state(job_id) == "Succeeded"
 
 
-def test_released_job_returns_to_the_head_and_spends_no_attempt(lone: LoneStore) -> None:
+def test_released_job_returns_to_the_head_of_its_queue_and_spends_no_attempt(lone: LoneStore) -> None:
     worker = lone.worker()
     first, _ = lone.enqueue(NewJob("a"), NewJob("b"))
     lone.do(ReleaseJob(first, lone.take_grant().token), worker)
@@ -169,7 +169,9 @@ def test_worker_may_set_the_delay_of_a_retry(lone: LoneStore, retry: RetryPolicy
 
 
 @pytest.mark.parametrize("final", [False, True])
-def test_worker_cannot_add_an_attempt(lone: LoneStore, final: bool) -> None:
+def test_retry_delay_from_the_worker_does_not_retry_a_job_that_has_failed_permanently(
+    lone: LoneStore, final: bool
+) -> None:
     worker = lone.worker()
     (job_id,) = lone.enqueue(NewJob("t", retry=RetryPolicy(1 if final else 0)))
     assert lone.do(FailJob(job_id, lone.take_grant().token, "E", "m", "", final, 7), worker) == "Failed"
@@ -251,7 +253,7 @@ def test_retention_can_be_set_for_each_final_state() -> None:
     assert [job.expires_lt - began for job in lone.store.jobs.values()] == [10, 20, 30, 500, 600, 700]
 
 
-def test_number_of_transitions_of_a_job_is_bounded() -> None:
+def test_number_of_stored_state_transitions_of_a_job_is_bounded() -> None:
     lone = LoneStore(StoreLimits(history_max=5))
     lone.worker()
     (job_id,) = lone.enqueue(NewJob("t", retry=RetryPolicy(100, (0,))))

@@ -50,7 +50,7 @@ def test_bulk_completion_needs_a_result_for_each_token() -> None:
     assert lone.state(job_id) == "Processing"
 
 
-def test_queries_are_right_after_many_unread_changes() -> None:
+def test_job_index_is_correct_after_many_changes_without_a_query_in_between() -> None:
     lone = LoneStore(careful=False)
     worker = lone.worker(slots=8)
     for _ in range(RECENT_MAX // 4):

@@ -15,7 +15,9 @@ RANGES = [
 
 
 @pytest.mark.parametrize(("failures", "low", "high"), RANGES)
-def test_hangfire_delays_fill_their_range(failures: int, low: int, high: int) -> None:
+def test_hangfire_style_retry_delays_cover_their_whole_random_range(
+    failures: int, low: int, high: int
+) -> None:
     drawn = {hangfire_delay_s(f"job{number}", failures) for number in range(600)}
     assert min(drawn) == low
     assert max(drawn) == high

@@ -44,7 +44,7 @@ ONE = IncrementCounter("k", 1)
 # --- opening ---
 
 
-def test_same_nonce_returns_the_same_session(lone: LoneStore) -> None:
+def test_opening_a_session_twice_with_the_same_nonce_returns_the_same_session(lone: LoneStore) -> None:
     opening = [(12345, OpenSession("a", 1000))]
     first = lone.group(0, 0, opening)
     assert lone.group(0, 0, opening) == first
@@ -52,7 +52,7 @@ def test_same_nonce_returns_the_same_session(lone: LoneStore) -> None:
     assert len(lone.store.sessions) == 2
 
 
-def test_nonce_is_free_after_its_session_ended(lone: LoneStore) -> None:
+def test_nonce_of_an_ended_session_opens_a_new_session(lone: LoneStore) -> None:
     opening = [(12345, OpenSession("a", 1000))]
     first = lone.group(0, 0, opening)[0][1]
     assert isinstance(first, int)
@@ -94,7 +94,9 @@ def test_replace_sessions_command_is_refused_without_a_session(lone: LoneStore) 
     assert lone.group(0, 0, [(1, ReplaceSessions())])[0][1] == "no_session"
 
 
-def test_sessions_of_one_name_coexist_without_replace_sessions(lone: LoneStore) -> None:
+def test_sessions_with_the_same_name_coexist_unless_a_replace_sessions_command_is_sent(
+    lone: LoneStore,
+) -> None:
     assert len({lone.open("host"), lone.open("host")}) == len(lone.store.sessions) == 2
 
 
@@ -191,7 +193,7 @@ def test_repeated_command_renews_its_session(lone: LoneStore) -> None:
     assert lone.store.sessions[session].expires_lt == 1500
 
 
-def test_overdue_session_lives_until_the_log_expires_it(lone: LoneStore) -> None:
+def test_session_past_its_ttl_lives_until_a_command_in_the_log_expires_it(lone: LoneStore) -> None:
     """Only a command in the log expires a session, never the clock of a member."""
     session = lone.open(ttl_ms=1000)
     lone.advance(5000)
@@ -244,7 +246,7 @@ def test_jobs_of_an_expired_worker_are_requeued_in_order(lone: LoneStore) -> Non
     assert [(grant.attempt, grant.deliveries) for grant in grants] == [(1, 2)] * 3 + [(1, 1)]
 
 
-def test_report_after_losing_the_job_is_refused(lone: LoneStore) -> None:
+def test_completing_or_releasing_a_job_is_refused_after_its_lease_was_lost(lone: LoneStore) -> None:
     lone.worker(ttl_ms=1000)
     (job_id,) = lone.enqueue()
     stale = lone.take_grant()
@@ -313,7 +315,7 @@ def test_jobs_of_an_ended_session_go_to_others_in_the_same_entry(lone: LoneStore
     assert lone.state(job_id) == "Processing"
 
 
-def test_session_closed_in_an_entry_gets_no_job_of_that_entry(lone: LoneStore) -> None:
+def test_session_gets_no_job_from_the_log_entry_that_closes_it(lone: LoneStore) -> None:
     session = lone.worker(slots=2)
     lone.entry((0, EnqueueJobs((NewJob("a"),))), (session, CloseSession()), (0, EnqueueJobs((NewJob("b"),))))
     assert lone.take_grants() == []

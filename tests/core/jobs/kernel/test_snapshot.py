@@ -139,7 +139,7 @@ def test_caching_encoded_jobs_does_not_change_the_digest() -> None:
         assert traffic.store.digest() == whole(uncached)[-32:]
 
 
-def test_bytes_do_not_depend_on_the_order_of_changes() -> None:
+def test_snapshot_bytes_do_not_depend_on_the_order_of_changes() -> None:
     """The bytes of collections depend on their content, not on the order of changes."""
     one, other = LoneStore(careful=False), LoneStore(careful=False)
     one.entry(
@@ -209,7 +209,7 @@ def test_unknown_level_is_refused_by_name(monkeypatch: pytest.MonkeyPatch) -> No
     assert "begins with (2, 9)" in refused([data])
 
 
-def test_another_format_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_in_another_format_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot, "FORMAT", "something else")
     data = whole(JobStore(level=NEWEST))
     monkeypatch.undo()

@@ -65,7 +65,7 @@ def test_stale_token_does_not_release_a_lock(lone: LoneStore) -> None:
     assert lone.reply(ReleaseLock("nothing", token), one)[1] == "lease_lost"
 
 
-def test_waiter_cancels_by_its_ticket(lone: LoneStore) -> None:
+def test_waiter_cancels_its_wait_by_releasing_the_lock_with_its_ticket(lone: LoneStore) -> None:
     one, other = lone.open("one"), lone.open("other")
     token = take(lone, one)
     ticket = wait(lone, other)

@@ -126,7 +126,7 @@ def test_requeued_job_goes_to_the_tail(lone: LoneStore) -> None:
     assert [grant.job_id for grant in lone.take_grants()] == [second, first]
 
 
-def test_requeued_failure_starts_with_attempt_one(lone: LoneStore) -> None:
+def test_requeued_failed_job_starts_with_attempt_one(lone: LoneStore) -> None:
     job_id = job_in(lone, "Failed")
     lone.do(RequeueJob(job_id))
     assert (lone.job(job_id).failures, lone.job(job_id).lost) == (0, 0)
@@ -134,7 +134,7 @@ def test_requeued_failure_starts_with_attempt_one(lone: LoneStore) -> None:
     assert lone.take_grant().attempt == 1
 
 
-def test_requeued_retry_keeps_its_attempt_count(lone: LoneStore) -> None:
+def test_job_requeued_while_it_waits_for_a_retry_keeps_its_attempt_count(lone: LoneStore) -> None:
     worker = lone.worker()
     (job_id,) = lone.enqueue()
     lone.do(FailJob(job_id, lone.take_grant().token, "", "", ""), worker)
@@ -142,7 +142,7 @@ def test_requeued_retry_keeps_its_attempt_count(lone: LoneStore) -> None:
     assert lone.take_grant().attempt == 2
 
 
-def test_requeued_quarantined_job_resets_its_lost_deliveries(strict: LoneStore) -> None:
+def test_requeued_quarantined_job_resets_its_count_of_lost_workers(strict: LoneStore) -> None:
     job_id = job_in(strict, "Quarantined")
     strict.do(RequeueJob(job_id))
     assert strict.job(job_id).lost == 0

@@ -26,7 +26,7 @@ def lone() -> LoneStore:
     return LoneStore(level=NEWEST)
 
 
-def test_edited_job_keeps_its_position_key_batch_and_continuations(lone: LoneStore) -> None:
+def test_edited_job_keeps_its_queue_position_unique_key_batch_and_continuations(lone: LoneStore) -> None:
     _, members, _ = lone.do(EnqueueBatch("letters", (NewJob("t", b"old", unique_key="one"),)))
     first, (second, child) = (
         members[0],
@@ -49,7 +49,7 @@ def test_edited_scheduled_job_keeps_its_due_time(lone: LoneStore) -> None:
     assert (lone.state(job_id), lone.job(job_id).due_wt) == ("Scheduled", due_wt)
 
 
-def test_job_that_a_worker_has_or_had_cannot_be_edited(lone: LoneStore) -> None:
+def test_running_fetched_or_succeeded_job_cannot_be_edited(lone: LoneStore) -> None:
     (fetched,) = lone.enqueue(NewJob("t", b"old"))
     assert lone.do(FetchNext(("default",)))[0] == fetched
     worker = lone.worker()
@@ -85,7 +85,7 @@ def test_level_3_refuses_the_edit_job_command() -> None:
         lone.do(EditJob(job_id, b"new"))
 
 
-def test_failed_job_can_be_corrected_from_level_5() -> None:
+def test_failed_job_can_be_edited_at_format_level_5_but_not_at_level_4() -> None:
     pair = RestartingPair(level=4)
     (job_id,) = pair.failed_jobs(1)
     assert pair.do(EditJob(job_id, b"new")) == "wrong_state"

@@ -109,7 +109,7 @@ def test_suspended_session_keeps_its_job_and_takes_none_until_it_sends_a_command
     assert [each.task for each in lone.take_grants()] == ["c"]
 
 
-def test_level_3_does_not_suspend_sessions() -> None:
+def test_format_level_3_does_not_suspend_sessions() -> None:
     lone = LoneStore(level=3)
     with pytest.raises(Rejected, match="bad_command"):
         lone.do(SuspendSessions((lone.worker(),)))

@@ -146,7 +146,7 @@ def test_bulk_delete_skips_jobs_in_other_states_and_can_be_undone(pair):
     assert [pair.do(c.RestoreJob(job_id)) for job_id in scheduled] == [("Scheduled", ())] * 2
 
 
-def test_bulk_delete_takes_running_waiting_and_deleted_jobs_together(pair):
+def test_bulk_delete_accepts_a_mix_of_running_waiting_and_already_deleted_jobs(pair):
     pair.worker(2)
     *doomed, deleted, survivor = pair.jobs(5)
     doomed += pair.jobs(1, parent_id=doomed[0])

@@ -72,7 +72,7 @@ ENDS: list[tuple[Callable[[LoneStore, str], None], str]] = [
 
 
 @pytest.mark.parametrize(("end", "states"), ENDS)
-def test_each_final_state_of_a_parent_resolves_each_condition(
+def test_each_final_state_of_a_parent_has_the_right_effect_on_each_kind_of_continuation(
     lone: LoneStore, end: Callable[[LoneStore, str], None], states: str
 ) -> None:
     parent, children = family(lone)
@@ -113,7 +113,7 @@ def test_grant_of_a_continuation_names_its_parent(lone: LoneStore) -> None:
     assert grant_from_wire(grant_to_wire(second)) == second
 
 
-def test_delay_of_a_continuation_counts_from_its_release(lone: LoneStore) -> None:
+def test_delay_of_a_continuation_counts_from_the_end_of_its_parent(lone: LoneStore) -> None:
     parent, child = lone.enqueue(
         NewJob("parent", queue="parents"), NewJob("child", parent_id="#0", delay_ms=500)
     )

@@ -103,7 +103,7 @@ def test_start_deadline_of_a_delayed_job_counts_from_its_due_time(lone: LoneStor
     assert reason(late, other) == EXPIRED
 
 
-def test_start_deadline_of_a_continuation_counts_from_its_release(lone: LoneStore) -> None:
+def test_start_deadline_of_a_continuation_counts_from_the_end_of_its_parent(lone: LoneStore) -> None:
     worker = lone.worker("work")
     _, child = lone.enqueue(NewJob("a", queue="work"), NewJob("b", parent_id="#0", start=SOON))
     lone.pass_time(5000)

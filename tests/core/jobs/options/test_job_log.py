@@ -56,7 +56,7 @@ def test_job_log_keeps_the_newest_progress_and_all_lines(lone: LoneStore) -> Non
     assert [line["text"] for line in journal(lone, job_id, after=2)["lines"]] == ["c"]
 
 
-def test_only_the_worker_that_holds_the_job_may_write(lone: LoneStore) -> None:
+def test_only_the_worker_that_holds_the_job_may_write_to_its_log(lone: LoneStore) -> None:
     worker, job_id, token = running(lone)
     with pytest.raises(Rejected, match="lease_lost"):
         lone.do(WriteJournal(job_id, token - 1, None, ("forged",)), worker)

@@ -38,7 +38,7 @@ def test_missing_running_and_finished_jobs_have_no_blockers(lone):
     assert lone.store.query("job_blockers", {"job_id": "missing"}) is None
 
 
-def test_job_has_all_its_blockers_at_once(lone):
+def test_all_blockers_of_a_job_are_reported_together(lone):
     lone.do(c.SetQueuePaused("default", True, "deployment", "ada"))
     lone.do(c.SetRule("limit", "key", paused=True))
     first, second = lone.enqueue(*[limited(key="key", ordered="hold")] * 2)

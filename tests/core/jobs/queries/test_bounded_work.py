@@ -39,7 +39,7 @@ def test_charts_and_task_statistics_read_fewer_jobs_if_they_are_large(large_jobs
     assert store.query("task_figures", {"task": "t"})["sampled"] == 4
 
 
-def test_sorted_names_and_totals_follow_every_change():
+def test_sorted_queue_and_task_names_and_job_totals_stay_correct_after_every_change():
     def check(store):
         assert [name for (name,) in store.queues.names] == sorted(store.queues)
         assert [name for (name,) in store.index.task_names] == sorted(store.index.tasks)
@@ -82,7 +82,7 @@ def test_page_of_merged_lists_does_not_read_the_skipped_rows(left, right):
         assert len(read) <= 2 * (start.bit_length() + 3)
 
 
-def test_page_of_many_queues_shows_fewer_jobs_of_each(monkeypatch):
+def test_page_of_many_queues_lists_fewer_jobs_for_each_queue(monkeypatch):
     monkeypatch.setattr("quorker_core.jobs.queries.monitoring.PAGE_ROWS_MAX", 6)
     lone = LoneStore()
     lone.enqueue(*(NewJob("t", queue=queue) for queue in "abc" * 5))

@@ -333,7 +333,7 @@ def test_recurring_jobs_are_paged_by_id(store: Store) -> None:
     assert store.query("statistics")["recurring"] == store.query("health")["recurring"] == 4
 
 
-def test_unusual_scores_in_the_schedule_are_listed(store: Store) -> None:
+def test_scheduled_jobs_with_infinite_huge_or_negative_scores_are_listed_in_order(store: Store) -> None:
     store.enqueue(NewJob("a", delay_ms=1000))
     for value, score in [("x", float("inf")), ("y", float("-inf")), ("z", 1e300), ("q:w", -1.0)]:
         store.apply(AddToSet("schedule", value, score))

@@ -83,7 +83,7 @@ def check(row, seen):
 
 
 @pytest.mark.slow
-def test_replies_match_their_declarations():
+def test_query_replies_match_their_declared_types():
     seen = set()
     for store in stores():
         for name, arguments in {name + str(each): (name, each) for name, each in questions(store)}.values():

@@ -212,7 +212,7 @@ def test_later_pages_of_a_search_use_the_same_index_as_the_first_page(store: Sto
     assert (rest["by"], [row["id"] for row in rest["rows"]]) == ("created", [made[1], made[0]])
 
 
-def test_search_uses_the_smaller_index(store: Store) -> None:
+def test_search_by_task_and_state_uses_the_index_with_fewer_jobs(store: Store) -> None:
     (rare,) = store.enqueue(NewJob("a"))
     store.apply(DeleteJob(rare))
     store.enqueue(*[NewJob("a") for _ in range(50)])

@@ -11,14 +11,14 @@ from quorker_core.jobs.records.jobs import ALPHABET, ID_CHARS, job_id_of
 tokens = st.integers(0, 2**63 - 1)
 
 
-def test_known_tokens_give_known_ids() -> None:
+def test_job_ids_of_sample_tokens_have_the_expected_text() -> None:
     assert job_id_of(0) == "0" * ID_CHARS
     assert job_id_of(31) == "000000000000Z"
     assert job_id_of(2**63 - 1) == "7ZZZZZZZZZZZZ"
 
 
 @given(tokens)
-def test_id_is_the_token_in_base_32(token: int) -> None:
+def test_job_id_is_the_token_in_base_32(token: int) -> None:
     number = 0
     for character in job_id_of(token):
         number = number * 32 + ALPHABET.index(character)

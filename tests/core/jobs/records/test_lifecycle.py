@@ -43,7 +43,7 @@ def test_only_a_running_job_succeeds_or_fails() -> None:
         assert sources == [PROCESSING]
 
 
-def test_final_states_are_left_only_on_request() -> None:
+def test_job_leaves_a_final_state_only_by_a_restore_requeue_reschedule_or_delete() -> None:
     for current in FINAL:
         ways = {what for (start, _), what in TRANSITIONS.items() if start == current}
         assert {each for way in ways for each in way.split(", or ")} <= {
@@ -66,7 +66,7 @@ def test_illegal_transition_raises_an_assertion_error() -> None:
         enter(lone.store, lone.job(job_id), SUCCEEDED)
 
 
-def test_every_final_state_meets_the_any_condition_and_a_more_specific_one() -> None:
+def test_every_final_state_meets_the_continuation_condition_any_and_a_more_specific_one() -> None:
     for state in ENDED:
         assert is_met("any", state)
         assert [on for on in CONDITIONS if on != "any" and is_met(on, state)]

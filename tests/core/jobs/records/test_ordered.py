@@ -12,7 +12,7 @@ from quorker_core.jobs.storage_api.keyed import ExpiryIndex
 
 
 @given(st.lists(st.tuples(st.booleans(), st.integers(0, 40)), max_size=200))
-def test_ordered_rows_equal_a_sorted_list(changes: list[tuple[bool, int]]) -> None:
+def test_ordered_rows_behave_like_a_sorted_list(changes: list[tuple[bool, int]]) -> None:
     rows: OrderedRows[tuple[int]] = OrderedRows()
     plain: list[tuple[int]] = []
     for adds, number in changes:
@@ -52,7 +52,7 @@ def test_copy_of_ordered_rows_is_independent() -> None:
     assert list(rows) == [(2,), (3,)]
 
 
-def test_expiry_index_moves_and_forgets_keys() -> None:
+def test_expiry_index_can_change_and_clear_the_expiry_time_of_a_key() -> None:
     index = ExpiryIndex()
     index.set(0, "b", 5)
     index.set(0, "a", 5)

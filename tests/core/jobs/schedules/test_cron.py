@@ -28,20 +28,20 @@ def shown(instants: list[int], zone: str) -> list[str]:
     return [datetime.fromtimestamp(each / 1000, ZoneInfo(zone)).strftime("%H:%M:%S%z") for each in instants]
 
 
-def test_next_slot_is_strictly_after_the_instant() -> None:
+def test_next_cron_time_is_strictly_after_the_given_time() -> None:
     nine = at(2026, 1, 1, 9)
     assert cron.next_slot("0 9 * * *", "UTC", nine - 1) == nine
     assert cron.next_slot("0 9 * * *", "UTC", nine) == nine + DAY
     assert cron.next_slot("0 9 * * *", "UTC", nine + 1) == nine + DAY
 
 
-def test_six_fields_start_with_seconds() -> None:
+def test_cron_expression_with_six_fields_starts_with_seconds() -> None:
     start = at(2026, 1, 1)
     assert cron.slots("*/20 0 * * * *", "UTC", start, start + 60_000, 10) == [start + 20_000, start + 40_000]
     assert cron.slots("* * * * *", "UTC", start, start + 120_000, 10) == [start + 60_000, start + 120_000]
 
 
-def test_slots_stop_at_the_end_or_at_the_limit() -> None:
+def test_list_of_cron_times_stops_at_the_end_time_or_at_the_maximum_count() -> None:
     start = at(2026, 1, 1)
     assert cron.slots("0 * * * *", "UTC", start, start + 3 * HOUR, 2) == [start + HOUR, start + 2 * HOUR]
     assert cron.slots("0 * * * *", "UTC", start, start + HOUR - 1, 2) == []
@@ -189,7 +189,7 @@ CHANGES = [
 @pytest.mark.slow
 @pytest.mark.parametrize(("zone", "day"), CHANGES)
 @pytest.mark.parametrize("expression", FIXED + FOLLOWING)
-def test_slots_do_not_depend_on_where_counting_starts(
+def test_cron_times_do_not_depend_on_the_start_of_the_search(
     zone: str, day: tuple[int, int, int], expression: str
 ) -> None:
     start = at(*day, zone=zone) - DAY

@@ -33,7 +33,7 @@ def lone() -> LoneStore:
 # Declaring ----------------------------------------------------------------------------------------
 
 
-def test_declared_schedule_is_planned_and_fires_at_its_slots(lone: LoneStore) -> None:
+def test_declared_schedule_fires_at_its_scheduled_times(lone: LoneStore) -> None:
     declare(lone, every())
     assert row(lone)["next_wt"] == FIRST_WT + SECOND
     lone.pass_time(SECOND - 1)
@@ -84,7 +84,7 @@ def test_declaring_the_same_schedule_again_changes_nothing(lone: LoneStore) -> N
         SetRecurring("r", TICK, "* * * * *"),
     ],
 )
-def test_changed_schedule_is_planned_from_the_change_and_keeps_its_past_runs(
+def test_changed_schedule_counts_from_the_time_of_the_change_and_keeps_its_past_runs(
     lone: LoneStore, changed: SetRecurring
 ) -> None:
     declare(lone, every())
@@ -171,7 +171,7 @@ def test_removed_schedule_stops_firing_and_its_jobs_stay(lone: LoneStore) -> Non
     )
 
 
-def test_trigger_enqueues_a_job_and_keeps_the_plan(lone: LoneStore) -> None:
+def test_trigger_enqueues_a_job_and_does_not_change_the_next_run_time(lone: LoneStore) -> None:
     declare(lone, every())
     lone.advance(300)
     job_id = lone.do(TriggerRecurring("r"))
@@ -183,7 +183,7 @@ def test_trigger_enqueues_a_job_and_keeps_the_plan(lone: LoneStore) -> None:
     assert slots(lone) == [1000]
 
 
-def test_trigger_works_while_paused_and_needs_capacity(lone: LoneStore) -> None:
+def test_trigger_works_on_a_paused_schedule_but_is_refused_by_a_full_store(lone: LoneStore) -> None:
     declare(lone, every())
     lone.do(PauseRecurring("r", True))
     assert lone.do(TriggerRecurring("r")) in lone.store.jobs
@@ -262,7 +262,7 @@ def test_misfire_all_enqueues_one_job_for_each_slot_oldest_first(lone: LoneStore
     assert slots(lone) == [1000 * nth for nth in range(1, count + 1)]
 
 
-def test_misfire_skip_enqueues_only_slots_within_the_grace(lone: LoneStore) -> None:
+def test_misfire_skip_enqueues_only_slots_within_the_grace_period(lone: LoneStore) -> None:
     declare(lone, every(misfire="skip", grace_ms=2000))
     lone.pass_time(10_000)
     assert slots(lone) == [8000, 9000, 10_000]
@@ -346,7 +346,7 @@ def finish_all(lone: LoneStore) -> None:
     lone.advance(1)
 
 
-def test_full_store_plans_new_schedules_and_fires_only_those_that_fit() -> None:
+def test_full_store_accepts_new_schedules_and_fires_only_those_whose_jobs_fit() -> None:
     lone = LoneStore(StoreLimits(max_queues=1))
     lone.enqueue()
     declare(lone, every(job=NewJob("t", queue="other")))

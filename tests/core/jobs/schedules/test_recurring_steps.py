@@ -121,7 +121,9 @@ def test_advance_of_a_paused_or_stopped_schedule_has_no_effect(lone: LoneStore) 
     assert (row(lone)["error"], row(lone)["next_wt"]) == ("why", None)
 
 
-def test_plan_from_before_a_pause_fires_only_later_slots(lone: LoneStore) -> None:
+def test_schedule_advance_proposed_before_a_pause_fires_no_slot_from_during_the_pause(
+    lone: LoneStore,
+) -> None:
     lone.do(every())
     early = step(lone, next_at=1000)
     lone.do(PauseRecurring("r", True))

@@ -81,7 +81,7 @@ def test_first_record_of_a_step_is_kept_and_a_stale_token_writes_nothing():
     assert len(flow.store.jobs) == 2
 
 
-def test_sleeping_job_holds_no_slot_and_waking_uses_no_rate_or_delivery():
+def test_sleeping_job_holds_no_slot_and_waking_counts_toward_no_rate_limit_or_delivery_count():
     flow = Flow(start=c.StartOptions("key", limit=1, rate=1, rate_ms=DAY))
     flow.enqueue(flow.job(flow.id).spec)
     flow.wait("sleep#1", "sleep", delay_ms=5000)
@@ -120,7 +120,7 @@ def test_step_retry_is_stored_as_a_wait_that_a_repeated_write_does_not_restart()
     assert flow.write("a#1", tries=2).state == "done"
 
 
-def test_signals_arrive_once_and_in_order_also_across_a_restart():
+def test_signals_arrive_once_and_in_order_also_across_a_restart_of_the_job():
     flow = Flow()
     for value in "aab":
         assert flow.do(c.SignalJob(flow.id, "go", value.encode(), value))
@@ -154,7 +154,7 @@ def test_job_with_a_full_mailbox_accepts_only_the_signal_that_it_waits_for(monke
     assert (replies, flow.now) == ([True, "mailbox_full", True], "Processing")
 
 
-def test_children_and_batches_are_kept_until_their_parent_has_finished():
+def test_child_jobs_and_batches_are_kept_until_their_parent_has_finished():
     flow = Flow()
     batch, child = flow.write("batch#1", "command", c.EnqueueBatch("b", (CHILD,), (), 1)).jobs
     flow.wait("wait#1", "job", jobs=(batch,))
@@ -205,7 +205,7 @@ def test_parent_keeps_waiting_for_a_quarantined_child_and_its_cancel_waits_for_t
     ("report", "fields"),
     [(c.CompleteJob, ()), (c.FailJob, ("E", "", "")), (c.EndRun, ("restart",)), (c.EndRun, ("closed",))],
 )
-def test_cancelled_run_is_always_followed_by_a_run_that_undoes_its_steps(report, fields):
+def test_cancelled_durable_job_always_runs_once_more_to_undo_its_steps(report, fields):
     flow = Flow()
     assert flow.do(c.CancelJob(flow.id))
     assert flow.do(c.WriteStep(*flow.lease, c.StepRecord("a#1"))) == (True, None)
@@ -223,7 +223,7 @@ def test_cancelling_a_batch_wakes_its_durable_jobs_to_undo_their_steps():
     assert (flow.take_grants()[-1].steps.closing, flow.state(plain)) == ("cancel", "Deleted")
 
 
-def test_job_fails_only_after_its_undos_and_a_requeue_resumes_from_its_last_commit():
+def test_job_fails_only_after_its_undo_steps_and_a_requeue_resumes_from_its_last_commit():
     flow = Flow()
     flow.write("commit#1", "commit")
     assert not flow.do(c.CancelJob(flow.id))
@@ -303,14 +303,14 @@ def test_worker_with_an_older_task_version_does_not_get_the_job(older):
     assert (flow.now, flow.take_grants()[-1].steps.version) == ("Processing", 2)
 
 
-def test_writing_a_step_record_resets_the_attempts():
+def test_writing_a_step_record_resets_the_count_of_failed_attempts():
     flow = Flow(retry=c.RetryPolicy(1, (0,)))
     for place in ("a#1", "a#2"):
         assert flow.fail(final=False) == "Enqueued"
         flow.write(place)
 
 
-def test_children_may_use_the_store_reserve_and_only_permanent_refusals_are_recorded():
+def test_child_jobs_may_exceed_the_job_limit_and_only_permanent_refusals_are_recorded_as_steps():
     flow = Flow(StoreLimits(max_jobs=1))
     assert flow.spawn(CHILD)
     assert flow.write("enqueue#2", "command", c.EnqueueJobs((CHILD,) * 5)) == "store_full"
@@ -389,7 +389,7 @@ def test_step_records_move_to_disk_early_unless_they_are_too_large_to_recall(mon
     assert (flow.id in flow.store.jobs) == stays
 
 
-def test_restarted_job_needs_its_task_version_but_a_requeued_deleted_job_does_not():
+def test_restarted_job_waits_for_its_task_version_unless_it_is_deleted_and_requeued():
     flow = Flow()
     flow.deploy(1)
     flow.end("restart", args=b"for version 2")
@@ -428,7 +428,7 @@ def test_wake_ups_do_not_change_the_quota_of_a_tenant():
     assert accepted_after_sleeps(Flow(start=c.StartOptions(tenant="acme")), 3) == 2
 
 
-def test_level_5_keeps_its_wrong_quota_count_until_the_level_rises():
+def test_format_level_5_keeps_miscounting_tenant_quotas_until_the_level_is_raised():
     flow = Flow(store_options={"level": 5, "careful": False}, start=c.StartOptions(tenant="acme"))
     assert accepted_after_sleeps(flow, 3) == 5
     flow.raise_level(6)

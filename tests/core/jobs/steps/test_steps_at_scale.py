@@ -26,7 +26,7 @@ def do_all(lone, commands):
     return [value for _, value in replies]
 
 
-def test_sleeping_jobs_hold_no_slot_cause_no_entries_and_all_wake_after_a_restore():
+def test_sleeping_jobs_hold_no_slot_cause_no_log_entries_and_all_wake_after_a_restore():
     lone, sleep = store_with_a_worker(), c.StepRecord("sleep#1", "sleep", delay_ms=12 * HOUR_MS)
     for _ in range(ROUNDS):
         lone.enqueue(*[c.NewJob("task")] * AT_ONCE)
@@ -47,7 +47,7 @@ def test_sleeping_jobs_hold_no_slot_cause_no_entries_and_all_wake_after_a_restor
     assert len(woken) == len(set(woken)) == ROUNDS * AT_ONCE
 
 
-def test_job_receives_each_signal_once_through_restarts_in_bounded_memory():
+def test_job_that_keeps_restarting_itself_receives_each_signal_once_in_bounded_memory():
     lone, each_run = store_with_a_worker(), 10
     (job_id,) = lone.enqueue()
     receives = [c.StepRecord(f"receive#{number}", "receive", signals=("go",)) for number in range(each_run)]

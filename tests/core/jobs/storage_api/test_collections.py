@@ -82,7 +82,7 @@ def test_removing_the_last_value_drops_the_set_and_its_expiry(tables: Collection
     assert tables.sets.expires_at("k") is None
 
 
-def test_set_count_over_keys_is_capped(tables: Collections) -> None:
+def test_counting_the_values_of_several_sets_stops_at_the_given_limit(tables: Collections) -> None:
     tables.sets.add_range("a", ["1", "2", "3"])
     tables.sets.add_range("b", ["1", "2"])
     assert tables.sets.count(["a", "b", "nothing"], 100) == 5
@@ -179,7 +179,7 @@ def test_missing_hash_has_no_entries(tables: Collections) -> None:
     assert tables.hashes.size("k") == 0
 
 
-def test_merging_nothing_creates_no_hash(tables: Collections) -> None:
+def test_merging_no_fields_does_not_create_a_hash(tables: Collections) -> None:
     assert tables.hashes.merge("k", {}) == 0
     assert "k" not in tables.hashes
 
@@ -238,7 +238,7 @@ def server(name: str, heartbeat_lt: int = 0) -> ServerRow:
     return ServerRow(name, 5, ("default",), 1_000, heartbeat_lt, 1_000)
 
 
-def test_heartbeat_updates_a_known_server_and_never_goes_back() -> None:
+def test_heartbeat_updates_only_a_known_server_and_never_lowers_its_heartbeat_time() -> None:
     servers = Servers(UsedBytes())
     servers.announce(server("a"))
     assert servers.heartbeat("a", 10, 2_000)
@@ -256,7 +256,7 @@ def test_servers_time_out_strictly_before_the_cutoff() -> None:
     assert [row.server_id for row in servers] == ["after", "at"]
 
 
-def test_second_announcement_replaces_the_first() -> None:
+def test_second_announcement_of_a_server_replaces_the_first() -> None:
     servers = Servers(UsedBytes())
     servers.announce(server("a"))
     again = ServerRow("a", 9, ("other",), 5_000, 70, 5_000)
@@ -335,7 +335,7 @@ def test_expired_key_is_readable_until_maintenance_removes_it(tables: Collection
     assert tables.sets.size("set") == 0
 
 
-def test_keys_of_two_tables_expire_independently(tables: Collections) -> None:
+def test_set_and_list_with_the_same_key_expire_independently(tables: Collections) -> None:
     tables.sets.add("k", "a", 0.0)
     tables.lists.prepend("k", "a")
     tables.sets.expire("k", 10)
@@ -397,7 +397,7 @@ def rows_of(tables: Collections) -> list[Any]:
 
 @pytest.mark.slow
 @given(st.lists(OPERATIONS, max_size=60), st.lists(OPERATIONS, max_size=30))
-def test_frozen_copy_never_changes_and_restores_the_same_rows(
+def test_snapshot_view_ignores_later_changes_and_restores_the_same_rows(
     before: list[tuple[int, str, str, int, int]], after: list[tuple[int, str, str, int, int]]
 ) -> None:
     live = Collections()
@@ -415,7 +415,7 @@ def test_frozen_copy_never_changes_and_restores_the_same_rows(
     assert restored.size() == live.size()
 
 
-def test_rows_do_not_depend_on_the_order_of_insertion() -> None:
+def test_snapshot_rows_do_not_depend_on_the_order_of_insertion() -> None:
     one, other = Collections(), Collections()
     for tables, order in ((one, "abc"), (other, "cab")):
         for name in order:

@@ -75,7 +75,7 @@ def test_create_generates_unused_ids(lone: LoneStore) -> None:
     assert all(len(job_id) == 13 for job_id in made)
 
 
-def test_generated_id_avoids_a_chosen_one() -> None:
+def test_generated_job_id_never_equals_an_id_that_a_caller_chose() -> None:
     preview = LoneStore()
     create(preview, "a")
     expected = create(preview)
@@ -252,7 +252,7 @@ def test_dispatched_job_that_leaves_processing_is_cancelled_at_its_worker(lone: 
     assert lone.store.sessions[worker].busy == 0
 
 
-def test_setting_processing_keeps_the_lease_of_a_running_job(lone: LoneStore) -> None:
+def test_setting_the_state_to_processing_keeps_the_lease_of_a_running_job(lone: LoneStore) -> None:
     worker = lone.worker()
     (job_id,) = lone.enqueue()
     grant = lone.take_grant()
@@ -293,14 +293,14 @@ def test_id_queued_twice_is_fetched_twice(lone: LoneStore) -> None:
     assert [fetch(lone)[0], fetch(lone)[0]] == ["a", "a"]
 
 
-def test_fetching_keeps_the_state_and_tokens_increase(lone: LoneStore) -> None:
+def test_fetching_does_not_change_the_job_state_and_gives_increasing_tokens(lone: LoneStore) -> None:
     queued(lone, "a", "b")
     first, second = fetch(lone), fetch(lone)
     assert first[2] < second[2]
     assert lone.job("a").state == ""
 
 
-def test_requeued_job_returns_to_the_head(lone: LoneStore) -> None:
+def test_requeued_job_returns_to_the_head_of_its_queue(lone: LoneStore) -> None:
     queued(lone, "a", "b")
     _, _, token = fetch(lone)
     assert lone.do(RequeueFetched(token)) is True
@@ -355,7 +355,7 @@ def test_reclaimed_jobs_keep_their_order_also_after_a_restore(lone: LoneStore) -
     assert [fetch(lone)[0] for _ in "abcd"] == ["a", "b", "c", "d"]
 
 
-def test_leader_proposes_maintenance_at_the_invisibility_timeout() -> None:
+def test_lease_of_a_fetched_job_is_reclaimed_at_the_invisibility_timeout() -> None:
     lone = LoneStore(StoreLimits(invisibility_ms=1000))
     queued(lone, "a")
     _, _, token = fetch(lone)

@@ -47,7 +47,7 @@ def batch(lone: LoneStore, *ops: StorageCall, given: tuple[Precondition, ...] = 
     return lone.reply(Transaction(given, ops))
 
 
-def test_calls_return_their_values_in_order(lone: LoneStore) -> None:
+def test_transaction_returns_the_results_of_its_calls_in_order(lone: LoneStore) -> None:
     values = lone.do(
         Transaction(
             (),
@@ -68,7 +68,7 @@ def test_calls_return_their_values_in_order(lone: LoneStore) -> None:
     assert values[5] < token
 
 
-def test_calls_see_the_effects_of_earlier_ones(lone: LoneStore) -> None:
+def test_calls_in_a_transaction_see_the_effects_of_earlier_calls(lone: LoneStore) -> None:
     _, made = lone.do(Transaction((), (IncrementCounter("k", 1), IncrementCounter("k", 1))))
     assert made == 2
 
@@ -158,7 +158,7 @@ def test_transaction_without_capacity_for_all_jobs_creates_none() -> None:
     assert lone.store.collections.sets.size("s") == 0
 
 
-def test_transaction_without_capacity_for_its_queues_does_nothing() -> None:
+def test_transaction_that_would_exceed_the_queue_limit_changes_nothing() -> None:
     lone = LoneStore(StoreLimits(max_queues=1))
     assert batch(lone, create("a"), AddToQueue("one", "a"), AddToQueue("two", "a"))[1] == "store_full"
     assert lone.store.jobs == {}

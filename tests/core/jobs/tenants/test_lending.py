@@ -58,7 +58,7 @@ def test_pauses_also_stop_a_job_that_borrows_a_concurrency_slot(obstacle):
     assert not parent.lend(child)
 
 
-def test_rate_also_limits_a_job_that_borrows_a_concurrency_slot():
+def test_rate_limit_also_applies_to_a_job_that_borrows_a_concurrency_slot():
     rules = OF_KEY._replace(rate=1, rate_ms=1000)
     parent = Parent(rules)
     (child,) = parent.jobs(1, start=rules)

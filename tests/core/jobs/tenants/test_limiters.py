@@ -82,13 +82,13 @@ def test_limit_of_two_runs_two_jobs_at_a_time(lone: LoneStore) -> None:
     assert tasks(lone) == ["d"]
 
 
-def test_jobs_waiting_for_a_limit_take_no_slot_and_block_no_others(lone: LoneStore) -> None:
+def test_jobs_waiting_for_a_limit_take_no_worker_slot_and_block_no_others(lone: LoneStore) -> None:
     lone.worker(slots=3)
     lone.enqueue(limited("a"), limited("b"), NewJob("plain"), limited("other", StartOptions("other", 1)))
     assert tasks(lone) == ["a", "plain", "other"]
 
 
-def test_limit_counts_over_all_workers_and_queues(lone: LoneStore) -> None:
+def test_concurrency_limit_counts_over_all_workers_and_queues(lone: LoneStore) -> None:
     first = lone.worker("default", name="w1")
     lone.worker("high", name="w2")
     lone.enqueue(limited("a"), limited("b", queue="high"))
@@ -227,7 +227,7 @@ def test_deleted_and_rescheduled_jobs_stop_waiting_for_the_limit(lone: LoneStore
     assert tasks(lone) == ["d"]
 
 
-def test_requeued_job_waits_behind_the_others(lone: LoneStore) -> None:
+def test_requeued_job_waits_behind_the_other_jobs_of_its_limit_key(lone: LoneStore) -> None:
     worker = lone.worker(slots=1)
     first, _ = lone.enqueue(limited("a"), limited("b"))
     lone.take_grant()
@@ -238,7 +238,9 @@ def test_requeued_job_waits_behind_the_others(lone: LoneStore) -> None:
     assert tasks(lone) == ["a"]
 
 
-def test_paused_queue_keeps_its_waiting_jobs_and_blocks_no_other(lone: LoneStore) -> None:
+def test_jobs_of_a_paused_queue_do_not_block_jobs_with_the_same_limit_key_in_other_queues(
+    lone: LoneStore,
+) -> None:
     worker = lone.worker("default", "high", slots=5)
     lone.enqueue(limited("a"), limited("b"), limited("c", queue="high"))
     grant = lone.take_grant()
@@ -252,7 +254,7 @@ def test_paused_queue_keeps_its_waiting_jobs_and_blocks_no_other(lone: LoneStore
     assert tasks(lone) == ["b"]
 
 
-def test_queue_without_workers_does_not_block_another(lone: LoneStore) -> None:
+def test_job_in_a_queue_without_workers_does_not_block_other_jobs_of_its_limit_key(lone: LoneStore) -> None:
     lone.worker("default")
     lone.enqueue(limited("a", queue="deserted"), limited("b"))
     assert tasks(lone) == ["b"]
@@ -310,7 +312,7 @@ def starts(lone: LoneStore, worker: int, ms: int, step_ms: int = 1) -> list[int]
 
 
 @pytest.mark.slow
-def test_rate_spaces_starts_evenly(lone: LoneStore) -> None:
+def test_rate_limit_spreads_job_starts_evenly(lone: LoneStore) -> None:
     worker = lone.worker(slots=10)
     lone.enqueue(*[limited(rules=StartOptions("k", 0, 4, 100))] * 5)
     assert starts(lone, worker, 120) == [0, 25, 50, 75, 100]
@@ -324,7 +326,7 @@ def test_interval_of_a_rate_is_rounded_up(lone: LoneStore) -> None:
     assert all(sum(since <= at < since + 10 for at in found) <= 3 for since in range(40))
 
 
-def test_burst_starts_at_once_and_refills(lone: LoneStore) -> None:
+def test_rate_limit_lets_a_burst_of_jobs_start_at_once_and_refills_over_time(lone: LoneStore) -> None:
     worker = lone.worker(slots=10)
     rules = StartOptions("k", 0, 1, 10, burst=3)
     lone.enqueue(*[limited(rules=rules)] * 5)
@@ -438,7 +440,7 @@ def test_queue_listing_shows_limited_and_unlimited_jobs_in_one_order(lone: LoneS
     assert [job_id for job_id, _ in page] == list(ids[:2])
 
 
-def test_queue_with_only_limited_jobs_has_nothing_to_fetch(lone: LoneStore) -> None:
+def test_queue_has_nothing_to_fetch_if_all_its_jobs_wait_for_a_limit(lone: LoneStore) -> None:
     session = lone.open()
     lone.enqueue(limited("a"), limited("b"))
     assert lone.store.query("has_waiting", {"queues": ["default"]}) is True
@@ -489,7 +491,7 @@ def test_jobs_without_limits_add_nothing_to_the_wire_form(lone: LoneStore) -> No
     assert len(lease_row(lease)) == 1 + Lease._fields.index("limit_key")
 
 
-def test_rules_and_jobs_of_a_key_are_listed(lone: LoneStore) -> None:
+def test_queries_list_the_limits_of_each_key_and_its_running_and_waiting_jobs(lone: LoneStore) -> None:
     rated = StartOptions("r", 0, 5, 1000)
     first, second, third, _ = lone.enqueue(
         limited("a", PAIR), limited("b", PAIR), limited("c", PAIR), limited("d", rated)

@@ -88,7 +88,7 @@ def test_changed_tenant_weight_applies_to_jobs_that_already_wait(lone, kind):
     assert tenants_of(run(lone, 8)) == "bbabbbab"
 
 
-def test_slow_jobs_take_only_their_share_of_slots():
+def test_tenant_with_slow_jobs_takes_only_its_share_of_worker_slots():
     lone = LoneStore(careful=False)
     lone.enqueue(*[job("slow")] * 40, *[job("quick")] * 40)
     lone.worker(slots=20)
@@ -109,7 +109,7 @@ def test_tenant_that_keeps_enqueueing_single_jobs_does_not_starve_other_tenants(
     assert tenants_of(grants) == "aa-a"
 
 
-def test_priority_comes_before_tenant_turns_and_no_slot_stays_idle(lone):
+def test_priority_overrides_fairness_between_tenants_and_no_worker_slot_stays_idle(lone):
     lone.enqueue(job("b"), *[job("a")._replace(priority=1)] * 3)
     lone.worker(slots=4)
     grants = lone.take_grants()
@@ -146,7 +146,7 @@ def test_debounced_job_in_a_batch_counts_against_the_quota_of_its_tenant(lone, p
     assert lone.reply(batch)[:2] == (1, "over_quota")
 
 
-def test_quota_refuses_whole_commands_but_no_retry_or_debounced_call(lone):
+def test_exceeded_quota_refuses_the_whole_command_but_allows_retries_and_debounced_calls(lone):
     lone.do(c.SetRule("tenant", "a", waiting_max=1))
     lone.worker()
     lone.enqueue(job("a"))
@@ -160,7 +160,7 @@ def test_quota_refuses_whole_commands_but_no_retry_or_debounced_call(lone):
 
 
 @pytest.mark.parametrize("limits", [StoreLimits(max_jobs=20), StoreLimits(max_state_bytes=50_000)])
-def test_store_that_one_tenant_has_filled_takes_jobs_of_others(limits):
+def test_store_that_one_tenant_has_filled_still_accepts_jobs_of_other_tenants(limits):
     lone = LoneStore(limits, careful=False)
     replies = [lone.reply(c.EnqueueJobs((job("a"),))) for _ in range(100)]
     assert {reply[1] for reply in replies if reply[0]} == {"over_quota"}
@@ -199,7 +199,7 @@ def test_failed_ordered_job_blocks_only_its_own_key_and_is_not_evicted(lone, com
     assert lone.store.query("held_keys", {})["total"] == 0
 
 
-def test_requeued_ordered_job_goes_last_and_its_continuation_after_it(lone):
+def test_requeued_ordered_job_goes_last_in_its_key_followed_by_its_continuation(lone):
     each = ordered(how="continue")
     parent, child, other = lone.enqueue(each, each._replace(parent_id="#0"), each)
     lone.worker(slots=3)
@@ -288,7 +288,7 @@ def test_debounced_job_expires_like_its_last_call(lone, first_wait_ms, within_ms
 # Rules at run time --------------------------------------------------------------------------------
 
 
-def test_rule_of_a_key_overrides_its_groups_rule_which_overrides_job_options(lone):
+def test_rule_for_a_limit_key_overrides_the_rule_for_its_group_which_overrides_job_options(lone):
     lone.enqueue(*[job(name, f"export/{name}", limit=1) for name in "aaaabbbb"])
     lone.worker(slots=9)
     lone.do(c.SetRule("limit", "export/a", concurrency=2))
@@ -353,7 +353,7 @@ def test_number_of_rules_is_bounded(lone, monkeypatch):
     assert lone.do(c.SetRule("limit", "a", concurrency=2))
 
 
-def test_level_4_refuses_the_new_options():
+def test_format_level_4_refuses_the_tenant_ordered_and_debounce_options():
     lone = LoneStore(level=4)
     assert {lone.reply(c.EnqueueJobs((each,)))[1] for each in (job("a"), ordered(), debounced(1))} == {
         "bad_command"
@@ -423,7 +423,7 @@ def test_snapshot_that_is_read_slowly_shows_no_later_change(seed):
         assert [*read, *rows] == expected
 
 
-def test_snapshot_copies_only_the_keys_that_change_while_it_is_open(monkeypatch):
+def test_snapshot_copies_only_the_limit_keys_that_change_while_it_is_open(monkeypatch):
     lone, copied, copy = LoneStore(careful=False), [], Limiter.copy
     monkeypatch.setattr(Limiter, "copy", lambda limiter: copied.append(limiter.key) or copy(limiter))
     lone.enqueue(*map(ordered, "abc"))

@@ -34,7 +34,7 @@ def states_after_poison(level, max_lost, position):
 
 @pytest.mark.parametrize("position", [0, 3])
 @pytest.mark.parametrize("max_lost", [2, 3, 10])
-def test_only_the_poison_job_is_quarantined(max_lost, position):
+def test_only_the_job_that_kills_its_workers_is_quarantined(max_lost, position):
     assert states_after_poison(5, max_lost, position) == ["Quarantined", *["Succeeded"] * 3]
 
 
@@ -42,7 +42,7 @@ def test_level_4_quarantines_the_poison_job_and_its_neighbors():
     assert states_after_poison(4, 3, 0) == ["Quarantined"] * 4
 
 
-def test_a_few_lost_workers_do_not_slow_jobs_down():
+def test_jobs_still_run_in_parallel_until_they_have_lost_their_worker_six_times():
     pair = RestartingPair()
     pair.jobs(4)
     for _ in range(5):

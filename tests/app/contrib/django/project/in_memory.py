@@ -71,7 +71,7 @@ def test_unique_key_is_made_of_the_arguments_without_the_context(quorker):
     assert first.id == same.id != other.id
 
 
-def test_rate_limit_holds_back_only_the_same_customer(quorker):
+def test_rate_limit_for_each_customer_does_not_delay_the_jobs_of_other_customers(quorker):
     for customer in ("ann", "ann", "bob"):
         call_api.enqueue(customer)
     quorker.drain()
@@ -86,7 +86,7 @@ def synchronize(customer, revision):
     return revision
 
 
-def test_django_task_has_a_tenant_an_order_and_a_debounce(quorker):
+def test_django_task_supports_the_tenant_ordered_and_debounce_options(quorker):
     first, second = synchronize.enqueue("ann", 1), synchronize.enqueue("ann", 2)
     assert (first.id, quorker.run(4), quorker.run(1)) == (second.id, 0, 1)
     job = app.monitoring.job(first.id)
@@ -111,7 +111,7 @@ def test_scheduled_task_stays_a_django_task_and_keeps_its_options(quorker):
     assert app.monitoring.job(job.id).retry.max == 4
 
 
-def test_django_task_joins_a_batch_as_an_app_task(quorker):
+def test_django_task_can_join_a_batch_after_conversion_with_as_app_task(quorker):
     with app.batch("both", then=as_app_task(echo).call("last")) as batch:
         as_app_task(echo).using(batch=batch).enqueue("first")
     quorker.drain()
@@ -192,7 +192,7 @@ def test_system_check_reports_wrong_options(options, said):
 # ---------------------------------------- the connection
 
 
-def test_missing_or_invalid_open_option_is_explained():
+def test_missing_or_invalid_backend_option_named_open_is_explained():
     with backend_with(app="store.jobs:app"), pytest.raises(NotConnected, match='the option "open"'):
         app_echo.enqueue(1)
     with (
@@ -303,7 +303,7 @@ def test_command_uses_the_addresses_cluster_and_secret_of_the_settings(tmp_path,
     assert "QUORKER_APP" not in os.environ
 
 
-def test_command_needs_a_backend_of_quorker():
+def test_management_command_fails_if_no_quorker_backend_is_configured():
     with override_settings(TASKS=IMMEDIATE), pytest.raises(CommandError, match="has no backend of quorker"):
         call_command("quorker", "worker")
 
@@ -420,7 +420,9 @@ def test_named_database_takes_precedence_over_the_on_commit_option(quorker, wait
 
 
 @pytest.mark.parametrize(("options", "warnings"), [({"enqueue_on_commit": False}, 0), ({}, 1)])
-def test_enqueue_in_a_transaction_warns_once_unless_the_option_is_set(quorker, caplog, options, warnings):
+def test_enqueue_in_a_transaction_warns_once_unless_the_on_commit_option_is_set(
+    quorker, caplog, options, warnings
+):
     with backend_with(app="store.jobs:app", **options):
         index.enqueue(0)
         assert not caplog.records

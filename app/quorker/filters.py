@@ -20,7 +20,7 @@ from quorker.retry import (
     DelayFunction,
     Retry,
     chosen_delay_ms,
-    is_kept,
+    is_own_header,
     may_retry,
     own_headers,
     require_own,
@@ -120,7 +120,7 @@ class Enqueuing:
         batch = found.pop("batch", None)
         if batch is not None:
             found["batch_id"] = batch.id  # This raises if the batch is still collecting jobs.
-        kept = tuple([pair for pair in self.job.headers if is_kept(pair[0])])
+        kept = tuple([pair for pair in self.job.headers if is_own_header(pair[0])])
         if "retry_headers" in found:
             kept = found.pop("retry_headers") + tuple([pair for pair in kept if pair[0] == HIDDEN_HEADER])
         own = found.pop("headers", tuple(self.headers.items()))

@@ -450,7 +450,7 @@ def job_result(job_id: str, timeout: float, read: ReadResult) -> Operation[UserV
     if (body := current_body.get()) is not None:
         return (yield body.results([job_id], timeout, read, False))[0]
     if in_job():
-        yield from _refuse_own_line(job_id, current_job.id)
+        yield from _refuse_wait_within_ordered_key(job_id, current_job.id)
     clock = this_machine().job_clock
     deadline = clock.monotonic() + timeout
     found = yield from _wait(job_id, timeout)
@@ -459,7 +459,7 @@ def job_result(job_id: str, timeout: float, read: ReadResult) -> Operation[UserV
     return (yield from result_of(found, read, partial(load, seconds=deadline - clock.monotonic())))
 
 
-def _refuse_own_line(job_id: str, running_id: str) -> Operation[None]:
+def _refuse_wait_within_ordered_key(job_id: str, running_id: str) -> Operation[None]:
     """Raise `InvalidInput` if a job waits for a later job of its own ordered key."""
     found = yield QueryRequest("job_details", {"job_id": job_id})
     if found and found.get("behind") == running_id:

@@ -20,7 +20,7 @@ from quorker.limits import (
     read_rate,
     template_of,
 )
-from quorker.retry import KEPT_HEADERS, RETRIES_ASKED_FOR, RETRY_NOT_ON, RETRY_ON, Retry, is_kept
+from quorker.retry import OWN_HEADER_PREFIX, RETRIES_ASKED_FOR, RETRY_NOT_ON, RETRY_ON, Retry, is_own_header
 from quorker.runtime.cpus import usable_cpus
 from quorker.values.aliases import Annotation, Kwargs, Options
 from quorker.values.checks import (
@@ -293,11 +293,11 @@ def _read_retention(value: Retention) -> Options:
 
 
 def _read_headers(value: Mapping[str, str]) -> Options:
-    taken = [name for name in mapping_of("headers", value) if is_kept(name)]
+    taken = [name for name in mapping_of("headers", value) if is_own_header(name)]
     if taken:
         raise InvalidInput(
             f"headers: {taken[0]!r} is reserved for quorker, like retry-on, retry-not-on and all names that begin "
-            f"with {KEPT_HEADERS}: choose another name"
+            f"with {OWN_HEADER_PREFIX}: choose another name"
         )
     return {"headers": checked_option("headers", tuple(value.items()), _OWN_HEADERS)}
 

@@ -61,7 +61,7 @@ RETRY_ON: Final = "retry-on"
 RETRY_NOT_ON: Final = "retry-not-on"
 # If a function computes the retry delays, this header has the number of retries that it covers.
 RETRIES_ASKED_FOR: Final = "quorker-retries"
-KEPT_HEADERS: Final = "quorker-"  # prefix of quorker's own headers
+OWN_HEADER_PREFIX: Final = "quorker-"
 MANAGED: Final = "quorker-managed"
 
 
@@ -168,12 +168,12 @@ def may_retry(headers: Sequence[tuple[str, str]], error_types: Sequence[str]) ->
 
 def own_headers(headers: Iterable[tuple[str, str]]) -> dict[str, str]:
     """Return the headers of the user, without those of quorker."""
-    return {name: value for name, value in headers if not is_kept(name)}
+    return {name: value for name, value in headers if not is_own_header(name)}
 
 
-def is_kept(name: object) -> bool:
+def is_own_header(name: object) -> bool:
     """Return whether quorker owns this header."""
-    return name in (RETRY_ON, RETRY_NOT_ON) or str(name).startswith(KEPT_HEADERS)
+    return name in (RETRY_ON, RETRY_NOT_ON) or str(name).startswith(OWN_HEADER_PREFIX)
 
 
 def _names(what: str, kinds: Sequence[ErrorKind]) -> str:

@@ -380,7 +380,7 @@ class BodyRun:
             await yield_to_loop()
 
     @contextmanager
-    def counting_step(self) -> Generator[None]:
+    def running_keyed_step(self) -> Generator[None]:
         """Record that a step with a key is running during this block, so that the run can wait for
         the step even if the body ends without waiting for it."""
         self._keyed_steps.append(ended := Future[None]())

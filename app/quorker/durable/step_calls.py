@@ -55,7 +55,7 @@ async def call_step(branch: Branch, step: AnyStep, key: str, args: Args, kwargs:
     if step.undo is not None and run.only_replays:
         run.to_undo.append(_copied(call))
     if key:
-        with run.counting_step():
+        with run.running_keyed_step():
             return await (_result if branch.is_called_by_owner else _result_in_turn)(branch, call)
     # Only a step with a key may be cancelled, for example when it loses a race with another step.
     with branch.uninterrupted(place):

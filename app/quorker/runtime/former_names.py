@@ -79,7 +79,7 @@ class FormerNames:
         self, fullname: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
         name = current_name(fullname)
-        if name is None or _is_small_module(fullname, path):
+        if name is None or _has_own_file(fullname, path):
             return None
         found = find_spec(name)
         if found is None:
@@ -101,7 +101,7 @@ class FormerNames:
         return code
 
 
-def _is_small_module(fullname: str, path: Sequence[str] | None) -> bool:
+def _has_own_file(fullname: str, path: Sequence[str] | None) -> bool:
     """Return whether the old module name still has a file of its own. Files in the folder of a
     renamed parent package do not count."""
     parent = fullname.rpartition(".")[0]

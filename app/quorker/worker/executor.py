@@ -30,7 +30,7 @@ from quorker.worker.app_loading import locate_task
 from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.child_protocol import IS_SHUTTING_DOWN, ChildCall
 from quorker.worker.children import AnswerRequest, Done
-from quorker.worker.loops import AsyncioLoop, watch_steps
+from quorker.worker.loops import AsyncioLoop, watch_for_blocking
 from quorker.worker.pool import ChildPool
 from quorker.worker.step_watch import Lost, StepNote, StepWatch, noting, run_watched
 from quorker_core.jobs.commands.catalogue import JobGrant
@@ -139,7 +139,7 @@ class Executor:
         async def attempt() -> object:
             call = _call(start)
             async with django_request_scope():
-                return await (watch_steps(task.name, call) if self._asyncio_loop.is_borrowed else call)
+                return await (watch_for_blocking(task.name, call) if self._asyncio_loop.is_borrowed else call)
 
         if "django.db" in sys.modules:
             return await self._asyncio_loop.run(partial(with_own_connections, task.name, attempt))

@@ -321,7 +321,7 @@ BLOCKING_SECONDS: Final = 1.0
 
 
 @types.coroutine
-def watch_steps(
+def watch_for_blocking(
     task: str,
     attempt: CoroutineOf[T],
     perform: UserFunction = operator.call,

@@ -38,7 +38,7 @@ from quorker.worker.loops import (
     ReusedScope,
     open_asyncio_loop,
     open_loose_nursery,
-    watch_steps,
+    watch_for_blocking,
 )
 from quorker.worker.other_apps import RequestRouter
 from quorker.worker.pool import Preload, open_child_pool
@@ -338,7 +338,7 @@ class Worker:
             while job is not None:
                 work = self._run(job, task, chain, scope, allowed_run)
                 work = _in_sentry_scope(job.grant, work) if self._uses_sentry else work
-                await watch_steps(watched, work, self._variables.copy().run, self._before_job_waits)
+                await watch_for_blocking(watched, work, self._variables.copy().run, self._before_job_waits)
                 job = run.following.popleft() if run.following else None
             self._backlog.busy -= 1
             if now > self._turn_ends > 0:

@@ -53,7 +53,7 @@ class JobStore(Tables):
         assert 0 <= epoch <= EPOCH_MAX
         super().__init__(LEVELS[level], epoch)
         self.wanted = limits
-        self.obey(level)
+        self.switch_to_level(level)
         self._next_due: tuple[object, tuple[int | None, int | None]] = None, (None, None)
 
     # --- hooks: a log entry ---
@@ -173,7 +173,7 @@ class JobStore(Tables):
 
     # --- levels ---
 
-    def obey(self, level: int) -> None:
+    def switch_to_level(self, level: int) -> None:
         """Apply all later log entries by the rules of this format level."""
         self.use_level(LEVELS[level])
         if self.at_level.makes_room:
@@ -186,7 +186,7 @@ class JobStore(Tables):
         self.begin(index, ApplyResult())
         self.applied_index = index
         former = self.at_level
-        self.obey(max(self.level, level))
+        self.switch_to_level(max(self.level, level))
         carry_over(self, former)
         self.chain = self.link(bytes([level]))
 
@@ -249,7 +249,7 @@ class JobStore(Tables):
         """
         store = cls(limits)
         load(store, chunks, LEVELS)
-        store.obey(store.level)
+        store.switch_to_level(store.level)
         if epoch is not None:
             assert store.epoch < epoch <= EPOCH_MAX
             store.epoch = epoch

@@ -295,7 +295,7 @@ class Member(Generic[ClientT]):
             handle = self._handlers.get(type(effect))
             if handle is not None:
                 handle(effect)
-        over = waits.take_over() if waits.over or waits.behind else ()
+        over = waits.take_ended() if waits.over or waits.behind else ()
         if self._outbox or over:
             effects = [*effects, *self._outbox, *map(WaitOver, over)]
             self._outbox.clear()

@@ -191,7 +191,7 @@ class Waits:
             self.behind |= waiting
         self._by_job.clear()
 
-    def take_over(self) -> list[Wait]:
+    def take_ended(self) -> list[Wait]:
         """Return the waits that ended since the last call."""
         if self.behind:
             index = self._replica.store_index

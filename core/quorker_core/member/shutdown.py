@@ -42,7 +42,7 @@ class Shutdown:
         that this one can reach."""
         if now_ms - self._began_ms >= STOP_MS or not self._member.sees_majority(connected):
             return True
-        return not self._keeps_sessions(now_ms) and not self._leads(connected, now_ms)
+        return not self._keeps_sessions(now_ms) and not self._is_handing_over(connected, now_ms)
 
     def _keeps_sessions(self, now_ms: int) -> bool:
         for owner in [each for each in self._owners if each.session.state is SessionState.OPEN]:
@@ -52,7 +52,7 @@ class Shutdown:
         may_open = bool(self._owners) and now_ms - self._began_ms < OPENING_MS
         return may_open or any(each in self._member.replica.store.sessions for each in self._closing)
 
-    def _leads(self, connected: Collection[NodeId], now_ms: int) -> bool:
+    def _is_handing_over(self, connected: Collection[NodeId], now_ms: int) -> bool:
         """Start to hand leadership over, and return whether this member still leads and should wait
         for another member to take over."""
         replica = self._member.replica

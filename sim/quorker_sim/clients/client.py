@@ -22,7 +22,7 @@ from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import QUEUES, Op, OpKind
 from quorker_sim.clients.aimed_requests import AimedRequests
 from quorker_sim.clients.job_requests import JobRequests
-from quorker_sim.clients.ordering import PLAIN, POISON, OrderingClient
+from quorker_sim.clients.ordering import PLAIN, POISON, EnqueuingClient
 from quorker_sim.clients.requests import OUTCOME_MS, StoreRequests, handler_of
 from quorker_sim.clients.session_client import Dialer, SessionClient
 from quorker_sim.clients.storage_api_requests import StorageApiRequests
@@ -48,7 +48,7 @@ POSTPONE_MS: Final = (0, 0, 30)  # the delays with which jobs are released
 RETRY_MS: Final = (None, 0, 10)  # the delays that failed jobs ask for
 
 
-class SimClient(SessionClient, OrderingClient):
+class SimClient(SessionClient, EnqueuingClient):
     """Enqueues jobs, runs them and takes locks."""
 
     def __init__(

@@ -22,7 +22,7 @@ RETRIES: Final = (
 PLAIN: Final = b"plain "  # the prefix of the arguments of jobs without options
 
 
-class OrderingClient(ABC):
+class EnqueuingClient(ABC):
     """Enqueues jobs in the same way for simulated clients and for those of the real stack."""
 
     id: int

@@ -100,14 +100,14 @@ def replay(name: str, seed: int, sink: Callable[[str], None] | None = None) -> R
         return run_case(mutant.case(seed), sink)
 
 
-def left_behind(report: RunReport) -> str:
+def run_fingerprint(report: RunReport) -> str:
     """Return a text that is the same for two runs if they took the same course."""
     return f"{report.digest} {report.violation}"
 
 
 def digests(seeds: Mapping[str, int]) -> dict[str, str]:
     """Run each planted bug with its seed, and return the digest of each run by the bug's name."""
-    return {name: left_behind(replay(name, seed)) for name, seed in seeds.items()}
+    return {name: run_fingerprint(replay(name, seed)) for name, seed in seeds.items()}
 
 
 def digests_in(place: Interpreter, seeds: Mapping[str, int]) -> dict[str, str]:

@@ -15,7 +15,7 @@ from quorker_sim.campaign.determinism import Interpreter
 from quorker_sim.campaign.fuzz import open_processes
 from quorker_sim.campaign.shrink import shrink
 from quorker_sim.mutants.catalogue import MUTANTS
-from quorker_sim.mutants.hunt import HuntResult, digests_in, hunt, left_behind
+from quorker_sim.mutants.hunt import HuntResult, digests_in, hunt, run_fingerprint
 from quorker_sim.mutants.mutant import Mutant, planted
 
 SHRINK_RUNS: Final = 200
@@ -61,7 +61,7 @@ def measure(name: str, runs_max: int = 0, shrinks: bool = False) -> Row:
         cpu_s=round(spent, 2),
         faults=_shrunk_faults(mutant, report.case.seed) if report and shrinks else None,
         detail=violation.detail[:200] if violation else mutant.equivalent,
-        digest=left_behind(report) if report else "",
+        digest=run_fingerprint(report) if report else "",
     )
 
 

@@ -134,7 +134,7 @@ UPGRADES: Final = (
         after(Replica, "_apply_postponed", _close_late),
         oracles=("builds apply what they get",), case=taken_back),
     bug("snapshots-forget-the-level", "A store that is restored from a snapshot is at the first level.",
-        when_restored(lambda store: store.obey(FIRST_LEVEL)),
+        when_restored(lambda store: store.switch_to_level(FIRST_LEVEL)),
         oracles=("replicas are equal [C5]", "store invariant"), case=taken_back, known="scylladb/scylladb 20299"),
     bug("dead-members-get-new-jobs", "The leader grants jobs to a member whose connection is gone.",
         instead(Absences, "on_member_gone", always(None)),

@@ -45,7 +45,7 @@ TIMED_OUT: Final = "timeout"  # the reason for revoking a job whose worker did n
 ROUNDING_MS: Final = 2
 WHOLE: Final = "batches are whole [J19]"
 
-MEETINGS: Final[tuple[tuple[frozenset[str], str], ...]] = (
+COMBINATIONS: Final[tuple[tuple[frozenset[str], str], ...]] = (
     (frozenset({"lost", "batch", "limit"}), "limited member of a batch ran again after its worker died"),
     (frozenset({"lost", "slot"}), "slot of a schedule ran again after its worker died"),
     (frozenset({"lost", "after"}), "continuation ran again after its worker died"),
@@ -353,8 +353,8 @@ class JobOracles:
         if order is not None and order.batch and grant.job_id not in order.ids:
             raise Violation(WHOLE, f"{grant.job_id} is granted without its batch")
         job = self.model.state.jobs.get(grant.job_id) if self.model is not None else None
-        for meeting in meetings_of(job, term) if job is not None else ():
-            self._raft.note(meeting)
+        for combination in combinations_of(job, term) if job is not None else ():
+            self._raft.note(combination)
 
     def _on_session_closed(self, session_id: int, reason: str) -> None:
         self.on_event(f"session {session_id} ends: {reason}")
@@ -419,7 +419,7 @@ class JobOracles:
         return {} if self.general is None else self.general.calls.foreign
 
 
-def meetings_of(job: ModelJob, term: int) -> list[str]:
+def combinations_of(job: ModelJob, term: int) -> list[str]:
     """Return the coverage names of the feature combinations that `job` has when it starts in
     `term`."""
     spec, rules = job.spec, job.spec.start or StartOptions()
@@ -436,4 +436,4 @@ def meetings_of(job: ModelJob, term: int) -> list[str]:
         "after a batch": job.parent.startswith(BATCH),
         "another term": term != job.term,
     }
-    return [name for needed, name in MEETINGS if all(known[each] for each in needed)]
+    return [name for needed, name in COMBINATIONS if all(known[each] for each in needed)]

@@ -25,7 +25,7 @@ from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import QUEUES, JobsKnobs, Op, OpKind
 from quorker_sim.clients.drawn_requests import DrawnRequests
 from quorker_sim.clients.job_requests import JobRequests
-from quorker_sim.clients.ordering import OrderingClient
+from quorker_sim.clients.ordering import EnqueuingClient
 from quorker_sim.clients.requests import StoreRequests, handler_of
 from quorker_sim.clients.storage_api_requests import StorageApiRequests
 from quorker_sim.network.connection import SimConnection, SimQuery
@@ -42,7 +42,7 @@ from quorker_transport.machine import running_on
 from quorker_transport.member.node import Node
 
 
-class RealClient(OrderingClient):
+class RealClient(EnqueuingClient):
     """Implements `Requester` for one client process, so that the process can perform the operations
     of `SimClient`."""
 

@@ -168,12 +168,12 @@ async def test_schedule_with_dates_is_stored_when_the_cluster_has_reached_level_
 ):
     app = code()
     app.recurring(NEW, end_date=date(2026, 6, 30))(app.tasks["report"])
-    memory.store.obey(4)
+    memory.store.switch_to_level(4)
     async with process(memory, app):
         await next_checks()
         assert stored(memory) == {}
         (error,) = [record.message for record in caplog.records if record.levelno == logging.ERROR]
         assert "start_date= and end_date= need a cluster at level 5" in error
-        memory.store.obey(5)
+        memory.store.switch_to_level(5)
         await next_checks()
         assert stored(memory) == {"report": NEW}

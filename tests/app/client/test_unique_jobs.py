@@ -38,7 +38,7 @@ def test_enqueue_many_tells_for_each_call_whether_the_job_existed(app, quorker, 
 async def test_older_cluster_enqueues_the_job_but_cannot_tell_whether_it_existed(
     app, memory, serve, refresh, level, answers
 ):
-    memory.store.obey(level)
+    memory.store.switch_to_level(level)
     async with serve(app, workers=0):
         jobs = [await refresh.aenqueue(1), await refresh.aenqueue(1)]
         assert [job.existed for job in jobs] == answers

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from quorker import NO_RETRY, App, JobFailed, OpenConnection
-from quorker.worker.loops import watch_steps
+from quorker.worker.loops import watch_for_blocking
 
 pytestmark = pytest.mark.trio
 Serve = Callable[..., AbstractAsyncContextManager[OpenConnection]]
@@ -67,7 +67,7 @@ async def test_async_task_that_only_awaits_causes_no_warning_about_blocking(
     async def others_pass_time() -> None:
         clock.now += 60
 
-    assert await watch_steps("waits", waits()) == 3
+    assert await watch_for_blocking("waits", waits()) == 3
     assert warnings(caplog) == []
 
 
@@ -81,7 +81,7 @@ async def test_cancelled_task_runs_its_finally_block() -> None:
             ended.append("cleaned up")
 
     with trio.move_on_after(0) as scope:
-        await watch_steps("waits", waits())
+        await watch_for_blocking("waits", waits())
     assert (scope.cancelled_caught, ended) == (True, ["cleaned up"])
 
 
@@ -93,7 +93,7 @@ async def test_exceptions_thrown_into_the_coroutine_reach_the_task() -> None:
             return str(error)
 
     async def attempt() -> str:
-        return await watch_steps("waits", waits())
+        return await watch_for_blocking("waits", waits())
 
     running = attempt()
     running.send(None)

@@ -281,7 +281,7 @@ def test_unreachable_member_stops_getting_jobs_even_if_the_leader_was_overloaded
     cluster: Any,
 ) -> None:
     for replica in cluster.replicas.values():
-        replica.store.obey(NEWEST)
+        replica.store.switch_to_level(NEWEST)
     cluster.submit(2, Subscribe(("default",), 1))
     leader, session = cluster.replicas[1], cluster.sessions[2].session_id
     config, leader.config = leader.config, replace(leader.config, pending_groups_max=0, reserved_groups=0)

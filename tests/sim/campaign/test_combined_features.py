@@ -7,7 +7,7 @@ import pytest
 from quorker_core.jobs.commands.new_job import NewJob, StartOptions
 from quorker_sim.cases.coverage import SITUATIONS
 from quorker_sim.model.state import ModelJob
-from quorker_sim.oracles.job_checks import MEETINGS, meetings_of
+from quorker_sim.oracles.job_checks import COMBINATIONS, combinations_of
 
 LIMITED = StartOptions("k", 1)
 RATED = StartOptions("k", 0, 1, 100)
@@ -15,7 +15,7 @@ LOST_MEMBER = "limited member of a batch ran again after its worker died"
 
 
 def met(spec, term=1, **fields):
-    return meetings_of(ModelJob("J", spec, spec.parent_id, 0, term=1, **fields), term)
+    return combinations_of(ModelJob("J", spec, spec.parent_id, 0, term=1, **fields), term)
 
 
 def test_coverage_records_a_batch_job_with_a_limit_that_lost_its_worker():
@@ -49,4 +49,4 @@ def test_coverage_records_first_starts_of_jobs_with_combined_features():
 
 
 def test_every_feature_combination_is_a_required_situation():
-    assert {name for _, name in MEETINGS} <= set(SITUATIONS)
+    assert {name for _, name in COMBINATIONS} <= set(SITUATIONS)

@@ -19,7 +19,7 @@ from quorker_sim.campaign.determinism import Interpreter, interpreters
 from quorker_sim.cases.expansion import JOBS, SHORT, expand
 from quorker_sim.mutants import catalogue
 from quorker_sim.mutants.catalogue import AREAS, MUTANTS, fast
-from quorker_sim.mutants.hunt import HuntResult, digests, digests_in, hunt, left_behind
+from quorker_sim.mutants.hunt import HuntResult, digests, digests_in, hunt, run_fingerprint
 from quorker_sim.mutants.matrix import Row, is_accepted, measure, replayed
 from quorker_sim.mutants.mutant import PlantError, around, bug, instead, planted
 from quorker_sim.runs.cluster import run_case
@@ -182,7 +182,7 @@ def failures():
             areas.setdefault(MUTANTS[name].area, []).append((report.events, name))
     chosen = [sorted(runs)[len(runs) // 2][1] for runs in areas.values()]
     reports = {name: found(name).report for name in chosen}
-    return {name: (report.case.seed, left_behind(report)) for name, report in reports.items() if report}
+    return {name: (report.case.seed, run_fingerprint(report)) for name, report in reports.items() if report}
 
 
 def seeds():

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.trio
 async def test_session_is_open_only_while_it_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client_module, "IDLE_SECONDS", 0.2)
     async with cluster(1) as members, open_client(members.addresses, session_ttl=1.0) as client:
-        members.store.obey(NEWEST)
+        members.store.switch_to_level(NEWEST)
         await client.query("state", {"job_id": "0000000000000"})
         assert client.session_id == 0
         sessions: set[int] = set()

@@ -85,7 +85,7 @@ class Membership:
         self._own_address = ""
         self._asked = 0
         self._answered = trio.Event()
-        roster.as_of = self._change_after
+        roster.as_of = self._configuration_index
         roster.on_change = self.on_newer_address
         links.introduce = self._introduce
 
@@ -95,7 +95,7 @@ class Membership:
     def members(self) -> tuple[NodeId, ...]:
         return self._raft.configuration.members()
 
-    def _change_after(self) -> int:
+    def _configuration_index(self) -> int:
         """Return the log index of the current configuration, for `Roster.as_of`. A single voter
         returns the maximum, so that it ignores members of another cluster with the same name."""
         alone = self._raft.configuration.voters.incoming == (self._own,)

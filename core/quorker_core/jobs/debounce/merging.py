@@ -46,11 +46,11 @@ def merge_target(tables: Tables, spec: NewJob) -> str | None:
 def would_overtake(tables: Tables, job_id: str, spec: NewJob) -> bool:
     """Return whether merging `spec` into the job `job_id` would let it overtake other jobs that
     have the same ordered key."""
-    line = line_of(spec)
-    return line != "" and next(reversed(tables.ordered_keys[line])) != job_id
+    key = ordered_key_of(spec)
+    return key != "" and next(reversed(tables.ordered_keys[key])) != job_id
 
 
-def line_of(spec: NewJob) -> str:
+def ordered_key_of(spec: NewJob) -> str:
     """Return the ordered key of a job, or "" if it has none."""
     return spec.start.key if spec.start is not None and spec.start.ordered else ""
 

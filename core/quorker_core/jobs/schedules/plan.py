@@ -27,7 +27,7 @@ After: TypeAlias = Callable[[int], int]
 """A function that returns a schedule's first slot (due time) after an instant."""
 
 
-class _Clock:
+class _EvaluationCounter:
     """Counts how often a schedule is evaluated."""
 
     def __init__(self) -> None:
@@ -72,10 +72,10 @@ def due_steps(tables: Tables, wt: int) -> tuple[ScheduleStep, ...]:
     first = tables.recurring.plan.head
     if first is None or first[0] > wt:
         return ()
-    clock, steps = _Clock(), list[ScheduleStep]()
+    evaluations, steps = _EvaluationCounter(), list[ScheduleStep]()
     budget = _job_budget(tables)
     for next_wt, recurring_id in tables.recurring.plan:
-        if next_wt > wt or len(steps) >= STEPS_MAX or clock.spent >= EVALUATIONS_MAX:
+        if next_wt > wt or len(steps) >= STEPS_MAX or evaluations.spent >= EVALUATIONS_MAX:
             break
         entry = tables.recurring[recurring_id]
         if next_wt != NOT_PLANNED:
@@ -84,7 +84,7 @@ def due_steps(tables: Tables, wt: int) -> tuple[ScheduleStep, ...]:
             if not has_capacity(tables, entry, 1):
                 continue
         fired = tables.recurring.fired_slots.get(recurring_id, ())
-        step = _step(entry, wt, min(budget, SLOTS_PER_STEP_MAX), clock.of(entry), fired)
+        step = _step(entry, wt, min(budget, SLOTS_PER_STEP_MAX), evaluations.of(entry), fired)
         budget -= len(step.slots)
         steps.append(step)
     return tuple(steps)

@@ -84,7 +84,7 @@ def _new_jobs(tables: Tables, jobs: tuple[NewJob, ...]) -> Iterator[NewJob]:
     made: set[Kind | str] = set()  # the kinds of the new debounced jobs, and the keys of the other new jobs
     last_in_line: dict[str, Kind | None] = {}
     for spec in jobs:
-        kind, line = kind_of(spec), debounce.line_of(spec)
+        kind, line = kind_of(spec), debounce.ordered_key_of(spec)
         identity = kind if debounce.is_debounced(spec) else spec.unique_key
         if kind and line in last_in_line:
             is_new = last_in_line[line] != kind

@@ -35,7 +35,7 @@ def choose_session(tables: Tables, job: Job, queue: Queue, first_in_line: Sessio
     session: Session | None = first_in_line
     if not _can_run(task, version, first_in_line):
         session = _first_ready(tables, queue, _has_version if version else _has_task, task, version)
-    if session is None and not version and _has_busy_worker(tables, queue, task):
+    if session is None and not version and _has_worker_for_task(tables, queue, task):
         session = first_in_line  # This worker lacks the task, so it will postpone the job itself.
     if session is None:
         defer(tables, job)
@@ -77,7 +77,7 @@ def _has_no_suspect(tables: Tables, session: Session, task: str, version: int) -
     return _can_run(task, version, session) and not _runs_suspect(tables, session)
 
 
-def _has_busy_worker(tables: Tables, queue: Queue, task: str) -> bool:
+def _has_worker_for_task(tables: Tables, queue: Queue, task: str) -> bool:
     """Return whether any worker of the queue, even one without a free slot, may have this task. At
     format level 3 the answer is always True."""
     if (queue.name, task) not in tables.served:

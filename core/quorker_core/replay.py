@@ -101,7 +101,7 @@ class Matcher:
         self._counts: dict[str, int] = {}
         # The ids of the recorded calls, for the task's body and for each `gather` branch.
         self._recorded: dict[str, list[str]] = {}
-        # For each recorded call: its id without the number, and the digest of its arguments.
+        # Maps each recorded id, such as `charge#2`, to `charge` and the digest of the arguments.
         self._kinds: dict[str, tuple[str, bytes]] = {}
         self._unused: dict[tuple[str, bytes], deque[str]] = {}
         self._used: set[tuple[str, bytes]] = set()

@@ -6,8 +6,8 @@ from quorker_transport.machine import this_machine
 
 
 def monotonic_ms() -> int:
-    """Return milliseconds that never jump, and count while the machine is suspended (guarantee
-    T3)."""
+    """Return the milliseconds of a clock that never jumps. The clock keeps counting while the
+    machine is suspended, which guarantee T3 needs."""
     return this_machine().monotonic_ns() // 1_000_000
 
 

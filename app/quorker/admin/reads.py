@@ -401,8 +401,8 @@ def limit(key: str) -> Operation[LimitRow | None]:
 
 
 def allowances(limit: int, after: str = "") -> Operation[dict[str, LimitRuleRow]]:
-    """Return the allowed concurrency and rate of each limit key in one page. The page is the one
-    that `limits` returns for the same `limit` and `after`."""
+    """Return the allowed concurrency and rate of the limit keys that `limits` lists, if it is
+    called with the same arguments. `limit` is the page size."""
     found = yield from if_supported("limit_rules", start=position(after), count=limit)
     return {rule.key: rule for rule in map(LimitRuleRow.of, found or ())}
 

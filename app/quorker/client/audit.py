@@ -77,6 +77,7 @@ def audited_by_app(change: Operation[T], what: str, path: str = "") -> Operation
     """Run a change that the code of an app requests, and add a routine entry to the audit trail if
     the change returns a true value. An error reaches the caller at once, and adds no entry."""
     result = yield from change
-    if result and current_body.get() is None:  # A durable job has a step record of the change.
+    # A durable job needs no audit entry, because it records the change as one of its steps.
+    if result and current_body.get() is None:
         yield from write(author_or_default(None), what, path, routine=True)
     return result

@@ -92,7 +92,7 @@ def _gives_up_early(request: Request) -> bool:
 
 
 class _DashboardGateway(ConnectionHost):
-    """Performs the requests of an operation, which may run in a thread."""
+    """Sends the dashboard's requests to the cluster, also for code that runs in a thread."""
 
     async def request(self, request: Request) -> Decoded:
         if _gives_up_early(request):

@@ -1,7 +1,7 @@
 """Wakes a waiting job at its deadline, or when a timeout of its event loop would have ended.
 
 An alarm is the record of a sleep that no call of the body waits for. The store wakes a job when any
-of its waits ends, so alarms need no rule of their own. The place (record name) of an alarm contains
+of its waits ends, so alarms need no rule of their own. The place (record id) of an alarm contains
 `@`, so a replay does not check its order, and adding or removing an alarm is never a mismatch.
 """
 

@@ -112,7 +112,7 @@ class Branch:
         return place
 
     def reach_key(self, name: str, key: str) -> str:
-        """Return the place (record name) of a step that is called with `step.using(key=...)`."""
+        """Return the place (record id) of a step that is called with `step.using(key=...)`."""
         place = keyed_place(name, key)
         if place in self.run.matcher.reached:
             self.require_running()

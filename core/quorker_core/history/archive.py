@@ -277,8 +277,8 @@ class Archive:
                 )
         surplus = sum(group.size for group in groups) - max_bytes
         if surplus > 0 and (hits := up_to_bytes(database.scan(RecordScan("number", REMOVED_MAX)), surplus)):
-            # Mark all older numbers as covered. Otherwise this member would copy the ones it lacks
-            # from other members, only to remove them again because of the size limit.
+            # Stop counting older records as missing. Otherwise this member would copy them from
+            # other members, only to remove them again because of the size limit.
             older = 1, hits[-1].number
             self._write((), [hit.number for hit in hits], union([older, *self.covered]))
             has_more |= len(hits) == REMOVED_MAX

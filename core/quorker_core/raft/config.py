@@ -37,7 +37,7 @@ class RaftConfig:
 
     `apply_unstable` applies committed entries before they are durable on this member, and
     `early_vote_requests` requests votes before our own vote is durable. Both are unsafe with our
-    drivers. They exist only to run etcd's test transcripts, which behaves this way.
+    drivers. They exist only to run the test transcripts of etcd, which behaves this way.
     """
 
     node_id: NodeId

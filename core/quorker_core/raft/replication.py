@@ -332,7 +332,7 @@ def on_heartbeat(raft: RaftState, message: Heartbeat) -> None:
         rejoin.send_requests(raft)
 
 
-# Everyone applies
+# Every member applies the committed entries
 
 
 def flush_applies(raft: RaftState) -> None:

@@ -39,8 +39,11 @@ class Use(NamedTuple):
 
 
 class Stretch(NamedTuple):
-    """Describes a period in which the object under test keeps the same state. The period begins by
-    `first_return` at the latest, and lasts at least until `last_call`."""
+    """Describes a period in which the object under test keeps the same state.
+
+    The operations `numbers` produce or need that state. So the period had begun when the first of
+    them returned (`first_return`), and had not ended when the last was called (`last_call`).
+    """
 
     first_return: float
     last_call: float

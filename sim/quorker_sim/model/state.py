@@ -209,7 +209,8 @@ class ModelState:
         self.jobs_max, self.locks_max = DEFAULT_LIMITS.max_jobs, DEFAULT_LIMITS.max_locks
         self.least_ms = self.least_since = 0  # the minimum retention, and since when it applies
         self.evicted: Iterator[str] = iter(())  # the jobs that the store evicted in this entry
-        self.fetched: dict[int, Fetched] = {}  # by token, the longest without renewal first
+        # The fetched jobs by lease token, ordered by the last renewal of their leases.
+        self.fetched: dict[int, Fetched] = {}
         self.foreign: dict[str, None] = {}  # jobs whose state a storage API call has changed
         self.call_value: Decoded = None  # the value that the store returned for the current storage API call
         self.caller = 0

@@ -607,8 +607,8 @@ def joining(seed: int) -> Case:
 
 
 def damaged(seed: int) -> Case:
-    """Return a case in which members repeatedly crash or lose data, so that the votes and entries
-    that a voter has lost matter at once."""
+    """Return a case in which members repeatedly crash or lose data. Elections are frequent, so a
+    member that has forgotten a vote or an entry soon takes part in one."""
     case = expand_plain(seed, replace(DAMAGE, sizes=(3,)))
     kinds = (FaultKind.LOSE_SUFFIX, FaultKind.CRASH, FaultKind.WIPE, FaultKind.ISOLATE)
     targets = (Target.FOLLOWER, Target.LEADER)

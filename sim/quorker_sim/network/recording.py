@@ -100,7 +100,7 @@ class RecordingNetwork(Network):
         self._cutting.clear()
 
     def _mark_lost(self, number: int, source: int, target: int) -> None:
-        """Mark a message as lost, with the fault that cut its link as a further cause."""
+        """Mark a message as lost. If faults have cut its link, add them to the event's causes."""
         event = self._story[number]
         cutting = self._cutting.get((source, target), [])
         event.causes = tuple(dict.fromkeys((*event.causes, *(cause for cause in cutting if cause))))

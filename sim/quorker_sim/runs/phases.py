@@ -141,7 +141,7 @@ class Phases(ABC, Generic[HostT]):
         self.phase("chaos", self.case.chaos_ns)
 
     def start(self) -> None:
-        """Start the members, and the processes of the operations and faults of the case."""
+        """Start the members, and the simpy processes that run the case's operations and faults."""
         for node in self.nodes.values():
             node.start()
         self.begin()

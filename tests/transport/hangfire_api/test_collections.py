@@ -197,7 +197,7 @@ async def test_list_trim_keeps_an_inclusive_range(
 # Hashes -------------------------------------------------------------------------------------------
 
 
-async def test_hash_merges_and_keeps_null_values(storage: StorageConnection) -> None:
+async def test_writes_to_a_hash_merge_its_fields_and_can_store_none(storage: StorageConnection) -> None:
     await storage.set_range_in_hash("k", {"a": "1", "b": None})
     assert await write(storage, lambda tx: tx.set_range_in_hash("k", {"b": "2", "c": ""})) == [1]
     assert await storage.get_all_entries_from_hash("k") == {"a": "1", "b": "2", "c": ""}

@@ -90,10 +90,10 @@ def _stop_waiting(_: object) -> trio.lowlevel.Abort:
 class SessionDriver:
     """Submits the commands of one session, and passes its jobs to at most one worker.
 
-    `wake` is called when `session` has commands to send. `out_of_reach` names the unreachable
-    members, for the error of a command that found no leader. `level` returns a format level that
-    the cluster is known to have reached. Call `flush_coalesced` before taking a group of commands
-    from `session`.
+    The driver calls back its owner: `wake` when `session` has commands to send, `out_of_reach` to
+    name the unreachable members in an error, and `level` to get a format level that the cluster
+    has reached. The driver merges small commands, so the owner must call `flush_coalesced` before
+    it takes commands from `session`.
     """
 
     def __init__(

@@ -58,10 +58,10 @@ def announced(cluster_id: bytes, store: JobStore) -> dict[NodeId, PeerIdentity]:
 
 
 def last_announced(cluster_id: bytes, replica: Replica) -> dict[NodeId, PeerIdentity]:
-    """Return the recorded identities, including those in entries that may not be committed.
+    """Return the identity of each member's data directory, also from uncommitted log entries.
 
     After a start, a member does not know which entries are committed. Until it does, it must refuse
-    any peer whose directory differs from the one in those entries, so that the peer cannot vote.
+    any peer whose directory differs from the one in its log, so that the peer cannot vote.
     """
     found = announced(cluster_id, replica.store)
     held = replica.raft.log

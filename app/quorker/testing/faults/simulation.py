@@ -126,8 +126,8 @@ class FaultSimulation:
         self._nursery.start_soon(heal)
 
     def overtake(self) -> None:
-        """Call the next function that was passed to `World.at_any_time`, as the test itself would.
-        If the function raises, the run ends."""
+        """Call the next function that was passed to `World.at_any_time` now, ahead of the running
+        job. If the function raises, the run ends."""
         request = self.any_time_calls.pop(0)
 
         call = partial(request.function, *request.args, **request.kwargs)

@@ -121,7 +121,7 @@ def _complete(kernel: Kernel, tokens: Iterable[int], results: Iterable[bytes]) -
     ends: list[tuple[Job, StateData, int, bytes]] = []
     for token, result in zip(tokens, results, strict=True):
         lease = kernel.leases.get(token)
-        job = kernel.jobs.recent.get(lease.job_id) if lease else None  # A running job is never packed.
+        job = kernel.jobs.recent.get(lease.job_id) if lease else None  # `recent` has all running jobs.
         if lease is None or job is None or job.token != token:
             stale.append(token)
             continue

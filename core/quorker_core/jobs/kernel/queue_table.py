@@ -198,7 +198,7 @@ class QueueTable(dict[str, QueueT], Table):
         self.to_dispatch[queue.name] = None
 
     def divert_entry(self, entry: QueueEntry, job: Job, options: StartOptions) -> bool:
-        """Let a subclass keep an entry outside the priority levels, and return whether it does."""
+        """Return True if a subclass has stored this entry itself, for example with its tenant."""
         return False
 
     def _track(self, job_id: str, entry: QueueEntry) -> None:

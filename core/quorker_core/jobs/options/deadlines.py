@@ -48,6 +48,6 @@ def expire_if_late(tables: Tables, job: Job) -> bool:
     whether the job was deleted."""
     if not 0 < tables.start_by.get(job.id, 0) <= tables.wt:
         return False
-    tables.next_token()  # uses up a token, which limits how many jobs one log entry expires
+    tables.next_token()  # A log entry has a limited number of tokens, which bounds its work.
     expire(tables, job)
     return True

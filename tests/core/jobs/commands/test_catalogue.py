@@ -431,7 +431,7 @@ def test_options_that_jobs_share_are_encoded_once() -> None:
 
 
 @pytest.mark.parametrize("number", [70.0, True, "70", None, 71])
-def test_job_list_under_another_command_number_is_refused(number: object) -> None:
+def test_enqueue_with_a_wrong_command_number_is_refused(number: object) -> None:
     with pytest.raises(BadCommand):
         commands.decode([number, [["t", b""]]])
 

@@ -112,7 +112,7 @@ def test_woken_jobs_start_before_new_jobs_and_the_oldest_starts_first():
     assert [each.job_id for each in flow.take_grants()[2:]] == [first, flow.id, fresh]
 
 
-def test_step_retry_is_stored_as_a_wait_that_a_repeated_write_does_not_restart():
+def test_resending_a_step_retry_does_not_restart_its_delay():
     flow = Flow()
     flow.wait("a#1", "step", state="waiting", tries=1, delay_ms=10)
     flow.pass_time(10)

@@ -164,7 +164,7 @@ def test_emptied_list_loses_its_expiry(tables: Collections) -> None:
 # Hashes -------------------------------------------------------------------------------------------
 
 
-def test_hash_merges_and_keeps_null_values(tables: Collections) -> None:
+def test_writes_to_a_hash_merge_its_fields_and_can_store_none(tables: Collections) -> None:
     assert tables.hashes.merge("k", {"a": "1", "b": None}) == 2
     assert tables.hashes.merge("k", {"b": "2", "c": "3"}) == 1
     assert tables.hashes.entries("k") == {"a": "1", "b": "2", "c": "3"}

@@ -164,8 +164,8 @@ def describe_unfinished(job: JobDetailRow) -> Operation[str]:
 
 
 def is_served(queue: str) -> Operation[bool]:
-    """Return whether a worker or a program that uses the storage API takes jobs from this queue,
-    even if it is paused. Return True if that is unknown."""
+    """Return whether a worker, or a program that uses the storage API, listens to this queue.
+    Paused workers count too. Return True if the cluster cannot tell."""
     try:
         sessions = yield QueryRequest("sessions", {"start": 0, "count": WORKERS_READ_MAX})
         announced = yield QueryRequest("servers", {})

@@ -200,8 +200,8 @@ async def _wait_turn(connection: Connection, request: LockRequest, ticket: int) 
 async def _query_ticket(
     connection: Connection, args: dict[str, object], consistency: Consistency
 ) -> TicketRow:
-    """Query the state of a ticket. Retry while there is no majority, because no lock can be granted
-    then."""
+    """Query whether a request for a lock (a ticket) was granted. Keep asking while the cluster has
+    no majority, because the caller has to wait for the lock in that case anyway."""
     while True:
         with suppress(NotApplied):
             return TicketRow.of((await connection.query("lock_ticket", args, consistency=consistency)).value)

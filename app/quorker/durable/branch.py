@@ -69,7 +69,7 @@ class Branch:
     async def record(self, new: StepRecord, command: Command | None = None) -> StepRecord:
         """Return the step record of a call whose outcome the store decides, such as a wait or a
         command. If the call has no record yet, write `new`. The caller sets `new.place` to the name
-        of the call, and this method replaces it with the full record name."""
+        of the call, and this method replaces it with the full record id."""
         record = self.find(place := self.reach(new.place, new.digest), new.digest)
         with self.uninterrupted(place):
             if record is None:

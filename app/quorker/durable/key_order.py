@@ -46,7 +46,7 @@ def _was_written_once(record: StepRecord) -> bool:
 
 
 def _recorded_ranks(records: Iterable[StepRecord]) -> dict[str, Rank]:
-    """Return a sort key for each finished step that was called with a key, by record name. The sort
+    """Return a sort key for each finished step that was called with a key, by record id. The sort
     keys put the steps in the order in which they ended.
 
     Records are listed in the order of their first writes. For steps that ended in their first try,

@@ -73,7 +73,7 @@ def _previous_start_wt(job_id: str) -> Operation[int]:
 
 class BodyCode(NamedTuple):
     """Holds the function of a durable task and the settings with which it runs. Values above
-    `bytes_max` go to the folder `large_values`, if there is one. `lost` maps (record name, try
+    `bytes_max` go to the folder `large_values`, if there is one. `lost` maps (record id, try
     number) to the failure of each step try whose process died or whose thread was abandoned."""
 
     function: UserFunction
@@ -125,7 +125,7 @@ class BodyRun:
         self.only_replays = bool(self.closing) or gateway is None
         self.report: Command | None = None
         self.waits: list[str] = []  # the names of the records that suspended branches wait for
-        self.alarms: list[str] = []  # the record names of timers that must also wake the job
+        self.alarms: list[str] = []  # the record ids of timers that must also wake the job
         self.deadline_wt = 0
         self.interrupted = ""  # says which call the body has cancelled
         self.running_steps = 0
@@ -136,7 +136,7 @@ class BodyRun:
         self.is_over = False  # The run has ended in any way.
         self.threads: list[ThreadWork] = []
         self.can_interrupt = False  # Whether a signal can reach the thread of the body.
-        # The record names of calls to which the code passes another time or value than was
+        # The record ids of calls to which the code passes another time or value than was
         # recorded.
         self.changed: list[str] = []
         # A replay fills the next three attributes for `closing.py`. The two sets hold the record

@@ -46,7 +46,9 @@ FAILED_EVICTED_RECENTLY: Final = "stats:failed-evicted:recently"
 """This counter also counts failed jobs that were evicted early, but it is removed after
 `RECENTLY_MS` without such an eviction."""
 RECENTLY_MS: Final = 3600 * 1000
-OLD_RESULT_MS: Final = 600 * 1000  # results of this age are evicted before succeeded jobs
+# Results that are stored apart from jobs, such as Celery's, are evicted before succeeded jobs once
+# they are this old.
+OLD_RESULT_MS: Final = 600 * 1000
 
 
 class _Result(NamedTuple):

@@ -89,7 +89,7 @@ class Backup:
             yield Copy.of(self.replayed[start : start + REPLAYED_AT_ONCE]).without(seen)
 
     def count_missing(self, covered: Ranges) -> int:
-        """Return how many history records the store expects whose numbers are not in `covered`."""
+        """Return how many records are missing from a history that has the records `covered`."""
         history = self.store.history
         return count_of(without(((history.forgotten + 1, history.last + 1),), covered))
 

@@ -48,7 +48,7 @@ CLOCK_ORIGIN_WT: Final = 1_735_689_600_000  # 2025-01-01 UTC
 # Lower restore epochs are reserved, because version 0.2.0 counted them up from 1.
 FIRST_CLOCK_EPOCH: Final = 32
 ENTRIES_PER_MS: Final = 32
-# A restored cluster starts in the first half of an epoch's indexes, so that its log can grow.
+# A restored cluster starts in the lower half of the possible log indexes, so that its log can grow.
 START_INDEXES: Final = (INDEX_MAX + 1) // 2
 
 CLOCK_SKEW_MS: Final = 60_000  # how far in the future a backup's time may be

@@ -160,8 +160,8 @@ class RaftState:
 
     @property
     def rejoin_name(self) -> int:
-        """Return the rejoin id, which keeps leaders from counting our responses, or 0 if this
-        member is not rejoining."""
+        """Return the number that identifies this member's rejoin, or 0 if it is not rejoining. A
+        leader counts no response with such a number toward a majority."""
         return 0 if self.rejoining is None else self.rejoining.name
 
     @property

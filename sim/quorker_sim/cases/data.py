@@ -43,8 +43,8 @@ UNITS: Final = {"_ns": NANOSECONDS, "_ms": MILLISECONDS, "_ppm": CHANCE}
 
 @dataclass(frozen=True, slots=True)
 class FieldSpec:
-    """Describes one field of a dataclass. The field is named `attribute` in Python and `key` in a
-    table."""
+    """Describes one field of a dataclass. `attribute` is its name in Python, and `key` is its name
+    in a scenario file."""
 
     attribute: str
     key: str

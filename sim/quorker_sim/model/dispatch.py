@@ -203,7 +203,7 @@ def choose_queue(state: ModelState, session: ModelSession, queues: list[str]) ->
 
 def offer_slot(state: ModelState, session: ModelSession) -> None:
     if session.slots_by_queue and session.id in state.turns and len(session.dispatched) < session.slots:
-        state.turns.remove(session.id)  # The session may still have a slot for another queue.
+        state.turns.remove(session.id)  # It moves to the end of the turns, even if it was ready.
     if session.id not in state.turns and len(session.dispatched) < session.slots:
         state.turns.append(session.id)
 

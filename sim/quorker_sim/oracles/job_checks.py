@@ -368,8 +368,8 @@ class JobOracles:
     # ------------------------------------------------------------------ the end
 
     def scan(self, store: JobStore) -> None:
-        """Check that each acknowledged job is in the store [J1] exactly once [C2], and that no
-        refused job is [C3]."""
+        """Check that the store has each acknowledged job exactly once, and no refused job
+        (guarantees J1, C2 and C3)."""
         found: dict[bytes, list[str]] = {}
         for job in store.jobs.values():
             found.setdefault(name_in(job.spec.args), []).append(job.id)

@@ -381,8 +381,9 @@ class ConnectedClient:
                     )
 
     def _keep_notice(self, notice: Notice) -> None:
-        """Queue a notice for a slow client, without encoding it yet. A queued grant then needs no
-        copy of the job's arguments, and does not delay the replies that renew the session."""
+        """Hold back a notice, such as a job grant, until a slow client can take it. The notice is
+        not encoded yet, so it needs no copy of the job's arguments. Replies are sent ahead of it,
+        so the client can still renew its session."""
         if not self._notices:
             self._start(self._send_notices)
         self._notices.append(notice)

@@ -169,8 +169,8 @@ class Playground:
     def drop(self, number: int) -> None:
         """Lose the message in flight whose event has this number.
 
-        The network decides the fate of a message when it is sent. So the session runs again, with
-        the link cut around that instant. Other messages of that instant on the link are lost too.
+        The network decides the fate of a message when it is sent. So the whole run is repeated,
+        with the link cut at that instant. Other messages of that instant on the link are lost too.
         """
         sent = self.narration.in_flight[number]
         drop = VisitorAction(max(0, sent.at_ns // MS - 1), "drop", *ends_of(sent))

@@ -77,7 +77,7 @@ class Reloaded:
 # ---------------------------------------------------------------------- with jobs on disk
 
 SAME_ANSWERS: Final = "jobs on disk get the same answers"
-RECALLS_MAX: Final = 10  # the most recalls from disk for one command; a recalled job may need another
+RECALLS_MAX: Final = 10  # One command may load jobs from disk this often, as one job can need another.
 _PARTS_OF_A_JOB: Final = ("job_journal", "job_steps", "job_signals")
 _DEPEND_ON_MEMORY: Final = frozenset({c.CancelBatch.OP, c.ConfigureHistory.OP, c.RecallJobs.OP})
 

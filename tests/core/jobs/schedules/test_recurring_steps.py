@@ -121,7 +121,7 @@ def test_advance_of_a_paused_or_stopped_schedule_has_no_effect(lone: LoneStore) 
     assert (row(lone)["error"], row(lone)["next_wt"]) == ("why", None)
 
 
-def test_schedule_advance_proposed_before_a_pause_fires_no_slot_from_during_the_pause(
+def test_delayed_command_does_not_fire_the_slots_that_a_paused_schedule_has_skipped(
     lone: LoneStore,
 ) -> None:
     lone.do(every())

@@ -7,6 +7,7 @@ The client tells the oracle `Beliefs` which jobs and locks it believes that it h
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from quorker_core.errors import QuorkerError
@@ -77,6 +78,8 @@ class SimClient(SessionClient, EnqueuingClient):
         )
         self._beliefs = beliefs
         self._work_key = key(world.case.seed, "work", number)
+        # In runs with drawn jobs, this worker also asks for more jobs whenever its slots are full.
+        self._prefetches = any(op.kind in (OpKind.JOBS, OpKind.BLEND) for op in world.case.ops)
         self._executing: dict[int, JobGrant] = {}
         # The tokens of completed jobs, which will be reported in one command.
         self._completed: list[int] = []
@@ -232,6 +235,13 @@ class SimClient(SessionClient, EnqueuingClient):
         if grant.timeout_ms:  # The job stops in time, even with a wrong clock.
             work_ns = min(work_ns, grant.timeout_ms * MS * 8 // 10)
         self._after(work_ns, lambda: self._worked(grant, word))
+        if self._prefetches and len(self._executing) == self._knobs.slots and not self.calm:
+            self._after(work_ns // 2, partial(self._prefetch, 2))
+
+    def _prefetch(self, count: int) -> None:
+        if self._knows(c.PrefetchJobs):
+            self.submit(c.PrefetchJobs(count, ("task",)), OUTCOME_MS)
+        self._send_pending()
 
     def _worked(self, grant: JobGrant, word: int) -> None:
         if grant.task == POISON and self.home is None:
@@ -277,9 +287,7 @@ class SimClient(SessionClient, EnqueuingClient):
         tokens, self._completed = tuple(self._completed), []
         if tokens:
             self.submit(c.CompleteJobs(tokens, (b"done",) * len(tokens)), OUTCOME_MS)
-            if self._knows(c.PrefetchJobs):
-                self.submit(c.PrefetchJobs(len(tokens) + 1, ("task",)), OUTCOME_MS)
-            self._send_pending()
+            self._prefetch(len(tokens) + 1)
 
     def _stop(self, token: int) -> None:
         """Stop a job whose lease this client no longer holds."""

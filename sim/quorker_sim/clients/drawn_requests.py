@@ -20,6 +20,7 @@ from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import ALL_TENANTS, BadCommand
 from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, SCHEDULED
 from quorker_core.jobs.tenants.handlers import SETTINGS
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
@@ -34,6 +35,7 @@ from quorker_sim.world.randomness import MILLION, Stream, key
 KINDS: Final = 4
 LENDINGS: Final = 5
 LEND_EVERY_MS: Final = 15
+INTERFERE_AFTER_MS: Final = 20
 NEWEST_OPTIONS: Final = 4
 POISON_PPM: Final = 100_000
 TRIES_MAX: Final = 10  # attempts to draw a command whose fields fit together
@@ -152,11 +154,16 @@ class DrawnRequests(Requests):
         if key(case.seed, "patience", client.id) % 3:
             self.patience_ms = OUTCOME_MS  # Otherwise an election would drop most commands.
 
-    def jobs(self, op: Op, *always: str) -> None:
-        """Enqueue a series of jobs of one kind, in one command or with short pauses."""
+    def jobs(self, op: Op, *always: str, sometimes: Sequence[str] = ()) -> None:
+        """Enqueue a series of jobs of one kind, in one command or with short pauses. All jobs get
+        the options in `always`, and half of them also get those in `sometimes`."""
         draw = self.draw(op, "jobs")
         kind = 0 if always and draw.chance(500_000) else draw.below(KINDS)
-        make = partial(self.drawn_job, draw, kind, always, op.draw)
+
+        def make() -> Made:
+            more = sometimes if sometimes and draw.below(2) else ()
+            return self.drawn_job(draw, kind, (*always, *more), op.draw)
+
         count, pause_ms = draw.between(1, 5 if kind else 8), draw.choice((0, 1, 10, 40))
         if not pause_ms:
             self.enqueue(*[make() for _ in range(count)])
@@ -164,8 +171,27 @@ class DrawnRequests(Requests):
             self.client.later(position * pause_ms, lambda: self.enqueue(make()))
         for position in range(1, LENDINGS + 1) if self._swarm.level >= c.LendPlace.LEVEL else ():
             self.client.later(position * LEND_EVERY_MS, partial(self._lend_place, self.draw(op, "lend")))
+        self.client.later(INTERFERE_AFTER_MS, partial(self._interfere, self.draw(op, "interfere")))
 
     blend = jobs
+
+    def _interfere(self, draw: Stream) -> None:
+        """Perhaps delete a waiting job or pause its queue, and undo that a little later. Commands
+        with random values rarely come in such pairs."""
+        store, commands = self.client.oracles.current_store(), self._swarm.commands
+        waiting = [job for job in store.jobs.values() if job.state in (ENQUEUED, SCHEDULED, AWAITING)]
+        special = [job for job in waiting if job.id in store.start_by or job.state == AWAITING]
+        if not waiting or draw.below(2):
+            return
+        job = draw.choice(special or waiting)
+        pairs: Sequence[tuple[c.Command, c.Command]] = (
+            (c.DeleteJob(job.id), c.RestoreJob(job.id)),
+            (c.SetQueuePaused(job.spec.queue, paused=True), c.SetQueuePaused(job.spec.queue, paused=False)),
+        )
+        change, undo = draw.choice(pairs)
+        if type(undo) in commands:
+            self.submit(change)
+            self.client.later(draw.choice((1, 30, 200)), partial(self.submit, undo))
 
     def _lend_place(self, draw: Stream) -> None:
         """Send a `LendPlace` command that lets a queued job start in the place of a running job
@@ -195,8 +221,9 @@ class DrawnRequests(Requests):
 
     def debounce(self, op: Op) -> None:
         """Enqueue a series of debounced jobs. Most series have a delay, so that later calls find an
-        earlier job still waiting."""
-        self.jobs(op, *("start.debounce", "delay_ms", "start.debounce_max_ms")[: min(3, 1 + op.draw % 4)])
+        earlier job still waiting. Only some calls expire, so that a merge changes the expiry."""
+        always = ("start.debounce", "delay_ms", "start.debounce_max_ms")[: min(3, 1 + op.draw % 4)]
+        self.jobs(op, *always, sometimes=("start.within_ms",))
 
     def set_rule(self, op: Op) -> None:
         """Set a rule. Then usually enqueue several jobs to which the rule applies, to reach its

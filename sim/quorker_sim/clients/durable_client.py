@@ -28,6 +28,7 @@ from quorker_sim.world.randomness import Stream
 OUTDATED: Final = 2  # the client that runs an older version of the task
 # The first signal name is listed three times, so that a job often gets several signals of one name.
 NAMES: Final = (*SIGNALS, *2 * SIGNALS[:1])
+BRANCHES: Final = ("", "", "gather#1/0/", "gather#1/1/")  # the prefixes of the ids of step records
 RECORDS_MAX: Final = 10  # the most step records of one job
 ENDS_PPM: Final = 200_000  # the chance that a job's run ends after it writes a step record
 INTERRUPTED_PPM: Final = 90_000
@@ -127,7 +128,8 @@ class DurableClient(SimClient):
         write = partial(c.WriteStep, grant.job_id, grant.token)
         if due := next((each for each in records.values() if each.state == "due"), None):
             return write(StepRecord(due.place, tries=due.tries + 1))
-        new = partial(StepRecord, f"{UNDO if grant.steps.closing else ''}call#{grant.token}.{len(records)}")
+        prefix = UNDO if grant.steps.closing else draw.choice(BRANCHES)
+        new = partial(StepRecord, f"{prefix}call#{grant.token}.{len(records)}")
         if not draw.below(4):
             kind = draw.choice([*ENCLOSABLE.values()]) if draw.below(4) else c.EnqueueJobs
             if command := requests.drawn_command(kind, draw, requests.some_job(draw), []):
@@ -141,6 +143,8 @@ class DurableClient(SimClient):
             new("any", delay_ms=delay_ms, jobs=children, signals=signals),
             new("commit") if draw.below(2) else new(tries=1),
         ]
+        if other := requests.some_job(draw):  # Unlike a child, it may have moved to the history.
+            choices.append(new("job", delay_ms=delay_ms, jobs=(other.id,)))
         if children:
             choices += [
                 new("job", jobs=children[-1:]),

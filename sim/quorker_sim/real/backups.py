@@ -86,14 +86,27 @@ def _check_founder(backup: JobStore, founder: JobStore, *, is_paused: bool) -> N
     queues = {spec.queue for spec in (*waiting, *(each.job for each in founder.recurring.values()))}
     running = [name for name in queues if name not in founder.queues or not founder.queues[name].paused]
     running += [each.id for each in founder.recurring.values() if not each.paused]
+    earlier = [queue for queue in backup.queues.values() if queue.paused]
+    taken_over = [queue.name for queue in earlier if founder.queues[queue.name].author != queue.author]
     for problem, found in (
         ("lacks", lost or (kept[0] != kept[1] and kept[0])),
         ("has the sessions or leases", [*founder.sessions, *founder.leases]),
         ("has the former members", table_in(founder).places),
         ("does not pause", is_paused and sorted(running)),
+        ("takes over the pauses of", taken_over),
     ):
         if found:
             raise Violation(LOST, f"a restored store {problem} {found}")
+
+
+def _check_later_restores(backup: JobStore) -> None:
+    """Check that a later restore of one backup issues higher tokens than an earlier one, even if
+    its operator gives the lowest epoch that is allowed."""
+    first = restore.first_position(backup, CLOCK_ORIGIN_WT, CLOCK_ORIGIN_WT + 60_000)
+    for epoch in (None, backup.epoch + 1):
+        second = restore.first_position(backup, CLOCK_ORIGIN_WT, CLOCK_ORIGIN_WT + 61_000, epoch)
+        if second <= first:
+            raise Violation("tokens grow [C6]", f"two restores of one backup begin at {first} and {second}")
 
 
 async def _store(archive: Archive, part: Copy) -> None:
@@ -128,12 +141,7 @@ async def take_backup(deployment: Deployment, client: Client) -> TakenBackup:
     restore.pause_all(founder.store)
     founder.begin_anew(restore.first_position(founder.store, 0, 0, founder.store.epoch + 1))
     _check_founder(contents.store, founder.store, is_paused=True)
-    first, second = (
-        restore.first_position(contents.store, CLOCK_ORIGIN_WT, CLOCK_ORIGIN_WT + ms)
-        for ms in (60_000, 61_000)
-    )
-    if second <= first:
-        raise Violation("tokens grow [C6]", f"two restores of one backup begin at {first} and {second}")
+    _check_later_restores(contents.store)
     _check_damage_is_noticed(backup.content, Stream(len(content), "damage"))
     return backup
 

@@ -78,9 +78,8 @@ class GeneralChecks:
         self.calls.check_none_is_lost()
         if self._reloaded is not None:
             self._reloaded.compare(self.store)
-        chunks = [*self.store.snapshot().chunks()]
-        self._reloaded = Reloaded(self.store, chunks, keeps_history=self._keeps_history)
+        self._reloaded = Reloaded(self.store, keeps_history=self._keeps_history)
         if self._on_disk is None and self.store.at_level.has_history:
-            self._on_disk = OnDisk(self.store, chunks, self._note)
+            self._on_disk = OnDisk(self.store, self._reloaded.chunks, self._note)
         elif self._on_disk is not None and self._draw.chance(250_000):
             self._on_disk.check_invariants()

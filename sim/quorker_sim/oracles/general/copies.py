@@ -5,6 +5,10 @@ A snapshot has only the records. Loading it recounts everything that is derived 
 indexes and the counts of tenants. So the loaded store must have the same derived state as the
 running one, give the same outcome for each later entry, and arrive at the same digest.
 
+*A snapshot does not change while it is written.*
+A member encodes a snapshot piece by piece, and applies later entries meanwhile. So a snapshot must
+give the same bytes when it is encoded again after those entries.
+
 *Moving finished jobs to the history changes no answer.*
 A copy of the store moves every job that it may move after each entry, and recalls jobs when a
 command needs them. Its clients must get the same replies and notices as those of the store that
@@ -52,10 +56,12 @@ def first_difference(actual: Iterable[object], expected: Iterable[object]) -> st
 
 
 class Reloaded:
-    """Holds a store that was loaded from `chunks`, the snapshot of `running`."""
+    """Holds a store that was loaded from `chunks`, a snapshot of `running`."""
 
-    def __init__(self, running: JobStore, chunks: Sequence[bytes], *, keeps_history: bool) -> None:
-        self.store = JobStore.restore(chunks)
+    def __init__(self, running: JobStore, *, keeps_history: bool) -> None:
+        self._snapshot = running.snapshot()
+        self.chunks = [*self._snapshot.chunks()]
+        self.store = JobStore.restore(self.chunks)
         self._name = f"a store that was loaded at {running.applied_index}"
         require_invariants("the store", running, self.store)
         if not keeps_history:
@@ -69,6 +75,8 @@ class Reloaded:
                 raise Violation(CONTINUES, f"at {index}, {self._name} has the {part} {difference}")
 
     def compare(self, running: JobStore) -> None:
+        if [*self._snapshot.chunks()] != self.chunks:
+            raise Violation(CONTINUES, f"later entries have changed the snapshot of {self._name}")
         if self.store.digest() != running.digest():
             difference = first_difference(self.store.snapshot().rows(), running.snapshot().rows())
             raise Violation(CONTINUES, f"at {running.applied_index}, {self._name} has the row {difference}")

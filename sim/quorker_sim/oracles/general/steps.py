@@ -54,6 +54,7 @@ class JobLedger:
     # unknown.
     is_out_of_order: bool = False
     version: int = 0  # the version of the worker that wrote its first record
+    version_min: int = 0  # the version that the job had when it last restarted itself
 
     def require(self, holds: object, oracle: str, problem: str) -> None:
         if not holds:
@@ -122,8 +123,12 @@ class StepRecords:
                     ledger.was_deleted = True
             case c.RequeueJob(job_id) | c.RescheduleJob(job_id) | c.RestoreJob(job_id) if value:
                 self._ledger(job_id).restarts.append(command)
+                self._ledger(job_id).version_min = 0
             case c.EndRun(job_id, how=how):
-                self._ledger(job_id).parked_at, self._ledger(job_id).ended_by = command.waits, how
+                ledger = self._ledger(job_id)
+                ledger.parked_at, ledger.ended_by = command.waits, how
+                if how == "restart":
+                    ledger.version_min = ledger.version
                 if command.waits and value != "Awaiting":
                     self._note("wait ended before its job parked")
             case _:
@@ -133,8 +138,8 @@ class StepRecords:
         if grant.steps is not None and grant.job_id not in self._foreign:
             ledger, version = self._ledger(grant.job_id), versions.get(grant.task, 0)
             ledger.version = ledger.version if grant.steps.records else grant.steps.version
-            is_able = version >= max(grant.steps.version, ledger.version)
-            ledger.require(is_able, RECORDED, f"of version {ledger.version} goes to version {version}")
+            needed = max(grant.steps.version, ledger.version, ledger.version_min)
+            ledger.require(version >= needed, RECORDED, f"of version {needed} goes to version {version}")
 
     # ------------------------------------------------------------------ what the store says
 
@@ -156,9 +161,11 @@ class StepRecords:
         return self.store.query(name, {"job_id": ledger.job_id})
 
     def _check_records(self, ledger: JobLedger) -> None:
-        before = ledger.records
-        records = (StepRecord(*row) for row in self._query("job_steps", ledger)["rows"])
+        before, page = ledger.records, self._query("job_steps", ledger)
+        records = [StepRecord(*row) for row in page["rows"]]
         ledger.records = {record.place: record for record in records}
+        has_commit = any(record.kind == "commit" for record in records)
+        ledger.require(page["committed"] == has_commit, CANCELLED, "is wrong about whether it has committed")
         ledger.has_progressed = not ledger.records.keys() <= before.keys()
         if ledger.ended_by == "restart" and not ledger.records:
             before = {}
@@ -235,7 +242,10 @@ class StepRecords:
         )
         if record.kind == "job":
             told = unpackb(record.value)[0]
-            is_true = told in _FINISHED and states[0] in (None, told)
+            # A job keeps its children until it ends. Other jobs may be gone before the wait begins.
+            is_child = any(job_ids[0] in each.children for each in ledger.records.values())
+            is_gone = not told and not is_child and states[0] is None
+            is_true = is_gone or (told in _FINISHED and states[0] in (None, told))
             is_true &= (record.state == "done") == (told == "Succeeded")
             ledger.require(
                 is_true, WOKEN, f"is told at {record.place} that {job_ids[0]} is {told!r}, not {states[0]}"
@@ -306,7 +316,8 @@ def split_at_restart(
     records: dict[str, StepRecord], state: str, command: c.Command
 ) -> tuple[dict[str, StepRecord], list[str]]:
     """Return the step records that must stay when an operator restarts a job in this state, and the
-    keys of the records that must go. Records of failed steps may stay or go."""
+    keys of the records that must go. The record of a failed call must stay if the job has gone on
+    after it. Otherwise it may stay or go."""
     places, count = [*records], len(records)
     if isinstance(command, c.RestoreJob):
         return records, []
@@ -317,10 +328,18 @@ def split_at_restart(
     elif state == "Failed" and any(place.startswith(UNDO) for place in places):
         count = max((at + 1 for at, place in enumerate(places) if records[place].kind == "commit"), default=0)
     elif state in ("Failed", "Quarantined"):
-        return {
-            place: each for place, each in records.items() if each.state not in ("failed", "timed_out")
-        }, []
+        failed = (place for place in places if records[place].state in ("failed", "timed_out"))
+        retried = [place for place in failed if not _has_successor(place, places)]
+        return {place: records[place] for place in places if place not in retried}, []
     return {place: records[place] for place in places[:count]}, places[count:]
+
+
+def _has_successor(place: str, places: list[str]) -> bool:
+    """Return whether a later call was recorded in the same branch of the body as this one. Undos
+    and steps with a key have no order, and so neither are nor have successors."""
+    branch = place.rpartition("/")[0]
+    ordered = [each for each in places if "@" not in each and not each.startswith(UNDO)]
+    return place in [each for each in ordered if each.rpartition("/")[0] == branch][:-1]
 
 
 def reply_in(record: StepRecord) -> Decoded:

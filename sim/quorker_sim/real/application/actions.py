@@ -34,7 +34,7 @@ from quorker_sim.real.application.calls import (
 from quorker_sim.real.application.connections import recall_slowly
 from quorker_sim.real.application.ledger import UNLIMITED_BYTES
 from quorker_sim.real.application.program import Program, Work
-from quorker_sim.real.application.storage_api import use_storage_api
+from quorker_sim.real.application.storage_api import HOUR_MS, use_storage_api
 from quorker_sim.real.application.timeline import ENDED, HEADER, KEPT, JobTimeline, require
 from quorker_sim.real.application.workflows import SentSignal
 from quorker_sim.world.randomness import Stream
@@ -303,6 +303,8 @@ class Actions:
     async def retain(self) -> None:
         """Change the limits of the store or of the history."""
         connection, draw = self._program.connection, self._draw
+        if draw.below(2):  # This rule lasts longer than the run, so it must not remove any job.
+            await run(connection, history.set_retention(ACTOR, "queue", "default", keep_ms=HOUR_MS))
         match draw.below(5):
             case 0:
                 self._intents.brief.add("other")

@@ -177,15 +177,16 @@ class DrawnRequests(Requests):
 
     def _interfere(self, draw: Stream) -> None:
         """Perhaps delete a waiting job or pause its queue, and undo that a little later. Commands
-        with random values rarely come in such pairs."""
+        with random values rarely come in such pairs. The job's parent may be deleted for good."""
         store, commands = self.client.oracles.current_store(), self._swarm.commands
         waiting = [job for job in store.jobs.values() if job.state in (ENQUEUED, SCHEDULED, AWAITING)]
         special = [job for job in waiting if job.id in store.start_by or job.state == AWAITING]
         if not waiting or draw.below(2):
             return
         job = draw.choice(special or waiting)
+        family = (job.id, job.spec.parent_id) if job.spec.parent_id in store.jobs else (job.id,)
         pairs: Sequence[tuple[c.Command, c.Command]] = (
-            (c.DeleteJob(job.id), c.RestoreJob(job.id)),
+            (c.DeleteJobs(draw.choice((family, family[:1]))), c.RestoreJob(job.id)),
             (c.SetQueuePaused(job.spec.queue, paused=True), c.SetQueuePaused(job.spec.queue, paused=False)),
         )
         change, undo = draw.choice(pairs)

@@ -34,6 +34,7 @@ ENDS_PPM: Final = 200_000  # the chance that a job's run ends after it writes a 
 INTERRUPTED_PPM: Final = 90_000
 DELETED_PPM: Final = 60_000
 REQUEUED_PPM: Final = 150_000  # the chance that a job is requeued after it has run
+RESUME_AFTER_MS: Final = 30  # Half of the jobs that fail or are cancelled are requeued after this time.
 CANCELLED_PPM: Final = 150_000  # the chance that a job is cancelled just before its outcome is reported
 
 
@@ -101,6 +102,7 @@ class DurableClient(SimClient):
         late write, which the store must refuse."""
         draw, records = self._draw, self.oracles.current_store().steps.of(grant.job_id).records
         waits = tuple(place for place, record in records.items() if record.state == "waiting")
+        is_closing = grant.steps is not None and grant.steps.closing  # Many jobs have nothing to undo.
         if (
             has_failed
             or grant.token not in self._executing
@@ -113,7 +115,7 @@ class DurableClient(SimClient):
             self.later(
                 draw.log_uniform(1, 30), partial(self._end, grant, self._end_run(grant, "park", waits))
             )
-        elif self.calm or len(records) >= RECORDS_MAX or draw.chance(ENDS_PPM):
+        elif self.calm or len(records) >= RECORDS_MAX or draw.chance(ENDS_PPM * (3 if is_closing else 1)):
             self._end(grant, self._report_of(grant))
         else:
             self.submit(self._write(grant, records), OUTCOME_MS, partial(self._continue, grant))
@@ -182,5 +184,9 @@ class DurableClient(SimClient):
         if not self.calm and self._draw.chance(REQUEUED_PPM * (3 if received else 1)):
             place = self._draw.choice(self._draw.choice((["", *records], received or [""])))
             self._send_later(20, c.RequeueJob(grant.job_id, from_step=place))
+        elif (
+            not self.calm and isinstance(report, c.EndRun) and report.how == "closed" and self._draw.below(2)
+        ):
+            self.later(RESUME_AFTER_MS, partial(self.submit, c.RequeueJob(grant.job_id), PATIENCE_MS))
         if self.worker.on_finished(grant.token):
             self.submit(report, OUTCOME_MS)

@@ -29,7 +29,7 @@ from quorker import (
     current_job,
 )  # fmt: skip
 from quorker.jobs import AnyHandle
-from quorker_core.jobs.records.lifecycle import DELETED, FAILED, PROCESSING
+from quorker_core.jobs.records.lifecycle import DELETED, FAILED
 from quorker_sim.real.application.calls import SHARED, Parcel, TaskCall, parcel_of
 from quorker_sim.real.application.program import Attempt, Planned, attempt_of
 from quorker_sim.real.application.timeline import ENDED, KEPT, require
@@ -114,7 +114,7 @@ async def _watch_for_cancel(path: str, *, cancels: bool) -> None:
     if cancels:
         program.ledger.intents.cancelled.add(attempt.job_id)
         if await program.app.job(attempt.job_id).acancel() and attempt.job_id not in program.timeline.revived:
-            attempt.follow(lambda flow: flow.on_cancelled(PROCESSING))
+            attempt.follow(lambda flow: flow.on_cancelled_by_step(path))
     for _ in range(2 * NOTICE_TURNS):
         if current_job.is_cancelled:
             return

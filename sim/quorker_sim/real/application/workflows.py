@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from quorker_core.jobs.records.lifecycle import DELETED, FAILED, QUARANTINED, SUCCEEDED
+from quorker_core.jobs.records.lifecycle import DELETED, FAILED, PROCESSING, QUARANTINED, SUCCEEDED
 from quorker_sim.oracles.checks import Violation
 
 RECORDED: Final = "recorded steps stay [W1]"
@@ -91,6 +91,12 @@ class Workflow:
         if self.is_first and self._after_cancel is None:
             self._after_cancel = set()
             self._require(state != SUCCEEDED, CANCELLED, "has succeeded, but its cancel returned True")
+
+    def on_cancelled_by_step(self, path: str) -> None:
+        """Note that a step has cancelled its own job. That step is the last of its branch."""
+        self.on_cancelled(PROCESSING)
+        if self._after_cancel is not None:
+            self._after_cancel.add(_branch_of(path))
 
     # ------------------------------------------------------------------ the body
 

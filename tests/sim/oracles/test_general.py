@@ -7,10 +7,12 @@ import pytest
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.steps import handlers, lifecycle
+from quorker_core.jobs.steps.table import Steps
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tenants.limiters import Limiters
 from quorker_sim.mutants.catalogue import MUTANTS
-from quorker_sim.mutants.mutant import planted
+from quorker_sim.mutants.mutant import around, bug, instead, planted
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.general.checks import GeneralChecks
 
@@ -41,11 +43,13 @@ class Log:
             self.do(c.CompleteJob(grant.job_id, grant.token))
 
 
-def check(story, bug, oracle):
+def check(story, mistake, oracle):
+    """Check that the story passes, and fails with the mistake: a planted bug's name, or a patch."""
+    mutant = MUTANTS[mistake] if isinstance(mistake, str) else bug("mistake", "It is made here.", mistake)
     log = Log()
     story(log)
     log.checks.finish()
-    with planted(MUTANTS[bug]), pytest.raises(Violation) as caught:  # noqa: PT012  # either of the two lines may find the bug
+    with planted(mutant), pytest.raises(Violation) as caught:  # noqa: PT012  # either of the two lines may find the bug
         story(log := Log())
         log.checks.finish()
     assert caught.value.oracle == oracle
@@ -239,3 +243,60 @@ def exceed_a_quota_in_one_command(log):
 
 def test_jobs_beyond_a_quota_are_rejected():
     check(exceed_a_quota_in_one_command, "quotas-are-ignored", "rules hold at once [F5]")
+
+
+def start_durable_job(log, *records, version=1):
+    log.do(c.Subscribe(("default",), 1, durable=(("durable", version),)))
+    job_id = log.enqueue("durable")
+    for record in records:
+        log.do(c.WriteStep(job_id, log.grants[-1].token, record))
+    return job_id
+
+
+def test_oracle_rejects_a_snapshot_that_later_step_records_change():
+    def write_two_steps(log):
+        start_durable_job(log, c.StepRecord("one#1", tries=1), c.StepRecord("two#1", tries=1))
+
+    def freeze_without_sharing(freeze, steps):
+        unshared, rows = steps._unshared.copy(), freeze(steps)
+        steps._unshared = unshared
+        return rows
+
+    mistake = around(Steps, "freeze", freeze_without_sharing)
+    check(write_two_steps, mistake, "a loaded store continues identically")
+
+
+def test_oracle_rejects_a_job_that_stays_committed_after_it_restarts_itself():
+    def commit_and_restart(log):
+        job_id = start_durable_job(log, c.StepRecord("commit#1", "commit"))
+        log.do(c.EndRun(job_id, log.grants[-1].token, "restart"))
+
+    def keep_commit(begin, tables, job, count, version_min):
+        begin(tables, job, count, version_min)
+        tables.steps.set_progress(job.id, committed=True)
+
+    check(commit_and_restart, around(handlers, "begin_generation", keep_commit), "cancelled jobs stop [W5]")
+
+
+def test_oracle_rejects_an_older_worker_for_a_job_that_has_restarted_itself():
+    def restart_and_downgrade(log):
+        job_id = start_durable_job(log, version=2)
+        log.do(c.Subscribe(("default",), 1, durable=(("durable", 1),)))
+        log.do(c.EndRun(job_id, log.grants[-1].token, "restart"))
+
+    def forget_version(begin, tables, job, count, version_min):
+        begin(tables, job, count)
+
+    mistake = around(handlers, "begin_generation", forget_version)
+    check(restart_and_downgrade, mistake, "recorded steps stay [W1]")
+
+
+def test_oracle_rejects_a_requeue_that_repeats_a_failed_step_after_which_the_job_went_on():
+    def fail_and_requeue(log):
+        failed = c.StepRecord("gather#1/0/one#1", state="failed", tries=1)
+        job_id = start_durable_job(log, failed, c.StepRecord("gather#1/0/two#1", tries=1))
+        log.do(c.FailJob(job_id, log.grants[-1].token, "Error", "it happens", "", final=True))
+        log.do(c.EndRun(job_id, log.grants[-1].token, "closed"))
+        log.do(c.RequeueJob(job_id))
+
+    check(fail_and_requeue, instead(lifecycle, "last_places", set), "recorded steps stay [W1]")

@@ -211,7 +211,7 @@ class MemberNode(MemberHost):
                 client.start()
 
     def stop(self, restart_after_ns: int) -> None:
-        """Shut the member down gracefully. This mirrors `quorker_transport.member.start._stop`."""
+        """Shut the member down gracefully. Twin of `quorker_transport.member.start._stop`."""
         shutdown = Shutdown(self.member, self.colocated, self.now_ms)
         self._continue_shutdown(shutdown, self.replica.is_leader, restart_after_ns)
 

@@ -410,7 +410,8 @@ async def test_failed_read_raises_an_error_with_the_reason_that_the_member_gave(
 
 
 async def test_unanswered_read_raises_not_applied() -> None:
-    async with cluster(1) as members, attached(members, default_timeout=0.05) as client:
+    async with cluster(1) as members, attached(members) as client:
+        client.default_timeout = 0.05  # Connecting may take longer on a busy machine.
         members.all[0].mood = Mood.DEAF
         with pytest.raises(NotApplied, match="no member answered"):
             await client.query("state", {"job_id": "0000000000000"})

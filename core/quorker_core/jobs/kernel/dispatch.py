@@ -191,7 +191,7 @@ def _pop_job(kernel: Kernel, queue: Queue) -> Job | None:
     """Remove the next entry of a queue, and return its job if there is one."""
     job_id = kernel.queues.pop_next(queue)
     if job_id == NO_ENTRY:
-        # No queue entry was removed, because a changed tenant or limit rule had to be applied
+        # No queue entry was removed, because a feature had to apply a changed rule to the queue
         # first. Use up some of the limited number of tokens that this log entry may issue, so that
         # this cannot happen too often in one log entry.
         kernel.next_tokens(min(TOKENS_PER_EMPTY_POP, kernel.tokens_left))

@@ -20,7 +20,7 @@ from quorker_core.jobs.records.sessions import Lease, Session
 
 
 class Hooks:
-    """Declares the methods through which features, such as limits and durable steps, extend the
+    """Declares the methods through which the product's features, such as limits, extend the
     kernel (the core of the job store). They are in the order in which a job reaches them."""
 
     watched: Container[str] = ()
@@ -65,7 +65,7 @@ class Hooks:
 
     def on_start(self, job: Job, lease: Lease) -> tuple[Job, Lease]:
         """Return the job and the lease as they are to be granted. This is called if the job has
-        start options or a `unique_ms`, or if the worker has declared versions of durable tasks."""
+        start options or a `unique_ms`, or if the worker has declared versions of its tasks."""
         return job, lease
 
     def grant_headers(self, job: Job) -> Headers:

@@ -198,7 +198,7 @@ class QueueTable(dict[str, QueueT], Table):
         self.to_dispatch[queue.name] = None
 
     def divert_entry(self, entry: QueueEntry, job: Job, options: StartOptions) -> bool:
-        """Return True if a subclass has stored this entry itself, for example with its tenant."""
+        """Return True if a subclass has stored this entry itself, for example under a limit."""
         return False
 
     def _track(self, job_id: str, entry: QueueEntry) -> None:

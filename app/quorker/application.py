@@ -72,6 +72,7 @@ from quorker.tasks import (
     TaskDecorator,
     own_name,
     refuse_method,
+    task_class,
     where_it_runs,
 )
 from quorker.values.aliases import Args, CoroutineOf, Kwargs, UserFunction
@@ -459,8 +460,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         name = checked_option("task name", name or own, bounds.TASK)
         runs_in = where_it_runs(function, name, where, self._runs_in)
         refuse_method(function, name, runs_in)
-        kind: type[RegisteredTask] = SyncTask if runs_in in BESIDE_LOOPS else AsyncTask
-        signature = inspect.signature(function)
+        kind, signature = task_class(runs_in), inspect.signature(function)
         task = kind(self, name, function, runs_in, options, signature=signature, filters=tuple(filters))
         if name in self._tasks:
             require_same_function(name, self._tasks[name].function, function)

@@ -355,6 +355,10 @@ ON_LOOPS: Final = ("trio", "asyncio")
 BESIDE_LOOPS: Final = ("process", "thread")
 
 
+def task_class(runs_in: RunsIn | None) -> type[RegisteredTask]:
+    return SyncTask if runs_in in BESIDE_LOOPS else AsyncTask
+
+
 def own_name(function: UserFunction) -> str:
     """Return the name of a function. Raises `ConfigurationError` for a callable object, which
     worker processes could not find by name."""

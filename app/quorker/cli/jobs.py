@@ -27,7 +27,7 @@ from quorker.cli.resources import Resource, change_and_report, is_confirmed, not
 from quorker.cli.steps import list_steps, requeue_from, signal
 from quorker.cli.values import DurationOption, StateOption, check_range, option
 from quorker_core.errors import InvalidInput, QuorkerError
-from quorker_core.jobs.queries.rows import JobSummaryRow, LogLineRow
+from quorker_core.jobs.queries.rows import JobLogRow, JobSummaryRow, LogLineRow
 from quorker_core.jobs.records.lifecycle import ENDED, STATES
 from quorker_transport.clock import wall_ms
 
@@ -225,15 +225,19 @@ async def print_log(
             if output == "json":
                 print_json(found)
             else:
-                if found.dropped:
-                    print_note(f"{found.dropped} older lines are gone")
-                for line in found.lines:
-                    print_result(output, line, _line_text(line))
+                _print_log_lines(found, output)
             sys.stdout.flush()
             if not follow or found.state in ENDED:
                 return
             after += found.dropped + len(found.lines)
             await trio.sleep(FOLLOW_SECONDS)
+
+
+def _print_log_lines(log: JobLogRow, output: Format) -> None:
+    if log.dropped:
+        print_note(f"{log.dropped} older lines are gone")
+    for line in log.lines:
+        print_result(output, line, _line_text(line))
 
 
 # Changes ----------------------------------------------------------------------------------------

@@ -250,10 +250,11 @@ class Demo:
         """Wait until a member names a leader other than `other_than`, and return that leader."""
         with trio.fail_after(_LEADER_SECONDS):
             while True:
+                leader = NOBODY
                 with suppress(QuorkerError):
                     leader = (await watch.astatus()).leader
-                    if leader not in (NOBODY, other_than):
-                        return leader
+                if leader not in (NOBODY, other_than):
+                    return leader
                 await trio.sleep(_POLL_SECONDS)
 
     async def _freeze_busy(

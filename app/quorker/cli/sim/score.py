@@ -17,7 +17,7 @@ from quorker_sim.campaign.pairs import OCCASIONS, Pairs, possible_pairs
 from quorker_sim.cases.expansion import FEATURES, PROFILES, expand
 from quorker_sim.cases.replay import seed_line
 from quorker_sim.score import mutations
-from quorker_sim.score.lines import GOALS, measure_lines
+from quorker_sim.score.lines import GOALS, LineCoverage, measure_lines
 from quorker_sim.score.measure import RAFT_RUNS, measure
 from quorker_sim.score.verdicts import MutantVerdict, Result, shares
 
@@ -110,12 +110,7 @@ def lines(
             output,
         )
     else:
-        for each in measured:
-            counts = f"{each.executed:,} of {each.statements:,} lines"
-            print(f"{each.package}: {each.percent:.1f} % ({counts}; the goal is {GOALS[each.package]} %)")
-            if missed:
-                for file, numbers in each.missed.items():
-                    print(f"  {file}: {', '.join(map(str, numbers))}")
+        _print_shares(measured, missed=missed)
     return EXIT_OK if all(each.percent >= GOALS[each.package] for each in measured) else EXIT_REFUSED
 
 
@@ -166,3 +161,12 @@ def _print_report(runs: int, missing: dict[str, list[tuple[str, str]]], failures
             print_line(f"never {occasion}: {first} and {second}")
     for failure in failures:
         print_line(f"failed: {failure}")
+
+
+def _print_shares(measured: list[LineCoverage], *, missed: bool) -> None:
+    for each in measured:
+        counts = f"{each.executed:,} of {each.statements:,} lines"
+        print(f"{each.package}: {each.percent:.1f} % ({counts}; the goal is {GOALS[each.package]} %)")
+        if missed:
+            for file, numbers in each.missed.items():
+                print(f"  {file}: {', '.join(map(str, numbers))}")

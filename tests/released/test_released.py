@@ -11,10 +11,12 @@ HERE = Path(__file__).parent
 CHECKS_OF_0_1_0 = ("api.py", "check.py one", "check.py three")
 CHECKS_OF_0_2_0 = (*CHECKS_OF_0_1_0, "check.py backup", "check.py recent")
 CHECKS_OF_0_3_0 = (*CHECKS_OF_0_2_0, "check.py files")
+CHECKS_OF_0_4_0 = ("api.py", "check.py one", "check.py backup", "check.py machine", "check.py files")
 CHECKS = (
     *CHECKS_OF_0_1_0,
     *(f"0.2.0/{each}" for each in CHECKS_OF_0_2_0),
     *(f"0.3.0/{each}" for each in CHECKS_OF_0_3_0),
+    *(f"0.4.0/{each}" for each in CHECKS_OF_0_4_0),
 )
 
 

@@ -1,9 +1,9 @@
 """Defines the levels of the job store. Members agree on the level through the log.
 
-A released level never changes, so changed behaviour needs a new one: `LEVEL_7 = replace(LEVEL_6,
-...)`. Commands, fields and handlers name their first level where they are defined. Every other
-difference is a field of `Level`, which handlers test instead of the level's number.
-docs/contributing.md has the steps.
+A released level never changes, so changed behaviour needs a new one, which `next_level` begins.
+Commands, fields and handlers name their first level where they are defined. Every other difference
+is a field of `Level`, which handlers test instead of the level's number. docs/contributing.md has
+the steps.
 """
 
 from __future__ import annotations
@@ -45,6 +45,22 @@ HANDLER_MODULES: Final = (
 )  # fmt: skip
 """Importing these modules registers the handlers of all commands."""
 
+
+def next_level(former: Level, *, since: str) -> Level:
+    """Return the level after `former`. It has the same rules, and adds the commands, fields and
+    handlers that are declared for its number. It refuses those of later levels."""
+    number = former.level + 1
+    return replace(
+        former,
+        level=number,
+        since=since,
+        mark=(2, number),
+        commands=commands.commands_at(number),
+        handlers=handlers_at(number),
+        decode=partial(commands.decode_at, number),
+    )
+
+
 LEVEL_3: Final = Level(
     FIRST_LEVEL,
     since="0.1.0",
@@ -55,13 +71,7 @@ LEVEL_3: Final = Level(
 )
 
 LEVEL_4: Final = replace(
-    LEVEL_3,
-    level=4,
-    since="0.2.0",
-    mark=(2, 4),
-    commands=commands.commands_at(4),
-    handlers=handlers_at(4),
-    decode=partial(commands.decode_at, 4),
+    next_level(LEVEL_3, since="0.2.0"),
     untaken_ms=24 * 3600 * 1000,
     rows=frozenset({"FIRED_SLOTS", "PLAIN_JOB"}),
     follows_clock=True,
@@ -70,13 +80,7 @@ LEVEL_4: Final = replace(
 )
 
 LEVEL_5: Final = replace(
-    LEVEL_4,
-    level=5,
-    since="0.3.0",
-    mark=(2, 5),
-    commands=commands.commands_at(5),
-    handlers=handlers_at(5),
-    decode=partial(commands.decode_at, 5),
+    next_level(LEVEL_4, since="0.3.0"),
     rows=LEVEL_4.rows
     | {
         "RULE",
@@ -101,13 +105,7 @@ LEVEL_5: Final = replace(
 )
 
 LEVEL_6: Final = replace(
-    LEVEL_5,
-    level=6,
-    since="0.4.0",
-    mark=(2, 6),
-    commands=commands.commands_at(6),
-    handlers=handlers_at(6),
-    decode=commands.decode,
+    next_level(LEVEL_5, since="0.4.0"),
     remembers_deleted_history=True,
     recalls_parents=True,
     deletes_children=True,
@@ -119,7 +117,9 @@ LEVEL_6: Final = replace(
     evicts_before_batches=True,
 )
 
-LEVELS: Final = {each.level: each for each in (LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6)}
+LEVEL_7: Final = next_level(LEVEL_6, since="0.5.0")
+
+LEVELS: Final = {each.level: each for each in (LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7)}
 NEWEST: Final = max(LEVELS)
 
 

@@ -16,10 +16,10 @@ import os
 import re
 import zlib
 from collections.abc import Iterator
-from dataclasses import MISSING, fields, is_dataclass
+from dataclasses import MISSING, fields, is_dataclass, make_dataclass
 from inspect import getmodule
 from pathlib import Path
-from typing import Any, get_args, get_type_hints
+from typing import Annotated, Any, get_args, get_type_hints
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 import pytest
@@ -30,6 +30,7 @@ from quorker_core.jobs.commands import basic, bounds, job_log, new_job
 from quorker_core.jobs.commands import catalogue as commands
 from quorker_core.jobs.commands.batch import encode_entry
 from quorker_core.jobs.kernel import snapshot
+from quorker_core.jobs.kernel.handlers import handlers_at
 from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_core.jobs.locks.table import Waiter
 from quorker_core.jobs.options.tables import UniqueKey
@@ -46,6 +47,7 @@ from quorker_core.jobs.store import JobStore
 HERE = Path(__file__).parent
 LOG = HERE / "recorded_log.bin"
 ENTRIES = 150
+RELEASES = {wheel.name.split("-")[1] for wheel in (HERE.parents[1] / "released").rglob("*.whl")}
 RENAMED = {
     "DurableProgress": "Progress",
     "ScheduleStep": "Step",
@@ -180,7 +182,7 @@ def list_of(level: int) -> Path:
 @pytest.mark.parametrize("level", LEVELS)
 def test_each_format_level_still_matches_its_saved_description(level: int) -> None:
     found = described(LEVELS[level])
-    if level == NEWEST and os.environ.get("QUORKER_REWRITE"):
+    if LEVELS[level].since not in RELEASES and os.environ.get("QUORKER_REWRITE"):
         list_of(level).write_text(found)
     expected = list_of(level).read_text()
     lines = expected.splitlines(), found.splitlines()
@@ -189,6 +191,25 @@ def test_each_format_level_still_matches_its_saved_description(level: int) -> No
         f"level {level} does something else than it did, so members with and without this change would differ. "
         f"Give the change a new level: docs/contributing.md says how.\n\n{difference}"
     )
+
+
+@pytest.mark.parametrize("level", LEVELS)
+def test_each_format_level_refuses_the_fields_of_later_levels(level: int) -> None:
+    """Otherwise a member of a later version would apply a command that the others refuse."""
+    later_field = "new", Annotated[bounds.Duration, commands.FromLevel(level + 1)], 0
+    known = {249: make_dataclass("Probe", [("old", bounds.Duration), later_field])}
+    assert LEVELS[level].decode([249, 1], known).old == 1
+    with pytest.raises(bounds.BadCommand, match="has 2 fields, not 1 to 1"):
+        LEVELS[level].decode([249, 1, 2], known)
+    later = levels.next_level(LEVELS[level], since="9.0.0")
+    assert later.decode([249, 1, 2], known).new == 2
+
+
+@pytest.mark.parametrize("level", LEVELS)
+def test_each_format_level_has_the_commands_and_handlers_declared_for_it(level: int) -> None:
+    at_level = LEVELS[level]
+    assert at_level.level == level
+    assert (at_level.commands, at_level.handlers) == (commands.commands_at(level), handlers_at(level))
 
 
 def test_level_numbers_are_compared_only_in_the_table_of_levels() -> None:

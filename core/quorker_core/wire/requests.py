@@ -516,6 +516,11 @@ def decode(kind: int, payload: bytes | memoryview) -> WireRecord:
     return _CLASSES[kind](*map(_call, checks, list_of(values, len(checks))))
 
 
+def unpack_answer(data: bytes) -> Decoded:
+    """Decode a value that a member has sent. It may be far larger than the value of a request."""
+    return unpack(data, elements_max=REPLY_ELEMENTS_MAX, finite=False)
+
+
 def pack_replies(replies: Sequence[tuple[int, int, object]]) -> bytes:
     """Pack (session, seq, reply) tuples."""
     return pack(replies)
@@ -524,7 +529,7 @@ def pack_replies(replies: Sequence[tuple[int, int, object]]) -> bytes:
 def unpack_replies(data: bytes) -> list[tuple[int, int, list[Decoded]]]:
     """Return the (session, seq, reply) tuples; a reply is `[0, value]` or `[1, reason, detail]`."""
     found: list[tuple[int, int, list[Decoded]]] = []
-    for item in list_of(unpack(data, elements_max=REPLY_ELEMENTS_MAX, finite=False)):
+    for item in list_of(unpack_answer(data)):
         session, seq, reply = list_of(item, 3)
         found.append((checked_int(session), checked_int(seq), _check_reply(reply)))
     return found

@@ -181,7 +181,7 @@ class Client:
             return Query(number, name, packed, linearizable, self.seen_index, int(seconds * MEMBER_SHARE_MS))
 
         answer = await self._read(query, seconds)
-        value = unpack(answer.value, elements_max=requests.REPLY_ELEMENTS_MAX, finite=False)
+        value = requests.unpack_answer(answer.value)
         age_ms = UNKNOWN if answer.age_ms == AGE_UNKNOWN else answer.age_ms
         return QueryResult(value, answer.applied_index, age_ms)
 

@@ -14,7 +14,7 @@ from quorker_core.history.database import HistoryUnavailable
 from quorker_core.history.queries import COPY_QUERY, GAPS_MAX, STATUS_QUERY
 from quorker_core.history.ranges import Ranges, count_of, union, without
 from quorker_core.member.backup import Backup
-from quorker_core.wire.records import unpack
+from quorker_core.wire.requests import unpack_answer
 from quorker_transport.client.client import Client
 from quorker_transport.directory.disk import fsync_directory
 from quorker_transport.history.sqlite import SqliteDatabase
@@ -35,7 +35,7 @@ class MemberHistory:
         """Begin to receive the history, or return None if no job was ever moved there. Call this
         after `copy_store` has begun."""
         try:
-            (start, stop), is_pinned = unpack(await source.copy_history()), True
+            (start, stop), is_pinned = unpack_answer(await source.copy_history()), True
         except Rejected as error:
             if error.reason != "unsupported":
                 raise
@@ -55,7 +55,7 @@ class MemberHistory:
 
     async def _pinned_parts(self) -> AsyncIterator[Copy]:
         while answer := await self._source.copy_history():
-            yield Copy.from_wire(unpack(answer))
+            yield Copy.from_wire(unpack_answer(answer))
 
     async def _changing_parts(self) -> AsyncIterator[Copy]:
         """Copy the history from a member of version 0.3.0, which removes the record of a job that
